@@ -161,6 +161,38 @@ func (c *cluster) failOver() {
 	c.startAll()
 }
 
+// moveLeader makes a member the leader.
+func (c *cluster) moveLeader(m *member) {
+	c.t.Helper()
+	id := c.do(m.client, clientv3.OpGet("id")).Get().Header.MemberId
+	c.poll(m.name+" to lead", func(ctx context.Context) bool {
+		leader := c.leader()
+		if leader != m {
+			// The next attempt checks the outcome.
+			leader.client.MoveLeader(ctx, id)
+		}
+		return leader == m
+	})
+}
+
+// repeat calls step in the background, with pauses, until the returned function is called.
+func (c *cluster) repeat(pause time.Duration, step func() error) (stop func()) {
+	running, cancel := context.WithCancel(c.ctx)
+	wait := c.background(func() error {
+		for ; running.Err() == nil; time.Sleep(pause) {
+			if err := step(); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	return func() {
+		c.t.Helper()
+		cancel()
+		wait()
+	}
+}
+
 // background runs a task concurrently, and returns a function that waits for it.
 // If the task fails, it aborts every wait of the test.
 func (c *cluster) background(task func() error) (wait func()) {

@@ -124,11 +124,29 @@ func TestPythonEtcd3(t *testing.T) {
 	checkClient(t, program(t, "QUORATE_TEST_PYTHON_ETCD3"), "../python/check_etcd3.py")
 }
 
+func TestPythonEtcd3gw(t *testing.T) {
+	checkClient(t, program(t, "QUORATE_TEST_PYTHON_ETCD3"), "../python/check_etcd3gw.py")
+}
+
+func TestJavaJetcd(t *testing.T) {
+	// The options reduce the processor time of a short run.
+	checkClient(t, "java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC",
+		"-cp", program(t, "QUORATE_TEST_JARS")+"/*", "../java/CheckJetcd.java")
+}
+
+func TestNodeEtcd3(t *testing.T) {
+	modules := program(t, "QUORATE_TEST_NODE_MODULES")
+	checkClient(t, "env", "NODE_PATH="+modules, "node", "../node/check_etcd3.js")
+}
+
 func TestRustEtcdClient(t *testing.T) {
 	checkClient(t, program(t, "QUORATE_TEST_RUST_CLIENT"))
 }
 
 // checkClient runs a program with the endpoints as its last argument, and fails over on request.
+//
+// If the program prints "fail over", the leader is killed and restarted. The reply is "done".
+// If it prints "fail over ADDRESS", the reply is the result of failOverWhileWriting.
 func checkClient(t *testing.T, command ...string) {
 	forEachServer(t, func(t *testing.T, c *cluster) {
 		// etcd3 connects to the first endpoint, so the first failover breaks its connection.
@@ -136,10 +154,34 @@ func checkClient(t *testing.T, command ...string) {
 		endpoints[0], endpoints[leader] = endpoints[leader], endpoints[0]
 		script := c.start("client", append(slices.Clone(command), strings.Join(endpoints, ","))...)
 		for request := range script.lines {
+			if address, ok := strings.CutPrefix(request, "fail over "); ok {
+				m := c.members[slices.Index(c.endpoints(), address)]
+				fmt.Fprintln(script.stdin, c.failOverWhileWriting(m))
+				continue
+			}
 			equal(c, "request", request, "fail over")
 			c.failOver()
 			fmt.Fprintln(script.stdin, "done")
 		}
 		equal(c, "exit code", script.wait(), 0)
 	})
+}
+
+// failOverWhileWriting makes a member the leader, kills it and restarts it.
+// It writes the key "counter" after each step, and returns the last version of that key.
+func (c *cluster) failOverWhileWriting(m *member) int64 {
+	c.t.Helper()
+	write := func() {
+		for range 5 {
+			c.put("counter", "")
+		}
+	}
+	c.moveLeader(m)
+	write()
+	c.kill(m)
+	c.leader()
+	write()
+	c.startAll()
+	write()
+	return c.get("counter").Kvs[0].Version
 }

@@ -5,6 +5,7 @@ use std::fmt::Write;
 use std::path::Path;
 
 use anyhow::Context;
+use prost::Message;
 
 fn main() -> anyhow::Result<()> {
     println!("cargo:rerun-if-changed=proto");
@@ -43,6 +44,11 @@ fn main() -> anyhow::Result<()> {
     }
     methods.push(']');
     std::fs::write(Path::new(&out_dir).join("methods.rs"), methods)?;
+    let mut descriptors = files.clone();
+    for file in &mut descriptors.file {
+        file.source_code_info = None;
+    }
+    std::fs::write(Path::new(&out_dir).join("descriptors.bin"), descriptors.encode_to_vec())?;
     tonic_prost_build::configure()
         .build_client(services)
         .build_server(services)

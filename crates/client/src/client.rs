@@ -12,6 +12,7 @@ use quorate_proto::etcdserverpb::{
     MoveLeaderRequest, SnapshotRequest, SnapshotResponse, StatusRequest,
 };
 use tokio::time::timeout;
+use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
@@ -198,9 +199,20 @@ impl Client {
     /// # Errors
     ///
     /// See [`Error`]. No other endpoint is tried.
-    pub async fn snapshot(&self, endpoint: &Endpoint) -> Result<SnapshotStream, Error> {
+    pub async fn snapshot(
+        &self,
+        endpoint: &Endpoint,
+        format: SnapshotFormat,
+    ) -> Result<SnapshotStream, Error> {
+        let format = match format {
+            SnapshotFormat::Native => "native",
+            SnapshotFormat::Etcd => "etcd",
+        };
         let ask = |channel, _| async move {
-            MaintenanceClient::new(channel).snapshot(SnapshotRequest {}).await
+            let mut request = tonic::Request::new(SnapshotRequest {});
+            let format = MetadataValue::from_static(format);
+            request.metadata_mut().insert("quorate-snapshot-format", format);
+            MaintenanceClient::new(channel).snapshot(request).await
         };
         let chunks = match self.pool.find(endpoint) {
             Some(slot) => retry::run_at(&self.pool, slot, ask).await?,
@@ -415,4 +427,13 @@ impl SnapshotStream {
             message: status.message().to_owned(),
         })
     }
+}
+
+/// The file format of a snapshot. A real etcd always sends its own format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SnapshotFormat {
+    /// quorate's format, which is smaller and faster to write.
+    Native,
+    /// etcd's format, which both etcd and quorate can restore.
+    Etcd,
 }

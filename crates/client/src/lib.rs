@@ -52,7 +52,7 @@ mod session;
 mod txn;
 mod watch;
 
-pub use client::{Choice, Client, Options, SnapshotStream};
+pub use client::{Choice, Client, Options, SnapshotFormat, SnapshotStream};
 pub use coordination::{Election, KeepAlive, Leadership, Lock, LockGuard, Observer};
 pub use endpoint::{Endpoint, EndpointError};
 pub use error::{Attempt, Error, Loss};

@@ -216,6 +216,7 @@ where
             snapshots: self.snapshots,
             lease: self.lease,
             names: Names::default(),
+            buffer_bytes_max: u64::MAX,
         };
         Node::start(config, self.machine).await
     }

@@ -48,6 +48,9 @@ pub struct NodeConfig {
     pub lease: Option<LeaseConfig>,
     /// The member names used in log messages.
     pub names: Names,
+    /// A limit on the pending proposals, and separately on the log's cache. It can only lower their
+    /// standard sizes of 64 MiB and 32 MiB.
+    pub buffer_bytes_max: u64,
 }
 
 /// Another member.
@@ -345,6 +348,7 @@ mod tests {
             snapshots: SnapshotPolicy::default(),
             lease: None,
             names: Names::default(),
+            buffer_bytes_max: u64::MAX,
         }
         .check()
     }

@@ -5,12 +5,17 @@
 //! counters start at zero with the process.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorate_raft::{Event as CoreEvent, NodeId};
 use quorate_replica::Notice;
 
+use crate::membership::change::ChangeErrorKind;
 use crate::status::NodeStatus;
+
+/// The durations above which etcd reports an apply and a read index as slow.
+const APPLY_SLOW: Duration = Duration::from_millis(100);
+const READ_SLOW: Duration = Duration::from_millis(500);
 
 /// The counters and gauges of a node.
 #[derive(Clone, Debug)]
@@ -49,6 +54,28 @@ pub struct NodeMetrics {
     pub turn_max: Duration,
     /// The durations of log writes, including the sync.
     pub syncs: Durations,
+    /// The durations of whole checkpoints.
+    pub checkpoints: Durations,
+    /// The durations of the last step of checkpoints, which writes and syncs the snapshot file.
+    pub checkpoint_commits: Durations,
+    /// The durations of syncing and verifying downloaded snapshot files and segments.
+    pub download_syncs: Durations,
+    /// The size of the records written to the log.
+    pub log_bytes: u64,
+    /// The number of heartbeats that were late by more than the heartbeat interval.
+    pub heartbeats_late: u64,
+    /// The number of apply jobs that needed more than 100 ms.
+    pub applies_slow: u64,
+    /// The number of reads that waited more than 500 ms for the leader.
+    pub reads_slow: u64,
+    /// The number of peers' snapshots that are being restored, which is 0 or 1.
+    pub restores_running: u64,
+    /// The number of promotions that this member accepted as the leader.
+    pub promotions: u64,
+    /// The number of promotions rejected because the learner had not caught up.
+    pub promotions_early: u64,
+    /// The number of promotions rejected for other reasons.
+    pub promotions_rejected: u64,
     /// The other members, by id.
     pub peers: Vec<PeerMetrics>,
 }
@@ -66,57 +93,22 @@ pub struct PeerMetrics {
     pub received_bytes: u64,
     /// The number of messages dropped because there was no connection or the queue was full.
     pub dropped: u64,
+    /// The number of times that the connection to the peer was lost.
+    pub disconnects: u64,
+    /// The number of messages from the peer that could not be decoded.
+    pub malformed: u64,
     /// The highest index known to be durable on the peer. Only a leader knows it.
     pub match_index: Option<u64>,
     /// The heartbeat round-trip times, which only a leader measures.
     pub round_trips: Durations,
 }
 
-const fn micros(micros: u64) -> Duration {
-    Duration::from_micros(micros)
-}
-
 /// The histogram buckets for sync durations. Those from 1 ms to 8 s match etcd's, so that its
 /// dashboards work. Three smaller buckets precede them.
-static SYNC_BOUNDS: [Duration; 17] = [
-    micros(125),
-    micros(250),
-    micros(500),
-    micros(1_000),
-    micros(2_000),
-    micros(4_000),
-    micros(8_000),
-    micros(16_000),
-    micros(32_000),
-    micros(64_000),
-    micros(128_000),
-    micros(256_000),
-    micros(512_000),
-    micros(1_024_000),
-    micros(2_048_000),
-    micros(4_096_000),
-    micros(8_192_000),
-];
+static SYNC_BOUNDS: [Duration; 17] = DurationHistogram::doubling(125);
 
 /// etcd's buckets, from 0.1 ms to 3 s.
-static ROUND_TRIP_BOUNDS: [Duration; 16] = [
-    micros(100),
-    micros(200),
-    micros(400),
-    micros(800),
-    micros(1_600),
-    micros(3_200),
-    micros(6_400),
-    micros(12_800),
-    micros(25_600),
-    micros(51_200),
-    micros(102_400),
-    micros(204_800),
-    micros(409_600),
-    micros(819_200),
-    micros(1_638_400),
-    micros(3_276_800),
-];
+static ROUND_TRIP_BOUNDS: [Duration; 16] = DurationHistogram::doubling(100);
 
 /// The counters that are not specific to a peer.
 #[derive(Debug)]
@@ -136,9 +128,20 @@ pub(crate) struct Counters {
     proposals_pending: AtomicU64,
     reads_waiting: AtomicU64,
     turn_micros_max: AtomicU64,
+    heartbeats_late: AtomicU64,
+    applies_slow: AtomicU64,
+    reads_slow: AtomicU64,
+    restores_running: AtomicU64,
+    promotions: AtomicU64,
+    promotions_early: AtomicU64,
+    promotions_rejected: AtomicU64,
+    pub(crate) log_bytes: AtomicU64,
     pub(crate) proposals_failed: AtomicU64,
     pub(crate) reads_failed: AtomicU64,
     pub(crate) syncs: DurationHistogram,
+    pub(crate) checkpoints: DurationHistogram,
+    pub(crate) checkpoint_commits: DurationHistogram,
+    pub(crate) download_syncs: DurationHistogram,
 }
 
 /// The gauges that the driver publishes after each round.
@@ -172,6 +175,17 @@ impl Default for Counters {
             proposals_failed: AtomicU64::new(0),
             reads_failed: AtomicU64::new(0),
             syncs: DurationHistogram::new(&SYNC_BOUNDS),
+            checkpoints: DurationHistogram::new(&SYNC_BOUNDS),
+            checkpoint_commits: DurationHistogram::new(&SYNC_BOUNDS),
+            download_syncs: DurationHistogram::new(&SYNC_BOUNDS),
+            log_bytes: AtomicU64::new(0),
+            heartbeats_late: AtomicU64::new(0),
+            applies_slow: AtomicU64::new(0),
+            reads_slow: AtomicU64::new(0),
+            restores_running: AtomicU64::new(0),
+            promotions: AtomicU64::new(0),
+            promotions_early: AtomicU64::new(0),
+            promotions_rejected: AtomicU64::new(0),
         }
     }
 }
@@ -181,6 +195,36 @@ impl Counters {
     pub(crate) fn on_turn(&self, time: Duration) {
         let micros = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
         self.turn_micros_max.fetch_max(micros, Ordering::Relaxed);
+    }
+
+    pub(crate) fn on_late_heartbeats(&self, peers: usize) {
+        self.heartbeats_late.fetch_add(peers as u64, Ordering::Relaxed);
+    }
+
+    pub(crate) fn on_read(&self, leader_wait: Duration) {
+        if READ_SLOW < leader_wait {
+            count(&self.reads_slow);
+        }
+    }
+
+    pub(crate) fn on_promotion(&self) {
+        count(&self.promotions);
+    }
+
+    pub(crate) fn on_promotion_rejected(&self, kind: ChangeErrorKind) {
+        let is_early = kind == ChangeErrorKind::NotReady;
+        count(if is_early { &self.promotions_early } else { &self.promotions_rejected });
+    }
+
+    /// Runs a job of the apply thread.
+    pub(crate) fn measure_apply<T>(&self, is_restore: bool, job: impl FnOnce() -> T) -> T {
+        self.restores_running.store(is_restore.into(), Ordering::Relaxed);
+        let (begun, done) = (Instant::now(), job());
+        self.restores_running.store(0, Ordering::Relaxed);
+        if !is_restore && APPLY_SLOW < begun.elapsed() {
+            count(&self.applies_slow);
+        }
+        done
     }
 
     /// Publishes the gauges. Only the driver calls this.
@@ -240,6 +284,17 @@ impl Counters {
             turn_max: Duration::from_micros(load(&self.turn_micros_max)),
             reads_failed: load(&self.reads_failed),
             syncs: self.syncs.read(),
+            checkpoints: self.checkpoints.read(),
+            checkpoint_commits: self.checkpoint_commits.read(),
+            download_syncs: self.download_syncs.read(),
+            log_bytes: load(&self.log_bytes),
+            heartbeats_late: load(&self.heartbeats_late),
+            applies_slow: load(&self.applies_slow),
+            reads_slow: load(&self.reads_slow),
+            restores_running: load(&self.restores_running),
+            promotions: load(&self.promotions),
+            promotions_early: load(&self.promotions_early),
+            promotions_rejected: load(&self.promotions_rejected),
             peers,
         }
     }
@@ -251,6 +306,8 @@ pub(crate) struct PeerCounters {
     sent_bytes: AtomicU64,
     received_bytes: AtomicU64,
     dropped: AtomicU64,
+    disconnects: AtomicU64,
+    malformed: AtomicU64,
     /// The peer's match index, or [`NOT_LEADING`] if this member is not the leader.
     match_index: AtomicU64,
     round_trips: DurationHistogram,
@@ -265,6 +322,8 @@ impl Default for PeerCounters {
             sent_bytes: AtomicU64::new(0),
             received_bytes: AtomicU64::new(0),
             dropped: AtomicU64::new(0),
+            disconnects: AtomicU64::new(0),
+            malformed: AtomicU64::new(0),
             match_index: AtomicU64::new(NOT_LEADING),
             round_trips: DurationHistogram::new(&ROUND_TRIP_BOUNDS),
         }
@@ -284,6 +343,14 @@ impl PeerCounters {
         count(&self.dropped);
     }
 
+    pub(crate) fn on_disconnected(&self) {
+        count(&self.disconnects);
+    }
+
+    pub(crate) fn on_malformed(&self) {
+        count(&self.malformed);
+    }
+
     pub(crate) fn on_round_trip(&self, time: Duration) {
         self.round_trips.add(time);
     }
@@ -300,6 +367,8 @@ impl PeerCounters {
             sent_bytes: self.sent_bytes.load(Ordering::Relaxed),
             received_bytes: self.received_bytes.load(Ordering::Relaxed),
             dropped: self.dropped.load(Ordering::Relaxed),
+            disconnects: self.disconnects.load(Ordering::Relaxed),
+            malformed: self.malformed.load(Ordering::Relaxed),
             match_index: (match_index != NOT_LEADING).then_some(match_index),
             round_trips: self.round_trips.read(),
         }
@@ -367,6 +436,17 @@ impl DurationHistogram {
         assert!(bounds.is_sorted(), "the bounds must be in ascending order");
         let counts = (0..=bounds.len()).map(|_| AtomicU64::new(0)).collect();
         Self { bounds, counts, nanos: AtomicU64::new(0) }
+    }
+
+    /// Returns bounds that begin at `first_micros` microseconds and double each time.
+    #[must_use]
+    pub const fn doubling<const N: usize>(first_micros: u64) -> [Duration; N] {
+        let (mut bounds, mut index) = ([Duration::ZERO; N], 0);
+        while index < N {
+            bounds[index] = Duration::from_micros(first_micros << index);
+            index += 1;
+        }
+        bounds
     }
 
     /// Records one duration.

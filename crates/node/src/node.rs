@@ -18,6 +18,7 @@ use crate::config::NodeConfig;
 use crate::driver;
 use crate::driver::inbox::{Consistency, Event, Inbox};
 use crate::driver::replies::{Outbox, new_query};
+use crate::driver::timeline::Stages;
 use crate::error::{Error, Halted, LeadershipTransferError, StartError};
 use crate::membership::MemberMetadata;
 use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeReply};
@@ -136,13 +137,24 @@ where
     /// A rejected command is never applied. After [`Error::Stopped`] or [`Error::Unknown`], the
     /// outcome is unknown.
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<M::Reply, Error> {
-        let command = command.into();
+        self.propose_timed(command.into(), drop).await
+    }
+
+    /// Like [`Self::propose`], but calls `report` when the call ends or its future is dropped.
+    ///
+    /// # Errors
+    /// As [`Self::propose`].
+    pub async fn propose_timed(
+        &self,
+        command: Bytes,
+        report: impl FnMut(Stages),
+    ) -> Result<M::Reply, Error> {
         if command.len() > COMMAND_BYTES_MAX {
             return Err(Error::TooLarge { bytes: command.len() });
         }
         let (waiter, reply) = oneshot::channel();
         let attempt = Attempt::new(&self.inner.counters.proposals_failed);
-        self.inner.inbox.push(Event::Propose(command, waiter));
+        let _stopwatch = self.inner.inbox.push_timed(Event::Propose(command, waiter), report);
         attempt.end(reply.await.unwrap_or(Err(Error::Stopped)))
     }
 
@@ -203,10 +215,7 @@ where
     /// # Errors
     /// Fails if too many reads are waiting, or if the node stops.
     pub async fn linearize(&self) -> Result<(), Error> {
-        let (waiter, confirmed) = oneshot::channel();
-        let attempt = Attempt::new(&self.inner.counters.reads_failed);
-        self.inner.inbox.push(Event::Read(waiter));
-        attempt.end(confirmed.await.unwrap_or(Err(Error::Stopped)))
+        self.linearize_timed(None, drop).await
     }
 
     /// Like [`Self::linearize`], but may miss commands that were answered within the last
@@ -216,9 +225,29 @@ where
     /// # Errors
     /// Fails if too many reads are waiting, or if the node stops.
     pub async fn linearize_within(&self, staleness: Duration) -> Result<(), Error> {
+        self.linearize_timed(Some(staleness), drop).await
+    }
+
+    /// Like [`Self::linearize`], or [`Self::linearize_within`] with a `staleness`. Calls `report`
+    /// when the call ends or its future is dropped.
+    ///
+    /// # Errors
+    /// As [`Self::linearize`].
+    pub async fn linearize_timed(
+        &self,
+        staleness: Option<Duration>,
+        mut report: impl FnMut(Stages),
+    ) -> Result<(), Error> {
         let (waiter, confirmed) = oneshot::channel();
         let attempt = Attempt::new(&self.inner.counters.reads_failed);
-        self.inner.inbox.push(Event::ReadWithin(staleness, waiter));
+        let event = match staleness {
+            Some(staleness) => Event::ReadWithin(staleness, waiter),
+            None => Event::Read(waiter),
+        };
+        let _stopwatch = self.inner.inbox.push_timed(event, |stages| {
+            self.inner.counters.on_read(stages.leader);
+            report(stages);
+        });
         attempt.end(confirmed.await.unwrap_or(Err(Error::Stopped)))
     }
 
@@ -432,6 +461,12 @@ where
         self.inner.inbox.push(Event::Detail(entries_max, waiter));
         let (detail, read) = detail.await.map_err(|_| Error::Stopped)?;
         tokio::task::spawn_blocking(|| detail.with_entries(read)).await.map_err(|_| Error::Stopped)
+    }
+
+    /// Requests a snapshot, without waiting for it. The request is ignored if a snapshot is being
+    /// written, or if no entry was applied since the last one.
+    pub fn take_snapshot(&self) {
+        self.inner.inbox.push(Event::TakeSnapshot);
     }
 
     /// Returns the segments of the newest checkpoint, for example to copy them into a backup.

@@ -80,3 +80,6 @@ pub struct Method {
 
 /// All methods of all services here.
 pub const METHODS: &[Method] = &include!(concat!(env!("OUT_DIR"), "/methods.rs"));
+
+/// The encoded `FileDescriptorSet` of all messages and services, without comments.
+pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));

@@ -14,6 +14,7 @@ use quorate_proto::v1::{AckRequest, AckResponse, Message, TakeRequest, TakeRespo
 
 use crate::Error;
 use crate::check::{self, IN_FLIGHT_MAX, ReplyBudget};
+use crate::messages::number;
 use crate::state::State;
 
 /// A message that was delivered, but not acknowledged.
@@ -61,6 +62,7 @@ impl State {
     /// Records a delivery. Its number must be unused, and its topic must exist.
     pub(crate) fn put_in_flight(&mut self, delivery: u64, held: InFlight) {
         self.change_at(held.created, |topic, _| topic.in_flight += 1);
+        self.in_flight_bytes += number(held.message.body.len());
         self.in_flight.insert(delivery, held);
     }
 
@@ -74,7 +76,7 @@ impl State {
         let (known, unknown): (Vec<_>, _) = request.deliveries.iter().copied().partition(is_known);
         for delivery in known {
             // The request may list a delivery twice.
-            if self.in_flight.remove(&delivery).is_some() {
+            if self.remove_in_flight(delivery).is_some() {
                 self.hash.ack(delivery);
                 self.change_at(created, |topic, _| topic.in_flight -= 1);
             }
@@ -87,7 +89,7 @@ impl State {
     pub(crate) fn redeliver(&mut self, deliveries: &[u64]) -> BTreeMap<Arc<str>, usize> {
         let mut moved = BTreeMap::new();
         for delivery in deliveries {
-            let Some(held) = self.in_flight.remove(delivery) else { continue };
+            let Some(held) = self.remove_in_flight(*delivery) else { continue };
             self.change_at(held.created, |topic, hash| {
                 hash.redeliver(*delivery);
                 topic.in_flight -= 1;
@@ -96,6 +98,12 @@ impl State {
             });
         }
         moved
+    }
+
+    fn remove_in_flight(&mut self, delivery: u64) -> Option<InFlight> {
+        let held = self.in_flight.remove(&delivery)?;
+        self.in_flight_bytes -= number(held.message.body.len());
+        Some(held)
     }
 
     /// Removes the next message of a topic, if it fits into the reply.

@@ -38,6 +38,12 @@ impl Messages {
         self.bytes
     }
 
+    /// Returns the memory of the consumed messages that the first chunk still holds.
+    pub(crate) fn consumed_bytes(&self) -> u64 {
+        let last = self.chunks.front().zip(self.taken.checked_sub(1));
+        last.map_or(0, |(chunk, last)| number(chunk.ends[last] + self.taken * size_of::<usize>()))
+    }
+
     /// Appends a copy of a message.
     pub(crate) fn push(&mut self, message: &[u8]) {
         self.count += 1;

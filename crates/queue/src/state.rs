@@ -39,6 +39,10 @@ pub(crate) struct State {
     status: Status,
     /// The messages that await an acknowledgement, by delivery number.
     pub(crate) in_flight: BTreeMap<u64, InFlight>,
+    /// The size of the messages in flight.
+    pub(crate) in_flight_bytes: u64,
+    /// The sum of [`Messages::consumed_bytes`], which can differ between members.
+    consumed_bytes: u64,
     /// The number of the latest delivery, or 0 if acknowledgements were never used.
     pub(crate) last_delivery: u64,
 }
@@ -87,6 +91,8 @@ impl State {
             hash,
             status: Status::default(),
             in_flight: BTreeMap::new(),
+            in_flight_bytes: 0,
+            consumed_bytes: 0,
             last_delivery: 0,
         }
     }
@@ -114,6 +120,13 @@ impl State {
         Ok(self.topics.get(created).expect(BOTH))
     }
 
+    /// Returns the estimated memory of the topics and their messages.
+    pub(crate) fn usage(&self) -> u64 {
+        let messages = self.status.messages + number(self.in_flight.len());
+        let bodies = self.status.bytes + self.in_flight_bytes + self.consumed_bytes;
+        self.status.topics * TOPIC_BYTES + messages * MESSAGE_BYTES + bodies
+    }
+
     /// Returns the topic with a creation number.
     pub(crate) fn topic_at(&self, created: u64) -> Option<&Topic> {
         self.topics.get(&created)
@@ -124,6 +137,7 @@ impl State {
         self.status.topics += 1;
         self.status.messages += topic.length();
         self.status.bytes += topic.bytes();
+        self.consumed_bytes += topic.messages.consumed_bytes();
         self.names.insert(topic.name.clone(), topic.created);
         self.topics.insert(topic.created, topic);
     }
@@ -134,8 +148,11 @@ impl State {
         self.status.topics -= 1;
         self.status.messages -= topic.length();
         self.status.bytes -= topic.bytes();
+        self.consumed_bytes -= topic.messages.consumed_bytes();
         if topic.in_flight > 0 {
-            self.in_flight.retain(|_, held| held.created != created);
+            for (_, held) in self.in_flight.extract_if(.., |_, held| held.created == created) {
+                self.in_flight_bytes -= number(held.message.body.len());
+            }
         }
         Ok(topic)
     }
@@ -159,9 +176,11 @@ impl State {
         let topic = self.topics.get_mut(&created).expect("the topic exists");
         self.status.messages -= topic.length();
         self.status.bytes -= topic.bytes();
+        self.consumed_bytes -= topic.messages.consumed_bytes();
         let outcome = change(topic, &mut self.hash);
         self.status.messages += topic.length();
         self.status.bytes += topic.bytes();
+        self.consumed_bytes += topic.messages.consumed_bytes();
         outcome
     }
 }
@@ -220,6 +239,13 @@ impl Topic {
         self.returned.insert(message.id, message);
     }
 }
+
+/// The estimated memory of an empty topic with the longest name.
+const TOPIC_BYTES: u64 = 1024;
+
+/// The estimated memory of a delivered message without its body. Every message is charged this
+/// amount, because a full member still accepts takes.
+const MESSAGE_BYTES: u64 = 160;
 
 /// The message for a poisoned lock. It can appear only in tests, because in production a panic ends
 /// the process.

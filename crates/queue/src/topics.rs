@@ -103,6 +103,12 @@ impl Topics {
         self.shared.read().status()
     }
 
+    /// Returns the estimated memory of the topics and their messages, including those in flight.
+    #[must_use]
+    pub fn usage(&self) -> u64 {
+        self.shared.read().usage()
+    }
+
     /// Returns a snapshot that another thread can write. No messages are copied.
     #[must_use]
     pub fn snapshot(&self) -> Snapshot {

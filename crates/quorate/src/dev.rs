@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use quorate_node::{Halted, SnapshotPolicy, Timing};
-use quorate_server::{Cluster, Server, ServerConfig};
+use quorate_server::{Cluster, Scope, Server, ServerConfig};
 use tokio::task::JoinSet;
 
 use crate::settings::{
@@ -141,12 +141,16 @@ impl Dev {
 
     fn config(&self, member: &Member, all: &[Member], cluster: &Cluster) -> Result<ServerConfig> {
         Ok(ServerConfig {
+            quota_bytes: None,
+            members_in_process: all.len(),
+            slow_request_threshold: ServerConfig::SLOW_REQUEST_THRESHOLD,
+            enable_gateway: true,
             name: member.name.clone(),
             cluster: cluster.clone(),
             joins: false,
             force_new_cluster: false,
             data_dir: self.data_dir.join(&member.name),
-            client_listeners: vec![bind(member.port, all)?],
+            client_listeners: vec![(bind(member.port, all)?, Scope::All)],
             advertise_client_urls: vec![member.client_url.clone()],
             advertise_peer_urls: vec![member.peer_url.clone()],
             peer_listeners: vec![bind(member.port + 1, all)?],

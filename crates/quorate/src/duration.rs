@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Deserializer};
+
 const FORM: &str = "use a positive number and a unit, such as 500ms, 5s or 1m30s";
 
 /// The longest accepted duration. A longer one is probably a typo and could overflow a deadline.
@@ -27,7 +29,21 @@ pub(crate) fn parse_millis(text: &str) -> Result<u64, String> {
         return text.parse().map_err(|_| "the number is too large".to_owned());
     }
     let duration = with_units(text).ok_or_else(|| FORM.to_owned())?;
-    u64::try_from(duration.as_millis()).map_err(|_| FORM.to_owned())
+    // A very short duration must not become 0, which often selects a default.
+    let millis = duration.as_millis().max((!duration.is_zero()).into());
+    u64::try_from(millis).map_err(|_| FORM.to_owned())
+}
+
+/// Parses a duration like [`parse_millis`], but keeps fractions of a millisecond.
+pub(crate) fn parse_exact(text: &str) -> Result<Duration, String> {
+    with_units(text).map_or_else(|| parse_millis(text).map(Duration::from_millis), Ok)
+}
+
+/// Reads a number of milliseconds from a configuration file.
+pub(crate) fn deserialize_millis<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<Option<Duration>, D::Error> {
+    u64::deserialize(from).map(Duration::from_millis).map(Some)
 }
 
 fn is_number(text: &str) -> bool {
@@ -90,6 +106,7 @@ mod tests {
     #[test]
     fn parse_millis_does_not_check_the_range() {
         assert_eq!(parse_millis("0"), Ok(0));
+        assert_eq!(parse_millis("1ns"), Ok(1));
         assert_eq!(parse_millis("18446744073709551615"), Ok(u64::MAX));
         assert!(parse_millis("18446744073709551616").is_err());
     }

@@ -12,6 +12,7 @@ mod sim;
 mod supervisor;
 
 use std::env;
+use std::ffi::OsString;
 use std::io::{self, Write};
 use std::num::NonZero;
 use std::panic;
@@ -19,16 +20,18 @@ use std::process::{self, ExitCode};
 use std::thread::available_parallelism;
 
 use anyhow::Result;
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::runtime::{Builder, Runtime};
+
+use settings::etcd::{self, Invocation};
 
 /// A replicated store that speaks etcd's API.
 #[derive(Debug, Parser)]
 #[command(
     name = "quorate",
     version,
-    long_version = concat!(env!("CARGO_PKG_VERSION"), "\netcd Version: 3.6.4"),
+    long_version = concat!(env!("CARGO_PKG_VERSION"), "\netcd Version: 3.7.5"),
     after_help = "\
 Examples:
   quorate dev                        run a durable three-member cluster locally
@@ -63,30 +66,56 @@ fn main() -> ExitCode {
         return code;
     }
     allocator::configure();
-    let Arguments { logging, client, command } = arguments();
-    let outcome = match command {
-        Command::Dev(dev) => serve(&logging, "warn", dev.run()),
-        Command::Serve(serve_) => serve(&logging, "info", serve_.run()),
-        Command::Client(command) => {
-            let begin = || -> Result<Runtime> {
-                logging.start("warn")?;
-                Ok(Builder::new_current_thread().enable_all().build()?)
-            };
-            begin().map(|runtime| runtime.block_on(cli::run(client, command)))
+    run().unwrap_or_else(|error| {
+        if let Some(usage) = error.downcast_ref::<clap::Error>() {
+            usage.exit();
         }
-        Command::Config(config) => config.run().map(|()| ExitCode::SUCCESS),
-        Command::Sim(sim) => logging.start("warn").map(|()| sim.run()),
-    };
-    outcome.unwrap_or_else(|error| {
         // A failure to write to stderr cannot be reported.
         drop(writeln!(io::stderr().lock(), "Error: {error:#}"));
         ExitCode::FAILURE
     })
 }
 
+fn run() -> Result<ExitCode> {
+    let (line, environment) = (env::args_os().collect(), env::vars_os().collect());
+    let (line, compatibility) = match etcd::translate(line, environment, &serve_flags())? {
+        Invocation::Command(line, compatibility) => (line, compatibility),
+        Invocation::Version => {
+            let (api, own) = (quorate_server::API_VERSION, env!("CARGO_PKG_VERSION"));
+            output::print(&format!("etcd Version: {api}\nquorate Version: {own}\n"))?;
+            return Ok(ExitCode::SUCCESS);
+        }
+    };
+    let Arguments { logging, client, command } = arguments(line);
+    match command {
+        Command::Dev(dev) => {
+            logging.start("warn", &[])?;
+            serve(dev.run())
+        }
+        Command::Serve(member) => {
+            logging.start("info", &member.log_outputs)?;
+            serve(member.run(compatibility))
+        }
+        Command::Client(command) => {
+            let begin = || -> Result<Runtime> {
+                logging.start("warn", &[])?;
+                Ok(Builder::new_current_thread().enable_all().build()?)
+            };
+            begin().map(|runtime| runtime.block_on(cli::run(client, command)))
+        }
+        Command::Config(config) => config.run().map(|()| ExitCode::SUCCESS),
+        Command::Sim(sim) => logging.start("warn", &[]).map(|()| sim.run()),
+    }
+}
+
+/// Returns a command with all flags that `serve` accepts.
+fn serve_flags() -> clap::Command {
+    output::Logging::augment_args(serve::Serve::augment_args(clap::Command::new("serve")))
+}
+
 /// Reads the command line and the environment.
-fn arguments() -> Arguments {
-    let mut matches = without_empty_variables(Arguments::command()).get_matches();
+fn arguments(line: Vec<OsString>) -> Arguments {
+    let mut matches = without_empty_variables(Arguments::command()).get_matches_from(line);
     Arguments::from_arg_matches_mut(&mut matches)
         .unwrap_or_else(|error| error.format(&mut Arguments::command()).exit())
 }
@@ -105,12 +134,7 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
 /// Runs a server command. The Tokio runtime that serves clients gets one thread per two cores,
 /// which leaves the other cores to the member's own threads. On two cores, a second runtime thread
 /// lowers performance.
-fn serve(
-    logging: &output::Logging,
-    level: &str,
-    command: impl Future<Output = Result<()>>,
-) -> Result<ExitCode> {
-    logging.start(level)?;
+fn serve(command: impl Future<Output = Result<()>>) -> Result<ExitCode> {
     abort_on_panic();
     // Each connection needs a file descriptor, and the soft limit is usually far below the hard
     // one.

@@ -6,9 +6,10 @@ use std::path::PathBuf;
 use anyhow::{Result, bail};
 use clap::Args;
 use quorate_node::Halted;
-use quorate_server::Server;
+use quorate_server::{API_VERSION, Server};
 
 use crate::settings::Settings;
+use crate::settings::etcd::Compatibility;
 use crate::supervisor;
 
 /// Run one member of a cluster.
@@ -38,6 +39,9 @@ Examples:
   With a cluster file that all hosts share (docs/configuration.md):
     quorate serve --config cluster.toml --member n1
 
+  In place of etcd, with its flags, its ETCD_* variables or its YAML file (docs/configuration.md):
+    quorate --config-file etcd.conf.yml
+
 Exit status: 0 after a shutdown by signal or a removal from the cluster, 1 if the member fails or
 was removed before it started, 2 for a usage error.")]
 pub(crate) struct Serve {
@@ -50,18 +54,27 @@ pub(crate) struct Serve {
     #[arg(long, value_name = "NAME|INDEX", env = "QUORATE_MEMBER", requires = "config")]
     member: Option<String>,
 
+    /// Log destinations, comma-separated: stderr, stdout or files [default: stderr]
+    #[arg(long, value_name = "OUTPUTS", env = "QUORATE_LOG_OUTPUTS", value_delimiter = ',')]
+    pub(crate) log_outputs: Vec<String>,
+
     #[command(flatten)]
     settings: Settings,
 }
 
 impl Serve {
     /// Runs the member until a shutdown signal arrives.
-    pub(crate) async fn run(self) -> Result<()> {
+    pub(crate) async fn run(self, compatibility: Compatibility) -> Result<()> {
+        let Compatibility { has_etcd_defaults, warnings } = compatibility;
+        for warning in warnings {
+            tracing::warn!("{warning}");
+        }
         let member = self.member.as_deref();
         let settings = match &self.config {
             Some(path) => self.settings.or_file(path, member)?,
             None => self.settings,
         };
+        let settings = if has_etcd_defaults { settings.with_etcd_defaults() } else { settings };
         let config = settings.plan()?.bind()?;
         if config.force_new_cluster {
             tracing::warn!(
@@ -78,6 +91,10 @@ impl Serve {
         let ready = async {
             if server.ready().await {
                 was_ready.set(true);
+                if has_etcd_defaults {
+                    // Some launchers of etcd wait for this text.
+                    tracing::info!("enabled capabilities for version {API_VERSION}");
+                }
                 tracing::info!(urls, "ready to serve client requests");
                 supervisor::notify("READY=1");
             }

@@ -127,6 +127,7 @@ pub use membership::{CONTEXT_BYTES_MAX, Members};
 pub use message::{
     Append, Body, ConnectionClass, PeerMessage, Proposals, RejectReason, SnapshotChunk,
 };
+pub use proposals::progress::RequestProgress;
 pub use replica::Replica;
 pub use replica::apply_job::{ApplyDone, ApplyJob};
 pub use replica::pull::{AppendJob, AppendRead, Pulled};

@@ -26,8 +26,12 @@ mod tasks;
 pub use http::WebAccess;
 pub use initial_cluster::{Cluster, ClusterError, InitialMember, check_url};
 pub use net::http_client::{FetchError, fetch};
+pub use net::listen::Scope;
 pub use server::{Server, ServerConfig, ServerError};
 pub use tasks::compaction::AutoCompaction;
 
 /// The supported version of etcd's API. Clients parse it, so it has only digits and dots.
-pub const API_VERSION: &str = "3.6.4";
+pub const API_VERSION: &str = "3.7.5";
+
+/// [`API_VERSION`] with patch level 0, which etcd reports as its cluster and storage version.
+const CLUSTER_VERSION: &str = "3.7.0";

@@ -5,6 +5,7 @@
 //! reads run on a blocking thread. They use an immutable view of the store, so they do not delay
 //! writes.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use quorate_proto::etcdserverpb::{
     TxnRequest, TxnResponse,
 };
 use quorate_replica::EnqueueError;
-use quorate_replica::sessions::{RequestHeader, SessionError, Sessions};
+use quorate_replica::sessions::{RequestHeader, SessionError};
 use quorate_store::{Error, Reader};
 use tokio::sync::{Semaphore, SetOnce, watch};
 use tokio::task::spawn_blocking;
@@ -28,17 +29,23 @@ use crate::coordination::waiters::Waiters;
 use crate::coordination::watch::Watches;
 use crate::grpc::{error, session};
 use crate::metrics::calls::Calls;
+use crate::metrics::operations::Operations;
+use crate::metrics::probes::Probes;
+use crate::metrics::slow::{self, Part, SlowLog, Span};
 use crate::net::budget::Budget;
-use crate::state_machine::{Attributes, Encode, Reply, ServerState};
+use crate::state_machine::quota::{MeasuredState, Quota};
+use crate::state_machine::{Attributes, Encode, Reply};
+use crate::tasks;
 
 /// The local member, shared by all request handlers.
 #[derive(Debug)]
 pub(crate) struct Member {
-    pub(crate) node: Node<Sessions<ServerState>>,
+    pub(crate) node: Node<MeasuredState>,
+    pub(crate) quota: Arc<Quota>,
     pub(crate) reader: Reader,
     pub(crate) watches: Watches,
     pub(crate) lease_timers: LeaseTimers,
-    /// The channel of [`ServerState::is_freeing`].
+    /// The channel of [`crate::state_machine::ServerState::is_freeing`].
     pub(crate) is_freeing: watch::Receiver<bool>,
     pub(crate) topics: quorate_queue::Reader,
     /// The requests that are blocked on empty topics.
@@ -62,6 +69,9 @@ pub(crate) struct Member {
     pub(crate) caught_up: SetOnce<()>,
     /// The gRPC metrics.
     pub(crate) calls: Calls,
+    pub(crate) operations: Arc<Operations>,
+    pub(crate) probes: Probes,
+    pub(crate) slow_log: Arc<SlowLog>,
 }
 
 /// An error from a proposal or a read, shared by the gRPC and HTTP APIs.
@@ -75,6 +85,8 @@ pub(crate) enum RequestError {
     Node(NodeError),
     /// The client's session rejected the request.
     Session(SessionError),
+    /// An alarm rejected the request. If a session saved this reply, every retry receives it.
+    NoSpace { is_saved: bool },
 }
 
 impl From<RequestError> for Status {
@@ -84,6 +96,10 @@ impl From<RequestError> for Status {
             RequestError::TimedOut => error::timed_out(),
             RequestError::Node(error) => error::of_node(error),
             RequestError::Session(error) => session::status(error),
+            RequestError::NoSpace { is_saved: false } => error::quota_exceeded(),
+            RequestError::NoSpace { is_saved: true } => {
+                session::mark_saved(error::quota_exceeded())
+            }
         }
     }
 }
@@ -99,12 +115,12 @@ impl Member {
         }
     }
 
-    /// Returns one alarm for each member that is known to have a full disk. An alarm clears
-    /// automatically once space is available.
+    /// Returns one alarm for each member that has a replicated alarm or a full disk.
     pub(crate) fn alarms(&self) -> Vec<AlarmMember> {
-        let full = self.node.members_without_space().into_iter();
+        let mut full: BTreeSet<_> = self.quota.alarms().iter().map(|(id, _)| id).collect();
+        full.extend(self.node.members_without_space().iter().map(|id| id.value()));
         let alarm = AlarmType::Nospace.into();
-        full.map(|id| AlarmMember { member_id: id.value(), alarm }).collect()
+        full.into_iter().map(|member_id| AlarmMember { member_id, alarm }).collect()
     }
 
     /// Fills in the cluster id, member id and term of a header, keeping its revision.
@@ -146,7 +162,7 @@ impl Member {
     ) -> Result<quorate_store::Reply, Status> {
         match self.propose(head, &command).await? {
             Reply::Store(reply) => Ok(reply),
-            Reply::Queue(_) | Reply::Published => Err(error::mismatch()),
+            Reply::Queue(_) | Reply::Published | Reply::NoSpace => Err(error::mismatch()),
         }
     }
 
@@ -174,10 +190,16 @@ impl Member {
         if command.encoded_len() - 1 > self.request_bytes_max {
             return Err(RequestError::TooLarge);
         }
-        let proposed = self.node.propose(session::command(head, command));
+        command.record_keys();
+        let proposed = async {
+            let _reserved = tasks::quota::admit(self, command.growth(), head.is_some()).await?;
+            let command = session::command(head, command);
+            self.node.propose_timed(command, slow::record_stages).await.map_err(RequestError::Node)
+        };
         match timeout(self.request_timeout, proposed).await {
+            Ok(Ok(Ok(Reply::NoSpace))) => Err(RequestError::NoSpace { is_saved: head.is_some() }),
             Ok(Ok(reply)) => reply.map_err(RequestError::Session),
-            Ok(Err(error)) => Err(RequestError::Node(error)),
+            Ok(Err(error)) => Err(error),
             Err(_) => Err(RequestError::TimedOut),
         }
     }
@@ -190,25 +212,22 @@ impl Member {
         is_serializable: bool,
     ) -> Result<(), Status> {
         match (staleness, is_serializable) {
-            (Some(staleness), _) => self.linearize_within(staleness).await,
             (None, true) => self.catch_up().await,
-            (None, false) => Ok(self.linearize().await?),
+            (Some(_), _) | (None, false) => Ok(self.confirm(staleness).await?),
         }
     }
 
-    async fn linearize_within(&self, staleness: Duration) -> Result<(), Status> {
-        match timeout(self.request_timeout, self.node.linearize_within(staleness)).await {
-            Ok(confirmed) => confirmed.map_err(error::of_node),
-            Err(_) => Err(error::timed_out()),
+    async fn confirm(&self, staleness: Option<Duration>) -> Result<(), RequestError> {
+        let confirmed = self.node.linearize_timed(staleness, slow::record_stages);
+        match timeout(self.request_timeout, confirmed).await {
+            Ok(confirmed) => confirmed.map_err(RequestError::Node),
+            Err(_) => Err(RequestError::TimedOut),
         }
     }
 
     /// Waits until a read of the local state is linearizable.
     pub(crate) async fn linearize(&self) -> Result<(), RequestError> {
-        match timeout(self.request_timeout, self.node.linearize()).await {
-            Ok(confirmed) => confirmed.map_err(RequestError::Node),
-            Err(_) => Err(RequestError::TimedOut),
-        }
+        self.confirm(None).await
     }
 
     /// Waits until the local state is at least as new as before the last restart. Otherwise, reads
@@ -220,6 +239,7 @@ impl Member {
         if self.caught_up.get().is_some() {
             return Ok(());
         }
+        let _span = Span::of(Part::Leader);
         match timeout(self.request_timeout, self.caught_up.wait()).await {
             Ok(()) => Ok(()),
             Err(_) => Err(error::timed_out()),
@@ -247,11 +267,16 @@ impl Member {
         reader: &Reader,
         request: RangeRequest,
     ) -> Result<Result<RangeResponse, Error>, RequestError> {
-        if reader.is_short(&request) {
-            return Ok(reader.range(&request));
-        }
-        let reader = reader.clone();
-        self.run_long(move || reader.range(&request)).await
+        slow::record_key(&request.key, &request.range_end);
+        let span = Span::of(Part::Apply);
+        let response = if reader.is_short(&request) {
+            reader.range(&request)
+        } else {
+            let reader = reader.clone();
+            self.run_long(move || reader.range(&request)).await?
+        };
+        self.operations.ranges[usize::from(response.is_ok())].add(span.elapsed());
+        Ok(response)
     }
 
     /// Executes a read-only transaction.
@@ -259,6 +284,7 @@ impl Member {
         &self,
         request: TxnRequest,
     ) -> Result<Result<TxnResponse, Error>, RequestError> {
+        let _span = Span::of(Part::Apply);
         if self.reader.is_short_txn(&request) {
             return Ok(self.reader.txn(&request));
         }

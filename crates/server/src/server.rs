@@ -13,7 +13,7 @@ use quorate_node::{
 use quorate_proto::etcdserverpb::Member as MemberRecord;
 use quorate_queue::Topics;
 use quorate_raft::{NodeId, TransferError};
-use quorate_replica::sessions::{Sessions, plain};
+use quorate_replica::sessions::plain;
 use quorate_store::Store;
 use quorate_store::check::Limits;
 use tokio::net::TcpListener;
@@ -31,8 +31,12 @@ use crate::http::WebAccess;
 use crate::initial_cluster::{Cluster, InitialMember};
 use crate::member::{LongReads, Member};
 use crate::metrics::calls::Calls;
-use crate::net::listen;
+use crate::metrics::probes::Probes;
+use crate::metrics::slow::SlowLog;
+use crate::net::listen::{self, Scope};
 use crate::net::router::{self, Router};
+use crate::state_machine::memory::Memory;
+use crate::state_machine::quota::MeasuredState;
 use crate::state_machine::{Attributes, ServerState, publish};
 use crate::tasks::compaction::{self, AutoCompaction};
 
@@ -55,8 +59,8 @@ pub struct ServerConfig {
     pub force_new_cluster: bool,
     /// The data directory, which is created if missing.
     pub data_dir: PathBuf,
-    /// The listeners for client connections.
-    pub client_listeners: Vec<StdListener>,
+    /// The listeners for client connections, and the requests that each serves.
+    pub client_listeners: Vec<(StdListener, Scope)>,
     /// The URLs advertised to clients.
     pub advertise_client_urls: Vec<String>,
     /// The listeners for peer connections.
@@ -81,9 +85,19 @@ pub struct ServerConfig {
     pub watch_progress_interval: Duration,
     /// The allowed origins and host names for browser requests.
     pub web_access: WebAccess,
+    /// The storage quota. `None` derives it from the memory limit, and `u64::MAX` disables it.
+    pub quota_bytes: Option<u64>,
+    /// The number of members that share the memory limit of this process.
+    pub members_in_process: usize,
+    /// The duration above which a unary request is logged as slow.
+    pub slow_request_threshold: Duration,
+    /// True to serve etcd's JSON gateway under `/v3`.
+    pub enable_gateway: bool,
 }
 
 impl ServerConfig {
+    /// The default threshold for slow requests, as in etcd.
+    pub const SLOW_REQUEST_THRESHOLD: Duration = Duration::from_millis(300);
     /// The default interval between progress notifications, as in etcd.
     pub const WATCH_PROGRESS_INTERVAL: Duration = Duration::from_mins(10);
     /// The default request timeout, which allows for an election with the default Raft timeouts.
@@ -113,6 +127,9 @@ pub enum ServerError {
         /// The names in the initial cluster.
         known: String,
     },
+    /// The variable for the memory limit is invalid.
+    #[error("QUORATE_MEMORY_LIMIT: '{0}' is invalid; use a number of bytes, at least 134217728")]
+    MemoryLimit(String),
     /// A listener cannot be used.
     #[error("the client URL cannot be served: {0}")]
     Listen(#[from] std::io::Error),
@@ -146,13 +163,14 @@ impl Server {
     }
 
     async fn open(config: ServerConfig) -> Result<Self, ServerError> {
+        let memory = Memory::detect(&config)?;
         let Identity { cluster, member: id, founds, joined } = Identity::find(&config).await?;
         let members = config.cluster.members.iter();
         let others = members.filter(|other| other.name != config.name && other.id != id.value());
         let peers = others
             .map(|other| Peer { id: NodeId::new(other.id), urls: other.peer_urls.clone() })
             .collect();
-        let store = Store::new();
+        let store = Store::new().with_watch_limits(memory.watch_limits());
         let lessor = store.lessor(config.timing.election_timeout);
         let reader = store.reader().with_read_bytes_max(config.range_bytes_max);
         let attributes = Attributes::default();
@@ -174,16 +192,20 @@ impl Server {
             snapshots: config.snapshots,
             lease: config.lease,
             names: names.clone(),
+            buffer_bytes_max: memory.node_buffers(),
         };
         let machine = ServerState::new(store, topics, attributes.clone());
+        let operations = machine.operations();
         let (applied, is_freeing) = (machine.applied(), machine.is_freeing());
-        let node = Node::start(node, Sessions::new(machine)).await?;
+        let (machine, quota) = MeasuredState::new(machine, memory.quota(config.quota_bytes));
+        let node = Node::start(node, machine).await?;
         let (cluster, id) = (node.cluster(), id.value());
         let mut tasks = JoinSet::new();
         tasks.spawn(watch::dispatch(reader.clone(), applied));
         let lease_timers = LeaseTimers::start(node.clone(), lessor, &mut tasks);
         let member = Arc::new(Member {
             node,
+            quota,
             reader,
             watches: Watches::new(config.watch_progress_interval),
             lease_timers,
@@ -200,9 +222,12 @@ impl Server {
             request_bytes_max: config.request_bytes_max,
             limits: Limits { txn_ops_max: config.txn_ops_max },
             long_reads: LongReads::new(),
-            budget: router::budget(config.request_bytes_max, config.range_bytes_max),
+            budget: router::budget(config.request_bytes_max, config.range_bytes_max, memory),
             caught_up: SetOnce::new(),
             calls: Calls::new(),
+            operations,
+            probes: Probes::default(),
+            slow_log: SlowLog::new(config.slow_request_threshold),
         });
         let mut access = config.web_access;
         for url in &config.advertise_client_urls {
@@ -216,6 +241,7 @@ impl Server {
         };
         tasks.spawn(publish_attributes(member.clone(), record));
         tasks.spawn(crate::tasks::redelivery::run(member.clone()));
+        tasks.spawn(crate::tasks::quota::run(member.clone()));
         if let Some(mode) = config.auto_compaction {
             tasks.spawn(compaction::run(member.clone(), mode));
         }
@@ -229,10 +255,10 @@ impl Server {
             node.stopped().await;
             reporter.set_service_status("", ServingStatus::NotServing).await;
         });
-        let router = Router::new(&member, health, access);
-        for listener in config.client_listeners {
+        let router = Router::new(&member, health, access, config.enable_gateway);
+        for (listener, scope) in config.client_listeners {
             listener.set_nonblocking(true)?;
-            tasks.spawn(listen::serve(TcpListener::from_std(listener)?, router.clone()));
+            tasks.spawn(listen::serve(TcpListener::from_std(listener)?, scope, router.clone()));
         }
         Ok(Self { member, tasks, stop_step_timeout: config.timing.election_timeout_max })
     }
@@ -380,14 +406,13 @@ async fn publish_attributes(member: Arc<Member>, record: MemberRecord) {
         let known = member.attributes.read().unwrap_or_else(PoisonError::into_inner);
         known.get(&record.id) == Some(&record)
     };
-    if known {
-        return;
-    }
-    while let Err(error) = member.node.propose(plain(publish(&record))).await {
+    while !known && let Err(error) = member.node.propose(plain(publish(&record))).await {
         tracing::warn!(%error, "failed to publish this member's client URLs");
         if error == NodeError::Stopped {
             return;
         }
         tokio::time::sleep(PUBLISH_RETRY_INTERVAL).await;
     }
+    // Some launchers of etcd wait for the first word.
+    tracing::info!("published this member's client URLs");
 }

@@ -104,7 +104,7 @@ impl StateHash {
 /// Returns a hash of the history from the compacted revision to `revision`. A `revision` of 0 or
 /// less means the current revision.
 ///
-/// Operators compare this hash between members that have the same compacted revision. It covers
+/// The simulator compares this hash between stores with the same compacted revision. It covers
 /// only readable versions, in key order, so the progress of physical compaction has no effect.
 pub(crate) fn content_hash(context: &ReadContext<'_>, revision: i64) -> Result<u32, Error> {
     let revision = context.status.revision_to_read(revision)?;

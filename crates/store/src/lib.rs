@@ -45,10 +45,17 @@ mod watch;
 pub use error::{Code, Error};
 pub use lease::{LEASE_TTL_MAX, LeaseStatus, Lessor};
 pub use mvcc::Status;
+pub use mvcc::activity::{Activity, Counter};
+pub use mvcc::records::Record;
+pub use mvcc::usage::Usage;
 pub use ops::budget::CommandLimits;
+pub use ops::cursor::RangeCursor;
+pub use ops::range::has_filter;
 pub use ops::txn::is_read_only;
 pub use ops::{Command, Reply, ReplyMode, is_short, tag_of_0_1};
-pub use snapshot::{Batch, Decoder, Loaded, RestoreError, Segment, Snapshot, load};
+pub use snapshot::{
+    Batch, Decoder, Import, ImportError, Loaded, RestoreError, Segment, Snapshot, load,
+};
 pub use store::{AdvanceError, Store};
 pub use view::{Reader, View};
 pub use watch::{

@@ -119,6 +119,15 @@ impl Store {
         self.shared.read().status
     }
 
+    /// Returns the estimated memory of the keys, their history and the leases.
+    ///
+    /// The estimate omits tombstones, so a delete never raises it. Until its compaction, each
+    /// tombstone follows a version that is counted.
+    pub fn usage(&self) -> u64 {
+        let versions = self.shared.read();
+        versions.status.usage.values + versions.leases.table.usage()
+    }
+
     /// Creates a snapshot without copying keys, for another thread to write. Like any
     /// [`View`](crate::View), it delays physical compaction until it is dropped.
     pub fn snapshot(&self) -> Snapshot {
@@ -218,6 +227,7 @@ impl Store {
         let mut change = Change::new(versions.status, &mut self.hash, None);
         let response = put(&mut versions, &mut change, request, reply_mode);
         change.publish(&mut versions);
+        self.shared.activity.on_put(request);
         Ok(response)
     }
 

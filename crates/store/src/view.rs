@@ -6,11 +6,12 @@ use bytes::Bytes;
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 
 use crate::hash::content_hash;
+use crate::mvcc::records::{self, Record};
 use crate::mvcc::{Pin, ReadContext, Shared, Status, Versions};
 use crate::ops::budget::Budget;
 use crate::ops::range::{get, is_get, range, sorts_values};
 use crate::ops::txn;
-use crate::{Error, LeaseStatus, Snapshot, WatchStatus, WatchStream, watch};
+use crate::{Activity, Error, LeaseStatus, Snapshot, WatchStatus, WatchStream, watch};
 
 /// A handle that reads a store from any thread while commands are applied.
 #[derive(Clone, Debug)]
@@ -44,6 +45,7 @@ impl Reader {
         if !is_get(request) {
             return self.view().range(request);
         }
+        self.shared.activity.ranges.add(1);
         // A single key is read without releasing the lock, so no view is needed to pin the
         // revision.
         let versions = self.shared.read();
@@ -119,6 +121,16 @@ impl Reader {
         self.shared.read().leases.status()
     }
 
+    /// Returns the counters of the executed operations.
+    pub fn activity(&self) -> &Activity {
+        &self.shared.activity
+    }
+
+    /// Returns the number of open views.
+    pub fn open_views(&self) -> usize {
+        self.shared.open_views()
+    }
+
     /// Returns the current revision.
     pub fn revision(&self) -> i64 {
         self.status().revision
@@ -181,6 +193,21 @@ impl View {
     /// Fails if the revision is outside the view's history.
     pub fn content_hash(&self, revision: i64) -> Result<u32, Error> {
         content_hash(&self.context(), revision)
+    }
+
+    /// Returns all readable versions in revision order. This reads all keys several times, and
+    /// needs a few bytes of memory for each version.
+    pub fn records(&self) -> impl Iterator<Item = Record> {
+        records::all(self.context())
+    }
+
+    /// Returns the [records](Self::records) that etcd's `HashKV` covers at `revision`, where 0 or
+    /// less means the view's revision.
+    ///
+    /// # Errors
+    /// Fails if the revision is outside the view's history.
+    pub fn hashed_records(&self, revision: i64) -> Result<impl Iterator<Item = Record>, Error> {
+        Ok(records::hashed(self.context(), self.status.revision_to_read(revision)?))
     }
 
     /// Returns the pinned revision.

@@ -25,8 +25,21 @@ impl Client {
     /// See [`Error`]. If the [outcome is unknown](Error::is_outcome_unknown), an unused lease may
     /// exist until it expires.
     pub async fn lease_grant(&self, ttl: i64) -> Result<LeaseGrantResponse, Error> {
+        self.lease_grant_with_id(0, ttl).await
+    }
+
+    /// Like [`Self::lease_grant`], but with a chosen id. If `id` is 0, the server chooses one.
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`]. If the lease already exists, the code is `FailedPrecondition`.
+    pub async fn lease_grant_with_id(
+        &self,
+        id: i64,
+        ttl: i64,
+    ) -> Result<LeaseGrantResponse, Error> {
         retry::run(&self.pool, Kind::Write, |channel, header| async move {
-            leases(channel).lease_grant(header.request(LeaseGrantRequest { ttl, id: 0 })).await
+            leases(channel).lease_grant(header.request(LeaseGrantRequest { ttl, id })).await
         })
         .await
     }

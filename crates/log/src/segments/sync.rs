@@ -41,6 +41,16 @@ impl<D: Disk> SyncJob<D> {
         self.sequence
     }
 
+    /// Returns the size of the records in the batch.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        let bytes = |pending: &Pending| match pending {
+            Pending::Segment(_) => 0,
+            Pending::Record { header, .. } => header.bytes(),
+        };
+        self.pending.iter().map(bytes).sum()
+    }
+
     /// Writes and syncs the batch, then removes compacted segments. Blocks on disk I/O.
     ///
     /// # Errors

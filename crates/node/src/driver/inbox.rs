@@ -2,7 +2,7 @@
 
 use std::any::Any;
 use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_log::{ReadJob, RealDisk, SyncFailure, Synced};
@@ -14,6 +14,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::pending::TransferWaiter;
 use super::replies::{Query, ReadWaiter, ReplyWaiter};
+use super::timeline::{RoundTimelines, Stages, Stopwatch, Timeline};
 use crate::error::Halted;
 use crate::membership::change::{Change, ChangeWaiter};
 use crate::status::NodeDetail;
@@ -63,6 +64,8 @@ pub(crate) enum Event<M: StateMachine> {
     Panicked(Box<dyn Any + Send>),
     /// A client requests the segments of the newest checkpoint.
     Segments(oneshot::Sender<Segments<RealDisk>>),
+    /// The application requests a snapshot.
+    TakeSnapshot,
     /// The application requests a shutdown.
     Stop,
 }
@@ -92,25 +95,49 @@ pub(crate) enum Consistency {
 pub(crate) struct Inbox<M: StateMachine> {
     /// `None` after the driver has exited. Later events are dropped, which closes their reply
     /// channels.
-    events: Mutex<Option<Vec<Event<M>>>>,
+    events: Mutex<Option<(Vec<Event<M>>, RoundTimelines)>>,
     wake: Notify,
 }
 
 impl<M: StateMachine> Inbox<M> {
     pub(crate) fn new() -> Self {
-        Self { events: Mutex::new(Some(Vec::new())), wake: Notify::new() }
+        Self { events: Mutex::new(Some(Default::default())), wake: Notify::new() }
     }
 
     /// Adds an event.
     pub(crate) fn push(&self, event: Event<M>) {
+        self.push_with(event, |_| ());
+    }
+
+    /// Adds a proposal or a read. Dropping the result passes the request's stages to `report`.
+    pub(crate) fn push_timed<F: FnMut(Stages)>(
+        &self,
+        event: Event<M>,
+        report: F,
+    ) -> Option<Stopwatch<F>> {
+        let (begun, is_write) = (Instant::now(), matches!(event, Event::Propose(..)));
+        self.push_with(event, |timelines| {
+            let shared = if is_write { &mut timelines.writes } else { &mut timelines.reads };
+            let timeline = shared.get_or_insert_with(|| Timeline::new(begun)).clone();
+            Stopwatch { begun, timeline, report }
+        })
+    }
+
+    fn push_with<T>(
+        &self,
+        event: Event<M>,
+        join: impl FnOnce(&mut RoundTimelines) -> T,
+    ) -> Option<T> {
         let mut queue = self.events.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(events) = queue.as_mut() else { return };
+        let (events, timelines) = queue.as_mut()?;
         let first = events.is_empty();
         events.push(event);
+        let joined = join(timelines);
         drop(queue);
         if first {
             self.wake.notify_one();
         }
+        Some(joined)
     }
 
     /// Wakes the driver for a round without an event.
@@ -123,18 +150,18 @@ impl<M: StateMachine> Inbox<M> {
         self.wake.notified().await;
     }
 
-    /// Swaps the queued events with `into`, which must be empty.
-    pub(crate) fn take(&self, into: &mut Vec<Event<M>>) {
+    /// Swaps the queued events with `into`, which must be empty. Returns their timelines.
+    pub(crate) fn take(&self, into: &mut Vec<Event<M>>) -> RoundTimelines {
         debug_assert!(into.is_empty(), "the previous batch was processed");
         let mut queue = self.events.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(events) = queue.as_mut() {
-            std::mem::swap(events, into);
-        }
+        let Some((events, timelines)) = queue.as_mut() else { return RoundTimelines::default() };
+        std::mem::swap(events, into);
+        std::mem::take(timelines)
     }
 
     /// Closes the queue and returns the remaining events.
     pub(crate) fn close(&self) -> Vec<Event<M>> {
         let mut queue = self.events.lock().unwrap_or_else(PoisonError::into_inner);
-        queue.take().unwrap_or_default()
+        queue.take().unwrap_or_default().0
     }
 }

@@ -67,10 +67,11 @@ fn run_sync_job<M: Machine>(
 ) -> Result<Synced<RealDisk>, SyncFailure<RealDisk>> {
     let mut is_logged = false;
     loop {
-        let begun = Instant::now();
+        let (begun, bytes) = (Instant::now(), job.bytes());
         match job.run() {
             Ok(synced) => {
                 counters.syncs.add(begun.elapsed());
+                counters.log_bytes.fetch_add(bytes, Ordering::Relaxed);
                 if is_logged {
                     tracing::info!("the disk has space again");
                 }
@@ -110,11 +111,15 @@ pub(crate) struct Workers<M: Machine> {
 
 impl<M: Machine> Workers<M> {
     /// Starts the threads. They exit when this handle is dropped.
-    pub(crate) fn start(inbox: &Arc<Inbox<M>>) -> io::Result<Self> {
+    pub(crate) fn start(inbox: &Arc<Inbox<M>>, counters: &Arc<Counters>) -> io::Result<Self> {
         let is_stopping = Arc::<AtomicBool>::default();
-        let flag = is_stopping.clone();
-        let snapshot = move |job| Event::SnapshotDone(Box::new(run_snapshot_job(job, &flag)));
-        let apply = |job: ApplyJob<_, M>| Event::Applied(Box::new(job.run()));
+        let (flag, shared) = (is_stopping.clone(), counters.clone());
+        let snapshot =
+            move |job| Event::SnapshotDone(Box::new(run_snapshot_job(job, &flag, &shared)));
+        let shared = counters.clone();
+        let apply = move |job: ApplyJob<_, M>| {
+            Event::Applied(Box::new(shared.measure_apply(job.is_restore(), || job.run())))
+        };
         let read = |job: AppendJob<_>| Event::AppendRead(Box::new(job.run()));
         Ok(Self {
             apply: spawn_worker("quorate-apply", || (), inbox, apply)?,
@@ -182,16 +187,27 @@ fn spawn_worker<M: Machine, J: Send + 'static>(
 fn run_snapshot_job(
     mut job: SnapshotJob<RealDisk>,
     is_stopping: &Arc<AtomicBool>,
+    counters: &Counters,
 ) -> SnapshotDone<RealDisk> {
     if let SnapshotJob::Write(write) = &mut job {
         let head = std::mem::replace(&mut write.head, Box::new(|_| Ok(())));
         let flag = is_stopping.clone();
         write.head = Box::new(move |out| head(&mut Interruptible { out, is_stopping: &flag }));
     }
+    let begun = Instant::now();
     loop {
+        let step_begun = Instant::now();
         match job.step() {
             ControlFlow::Continue(rest) => job = rest,
-            ControlFlow::Break(done) => return done,
+            ControlFlow::Break(done) => {
+                if let SnapshotDone::Written(Ok(_)) = done {
+                    counters.checkpoints.add(begun.elapsed());
+                    counters.checkpoint_commits.add(step_begun.elapsed());
+                } else if let SnapshotDone::Finished(Ok(_)) = done {
+                    counters.download_syncs.add(begun.elapsed());
+                }
+                return done;
+            }
         }
         if let Err(error) = check_running(is_stopping) {
             return SnapshotDone::Written(Err(error));

@@ -121,6 +121,9 @@ impl<M: Machine> Driver<M> {
         match self.begin_change(now, change, &members) {
             Ok(entry) => self.membership.waiters.push((entry, waiter)),
             Err(error) => {
+                if let Change::Promote { .. } = change {
+                    self.shared.counters.on_promotion_rejected(error.kind);
+                }
                 waiter.send(ChangeReply::Failed(error)).ok();
             }
         }
@@ -145,6 +148,9 @@ impl<M: Machine> Driver<M> {
         }
         let entry = self.replica.change_membership(now, &plan.target, contexts)?;
         logging::change(change, &self.shared.peers);
+        if let Change::Promote { .. } = change {
+            self.shared.counters.on_promotion();
+        }
         Ok(entry)
     }
 

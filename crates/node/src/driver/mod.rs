@@ -9,6 +9,7 @@ mod pending;
 pub(crate) mod replies;
 mod shutdown;
 mod start;
+pub(crate) mod timeline;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -34,6 +35,7 @@ use self::pending::{PendingRequests, PendingTransfers};
 use self::replies::{Answers, Outbox, Reader, ReplyWaiter};
 use self::shutdown::Failure;
 pub(crate) use self::start::start;
+use self::timeline::{Timeline, Timelines};
 use crate::error::{Error, Halted};
 use crate::metrics::{Counters, Gauges};
 use crate::status::{NodeDetail, SharedStatus, Space};
@@ -77,6 +79,7 @@ struct Driver<M: Machine> {
     /// The thread's processor time at the end of the previous round.
     turn_began: Duration,
     pending: PendingRequests<M>,
+    timelines: Timelines,
     transfers: PendingTransfers,
     peers: Vec<NodeId>,
     sync_in_flight: bool,
@@ -146,10 +149,12 @@ impl<M: Machine> Driver<M> {
     /// Handles the queued events and executes their effects.
     fn round(&mut self) -> Result<NextRound, Failure> {
         let mut events = std::mem::take(&mut self.events);
-        self.shared.inbox.take(&mut events);
+        let timelines = self.shared.inbox.take(&mut events);
+        let sequence = self.pending.next();
         // Read the clock only after collecting the events. Leases are measured from `now`, so `now`
         // must not precede the arrival of any event.
         let now = self.clock.now();
+        self.count_late_heartbeats(now);
         for event in events.drain(..) {
             self.handle_event(now, event)?;
         }
@@ -164,7 +169,10 @@ impl<M: Machine> Driver<M> {
             return Ok(NextRound::Never);
         }
         self.propose(now);
-        self.read(now);
+        if sequence < self.pending.next() {
+            self.timelines.writes.add(self.pending.next() - 1, timelines.writes);
+        }
+        self.read(now, timelines.reads);
         self.promote_learners(now);
         if self.replica.deadline() <= now {
             self.replica.timeout(now);
@@ -244,6 +252,7 @@ impl<M: Machine> Driver<M> {
             }
             Event::Panicked(panic) => std::panic::resume_unwind(panic),
             Event::Segments(waiter) => drop(waiter.send(self.replica.segments())),
+            Event::TakeSnapshot => self.replica.take_snapshot(),
             Event::Stop => self.stop(),
         }
         Ok(())
@@ -273,7 +282,7 @@ impl<M: Machine> Driver<M> {
     }
 
     /// Requests one read index for all reads of this round.
-    fn read(&mut self, now: Instant) {
+    fn read(&mut self, now: Instant, timeline: Option<Arc<Timeline>>) {
         if self.readers.is_empty() {
             return;
         }
@@ -284,6 +293,7 @@ impl<M: Machine> Driver<M> {
             return;
         }
         let ticket = self.replica.read(now);
+        self.timelines.reads.add(ticket.0, timeline);
         self.pending.read(ticket, std::mem::take(&mut self.readers));
     }
 
@@ -344,6 +354,9 @@ impl<M: Machine> Driver<M> {
         if let Some(through) = unanswered {
             self.pending.fail_unknown(through, &mut self.answers);
         }
+        let (began, progress) =
+            (self.clock.epoch + now.since_epoch(), self.replica.request_progress());
+        self.timelines.advance(began.into_std(), progress, self.pending.answered(), reads);
         let applied = self.replica.applied().index.value();
         let status = self.replica.status();
         if !self.stopping {
@@ -359,6 +372,14 @@ impl<M: Machine> Driver<M> {
         self.pending.answer_flushes();
         self.shared.outbox.deliver(&mut self.answers);
         Ok(if more { NextRound::Now } else { NextRound::Later })
+    }
+
+    /// Counts one late heartbeat for each peer if the leader has missed a whole interval.
+    fn count_late_heartbeats(&self, now: Instant) {
+        let raft = self.replica.raft();
+        if raft.is_leader() && raft.deadline().after(self.heartbeat_interval) < now {
+            self.shared.counters.on_late_heartbeats(self.peers.len());
+        }
     }
 
     /// Records the round-trip time of a heartbeat, including the peer's processing. A stale or

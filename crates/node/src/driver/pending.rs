@@ -42,8 +42,13 @@ impl<M: Machine> PendingRequests<M> {
     }
 
     /// Returns the sequence of the next command.
-    fn next(&self) -> u64 {
+    pub(super) fn next(&self) -> u64 {
         self.first + self.proposers.len() as u64
+    }
+
+    /// Returns the sequence up to which all commands are answered.
+    pub(super) fn answered(&self) -> u64 {
+        self.first - 1
     }
 
     /// Registers the proposers of consecutive commands, starting at sequence `first`.

@@ -17,6 +17,7 @@ use super::logging::PeerWarnings;
 use super::members::MembershipState;
 use super::pending::{PendingRequests, PendingTransfers};
 use super::replies::Answers;
+use super::timeline::Timelines;
 use super::{Clock, Driver, Machine, Shared, logging, thread_cpu_time};
 use crate::config::NodeConfig;
 use crate::error::{Halted, StartError};
@@ -96,7 +97,8 @@ impl<M: Machine> Driver<M> {
         notices.iter().for_each(|notice| logging::note(notice, &shared.peers));
         let disk = DiskThread::start(&shared.inbox, &shared.counters)
             .map_err(io("cannot start a thread"))?;
-        let workers = Workers::start(&shared.inbox).map_err(io("cannot start a thread"))?;
+        let workers =
+            Workers::start(&shared.inbox, &shared.counters).map_err(io("cannot start a thread"))?;
         let (cluster, founded) = (replica.cluster(), config.cluster);
         let member = replica.raft().id();
         let urls = config.peers.iter().flat_map(|peer| &peer.urls).chain(&config.urls);
@@ -121,6 +123,7 @@ impl<M: Machine> Driver<M> {
             clock,
             turn_began: thread_cpu_time(),
             pending: PendingRequests::new(),
+            timelines: Timelines::default(),
             transfers: PendingTransfers::default(),
             peers: Vec::new(),
             sync_in_flight: false,
@@ -186,6 +189,7 @@ fn setup(config: &NodeConfig, directory: u64) -> Setup {
         log: Options {
             ahead_bytes: 2 * RESERVE_BYTES,
             reserve_bytes: RESERVE_BYTES,
+            cache_bytes: Options::default().cache_bytes.min(config.buffer_bytes_max),
             ..Options::default()
         },
         snapshots: config.snapshots,
@@ -195,7 +199,7 @@ fn setup(config: &NodeConfig, directory: u64) -> Setup {
         force_new_cluster: config.force_new_cluster,
         incarnation: random(),
         proposals_max: PROPOSALS_MAX,
-        proposal_bytes_max: PROPOSAL_BYTES_MAX,
+        proposal_bytes_max: PROPOSAL_BYTES_MAX.min(config.buffer_bytes_max),
     }
 }
 

@@ -33,7 +33,7 @@ const REMOVED: &str = "quorate-removed";
 
 /// The version of the peer protocol. In versions 1 and 2, data directories had no ids. Release
 /// 0.1.0 uses version 1.
-const PROTOCOL_VERSION: u64 = 5;
+const PROTOCOL_VERSION: u64 = 6;
 
 /// Adds the identities of the caller and the receiver to a request.
 pub(super) fn introduce<T>(request: &mut Request<T>, local: &LocalIdentity, to: NodeId) {

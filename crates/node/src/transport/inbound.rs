@@ -146,6 +146,7 @@ async fn receive<Q: Incoming + Message, M: Machine>(
                 match request.decode(route) {
                     Ok(message) => inbox.push(Event::Message(message)),
                     Err(malformed) => {
+                        state.counters.on_malformed();
                         tracing::warn!(peer = %state.name(), %malformed, "connection ended");
                         return;
                     }

@@ -86,6 +86,7 @@ impl<M: Machine> Link<M> {
             let end = match tokio::try_join!(control.connect(), data) {
                 Ok((control, data)) => {
                     let end = self.serve_streams(control, data, &mut backoff).await;
+                    self.state.counters.on_disconnected();
                     *lock(&self.state.requests) = None;
                     end
                 }
@@ -196,6 +197,7 @@ impl<M: Machine> Link<M> {
                     match reply.decode(route) {
                         Ok(message) => self.inbox.push(Event::Message(message)),
                         Err(malformed) => {
+                            self.state.counters.on_malformed();
                             let peer = self.state.name();
                             tracing::warn!(%peer, %malformed, "connection ended");
                             return Status::invalid_argument(malformed.to_string());

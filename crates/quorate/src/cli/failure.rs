@@ -96,7 +96,7 @@ fn hint_for_rejection(code: Code, message: &str) -> Option<&'static str> {
     } else if has("request is too large") {
         Some("split it into smaller requests")
     } else if has("database space exceeded") {
-        Some("free space on the members' disks")
+        Some("delete data and run 'quorate compact', or free space on the members' disks")
     } else if has("the topic already exists") {
         Some("use it, or choose another name")
     } else if has("requested lease not found") {

@@ -10,6 +10,7 @@ mod cluster;
 mod coordination;
 mod failure;
 mod kv;
+mod mirror;
 mod options;
 mod output;
 mod queue;
@@ -72,6 +73,8 @@ pub(crate) enum ClientCommand {
     MoveLeader(move_leader::MoveLeader),
     /// Back up and restore the cluster
     Snapshot(snapshot::Snapshot),
+    /// Keep another cluster equal to a running one, and report when to switch
+    Mirror(mirror::Mirror),
 }
 
 impl ClientCommand {
@@ -97,6 +100,7 @@ impl ClientCommand {
             Self::Member(member) => member.options(),
             Self::MoveLeader(mover) => mover.options.clone(),
             Self::Snapshot(snapshot) => snapshot.options(),
+            Self::Mirror(mirror) => mirror.options.clone(),
         }
     }
 }
@@ -135,6 +139,7 @@ async fn try_run(before: ClientOptions, command: ClientCommand) -> Result<(), Fa
         ClientCommand::Member(member) => member.run(&session).await,
         ClientCommand::MoveLeader(mover) => mover.run(&session).await,
         ClientCommand::Snapshot(snapshot) => snapshot.run(&session).await,
+        ClientCommand::Mirror(mirror) => mirror.run(session).await,
     }
 }
 

@@ -121,6 +121,13 @@ mod tests {
     }
 
     #[test]
+    fn the_defaults_of_etcd_retain_all_history() {
+        let plan = |text| settings("q.toml", text, None).unwrap().with_etcd_defaults().plan();
+        assert_eq!(plan("").unwrap().auto_compaction, None);
+        assert!(plan("auto-compaction-retention = 1").unwrap().auto_compaction.is_some());
+    }
+
+    #[test]
     fn the_progress_interval_has_a_default_a_minimum_and_an_alias() {
         for (text, millis) in [
             ("", 600_000),

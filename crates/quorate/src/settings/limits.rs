@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use quorate_node::{COMMAND_BYTES_MAX, LeaseConfig, SnapshotPolicy, Timing};
+use quorate_server::ServerConfig;
 
 /// The valid range of `--election-timeout`.
 const ELECTION_TIMEOUT_MS: RangeInclusive<u64> = 10..=50_000;
@@ -65,6 +66,16 @@ pub(super) fn client_timeout(given: Option<u64>, timing: Timing) -> Result<Durat
         CLIENT_TIMEOUT_MS.end(),
     );
     Ok(Duration::from_millis(given))
+}
+
+/// Returns the quota. As in etcd, 0 selects the default, and a negative number disables the quota.
+pub(super) fn quota(given: Option<i64>) -> Option<u64> {
+    given.filter(|bytes| *bytes != 0).map(|bytes| u64::try_from(bytes).unwrap_or(u64::MAX))
+}
+
+/// Returns the threshold for slow requests. As in etcd, 0 selects the default.
+pub(super) fn slow_request_threshold(given: Option<Duration>) -> Duration {
+    given.filter(|given| !given.is_zero()).unwrap_or(ServerConfig::SLOW_REQUEST_THRESHOLD)
 }
 
 pub(super) fn timing(timers: Timers) -> Result<Timing> {
@@ -158,6 +169,13 @@ pub(super) fn lease(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn zero_and_negative_numbers_have_the_meanings_of_etcd() {
+        assert_eq!([0, -1, 5].map(Some).map(quota), [None, Some(u64::MAX), Some(5)]);
+        let given = [0, 5].map(Duration::from_millis).map(Some);
+        assert_eq!(given.map(|it| slow_request_threshold(it).as_millis()), [300, 5]);
+    }
 
     #[test]
     fn timers_that_contradict_each_other_are_rejected() {

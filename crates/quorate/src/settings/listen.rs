@@ -1,14 +1,35 @@
 //! Parsing of URL lists, and binding of their ports.
 
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 
-use anyhow::{Result, anyhow};
+use anyhow::{Context, Result, anyhow};
+use quorate_server::check_url;
 
-/// Splits a comma-separated list of URLs and removes trailing slashes.
-pub(super) fn urls(list: &str) -> Vec<String> {
+/// Splits a comma-separated list of URLs and removes trailing slashes and duplicates.
+fn urls(list: &str) -> Vec<String> {
     let urls = list.split(',').map(|url| url.trim().trim_end_matches('/'));
-    urls.filter(|url| !url.is_empty()).map(str::to_owned).collect()
+    let mut seen = BTreeSet::new();
+    urls.filter(|url| !url.is_empty() && seen.insert(*url)).map(str::to_owned).collect()
+}
+
+/// Splits and validates the URLs of a flag.
+pub(super) fn checked_urls(flag: &'static str, list: Option<&str>) -> Result<Vec<String>> {
+    let urls = urls(list.unwrap_or_default());
+    urls.iter().try_for_each(|url| check_url(url)).context(flag)?;
+    Ok(urls)
+}
+
+/// Returns true if two URLs resolve to a common address.
+pub(super) fn is_same_address(first: &str, second: &str) -> bool {
+    let addresses = |url| BTreeSet::from_iter(resolve(url).unwrap_or_default());
+    let is_same_port = first.rsplit(':').next() == second.rsplit(':').next();
+    is_same_port && !addresses(first).is_disjoint(&addresses(second))
+}
+
+fn resolve(url: &str) -> io::Result<Vec<SocketAddr>> {
+    Ok(url.trim_start_matches("http://").to_socket_addrs()?.collect())
 }
 
 /// Binds the ports of URLs that are known to be `http://host:port`.
@@ -32,8 +53,7 @@ fn bind(flag: &str, url: &str) -> Result<TcpListener> {
 /// Listens on the host and port of a URL. If the host resolves to several addresses, IPv4 is
 /// preferred, because clients expect to reach "localhost" at 127.0.0.1.
 pub(crate) fn listen(url: &str) -> io::Result<TcpListener> {
-    let address = url.trim_start_matches("http://");
-    let mut addresses: Vec<SocketAddr> = address.to_socket_addrs()?.collect();
+    let mut addresses = resolve(url)?;
     addresses.sort_by_key(SocketAddr::is_ipv6);
     TcpListener::bind(&addresses[..])
 }

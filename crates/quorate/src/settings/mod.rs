@@ -1,30 +1,32 @@
 //! The settings of `serve`: flags, environment, file and defaults, in this order of precedence.
 //!
 //! Settings that etcd also has use etcd's names and meanings. A file describes either one member
-//! ([`mod@file`]) or a whole cluster ([`cluster_file`]).
+//! ([`mod@file`]) or a whole cluster ([`cluster_file`]). [`etcd`] translates etcd's own sources.
 
 mod addresses;
 mod cluster_file;
+mod data_dir;
+pub(crate) mod etcd;
 mod file;
 mod history;
 mod limits;
 mod listen;
 mod web_access;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use clap::{Args, ValueEnum};
 use quorate_node::{LeaseConfig, SnapshotPolicy, Timing, is_vacant};
-use quorate_server::{AutoCompaction, Cluster, ServerConfig, WebAccess, check_url};
+use quorate_server::{AutoCompaction, Cluster, Scope, ServerConfig, WebAccess};
 use serde::Deserialize;
 
 pub(crate) use file::File;
 pub(crate) use history::{CompactionMode, Retention, auto_compaction, watch_progress_interval};
 use limits::Timers;
 pub(crate) use listen::listen;
-use listen::{bind_all, urls};
+use listen::{bind_all, checked_urls, is_same_address};
 pub(crate) use web_access::web_access;
 
 use crate::duration;
@@ -47,13 +49,21 @@ pub(crate) struct Settings {
     #[arg(long, env = "QUORATE_NAME")]
     name: Option<String>,
 
-    /// Data directory; created if missing [default: NAME.quorate]
+    /// Data directory; created if missing [default: NAME.quorate; NAME.etcd if started as etcd]
     #[arg(long, value_name = "DIR", env = "QUORATE_DATA_DIR")]
     data_dir: Option<PathBuf>,
 
     /// URLs to listen on for clients, comma-separated [default: http://localhost:2379]
     #[arg(long, value_name = "URLS", env = "QUORATE_LISTEN_CLIENT_URLS")]
     listen_client_urls: Option<String>,
+
+    /// URLs to listen on for HTTP clients; if set, --listen-client-urls serves only gRPC
+    #[arg(long, value_name = "URLS", env = "QUORATE_LISTEN_CLIENT_HTTP_URLS")]
+    listen_client_http_urls: Option<String>,
+
+    /// Additional URLs that serve only /metrics, /health, /livez, /readyz and /version
+    #[arg(long, value_name = "URLS", env = "QUORATE_LISTEN_METRICS_URLS")]
+    listen_metrics_urls: Option<String>,
 
     /// URLs to advertise to clients [default: the listen URLs]
     #[arg(long, value_name = "URLS", env = "QUORATE_ADVERTISE_CLIENT_URLS")]
@@ -147,13 +157,12 @@ pub(crate) struct Settings {
     auto_compaction_mode: Option<CompactionMode>,
 
     /// History to retain: a duration or a number of hours, or in revision mode a number of
-    /// revisions; 0 disables automatic compaction [default: 1h]
+    /// revisions; 0 disables automatic compaction [default: 1h; 0 if started as etcd]
     #[arg(long, value_name = "AMOUNT", env = "QUORATE_AUTO_COMPACTION_RETENTION")]
     auto_compaction_retention: Option<Retention>,
 
     /// Time between progress notifications to idle watchers that request them [default: 10m]
     #[arg(long, value_name = "DURATION", env = "QUORATE_WATCH_PROGRESS_NOTIFY_INTERVAL",
-          alias = "experimental-watch-progress-notify-interval",
           value_parser = duration::parse_millis)]
     #[serde(alias = "experimental-watch-progress-notify-interval")]
     watch_progress_notify_interval: Option<u64>,
@@ -167,6 +176,26 @@ pub(crate) struct Settings {
     /// http://HOST:PORT; * allows all [default: none]
     #[arg(long, value_name = "ORIGINS", env = "QUORATE_CORS")]
     cors: Option<String>,
+
+    /// Size of the stored data above which writes are rejected; a negative number disables the
+    /// quota [default: derived from the memory limit]
+    #[arg(long, value_name = "BYTES", env = "QUORATE_QUOTA_BACKEND_BYTES")]
+    quota_backend_bytes: Option<i64>,
+
+    /// Duration above which a request is logged as slow [default: 300ms]
+    #[arg(long, value_name = "DURATION", env = "QUORATE_WARNING_UNARY_REQUEST_DURATION",
+          value_parser = duration::parse_exact)]
+    #[serde(default, deserialize_with = "duration::deserialize_millis")]
+    warning_unary_request_duration: Option<Duration>,
+
+    /// Serve etcd's JSON gateway under /v3 [default: true]
+    #[arg(long, value_name = "BOOL", env = "QUORATE_ENABLE_GRPC_GATEWAY", num_args = 0..=1,
+          require_equals = true, default_missing_value = "true")]
+    enable_grpc_gateway: Option<bool>,
+
+    #[arg(skip)]
+    #[serde(skip)]
+    has_etcd_defaults: bool,
 }
 
 /// Validated settings. No port is bound and nothing is written yet.
@@ -196,6 +225,11 @@ pub(crate) struct Plan {
     txn_ops_max: usize,
     range_bytes_max: usize,
     web_access: WebAccess,
+    http_urls: Vec<String>,
+    metrics_urls: Vec<String>,
+    quota_bytes: Option<u64>,
+    slow_request_threshold: Duration,
+    enable_gateway: bool,
 }
 
 impl Settings {
@@ -234,33 +268,70 @@ impl Settings {
                 .or(rest.watch_progress_notify_interval),
             host_whitelist: self.host_whitelist.or(rest.host_whitelist),
             cors: self.cors.or(rest.cors),
+            listen_client_http_urls: self.listen_client_http_urls.or(rest.listen_client_http_urls),
+            listen_metrics_urls: self.listen_metrics_urls.or(rest.listen_metrics_urls),
+            quota_backend_bytes: self.quota_backend_bytes.or(rest.quota_backend_bytes),
+            warning_unary_request_duration: self
+                .warning_unary_request_duration
+                .or(rest.warning_unary_request_duration),
+            enable_grpc_gateway: self.enable_grpc_gateway.or(rest.enable_grpc_gateway),
+            has_etcd_defaults: self.has_etcd_defaults || rest.has_etcd_defaults,
         }
+    }
+
+    /// Selects etcd's defaults for the data directory, the advertised peer URLs and compaction.
+    pub(crate) fn with_etcd_defaults(self) -> Self {
+        self.or(Self {
+            has_etcd_defaults: true,
+            auto_compaction_retention: Some(Retention::Number(0)),
+            ..Self::default()
+        })
+    }
+
+    /// Returns the initial cluster and this member's advertised peer URLs.
+    fn founding(
+        &self,
+        name: &str,
+        peer_urls: &[String],
+        is_empty: bool,
+    ) -> Result<(Cluster, Vec<String>)> {
+        let given = self.initial_advertise_peer_urls.as_deref();
+        let mut advertised = match given {
+            Some(_) => checked_urls("--initial-advertise-peer-urls", given)?,
+            None => peer_urls.to_vec(),
+        };
+        let members = self.initial_cluster.clone().unwrap_or_else(|| {
+            let pairs: Vec<_> = advertised.iter().map(|url| format!("{name}={url}")).collect();
+            pairs.join(",")
+        });
+        let token = self.initial_cluster_token.as_deref().unwrap_or("etcd-cluster");
+        let cluster = Cluster::parse(&members, token)?;
+        if let Some(member) = cluster.member(name) {
+            if self.has_etcd_defaults && given.is_none() {
+                advertised.clone_from(&member.peer_urls);
+            } else if is_empty {
+                check_advertised(name, &member.peer_urls, &advertised)?;
+                advertised.clone_from(&member.peer_urls);
+            }
+        }
+        Ok((cluster, advertised))
     }
 
     /// Applies the defaults and validates the settings, without binding ports or writing files.
     pub(crate) fn plan(self) -> Result<Plan> {
-        let name = self.name.unwrap_or_else(|| "default".into());
-        let data_dir = self.data_dir.unwrap_or_else(|| format!("{name}.quorate").into());
-        let listen_client = self.listen_client_urls.unwrap_or("http://localhost:2379".into());
-        let listen_peer = self.listen_peer_urls.unwrap_or("http://localhost:2380".into());
-        check_directory(&data_dir)?;
-        let advertised = self.advertise_client_urls.iter().flat_map(|list| urls(list));
-        check_urls("--advertise-client-urls", advertised)?;
-        check_urls("--listen-client-urls", urls(&listen_client))?;
-        check_urls("--listen-peer-urls", urls(&listen_peer))?;
-        let advertise_client = self.advertise_client_urls.unwrap_or(listen_client.clone());
-        let advertise_peer = self.initial_advertise_peer_urls.unwrap_or(listen_peer.clone());
-        let members = self.initial_cluster.unwrap_or_else(|| {
-            let pairs: Vec<_> =
-                urls(&advertise_peer).iter().map(|url| format!("{name}={url}")).collect();
-            pairs.join(",")
-        });
-        let token = self.initial_cluster_token.unwrap_or("etcd-cluster".into());
-        let cluster = Cluster::parse(&members, &token)?;
+        let name = self.name.clone().unwrap_or_else(|| "default".into());
+        let data_dir = data_dir::choose(self.data_dir.clone(), &name, self.has_etcd_defaults)?;
+        let listen_client = self.listen_client_urls.as_deref().or(Some("http://localhost:2379"));
+        let client_urls = checked_urls("--listen-client-urls", listen_client)?;
+        ensure!(!client_urls.is_empty(), "--listen-client-urls is empty; set at least one URL");
+        let listen_peer = self.listen_peer_urls.as_deref().or(Some("http://localhost:2380"));
+        let peer_urls = checked_urls("--listen-peer-urls", listen_peer)?;
+        ensure!(!peer_urls.is_empty(), "--listen-peer-urls is empty; set at least one URL");
+        let http_urls =
+            checked_urls("--listen-client-http-urls", self.listen_client_http_urls.as_deref())?;
+        let advertise_client = self.advertise_client_urls.as_deref().or(listen_client);
         let empty = is_vacant(&data_dir);
-        if empty {
-            check_advertised(&cluster, &name, &advertise_peer)?;
-        }
+        let (cluster, advertise_peer_urls) = self.founding(&name, &peer_urls, empty)?;
         let timing = limits::timing(Timers {
             heartbeat_interval: self.heartbeat_interval,
             election_timeout: self.election_timeout,
@@ -282,12 +353,8 @@ impl Settings {
                 data_dir.display()
             );
         }
-        let peer_urls = urls(&listen_peer);
-        ensure!(!peer_urls.is_empty(), "--listen-peer-urls is empty; set at least one URL");
-        let client_urls = urls(&listen_client);
-        ensure!(!client_urls.is_empty(), "--listen-client-urls is empty; set at least one URL");
         let mut web_access = web_access(self.host_whitelist.as_deref(), self.cors.as_deref())?;
-        for url in &client_urls {
+        for url in client_urls.iter().chain(&http_urls) {
             web_access.add_url(url);
         }
         Ok(Plan {
@@ -299,8 +366,8 @@ impl Settings {
             timing,
             lease: limits::lease(self.lease_duration, self.clock_drift_max, timing)?,
             client_timeout: limits::client_timeout(self.client_timeout, timing)?,
-            advertise_client_urls: urls(&advertise_client),
-            advertise_peer_urls: urls(&advertise_peer),
+            advertise_client_urls: checked_urls("--advertise-client-urls", advertise_client)?,
+            advertise_peer_urls,
             joins,
             force_new_cluster,
             snapshots: limits::snapshots(self.snapshot_log_bytes, self.snapshot_trailing_bytes)?,
@@ -323,35 +390,32 @@ impl Settings {
                 &limits::RANGE_BYTES,
             )?,
             web_access,
+            http_urls,
+            metrics_urls: checked_urls(
+                "--listen-metrics-urls",
+                self.listen_metrics_urls.as_deref(),
+            )?,
+            quota_bytes: limits::quota(self.quota_backend_bytes),
+            slow_request_threshold: limits::slow_request_threshold(
+                self.warning_unary_request_duration,
+            ),
+            enable_gateway: self.enable_grpc_gateway.unwrap_or(true),
         })
     }
 }
 
-/// Checks that each URL of a flag is valid.
-fn check_urls(flag: &'static str, urls: impl IntoIterator<Item = String>) -> Result<()> {
-    urls.into_iter().try_for_each(|url| check_url(&url)).context(flag)
-}
-
-/// Checks that neither the data directory nor one of its ancestors is a file.
-fn check_directory(data_dir: &Path) -> Result<()> {
-    let mut above = data_dir.ancestors();
-    if let Some(file) = above.find(|path| path.exists()).filter(|path| !path.is_dir()) {
-        bail!("--data-dir: {} is not a directory; choose another path", file.display());
-    }
-    Ok(())
-}
-
 /// Checks that the advertised peer URLs match `--initial-cluster`, because the member id is derived
-/// from them.
-fn check_advertised(cluster: &Cluster, name: &str, advertise_peer: &str) -> Result<()> {
-    let Some(member) = cluster.member(name) else { return Ok(()) };
-    let mut advertised = urls(advertise_peer);
-    advertised.sort();
+/// from them. As in etcd, a host name matches its address.
+fn check_advertised(name: &str, listed: &[String], advertised: &[String]) -> Result<()> {
+    let covers = |all: &[String], some: &[String]| {
+        let has = |url: &String| all.contains(url) || all.iter().any(|it| is_same_address(it, url));
+        some.iter().all(has)
+    };
     ensure!(
-        member.peer_urls == advertised,
+        covers(listed, advertised) && covers(advertised, listed),
         "--initial-cluster lists {name} at {}, but --initial-advertise-peer-urls is {}; set both \
          to the URL at which the other members reach this member",
-        member.peer_urls.join(","),
+        listed.join(","),
         advertised.join(","),
     );
     Ok(())
@@ -360,8 +424,18 @@ fn check_advertised(cluster: &Cluster, name: &str, advertise_peer: &str) -> Resu
 impl Plan {
     /// Binds the ports.
     pub(crate) fn bind(self) -> Result<ServerConfig> {
+        let client_scope = if self.http_urls.is_empty() { Scope::All } else { Scope::Grpc };
+        let mut client_listeners = Vec::new();
+        for (flag, urls, scope) in [
+            ("--listen-client-urls", &self.client_urls, client_scope),
+            ("--listen-client-http-urls", &self.http_urls, Scope::Http),
+            ("--listen-metrics-urls", &self.metrics_urls, Scope::Probes),
+        ] {
+            let listeners = bind_all(flag, urls)?.into_iter();
+            client_listeners.extend(listeners.map(|listener| (listener, scope)));
+        }
         Ok(ServerConfig {
-            client_listeners: bind_all("--listen-client-urls", &self.client_urls)?,
+            client_listeners,
             peer_listeners: bind_all("--listen-peer-urls", &self.peer_urls)?,
             advertise_client_urls: self.advertise_client_urls,
             advertise_peer_urls: self.advertise_peer_urls,
@@ -380,6 +454,10 @@ impl Plan {
             txn_ops_max: self.txn_ops_max,
             range_bytes_max: self.range_bytes_max,
             web_access: self.web_access,
+            quota_bytes: self.quota_bytes,
+            members_in_process: 1,
+            slow_request_threshold: self.slow_request_threshold,
+            enable_gateway: self.enable_gateway,
         })
     }
 }

@@ -208,7 +208,7 @@ fn version_and_health_over_plain_http() {
     for endpoint in &dev.endpoints {
         let version = get(endpoint, "/version");
         assert!(version.starts_with("HTTP/1.1 200 "), "{version}");
-        assert!(version.contains(r#""etcdserver":"3.6.4""#), "{version}");
+        assert!(version.contains(r#""etcdserver":"3.7.5""#), "{version}");
         for path in ["/health", "/health?serializable=true"] {
             let health = get(endpoint, path);
             assert!(health.ends_with(r#"{"health":"true","reason":""}"#), "{path}: {health}");

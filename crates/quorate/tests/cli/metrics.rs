@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,74 +14,12 @@ use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, WatchCreateRequest, WatchRequest,
 };
 use tokio::runtime::{Builder, Runtime};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::support::cluster::{Cluster, Member};
 use crate::support::http::Request;
+use crate::support::metrics::{Page, page_where};
 use crate::support::process::WAIT_MAX;
-
-/// A page of metrics.
-#[derive(Debug)]
-struct Page {
-    /// The type of each metric family.
-    kinds: BTreeMap<String, String>,
-    /// The values, keyed by name and labels.
-    values: BTreeMap<String, f64>,
-}
-
-impl Page {
-    fn of(member: &Member) -> Self {
-        let mut stream = TcpStream::connect(("127.0.0.1", member.client_port)).unwrap();
-        stream.set_read_timeout(Some(WAIT_MAX)).unwrap();
-        let head = "GET /metrics HTTP/1.1\r\nhost: member\r\nconnection: close\r\n\r\n";
-        stream.write_all(head.as_bytes()).unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).unwrap();
-        let (head, body) = answer.split_once("\r\n\r\n").unwrap();
-        assert!(head.starts_with("HTTP/1.1 200 "), "{head}");
-        assert!(head.contains("text/plain; version=0.0.4"), "{head}");
-        Self::parse(body)
-    }
-
-    fn parse(text: &str) -> Self {
-        let mut page = Self { kinds: BTreeMap::new(), values: BTreeMap::new() };
-        for line in text.lines() {
-            if let Some(kind) = line.strip_prefix("# TYPE ") {
-                let (name, kind) = kind.split_once(' ').unwrap();
-                let before = page.kinds.insert(name.to_owned(), kind.to_owned());
-                assert_eq!(before, None, "{name} appears twice");
-            } else if !line.starts_with('#') {
-                let (name, value) = line.rsplit_once(' ').unwrap();
-                let before = page.values.insert(name.to_owned(), value.parse().unwrap());
-                assert_eq!(before, None, "{name} appears twice");
-            }
-        }
-        page
-    }
-
-    fn value(&self, name: &str) -> f64 {
-        *self.values.get(name).unwrap_or_else(|| panic!("{name} is missing: {self:?}"))
-    }
-
-    /// Returns the sum over all labels.
-    fn sum(&self, name: &str) -> f64 {
-        let start = format!("{name}{{");
-        self.values.iter().filter(|(key, _)| key.starts_with(&start)).map(|(_, value)| value).sum()
-    }
-
-    /// Returns the values that must never decrease.
-    fn counters(&self) -> impl Iterator<Item = (&str, f64)> {
-        let is_counter = |name: &str| {
-            let name = name.split('{').next().unwrap();
-            match self.kinds.get(name) {
-                Some(kind) => kind == "counter",
-                None => true, // A part of a histogram.
-            }
-        };
-        let all = self.values.iter().map(|(name, value)| (name.as_str(), *value));
-        all.filter(move |(name, _)| is_counter(name))
-    }
-}
 
 const PUT: &str = r#"{grpc_type="unary",grpc_service="etcdserverpb.KV",grpc_method="Put""#;
 
@@ -99,19 +35,6 @@ async fn put(member: &Member, count: usize) {
     let client = member.client(WAIT_MAX);
     for number in 0..count {
         client.put(format!("key{number}"), "value", PutOptions::new()).await.unwrap();
-    }
-}
-
-/// Polls the metrics of a member until a condition holds.
-async fn page_where(member: &Member, what: &str, condition: impl Fn(&Page) -> bool) -> Page {
-    let deadline = Instant::now() + WAIT_MAX;
-    loop {
-        let page = Page::of(member);
-        if condition(&page) {
-            return page;
-        }
-        assert!(Instant::now() < deadline, "condition not met in {WAIT_MAX:?}: {what}: {page:?}");
-        sleep(Duration::from_millis(20)).await;
     }
 }
 
@@ -147,6 +70,7 @@ fn metrics_reflect_roles_and_writes() {
             assert!(grown("etcd_server_proposals_applied_total") >= 10.0);
             assert!(grown("etcd_disk_wal_fsync_duration_seconds_count") >= 1.0);
             assert!(grown("etcd_disk_wal_fsync_duration_seconds_sum") > 0.0);
+            assert!(grown("etcd_disk_wal_write_bytes_total") > 0.0);
             let received = "etcd_network_peer_received_bytes_total";
             assert!(after.sum(received) > before.sum(received));
             for (name, value) in before.counters() {
@@ -263,7 +187,7 @@ async fn metrics_reflect_leases() {
     assert_eq!(page.value("etcd_debugging_lease_granted_total"), 5.0);
     assert_eq!(page.value("etcd_debugging_lease_renewed_total"), 4.0);
     assert_eq!(page.value("etcd_debugging_lease_revoked_total"), 2.0);
-    assert_eq!(page.value("etcd_server_lease_expired_total"), 1.0);
+    assert_eq!(page.value("etcd_debugging_server_lease_expired_total"), 1.0);
     assert_eq!(status(member)["leases"], 3);
 }
 
@@ -315,6 +239,7 @@ fn every_metric_is_documented() {
     let cluster = Cluster::start(3);
     runtime().block_on(async {
         let leader = cluster.leader().await;
+        Request::new("GET", "/livez").send(cluster.members[leader].client_port).unwrap();
         let page = Page::of(&cluster.members[leader]);
         assert_eq!(page.kinds, documented());
     });

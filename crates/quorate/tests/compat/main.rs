@@ -2,7 +2,13 @@
 
 #![cfg(test)]
 
+mod deployments;
 mod differential;
 mod etcdctl;
+mod gateway;
 mod kubernetes;
+mod migration;
+mod monitoring;
 mod servers;
+#[path = "../support/mod.rs"]
+mod support;

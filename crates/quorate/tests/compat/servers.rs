@@ -60,6 +60,26 @@ impl Servers {
         servers.ready().await
     }
 
+    /// Starts any release of either server. `prepare` receives the flags that a member shares with
+    /// `snapshot restore`, and returns the server's command.
+    pub(crate) async fn prepared(count: usize, prepare: impl Fn(&[&str]) -> Command) -> Self {
+        let servers = Self::start("server", count, |member, cluster| {
+            let shared = [
+                ["--name", &member.name],
+                ["--initial-cluster", cluster],
+                ["--data-dir", member.data.to_str().unwrap()],
+                ["--initial-advertise-peer-urls", &member.peer_url],
+            ];
+            let mut command = prepare(shared.as_flattened());
+            command.args(shared.as_flattened()).args(["--listen-peer-urls", &member.peer_url]);
+            command.args(["--listen-client-urls", &member.client_url]);
+            command.args(["--advertise-client-urls", &member.client_url]);
+            command.args(["--heartbeat-interval", "100", "--election-timeout", "1000"]);
+            command
+        });
+        servers.ready().await
+    }
+
     fn start(what: &str, count: usize, command: impl Fn(&Member, &str) -> Command) -> Self {
         let directory = directory();
         let url = || format!("http://{}", quorate_ports::free_address());
@@ -100,6 +120,10 @@ impl Servers {
             }
         }
         self
+    }
+
+    pub(crate) fn kill_last(&mut self) {
+        self.processes.pop();
     }
 
     /// Panics with the log of any server that has exited.
@@ -206,6 +230,10 @@ pub(crate) fn find_etcdctl() -> Option<PathBuf> {
     find_recent("QUORATE_TEST_ETCDCTL", "etcdctl", "version")
 }
 
+pub(crate) fn find_etcdutl() -> Option<PathBuf> {
+    find_recent("QUORATE_TEST_ETCDUTL", "etcdutl", "version")
+}
+
 /// Finds one of etcd's programs. If it is missing or too old, prints the reason and the fix.
 fn find_recent(variable: &str, name: &str, version_argument: &str) -> Option<PathBuf> {
     let mut problem = format!("{name} is not installed");
@@ -228,7 +256,7 @@ fn find_recent(variable: &str, name: &str, version_argument: &str) -> Option<Pat
 }
 
 /// Returns the program in `variable`, or else the program `name` on the path.
-fn find(variable: &str, name: &str) -> Option<PathBuf> {
+pub(crate) fn find(variable: &str, name: &str) -> Option<PathBuf> {
     if let Some(path) = std::env::var_os(variable) {
         let path = PathBuf::from(path);
         assert!(path.is_file(), "{variable} is {}, which is not a file", path.display());

@@ -189,12 +189,13 @@ fn commands(round: &Round) {
 }
 
 fn probes(round: &Round) {
-    assert_eq!(round.get("/version").json()["etcdserver"], "3.6.4");
+    assert_eq!(round.get("/version").json()["etcdserver"], "3.7.5");
     assert_eq!(round.get("/health").json(), json!({ "health": "true", "reason": "" }));
     assert_eq!(round.get("/livez").parts(), (200, "ok"));
     assert_eq!(round.get("/readyz").parts(), (200, "ok"));
-    let verbose = (200, "[+]running ok\n[+]leader ok\n[+]caught_up ok\n[+]space ok\nok");
-    assert_eq!(round.get("/readyz?verbose").parts(), verbose);
+    let verbose = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n\
+                   [+]non_learner ok\n[+]space ok\nok";
+    assert_eq!(round.get("/readyz?verbose").parts(), (200, verbose));
 }
 
 fn status(cluster: &Cluster, round: &Round) {

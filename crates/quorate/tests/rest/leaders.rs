@@ -147,7 +147,8 @@ fn without_a_quorum_requests_fail_in_time_and_status_works() {
     assert_ne!(status["role"], "Leader");
     assert_eq!(status["leader"], serde_json::Value::Null);
     assert_eq!(ask(port, "GET", "/livez", None).parts(), (200, "ok"));
-    let unready = "[+]running ok\n[-]leader failed: no leader is known\n[+]caught_up ok\n\
+    let unready = "[+]data_corruption ok\n[+]serializable_read ok\n\
+                   [-]linearizable_read failed: no leader is known\n[+]non_learner ok\n\
                    [+]space ok";
     assert_eq!(ask(port, "GET", "/readyz", None).parts(), (503, unready));
     assert_eq!(ask(port, "GET", "/health", None).status, 503);

@@ -7,20 +7,18 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use quorate_client::PutOptions;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use tokio::runtime::Builder;
-use tokio::time::sleep;
 use tonic::transport::Endpoint;
 
 use crate::support::cluster::{Cluster, Member};
-use crate::support::exclusive;
 use crate::support::http::{Answer, Request};
 use crate::support::process::WAIT_MAX;
+use crate::support::{exclusive, wait_for};
 
 /// A script that mounts 64 MB at `$0`, fills most of it, and runs the remaining arguments.
 const ON_SMALL_DISK: &str = r#"
@@ -33,18 +31,6 @@ const PUTS_MAX: usize = 60;
 
 fn get(member: &Member, path: &str) -> Answer {
     Request::new("GET", path).send(member.client_port).unwrap()
-}
-
-/// Polls until the closure returns a value.
-async fn wait_for<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + WAIT_MAX;
-    loop {
-        if let Some(found) = look().await {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "condition not met in {WAIT_MAX:?}: {what}");
-        sleep(Duration::from_millis(20)).await;
-    }
 }
 
 async fn alarms(member: &Member, action: AlarmAction) -> Vec<AlarmMember> {

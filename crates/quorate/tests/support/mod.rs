@@ -11,12 +11,30 @@ pub(crate) mod directory;
 pub(crate) mod history;
 pub(crate) mod http;
 pub(crate) mod load;
+pub(crate) mod metrics;
 pub(crate) mod process;
 pub(crate) mod scenario;
 pub(crate) mod screen;
 pub(crate) mod writer;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use tokio::time::sleep;
+
+use self::process::WAIT_MAX;
+
+/// Polls until the closure returns a value.
+pub(crate) async fn wait_for<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + WAIT_MAX;
+    loop {
+        if let Some(found) = look().await {
+            return found;
+        }
+        assert!(Instant::now() < deadline, "condition not met in {WAIT_MAX:?}: {what}");
+        sleep(Duration::from_millis(20)).await;
+    }
+}
 
 /// Blocks until no other test of this binary holds the guard. Several clusters under load would
 /// starve each other.

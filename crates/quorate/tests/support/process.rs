@@ -14,12 +14,13 @@ pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate");
 /// The timeout for steps whose duration is not under test. It is generous even on a busy machine.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// Returns a command for the program under test, without inherited `QUORATE_` variables.
+/// Returns a command for the program under test, without inherited settings.
 pub(crate) fn quorate(arguments: &[&str]) -> Command {
     let mut command = Command::new(PROGRAM);
     command.args(arguments).stdin(Stdio::null());
     for (variable, _) in std::env::vars_os() {
-        if variable.to_string_lossy().starts_with("QUORATE_") {
+        let name = variable.to_string_lossy();
+        if name.starts_with("QUORATE_") || name.starts_with("ETCD_") {
             command.env_remove(variable);
         }
     }

@@ -14,6 +14,7 @@
 pub(crate) mod admission;
 pub(crate) mod dedup;
 mod forward;
+pub(crate) mod progress;
 pub(crate) mod slow_disk;
 
 use std::collections::VecDeque;

@@ -27,6 +27,7 @@ use crate::proposals::OwnProposals;
 use crate::proposals::admission::Admission;
 use crate::proposals::dedup::AppliedProposals;
 use crate::proposals::dedup::ForwardDedup;
+use crate::proposals::progress::Positions;
 use crate::proposals::slow_disk::SlowDiskDetector;
 use crate::replica::reads::{BoundedRead, StateAge};
 use crate::replica::retry::Retry;
@@ -41,7 +42,7 @@ use crate::state_machine::StateMachine;
 /// The methods are grouped by topic:
 /// - `replica/`: inputs, the main loop (`ready.rs`), applying entries, and appends for peers.
 /// - `startup/`: opening and recovery.
-/// - `proposals/`: forwarding, admission control and slow disk detection.
+/// - `proposals/`: forwarding, admission control, progress and slow disk detection.
 /// - `membership/`: membership changes and replacement of lost data directories.
 /// - `snapshot/`: writing, serving, fetching and installing snapshots.
 /// - `consistency.rs`: comparison of state digests.
@@ -97,6 +98,7 @@ pub struct Replica<D: Disk, M: StateMachine> {
     pub(crate) reads: VecDeque<ReadReady>,
     pub(crate) fresh: StateAge,
     pub(crate) own: OwnProposals,
+    pub(crate) positions: Positions,
     pub(crate) dedup: ForwardDedup,
     /// The timer for resending forwarded batches, keyed by the oldest sequence number in flight.
     pub(crate) resend: Retry<u64>,
@@ -154,6 +156,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             reads: VecDeque::new(),
             fresh: StateAge::default(),
             own: OwnProposals::new(parts.incarnation),
+            positions: Positions::default(),
             dedup: ForwardDedup::default(),
             resend: Retry::new(parts.election_timeout),
             admission: Admission::new(parts.election_timeout),

@@ -101,6 +101,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             }
         };
         self.writes.push_back((sequence, write.receipt));
+        self.positions.on_write(&blocks, self.own.incarnation(), self.applied.index);
     }
 
     /// Returns the blocks for `entries`. Entries that the core created (a term's empty entry or a

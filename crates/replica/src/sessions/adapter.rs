@@ -69,6 +69,22 @@ impl<M: StateMachine<Reply: SavedReply>> Sessions<M> {
         self.keys.len()
     }
 
+    /// Returns the estimated memory of the sessions, the idempotency keys and their replies. It is
+    /// equal on all members.
+    #[must_use]
+    pub fn usage(&self) -> u64 {
+        self.table.usage() + self.keys.usage()
+    }
+
+    /// Evicts the oldest sessions and keys until [`Self::usage`] is at most `bytes_max`. Each of
+    /// the two tables may keep at least half of that.
+    ///
+    /// This changes the replicated state, so all members must call it at the same log position.
+    pub fn trim(&mut self, bytes_max: u64) {
+        self.table.trim(bytes_max - self.keys.usage().min(bytes_max / 2));
+        self.keys.trim(bytes_max - self.table.usage());
+    }
+
     /// Returns the header under which an earlier attempt of the request may be stored.
     ///
     /// Version 0.1.0 stored each idempotency key as a session with sequence number 1. Both forms

@@ -53,6 +53,9 @@ pub(super) struct Keys {
 /// The number of records per block. The first command after a snapshot copies one block.
 const BLOCK: u64 = 1024;
 
+/// The estimated memory of a record and its entry in the index.
+const RECORD_BYTES: u64 = 96;
+
 impl Keys {
     pub(super) fn new(limits: Limits) -> Self {
         assert!(limits.keys_max > 0, "keys_max must be at least 1");
@@ -75,6 +78,24 @@ impl Keys {
 
     pub(super) fn contains(&self, key: ClientId) -> bool {
         self.numbers.contains_key(&key)
+    }
+
+    /// Returns the estimated memory of the records and their replies.
+    pub(super) fn usage(&self) -> u64 {
+        number(self.len()) * RECORD_BYTES + self.bytes
+    }
+
+    /// Evicts until the usage is at most `bytes_max`. Records have priority for half of it, because
+    /// they prevent duplicates even without their replies.
+    pub(super) fn trim(&mut self, bytes_max: u64) {
+        while bytes_max < self.usage() {
+            // An evicted record would keep its reply in memory until its whole block is freed.
+            if bytes_max / 2 < self.bytes || self.record(self.first).reply.is_some() {
+                self.evict_reply();
+            } else {
+                self.evict_oldest();
+            }
+        }
     }
 
     /// Handles the command at index `at`. Calls `apply` only if its key is new.
@@ -252,6 +273,20 @@ mod tests {
         assert_eq!(send(&mut keys, 9, 2), Err(SessionError::ReplyTooLarge { sequence: 1 }));
         assert_eq!(send(&mut keys, 9, 3), Ok(3));
         assert_eq!(keys.bytes, 3 * 8);
+    }
+
+    #[test]
+    fn trimming_keeps_the_newest_keys() {
+        let mut keys = keys(1 << 20, 1 << 20);
+        for at in 1..=2 * BLOCK {
+            send(&mut keys, at, at).unwrap();
+        }
+        keys.trim(2 * (RECORD_BYTES + 8));
+        assert_eq!((keys.len(), keys.blocks.len()), (2, 1));
+        assert_eq!(send(&mut keys, 9999, 2 * BLOCK - 1), Ok(2 * BLOCK - 1));
+        keys.trim(0);
+        assert_eq!(keys.usage(), 0);
+        assert_eq!(send(&mut keys, 9999, 2 * BLOCK), Ok(9999));
     }
 
     #[test]

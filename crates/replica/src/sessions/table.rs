@@ -51,6 +51,9 @@ impl Limits {
     };
 }
 
+/// The estimated memory of a session without replies.
+const SESSION_BYTES: u64 = 384;
+
 /// The state of one client.
 #[derive(Clone, Debug)]
 pub(super) struct Session {
@@ -113,6 +116,18 @@ impl Table {
             evicted_through: Index::ZERO,
             hash: digest::EMPTY,
             buffer: Vec::new(),
+        }
+    }
+
+    /// Returns the estimated memory of the sessions and their replies.
+    pub(super) fn usage(&self) -> u64 {
+        number(self.sessions.len()) * SESSION_BYTES + self.bytes
+    }
+
+    /// Evicts sessions until the usage is at most `bytes_max`.
+    pub(super) fn trim(&mut self, bytes_max: u64) {
+        while bytes_max < self.usage() {
+            self.evict();
         }
     }
 

@@ -19,19 +19,36 @@ pub enum BackupError {
         error: io::Error,
     },
     /// The file is not a backup.
-    #[error("{path} is not a backup; use a file created by `quorate snapshot save`")]
+    #[error("{path} is not a backup; use a file from `snapshot save` of quorate or etcdctl")]
     NotABackup {
         /// The file.
         path: PathBuf,
     },
-    /// The file is an etcd database.
+    /// The file is an etcd database without a final SHA-256.
     #[error(
-        "{path} is an etcd database, which quorate cannot read; start etcd with it and copy the \
-         keys through the API"
+        "{path} has no checksum; use --skip-hash-check if it is from etcd's data directory, or \
+         else use another copy"
     )]
-    Etcd {
+    NoChecksum {
         /// The file.
         path: PathBuf,
+    },
+    /// The file is from an etcd with access control.
+    #[error(
+        "{path} has users, roles or enabled authentication, which quorate does not support yet; \
+         remove them in a copy of the etcd cluster, and save a snapshot of that copy"
+    )]
+    Auth {
+        /// The file.
+        path: PathBuf,
+    },
+    /// The file is an etcd database with an unknown schema.
+    #[error("{path} has {what}, which this version cannot read; upgrade quorate")]
+    Unsupported {
+        /// The file.
+        path: PathBuf,
+        /// The unknown part.
+        what: String,
     },
     /// A newer version of quorate wrote the file.
     #[error("{path} was written by a later version (format {version}); use that version's quorate")]

@@ -1,6 +1,6 @@
 //! Reading a backup.
 //!
-//! A backup is a snapshot file followed by a trailer, and is read in one pass. Each chunk is
+//! A native backup is a snapshot file with a trailer, and is read in one pass. Each chunk is
 //! verified while the store is built, so errors include the offset of the damage. The final SHA-256
 //! also covers the padding and the length field.
 
@@ -11,14 +11,12 @@ use std::path::{Path, PathBuf};
 use prost::Message;
 use quorate_log::SnapshotSource;
 use quorate_proto::backup::Backup as Meta;
-use quorate_proto::etcdserverpb::Member;
 use quorate_queue::Topics;
-use quorate_raft::EntryId;
 use quorate_store::Store;
 use sha2::{Digest, Sha256};
 
 use super::error::BackupError;
-use super::{LENGTH_BYTES, SECTOR_BYTES, SHA_BYTES, padding};
+use super::{BackupInfo, LENGTH_BYTES, SECTOR_BYTES, SHA_BYTES, etcd, padding};
 use crate::state_machine::content;
 
 /// A fully loaded and verified backup.
@@ -28,29 +26,68 @@ pub struct Backup {
     pub path: PathBuf,
     /// The length of the file.
     pub bytes: u64,
-    /// The id of the source cluster.
-    pub cluster: u64,
-    /// The id of the member that wrote the backup.
-    pub member: u64,
-    /// The members at the time of the backup.
-    pub members: Vec<Member>,
+    /// The cluster that wrote the backup, unless that was etcd.
+    pub source: Option<BackupInfo>,
     /// The program that wrote the backup, such as `quorate 0.1.0`.
     pub written_by: String,
-    /// A log entry up to which the backup includes all changes. Later changes may be included too.
-    pub point: EntryId,
+    /// The differences between the file and the loaded state, as one line each.
+    pub warnings: Vec<String>,
     /// The store.
     pub store: Store,
     /// The topics.
     pub topics: Topics,
 }
 
+/// The treatment of the SHA-256 of a file in etcd's format. A native backup is always verified.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HashCheck {
+    /// The checksum must exist and match.
+    Verify,
+    /// The checksum is ignored. A file from etcd's data directory has none.
+    Skip,
+}
+
 impl Backup {
-    /// Reads a backup.
+    /// Reads a backup in the native format or in etcd's.
     ///
     /// # Errors
     /// Fails if the file is unreadable, not a backup, truncated, damaged, or from a newer version.
     pub fn load(path: &Path) -> Result<Self, BackupError> {
-        let mut file = File::open(path).map_err(|error| BackupError::read(path, error))?;
+        Self::load_with(path, HashCheck::Verify)
+    }
+
+    /// Reads a backup like [`load`](Self::load), but may skip the SHA-256.
+    ///
+    /// # Errors
+    /// Fails like [`load`](Self::load).
+    pub fn load_with(path: &Path, check: HashCheck) -> Result<Self, BackupError> {
+        let file = File::open(path).map_err(|error| BackupError::read(path, error))?;
+        Self::read(path, file, check)
+    }
+
+    /// Reads a backup from any source. `path` is used only as its name.
+    ///
+    /// # Errors
+    /// Fails like [`load`](Self::load).
+    pub fn read(
+        path: &Path,
+        mut file: impl Read + Seek,
+        check: HashCheck,
+    ) -> Result<Self, BackupError> {
+        let read = |error| BackupError::read(path, error);
+        let mut head = Vec::new();
+        file.rewind().map_err(read)?;
+        file.by_ref().take(HEAD_BYTES).read_to_end(&mut head).map_err(read)?;
+        if head.starts_with(MAGIC) {
+            Self::read_native(path, file)
+        } else if etcd::is_database(&head) {
+            etcd::read(path, file, check)
+        } else {
+            Err(BackupError::NotABackup { path: path.to_owned() })
+        }
+    }
+
+    fn read_native(path: &Path, mut file: impl Read + Seek) -> Result<Self, BackupError> {
         let (bytes, file_bytes) = measure(path, &mut file)?;
         let from =
             Hashing { from: BufReader::with_capacity(BUFFER_BYTES, file), sum: Sha256::new() };
@@ -79,25 +116,15 @@ impl Backup {
         check_end(path, source.into_inner(), file_bytes)?;
         let Meta { written_by, member, members, .. } = meta;
         let path = path.to_owned();
-        Ok(Self { path, bytes, cluster, member, members, written_by, point, store, topics })
+        let source = Some(BackupInfo { cluster, member, members, point });
+        Ok(Self { path, bytes, source, written_by, warnings: Vec::new(), store, topics })
     }
 }
 
 /// Returns the lengths of the backup and of the snapshot file inside it, and rewinds the file.
-fn measure(path: &Path, file: &mut File) -> Result<(u64, u64), BackupError> {
+fn measure(path: &Path, file: &mut (impl Read + Seek)) -> Result<(u64, u64), BackupError> {
     let read = |error| BackupError::read(path, error);
-    let is_file = file.metadata().map_err(read)?.is_file();
-    let bytes = if is_file { file.seek(SeekFrom::End(0)).map_err(read)? } else { 0 };
-    let mut head = Vec::new();
-    file.rewind().map_err(read)?;
-    Read::take(&mut *file, HEAD_BYTES).read_to_end(&mut head).map_err(read)?;
-    if !head.starts_with(MAGIC) {
-        let is_etcd = head.get(ETCD_MAGIC_AT..ETCD_MAGIC_AT + ETCD_MAGIC.len());
-        return Err(match is_etcd == Some(ETCD_MAGIC) {
-            true => BackupError::Etcd { path: path.to_owned() },
-            false => BackupError::NotABackup { path: path.to_owned() },
-        });
-    }
+    let bytes = file.seek(SeekFrom::End(0)).map_err(read)?;
     let trailer = SHA_BYTES + LENGTH_BYTES;
     let cut = || BackupError::Truncated { path: path.to_owned(), bytes };
     if bytes < trailer || bytes % SECTOR_BYTES != SHA_BYTES {
@@ -148,10 +175,6 @@ const BUFFER_BYTES: usize = 1 << 18;
 
 /// The first bytes of a snapshot file.
 const MAGIC: &[u8] = b"quorsn\r\n";
-
-/// The offset and value of the magic number in an etcd database.
-const ETCD_MAGIC_AT: usize = 16;
-const ETCD_MAGIC: &[u8] = &[0xed, 0xda, 0x0c, 0xed];
 
 /// The number of bytes needed to recognize either format.
 const HEAD_BYTES: u64 = 20;

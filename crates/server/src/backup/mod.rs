@@ -2,14 +2,15 @@
 //! (`docs/backup.md`).
 //!
 //! [`write()`] creates a backup, and [`Backup::load`] reads and verifies one. [`restore_member`]
-//! turns a backup into a data directory for a new cluster.
+//! turns a backup into a data directory for a new cluster. The module `etcd` adds etcd's format.
 //!
 //! Invariants:
-//! - Writing uses bounded memory and never blocks the state machine.
+//! - Writing uses little memory and never blocks the state machine.
 //! - The whole file is verified before its content is used or restored.
 //! - A restored store never reuses a revision that the old cluster may have assigned to other data.
 
 mod error;
+pub(crate) mod etcd;
 mod load;
 mod restore;
 #[cfg(test)]
@@ -17,11 +18,15 @@ mod tests;
 mod write;
 
 pub use error::BackupError;
-pub use load::Backup;
+pub use etcd::hash_kv;
+pub use load::{Backup, HashCheck};
 pub use restore::{RestoreError, RestoreOptions, restore, restore_member};
 pub use write::{BackupInfo, write};
 
 pub use crate::state_machine::content::Content;
+
+/// The name and version of the program that writes the backup.
+pub(crate) const WRITTEN_BY: &str = concat!("quorate ", env!("CARGO_PKG_VERSION"));
 
 /// The length of a backup is a multiple of this size, plus [`SHA_BYTES`]. etcd's clients recognize
 /// a trailing checksum only if the file has such a length.

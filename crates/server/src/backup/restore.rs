@@ -103,7 +103,8 @@ pub fn restore(
         let known: Vec<_> = cluster.members.iter().map(|member| member.name.as_str()).collect();
         RestoreError::UnknownName { name: name.clone(), known: known.join(", ") }
     })?;
-    if cluster.id == backup.cluster {
+    // etcd's members cannot connect to quorate's, so a cluster may keep the id that it had in etcd.
+    if backup.source.is_some_and(|source| source.cluster == cluster.id) {
         return Err(RestoreError::SameCluster { id: cluster.id });
     }
     let failed = |error| RestoreError::Write { path: data_dir.clone(), error };

@@ -24,7 +24,7 @@ use crate::state_machine::{Attributes, ServerState};
 const CLUSTER: u64 = 0xc1;
 const LEASE: i64 = 9;
 
-fn store(puts: usize) -> Store {
+pub(super) fn store(puts: usize) -> Store {
     let mut store = Store::new();
     let grant = Command::LeaseGrant(LeaseGrantRequest { id: LEASE, ttl: 60 });
     store.apply(&grant.encode(), ReplyMode::NoReply);
@@ -37,7 +37,7 @@ fn store(puts: usize) -> Store {
     store
 }
 
-fn info() -> BackupInfo {
+pub(super) fn info() -> BackupInfo {
     let member = Member { id: 1, name: "n1".into(), ..Member::default() };
     let point = EntryId::new(Term::new(3), Index::new(40));
     BackupInfo { cluster: CLUSTER, member: 1, members: vec![member], point }
@@ -47,13 +47,16 @@ fn bytes(store: &Store) -> Vec<u8> {
     bytes_with(store, &Topics::new())
 }
 
+pub(super) fn content(store: &Store, topics: &Topics) -> Content {
+    Content { store: store.snapshot(), topics: topics.snapshot(), segments: None }
+}
+
 fn bytes_with(store: &Store, topics: &Topics) -> Vec<u8> {
-    let content = Content { store: store.snapshot(), topics: topics.snapshot(), segments: None };
-    write(&content, info(), Vec::new()).unwrap()
+    write(&content(store, topics), info(), Vec::new()).unwrap()
 }
 
 /// Returns two topics, one of which has messages.
-fn topics() -> Topics {
+pub(super) fn topics() -> Topics {
     let mut topics = Topics::new();
     let create = |topic: &str| {
         quorate_queue::Command::CreateTopic(CreateTopicRequest { topic: topic.into() })
@@ -95,9 +98,7 @@ fn a_backup_round_trips_with_its_metadata() {
         assert_eq!(backup.store.state_hash(), store.state_hash());
         assert_eq!(backup.store.status(), store.status());
         assert_eq!(backup.store.reader().lease_keys(LEASE).unwrap().len(), puts.min(1_000));
-        let BackupInfo { cluster, member, members, point } = info();
-        assert_eq!((backup.cluster, backup.member, backup.point), (cluster, member, point));
-        assert_eq!(backup.members, members);
+        assert_eq!(backup.source, Some(info()));
         assert_eq!(backup.bytes, u64::try_from(bytes.len()).unwrap());
         assert!(backup.written_by.starts_with("quorate "), "{}", backup.written_by);
     }
@@ -132,7 +133,9 @@ fn every_damaged_byte_is_noticed() {
                 [at, sum].iter().any(|at| *offset <= u64::try_from(*at).unwrap())
             }
             BackupError::Read { .. }
-            | BackupError::Etcd { .. }
+            | BackupError::NoChecksum { .. }
+            | BackupError::Auth { .. }
+            | BackupError::Unsupported { .. }
             | BackupError::Newer { .. }
             | BackupError::Content { .. } => false,
         };
@@ -163,9 +166,6 @@ fn other_files_are_rejected() {
     for bytes in [&b""[..], b"quorsn", b"a text\n"] {
         assert!(matches!(load(bytes).unwrap_err(), BackupError::NotABackup { .. }));
     }
-    let mut etcd = vec![0; 4096];
-    etcd[16..20].copy_from_slice(&0xed0c_daed_u32.to_le_bytes());
-    assert!(matches!(load(&etcd).unwrap_err(), BackupError::Etcd { .. }));
     let missing = Backup::load(Path::new("/nowhere/backup")).unwrap_err();
     assert!(matches!(missing, BackupError::Read { .. }), "{missing}");
     let directory = tempfile::tempdir().unwrap();

@@ -9,11 +9,11 @@ use quorate_proto::etcdserverpb::Member;
 use quorate_raft::EntryId;
 use sha2::{Digest, Sha256};
 
-use super::padding;
+use super::{WRITTEN_BY, padding};
 use crate::state_machine::content::Content;
 
 /// The metadata of a backup.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct BackupInfo {
     /// The cluster's id.
     pub cluster: u64,
@@ -33,7 +33,7 @@ pub fn write<W: Write>(content: &Content, info: BackupInfo, out: W) -> io::Resul
     let status = content.store.view().status();
     let topics = content.topics.status();
     let meta = Meta {
-        written_by: concat!("quorate ", env!("CARGO_PKG_VERSION")).to_owned(),
+        written_by: WRITTEN_BY.to_owned(),
         revision: status.revision,
         compacted: status.compacted,
         keys: status.keys,
@@ -55,9 +55,9 @@ pub fn write<W: Write>(content: &Content, info: BackupInfo, out: W) -> io::Resul
 
 /// A writer that hashes the bytes that it writes.
 #[derive(Debug)]
-struct Hashing<W> {
-    out: W,
-    sum: Sha256,
+pub(super) struct Hashing<W> {
+    pub(super) out: W,
+    pub(super) sum: Sha256,
 }
 
 impl<W: Write> Write for Hashing<W> {

@@ -3,6 +3,7 @@
 use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse,
@@ -20,6 +21,7 @@ use super::timers::RETRY_PAUSE;
 use crate::grpc::error;
 use crate::grpc::kv::final_error;
 use crate::member::Member;
+use crate::metrics::slow::{Part, Span};
 
 /// Creates a lease.
 pub(crate) async fn grant(
@@ -51,7 +53,12 @@ pub(crate) async fn grant_for_put(
 ) -> Result<PutLease, Status> {
     let id = choose_id(head, ttl);
     loop {
-        match propose_grant(member, None, id, ttl).await? {
+        let granted = propose_grant(member, None, id, ttl).await;
+        // An earlier attempt may have been applied, so the put must reach its session.
+        if head.is_some() && granted.as_ref().is_err_and(error::is_quota_exceeded) {
+            return Ok(PutLease { id, is_new: false });
+        }
+        match granted? {
             Ok(_) => return Ok(PutLease { id, is_new: true }),
             Err(Error::LeaseExists) => {}
             Err(error) => return Err(error::of_store(error)),
@@ -88,6 +95,9 @@ async fn propose_grant(
     let Reply::LeaseGrant(reply) = member.propose_to_store(head, command).await? else {
         return Err(error::mismatch());
     };
+    if reply.is_ok() {
+        member.operations.lease_ttls.add(Duration::from_secs(ttl.unsigned_abs()));
+    }
     Ok(reply)
 }
 
@@ -187,5 +197,6 @@ pub(crate) async fn list(member: &Member) -> Result<LeaseLeasesResponse, Status>
 async fn query(member: &Member, ids: &[i64], renews: bool) -> Result<Vec<TimerState>, Status> {
     let states =
         member.lease_timers.query(ids.iter().map(|&id| TimerQuery { id, renews }).collect());
+    let _span = Span::of(Part::Leader);
     timeout(member.request_timeout, states).await.map_err(|_| error::timed_out())?
 }

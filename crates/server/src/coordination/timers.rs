@@ -8,7 +8,7 @@ use std::time::Duration;
 use prost::Message;
 use quorate_node::{Leadership, Node, PeerCall};
 use quorate_proto::lessor::{TimerQueries, TimerQuery, TimerState, TimerStates};
-use quorate_replica::sessions::{Sessions, plain};
+use quorate_replica::sessions::plain;
 use quorate_store::{Command, Lessor};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinSet, spawn_blocking, yield_now};
@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use crate::grpc::error;
-use crate::state_machine::ServerState;
+use crate::state_machine::quota::MeasuredState;
 
 /// The interval at which the leader checks the timers. A lease ends about three intervals late.
 const TICK: Duration = Duration::from_millis(50);
@@ -38,7 +38,7 @@ pub(crate) struct LeaseTimers {
 
 impl LeaseTimers {
     pub(crate) fn start(
-        node: Node<Sessions<ServerState>>,
+        node: Node<MeasuredState>,
         lessor: Lessor,
         tasks: &mut JoinSet<()>,
     ) -> Self {
@@ -61,7 +61,7 @@ impl LeaseTimers {
 /// This member's lessor, with its node and its clock.
 #[derive(Clone)]
 struct LocalLessor {
-    node: Node<Sessions<ServerState>>,
+    node: Node<MeasuredState>,
     lessor: Lessor,
     epoch: Instant,
 }

@@ -22,6 +22,7 @@ use tonic::{Request, Response, Status};
 use super::error;
 use crate::initial_cluster::check_url;
 use crate::member::Member;
+use crate::metrics::slow::{Part, Span};
 
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterService {
@@ -35,6 +36,7 @@ impl ClusterService {
 
     /// Requests a membership change and waits until it completes.
     async fn change(&self, change: Change) -> Result<(), Status> {
+        let _span = Span::of(Part::Log);
         let is_removal = matches!(change, Change::Remove { .. });
         match timeout(self.member.request_timeout, self.member.node.change(change)).await {
             Ok(changed) => changed.map_err(|error| error::of_change(&error, is_removal)),

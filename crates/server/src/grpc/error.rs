@@ -5,6 +5,7 @@ use std::fmt::Display;
 use quorate_node::{ChangeError, ChangeErrorKind, Error as NodeError, LeadershipTransferError};
 use quorate_raft::TransferError;
 use quorate_replica::EnqueueError;
+use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
 /// Converts a store error.
@@ -17,8 +18,22 @@ pub(crate) fn of_queue(error: quorate_queue::Error) -> Status {
     Status::new(Code::from_i32(error.code().number()), error.to_string())
 }
 
-/// etcd's text for a write that is rejected for lack of disk space.
+/// etcd's text for a write that is rejected for lack of quota or disk space.
 pub(crate) const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
+
+/// The metadata that distinguishes an alarm from a full disk, which may affect only one member.
+const ALARM: &str = "quorate-alarm";
+
+/// Returns the error for a write that a replicated alarm rejects.
+pub(crate) fn quota_exceeded() -> Status {
+    let mut status = Status::resource_exhausted(NO_SPACE);
+    status.metadata_mut().insert(ALARM, MetadataValue::from_static("NOSPACE"));
+    status
+}
+
+pub(crate) fn is_quota_exceeded(status: &Status) -> bool {
+    status.metadata().contains_key(ALARM)
+}
 
 /// Converts a node error.
 pub(crate) fn of_node(error: NodeError) -> Status {
@@ -86,6 +101,26 @@ pub(crate) fn of_change(error: &ChangeError, is_removal: bool) -> Status {
     }
 }
 
+/// Returns the error for a downgrade to `target`. etcd accepts only the previous minor version.
+pub(crate) fn of_downgrade(target: &str) -> Status {
+    let parse = |version: &str| -> Option<(u32, u32)> {
+        let numbers = version.split(['-', '+']).next()?.splitn(4, '.').map(str::parse);
+        match numbers.collect::<Result<Vec<_>, _>>().ok()?[..] {
+            [major, minor] | [major, minor, _] => Some((major, minor)),
+            _ => None,
+        }
+    };
+    let previous = parse(crate::API_VERSION).map(|(major, minor)| (major, minor - 1));
+    match parse(target) {
+        None => Status::invalid_argument("etcdserver: wrong downgrade target version format"),
+        target if target == previous => Status::failed_precondition(
+            "quorate: etcd cannot read this data directory, so a downgrade in place is impossible; \
+             run `etcdctl snapshot save` and restore the file with etcdutl (docs/migration.md)",
+        ),
+        Some(_) => Status::invalid_argument("etcdserver: invalid downgrade target version"),
+    }
+}
+
 /// Returns the error for invalid member URLs.
 pub(crate) fn bad_urls() -> Status {
     Status::invalid_argument("etcdserver: given member URLs are invalid")
@@ -104,6 +139,11 @@ pub(crate) fn snapshot_aborted() -> Status {
 /// Returns the error for a request that exceeds a concurrency or memory limit.
 pub(crate) fn too_many_requests() -> Status {
     Status::resource_exhausted("etcdserver: too many requests")
+}
+
+/// Returns the error for an exhausted budget. Clients resume their watchers only after this code.
+pub(crate) fn stream_overloaded() -> Status {
+    Status::unavailable(too_many_requests().message())
 }
 
 /// Returns the error for a response that exceeds the memory budget. The request has already run,

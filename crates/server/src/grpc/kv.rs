@@ -3,16 +3,23 @@
 use std::sync::Arc;
 
 use quorate_proto::etcdserverpb::kv_server::Kv;
+use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
-    PutResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse, request_op,
+    PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, RequestOp, TxnRequest,
+    TxnResponse, request_op,
 };
 use quorate_replica::sessions::RequestHeader;
-use quorate_store::{Command, Reply, check};
+use quorate_store::{Command, RangeCursor, Reply, check};
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::{error, session, staleness};
 use crate::member::Member;
+use crate::metrics::slow;
+
+/// The size at which a chunk of a streamed range ends.
+const CHUNK_BYTES: usize = 512 * 1024;
 
 #[derive(Clone, Debug)]
 pub(crate) struct KvService {
@@ -35,11 +42,41 @@ impl Kv for KvService {
         let staleness = staleness::of(request.metadata())?;
         let request = request.into_inner();
         check::range(&request).map_err(error::of_store)?;
+        slow::record_key(&request.key, &request.range_end);
         self.member.await_read(staleness, request.serializable).await?;
         let response = self.member.range(&self.member.reader, request).await?;
         let mut response = response.map_err(error::of_store)?;
         self.member.complete(&mut response.header);
         Ok(Response::new(response))
+    }
+
+    type RangeStreamStream = BoxStream<RangeStreamResponse>;
+
+    /// Streams a range of any size. Each chunk is read only after the previous one was sent.
+    async fn range_stream(
+        &self,
+        request: Request<RangeRequest>,
+    ) -> Result<Response<Self::RangeStreamStream>, Status> {
+        self.member.check_leader(request.metadata())?;
+        let staleness = staleness::of(request.metadata())?;
+        let request = request.into_inner();
+        check_streamed(&request)?;
+        self.member.await_read(staleness, request.serializable).await?;
+        let member = self.member.clone();
+        let cursor = Some(RangeCursor::new(&member.reader, request));
+        let chunks = futures_util::stream::try_unfold(cursor, move |cursor| {
+            let (reader, member) = (member.reader.clone(), member.clone());
+            async move {
+                let Some(cursor) = cursor else { return Ok(None) };
+                let read = member.run_long(move || cursor.read(&reader, CHUNK_BYTES)).await?;
+                let (mut chunk, rest) = read.map_err(error::of_store)?;
+                if rest.is_none() {
+                    member.complete(&mut chunk.header);
+                }
+                Ok(Some((RangeStreamResponse { range_response: Some(chunk) }, rest)))
+            }
+        });
+        Ok(Response::new(Box::pin(chunks)))
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
@@ -83,6 +120,7 @@ impl Kv for KvService {
         let request = request.into_inner();
         check::txn(&request, self.member.limits).map_err(error::of_store)?;
         let reply = if quorate_store::is_read_only(&request) {
+            slow::record_txn(&request);
             self.member.await_read(staleness, is_serializable(&request)).await?;
             self.member.read_txn(request).await?
         } else {
@@ -125,6 +163,18 @@ impl Kv for KvService {
 /// retry.
 pub(crate) fn final_error(head: Option<&RequestHeader>, error: quorate_store::Error) -> Status {
     session::mark_final(head, error::of_store(error))
+}
+
+/// Validates a range, and rejects the options that etcd cannot stream.
+fn check_streamed(request: &RangeRequest) -> Result<(), Status> {
+    check::range(request).map_err(error::of_store)?;
+    if request.sort_order() == SortOrder::Descend || request.sort_target() != SortTarget::Key {
+        return Err(Status::unimplemented("RangeStream does not support custom sort orders"));
+    }
+    if quorate_store::has_filter(request) {
+        return Err(Status::unimplemented("RangeStream does not support revision filters"));
+    }
+    Ok(())
 }
 
 /// Returns true if every read in a read-only transaction is serializable.

@@ -102,7 +102,10 @@ impl KeepAlives {
             && let Poll::Ready(request) = requests.poll_next_unpin(context)
         {
             match request.transpose() {
-                Ok(Some(request)) => self.queued.push_back(request.id),
+                Ok(Some(request)) => {
+                    self.member.calls.on_streamed("/etcdserverpb.Lease/LeaseKeepAlive");
+                    self.queued.push_back(request.id);
+                }
                 ended => (self.requests, self.failure) = (None, ended.err()),
             }
         }

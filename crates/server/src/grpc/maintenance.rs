@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_proto::etcdserverpb::maintenance_server::Maintenance;
 use quorate_proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
-    HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest,
-    MoveLeaderResponse, SnapshotRequest, StatusRequest, StatusResponse,
+    DowngradeInfo, DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest,
+    HashResponse, MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, StatusRequest,
+    StatusResponse,
 };
 use quorate_raft::{MemberKind, NodeId};
 use quorate_store::View;
@@ -17,8 +19,11 @@ use tonic::{Request, Response, Status};
 
 use super::snapshot::{self, ChunkStream};
 use super::{error, session};
-use crate::API_VERSION;
+use crate::backup;
 use crate::member::Member;
+use crate::state_machine::alarms::{ALARMS_MAX, QuotaCommand};
+use crate::tasks::quota;
+use crate::{API_VERSION, CLUSTER_VERSION};
 
 /// The maximum number of concurrent full scans of the store, for snapshots and hashes.
 const SCANS_MAX: usize = 4;
@@ -35,6 +40,25 @@ impl MaintenanceService {
         Self { member, scans: Arc::new(Semaphore::new(SCANS_MAX)) }
     }
 
+    /// Activates an alarm, and returns it.
+    async fn activate(&self, member: u64) -> Result<Vec<AlarmMember>, Status> {
+        quota::propose(&self.member, QuotaCommand::Activate { member }).await?;
+        let alarms = self.member.quota.alarms();
+        if alarms.of(member).is_none() && ALARMS_MAX <= alarms.iter().count() {
+            return Err(Status::resource_exhausted("quorate: too many alarms; disarm some first"));
+        }
+        Ok(vec![AlarmMember { member_id: member, alarm: AlarmType::Nospace.into() }])
+    }
+
+    /// Removes and returns a replicated alarm. The alarm of a full disk lasts as long as its cause.
+    async fn deactivate(&self, member: u64) -> Result<Vec<AlarmMember>, Status> {
+        if self.member.quota.alarms().of(member).is_none() {
+            return Ok(Vec::new());
+        }
+        quota::propose(&self.member, QuotaCommand::Deactivate { member }).await?;
+        Ok(vec![AlarmMember { member_id: member, alarm: AlarmType::Nospace.into() }])
+    }
+
     fn permit(&self) -> Result<OwnedSemaphorePermit, Status> {
         self.scans.clone().try_acquire_owned().map_err(|_| error::too_many_requests())
     }
@@ -45,7 +69,7 @@ impl MaintenanceService {
         self.member.catch_up().await?;
         let view = self.member.reader.view();
         let hashing = tokio::task::spawn_blocking(move || {
-            let hash = view.content_hash(revision).map_err(error::of_store);
+            let hash = backup::hash_kv(&view, revision).map_err(error::of_store);
             drop(permit);
             hash.map(|hash| (hash, view))
         });
@@ -56,31 +80,31 @@ impl MaintenanceService {
 
 #[tonic::async_trait]
 impl Maintenance for MaintenanceService {
-    /// Lists alarms. The only alarm is for a full disk, and it clears automatically, so a request
-    /// to deactivate it does nothing.
+    /// Lists, activates or deactivates alarms.
     ///
     /// As in etcd, the call needs a quorum, and `etcdctl endpoint health` uses it. However, a
-    /// member that knows of an alarm skips the quorum check, because a full disk could block that
-    /// check.
+    /// member that knows of a full disk skips the quorum check, which that disk could block.
     async fn alarm(
         &self,
         request: Request<AlarmRequest>,
     ) -> Result<Response<AlarmResponse>, Status> {
         self.member.check_leader(request.metadata())?;
         let request = request.into_inner();
-        let mut alarms = self.member.alarms();
-        match request.action() {
-            AlarmAction::Get | AlarmAction::Deactivate if !alarms.is_empty() => {}
-            AlarmAction::Get | AlarmAction::Deactivate => self.member.linearize().await?,
-            AlarmAction::Activate => return Err(Status::unimplemented("alarms cannot be raised")),
+        if self.member.node.members_without_space().is_empty() {
+            self.member.linearize().await?;
         }
-        match request.action() {
-            AlarmAction::Get if request.alarm() == AlarmType::None => {}
-            AlarmAction::Get => alarms.retain(|alarm| alarm.alarm == request.alarm),
-            // etcd returns the alarms that the call cleared. quorate never clears one on request,
-            // so the list is empty.
-            AlarmAction::Deactivate | AlarmAction::Activate => alarms.clear(),
-        }
+        let alarms = match (request.action(), request.alarm()) {
+            (AlarmAction::Get, AlarmType::None | AlarmType::Nospace) => self.member.alarms(),
+            (AlarmAction::Activate, AlarmType::Nospace) => self.activate(request.member_id).await?,
+            (AlarmAction::Deactivate, AlarmType::Nospace) => {
+                self.deactivate(request.member_id).await?
+            }
+            (AlarmAction::Activate, AlarmType::Corrupt) => {
+                let text = "quorate: the alarm CORRUPT is not supported; stop the member instead";
+                return Err(Status::unimplemented(text));
+            }
+            (_, AlarmType::None | AlarmType::Corrupt) => Vec::new(),
+        };
         let header = self.member.header(self.member.reader.revision());
         Ok(Response::new(AlarmResponse { header: Some(header), alarms }))
     }
@@ -98,6 +122,25 @@ impl Maintenance for MaintenanceService {
             Ok(Ok(_)) => Ok(Response::new(MoveLeaderResponse { header: None })),
             Ok(Err(error)) => Err(error::of_transfer(error)),
             Err(_) => Err(error::timed_out()),
+        }
+    }
+
+    /// Rejects every downgrade. A success would invite the operator to start etcd on this data
+    /// directory, where etcd finds no data. A cancellation always succeeds, as in etcd.
+    async fn downgrade(
+        &self,
+        request: Request<DowngradeRequest>,
+    ) -> Result<Response<DowngradeResponse>, Status> {
+        let request = request.into_inner();
+        match DowngradeAction::try_from(request.action) {
+            Ok(DowngradeAction::Cancel) => Ok(Response::new(DowngradeResponse {
+                header: Some(self.member.header(self.member.reader.revision())),
+                version: CLUSTER_VERSION.trim_end_matches(".0").to_owned(),
+            })),
+            Ok(DowngradeAction::Validate | DowngradeAction::Enable) => {
+                Err(error::of_downgrade(&request.version))
+            }
+            Err(_) => Err(Status::unknown("etcdserver: unknown method")),
         }
     }
 
@@ -128,7 +171,7 @@ impl Maintenance for MaintenanceService {
             header: Some(self.member.header(view.revision())),
             hash,
             compact_revision: view.status().compacted,
-            hash_revision: if revision <= 0 { view.revision() } else { revision },
+            hash_revision: if revision == 0 { view.revision() } else { revision },
         }))
     }
 
@@ -136,11 +179,15 @@ impl Maintenance for MaintenanceService {
 
     /// Streams a backup of the local state. As in etcd, this needs no quorum. After a restart,
     /// however, the member must first catch up, or the backup could lack committed data.
-    async fn snapshot(&self, _: Request<SnapshotRequest>) -> Result<Response<ChunkStream>, Status> {
+    async fn snapshot(
+        &self,
+        request: Request<SnapshotRequest>,
+    ) -> Result<Response<ChunkStream>, Status> {
+        let format = snapshot::Format::requested(request.metadata())?;
         let permit = self.permit()?;
         self.member.catch_up().await?;
         let members = self.member.members().await?;
-        snapshot::stream(&self.member, members, permit).await.map(Response::new)
+        snapshot::stream(&self.member, members, format, permit).await.map(Response::new)
     }
 
     /// Returns the local status without waiting for a leader.
@@ -155,20 +202,22 @@ impl Maintenance for MaintenanceService {
         // This is etcd's text.
         let alarm = |alarm: AlarmMember| format!("memberID:{} alarm:NOSPACE", alarm.member_id);
         errors.extend(member.alarms().into_iter().map(alarm));
+        // Both sizes are equal, because tools would answer a difference with a defragmentation.
+        let used = member.quota.used().cast_signed();
         let mut response = Response::new(StatusResponse {
             header: Some(member.header(store.revision)),
             version: API_VERSION.to_owned(),
-            db_size: store.bytes,
+            db_size: used,
             leader: node.leader.map_or(0, NodeId::value),
             raft_index: node.commit_index,
             raft_term: node.term,
             raft_applied_index: node.applied_index,
             errors,
-            db_size_in_use: store.bytes_live,
+            db_size_in_use: used,
             is_learner: node.member_kind != MemberKind::Voter,
-            storage_version: "3.6.0".to_owned(),
-            db_size_quota: 0,
-            downgrade_info: None,
+            storage_version: CLUSTER_VERSION.to_owned(),
+            db_size_quota: member.quota.limit().try_into().unwrap_or(i64::MAX),
+            downgrade_info: Some(DowngradeInfo::default()),
             quorate_version: env!("CARGO_PKG_VERSION").to_owned(),
         });
         // Clients use this index to start a session.

@@ -184,7 +184,11 @@ impl Queue {
     ) -> Result<Result<TakeResponse, SessionError>, Status> {
         let reply = match self.member.try_propose(head, take).await? {
             Ok(state_machine::Reply::Queue(reply)) => reply,
-            Ok(state_machine::Reply::Store(_) | state_machine::Reply::Published) => {
+            Ok(
+                state_machine::Reply::Store(_)
+                | state_machine::Reply::Published
+                | state_machine::Reply::NoSpace,
+            ) => {
                 return Err(error::mismatch());
             }
             Err(error) => return Ok(Err(error)),
@@ -234,9 +238,9 @@ impl Queue {
     ) -> Result<Reply, Status> {
         match self.member.propose(head, command).await? {
             state_machine::Reply::Queue(reply) => Ok(reply),
-            state_machine::Reply::Store(_) | state_machine::Reply::Published => {
-                Err(error::mismatch())
-            }
+            state_machine::Reply::Store(_)
+            | state_machine::Reply::Published
+            | state_machine::Reply::NoSpace => Err(error::mismatch()),
         }
     }
 }

@@ -107,10 +107,13 @@ pub(crate) fn status(error: SessionError) -> Status {
 }
 
 /// Marks a state machine error as final: every retry in the session returns the same error.
-pub(crate) fn mark_final(head: Option<&RequestHeader>, mut status: Status) -> Status {
-    if head.is_some() {
-        status.metadata_mut().insert(OUTCOME, MetadataValue::from_static("decided"));
-    }
+pub(crate) fn mark_final(head: Option<&RequestHeader>, status: Status) -> Status {
+    if head.is_some() { mark_saved(status) } else { status }
+}
+
+/// Marks an error that a session has saved.
+pub(crate) fn mark_saved(mut status: Status) -> Status {
+    status.metadata_mut().insert(OUTCOME, MetadataValue::from_static("decided"));
     status
 }
 

@@ -17,8 +17,10 @@ use quorate_raft::{EntryId, Index, Term};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::timeout;
 use tonic::Status;
+use tonic::metadata::MetadataMap;
 
 use super::error;
+use crate::backup::etcd::{Export, STORAGE_VERSION};
 use crate::backup::{self, BackupInfo, Content};
 use crate::member::Member;
 
@@ -31,6 +33,29 @@ const CHUNKS_MAX: usize = 2;
 /// The longest time that a client may stop reading.
 const STALL_MAX: Duration = Duration::from_secs(60);
 
+/// The request metadata that selects the format.
+const FORMAT: &str = "quorate-snapshot-format";
+
+/// The file format of a backup.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Format {
+    Etcd,
+    Native,
+}
+
+impl Format {
+    /// Returns the format that a request selects. etcd's clients select none, and expect etcd's.
+    pub(crate) fn requested(metadata: &MetadataMap) -> Result<Self, Status> {
+        match metadata.get(FORMAT).map(|value| value.as_bytes()) {
+            None | Some(b"etcd") => Ok(Self::Etcd),
+            Some(b"native") => Ok(Self::Native),
+            Some(_) => {
+                Err(Status::invalid_argument(format!("{FORMAT} is invalid; use etcd or native")))
+            }
+        }
+    }
+}
+
 /// Starts a backup of the applied state. Holds `permit` until the backup is written.
 ///
 /// # Errors
@@ -38,11 +63,17 @@ const STALL_MAX: Duration = Duration::from_secs(60);
 pub(crate) async fn stream(
     member: &Arc<Member>,
     members: Vec<MemberRecord>,
+    format: Format,
     permit: OwnedSemaphorePermit,
 ) -> Result<ChunkStream, Status> {
     // Read the applied index first, so that the data covers at least that index.
     let node = member.node.status();
-    let segments = Some(member.node.segments().await.map_err(error::of_node)?);
+    let (segments, version) = match format {
+        Format::Etcd => (None, STORAGE_VERSION),
+        Format::Native => {
+            (Some(member.node.segments().await.map_err(error::of_node)?), backup::WRITTEN_BY)
+        }
+    };
     // Read between two commands, so that the store and the topics reflect the same log index.
     let content = member.node.stale_read(|sessions| sessions.machine().content()).await;
     let content = Content { segments, ..content.map_err(error::of_node)? };
@@ -55,17 +86,37 @@ pub(crate) async fn stream(
     let (chunks, written) = mpsc::channel(CHUNKS_MAX);
     let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
     let header = member.header(content.store.view().revision());
-    let writer = ChunkWriter { chunks, bytes: BytesMut::new() };
-    let left = content.bytes_estimate();
     tokio::task::spawn_blocking(move || {
-        // Writing fails only if the receiver is gone, so the error cannot be reported.
-        if let Ok(mut writer) = backup::write(&content, info, writer) {
-            writer.send_chunk(true).ok();
+        if let Err(error) = write(&content, info, format, chunks)
+            && error.kind() != io::ErrorKind::BrokenPipe
+        {
+            tracing::warn!(%error, "snapshot download aborted: the backup cannot be written");
         }
         drop(permit);
     });
     tokio::spawn(forward(written, sender));
-    Ok(ChunkStream { receiver, header, left, is_ended: false })
+    Ok(ChunkStream { receiver, header, version, is_ended: false })
+}
+
+fn write(
+    content: &Content,
+    info: BackupInfo,
+    format: Format,
+    chunks: mpsc::Sender<Chunk>,
+) -> io::Result<()> {
+    let writer = |left, left_min| ChunkWriter { chunks, bytes: BytesMut::new(), left, left_min };
+    match format {
+        // As in etcd, the SHA-256 is a separate chunk, and the remaining bytes exclude it.
+        Format::Etcd => {
+            let export = Export::new(content, info)?;
+            let mut writer = writer(export.database_bytes(), 0);
+            export.write_to(&mut writer)?;
+            writer.send_chunk(true)
+        }
+        Format::Native => {
+            backup::write(content, info, writer(content.bytes_estimate(), 1))?.send_chunk(true)
+        }
+    }
 }
 
 /// Forwards chunks until the backup is complete, or the client stalls or disconnects.
@@ -85,6 +136,7 @@ async fn forward(mut written: mpsc::Receiver<Chunk>, sender: mpsc::Sender<Chunk>
 /// A chunk of the backup file.
 struct Chunk {
     bytes: Bytes,
+    remaining_bytes: u64,
     is_last: bool,
 }
 
@@ -92,12 +144,18 @@ struct Chunk {
 struct ChunkWriter {
     chunks: mpsc::Sender<Chunk>,
     bytes: BytesMut,
+    /// The number of unsent bytes, which may be an estimate.
+    left: u64,
+    /// The lower bound of `left`. An estimate must not reach zero before the last chunk.
+    left_min: u64,
 }
 
 impl ChunkWriter {
     /// Sends the buffered bytes as one chunk.
     fn send_chunk(&mut self, is_last: bool) -> io::Result<()> {
-        let chunk = Chunk { bytes: self.bytes.split().freeze(), is_last };
+        self.left = self.left.saturating_sub(self.bytes.len() as u64).max(self.left_min);
+        let remaining_bytes = if is_last { 0 } else { self.left };
+        let chunk = Chunk { bytes: self.bytes.split().freeze(), remaining_bytes, is_last };
         let sent = self.chunks.blocking_send(chunk);
         sent.map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))
     }
@@ -116,18 +174,16 @@ impl Write for ChunkWriter {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        Ok(())
+        if self.bytes.is_empty() { Ok(()) } else { self.send_chunk(false) }
     }
 }
 
-/// The response stream. Only the last response reports zero remaining bytes. If the channel closes
-/// before the last chunk, the stream returns an error.
+/// The response stream. If the channel closes before the last chunk, the stream returns an error.
 #[derive(Debug)]
 pub(crate) struct ChunkStream {
     receiver: mpsc::Receiver<Chunk>,
     header: ResponseHeader,
-    /// The estimated number of remaining bytes.
-    left: u64,
+    version: &'static str,
     is_ended: bool,
 }
 
@@ -138,22 +194,18 @@ impl Stream for ChunkStream {
         if self.is_ended {
             return Poll::Ready(None);
         }
-        let Some(Chunk { bytes, is_last }) = ready!(self.receiver.poll_recv(context)) else {
+        let Some(Chunk { bytes, remaining_bytes, is_last }) =
+            ready!(self.receiver.poll_recv(context))
+        else {
             self.is_ended = true;
             return Poll::Ready(Some(Err(error::snapshot_aborted())));
         };
         self.is_ended = is_last;
-        let length = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
-        // The estimate must not reach zero before the last chunk.
-        self.left = self.left.saturating_sub(length).max(1);
         Poll::Ready(Some(Ok(SnapshotResponse {
             header: Some(self.header),
-            remaining_bytes: if is_last { 0 } else { self.left },
+            remaining_bytes,
             blob: bytes,
-            version: VERSION.to_owned(),
+            version: self.version.to_owned(),
         })))
     }
 }
-
-/// The name and version of the program that writes the backup.
-const VERSION: &str = concat!("quorate ", env!("CARGO_PKG_VERSION"));

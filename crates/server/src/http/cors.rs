@@ -25,6 +25,7 @@ use super::error::ApiError;
 use super::request::idempotency;
 use super::{Web, is_probe};
 use crate::grpc::session;
+use crate::net::gateway::is_gateway_path;
 
 /// The additional host names and origins that a member accepts.
 #[derive(Clone, Debug, Default)]
@@ -65,13 +66,21 @@ const FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
 /// that they may read.
 const CORS_METHODS: HeaderValue = HeaderValue::from_static("GET, PUT, POST, DELETE");
 const CORS_REQUEST: HeaderValue = HeaderValue::from_static(
-    "content-type, idempotency-key, quorate-request, if-match, if-none-match",
+    "content-type, idempotency-key, quorate-request, if-match, if-none-match, authorization",
 );
 const CORS_RESPONSE: HeaderValue = HeaderValue::from_static("etag, quorate-index, quorate-session");
 
+pub(super) async fn guard(State(web): State<Web>, request: Request, next: Next) -> Response {
+    guarded(&web, request, |request| next.run(request)).await
+}
+
 /// Rejects requests that may come from a disallowed page, and adds CORS headers. Also adds a
 /// committed index and `nosniff` to every response.
-pub(super) async fn guard(State(web): State<Web>, request: Request, next: Next) -> Response {
+pub(crate) async fn guarded<F: Future<Output = Response>>(
+    web: &Web,
+    request: Request,
+    respond: impl FnOnce(Request) -> F,
+) -> Response {
     let origin = request.headers().get(header::ORIGIN).cloned();
     let is_preflight = request.method() == Method::OPTIONS;
     let reader =
@@ -81,7 +90,7 @@ pub(super) async fn guard(State(web): State<Web>, request: Request, next: Next) 
         StatusCode::OK.into_response()
     } else {
         match check(&request, reader.is_some(), |host| web.is_own(host)) {
-            Ok(()) => next.run(request).await,
+            Ok(()) => respond(request).await,
             Err(failure) => failure.into_response(),
         }
     };
@@ -133,6 +142,10 @@ fn check(
 ) -> Result<(), ApiError> {
     let (uri, headers) = (request.uri(), request.headers());
     if is_probe(uri.path()) {
+        return Ok(());
+    }
+    // The gateway accepts only POST, with which a browser sends `Origin` even to its own origin.
+    if is_gateway_path(uri.path()) && !headers.contains_key(header::ORIGIN) {
         return Ok(());
     }
     let host = uri

@@ -128,11 +128,17 @@ impl From<RequestError> for ApiError {
                 Self::unavailable("this member has stopped; try another one")
             }
             RequestError::Session(error) => Self::of_session(error),
+            RequestError::NoSpace { .. } => Self::quota_exceeded(),
         }
     }
 }
 
 impl ApiError {
+    fn quota_exceeded() -> Self {
+        let fix = "nothing was changed; delete data and compact the history, or raise the quota";
+        Self::new(StatusCode::INSUFFICIENT_STORAGE, format!("{}: {fix}", grpc::error::NO_SPACE))
+    }
+
     /// Converts a session error, and names its kind in a header for session clients.
     fn of_session(error: SessionError) -> Self {
         let outcome = HeaderValue::from_static(session::outcome(&error));
@@ -159,6 +165,9 @@ impl ApiError {
 impl ApiError {
     /// Converts a gRPC status.
     pub(super) fn of_status(status: &Status) -> Self {
+        if grpc::error::is_quota_exceeded(status) {
+            return Self::quota_exceeded();
+        }
         let metadata: &HeaderMap = status.metadata().as_ref();
         let outcome = metadata.get(session::OUTCOME);
         let code = match status.code() {

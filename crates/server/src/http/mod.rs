@@ -34,8 +34,8 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post, put};
 use tokio::sync::Semaphore;
 
-pub(crate) use cors::Via;
 pub use cors::WebAccess;
+pub(crate) use cors::{Via, guarded};
 use error::ApiError;
 use kv::{listing, watch};
 use request::{encoding, idempotency};
@@ -63,6 +63,20 @@ pub(crate) struct Web {
     watches: Arc<Semaphore>,
 }
 
+impl Web {
+    pub(crate) fn new(member: Arc<Member>, access: WebAccess) -> Self {
+        let body_max =
+            member.request_bytes_max.saturating_mul(BODY_PER_REQUEST).saturating_add(BODY_MARGIN);
+        Self {
+            member,
+            access: Arc::new(access),
+            body_max,
+            cluster_cache: Arc::default(),
+            watches: watch::permits(),
+        }
+    }
+}
+
 /// Returns every API path with its handlers.
 fn table() -> Vec<(&'static str, MethodRouter<Web>)> {
     vec![
@@ -85,7 +99,9 @@ fn table() -> Vec<(&'static str, MethodRouter<Web>)> {
         ("/health", get(health::health)),
         ("/metrics", get(health::metrics)),
         ("/livez", get(health::livez)),
+        ("/livez/{check}", get(health::livez)),
         ("/readyz", get(health::readyz)),
+        ("/readyz/{check}", get(health::readyz)),
         ("/openapi.json", get(openapi)),
     ]
 }
@@ -94,7 +110,7 @@ fn table() -> Vec<(&'static str, MethodRouter<Web>)> {
 const PROBES: [&str; 5] = ["/health", "/livez", "/metrics", "/readyz", "/version"];
 
 pub(crate) fn is_probe(path: &str) -> bool {
-    PROBES.contains(&path)
+    PROBES.contains(&path) || path.starts_with("/livez/") || path.starts_with("/readyz/")
 }
 
 /// Returns the error for an ordinary request on a connection that serves only probes.
@@ -102,17 +118,13 @@ pub(crate) fn too_many_connections() -> Response {
     ApiError::too_many_requests().into_response()
 }
 
+/// Returns the error for a request that only another listener serves.
+pub(crate) fn wrong_listener(advice: &'static str) -> Response {
+    ApiError::not_found(advice).into_response()
+}
+
 /// Builds the HTTP router.
-pub(crate) fn routes(member: Arc<Member>, access: WebAccess) -> axum::Router {
-    let body_max =
-        member.request_bytes_max.saturating_mul(BODY_PER_REQUEST).saturating_add(BODY_MARGIN);
-    let web = Web {
-        member,
-        access: Arc::new(access),
-        body_max,
-        cluster_cache: Arc::default(),
-        watches: watch::permits(),
-    };
+pub(crate) fn routes(web: Web) -> axum::Router {
     (table().into_iter().chain(dashboard::table()))
         .fold(axum::Router::new(), |router, (path, methods)| router.route(path, methods))
         .fallback(async || {

@@ -286,8 +286,8 @@ async fn propose(
 ) -> Result<Reply, ApiError> {
     match web.member.propose(head, &command).await? {
         state_machine::Reply::Queue(reply) => Ok(reply),
-        state_machine::Reply::Store(_) | state_machine::Reply::Published => {
-            Err(ApiError::mismatch())
-        }
+        state_machine::Reply::Store(_)
+        | state_machine::Reply::Published
+        | state_machine::Reply::NoSpace => Err(ApiError::mismatch()),
     }
 }

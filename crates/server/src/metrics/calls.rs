@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName};
 use quorate_node::{DurationHistogram, Durations};
 use quorate_proto::{METHODS, Method};
 use tonic::{Code, Status};
@@ -63,6 +63,13 @@ static BOUNDS: [Duration; 11] = [
     Duration::from_millis(10_000),
 ];
 
+/// The buckets of etcd's own histograms of requests, extended to nine minutes for snapshots.
+static OUTCOME_BOUNDS: [Duration; 20] = DurationHistogram::doubling(1_000);
+
+/// The labels for the metadata `client-api-version`. The list is fixed, to limit the series.
+pub(super) const CLIENT_VERSIONS: [&str; 8] =
+    ["unknown", "3.3", "3.4", "3.5", "3.6", "3.7", "3.8", "3.9"];
+
 /// The metrics of all client methods.
 #[derive(Debug)]
 pub(crate) struct Calls {
@@ -85,6 +92,12 @@ pub(crate) struct MethodMetrics {
     started: AtomicU64,
     handled: [AtomicU64; CODES.len()],
     handling: DurationHistogram,
+    /// The durations of the failed and of the successful calls.
+    outcomes: [DurationHistogram; 2],
+    clients: [AtomicU64; CLIENT_VERSIONS.len()],
+    /// The messages received on request streams.
+    streamed: AtomicU64,
+    sent: AtomicU64,
 }
 
 impl Calls {
@@ -96,6 +109,10 @@ impl Calls {
                 started: AtomicU64::new(0),
                 handled: [const { AtomicU64::new(0) }; CODES.len()],
                 handling: DurationHistogram::new(&BOUNDS),
+                outcomes: [(); 2].map(|()| DurationHistogram::new(&OUTCOME_BOUNDS)),
+                clients: Default::default(),
+                streamed: AtomicU64::new(0),
+                sent: AtomicU64::new(0),
             };
             (format!("/{}/{}", method.service, method.name), Arc::new(counts))
         });
@@ -106,7 +123,26 @@ impl Calls {
     pub(crate) fn begin(&self, path: &str) -> Option<CallMetrics> {
         let counts = self.methods.get(path)?.clone();
         counts.started.fetch_add(1, Ordering::Relaxed);
-        Some(CallMetrics { counts, begun: Instant::now(), has_ended: false })
+        Some(CallMetrics { counts, begun: Instant::now(), has_ended: false, unsent: 0 })
+    }
+
+    /// Records one message on a request stream.
+    pub(crate) fn on_streamed(&self, path: &str) {
+        if let Some(counts) = self.methods.get(path) {
+            counts.streamed.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the durations of the successful or the failed calls of one of etcd's methods.
+    pub(super) fn durations(&self, method: &str, is_success: bool) -> Option<Durations> {
+        let counts = self.methods.get(&format!("/etcdserverpb.{method}"))?;
+        Some(counts.outcomes[usize::from(is_success)].read())
+    }
+
+    /// Returns the number of calls from clients with this index in [`CLIENT_VERSIONS`].
+    pub(super) fn by_client(&self, version: usize, is_unary: bool) -> u64 {
+        let methods = self.methods.values().filter(|counts| counts.is_unary() == is_unary);
+        methods.map(|counts| counts.clients[version].load(Ordering::Relaxed)).sum()
     }
 
     pub(crate) fn traffic(&self) -> &Arc<Traffic> {
@@ -137,15 +173,27 @@ impl MethodMetrics {
             .to_vec()
     }
 
+    fn is_unary(&self) -> bool {
+        self.method.kind == "unary"
+    }
+
+    pub(super) fn received(&self) -> u64 {
+        let has_stream = matches!(self.method.kind, "bidi_stream" | "client_stream");
+        if has_stream { self.streamed.load(Ordering::Relaxed) } else { self.started() }
+    }
+
+    pub(super) fn sent(&self) -> u64 {
+        self.sent.load(Ordering::Relaxed)
+    }
+
     pub(super) fn started(&self) -> u64 {
         self.started.load(Ordering::Relaxed)
     }
 
-    /// Returns the number of completed calls by code. Omits error codes that never occurred.
+    /// Returns the number of completed calls by code. Without zeros, a rate misses the first error.
     pub(super) fn handled(&self) -> impl Iterator<Item = (Code, u64)> {
         let all = CODES.iter().zip(&self.handled);
         all.map(|((code, _), count)| (*code, count.load(Ordering::Relaxed)))
-            .filter(|(code, count)| *code == Code::Ok || 0 < *count)
     }
 
     pub(super) fn handling(&self) -> Durations {
@@ -159,14 +207,43 @@ pub(crate) struct CallMetrics {
     counts: Arc<MethodMetrics>,
     begun: Instant,
     has_ended: bool,
+    /// The remaining bytes of the current response message.
+    unsent: usize,
 }
 
 impl CallMetrics {
+    /// Returns whether the call has a single response, and does not wait for other clients.
+    pub(crate) fn is_prompt(&self) -> bool {
+        self.counts.is_unary()
+            && !matches!(self.counts.method.name, "Lock" | "Campaign" | "TakeWait")
+    }
+
+    /// Records the client's version.
+    pub(crate) fn on_headers(&self, headers: &HeaderMap) {
+        let version = headers.get(const { HeaderName::from_static("client-api-version") });
+        let index =
+            version.and_then(|version| CLIENT_VERSIONS.iter().position(|known| version == known));
+        self.counts.clients[index.unwrap_or(0)].fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Counts the messages that begin in a response frame. No encoder splits a message's prefix.
+    pub(crate) fn on_data(&mut self, mut data: &[u8]) {
+        while let Some((&[_, length @ ..], rest)) =
+            data.get(self.unsent..).and_then(<[u8]>::split_first_chunk::<5>)
+        {
+            self.counts.sent.fetch_add(1, Ordering::Relaxed);
+            (data, self.unsent) = (rest, u32::from_be_bytes(length) as usize);
+        }
+        self.unsent = self.unsent.saturating_sub(data.len());
+    }
+
     pub(crate) fn end(&mut self, code: Code) {
         if !self.has_ended {
             self.has_ended = true;
             self.counts.handled[code_index(code)].fetch_add(1, Ordering::Relaxed);
-            self.counts.handling.add(self.begun.elapsed());
+            let duration = self.begun.elapsed();
+            self.counts.handling.add(duration);
+            self.counts.outcomes[usize::from(code == Code::Ok)].add(duration);
         }
     }
 
@@ -237,7 +314,10 @@ mod tests {
     }
 
     fn handled(calls: &Calls) -> Vec<(Code, u64)> {
-        calls.methods[PUT].handled().collect()
+        calls.methods[PUT]
+            .handled()
+            .filter(|(code, count)| *code == Code::Ok || 0 < *count)
+            .collect()
     }
 
     #[test]
@@ -263,6 +343,16 @@ mod tests {
         assert_eq!(handled(&calls), [(Code::Ok, 1), (Code::Unavailable, 1)]);
         assert_eq!(calls.methods[PUT].started(), 2);
         assert_eq!(calls.methods[PUT].handling().count, 2);
+    }
+
+    #[test]
+    fn messages_are_counted_across_frames() {
+        let calls = Calls::new();
+        let mut call = calls.begin(PUT).unwrap();
+        for frame in [&[0, 0, 0, 0, 0, 0, 0, 0, 0, 8, 0][..], &[0; 6], &[0, 0, 0, 0, 0, 1, 7]] {
+            call.on_data(frame);
+        }
+        assert_eq!(calls.methods[PUT].sent(), 3);
     }
 
     #[test]

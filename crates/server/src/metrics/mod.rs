@@ -7,8 +7,11 @@
 //! statistics and `/proc`, so it also works without a leader and after the member has stopped.
 
 pub(crate) mod calls;
+pub(crate) mod operations;
 mod page;
+pub(crate) mod probes;
 mod process;
+pub(crate) mod slow;
 
 use std::collections::BTreeSet;
 
@@ -44,6 +47,12 @@ fn page(member: &Member) -> Page {
     leases(&mut page, member);
     peers(&mut page, &node.peers);
     grpc(&mut page, &member.calls);
+    requests(&mut page, &member.calls);
+    delays(&mut page, member, &node);
+    membership(&mut page, member, &node);
+    checkpoints(&mut page, &node);
+    operations::add(&mut page, member);
+    member.probes.add_to(&mut page);
     process::add(&mut page);
     page
 }
@@ -85,12 +94,12 @@ fn server(page: &mut Page, member: &Member, node: &NodeMetrics) {
         "The number of leader changes seen.",
         number(node.leader_changes),
     );
-    page.counter(
+    page.gauge(
         "etcd_server_proposals_committed_total",
         "The highest log index known to be committed.",
         number(status.commit_index),
     );
-    page.counter(
+    page.gauge(
         "etcd_server_proposals_applied_total",
         "The highest applied log index.",
         number(status.applied_index),
@@ -153,7 +162,7 @@ fn raft(page: &mut Page, node: &NodeMetrics) {
     );
 }
 
-/// Adds the alarm gauge for this member, and for other members whose disks are full.
+/// Adds the alarm gauge for this member, and for other members that have an alarm.
 fn alarms(page: &mut Page, member: &Member) {
     let full: BTreeSet<_> = member.alarms().iter().map(|alarm| alarm.member_id).collect();
     let labels = |id: u64| {
@@ -164,12 +173,17 @@ fn alarms(page: &mut Page, member: &Member) {
     let others = full.iter().filter(|id| **id != member.id).map(|id| (labels(*id), 1.0));
     page.gauges(
         "etcd_debugging_server_alarms",
-        "1 if the labelled member is known to have a full disk, otherwise 0.",
+        "1 if the labelled member exceeds its quota or has a full disk, otherwise 0.",
         [own].into_iter().chain(others),
     );
 }
 
 fn disk(page: &mut Page, node: &NodeMetrics) {
+    page.gauge(
+        "etcd_disk_wal_write_bytes_total",
+        "The size of the records written to the log.",
+        number(node.log_bytes),
+    );
     page.histogram(
         "etcd_disk_wal_fsync_duration_seconds",
         "The latency of log writes, including the sync.",
@@ -216,13 +230,12 @@ fn store(page: &mut Page, member: &Member) {
     let store = member.reader.status();
     // Only the compacted revision can be negative, before the first compaction.
     let count = |value: i64| number(u64::try_from(value).unwrap_or(0));
+    let used = number(member.quota.used());
+    page.gauge("etcd_mvcc_db_total_size_in_bytes", "The memory that the quota counts.", used);
+    page.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "The same as the total size.", used);
+    page.gauge("etcd_server_quota_backend_bytes", "The quota.", number(member.quota.limit()));
     page.gauge(
-        "etcd_mvcc_db_total_size_in_bytes",
-        "The in-memory size of all retained key versions.",
-        count(store.bytes),
-    );
-    page.gauge(
-        "etcd_mvcc_db_total_size_in_use_in_bytes",
+        "quorate_store_live_bytes",
         "The size of the latest versions of all existing keys.",
         count(store.bytes_live),
     );
@@ -287,7 +300,7 @@ fn leases(page: &mut Page, member: &Member) {
         number(status.revoked),
     );
     page.counter(
-        "etcd_server_lease_expired_total",
+        "etcd_debugging_server_lease_expired_total",
         "The number of leases that expired.",
         number(status.expired),
     );
@@ -316,6 +329,11 @@ fn peers(page: &mut Page, peers: &[PeerMetrics]) {
         "The number of messages dropped because the peer was disconnected or its queue was full.",
         peers.iter().map(|peer| (to(peer), number(peer.dropped))),
     );
+    page.counters(
+        "etcd_network_peer_received_failures_total",
+        "The number of malformed messages from the peer.",
+        peers.iter().map(|peer| (from(peer), number(peer.malformed))),
+    );
     page.histogram(
         "etcd_network_peer_round_trip_time_seconds",
         "The round-trip time of heartbeats to the peer. Leader only.",
@@ -330,6 +348,142 @@ fn peers(page: &mut Page, peers: &[PeerMetrics]) {
         "quorate_peer_match_index",
         "The highest log index known to be durably replicated on the peer. Leader only.",
         peers.iter().filter_map(|peer| Some((to(peer), number(peer.match_index?)))),
+    );
+}
+
+fn delays(page: &mut Page, member: &Member, node: &NodeMetrics) {
+    page.counter(
+        "etcd_server_heartbeat_send_failures_total",
+        "The number of heartbeats that this leader sent more than one interval late.",
+        number(node.heartbeats_late),
+    );
+    page.counter(
+        "etcd_server_slow_apply_total",
+        "The number of batches that occupied the apply thread for more than 100 ms.",
+        number(node.applies_slow),
+    );
+    page.counter(
+        "etcd_server_slow_read_indexes_total",
+        "The number of reads that waited more than 500 ms for the leader.",
+        number(node.reads_slow),
+    );
+    page.counter(
+        "quorate_slow_requests_total",
+        "The number of slow requests, including those whose log line was suppressed.",
+        number(member.slow_log.total()),
+    );
+}
+
+fn membership(page: &mut Page, member: &Member, node: &NodeMetrics) {
+    let link = |remote| vec![("Local", hex_id(member.id)), ("Remote", hex_id(remote))];
+    let peers = node.peers.iter().map(|peer| (link(peer.id.value()), peer));
+    let version = crate::CLUSTER_VERSION.trim_end_matches(".0");
+    page.gauges(
+        "etcd_cluster_version",
+        "The minor version of etcd's API, as a label; always 1.",
+        [(vec![("cluster_version", version.to_owned())], 1.0)],
+    );
+    page.gauges(
+        "etcd_network_known_peers",
+        "1 for each member, including this one.",
+        peers.clone().map(|(link, _)| (link, 1.0)).chain([(link(member.id), 1.0)]),
+    );
+    page.gauges(
+        "etcd_network_active_peers",
+        "1 if the connection to the peer is up.",
+        peers.clone().map(|(link, peer)| (link, flag(peer.is_connected))),
+    );
+    page.counters(
+        "etcd_network_disconnected_peers_total",
+        "The number of lost connections to the peer.",
+        peers.map(|(link, peer)| (link, number(peer.disconnects))),
+    );
+    page.counter(
+        "etcd_server_learner_promote_successes",
+        "The number of promotions that this member accepted as the leader.",
+        number(node.promotions),
+    );
+    page.counters(
+        "etcd_server_learner_promote_failures",
+        "The number of requested promotions that this member rejected as the leader.",
+        [("not caught up", node.promotions_early), ("other", node.promotions_rejected)]
+            .map(|(reason, count)| (vec![("Reason", reason.to_owned())], number(count))),
+    );
+}
+
+fn checkpoints(page: &mut Page, node: &NodeMetrics) {
+    page.histogram(
+        "etcd_disk_backend_commit_duration_seconds",
+        "The time to write and sync the snapshot file that commits a checkpoint.",
+        [(vec![], node.checkpoint_commits.clone())],
+    );
+    page.histogram(
+        "etcd_debugging_snap_save_total_duration_seconds",
+        "The duration of whole checkpoints, including their segments.",
+        [(vec![], node.checkpoints.clone())],
+    );
+    page.histogram(
+        "etcd_snap_db_fsync_duration_seconds",
+        "The time to sync and verify each downloaded file of a peer's snapshot.",
+        [(vec![], node.download_syncs.clone())],
+    );
+    page.gauge(
+        "etcd_server_snapshot_apply_in_progress_total",
+        "1 while the member restores a peer's snapshot.",
+        number(node.restores_running),
+    );
+}
+
+/// The methods in `etcd_server_request_duration_seconds`, with their labels.
+const REQUEST_TYPES: [(&str, &str); 7] = [
+    ("KV/Range", "Range"),
+    ("KV/Put", "Put"),
+    ("KV/DeleteRange", "DeleteRange"),
+    ("KV/Txn", "Txn"),
+    ("KV/Compact", "Compaction"),
+    ("Lease/LeaseGrant", "LeaseGrant"),
+    ("Lease/LeaseRevoke", "LeaseRevoke"),
+];
+
+fn requests(page: &mut Page, calls: &calls::Calls) {
+    let of_type = |(method, label): (&str, &str)| {
+        [false, true].map(|is_success| {
+            let labels = vec![("type", label.to_owned()), ("success", is_success.to_string())];
+            Some((labels, calls.durations(method, is_success)?))
+        })
+    };
+    page.histogram(
+        "etcd_server_request_duration_seconds",
+        "The duration of calls on keys, and of grants and revocations.",
+        REQUEST_TYPES.into_iter().flat_map(of_type).flatten(),
+    );
+    let of_client = |(index, version): (usize, &str)| {
+        [("unary", true), ("stream", false)].map(|(kind, is_unary)| {
+            let labels =
+                vec![("type", kind.to_owned()), ("client_api_version", version.to_owned())];
+            (labels, number(calls.by_client(index, is_unary)))
+        })
+    };
+    page.counters(
+        "etcd_server_client_requests_total",
+        "The number of calls by the client's version.",
+        calls::CLIENT_VERSIONS.into_iter().enumerate().flat_map(of_client),
+    );
+    let successful = |method| calls.durations(method, true).map(|times| (vec![], times));
+    page.histogram(
+        "etcd_mvcc_hash_duration_seconds",
+        "The duration of successful Hash calls.",
+        successful("Maintenance/Hash"),
+    );
+    page.histogram(
+        "etcd_mvcc_hash_rev_duration_seconds",
+        "The duration of successful HashKV calls.",
+        successful("Maintenance/HashKV"),
+    );
+    page.histogram(
+        "etcd_disk_backend_snapshot_duration_seconds",
+        "The duration of successful Snapshot calls.",
+        successful("Maintenance/Snapshot"),
     );
 }
 
@@ -349,6 +503,16 @@ fn grpc(page: &mut Page, calls: &calls::Calls) {
                 (labels, number(count))
             })
         }),
+    );
+    page.counters(
+        "grpc_server_msg_received_total",
+        "The number of messages received.",
+        calls.methods().map(|method| (method.labels(), number(method.received()))),
+    );
+    page.counters(
+        "grpc_server_msg_sent_total",
+        "The number of messages sent.",
+        calls.methods().map(|method| (method.labels(), number(method.sent()))),
     );
     page.histogram(
         "grpc_server_handling_seconds",

@@ -59,17 +59,19 @@ impl Page {
         help: &str,
         values: impl IntoIterator<Item = (Labels, Durations)>,
     ) {
+        // etcd has a few histograms in milliseconds.
+        let scale = if name.ends_with("_milliseconds") { 1e3 } else { 1.0 };
         self.add(name, help, MetricType::HISTOGRAM, values, |metric, durations| {
             let bucket = |&(bound, count): &(std::time::Duration, u64)| {
                 let mut bucket = Bucket::default();
-                bucket.set_upper_bound(bound.as_secs_f64());
+                bucket.set_upper_bound(bound.as_secs_f64() * scale);
                 bucket.set_cumulative_count(count);
                 bucket
             };
             let mut histogram = Histogram::default();
             histogram.set_bucket(durations.at_most.iter().map(bucket).collect());
             histogram.set_sample_count(durations.count);
-            histogram.set_sample_sum(durations.sum.as_secs_f64());
+            histogram.set_sample_sum(durations.sum.as_secs_f64() * scale);
             metric.set_histogram(histogram);
         });
     }

@@ -37,9 +37,14 @@ fn try_add(page: &mut Page) -> ProcResult<()> {
         "The start time of the process, in seconds since the Unix epoch.",
         number(boot_time_secs()?) + seconds(stat.starttime),
     );
-    page.gauge("process_open_fds", "Open file descriptors.", number(process.fd_count()? as u64));
+    let open = number(process.fd_count()? as u64);
+    for name in ["process_open_fds", "os_fd_used"] {
+        page.gauge(name, "Open file descriptors.", open);
+    }
     if let procfs::process::LimitValue::Value(most) = process.limits()?.max_open_files.soft_limit {
-        page.gauge("process_max_fds", "The limit on open file descriptors.", number(most));
+        for name in ["process_max_fds", "os_fd_limit"] {
+            page.gauge(name, "The limit on open file descriptors.", number(most));
+        }
     }
     Ok(())
 }

@@ -13,6 +13,7 @@
 //! address.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
@@ -262,7 +263,7 @@ impl Connection {
             // Close the connection after this call, to free the slot for the next probe.
             self.end.notify_one();
         }
-        Call { connection: self.clone() }
+        Call { connection: self.clone(), client: None }
     }
 }
 
@@ -270,6 +271,8 @@ impl Connection {
 #[derive(Debug)]
 pub(crate) struct Call {
     connection: Arc<Connection>,
+    /// The client's address, for the log.
+    pub(crate) client: Option<SocketAddr>,
 }
 
 impl Call {
@@ -306,15 +309,23 @@ pub(crate) struct CallBody<B> {
     rest: Bytes,
     /// This body's contribution to [`Connection::unread`].
     part: usize,
+    chunk_bytes_max: usize,
 }
 
 impl<B> CallBody<B> {
     /// Wraps a response body. Until the first poll, one byte is recorded as unread, so that a
     /// client that never reads is also detected as stalled.
     pub(crate) fn new(body: B, call: Call) -> Self {
-        let mut response = Self { body, call, rest: Bytes::new(), part: 0 };
+        let mut response =
+            Self { body, call, rest: Bytes::new(), part: 0, chunk_bytes_max: CHUNK_BYTES_MAX };
         response.begin_part(1);
         response
+    }
+
+    /// Sends each frame as one chunk, for clients that parse each chunk separately.
+    pub(crate) fn with_whole_frames(mut self) -> Self {
+        self.chunk_bytes_max = usize::MAX;
+        self
     }
 
     /// Records that the client has read the previous chunk, and that `bytes` remain unread.
@@ -355,7 +366,8 @@ impl<B: Body<Data = Bytes> + Unpin> Body for CallBody<B> {
         }
         let left = self.rest.len();
         self.begin_part(left);
-        let chunk = self.rest.split_to(left.min(CHUNK_BYTES_MAX));
+        let length = left.min(self.chunk_bytes_max);
+        let chunk = self.rest.split_to(length);
         Poll::Ready(Some(Ok(Frame::data(chunk))))
     }
 

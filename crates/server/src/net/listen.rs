@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::future::Future;
+use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,8 +18,9 @@ use tonic::body::Body;
 
 use super::authority::AuthorityFilter;
 use super::connections::{CONNECTIONS, Connection, FIRST_CALL_MAX, Slot};
-use super::router::{ResponseFuture, Router};
-use crate::http::Via;
+use super::disconnect::{self, SharedReader};
+use super::router::{ResponseFuture, Router, is_grpc, with_call};
+use crate::http::{Via, is_probe, wrong_listener};
 
 /// The maximum number of concurrent calls on one connection.
 pub(super) const STREAMS_MAX: u32 = 1_000;
@@ -35,8 +37,8 @@ const PREFACE_PAUSE: Duration = Duration::from_millis(20);
 
 /// The idle time before the server sends a PING. A client that does not respond is disconnected, so
 /// that a suspended client does not hold response memory for long.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2 * 60);
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2 * 60);
+pub(super) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The time that an idle client has to disconnect during a graceful shutdown.
 const GRACE_PERIOD: Duration = Duration::from_millis(250);
@@ -44,13 +46,41 @@ const GRACE_PERIOD: Duration = Duration::from_millis(250);
 /// The pause after `accept` fails, which may mean that file descriptors are exhausted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
+/// The requests that a listener serves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// All requests.
+    All,
+    /// Only gRPC calls.
+    Grpc,
+    /// All requests except gRPC calls.
+    Http,
+    /// Only the metrics and the probes, which reveal no keys or values.
+    Probes,
+}
+
+impl Scope {
+    /// Returns the error text for a request outside this scope.
+    fn rejection(self, request: &Request<Incoming>) -> Option<&'static str> {
+        match self {
+            Self::All => None,
+            Self::Grpc => (!is_grpc(request))
+                .then_some("this URL serves only gRPC; use one of --listen-client-http-urls"),
+            Self::Http => is_grpc(request)
+                .then_some("this URL does not serve gRPC; use one of --listen-client-urls"),
+            Self::Probes => (!is_probe(request.uri().path()))
+                .then_some("this URL serves only metrics and probes; use a client URL"),
+        }
+    }
+}
+
 /// Accepts and serves connections until the future is dropped.
-pub(crate) async fn serve(listener: TcpListener, router: Router) {
+pub(crate) async fn serve(listener: TcpListener, scope: Scope, router: Router) {
     let server = Arc::new(Protocols::new());
     loop {
         let permit = CONNECTIONS.reserve().await;
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
+        let (stream, address) = match listener.accept().await {
+            Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "failed to accept a connection");
                 sleep(ACCEPT_PAUSE).await;
@@ -66,7 +96,8 @@ pub(crate) async fn serve(listener: TcpListener, router: Router) {
             Ok(address) if address.ip().to_canonical().is_loopback() => Via::Loopback,
             Ok(_) | Err(_) => Via::Network,
         };
-        let client = Client { router: router.clone(), connection: slot.connection().clone(), via };
+        let connection = slot.connection().clone();
+        let client = Client { router: router.clone(), connection, scope, via, address };
         let server = server.clone();
         tokio::spawn(async move { server.serve(stream, client, slot).await });
     }
@@ -110,9 +141,14 @@ impl Protocols {
                 until_end(&slot, served.as_mut(), |served| served.graceful_shutdown()).await
             }
             Protocol::Http1 => {
-                let served = self.http1.serve_connection(TokioIo::new(stream), client);
-                let mut served = pin!(served);
-                until_end(&slot, served.as_mut(), |served| served.graceful_shutdown()).await
+                let (reader, writer) = stream.into_split();
+                let stream = tokio::io::join(SharedReader(reader.as_ref()), writer);
+                let mut served = pin!(self.http1.serve_connection(TokioIo::new(stream), client));
+                let served = until_end(&slot, served.as_mut(), |served| served.graceful_shutdown());
+                tokio::select! {
+                    served = served => served,
+                    () = disconnect::wait(reader.as_ref()) => Ok(()),
+                }
             }
         };
         if let Err(error) = served {
@@ -172,7 +208,9 @@ async fn detect_protocol(stream: &TcpStream) -> Protocol {
 struct Client {
     router: Router,
     connection: Arc<Connection>,
+    scope: Scope,
     via: Via,
+    address: SocketAddr,
 }
 
 impl Service<Request<Incoming>> for Client {
@@ -181,6 +219,15 @@ impl Service<Request<Incoming>> for Client {
     type Future = ResponseFuture;
 
     fn call(&self, request: Request<Incoming>) -> ResponseFuture {
-        self.router.respond(request, self.connection.begin_call(), self.via)
+        let mut call = self.connection.begin_call();
+        call.client = Some(self.address);
+        if let Some(advice) = self.scope.rejection(&request) {
+            let response = match is_grpc(&request) {
+                true => with_call(tonic::Status::unimplemented(advice).into_http::<Body>(), call),
+                false => with_call(wrong_listener(advice), call),
+            };
+            return Box::pin(async { Ok(response) });
+        }
+        self.router.respond(request, call, self.via)
     }
 }

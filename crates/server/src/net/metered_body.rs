@@ -227,6 +227,8 @@ impl ResponseMeter {
             Some(Ok(frame)) => {
                 if let Some(trailers) = frame.trailers_ref() {
                     call.maybe_end(trailers);
+                } else if let Some(data) = frame.data_ref() {
+                    call.on_data(data);
                 }
             }
             Some(Err(error)) => call.end(error.downcast_ref().map_or(Code::Unknown, Status::code)),

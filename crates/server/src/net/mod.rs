@@ -3,6 +3,8 @@
 mod authority;
 pub(crate) mod budget;
 mod connections;
+mod disconnect;
+pub(crate) mod gateway;
 pub(crate) mod http_client;
 pub(crate) mod listen;
 pub(crate) mod metered_body;

@@ -2,13 +2,14 @@
 
 use std::convert::Infallible;
 use std::future::Future;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::TryFutureExt;
 use http::{Request, Response};
-use hyper::body::Incoming;
+use hyper::body::{Body as _, Incoming};
 use quorate_proto::etcdserverpb::cluster_server::ClusterServer;
 use quorate_proto::etcdserverpb::kv_server::KvServer;
 use quorate_proto::etcdserverpb::lease_server::LeaseServer;
@@ -23,6 +24,7 @@ use tower::Service;
 
 use super::budget::{Budget, Charge};
 use super::connections::{Call, CallBody};
+use super::gateway::{self, Gateway, is_gateway_path};
 use super::metered_body::{Metered, ReceiveLimits};
 use crate::grpc::cluster::ClusterService;
 use crate::grpc::kv::KvService;
@@ -31,8 +33,11 @@ use crate::grpc::lock::LockService;
 use crate::grpc::maintenance::MaintenanceService;
 use crate::grpc::queue::Queue;
 use crate::grpc::{error, watch};
-use crate::http::{Via, WebAccess};
+use crate::http::{Via, Web, WebAccess};
 use crate::member::Member;
+use crate::metrics::calls::CallMetrics;
+use crate::metrics::slow::traced;
+use crate::state_machine::memory::Memory;
 
 /// The number of bytes by which a gRPC message may exceed the request size limit and still be
 /// decoded, as in etcd.
@@ -52,11 +57,17 @@ const WAITING_CALLS_MAX: usize = super::listen::STREAMS_MAX as usize * 9 / 10;
 const LARGEST_REQUESTS: usize = 64;
 const LARGEST_RESPONSES: usize = 4;
 
-/// Creates the memory budget for these size limits.
-pub(crate) fn budget(request_bytes_max: usize, range_bytes_max: usize) -> Arc<Budget> {
+/// Creates the memory budget for these size limits, within the available memory.
+pub(crate) fn budget(
+    request_bytes_max: usize,
+    range_bytes_max: usize,
+    memory: Memory,
+) -> Arc<Budget> {
     let requests =
         LARGEST_REQUESTS.saturating_mul(request_bytes_max.saturating_add(REQUEST_MARGIN));
-    Budget::new(requests.saturating_add(LARGEST_RESPONSES.saturating_mul(range_bytes_max)))
+    let wanted = requests.saturating_add(LARGEST_RESPONSES.saturating_mul(range_bytes_max));
+    // The largest REST body has about twice the size of the largest request.
+    Budget::new(wanted.min(memory.bodies().max(2 * (requests / LARGEST_REQUESTS))))
 }
 
 /// A cheaply cloned handle to the services behind a client URL.
@@ -75,6 +86,8 @@ struct Services {
     maintenance: MaintenanceServer<MaintenanceService>,
     health: HealthServer<HealthService>,
     web: axum::Router,
+    web_state: Web,
+    gateway: Option<Gateway>,
     member: Arc<Member>,
     request_max: usize,
 }
@@ -84,6 +97,7 @@ impl Router {
         member: &Arc<Member>,
         health: HealthServer<HealthService>,
         access: WebAccess,
+        enable_gateway: bool,
     ) -> Self {
         let request_max = member.request_bytes_max.saturating_add(REQUEST_MARGIN);
         let kv = KvServer::new(KvService::new(member.clone()))
@@ -92,6 +106,7 @@ impl Router {
         let queue = QueueServer::new(Queue::new(member.clone()))
             .max_decoding_message_size(request_max)
             .max_encoding_message_size(usize::MAX);
+        let web_state = Web::new(member.clone(), access);
         let services = Services {
             kv,
             request_max,
@@ -105,7 +120,9 @@ impl Router {
             cluster: ClusterServer::new(ClusterService::new(member.clone())),
             maintenance: MaintenanceServer::new(MaintenanceService::new(member.clone())),
             health,
-            web: crate::http::routes(member.clone(), access),
+            web: crate::http::routes(web_state.clone()),
+            web_state,
+            gateway: enable_gateway.then(|| Gateway::new(member.budget.clone(), request_max)),
             member: member.clone(),
         };
         Self { services: Arc::new(services) }
@@ -119,8 +136,10 @@ impl Router {
         via: Via,
     ) -> ResponseFuture {
         let path = request.uri().path();
-        let service = path.strip_prefix('/').and_then(|path| path.split_once('/'));
-        let service = service.map_or("", |(service, _)| service);
+        if let Some(gateway) = self.services.gateway.as_ref().filter(|_| is_gateway_path(path)) {
+            return Box::pin(self.clone().gateway(gateway.clone(), request, call, via));
+        }
+        let service = service_of(path);
         let is_grpc = is_grpc(&request);
         if call.is_for_probes() && !crate::http::is_probe(path) && !(is_grpc && service == HEALTH) {
             return reject(is_grpc, call);
@@ -128,7 +147,41 @@ impl Router {
         if !is_grpc {
             return self.web(request, call, via);
         }
-        match service {
+        self.grpc(request.map(Body::new), Caller::Direct(call))
+    }
+
+    /// Serves a request of the JSON gateway as a gRPC call.
+    async fn gateway(
+        self,
+        gateway: Gateway,
+        mut request: Request<Incoming>,
+        call: Call,
+        via: Via,
+    ) -> Result<Response<Body>, Infallible> {
+        if call.is_for_probes() {
+            return Ok(with_call(gateway::too_many_connections(), call));
+        }
+        request.extensions_mut().insert(via);
+        let is_http1 = request.version() < http::Version::HTTP_2;
+        let dispatch = |request| {
+            self.grpc(
+                request,
+                Caller::Gateway { concurrent: call.concurrent(), client: call.client },
+            )
+        };
+        let respond = |request| gateway.respond(request, dispatch);
+        let request = request.map(axum::body::Body::new);
+        let response = crate::http::guarded(&self.services.web_state, request, respond).await;
+        Ok(match is_http1 && response.size_hint().exact().is_none() {
+            true => response.map(|body| Body::new(CallBody::new(body, call).with_whole_frames())),
+            false => with_call(response, call),
+        })
+    }
+
+    /// Dispatches a gRPC call, which may come from the gateway.
+    fn grpc(&self, request: Request<Body>, call: Caller) -> ResponseFuture {
+        let path = request.uri().path();
+        match service_of(path) {
             "etcdserverpb.KV" => self.within_budget(request, call, |services, request| {
                 let response = services.kv.clone().call(request);
                 Box::pin(async move { response.await.map(too_long).map(too_deep) })
@@ -174,15 +227,16 @@ impl Router {
     /// Calls a method whose requests are a stream, and meters only the response.
     fn stream(
         &self,
-        request: Request<Incoming>,
-        call: Call,
-        respond: impl FnOnce(&Services, Request<Incoming>) -> ResponseFuture,
+        request: Request<Body>,
+        call: Caller,
+        respond: impl FnOnce(&Services, Request<Body>) -> ResponseFuture,
     ) -> ResponseFuture {
         let calls = &self.services.member.calls;
         let Some(metrics) = calls.begin(request.uri().path()) else {
             let rejected = error::no_method(request.uri().path()).into_http::<Body>();
             return Box::pin(async { Ok(with_call(rejected, call)) });
         };
+        metrics.on_headers(request.headers());
         let (budget, traffic) = (self.services.member.budget.clone(), calls.traffic().clone());
         Box::pin(respond(&self.services, request).map_ok(|response| {
             with_call(Metered::grpc_response(response, budget, Some(metrics), traffic), call)
@@ -192,12 +246,13 @@ impl Router {
     /// Calls a gRPC service, and meters the request and the response.
     fn within_budget(
         &self,
-        request: Request<Incoming>,
-        call: Call,
-        respond: impl FnOnce(&Services, Request<Metered<Incoming>>) -> ResponseFuture,
+        request: Request<Body>,
+        call: Caller,
+        respond: impl FnOnce(&Services, Request<Metered<Body>>) -> ResponseFuture,
     ) -> ResponseFuture {
         let calls = &self.services.member.calls;
-        let metrics = calls.begin(request.uri().path());
+        let metrics =
+            calls.begin(request.uri().path()).inspect(|call| call.on_headers(request.headers()));
         let traffic = calls.traffic().clone();
         let budget = self.services.member.budget.clone();
         let waits = WAITING_METHODS.contains(&request.uri().path());
@@ -217,12 +272,12 @@ impl Router {
             Metered::request(body, charge.clone(), ReceiveLimits::DEFAULT, Some(traffic.clone()))
         });
         let charge = (!waits).then_some(charge);
-        let response = respond(&self.services, request);
-        Box::pin(async move {
-            let Ok(response) = response.await;
+        let is_traced = metrics.as_ref().is_some_and(CallMetrics::is_prompt);
+        let trace = is_traced.then(|| self.services.member.slow_log.begin(&request, call.client()));
+        Box::pin(traced(trace, respond(&self.services, request)).map_ok(|response| {
             drop(charge);
-            Ok(with_call(Metered::grpc_response(response, budget, metrics, traffic), call))
-        })
+            with_call(Metered::grpc_response(response, budget, metrics, traffic), call)
+        }))
     }
 
     /// Calls the HTTP API, and meters the request and the response. The budget is checked only as
@@ -232,12 +287,51 @@ impl Router {
         let mut request = request
             .map(|body| Metered::request(body, charge.clone(), ReceiveLimits::DEFAULT, None));
         request.extensions_mut().insert(via);
+        let is_traced = !crate::http::is_probe(request.uri().path());
+        let trace = is_traced.then(|| self.services.member.slow_log.begin(&request, call.client));
         let response = self.services.web.clone().call(request);
-        Box::pin(async move {
-            let Ok(response) = response.await;
-            Ok(with_call(crate::http::metered(response, charge), call))
-        })
+        let response = response.map_ok(|response| crate::http::metered(response, charge));
+        Box::pin(traced(trace, response).map_ok(|response| with_call(response, call)))
     }
+}
+
+/// The receiver of a response.
+pub(super) enum Caller {
+    Direct(Call),
+    /// The gateway, which keeps the [`Call`] for its own response.
+    Gateway {
+        concurrent: usize,
+        client: Option<SocketAddr>,
+    },
+}
+
+impl Caller {
+    fn client(&self) -> Option<SocketAddr> {
+        match self {
+            Self::Direct(call) => call.client,
+            Self::Gateway { client, .. } => *client,
+        }
+    }
+
+    /// Returns the number of active calls on the client's connection.
+    fn concurrent(&self) -> usize {
+        match self {
+            Self::Direct(call) => call.concurrent(),
+            Self::Gateway { concurrent, .. } => *concurrent,
+        }
+    }
+}
+
+impl From<Call> for Caller {
+    fn from(call: Call) -> Self {
+        Self::Direct(call)
+    }
+}
+
+/// Returns the service in a path of the form `/service/method`.
+fn service_of(path: &str) -> &str {
+    let parts = path.strip_prefix('/').and_then(|path| path.split_once('/'));
+    parts.map_or("", |(service, _)| service)
 }
 
 /// The standard gRPC health service.
@@ -247,14 +341,17 @@ pub(crate) type ResponseFuture =
     Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
 /// Keeps `call` active until the response body is dropped.
-fn with_call<B>(response: Response<B>, call: Call) -> Response<Body>
+pub(super) fn with_call<B>(response: Response<B>, call: impl Into<Caller>) -> Response<Body>
 where
     B: hyper::body::Body<Data = Bytes, Error: Into<tonic::codegen::StdError>>
         + Send
         + Unpin
         + 'static,
 {
-    response.map(|body| Body::new(CallBody::new(body, call)))
+    response.map(|body| match call.into() {
+        Caller::Direct(call) => Body::new(CallBody::new(body, call)),
+        Caller::Gateway { .. } => Body::new(body),
+    })
 }
 
 /// Rejects a call on a connection that serves only probes.
@@ -286,7 +383,7 @@ fn too_deep(response: Response<Body>) -> Response<Body> {
 
 /// Returns true for a gRPC request. gRPC needs HTTP/2, which browsers use only with TLS. This
 /// server has no TLS, so web pages cannot send it gRPC requests, and CORS checks are unnecessary.
-fn is_grpc(request: &Request<Incoming>) -> bool {
+pub(super) fn is_grpc(request: &Request<Incoming>) -> bool {
     let kind = request.headers().get(http::header::CONTENT_TYPE);
     request.version() == http::Version::HTTP_2
         && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))

@@ -11,10 +11,12 @@ use quorate_proto::etcdserverpb::Member;
 use quorate_replica::{SegmentReader, Segments};
 use quorate_store::Segment;
 
+use super::alarms::Alarms;
 use super::sections::{self, Label, Section, array, expect_end};
 
 /// The published attributes of the members.
 const MEMBERS: Label<'_> = ("members", 1);
+const ALARMS: Label<'_> = ("alarms", 1);
 const TOPICS: Label<'_> = ("topics", 1);
 /// A copy of one segment of a checkpoint. Only backups have such sections.
 const SEGMENT: Label<'_> = ("segment", 1);
@@ -52,7 +54,7 @@ impl Content {
         let stored = segments.map_or(0, Segments::revision).cast_signed();
         let copies = segments.map(Segments::readers).unwrap_or_default();
         let keys = |out: &mut dyn Write| self.store.write_after(stored, out);
-        write(out, &BTreeMap::new(), &self.topics, copies, keys)
+        write(out, (&BTreeMap::new(), &Alarms::default()), &self.topics, copies, keys)
     }
 
     /// Returns whether the segments are intact and free of compacted versions. A backup must not
@@ -76,12 +78,15 @@ impl Content {
 /// Writes all sections. An unused feature has none, so it does not require a newer reader.
 pub(super) fn write(
     out: &mut dyn Write,
-    members: &BTreeMap<u64, Member>,
+    (members, alarms): (&BTreeMap<u64, Member>, &Alarms),
     topics: &quorate_queue::Snapshot,
     segments: Vec<SegmentReader>,
     keys: impl FnOnce(&mut dyn Write) -> io::Result<()>,
 ) -> io::Result<()> {
     out.write_all(&sections::MAGIC)?;
+    if !alarms.is_empty() {
+        sections::write(out, ALARMS, |out| out.write_all(&alarms.encode()))?;
+    }
     if !members.is_empty() {
         sections::write(out, MEMBERS, |out| write_attributes(members, out))?;
     }
@@ -123,6 +128,7 @@ impl From<ReadError> for io::Error {
 /// A completely loaded state.
 #[derive(Debug)]
 pub(crate) struct Loaded {
+    pub(crate) alarms: Alarms,
     pub(crate) members: BTreeMap<u64, Member>,
     pub(crate) topics: quorate_queue::Loaded,
     pub(crate) store: quorate_store::Loaded,
@@ -146,8 +152,10 @@ pub(crate) fn read(from: &mut dyn Read, source: Source) -> Result<Loaded, ReadEr
         Source::Backup => Vec::new(),
     };
     let (mut members, mut topics, mut store) = (BTreeMap::new(), Default::default(), None);
+    let mut alarms = Alarms::default();
     while let Some(mut section) = Section::next(from)? {
         match (section.name.as_str(), section.version) {
+            ALARMS => alarms = Alarms::read(&mut section)?,
             MEMBERS => members = read_attributes(&mut section)?,
             TOPICS => {
                 if array(&mut section)? != quorate_queue::MAGIC {
@@ -166,7 +174,12 @@ pub(crate) fn read(from: &mut dyn Read, source: Source) -> Result<Loaded, ReadEr
         }
         expect_end(&mut section)?;
     }
-    Ok(Loaded { members, topics, store: store.ok_or(quorate_store::RestoreError::NoSnapshot)? })
+    Ok(Loaded {
+        alarms,
+        members,
+        topics,
+        store: store.ok_or(quorate_store::RestoreError::NoSnapshot)?,
+    })
 }
 
 /// Reads the format of version 0.1.0: the members unless it is a backup, any topics, and the store.
@@ -181,7 +194,7 @@ fn read_without_sections(from: &mut dyn Read, source: &Source) -> Result<Loaded,
     } else {
         (Default::default(), load_store(Vec::new(), &mut magic.chain(from))?)
     };
-    Ok(Loaded { members, topics, store })
+    Ok(Loaded { alarms: Alarms::default(), members, topics, store })
 }
 
 /// Loads the store. Each segment is read, verified and decoded on its own thread.

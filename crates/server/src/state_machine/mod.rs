@@ -3,9 +3,13 @@
 //!
 //! The first byte of a command is a tag that selects the component to apply it. [`PUBLISH`] selects
 //! the attributes. The store's tags are lower, and the topics' tags ([`quorate_queue::TAGS`]) are
-//! higher.
+//! higher. The tags of the [`alarms`] lie between [`PUBLISH`] and those of the topics.
 
+pub(crate) mod alarms;
 pub(crate) mod content;
+mod growth;
+pub(crate) mod memory;
+pub(crate) mod quota;
 mod sections;
 
 use std::collections::BTreeMap;
@@ -23,7 +27,10 @@ use quorate_replica::{
 use quorate_store::Store;
 use tokio::sync::{Notify, watch};
 
+use self::alarms::{Alarms, QuotaCommand};
 use self::content::{Content, Source};
+use crate::metrics::operations::{CompactionTimer, Operations};
+use crate::metrics::slow;
 
 /// The tag of the command that publishes a member's name and client URLs.
 const PUBLISH: u8 = 0x80;
@@ -34,10 +41,12 @@ pub(crate) struct ServerState {
     store: Store,
     topics: Topics,
     attributes: Attributes,
+    alarms: watch::Sender<Alarms>,
     /// The signal that the watches need a dispatch.
     applied: Arc<Notify>,
     /// True while compacted versions are being freed.
     is_freeing: watch::Sender<bool>,
+    compaction: CompactionTimer,
 }
 
 /// The published names and client URLs by member id, shared with request handlers.
@@ -50,8 +59,10 @@ pub(crate) enum Reply {
     Store(quorate_store::Reply),
     /// The topics' reply.
     Queue(quorate_queue::Reply),
-    /// The member's attributes were recorded.
+    /// The member's attributes were recorded, or a [`QuotaCommand`] was applied.
     Published,
+    /// An alarm rejected the command.
+    NoSpace,
 }
 
 /// A command for the store or the topics.
@@ -61,9 +72,28 @@ pub(crate) trait Encode {
 
     /// Appends the encoded command to `bytes`.
     fn encode_to(&self, bytes: &mut BytesMut);
+
+    /// Returns the estimated memory that the command adds, or 0 if a full member accepts it.
+    fn growth(&self) -> usize;
+
+    /// Records the keys or the topic for the log of slow requests.
+    fn record_keys(&self) {}
 }
 
 impl Encode for quorate_store::Command {
+    fn record_keys(&self) {
+        match self {
+            Self::Put(put) => slow::record_key(&put.key, &[]),
+            Self::DeleteRange(range) => slow::record_key(&range.key, &range.range_end),
+            Self::Txn(txn) => slow::record_txn(txn),
+            Self::Compact(_) | Self::LeaseGrant(_) | Self::LeaseRevoke(_) | Self::Expire(_) => {}
+        }
+    }
+
+    fn growth(&self) -> usize {
+        growth::of_store(self)
+    }
+
     fn encoded_len(&self) -> usize {
         self.encoded_len()
     }
@@ -74,6 +104,22 @@ impl Encode for quorate_store::Command {
 }
 
 impl Encode for quorate_queue::Command {
+    fn record_keys(&self) {
+        let topic = match self {
+            Self::CreateTopic(request) => &request.topic,
+            Self::DeleteTopic(request) => &request.topic,
+            Self::Append(request) => &request.topic,
+            Self::Take(request) | Self::TakeWait(request) => &request.topic,
+            Self::Ack(request) => &request.topic,
+            Self::Redeliver(_) => return,
+        };
+        slow::record_key(topic.as_bytes(), &[]);
+    }
+
+    fn growth(&self) -> usize {
+        growth::of_queue(self)
+    }
+
     fn encoded_len(&self) -> usize {
         self.encoded_len()
     }
@@ -87,12 +133,16 @@ impl Encode for quorate_queue::Command {
 /// higher, and that of a store reply is lower.
 const SAVED_PUBLISHED: u8 = PUBLISH;
 
+/// The byte that encodes [`Reply::NoSpace`]. The reply is saved, or else a delayed attempt
+/// could be applied after the client has seen the rejection.
+const SAVED_NO_SPACE: u8 = 0x81;
+
 impl SavedReply for Reply {
     fn saved_len(&self) -> usize {
         match self {
             Self::Store(reply) => reply.encoded_len(),
             Self::Queue(reply) => reply.encoded_len(),
-            Self::Published => 1,
+            Self::Published | Self::NoSpace => 1,
         }
     }
 
@@ -101,12 +151,14 @@ impl SavedReply for Reply {
             Self::Store(reply) => reply.encode(out),
             Self::Queue(reply) => reply.encode(out),
             Self::Published => out.push(SAVED_PUBLISHED),
+            Self::NoSpace => out.push(SAVED_NO_SPACE),
         }
     }
 
     fn load(bytes: &[u8]) -> Option<Self> {
         match bytes {
             [SAVED_PUBLISHED] => Some(Self::Published),
+            [SAVED_NO_SPACE] => Some(Self::NoSpace),
             _ if quorate_queue::is_command(bytes) => {
                 quorate_queue::Reply::decode(bytes).map(Self::Queue)
             }
@@ -116,7 +168,7 @@ impl SavedReply for Reply {
 
     fn is_final(&self) -> bool {
         match self {
-            Self::Store(_) | Self::Published => true,
+            Self::Store(_) | Self::Published | Self::NoSpace => true,
             Self::Queue(reply) => reply.is_final(),
         }
     }
@@ -128,8 +180,20 @@ impl SavedReply for Reply {
 
 impl ServerState {
     pub(crate) fn new(store: Store, topics: Topics, attributes: Attributes) -> Self {
-        let applied = Arc::default();
-        Self { store, topics, attributes, applied, is_freeing: watch::Sender::new(false) }
+        let (alarms, applied, compaction) = Default::default();
+        Self {
+            store,
+            topics,
+            attributes,
+            alarms,
+            applied,
+            is_freeing: watch::Sender::new(false),
+            compaction,
+        }
+    }
+
+    pub(crate) fn operations(&self) -> Arc<Operations> {
+        self.compaction.operations.clone()
     }
 
     /// Returns the signal that follows each batch of commands while a watch stream is open.
@@ -147,7 +211,8 @@ impl ServerState {
     fn head(&self, keys: WriteSnapshot) -> WriteSnapshot {
         let members = self.attributes.read().unwrap_or_else(PoisonError::into_inner).clone();
         let topics = self.topics.snapshot();
-        Box::new(move |out| content::write(out, &members, &topics, Vec::new(), keys))
+        let alarms = self.alarms.borrow().clone();
+        Box::new(move |out| content::write(out, (&members, &alarms), &topics, Vec::new(), keys))
     }
 
     /// Returns a consistent snapshot of the store and the topics.
@@ -189,6 +254,7 @@ impl StateMachine for ServerState {
     type Reply = Reply;
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Reply>) {
+        let mut is_full = !self.alarms.borrow().is_empty();
         for command in commands {
             let needs_reply = command.reply_mode == ReplyMode::Reply;
             if is_publish(&command.body) {
@@ -196,6 +262,16 @@ impl StateMachine for ServerState {
                 if needs_reply {
                     replies.push(Reply::Published);
                 }
+                continue;
+            }
+            if let Some(command) = QuotaCommand::decode(&command.body) {
+                self.alarms.send_modify(|alarms| alarms.apply(command));
+                is_full = !self.alarms.borrow().is_empty();
+                replies.extend(needs_reply.then_some(Reply::Published));
+                continue;
+            }
+            if is_full && growth::is_growing(&command.body) {
+                replies.extend(needs_reply.then_some(Reply::NoSpace));
                 continue;
             }
             if quorate_queue::is_command(&command.body) {
@@ -220,9 +296,7 @@ impl StateMachine for ServerState {
         if self.store.is_watched() {
             self.applied.notify_one();
         }
-        let has_more = self.store.free_compacted();
-        self.is_freeing.send_if_modified(|known| std::mem::replace(known, has_more) != has_more);
-        has_more
+        self.compaction.free_compacted(&mut self.store)
     }
 
     fn snapshot(&self) -> WriteSnapshot {
@@ -255,14 +329,16 @@ impl StateMachine for ServerState {
         let loaded = content::read(head, Source::Checkpoint(segments))?;
         self.store.replace(loaded.store);
         self.topics.replace(loaded.topics);
+        self.alarms.send_replace(loaded.alarms);
         *self.attributes.write().unwrap_or_else(PoisonError::into_inner) = loaded.members;
+        self.compaction.compacted = self.store.status().compacted;
         Ok(())
     }
 
-    /// Returns a hash of the store and the topics. If topics were never used, it equals the store's
+    /// Returns a hash of the store, topics and alarms. Without the latter two, it is the store's
     /// hash, and so matches the digest of versions without topics.
     fn digest(&self) -> u64 {
-        self.store.state_hash() ^ self.topics.state_hash()
+        self.store.state_hash() ^ self.topics.state_hash() ^ self.alarms.borrow().digest()
     }
 }
 

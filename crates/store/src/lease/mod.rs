@@ -15,6 +15,12 @@ use self::lessor::Timers;
 /// The longest time to live in seconds, as in etcd.
 pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
 
+/// The estimated memory of a lease with its timer and its empty set of keys.
+const LEASE_BYTES: u64 = 448;
+
+/// The estimated memory of a key in the set of its lease, apart from the key's own bytes.
+const ATTACHMENT_BYTES: u64 = 48;
+
 /// The number of leases, and this member's counters since the start of its process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaseStatus {
@@ -48,7 +54,12 @@ pub(crate) struct Attachment {
 }
 
 /// The keys of one lease.
-type Keys = BTreeSet<Box<[u8]>>;
+#[derive(Debug, Default)]
+pub(crate) struct Keys {
+    names: BTreeSet<Box<[u8]>>,
+    /// The estimated memory of `names`.
+    bytes: u64,
+}
 
 /// The replicated leases.
 #[derive(Debug, Default)]
@@ -58,12 +69,19 @@ pub(crate) struct LeaseTable {
     /// election.
     by_ttl: BTreeSet<(i64, i64)>,
     keys: BTreeMap<i64, Keys>,
+    /// The sum of [`Keys::bytes`].
+    key_bytes: u64,
 }
 
 impl LeaseTable {
     pub(crate) fn new(leases: Vec<(i64, Lease)>) -> Self {
         let by_ttl = leases.iter().map(|(id, lease)| (lease.ttl, *id)).collect();
-        Self { leases: leases.into_iter().collect(), by_ttl, keys: BTreeMap::new() }
+        Self { leases: leases.into_iter().collect(), by_ttl, keys: BTreeMap::new(), key_bytes: 0 }
+    }
+
+    /// Returns the estimated memory of the leases and their sets of keys.
+    pub(crate) fn usage(&self) -> u64 {
+        self.leases.len() as u64 * LEASE_BYTES + self.key_bytes
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -81,16 +99,24 @@ impl LeaseTable {
 
     /// Returns the sorted keys of a lease, or `None` if the lease does not exist.
     pub(crate) fn keys(&self, id: i64) -> Option<Vec<Bytes>> {
-        let keys = self.keys.get(&id).into_iter().flatten();
+        let keys = self.keys.get(&id).into_iter().flat_map(|keys| &keys.names);
         self.get(id).map(|_| keys.map(|key| Bytes::copy_from_slice(key)).collect())
     }
 
     pub(crate) fn attach(&mut self, Attachment { key, from, to }: Attachment) {
-        if let Some(keys) = self.keys.get_mut(&from) {
-            keys.remove(&key);
+        let bytes = key.len() as u64 + ATTACHMENT_BYTES;
+        if let Some(keys) = self.keys.get_mut(&from)
+            && keys.names.remove(&key)
+        {
+            keys.bytes -= bytes;
+            self.key_bytes -= bytes;
         }
         if to != 0 {
-            self.keys.entry(to).or_default().insert(key);
+            let keys = self.keys.entry(to).or_default();
+            if keys.names.insert(key) {
+                keys.bytes += bytes;
+                self.key_bytes += bytes;
+            }
         }
     }
 }
@@ -128,7 +154,7 @@ impl Leases {
         if let Some(timers) = &mut self.timers {
             timers.on_revoked(id);
         }
-        self.table.keys.remove(&id)
+        self.table.keys.remove(&id).inspect(|keys| self.table.key_bytes -= keys.bytes)
     }
 
     /// Installs the leases of a snapshot, and returns the old state. A leader that can confirm a

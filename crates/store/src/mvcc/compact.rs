@@ -66,6 +66,7 @@ impl Compactor {
         let mut versions = shared.write();
         let mut removed = Removed::default();
         let next = versions.tree.compact(&from, floor, &mut removed);
+        shared.activity.freed.add(removed.versions.unsigned_abs());
         versions.status.remove(removed);
         drop(versions);
         match next {

@@ -15,6 +15,7 @@ use std::ops::{ControlFlow, Range};
 
 use crate::mvcc::compact::Floor;
 use crate::mvcc::span::{End, Span};
+use crate::mvcc::usage::Usage;
 use crate::mvcc::version::Version;
 use crate::watch::{EarliestChanges, Position, SearchCursor};
 
@@ -78,6 +79,7 @@ pub(crate) enum Scanned {
 pub(crate) struct Removed {
     pub(crate) versions: i64,
     pub(crate) bytes: i64,
+    pub(crate) usage: Usage,
 }
 
 /// A visitor of all versions of each key, in key order.
@@ -604,6 +606,7 @@ impl Entry {
             unneeded -= 1;
             removed.versions += 1;
             removed.bytes += version.bytes();
+            removed.usage.add(version.key_bytes(), &version);
             *budget = budget.saturating_sub(1);
             if *budget == 0 && unneeded > 0 {
                 return Compacted::Unfinished;
@@ -622,6 +625,7 @@ impl Entry {
         assert!(self.newest.is_tombstone(), "a live key keeps its newest version");
         removed.versions += 1;
         removed.bytes += self.newest.bytes();
+        removed.usage.add(self.newest.key_bytes(), &self.newest);
         Compacted::Empty
     }
 }

@@ -14,10 +14,13 @@
 //!
 //! Lock order: the watches, then the versions, then the pins.
 
+pub(crate) mod activity;
 pub(crate) mod compact;
 pub(crate) mod leaf;
+pub(crate) mod records;
 pub(crate) mod span;
 pub(crate) mod tree;
+pub(crate) mod usage;
 pub(crate) mod version;
 
 use std::collections::BTreeMap;
@@ -25,10 +28,12 @@ use std::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use crate::hash::StateHash;
 use crate::lease::{LeaseTable, Leases};
+use crate::mvcc::activity::Activity;
 use crate::mvcc::compact::Floor;
 use crate::mvcc::leaf::{HistoryVisitor, Removed, Revisions, Visitor, WalkCursor};
 use crate::mvcc::span::{End, Span};
 use crate::mvcc::tree::Tree;
+use crate::mvcc::usage::Usage;
 use crate::ops::budget::Budget;
 use crate::watch::{EarliestChanges, Journal, SearchCursor, Watches};
 use crate::{CommandLimits, Error};
@@ -37,6 +42,7 @@ use crate::{CommandLimits, Error};
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) limits: CommandLimits,
+    pub(crate) activity: Activity,
     versions: RwLock<Versions>,
     pins: Mutex<Pins>,
     watches: Mutex<Watches>,
@@ -91,6 +97,8 @@ pub struct Status {
     pub bytes: i64,
     /// The size of the newest versions of all live keys, in bytes.
     pub bytes_live: i64,
+    /// The estimated memory of all versions and of the tree.
+    pub usage: Usage,
     /// The XOR of the checksums of all live keys. Unlike the state hash, a restore recomputes it,
     /// so it reveals a segment of a member that had diverged.
     pub(crate) checksum: u32,
@@ -98,20 +106,18 @@ pub struct Status {
 
 impl Shared {
     pub(crate) fn new(limits: CommandLimits) -> Self {
-        let status = Status {
-            revision: 1,
-            compacted: -1,
-            keys: 0,
-            versions: 0,
-            bytes: 0,
-            bytes_live: 0,
-            checksum: 0,
-        };
+        let status = Status::empty(1, -1);
         let (tree, hash) = (Tree::new(), StateHash::new());
         let (journal, leases, pins, watches) = Default::default();
         let versions =
             Versions { tree, status, hash, stored: 0, journal, leases, replaced: BTreeMap::new() };
-        Self { limits, versions: RwLock::new(versions), pins, watches }
+        Self {
+            limits,
+            activity: Activity::default(),
+            versions: RwLock::new(versions),
+            pins,
+            watches,
+        }
     }
 
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Versions> {
@@ -188,6 +194,10 @@ impl Shared {
         }
     }
 
+    pub(crate) fn open_views(&self) -> usize {
+        self.pins().views.values().sum()
+    }
+
     fn pins(&self) -> MutexGuard<'_, Pins> {
         self.pins.lock().expect(NO_PANIC)
     }
@@ -213,6 +223,12 @@ impl Pins {
 }
 
 impl Status {
+    /// Returns the status of a store without versions.
+    pub(crate) fn empty(revision: i64, compacted: i64) -> Self {
+        let (keys, versions, bytes, bytes_live, usage, checksum) = Default::default();
+        Self { revision, compacted, keys, versions, bytes, bytes_live, usage, checksum }
+    }
+
     /// Validates a requested revision. Resolves 0 or less to the current revision.
     pub(crate) fn revision_to_read(&self, revision: i64) -> Result<i64, Error> {
         if self.revision < revision {
@@ -226,6 +242,7 @@ impl Status {
     pub(crate) fn remove(&mut self, removed: Removed) {
         self.versions -= removed.versions;
         self.bytes -= removed.bytes;
+        self.usage.remove(removed.usage);
     }
 }
 

@@ -5,6 +5,7 @@
 
 pub(crate) mod budget;
 mod compare;
+pub(crate) mod cursor;
 pub(crate) mod range;
 mod reply;
 pub(crate) mod txn;

@@ -31,6 +31,7 @@ pub(crate) fn range(
     context: &ReadContext<'_>,
     request: &RangeRequest,
 ) -> Result<RangeResponse, Error> {
+    context.shared.activity.ranges.add(1);
     let sorting = sorting(request)?;
     let revision = context.status.revision_to_read(request.revision)?;
     let mut collector = Collector::new(request, sorting, context.budget);
@@ -255,11 +256,12 @@ pub(crate) fn header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision, ..ResponseHeader::default() })
 }
 
-fn limit(request: &RangeRequest) -> usize {
+pub(super) fn limit(request: &RangeRequest) -> usize {
     usize::try_from(request.limit).ok().filter(|&limit| limit > 0).unwrap_or(usize::MAX)
 }
 
-fn has_filter(request: &RangeRequest) -> bool {
+/// Returns whether a request filters keys by their revisions.
+pub fn has_filter(request: &RangeRequest) -> bool {
     request.min_mod_revision != 0
         || request.max_mod_revision != 0
         || request.min_create_revision != 0

@@ -102,6 +102,7 @@ pub(crate) fn read(context: &ReadContext<'_>, request: &TxnRequest) -> Result<Tx
     if !is_read_only(request) {
         return Err(Error::WritesInRead);
     }
+    context.shared.activity.txns.add(1);
     charge(context, request)?;
     let plan = Plan::new(context, request);
     plan.check(context)?;
@@ -116,6 +117,7 @@ pub(crate) fn apply(
     request: &TxnRequest,
     reply_mode: ReplyMode,
 ) -> Result<TxnResponse, Error> {
+    shared.activity.txns.add(1);
     let context = change.context(shared);
     charge(&context, request)?;
     let plan = Plan::new(&context, request);
@@ -210,6 +212,7 @@ impl<'r> Plan<'r> {
                 Ok(Some(Response::ResponseRange(response)))
             }
             Step::Put(request) => {
+                shared.activity.on_put(request);
                 let response = put(&mut shared.write(), change, request, reply_mode);
                 change.charge(response.prev_kv.as_slice())?;
                 Ok(Some(Response::ResponsePut(response)))

@@ -94,6 +94,7 @@ impl<'c> Change<'c> {
         self.status.checksum ^= old.map_or(0, Version::checksum) ^ new.checksum();
         self.status.versions += 1;
         self.status.bytes += new.bytes();
+        self.status.usage.add(new.key_bytes(), new);
         if let Some(old) = old.filter(live) {
             self.status.keys -= 1;
             self.status.bytes_live -= old.bytes();
@@ -173,6 +174,7 @@ pub(crate) fn delete_range(
     request: &DeleteRangeRequest,
     reply_mode: ReplyMode,
 ) -> Result<DeleteRangeResponse, Error> {
+    shared.activity.deletes.add(1);
     let context = change.context(shared);
     let mut collector = DeleteCollector {
         keys: Vec::new(),

@@ -52,13 +52,13 @@ where
         return Err(RestoreError::Mismatch("the first segment is missing"));
     }
     // Sizes are recomputed, because the memory layout is not part of the format.
-    let mut status =
-        Status { revision, compacted, keys: 0, versions: 0, bytes: 0, bytes_live: 0, checksum: 0 };
+    let mut status = Status::empty(revision, compacted);
     let mut tree = Tree::new();
     while merge.advance()? {
         for version in &merge.history {
             status.versions += 1;
             status.bytes += version.bytes();
+            status.usage.add(&merge.key, version);
         }
         if let Some(live) = merge.history.last().filter(|newest| !newest.is_tombstone()) {
             status.keys += 1;

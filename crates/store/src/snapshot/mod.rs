@@ -18,6 +18,7 @@
 //!
 //! The enclosing file stores the cluster identity, the log position and checksums.
 
+mod import;
 mod input;
 mod merge;
 mod read;
@@ -28,6 +29,7 @@ use std::io;
 use crate::hash::StateHash;
 use crate::mvcc::leaf::Revisions;
 
+pub use import::{Import, ImportError};
 pub use merge::{Loaded, load};
 pub use read::{Batch, Decoder, Segment};
 pub use write::Snapshot;

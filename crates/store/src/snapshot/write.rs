@@ -33,6 +33,11 @@ impl Snapshot {
         &self.view
     }
 
+    /// Returns the id and the time to live of each lease, sorted by id.
+    pub fn leases(&self) -> impl Iterator<Item = (i64, i64)> {
+        self.leases.iter().map(|(id, lease)| (*id, lease.ttl))
+    }
+
     /// Estimates the number of bytes that [`write_to`](Self::write_to) writes. The estimate is too
     /// high while physical compaction is incomplete.
     pub fn bytes_estimate(&self) -> u64 {
@@ -75,7 +80,7 @@ impl Snapshot {
     /// Panics unless `stored` is 0 or the snapshot [can continue](Self::can_continue) there.
     pub fn write_after(&self, stored: i64, out: &mut dyn Write) -> io::Result<()> {
         let preamble = self.preamble(stored);
-        out.write_all(&self.encode_leases())?;
+        out.write_all(&Self::encode_leases(&self.leases))?;
         let mut page = Page::new(&preamble);
         let mut walk = Walk::new(preamble.revisions);
         while self.view.context().walk(&mut walk, &mut page) {
@@ -90,19 +95,19 @@ impl Snapshot {
     pub fn head(&self) -> Vec<u8> {
         let mut page = Page::new(&self.preamble(self.view.revision()));
         page.end();
-        let mut bytes = self.encode_leases();
+        let mut bytes = Self::encode_leases(&self.leases);
         bytes.extend(page.bytes);
         bytes
     }
 
-    fn encode_leases(&self) -> Vec<u8> {
-        if self.leases.is_empty() {
+    pub(super) fn encode_leases(leases: &[(i64, Lease)]) -> Vec<u8> {
+        if leases.is_empty() {
             return Vec::new();
         }
         let mut bytes = MAGIC.to_vec();
         bytes.extend(VERSION_LEASES.to_le_bytes());
-        put_number(&mut bytes, count(self.leases.len()));
-        for (id, lease) in &self.leases {
+        put_number(&mut bytes, count(leases.len()));
+        for (id, lease) in leases {
             bytes.extend(id.to_le_bytes());
             bytes.extend(lease.ttl.to_le_bytes());
             bytes.extend(lease.generation.to_le_bytes());
@@ -140,12 +145,7 @@ impl Snapshot {
             if !merge.advance()? {
                 return Ok(false);
             }
-            page.key(&merge.key, merge.history.len());
-            for version in &merge.history {
-                if page.version(version).is_break() {
-                    page.copy_value();
-                }
-            }
+            page.history(&merge.key, &merge.history);
             Ok(true)
         }))
     }
@@ -159,7 +159,7 @@ impl Snapshot {
 }
 
 /// A reader that encodes a segment page by page.
-struct Pages<F> {
+pub(super) struct Pages<F> {
     page: Page,
     /// The number of bytes of the page that were read.
     read: usize,
@@ -168,7 +168,7 @@ struct Pages<F> {
 }
 
 impl<F: FnMut(&mut Page) -> io::Result<bool> + Send + 'static> Pages<F> {
-    fn boxed(preamble: &Preamble, fill: F) -> Box<dyn Read + Send> {
+    pub(super) fn boxed(preamble: &Preamble, fill: F) -> Box<dyn Read + Send> {
         Box::new(Self { page: Page::new(preamble), read: 0, fill: Some(fill) })
     }
 }
@@ -193,7 +193,7 @@ impl<F: FnMut(&mut Page) -> io::Result<bool>> Read for Pages<F> {
 
 /// The output buffer and the state of the encoder.
 #[derive(Debug, Default)]
-struct Page {
+pub(super) struct Page {
     bytes: Vec<u8>,
     /// A large value that follows `bytes`. It is shared with the store until it has been written.
     value: Bytes,
@@ -226,6 +226,16 @@ impl Page {
             bytes.extend(preamble.checksum.expect("a later segment has a checksum").to_le_bytes());
         }
         Self { bytes, ..Self::default() }
+    }
+
+    /// Encodes a key with all its versions.
+    pub(super) fn history(&mut self, key: &[u8], history: &[Version]) {
+        self.key(key, history.len());
+        for version in history {
+            if self.version(version).is_break() {
+                self.copy_value();
+            }
+        }
     }
 
     fn end_key(&mut self) {

@@ -4,7 +4,10 @@ mod restore;
 mod save;
 mod status;
 
+use std::path::PathBuf;
+
 use clap::{Args, Subcommand};
+use quorate_server::backup::{Backup, HashCheck};
 
 use super::Session;
 use super::failure::Failure;
@@ -25,6 +28,26 @@ enum Command {
     Status(status::Status),
     /// Restore a backup into a data directory for a new cluster
     Restore(Box<restore::Restore>),
+}
+
+#[derive(Args, Debug)]
+struct BackupFile {
+    /// A file written by `snapshot save` of quorate or etcdctl
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+
+    /// Accept a file of etcd without a valid SHA-256, such as member/snap/db
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true")]
+    skip_hash_check: Option<bool>,
+}
+
+impl BackupFile {
+    fn load(&self) -> Result<Backup, Failure> {
+        let is_skipped = self.skip_hash_check == Some(true);
+        let check = if is_skipped { HashCheck::Skip } else { HashCheck::Verify };
+        Backup::load_with(&self.file, check).map_err(|error| Failure::new(error.to_string()))
+    }
 }
 
 impl Snapshot {

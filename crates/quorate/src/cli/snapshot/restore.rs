@@ -7,6 +7,7 @@ use quorate_server::Cluster;
 use quorate_server::backup::{self, Backup, RestoreOptions};
 use serde::Serialize;
 
+use super::BackupFile;
 use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::options::ClientOptions;
@@ -23,17 +24,21 @@ Examples:
       --initial-cluster-token restored-1 \\
       --initial-cluster n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380
 
+  A migration from a stopped etcd, which keeps the revisions and the history:
+    quorate snapshot restore etcd.db --data-dir new --bump-revision 0
+
 Then start `quorate serve` with the same name, directory, cluster and token. The result is a new
 cluster, which rejects members of the old one. The revision is increased and the earlier history is
-compacted, so clients never see a revision reused. If the file is damaged, nothing is written.";
+compacted, so clients never see a revision reused. If the file is damaged, nothing is written.
+Use --bump-revision 0 only if the old cluster accepted no write after the backup, or if
+`quorate mirror` will copy those writes.";
 
 /// Restore a backup into a data directory for a new cluster
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Restore {
-    /// A file written by `snapshot save`
-    #[arg(value_name = "FILE")]
-    file: PathBuf,
+    #[command(flatten)]
+    file: BackupFile,
 
     /// Name of this member, as listed in --initial-cluster
     #[arg(long, default_value = "default")]
@@ -51,13 +56,26 @@ pub(super) struct Restore {
     #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
     initial_cluster_token: String,
 
+    /// Peer URLs of this member; if set, they must match --initial-cluster
+    #[arg(long, value_name = "URLS", value_delimiter = ',')]
+    initial_advertise_peer_urls: Vec<String>,
+
+    /// Ignored flag of etcdutl
+    #[arg(long, hide = true)]
+    initial_memory_map_size: Option<u64>,
+
+    /// Ignored flag of etcdutl
+    #[arg(long, hide = true)]
+    wal_dir: Option<String>,
+
     /// Amount to add to the revision; 0 keeps the revision and the history
     #[arg(long, value_name = "COUNT", default_value_t = RestoreOptions::REVISION_BUMP)]
     bump_revision: i64,
 
     /// Compact the history before the new revision; implied by a --bump-revision above 0
-    #[arg(long)]
-    mark_compacted: bool,
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true")]
+    mark_compacted: Option<bool>,
 
     #[command(flatten)]
     pub(super) options: ClientOptions,
@@ -66,12 +84,15 @@ pub(super) struct Restore {
 impl Restore {
     pub(super) fn run(self, session: &Session) -> Result<(), Failure> {
         let failure = |error: &dyn std::error::Error| Failure::new(error.to_string());
-        if self.mark_compacted && self.bump_revision == 0 {
+        if self.mark_compacted == Some(true) && self.bump_revision == 0 {
             let text = "--mark-compacted requires a --bump-revision above 0; remove one of them";
             return Err(Failure::new(text));
         }
         let cluster = Cluster::parse(&self.initial_cluster, &self.initial_cluster_token)
             .map_err(|error| failure(&error))?;
+        self.check_peer_urls(&cluster)?;
+        let backup = self.file.load()?;
+        let warnings = self.warnings(&backup);
         let data_dir =
             self.data_dir.unwrap_or_else(|| PathBuf::from(format!("{}.quorate", self.name)));
         let options = RestoreOptions {
@@ -80,14 +101,45 @@ impl Restore {
             data_dir,
             revision_bump: self.bump_revision,
         };
-        let backup = Backup::load(&self.file).map_err(|error| failure(&error))?;
         let status = backup::restore_member(backup, &options).map_err(|error| failure(&error))?;
         session.print(&Restored {
             data_dir: options.data_dir.display().to_string(),
             cluster: format!("{:x}", options.cluster.id),
             revision: status.revision,
             total_key: status.keys,
+            warnings,
         })
+    }
+
+    fn check_peer_urls(&self, cluster: &Cluster) -> Result<(), Failure> {
+        let urls = self.initial_advertise_peer_urls.iter();
+        let mut urls: Vec<_> = urls.map(|url| url.trim_end_matches('/')).collect();
+        urls.sort_unstable();
+        match cluster.member(&self.name) {
+            Some(member) if !urls.is_empty() && member.peer_urls != urls => {
+                Err(Failure::new(format!(
+                    "--initial-advertise-peer-urls differs from --initial-cluster; use {}",
+                    member.peer_urls.join(",")
+                )))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    fn warnings(&self, backup: &Backup) -> Vec<String> {
+        let mut warnings = backup.warnings.clone();
+        if backup.source.is_none() && self.bump_revision != 0 && self.mark_compacted != Some(true) {
+            let text = "the revision was increased and the history compacted; if etcd accepted no \
+                        write after this snapshot, --bump-revision 0 keeps both";
+            warnings.push(text.into());
+        }
+        if self.initial_memory_map_size.is_some() {
+            warnings.push("--initial-memory-map-size is ignored; quorate maps no files".into());
+        }
+        if self.wal_dir.is_some() {
+            warnings.push("--wal-dir is ignored; the log is in the data directory".into());
+        }
+        warnings
     }
 }
 
@@ -99,19 +151,23 @@ pub(super) struct Restored {
     cluster: String,
     revision: i64,
     total_key: i64,
+    warnings: Vec<String>,
 }
 
 impl Report for Restored {
     type Json = Self;
 
     fn simple(&self, _: Style, out: &mut Vec<u8>) {
-        let Self { data_dir, cluster, revision, total_key } = self;
+        let Self { data_dir, cluster, revision, total_key, warnings } = self;
         let keys = if *total_key == 1 { "key" } else { "keys" };
         let text = format!(
             "Snapshot restored to {data_dir}\n{total_key} {keys}, revision {revision}, new cluster \
              {cluster}"
         );
         line(out, text.as_bytes(), Style::Plain);
+        for warning in warnings {
+            line(out, format!("Warning: {warning}").as_bytes(), Style::Plain);
+        }
     }
 
     fn json(&self, _: Style) -> Self {

@@ -8,9 +8,9 @@ use std::io::{self, IsTerminal, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use quorate_client::{Endpoint, Error, SnapshotStream};
+use quorate_client::{Endpoint, Error, SnapshotFormat, SnapshotStream};
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
@@ -24,6 +24,7 @@ const EXAMPLES: &str = "\
 Examples:
   quorate snapshot save backup.snap
   quorate snapshot save --force --endpoints 10.0.0.2:2379 /var/backups/quorate.snap
+  quorate snapshot save --format etcd backup.db
   quorate snapshot status backup.snap
 
 The first reachable endpoint sends the state that it has applied, which needs no quorum. Writes
@@ -42,8 +43,20 @@ pub(super) struct Save {
     #[arg(long)]
     force: bool,
 
+    /// Format of the file
+    #[arg(long = "format", value_name = "FORMAT", value_enum, default_value = "native")]
+    file_format: Format,
+
     #[command(flatten)]
     pub(super) options: ClientOptions,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Format {
+    /// Smaller and faster; only quorate can restore it
+    Native,
+    /// Both etcdutl and quorate can restore it
+    Etcd,
 }
 
 impl Save {
@@ -60,8 +73,12 @@ impl Save {
         })?;
         name.push(".part");
         let part = file.with_file_name(name);
-        let snapshot = request_snapshot(session).await?;
-        let saved = download(snapshot, &part, &file).await;
+        let format = match self.file_format {
+            Format::Native => SnapshotFormat::Native,
+            Format::Etcd => SnapshotFormat::Etcd,
+        };
+        let snapshot = request_snapshot(session, format).await?;
+        let saved = download(snapshot, format, &part, &file).await;
         if saved.is_err() {
             // The partial file is useless. If the removal fails, the original error matters more.
             fs::remove_file(&part).ok();
@@ -71,11 +88,14 @@ impl Save {
 }
 
 /// Requests a snapshot from the first endpoint that accepts a connection.
-async fn request_snapshot(session: &Session) -> Result<SnapshotStream, Failure> {
+async fn request_snapshot(
+    session: &Session,
+    format: SnapshotFormat,
+) -> Result<SnapshotStream, Failure> {
     let endpoints: Vec<Endpoint> = session.client.endpoints().cloned().collect();
     let mut unconnected = Vec::new();
     for endpoint in &endpoints {
-        match session.client.snapshot(endpoint).await {
+        match session.client.snapshot(endpoint, format).await {
             Ok(snapshot) => return Ok(snapshot),
             Err(Error::NotConnected { attempts }) => unconnected.extend(attempts),
             Err(
@@ -94,6 +114,7 @@ async fn request_snapshot(session: &Session) -> Result<SnapshotStream, Failure> 
 /// Downloads the snapshot to `part`, verifies it, and renames it to `file`.
 async fn download(
     mut snapshot: SnapshotStream,
+    format: SnapshotFormat,
     part: &Path,
     file: &Path,
 ) -> Result<Saved, Failure> {
@@ -108,6 +129,13 @@ async fn download(
     let mut sum = Checksum::default();
     let mut revision = 0;
     while let Some(piece) = snapshot.next().await? {
+        // An older member ignores the requested format.
+        if format == SnapshotFormat::Etcd && piece.version.starts_with("quorate") {
+            let endpoint = snapshot.endpoint();
+            return Err(Failure::new(format!(
+                "{endpoint}: this member cannot write etcd's format; upgrade it"
+            )));
+        }
         revision = piece.header.as_ref().map_or(revision, |header| header.revision);
         out.write_all(&piece.blob).map_err(failed)?;
         sum.update(&piece.blob);

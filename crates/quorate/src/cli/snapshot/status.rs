@@ -1,11 +1,10 @@
 //! `snapshot status`: verifies and summarizes a backup without contacting a member.
 
-use std::path::PathBuf;
-
 use clap::Args;
-use quorate_server::backup::Backup;
+use quorate_server::backup::hash_kv;
 use serde::Serialize;
 
+use super::BackupFile;
 use crate::cli::Session;
 use crate::cli::cluster::status::size;
 use crate::cli::failure::Failure;
@@ -19,7 +18,8 @@ Examples:
 
 Reads and verifies the whole file, which needs as much memory as a member with the same data. The
 output fields are: hash, revision, live keys, file size, cluster id. The hash matches that of
-`etcdctl endpoint hashkv --rev REVISION` on members with the same compacted revision.
+`etcdctl endpoint hashkv --rev REVISION` on members with the same compacted revision. A file
+that etcd wrote has no cluster id.
 
 Exit status: 0 if the file is valid, 1 if it is not.";
 
@@ -27,9 +27,8 @@ Exit status: 0 if the file is valid, 1 if it is not.";
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Status {
-    /// A file written by `snapshot save`
-    #[arg(value_name = "FILE")]
-    file: PathBuf,
+    #[command(flatten)]
+    file: BackupFile,
 
     #[command(flatten)]
     pub(super) options: ClientOptions,
@@ -37,14 +36,15 @@ pub(super) struct Status {
 
 impl Status {
     pub(super) fn run(self, session: &Session) -> Result<(), Failure> {
-        let backup = Backup::load(&self.file).map_err(|error| Failure::new(error.to_string()))?;
+        let backup = self.file.load()?;
         let view = backup.store.reader().view();
-        let hash = view.content_hash(0).map_err(|error| Failure::new(error.to_string()))?;
+        let hash = hash_kv(&view, 0).map_err(|error| Failure::new(error.to_string()))?;
         let status = view.status();
         let topics = backup.topics.status();
-        let mut members: Vec<String> = backup
-            .members
+        let source = backup.source.as_ref();
+        let mut members: Vec<String> = source
             .iter()
+            .flat_map(|source| &source.members)
             .map(|member| format!("{}={}", member.name, member.peer_ur_ls.join(",")))
             .collect();
         members.sort();
@@ -57,9 +57,10 @@ impl Status {
             compacted: status.compacted,
             topics: topics.topics,
             messages: topics.messages,
-            cluster: format!("{:x}", backup.cluster),
-            member: format!("{:x}", backup.member),
+            cluster: source.map(|source| format!("{:x}", source.cluster)),
+            member: source.map(|source| format!("{:x}", source.member)),
             members,
+            warnings: backup.warnings,
         }))
     }
 }
@@ -79,9 +80,10 @@ pub(super) struct ContentJson {
     compacted: i64,
     topics: u64,
     messages: u64,
-    cluster: String,
-    member: String,
+    cluster: Option<String>,
+    member: Option<String>,
     members: Vec<String>,
+    warnings: Vec<String>,
 }
 
 impl Content {
@@ -92,7 +94,7 @@ impl Content {
             content.revision.to_string(),
             content.total_key.to_string(),
             size(i64::try_from(content.total_size).unwrap_or(i64::MAX)),
-            content.cluster.clone(),
+            content.cluster.clone().unwrap_or_else(|| "-".into()),
         ]
     }
 }

@@ -2,6 +2,7 @@
 
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
+use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::response_op::Response as OpAnswer;
 use quorate_proto::etcdserverpb::{self as pb, ResponseHeader};
 use quorate_proto::v3electionpb::{self as election, election_client::ElectionClient};
@@ -86,6 +87,8 @@ calls! {
     LeaseTimeToLive:
         LeaseClient.lease_time_to_live(pb::LeaseTimeToLiveRequest) -> pb::LeaseTimeToLiveResponse;
     LeaseLeases: LeaseClient.lease_leases(pb::LeaseLeasesRequest) -> pb::LeaseLeasesResponse;
+    Downgrade: MaintenanceClient.downgrade(pb::DowngradeRequest) -> pb::DowngradeResponse;
+    HashKv: MaintenanceClient.hash_kv(pb::HashKvRequest) -> pb::HashKvResponse;
     Lock: LockClient.lock(lock::LockRequest) -> lock::LockResponse;
     Unlock: LockClient.unlock(lock::UnlockRequest) -> lock::UnlockResponse;
     Campaign: ElectionClient.campaign(election::CampaignRequest) -> election::CampaignResponse;
@@ -98,6 +101,8 @@ calls! {
 #[derive(Clone, Debug)]
 pub(crate) enum Exchange {
     LeaseKeepAlive(i64),
+    /// A new stream, whose merged chunks are the answer.
+    RangeStream(pb::RangeRequest),
     /// A new stream, whose first response is the answer.
     Observe(election::LeaderRequest),
     WatchCreate(pb::WatchCreateRequest),
@@ -110,6 +115,7 @@ impl Exchange {
     fn kind(&self) -> &'static str {
         match self {
             Self::LeaseKeepAlive(_) => "LeaseKeepAlive",
+            Self::RangeStream(_) => "RangeStream",
             Self::Observe(_) => "Observe",
             Self::WatchCreate(_) => "WatchCreate",
             Self::WatchCancel(_) => "WatchCancel",

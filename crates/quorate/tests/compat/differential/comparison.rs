@@ -12,7 +12,7 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::mvccpb::event::EventType;
 
-use super::calls::{Answer, Request};
+use super::calls::{Answer, Exchange, Request};
 
 /// A permitted difference from etcd, explained by [`Self::why`]. Any other difference fails the
 /// test.
@@ -29,6 +29,7 @@ pub(crate) enum Exception {
     SharedLimit,
     OpenRemoval,
     ChangedTwice,
+    CachedHash,
 }
 
 impl Exception {
@@ -65,6 +66,10 @@ impl Exception {
                 "a compaction at a revision that both puts and deletes a key is skipped; etcd may \
                  lose the put, and then crashes when it reads the key"
             }
+            Self::CachedHash => {
+                "HashKV at the revision of a compaction is skipped; until it restarts, etcd \
+                 returns a cached hash of the history before that compaction"
+            }
             Self::OpenRemoval => {
                 "a transaction with a put and an unbounded or inverted deletion is skipped if it \
                  also has other deletions or ignore flags; such a range breaks etcd's duplicate \
@@ -90,7 +95,11 @@ pub(crate) fn compare(
     }
     let (mut theirs, mut ours) = (theirs.clone(), ours.clone());
     match (request, &mut theirs, &mut ours) {
-        (Request::Range(request), Answer::Range(theirs), Answer::Range(ours)) => {
+        (
+            Request::Range(request) | Request::Stream(Exchange::RangeStream(request)),
+            Answer::Range(theirs),
+            Answer::Range(ours),
+        ) => {
             align_range(request, theirs, ours, &mut used);
         }
         (Request::Txn(request), Answer::Txn(theirs), Answer::Txn(ours)) => {
@@ -312,7 +321,7 @@ fn exceptions_hide_no_other_difference() {
         Answer::Watch(vec![WatchResponse { events, ..Default::default() }])
     };
     let (without, with) = (event(None), event(Some(pair(0))));
-    let request = super::calls::Exchange::WatchProgress(5).into();
+    let request = Exchange::WatchProgress(5).into();
     assert!(compare(&request, &without, &with).is_some());
     let older = event(Some(KeyValue { mod_revision: 4, ..pair(0) }));
     assert_eq!(compare(&request, &without, &older), None);

@@ -8,8 +8,8 @@
 //! The tests use the etcd in `QUORATE_TEST_ETCD` or on the path. Without etcd 3.7 or later, they
 //! are skipped with a message.
 
-mod build;
-mod calls;
+pub(crate) mod build;
+pub(crate) mod calls;
 mod cases;
 mod comparison;
 mod random;

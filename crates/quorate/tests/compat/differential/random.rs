@@ -51,11 +51,14 @@ impl Generator {
     pub(crate) async fn step(&mut self, s: &mut Session) {
         let revisions = Revisions { revision: s.revision(), compacted: s.compacted() };
         let request = match self.below(100) {
-            0..20 => self.range(revisions).into(),
+            0..3 => Exchange::RangeStream(RangeRequest { sort_target: 0, ..self.range(revisions) })
+                .into(),
+            3..20 => self.range(revisions).into(),
             20..42 => self.put().into(),
             42..47 => self.delete_range().into(),
             47..72 => self.outer_txn(revisions).into(),
-            72..86 => self.lease_call(),
+            72..75 => return s.hash(self.revision(revisions)).await,
+            75..86 => self.lease_call(),
             86..92 => self.lock_call(s).await,
             92..97 if s.watch_ids().len() >= WATCHERS_MAX => return s.reopen().await,
             92..97 => return s.watch(self.watch(revisions)).await,

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::{OptionFuture, join_all};
-use quorate_proto::etcdserverpb::WatchCreateRequest;
+use quorate_proto::etcdserverpb::{CompactionRequest, HashKvRequest, WatchCreateRequest};
 use tonic::Code;
 
 use super::build::{get, put};
@@ -18,6 +18,8 @@ use crate::servers::Servers;
 
 /// The number of differences after which a random run stops.
 const DIFFERENCES_MAX: usize = 5;
+/// The number of compactions whose hashes etcd caches.
+const CACHED_HASHES: usize = 10;
 /// The timeout of a call or scenario.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// The number of characters that a report shows of a request or response.
@@ -32,8 +34,8 @@ pub(crate) struct Session {
     targets: Vec<Target>,
     /// The latest revision in a response.
     revision: i64,
-    /// The last revision compacted.
-    compacted: i64,
+    /// The revisions of all compactions.
+    compactions: Vec<i64>,
     /// The revisions at which etcd cannot compact safely.
     changed_twice: BTreeSet<i64>,
     /// The watchers of the targets' watch streams, by id.
@@ -70,7 +72,7 @@ impl Session {
             cluster,
             targets,
             revision: 1,
-            compacted: -1,
+            compactions: Vec::new(),
             changed_twice: BTreeSet::new(),
             watchers: BTreeMap::new(),
             settled: 0,
@@ -85,7 +87,7 @@ impl Session {
 
     /// Returns the last compacted revision, or -1.
     pub(crate) fn compacted(&self) -> i64 {
-        self.compacted
+        self.compactions.last().copied().unwrap_or(-1)
     }
 
     pub(crate) fn watch_ids(&self) -> Vec<i64> {
@@ -121,7 +123,7 @@ impl Session {
         let mut theirs = answers.swap_remove(0);
         self.revision = theirs.revision().unwrap_or(self.revision);
         if let (Request::Compact(request), Answer::Compact(_)) = (&request, &theirs) {
-            self.compacted = request.revision;
+            self.compactions.push(request.revision);
         } else if let (Request::Txn(request), Answer::Txn(answer)) = (&request, &theirs)
             && has_changed_twice(request, answer)
         {
@@ -148,6 +150,17 @@ impl Session {
         answer
     }
 
+    /// Compares `HashKV` at a revision.
+    pub(crate) async fn hash(&mut self, revision: i64) {
+        if self.compactions.iter().rev().take(CACHED_HASHES).any(|cached| *cached == revision) {
+            return self.summary.excuse(Exception::CachedHash);
+        }
+        // Without live keys, etcd's hash depends on the progress of its compaction. A repeated
+        // compaction fails, but waits for the first one.
+        self.send(CompactionRequest { revision: self.compacted(), physical: true }).await;
+        self.send(HashKvRequest { revision }).await;
+    }
+
     /// Runs a script with concurrent calls on each target. The returned answers must be equal.
     pub(crate) async fn scenario(&mut self, script: impl AsyncFn(&mut Target) -> Vec<Answer>) {
         let name = std::any::type_name_of_val(&script);
@@ -172,7 +185,7 @@ impl Session {
         if let Answer::Watch(responses) = self.send(Exchange::WatchCreate(request)).await
             && !responses[0].canceled
         {
-            let is_compacted = (1..self.compacted).contains(&start_revision);
+            let is_compacted = (1..self.compacted()).contains(&start_revision);
             let start = if is_compacted { Start::Compacted } else { Start::At(start_revision) };
             self.watchers.insert(responses[0].watch_id, start);
             self.settled = 0;
@@ -255,7 +268,7 @@ impl Session {
             "call {} at revision {}, compacted {}:\n  {}",
             self.summary.calls(),
             self.revision,
-            self.compacted,
+            self.compacted(),
             short(request, 0),
         );
         // Long answers are shown from shortly before their first difference.

@@ -1,9 +1,11 @@
 //! The servers under comparison.
 
+use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::etcdserverpb::{
-    LeaseKeepAliveRequest, LeaseKeepAliveResponse, RequestOp, TxnRequest, WatchCreateRequest,
+    LeaseKeepAliveRequest, LeaseKeepAliveResponse, RangeRequest, RangeResponse, RequestOp,
+    TxnRequest, WatchCreateRequest,
 };
 use quorate_proto::v3electionpb::election_client::ElectionClient;
 use quorate_proto::v3electionpb::{LeaderRequest, LeaderResponse};
@@ -94,6 +96,11 @@ impl Target {
                 sender.send(LeaseKeepAliveRequest { id }).unwrap();
                 Answer::new(next(responses).await.map(Answer::LeaseKeepAlive))
             }
+            Exchange::RangeStream(request) => {
+                let channel = self.next_member();
+                self.catch_up(self.turn).await;
+                Answer::new(merge_chunks(channel, request).await.map(Answer::Range))
+            }
             Exchange::Observe(request) => {
                 Answer::new(next(&mut self.observe(request).await).await.map(Answer::Leader))
             }
@@ -126,6 +133,18 @@ impl Target {
     }
 }
 
+/// Streams a range, and checks that only the last chunk has fields other than the pairs.
+async fn merge_chunks(channel: Channel, request: RangeRequest) -> tonic::Result<RangeResponse> {
+    let mut chunks = KvClient::new(channel).range_stream(request).await?.into_inner();
+    let (mut last, mut kvs) = (RangeResponse::default(), Vec::new());
+    while let Some(chunk) = chunks.message().await? {
+        assert_eq!(last, RangeResponse::default());
+        last = chunk.range_response.unwrap();
+        kvs.append(&mut last.kvs);
+    }
+    Ok(RangeResponse { kvs, ..last })
+}
+
 /// Returns true if the response or its header may be stale.
 fn is_local(request: &Request) -> bool {
     fn txn(request: &TxnRequest) -> bool {
@@ -137,5 +156,8 @@ fn is_local(request: &Request) -> bool {
     }
     matches!(request, Request::Range(request) if request.serializable)
         || matches!(request, Request::Txn(request) if txn(request))
-        || matches!(request, Request::LeaseTimeToLive(_))
+        || matches!(
+            request,
+            Request::HashKv(_) | Request::LeaseTimeToLive(_) | Request::Downgrade(_)
+        )
 }

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Request, Response};
-use hyper::body::{Frame, Incoming};
+use hyper::body::Frame;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use quorate_store::Notification;
@@ -42,7 +42,7 @@ const REQUESTS_IN_A_ROW: usize = 64;
 /// Opens a watch stream. `message_bytes_max` limits both requests and fragments, as in etcd.
 pub(crate) async fn open(
     member: Arc<Member>,
-    request: Request<Incoming>,
+    request: Request<Body>,
     message_bytes_max: usize,
 ) -> Result<Response<Body>, Status> {
     let (head, body) = request.into_parts();
@@ -93,7 +93,10 @@ impl Stream {
         for count in 1..=REQUESTS_IN_A_ROW {
             let Some(requests) = &mut self.requests else { break };
             match requests.poll_next(context)? {
-                Poll::Ready(Some(request)) => self.on_request(request.request_union),
+                Poll::Ready(Some(request)) => {
+                    self.member.calls.on_streamed("/etcdserverpb.Watch/Watch");
+                    self.on_request(request.request_union);
+                }
                 Poll::Ready(None) => self.requests = None,
                 Poll::Pending => break,
             }

@@ -1,15 +1,17 @@
 //! The decoder of a watch stream's requests. An incomplete request is charged to the budget.
 
+use std::error::Error;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BytesMut};
-use hyper::body::{Body, Incoming};
+use hyper::body::Body as _;
 use prost::Message;
 use quorate_proto::etcdserverpb::WatchRequest;
 use tonic::Status;
+use tonic::body::Body;
 
 use crate::grpc::error;
 use crate::metrics::calls::Traffic;
@@ -19,7 +21,7 @@ use crate::net::budget::{Budget, Charge, Waiting};
 pub(super) const PREFIX_BYTES: usize = 5;
 
 pub(super) struct Requests {
-    body: Incoming,
+    body: Body,
     buffer: BytesMut,
     bytes_max: usize,
     budget: Arc<Budget>,
@@ -30,7 +32,7 @@ pub(super) struct Requests {
 
 impl Requests {
     pub(super) fn new(
-        body: Incoming,
+        body: Body,
         budget: Arc<Budget>,
         traffic: Arc<Traffic>,
         bytes_max: usize,
@@ -49,12 +51,14 @@ impl Requests {
             if let Some((charge, waiting)) = &mut self.charge {
                 waiting.wait(context.waker());
                 if charge.is_evicted() {
-                    return Poll::Ready(Err(overloaded()));
+                    return Poll::Ready(Err(error::stream_overloaded()));
                 }
             }
             match ready!(Pin::new(&mut self.body).poll_frame(context)) {
                 Some(Ok(frame)) => self.receive(frame.data_ref().map_or(&[], |data| data))?,
-                Some(Err(error)) => return Poll::Ready(Err(Status::cancelled(error.to_string()))),
+                // An error with a source comes from the connection, and any other from the gateway.
+                Some(Err(error)) if error.source().is_none() => return Poll::Ready(Err(error)),
+                Some(Err(error)) => return Poll::Ready(Err(Status::cancelled(error.message()))),
                 None if self.buffer.is_empty() => return Poll::Ready(Ok(None)),
                 None => return Poll::Ready(Err(Status::internal("unexpected EOF"))),
             }
@@ -68,7 +72,7 @@ impl Requests {
             let charge = Charge::new(&self.budget);
             (charge.clone(), Waiting::new(charge))
         });
-        if charge.try_add(data.len()) { Ok(()) } else { Err(overloaded()) }
+        if charge.try_add(data.len()) { Ok(()) } else { Err(error::stream_overloaded()) }
     }
 
     /// Removes the first request from the buffer, if it is complete.
@@ -97,9 +101,4 @@ impl Requests {
         }
         Ok(Some(request))
     }
-}
-
-/// Returns the error for an exhausted budget. Clients resume their watchers only after this code.
-fn overloaded() -> Status {
-    Status::unavailable(error::too_many_requests().message())
 }

@@ -294,7 +294,7 @@ async fn find_pair(web: &Web, key: &str) -> Result<Option<KeyValue>, ApiError> {
     let range = RangeRequest { key: Bytes::copy_from_slice(key.as_bytes()), ..Default::default() };
     check::range(&range)?;
     web.member.linearize().await?;
-    let found = web.member.reader.range(&range)?;
+    let found = web.member.range(&web.member.reader, range).await??;
     Ok(found.kvs.into_iter().next())
 }
 
@@ -394,8 +394,8 @@ async fn propose(
 ) -> Result<Reply, ApiError> {
     match web.member.propose(head, &command).await? {
         state_machine::Reply::Store(reply) => Ok(reply),
-        state_machine::Reply::Queue(_) | state_machine::Reply::Published => {
-            Err(ApiError::mismatch())
-        }
+        state_machine::Reply::Queue(_)
+        | state_machine::Reply::Published
+        | state_machine::Reply::NoSpace => Err(ApiError::mismatch()),
     }
 }

@@ -99,6 +99,7 @@ const COMPACTED: &str =
 
 /// Handles `GET /watch`.
 pub(crate) async fn stream(State(web): State<Web>, uri: Uri) -> Result<Response, ApiError> {
+    crate::metrics::slow::exempt();
     let params: Params = query(&uri)?;
     let encoding = Encoding::of(&uri)?;
     let heartbeat = params.heartbeat_ms.unwrap_or(HEARTBEAT_DEFAULT_MS);

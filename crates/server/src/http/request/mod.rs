@@ -40,6 +40,9 @@ pub(super) fn wait(uri: &Uri) -> Result<Duration, ApiError> {
             format!("wait_ms={wait_ms}: the maximum is {WAIT_MS_MAX}; retry to wait longer");
         return Err(ApiError::bad_request(error));
     }
+    if wait_ms > 0 {
+        crate::metrics::slow::exempt();
+    }
     Ok(Duration::from_millis(wait_ms))
 }
 

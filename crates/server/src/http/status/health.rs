@@ -3,17 +3,19 @@
 use axum::extract::State;
 use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Json, Response};
+use quorate_node::{Halted, MemberKind};
 use serde_json::json;
 
 use crate::http::Web;
+use crate::http::error::ApiError;
 use crate::{API_VERSION, metrics};
 
 /// Handles `GET /version`, which reports the API version in etcd's format.
 pub(crate) async fn version() -> Json<serde_json::Value> {
     Json(json!({
         "etcdserver": API_VERSION,
-        "etcdcluster": "3.6.0",
-        "storage": "3.6.0",
+        "etcdcluster": crate::CLUSTER_VERSION,
+        "storage": crate::CLUSTER_VERSION,
     }))
 }
 
@@ -25,12 +27,13 @@ fn has_param(uri: &Uri, name: &str, value: &str) -> bool {
 
 /// Handles `GET /health`. A healthy member is running, accepts writes, and can reach a quorum.
 ///
-/// As in etcd, `?exclude=NOSPACE` ignores full disks, and `?serializable=true` skips the quorum
+/// As in etcd, `?exclude=NOSPACE` ignores that alarm, and `?serializable=true` skips the quorum
 /// check. Liveness probes must skip that check. Otherwise an orchestrator would restart members
 /// that have no leader, which could prevent an election.
 pub(crate) async fn health(State(web): State<Web>, uri: Uri) -> Response {
     let member = &web.member;
     let answer = |code: StatusCode, health: &str, reason: &str| {
+        member.probes.on_health(code.is_success());
         (code, Json(json!({ "health": health, "reason": reason }))).into_response()
     };
     let unhealthy = |reason: &str| answer(StatusCode::SERVICE_UNAVAILABLE, "false", reason);
@@ -38,7 +41,8 @@ pub(crate) async fn health(State(web): State<Web>, uri: Uri) -> Response {
         return unhealthy(&halted.to_string());
     }
     let status = member.node.status();
-    if status.rejects_writes && !has_param(&uri, "exclude", "NOSPACE") {
+    if (status.rejects_writes || member.quota.has_alarm()) && !has_param(&uri, "exclude", "NOSPACE")
+    {
         return unhealthy("ALARM NOSPACE");
     }
     if has_param(&uri, "serializable", "true") {
@@ -61,26 +65,86 @@ pub(crate) async fn metrics(State(web): State<Web>) -> Response {
 /// The name of a check, and the reason if it failed.
 type Check = (&'static str, Option<String>);
 
-/// Handles `GET /livez`, which fails only if the member has stopped and needs a restart.
-pub(crate) async fn livez(State(web): State<Web>, uri: Uri) -> Response {
-    probe(&uri, &[running(&web)])
+/// A condition that a probe requires.
+#[derive(Clone, Copy, Debug)]
+enum Condition {
+    Running,
+    Intact,
+    CaughtUp,
+    Quorum,
+    Voter,
+    DiskSpace,
 }
 
-/// Handles `GET /readyz`. A ready member knows a leader, has caught up since its start, and accepts
-/// writes.
+/// The checks of `/readyz`. All except the last have etcd's names.
+const READY: [(&str, Condition); 5] = [
+    ("data_corruption", Condition::Intact),
+    ("serializable_read", Condition::CaughtUp),
+    ("linearizable_read", Condition::Quorum),
+    ("non_learner", Condition::Voter),
+    ("space", Condition::DiskSpace),
+];
+
+/// Handles `GET /livez`, which fails only if the member has stopped and needs a restart.
+pub(crate) async fn livez(State(web): State<Web>, uri: Uri) -> Response {
+    run(&web, &uri, "livez", &[("serializable_read", Condition::Running)]).await
+}
+
+/// Handles `GET /readyz`. It ignores the quota, because clients must reach a member to delete keys.
 pub(crate) async fn readyz(State(web): State<Web>, uri: Uri) -> Response {
-    let status = web.member.node.status();
-    let caught_up = web.member.caught_up.get().is_some();
-    let checks = [
-        running(&web),
-        ("leader", status.leader.is_none().then(|| no_leader(&web))),
-        ("caught_up", (!caught_up).then(|| "the log is still being applied".to_owned())),
-        (
-            "space",
-            status.rejects_writes.then(|| "a disk is full, so writes are rejected".to_owned()),
-        ),
-    ];
-    probe(&uri, &checks)
+    run(&web, &uri, "readyz", &READY).await
+}
+
+/// Runs the check that the path names, or else all checks that are not excluded.
+async fn run(
+    web: &Web,
+    uri: &Uri,
+    kind: &'static str,
+    all: &[(&'static str, Condition)],
+) -> Response {
+    let only = uri.path().split('/').nth(2);
+    let mut checks = Vec::new();
+    for &(name, condition) in all {
+        if only.map_or_else(|| !has_param(uri, "exclude", name), |only| only == name) {
+            let failure = failure(web, condition).await;
+            web.member.probes.on_check(kind, name, failure.is_none());
+            checks.push((name, failure));
+        }
+    }
+    if only.is_some() && checks.is_empty() {
+        let advice = "the check does not exist; /livez?verbose and /readyz?verbose list all checks";
+        return ApiError::not_found(advice).into_response();
+    }
+    probe(uri, &checks)
+}
+
+/// Returns the reason why a condition does not hold.
+async fn failure(web: &Web, condition: Condition) -> Option<String> {
+    let member = &web.member;
+    let (status, halted) = (member.node.status(), member.node.halted());
+    let stopped = halted.as_ref().map(Halted::to_string);
+    let fail_if = |fails: bool, reason: &str| fails.then(|| reason.to_owned());
+    match condition {
+        Condition::Running => stopped,
+        // A member that detects damage or a diverged state stops, instead of raising an alarm.
+        Condition::Intact => stopped.filter(|_| matches!(halted, Some(Halted::Failed(_)))),
+        Condition::CaughtUp => {
+            stopped.or(fail_if(member.caught_up.get().is_none(), "the log is still being applied"))
+        }
+        Condition::Quorum if status.leader.is_none() => Some(no_leader(web)),
+        // The read would wait until it times out, because this member cannot store new entries.
+        Condition::Quorum if status.disk_full => Some("the disk is full".to_owned()),
+        Condition::Quorum => {
+            let error = member.linearize().await.err()?;
+            Some(tonic::Status::from(error).message().to_owned())
+        }
+        Condition::Voter => {
+            fail_if(status.member_kind != MemberKind::Voter, "the member is not a voter")
+        }
+        Condition::DiskSpace => {
+            fail_if(status.rejects_writes, "a disk is full, so writes are rejected")
+        }
+    }
 }
 
 /// Returns why there is no leader, if that is known.
@@ -92,10 +156,6 @@ fn no_leader(web: &Web) -> String {
     let missing: Vec<_> = missing.iter().map(|id| web.member.names.of(*id)).collect();
     let missing = missing.join(", ");
     format!("waiting for {missing}: a new cluster starts once all initial members are running")
-}
-
-fn running(web: &Web) -> Check {
-    ("running", web.member.node.halted().map(|halted| halted.to_string()))
 }
 
 /// Formats the result like etcd and Kubernetes. Lists the individual checks if one fails, or with

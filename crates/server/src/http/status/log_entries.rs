@@ -45,6 +45,9 @@ fn command(body: &Bytes) -> String {
     if crate::state_machine::is_publish(body) {
         return "member info".to_owned();
     }
+    if let Some(command) = crate::state_machine::alarms::QuotaCommand::decode(body) {
+        return command.describe().to_owned();
+    }
     if quorate_queue::is_command(body) {
         return of_queue(body);
     }

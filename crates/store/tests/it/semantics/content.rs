@@ -1,4 +1,4 @@
-//! Tests of the content hash, which operators compare between members.
+//! Tests of the content hash, which the simulator compares between members.
 
 use std::collections::BTreeSet;
 

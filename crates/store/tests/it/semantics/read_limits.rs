@@ -2,7 +2,7 @@
 
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use quorate_store::{Error, Reader};
+use quorate_store::{Error, RangeCursor, Reader};
 
 use crate::fixture::{Fixture, op, put, range, txn};
 
@@ -81,4 +81,42 @@ fn the_read_limit_does_not_apply_to_writes() {
     let mut fixture = three_of_many();
     let response = fixture.txn(txn(vec![op(put("a", "1")), op(all())])).unwrap();
     assert_eq!(response.responses.len(), 2);
+}
+
+#[test]
+fn the_chunks_of_a_cursor_equal_one_range_despite_later_writes() {
+    let limits = [-1, 0, 1, 3, 4, 99, 100, 101].map(|limit| RangeRequest { limit, ..all() });
+    let others = [
+        RangeRequest { count_only: true, ..all() },
+        RangeRequest { count_only: true, ..range("a", "") },
+        RangeRequest { keys_only: true, revision: 50, ..all() },
+        range("a", ""),
+        range("x", "z"),
+    ];
+    for request in limits.into_iter().chain(others) {
+        let mut fixture = three_of_many();
+        let expected = fixture.store.reader().range(&request).unwrap();
+        let (mut cursor, mut pairs) = (RangeCursor::new(&fixture.reader, request), Vec::new());
+        let mut last = loop {
+            let (mut chunk, rest) = cursor.read(&fixture.reader, 3 * PAIR).unwrap();
+            assert!(chunk.kvs.len() <= 4);
+            pairs.append(&mut chunk.kvs);
+            let Some(rest) = rest else { break chunk };
+            assert_eq!(chunk, Default::default());
+            cursor = rest;
+            fixture.delete("a", "c");
+            fixture.put("c", "later");
+        };
+        last.kvs = pairs;
+        assert_eq!(last, expected);
+    }
+}
+
+#[test]
+fn a_compaction_ends_a_cursor() {
+    let mut fixture = three_of_many();
+    let (_, rest) = RangeCursor::new(&fixture.reader, all()).read(&fixture.reader, 1).unwrap();
+    let revision = fixture.put("c", "later");
+    fixture.compact(revision).unwrap();
+    assert_eq!(rest.unwrap().read(&fixture.reader, 1).unwrap_err(), Error::Compacted);
 }

@@ -4,8 +4,8 @@ use prost::Message;
 use quorate_proto::etcdserverpb::cluster_client::ClusterClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{
-    CompactionRequest, MemberListRequest, MemberListResponse, PutRequest, RangeRequest,
-    StatusRequest, StatusResponse,
+    CompactionRequest, DowngradeRequest, MemberListRequest, MemberListResponse, PutRequest,
+    RangeRequest, StatusRequest, StatusResponse,
 };
 use tonic::Code;
 
@@ -175,4 +175,13 @@ async fn status(servers: &Servers) -> StatusResponse {
     let header = status.header;
     let StatusResponse { errors, is_learner, .. } = status;
     StatusResponse { header, errors, is_learner, ..StatusResponse::default() }
+}
+
+/// Every downgrade action, with the versions that etcd rejects.
+pub(crate) async fn downgrades(s: &mut Session) {
+    for version in ["", "3", "three", "3.5", "3.7.0", "3.8.0-rc.1", "2.6", "3.6.0.1"] {
+        for action in 0..4 {
+            s.send(DowngradeRequest { action, version: version.into() }).await;
+        }
+    }
 }

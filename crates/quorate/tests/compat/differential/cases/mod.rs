@@ -23,6 +23,7 @@ pub(crate) async fn run(s: &mut Session) {
     ranges::sortings(s).await;
     ranges::revisions(s).await;
     ranges::filters(s).await;
+    ranges::chunks(s).await;
     txns::conditions(s).await;
     txns::conditions_on_ranges(s).await;
     txns::odd_conditions(s).await;
@@ -34,6 +35,7 @@ pub(crate) async fn run(s: &mut Session) {
     txn_checks::duplicates(s).await;
     txn_checks::the_first_error(s).await;
     misc::sizes(s).await;
+    misc::downgrades(s).await;
     misc::compactions(s).await;
     hashes::revisions(s).await;
     leases::calls(s).await;

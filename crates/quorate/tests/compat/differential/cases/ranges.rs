@@ -1,9 +1,10 @@
 //! Hand-written cases for reads.
 
-use quorate_proto::etcdserverpb::RangeRequest;
+use quorate_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
 use tonic::Code;
 
 use crate::differential::build::{compact, delete, get, put, range};
+use crate::differential::calls::Exchange;
 use crate::differential::session::Session;
 
 const COMPACTED: &str = "mvcc: required revision has been compacted";
@@ -42,9 +43,23 @@ pub(crate) async fn forms(s: &mut Session) {
                 limit: if has(3) { 2 } else { 0 },
                 ..range(key, range_end)
             };
-            s.accepted(request).await;
+            s.accepted(request.clone()).await;
+            s.accepted(Exchange::RangeStream(request)).await;
         }
     }
+}
+
+/// A range that needs several chunks.
+pub(crate) async fn chunks(s: &mut Session) {
+    for number in 0..12 {
+        s.accepted(put(format!("chunk/{number}"), "v".repeat(100_000))).await;
+    }
+    let all = range("chunk/", "chunk0");
+    for limit in [0, 6, 7, 12, -1] {
+        s.accepted(Exchange::RangeStream(RangeRequest { limit, ..all.clone() })).await;
+    }
+    s.send(Exchange::RangeStream(RangeRequest { sort_order: 1, sort_target: 2, ..all })).await;
+    s.accepted(DeleteRangeRequest { range_end: "chunk0".into(), ..delete("chunk/") }).await;
 }
 
 /// Limits at and around the number of keys.

@@ -1,0 +1,136 @@
+//! The comparison of both sides at fixed revisions, with one page of each side in memory.
+
+use std::cmp::Ordering;
+use std::collections::VecDeque;
+use std::fmt;
+
+use bytes::Bytes;
+use quorate_client::RangeOptions;
+use quorate_client::message::KeyValue;
+
+use super::side::{Side, has_text, is_transient};
+use super::write::{Change, key_after};
+use super::{OWNER_KEY, Revisions, Stop};
+
+/// The intended size of a page. The API limits only the number of keys, so that number adapts.
+const PAGE_BYTES: usize = 4 << 20;
+const PAGE_KEYS_MAX: i64 = 1024;
+const PAGE_KEYS_FIRST: i64 = 16;
+
+/// The keys and fields that the mirror keeps equal.
+#[derive(Clone, Copy)]
+pub(super) struct Scope<'a> {
+    pub(super) prefix: &'a str,
+    pub(super) revisions: Revisions,
+}
+
+impl Scope<'_> {
+    pub(super) fn contains(self, key: &[u8]) -> bool {
+        key.starts_with(self.prefix.as_bytes())
+            && (self.revisions == Revisions::Identical || key != OWNER_KEY.as_bytes())
+    }
+}
+
+/// A key that differs.
+pub(super) struct Difference {
+    problem: &'static str,
+    /// The change to the target that copies the source's state.
+    pub(super) repair: Change,
+}
+
+impl fmt::Display for Difference {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the key \"{}\" {}", self.repair.key().escape_ascii(), self.problem)
+    }
+}
+
+/// A pass over both sides in key order.
+pub(super) struct Comparison<'a> {
+    source: Pages<'a>,
+    target: Pages<'a>,
+    /// The number of the source's keys that have been compared.
+    pub(super) keys: u64,
+}
+
+impl<'a> Comparison<'a> {
+    pub(super) fn new(source: Pages<'a>, target: Pages<'a>) -> Self {
+        Self { source, target, keys: 0 }
+    }
+
+    pub(super) async fn next(&mut self) -> Result<Option<Difference>, Stop> {
+        loop {
+            let order = match (self.source.peek().await?, self.target.peek().await?) {
+                (None, None) => return Ok(None),
+                (Some(_), None) => Ordering::Less,
+                (None, Some(_)) => Ordering::Greater,
+                (Some(source), Some(target)) => source.key.cmp(&target.key),
+            };
+            let source = self.source.page.pop_front_if(|_| order.is_le());
+            let target = self.target.page.pop_front_if(|_| order.is_ge());
+            let Some(source) = source else {
+                let problem = "exists only in the target";
+                return Ok(target.map(|kv| Difference { problem, repair: Change::Delete(kv.key) }));
+            };
+            self.keys += 1;
+            let has_revisions = self.source.scope.revisions == Revisions::Identical;
+            let problem = match target {
+                None => "is missing in the target",
+                Some(target) if target.value != source.value => "has another value",
+                Some(target) if target.lease != source.lease => "has another lease",
+                Some(target) if has_revisions && target != source => "has other revisions",
+                Some(_) => continue,
+            };
+            // The copies keep a pending repair from holding its whole page in memory.
+            let [key, value] = [source.key, source.value].map(|b| Bytes::copy_from_slice(&b));
+            let repair = Change::Put { key, value, lease: source.lease };
+            return Ok(Some(Difference { problem, repair }));
+        }
+    }
+}
+
+/// The keys of one side at one revision.
+pub(super) struct Pages<'a> {
+    side: &'a Side,
+    revision: i64,
+    scope: Scope<'a>,
+    page: VecDeque<KeyValue>,
+    /// The start of the next page, if there is one.
+    next: Option<Bytes>,
+    limit: i64,
+}
+
+impl<'a> Pages<'a> {
+    pub(super) fn new(side: &'a Side, revision: i64, scope: Scope<'a>) -> Self {
+        let next = Some(scope.prefix.to_owned().into());
+        Self { side, revision, scope, page: VecDeque::new(), next, limit: PAGE_KEYS_FIRST }
+    }
+
+    pub(super) async fn peek(&mut self) -> Result<Option<&KeyValue>, Stop> {
+        while self.page.is_empty()
+            && let Some(start) = self.next.clone()
+        {
+            let options = RangeOptions::new().from_key().revision(self.revision).limit(self.limit);
+            match self.side.client.get(start, options).await {
+                Ok(response) => self.on_page(response.kvs, response.more),
+                Err(error) if self.limit > 1 && has_text(&error, "read in pages") => self.limit = 1,
+                Err(error) if is_transient(&error) => {
+                    // The page may have been too large for the timeout.
+                    self.limit = 1;
+                    self.side.back_off(&error).await;
+                }
+                Err(error) => return Err(self.side.stop(error)),
+            }
+        }
+        Ok(self.page.front())
+    }
+
+    fn on_page(&mut self, pairs: Vec<KeyValue>, has_more: bool) {
+        let bytes: usize = pairs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
+        let limit = if bytes < PAGE_BYTES { self.limit * 2 } else { self.limit / 2 };
+        self.limit = limit.clamp(1, PAGE_KEYS_MAX);
+        let prefix = self.scope.prefix.as_bytes();
+        let last = pairs.last().filter(|kv| has_more && kv.key.starts_with(prefix));
+        self.next = last.map(|kv| key_after(&kv.key));
+        self.page = pairs.into_iter().filter(|kv| self.scope.contains(&kv.key)).collect();
+    }
+}

@@ -1,0 +1,279 @@
+//! The steps of a mirror: inspect the target, copy, follow the source, and verify.
+
+use std::mem::{discriminant, take};
+use std::time::Duration;
+
+use quorate_client::{RangeOptions, Watch};
+use tokio::time::{Instant, timeout_at};
+
+use super::compare::{Comparison, Pages, Scope};
+use super::leases::Leases;
+use super::report::{Position, Progress, State};
+use super::side::Side;
+use super::write::{Change, OPERATIONS_MAX};
+use super::writer::{WINDOW_MAX, Writer};
+use super::{Failure, Mirror, OWNER_KEY, Revisions, Session, Stop};
+
+/// The time between two checks of the lag, the leases and the target's revision.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// The minimum time between two lines for the same state.
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+/// The time to wait for further revisions before a batch is sent.
+const BATCH_DELAY: Duration = Duration::from_millis(2);
+/// The size at which a batch is sent. It is well below the default limit on a request.
+const BATCH_BYTES: usize = 512 << 10;
+/// The number of checks without progress after which a lagging watch is first replaced.
+const STALLED_CHECKS_MAX: u64 = 32;
+/// The time to live of the lease that tests whether both sides are one cluster.
+const PROBE_TTL_SECONDS: i64 = 60;
+
+/// Mirrors until a failure, or until it is safe to switch and `--exit-when-safe` is set.
+pub(super) async fn run(
+    arguments: &Mirror,
+    session: &Session,
+    source: &Side,
+    target: &Side,
+) -> Result<(), Stop> {
+    let source_id = source.header().await?.cluster_id;
+    // This test passes through the target's log, so it also awaits the writes of a killed mirror.
+    reject_same_cluster(source, target).await?;
+    let header = target.header().await?;
+    let value = format!("{source_id:x} {}", arguments.prefix).into();
+    let mut job = Job {
+        arguments,
+        session,
+        source,
+        target,
+        writer: Writer::new(target, Leases::new(source, target), header.revision),
+        owner: Change::Put { key: OWNER_KEY.into(), value, lease: 0 },
+        applied: header.revision,
+        printed: None,
+    };
+    if job.inspect().await? == Revisions::Identical {
+        job.print(State::Started)?;
+        match job.follow().await {
+            Err(Stop::Compacted) if arguments.overwrite => job.print(State::Compacted)?,
+            result => return result,
+        }
+    }
+    job.writer.owner = Some(job.owner.clone());
+    loop {
+        match job.copy_and_follow().await {
+            Err(Stop::Compacted) => job.print(State::Compacted)?,
+            result => return result,
+        }
+    }
+}
+
+/// Fails if a new lease of the target appears in the source. Equal cluster ids prove nothing,
+/// because all clusters with the default peer URL have the same id.
+async fn reject_same_cluster(source: &Side, target: &Side) -> Result<(), Stop> {
+    let id = target.call(async |client| client.lease_grant(PROBE_TTL_SECONDS).await).await?.id;
+    let is_shared = source.leases().await?.contains(&id);
+    target.revoke(id).await?;
+    if is_shared && !source.leases().await?.contains(&id) {
+        let text = "--from and --to are the same cluster; set --to to the members of another one";
+        return Err(Failure::new(text).into());
+    }
+    Ok(())
+}
+
+struct Job<'a> {
+    arguments: &'a Mirror,
+    session: &'a Session,
+    source: &'a Side,
+    target: &'a Side,
+    writer: Writer<'a>,
+    /// The put of [`OWNER_KEY`] for this source and prefix.
+    owner: Change,
+    /// The source's revision that corresponds to the writer's revision.
+    applied: i64,
+    printed: Option<(Progress, Instant)>,
+}
+
+impl<'a> Job<'a> {
+    /// Decides how to continue from the target's data. It fails if that data must not be replaced.
+    async fn inspect(&mut self) -> Result<Revisions, Stop> {
+        let leases = self.writer.leases.refresh().await?;
+        let revision = self.writer.revision;
+        let read = self.target.call(async |to| to.get(OWNER_KEY, RangeOptions::new()).await);
+        let owner = read.await?.kvs.pop().filter(|kv| kv.mod_revision == revision);
+        let owner = owner.map(|kv| Change::Put { key: kv.key, value: kv.value, lease: kv.lease });
+        if owner.as_ref() == Some(&self.owner) {
+            return Ok(Revisions::Different);
+        }
+        let reason = if revision == 1 || !self.arguments.prefix.is_empty() {
+            "it has its own keys or leases".to_owned()
+        } else if revision > self.source.header().await?.revision {
+            format!("its revision {revision} is ahead of the source")
+        } else {
+            match self.comparison().next().await {
+                Ok(None) => return Ok(Revisions::Identical),
+                Ok(Some(difference)) => format!("{difference} at revision {revision}"),
+                Err(Stop::Compacted) => format!("the source has compacted revision {revision}"),
+                Err(failed @ Stop::Failed(_)) => return Err(failed),
+            }
+        };
+        let is_empty = Pages::new(self.target, revision, self.scope()).peek().await?.is_none()
+            && leases.is_subset(&self.source.leases().await?);
+        if is_empty || self.arguments.overwrite {
+            return Ok(Revisions::Different);
+        }
+        Err(Stop::different(&format!("the target is not empty and cannot follow: {reason}")))
+    }
+
+    /// Writes the differences to the source's current revision, and follows from there.
+    async fn copy_and_follow(&mut self) -> Result<(), Stop> {
+        self.writer.check().await?;
+        self.applied = self.source.header().await?.revision;
+        self.print(State::Started)?;
+        let mut comparison = self.comparison();
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while let Some(difference) = comparison.next().await? {
+            bytes += difference.repair.bytes();
+            // The owner key is one more operation.
+            if batch.len() + 1 >= OPERATIONS_MAX || bytes > BATCH_BYTES {
+                self.writer.apply(vec![take(&mut batch)]).await?;
+                self.print(State::Copying { keys: comparison.keys })?;
+                bytes = difference.repair.bytes();
+            }
+            batch.push(difference.repair);
+        }
+        self.writer.apply(vec![batch]).await?;
+        self.follow().await
+    }
+
+    async fn follow(&mut self) -> Result<(), Stop> {
+        let mut watch = self.source.watch_after(self.applied).await?;
+        let mut head = self.source.header().await?.revision;
+        let mut changed_at = Instant::now();
+        // The target's revision at the last comparison.
+        let mut verified = None;
+        let (mut is_safe, mut stalled_checks) = (false, 0_u64);
+        loop {
+            let (applied_before, written_before) = (self.applied, self.writer.revision);
+            self.replay(&mut watch, Instant::now() + CHECK_INTERVAL).await?;
+            let is_in_sync = self.applied >= head;
+            let has_equal_leases = self.writer.leases.reconcile(self.applied).await?;
+            self.writer.check().await?;
+            head = self.source.header().await?.revision;
+            let lag = head - self.applied;
+            if lag < 0 {
+                return Err(Stop::different("the source has returned to an earlier revision"));
+            }
+            let is_stalled = lag > 0 && self.applied == applied_before;
+            stalled_checks = if is_stalled { stalled_checks + 1 } else { 0 };
+            if stalled_checks >= STALLED_CHECKS_MAX && stalled_checks.is_power_of_two() {
+                watch = self.source.watch_after(self.applied).await?;
+            }
+            // Other applications may continue to use keys and leases outside a prefix.
+            let is_settled = (lag == 0 && has_equal_leases) || !self.arguments.prefix.is_empty();
+            let is_idle = is_in_sync && is_settled && self.writer.revision == written_before;
+            if !is_idle {
+                changed_at = Instant::now();
+                if take(&mut is_safe) {
+                    self.print(State::NoLongerSafe)?;
+                }
+            }
+            if is_safe {
+                continue;
+            }
+            self.print(if is_in_sync { State::InSync { lag } } else { State::Behind { lag } })?;
+            let is_quiet = is_idle && changed_at.elapsed() >= self.arguments.quiet_period;
+            if is_quiet && verified == Some(self.writer.revision) {
+                if self.arguments.exit_when_safe {
+                    return self.finish().await;
+                }
+                is_safe = true;
+                self.print(State::Safe)?;
+            } else if is_quiet || (is_in_sync && verified.is_none()) {
+                verified = self.verify().await?.then_some(self.writer.revision);
+                // The next check must include all writes during the comparison.
+                head = self.source.header().await?.revision;
+            }
+        }
+    }
+
+    /// Applies the source's revisions until the deadline.
+    async fn replay(&mut self, watch: &mut Watch, deadline: Instant) -> Result<(), Stop> {
+        let scope = self.scope();
+        while Instant::now() < deadline {
+            let (mut writes, mut bytes, mut until) = (Vec::new(), 0, deadline);
+            let mut revision = self.applied;
+            while writes.len() < WINDOW_MAX
+                && bytes < BATCH_BYTES
+                && let Ok(next) = timeout_at(until, watch.next()).await
+            {
+                let changes = next.map_err(|error| self.source.stop(error))?;
+                if changes.revision != revision + 1 {
+                    // Older etcd releases report progress too early, so a resumed watch has a gap.
+                    *watch = self.source.watch_after(revision).await?;
+                    break;
+                }
+                revision = changes.revision;
+                let changes = changes.events.into_iter().map(Change::of);
+                let write: Vec<_> = changes.filter(|change| scope.contains(change.key())).collect();
+                if !write.is_empty() {
+                    bytes += write.iter().map(Change::bytes).sum::<usize>();
+                    writes.push(write);
+                    until = Instant::now() + BATCH_DELAY;
+                }
+            }
+            self.writer.apply(writes).await?;
+            self.applied = revision;
+        }
+        Ok(())
+    }
+
+    /// Compares all keys. Returns false if a compaction has interrupted the comparison.
+    async fn verify(&mut self) -> Result<bool, Stop> {
+        let mut comparison = self.comparison();
+        match comparison.next().await {
+            Ok(None) => self.print(State::Verified { keys: comparison.keys }).map(|()| true),
+            Ok(Some(difference)) => Err(Stop::different(&format!(
+                "the target differs from the source's revision {}: {difference}",
+                self.applied
+            ))),
+            Err(Stop::Compacted) => Ok(false),
+            Err(failed @ Stop::Failed(_)) => Err(failed),
+        }
+    }
+
+    /// Removes the owner key, and reports that it is safe to switch.
+    async fn finish(&mut self) -> Result<(), Stop> {
+        if let Some(owner) = self.writer.owner.take() {
+            self.writer.apply(vec![vec![Change::Delete(OWNER_KEY.into())]]).await?;
+            self.writer.owner = Some(owner);
+        }
+        self.print(State::Safe)
+    }
+
+    fn scope(&self) -> Scope<'a> {
+        let is_copy = self.writer.owner.is_some();
+        let revisions = if is_copy { Revisions::Different } else { Revisions::Identical };
+        Scope { prefix: &self.arguments.prefix, revisions }
+    }
+
+    fn comparison(&self) -> Comparison<'a> {
+        Comparison::new(
+            Pages::new(self.source, self.applied, self.scope()),
+            Pages::new(self.target, self.writer.revision, self.scope()),
+        )
+    }
+
+    /// Prints a line, unless it repeats the last line or updates it too soon.
+    fn print(&mut self, state: State) -> Result<(), Stop> {
+        let position =
+            Position { source_revision: self.applied, target_revision: self.writer.revision };
+        let progress = Progress { state, position, revisions: self.scope().revisions };
+        let is_repeated = self.printed.is_some_and(|(last, at)| {
+            discriminant(&last.state) == discriminant(&state)
+                && (last == progress || at.elapsed() < REPORT_INTERVAL)
+        });
+        if !is_repeated {
+            self.printed = Some((progress, Instant::now()));
+            self.session.print(&progress)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,114 @@
+//! Requests to one of the two clusters, which are retried for as long as it is unavailable.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_client::message::ResponseHeader;
+use quorate_client::{Client, Code, Error, Options, RangeOptions, Watch, WatchOptions};
+use tokio::time::{Instant, sleep};
+
+use super::{Failure, OWNER_KEY, Stop};
+
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const WARNING_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The source or the target.
+pub(super) struct Side {
+    name: &'static str,
+    pub(super) client: Client,
+    warned_at: Cell<Option<Instant>>,
+}
+
+impl Side {
+    pub(super) fn connect(name: &'static str, list: &str, options: Options) -> Result<Self, Error> {
+        let client = Client::connect(list.split(',').map(str::trim), options)?;
+        Ok(Self { name, client, warned_at: Cell::new(None) })
+    }
+
+    /// Repeats an idempotent request until the cluster answers it.
+    pub(super) async fn retry<T>(
+        &self,
+        request: impl AsyncFn(&Client) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        loop {
+            match request(&self.client).await {
+                Err(error) if is_transient(&error) => self.back_off(&error).await,
+                result => return result,
+            }
+        }
+    }
+
+    /// Like [`Self::retry`], for a request whose rejection ends the step.
+    pub(super) async fn call<T>(
+        &self,
+        request: impl AsyncFn(&Client) -> Result<T, Error>,
+    ) -> Result<T, Stop> {
+        self.retry(request).await.map_err(|error| self.stop(error))
+    }
+
+    pub(super) async fn back_off(&self, error: &Error) {
+        if self.warned_at.get().is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            self.warned_at.set(Some(Instant::now()));
+            tracing::warn!(%error, "the {} is unavailable; retrying", self.name);
+        }
+        sleep(RETRY_INTERVAL).await;
+        // Without sessions, only a read moves the client away from a member that has no quorum.
+        drop(self.client.get(OWNER_KEY, RangeOptions::new()).await);
+    }
+
+    pub(super) fn stop(&self, error: Error) -> Stop {
+        if matches!(error, Error::Compacted { .. }) || has_text(&error, "has been compacted") {
+            return Stop::Compacted;
+        }
+        Failure::new(format!("a request to the {} failed: {}", self.name, Failure::from(error)))
+            .into()
+    }
+
+    /// Returns the header of a linearizable read.
+    pub(super) async fn header(&self) -> Result<ResponseHeader, Stop> {
+        let read = self.call(async |client| client.get(OWNER_KEY, RangeOptions::new()).await);
+        Ok(read.await?.header.unwrap_or_default())
+    }
+
+    pub(super) async fn leases(&self) -> Result<BTreeSet<i64>, Stop> {
+        // etcd lists the leases of one member, so that member must catch up first.
+        self.header().await?;
+        let list = self.call(Client::lease_list).await?;
+        Ok(list.leases.iter().map(|lease| lease.id).collect())
+    }
+
+    /// Watches all keys, so that every revision after `revision` has events.
+    pub(super) async fn watch_after(&self, revision: i64) -> Result<Watch, Stop> {
+        self.call(async |client| {
+            // Older etcd releases accept a watch at the compacted revision, but omit its deletions.
+            client.get(OWNER_KEY, RangeOptions::new().revision(revision)).await?;
+            client.watch("", WatchOptions::new().prefix().start_revision(revision + 1)).await
+        })
+        .await
+    }
+
+    /// Revokes a lease, unless it has already ended.
+    pub(super) async fn revoke(&self, id: i64) -> Result<(), Stop> {
+        match self.retry(async |client| client.lease_revoke(id).await).await {
+            Err(error) if error.code() != Some(Code::NotFound) => Err(self.stop(error)),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+}
+
+pub(super) fn is_transient(error: &Error) -> bool {
+    match error {
+        Error::NotConnected { .. } | Error::NoAnswer { .. } | Error::OutcomeUnknown { .. } => true,
+        Error::Rejected { code, .. } => {
+            [Code::Unavailable, Code::Unknown, Code::DeadlineExceeded, Code::Cancelled]
+                .contains(code)
+                || has_text(error, "too many requests")
+        }
+        Error::Endpoint(_) | Error::Compacted { .. } | Error::Lost(_) => false,
+    }
+}
+
+pub(super) fn has_text(error: &Error, text: &str) -> bool {
+    error.message().is_some_and(|message| message.contains(text))
+}

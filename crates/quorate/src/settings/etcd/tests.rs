@@ -1,0 +1,136 @@
+//! Tests of the translation, without processes.
+
+use std::collections::BTreeSet;
+
+use super::*;
+use crate::serve_flags;
+
+/// Translates a line as a shell would run it. Returns the arguments and the warnings.
+fn run(line: &str) -> Result<(String, Vec<String>)> {
+    let variables = line.split(' ').map_while(|word| word.split_once('='));
+    let environment: Environment = variables.map(|(name, it)| (name.into(), it.into())).collect();
+    let arguments = line.split(' ').skip(environment.len()).map(OsString::from).collect();
+    let Invocation::Command(arguments, compatibility) =
+        translate(arguments, environment, &serve_flags())?
+    else {
+        bail!("the line requests the version");
+    };
+    Ok((arguments[1..].join(" ".as_ref()).into_string().unwrap(), compatibility.warnings))
+}
+
+fn run_with_file(line: &str, text: &str) -> Result<(String, Vec<String>)> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, text).unwrap();
+    run(&line.replace("PATH", file.path().to_str().unwrap()))
+}
+
+#[test]
+fn the_table_agrees_with_the_flags_of_serve() {
+    let (serve, mut names) = (serve_flags(), BTreeSet::new());
+    for (flag, rule) in flags::all() {
+        assert!(names.insert(flag.name), "{flag:?} appears twice");
+        let is_translated = ["config-file", "feature-gates"].contains(&flag.name);
+        let is_known = is_translated || own_flag(&serve, flag.name).is_some();
+        assert_eq!(is_known, rule == Rule::Honoured, "{flag:?}");
+    }
+}
+
+#[test]
+fn command_lines_and_variables_become_flags_of_serve() {
+    for (line, expected) in [
+        ("/bin/etcd", "serve --log-format=json"),
+        ("quorate -name a -name=b --data-dir= --", "serve --log-format=json --name=b"),
+        ("QUORATE_LOG_FORMAT=text etcd -force-new-cluster", "serve --force-new-cluster=true"),
+        ("quorate serve --force-new-cluster=F", "serve --force-new-cluster=false"),
+        ("quorate serve -quota-backend-bytes -1", "serve --quota-backend-bytes=-1"),
+        ("quorate --log-level warn serve --name get", "serve --log-level=warn --name=get"),
+        ("ETCD_NAME=a ETCD_DATA_DIR= QUORATE_NAME= quorate serve", "serve --name=a"),
+        ("ETCD_NAME=a quorate serve --name b", "serve --name=b"),
+        ("ETCD_NAME=a QUORATE_NAME=b quorate serve", "serve"),
+        ("quorate serve --auto-tls=0 --cert-file= --pre-vote --proxy off", "serve"),
+        (
+            "ETCD_EXPERIMENTAL_WARNING_UNARY_REQUEST_DURATION=1s quorate serve",
+            "serve --warning-unary-request-duration=1s",
+        ),
+        // These lines do not start a member.
+        ("etcd --force-new-cluster false", "serve false"),
+        ("etcd --name a -nmae=b", "serve --nmae"),
+        ("etcd -- --name=a", "serve -- --name=a"),
+        ("ETCD_AUTO_TLS=true etcd put --name -x", "put --name -x"),
+        ("quorate --log-level warn", "--log-level warn"),
+        ("quorate --endpoints=a:1", "--endpoints=a:1"),
+        ("quorate", ""),
+    ] {
+        assert_eq!(run(line).unwrap(), (expected.to_owned(), vec![]), "{line}");
+    }
+}
+
+#[test]
+fn an_ignored_setting_causes_one_warning() {
+    for (line, expected) in [
+        ("ETCD_MAX_WALS=1 etcd --max-wals 2 --max-wals 3", "--max-wals is ignored: "),
+        ("etcd --enable-v2=true", "--enable-v2 is ignored: "),
+        ("ETCD_PRE_VOTE=false etcd", "ETCD_PRE_VOTE is ignored: "),
+        ("ETCD_CONFIG=a ETCD_VERSION=3 etcd", "ETCD_CONFIG, ETCD_VERSION are ignored: "),
+        ("ETCD_DATA_DIR=a quorate serve --config b", "ETCD_DATA_DIR is ignored: "),
+        ("etcd --feature-gates AllBeta=true,LeaseCheckpoint=false", "AllBeta in --feature-gates"),
+    ] {
+        let (_, warnings) = run(line).unwrap();
+        assert!(matches!(&warnings[..], [only] if only.starts_with(expected)), "{warnings:?}");
+    }
+}
+
+#[test]
+fn a_refused_setting_is_named_without_its_value() {
+    for (line, expected) in [
+        ("etcd --key-file secret", "--key-file cannot be used: TLS"),
+        ("ETCD_CLIENT_CERT_AUTH=yes etcd", "ETCD_CLIENT_CERT_AUTH cannot be used: TLS"),
+        ("ETCD_ROOT_PASSWORD=secret etcd", "authentication is not supported"),
+        ("quorate serve --auth-token jwt,secret", "authentication is not supported"),
+        ("etcd --discovery-srv secret", "list the members in --initial-cluster"),
+        ("etcd -feature-gates LeaseCheckpoint=1 -feature-gates AllBeta=0", "its full TTL"),
+        ("etcd --feature-gates Typo=true", "Typo in --feature-gates is unknown"),
+        ("etcd --feature-gates LeaseCheckpoint", "use LeaseCheckpoint=true or false"),
+        ("etcd --cert-file", "--cert-file has no value"),
+        ("etcd --config a --config-file b", "remove one of them"),
+        ("etcd grpc-proxy start", "with etcd's binary"),
+    ] {
+        let error = run(line).unwrap_err().to_string();
+        assert!(error.contains(expected) && !error.contains("secret"), "{line}: {error}");
+    }
+}
+
+#[test]
+fn the_file_replaces_the_flags_and_variables_of_etcd() {
+    let line = "ETCD_CONFIG_FILE=PATH ETCD_CORS=* etcd --data-dir a --client-timeout 9";
+    let text = "Name: 7\nlog-outputs: [stdout, b]\nenable-grpc-gateway: no\ntypo: 1\n\
+                quota-backend-bytes: 8.589934592e+09\nwatch-progress-notify-interval: 5000000000";
+    let (arguments, warnings) = run_with_file(line, text).unwrap();
+    assert_eq!(
+        arguments,
+        "serve --client-timeout=9 --enable-grpc-gateway=false --log-format=json \
+         --log-outputs=stdout,b --name=7 --quota-backend-bytes=8589934592 \
+         --watch-progress-notify-interval=5000000000ns"
+    );
+    let [replaced, unknown] = &warnings[..] else { panic!("{warnings:?}") };
+    assert!(replaced.starts_with("ETCD_CORS, --data-dir are ignored"), "{replaced}");
+    assert!(unknown.starts_with("'typo' in "), "{unknown}");
+}
+
+#[test]
+fn invalid_files_and_files_with_tls_are_refused() {
+    for (text, expected) in [
+        ("client-transport-security:\n  cert-file: a", "TLS is not supported"),
+        ("{\"peer-transport-security\": {\"allowed-cn\": [\"a\"]}}", "TLS is not supported"),
+        ("peer-transport-security:\n  auto-tls: on", "TLS is not supported"),
+        ("peer-transport-security:\n  ca-file: a", "unknown TLS setting"),
+        ("discovery-config:\n  token: a", "discovery is not supported"),
+        ("<<: {data-dir: a}", "merge keys"),
+        ("data-dir: {a: b}", "use a plain value"),
+        ("name = 'a'", "pass TOML to --config"),
+        ("name: a\ncors: b: c", "line 2"),
+    ] {
+        let error = format!("{:#}", run_with_file("etcd --config-file PATH", text).unwrap_err());
+        assert!(error.contains(expected), "{text}: {error}");
+    }
+}

@@ -1,0 +1,154 @@
+//! The flags of etcd, and their effects on a running member.
+
+use std::fs;
+use std::process::Command;
+
+use quorate_proto::etcdserverpb::RangeRequest;
+use quorate_proto::etcdserverpb::kv_client::KvClient;
+use quorate_server::API_VERSION;
+
+use super::{DEFAULT_URLS, READY, Site};
+use crate::servers::{channel, find_etcd};
+use crate::support::process::{Outcome, Process, run_command};
+
+fn run(site: &Site, line: &str) -> Outcome {
+    run_command(&mut site.command("host", line, &DEFAULT_URLS))
+}
+
+/// Asserts that a start fails with one line, and returns that line.
+fn refusal(site: &Site, line: &str) -> String {
+    let Outcome { code, stderr, .. } = run(site, line);
+    assert_eq!((code, stderr.lines().count()), (Some(1), 1), "{line}: {stderr}");
+    stderr
+}
+
+#[test]
+fn every_flag_and_feature_gate_in_the_help_of_etcd_is_known() {
+    let Some(etcd) = find_etcd() else { return };
+    let help = run_command(Command::new(etcd).arg("--help")).stdout;
+    let site = Site::quorate();
+    let version = format!("etcd Version: {API_VERSION}\n");
+    let is_known =
+        |flag: &str| run(&site, &format!("etcd --version {flag}")).stdout.starts_with(&version);
+    assert!(!is_known("--no-such-flag=1"));
+    // The default in the help shows whether a flag consumes the next argument.
+    let usage = |line: &str| match line.trim().split_once(' ') {
+        Some((flag, "'true'" | "'false'")) => flag.to_owned(),
+        Some((flag, _)) => format!("{flag} 1"),
+        None => format!("{line}=1"),
+    };
+    let mut flags: Vec<_> = help.lines().filter(|it| it.starts_with("  --")).map(usage).collect();
+    assert!(100 < flags.len(), "{help}");
+    flags.retain(|flag| !is_known(flag));
+    assert!(flags.is_empty(), "these flags are missing: {flags:#?}");
+
+    let gates = help.lines().filter_map(|line| line.trim().split_once("=true|false"));
+    let gates: Vec<_> = gates.map(|(gate, _)| format!("{gate}=false")).collect();
+    assert!(5 < gates.len(), "{help}");
+    let line = format!("etcd --feature-gates {}", gates.join(","));
+    site.start("host", &line, &DEFAULT_URLS).stderr.wait_for(READY);
+}
+
+#[test]
+fn tls_is_refused_before_anything_is_written() {
+    let site = Site::quorate();
+    for flag in [
+        "--cert-file server.crt",
+        "--peer-client-cert-auth",
+        "--listen-metrics-urls https://127.0.0.1:1",
+        "--listen-client-http-urls https://127.0.0.1:1",
+    ] {
+        let error = refusal(&site, &format!("etcd {flag}"));
+        assert!(error.contains("TLS is not supported yet; "), "{error}");
+    }
+    assert_eq!(fs::read_dir(site.home("host")).unwrap().count(), 0);
+}
+
+#[test]
+fn a_directory_with_the_data_of_etcd_never_starts_empty() {
+    for file in ["member/snap/db", "member/wal/0.wal"] {
+        let site = Site::quorate();
+        let data_dir = site.home("host").join("default.etcd");
+        fs::create_dir_all(data_dir.join(file).parent().unwrap()).unwrap();
+        fs::write(data_dir.join(file), "data").unwrap();
+        for line in ["etcd", "etcd --force-new-cluster", "etcd serve --data-dir default.etcd"] {
+            let error = refusal(&site, line);
+            assert!(error.contains("'etcdctl snapshot save FILE'"), "{error}");
+            assert!(error.contains("'quorate snapshot restore FILE"), "{error}");
+        }
+        assert!(refusal(&site, "etcd serve").contains("but default.etcd does"));
+        assert_eq!(fs::read_dir(data_dir).unwrap().count(), 1);
+    }
+}
+
+#[test]
+fn the_other_default_directory_is_not_overlooked() {
+    let site = Site::quorate();
+    site.start("host", "etcd serve", &DEFAULT_URLS).stderr.wait_for(READY);
+    assert!(refusal(&site, "etcd").contains("but default.quorate does"));
+}
+
+#[tokio::test]
+async fn each_listener_serves_only_its_part() {
+    let site = Site::quorate();
+    let line = "etcd --listen-client-http-urls http://localhost:80 \
+                --listen-metrics-urls http://localhost:81,http://localhost:82,http://localhost:81";
+    let member = site.start("host", line, &DEFAULT_URLS);
+    member.stderr.wait_for(READY);
+    site.assert_one_store(&["host"]);
+    for (port, expected) in [
+        (2379, (true, 404, 404)),
+        (80, (false, 200, 200)),
+        (81, (false, 404, 200)),
+        (82, (false, 404, 200)),
+    ] {
+        let url = format!("http://127.0.0.1:{}", site.port("host", port));
+        let request = RangeRequest { key: "key".into(), ..RangeRequest::default() };
+        let has_grpc = KvClient::new(channel(&url).await.unwrap()).range(request).await.is_ok();
+        let status = |path| site.http_status("host", port, path);
+        assert_eq!((has_grpc, status("/kv/key"), status("/health")), expected, "{port}");
+    }
+}
+
+#[test]
+fn a_peer_is_reached_at_any_of_its_urls() {
+    let site = Site::quorate();
+    let cluster = "a=http://a:1,a=http://a:2,b=http://b:1,b=http://b:2";
+    let members = ["a", "b"].map(|host| {
+        // The URLs are tried in sorted order. Nothing listens on the first.
+        let last = [1, 2].into_iter().max_by_key(|port| site.port(host, *port).to_string());
+        let line = format!(
+            "etcd --name {host} --initial-cluster {cluster} --listen-client-urls \
+             http://{host}:2379 --listen-peer-urls http://{host}:3,http://{host}:{}",
+            last.unwrap()
+        );
+        site.start(host, &line, &[])
+    });
+    for member in &members {
+        member.stderr.wait_for(READY);
+    }
+    site.assert_one_store(&["a", "b"]);
+}
+
+#[test]
+fn the_initial_cluster_may_use_another_name_of_the_advertised_address() {
+    // This test omits etcd, which resolves every name except localhost.
+    let site = Site::quorate();
+    let cluster = format!("default=http://localhost:{}", site.port("host", 2380));
+    let mut command = site.command("host", "etcd --initial-cluster", &DEFAULT_URLS);
+    Process::spawn(command.arg(cluster)).stderr.wait_for(READY);
+}
+
+#[test]
+fn the_log_is_appended_to_every_output() {
+    let site = Site::quorate();
+    for (flags, is_json) in [("", true), ("--log-format console", false)] {
+        let line = format!("etcd --log-outputs etcd.log,stdout {flags}");
+        let member = site.start("host", &line, &DEFAULT_URLS);
+        assert_eq!(member.stdout.wait_for(READY).starts_with('{'), is_json);
+        assert_eq!(member.stderr.text(), "");
+    }
+    let log = fs::read_to_string(site.home("host").join("etcd.log")).unwrap();
+    assert_eq!(log.matches(READY).count(), 2, "{log}");
+    assert!(refusal(&site, "etcd --log-outputs missing/log").contains("cannot open missing/log"));
+}

@@ -1,0 +1,4 @@
+//! Moves of data between etcd and quorate.
+
+mod mirror;
+mod snapshots;

@@ -1,0 +1,318 @@
+//! Snapshot files that move between a real etcd and quorate, and the scripts that handle them.
+
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::{env, fs};
+
+use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use quorate_proto::etcdserverpb::{
+    CompactionRequest, HashKvRequest, PutRequest, RangeRequest, SnapshotRequest,
+};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::differential::build::{
+    LONG_TTL, all, compact, delete, delete_range, grant, op, put, range, revoke, time_to_live,
+};
+use crate::differential::calls::{Answer, Request};
+use crate::servers::{
+    Servers, channel, find_etcd, find_etcdctl, find_etcdutl, print_line, without_settings,
+};
+
+const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
+const LEASES: [i64; 3] = [1, 0xabc, i64::MAX - 1];
+
+/// The programs of one etcd release, and the directory in which commands run.
+struct Tools {
+    etcd: PathBuf,
+    etcdctl: PathBuf,
+    etcdutl: PathBuf,
+    directory: TempDir,
+}
+
+impl Tools {
+    fn find() -> Option<Self> {
+        let (etcd, etcdctl, etcdutl) = (find_etcd()?, find_etcdctl()?, find_etcdutl()?);
+        Some(Self { etcd, etcdctl, etcdutl, directory: tempfile::tempdir().unwrap() })
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    fn command(&self, program: impl AsRef<Path>, arguments: &str) -> Command {
+        let mut command = Command::new(program.as_ref());
+        without_settings(&mut command);
+        command.current_dir(&self.directory).args(arguments.split_whitespace());
+        command
+    }
+
+    /// Runs a client command that must succeed.
+    fn client(&self, program: impl AsRef<Path>, servers: &Servers, arguments: &str) -> String {
+        let options = ["--endpoints", &servers.urls[0], "--command-timeout", "60s"];
+        run(self.command(program, arguments).args(options)).unwrap()
+    }
+
+    fn save(&self, servers: &Servers, file: &str) {
+        self.client(&self.etcdctl, servers, &format!("snapshot save {file}"));
+    }
+
+    fn json(&self, program: impl AsRef<Path>, arguments: &str) -> Value {
+        let text = run(self.command(program, arguments).args(["-w", "json"])).unwrap();
+        serde_json::from_str(&text).unwrap()
+    }
+
+    async fn start_etcd(&self, flags: &str) -> Servers {
+        Servers::prepared(1, |_| self.command(&self.etcd, flags)).await
+    }
+
+    async fn restore_etcd(&self, arguments: &str) -> Servers {
+        let prepare = |member: &[&str]| {
+            let arguments = format!("snapshot restore {arguments}");
+            run(self.command(&self.etcdutl, &arguments).args(member)).unwrap();
+            self.command(&self.etcd, "")
+        };
+        Servers::prepared(1, prepare).await
+    }
+
+    /// Starts a cluster that keeps the revisions of a file.
+    async fn restore_quorate(&self, count: usize, arguments: &str) -> Servers {
+        let prepare = |member: &[&str]| {
+            let arguments = format!("snapshot restore --bump-revision 0 {arguments}");
+            run(self.command(QUORATE, &arguments).args(member)).unwrap();
+            self.command(QUORATE, "serve")
+        };
+        Servers::prepared(count, prepare).await
+    }
+
+    /// Asserts that a restore fails with one line, and writes nothing.
+    fn assert_rejected(&self, arguments: &str, text: &str) {
+        let arguments = format!("snapshot restore --data-dir rejected {arguments}");
+        let error = run(&mut self.command(QUORATE, &arguments)).unwrap_err();
+        assert!(error.contains(text) && error.lines().count() == 1, "{text}: {error}");
+        assert!(!self.path("rejected").exists());
+    }
+}
+
+/// Returns the standard output of a command, or its standard error if it fails.
+fn run(command: &mut Command) -> Result<String, String> {
+    let output = command.output().unwrap();
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+}
+
+/// Sends requests that must succeed, and returns the last revision.
+async fn send(servers: &Servers, requests: impl IntoIterator<Item = impl Into<Request>>) -> i64 {
+    let (channel, mut revision) = (channel(&servers.urls[0]).await.unwrap(), 0);
+    for request in requests {
+        let mut answer = request.into().call(channel.clone()).await;
+        revision = answer.revision().unwrap_or_else(|| panic!("{answer:?}"));
+    }
+    revision
+}
+
+/// Returns random writes. The seed 0 also grants the leases.
+fn writes(seed: u64, count: usize) -> Vec<Request> {
+    let mut counter = 0;
+    let mut below = |limit: u64| {
+        counter += 1;
+        let number = BuildHasherDefault::<DefaultHasher>::new().hash_one((seed, counter));
+        usize::try_from(number % limit).unwrap()
+    };
+    let key = |number: usize| format!("{number:04}");
+    let grants = LEASES.iter().filter(|_| seed == 0);
+    let mut requests: Vec<Request> = grants.map(|id| grant(*id, LONG_TTL).into()).collect();
+    for _ in 0..count {
+        let (first, lease, value) = (below(1_000), LEASES[below(3)], "v".repeat(below(60)));
+        let puts = (first..first + 120).rev().map(|number| op(put(key(number), &value)));
+        match below(20) {
+            0 => requests.extend([revoke(lease).into(), grant(lease, LONG_TTL + 1).into()]),
+            1 => requests.push(put(key(first), "L".repeat(below(200_000))).into()),
+            2..5 => requests.push(delete_range(key(first), key(first + below(40))).into()),
+            5..12 => requests.push(all(puts.chain([op(delete(key(first + 120)))])).into()),
+            _ => requests.push(PutRequest { lease, ..put(key(first), &value) }.into()),
+        }
+    }
+    requests
+}
+
+/// Asserts that all members have the keys and leases of `expected`, and its hashes at `revisions`.
+async fn assert_same(expected: &Servers, actual: &Servers, revisions: impl Iterator<Item = i64>) {
+    // The first request is linearizable, so each member catches up.
+    let mut requests: Vec<Request> = vec![range("\0", "\0").into()];
+    requests.push(RangeRequest { revision: 2, ..range("\0", "\0") }.into());
+    requests.extend(LEASES.map(|id| time_to_live(id).into()));
+    requests.extend(revisions.chain([0]).map(|revision| HashKvRequest { revision }.into()));
+    let mut channels = Vec::new();
+    for url in expected.urls.iter().take(1).chain(&actual.urls) {
+        channels.push(channel(url).await.unwrap());
+    }
+    for request in requests {
+        let mut first = None;
+        for channel in &channels {
+            let mut answer = request.clone().call(channel.clone()).await;
+            if let Answer::LeaseTimeToLive(lease) = &mut answer {
+                lease.keys.sort();
+                lease.ttl = lease.ttl.signum();
+            } else if let Answer::HashKv(hash) = &mut answer {
+                // Older releases lack this field.
+                hash.hash_revision = 0;
+            }
+            let first = first.get_or_insert_with(|| answer.clone());
+            let shown = |answer: &Answer| format!("{:.500}", format!("{answer:?}"));
+            assert!(*first == answer, "{request:?}:\n{}\n{}", shown(first), shown(&answer));
+        }
+    }
+}
+
+/// Moves a random history from etcd to quorate, to etcd and to quorate, with writes on each.
+async fn round_trip(tools: &Tools) {
+    let first = tools.start_etcd("").await;
+    send(&first, writes(0, 40)).await;
+    let compacted = send(&first, [delete_range("0300", "0600")]).await;
+    send(&first, writes(1, 160)).await;
+    let now = send(&first, [CompactionRequest { revision: compacted, physical: true }]).await;
+    tools.save(&first, "first.db");
+    let ours = tools.restore_quorate(3, "first.db").await;
+    assert_same(&first, &ours, (compacted - 1..now).step_by(13)).await;
+
+    let now = send(&ours, writes(2, 80)).await;
+    tools.client(QUORATE, &ours, "topic create jobs");
+    tools.client(QUORATE, &ours, "send jobs precious");
+    tools.client(QUORATE, &ours, "snapshot save --format etcd ours.db");
+    // This command runs bbolt's consistency check.
+    assert_eq!(tools.json(&tools.etcdutl, "snapshot status ours.db")["revision"], now);
+    let second = tools.restore_etcd("ours.db").await;
+    assert_same(&ours, &second, (compacted + 1..now).step_by(5)).await;
+
+    // The compaction makes bbolt rebalance and free the exported pages.
+    for servers in [&ours, &second] {
+        send(servers, writes(3, 20)).await;
+        send(servers, [CompactionRequest { revision: now, physical: true }]).await;
+    }
+    tools.save(&second, "second.db");
+    tools.json(&tools.etcdutl, "snapshot status second.db");
+    assert_eq!(tools.json(QUORATE, "snapshot status second.db")["cluster"], Value::Null);
+    let last = tools.restore_quorate(1, "second.db").await;
+    assert_same(&ours, &last, now - 1..now + 22).await;
+    assert_eq!(tools.client(QUORATE, &last, "take jobs"), "precious\n");
+}
+
+#[tokio::test]
+async fn a_history_moves_from_etcd_to_quorate_and_back() {
+    let Some(tools) = Tools::find() else { return };
+    round_trip(&tools).await;
+}
+
+#[tokio::test]
+async fn a_history_moves_from_older_releases_and_back() {
+    let Some(folders) = env::var_os("QUORATE_TEST_OLD_ETCD") else {
+        return print_line(
+            "SKIPPED: this test needs etcd and etcdctl 3.4 or 3.5. Set QUORATE_TEST_OLD_ETCD to \
+             the directories of such releases, separated by colons.",
+        );
+    };
+    for folder in env::split_paths(&folders) {
+        let [etcd, etcdctl, etcdutl] = ["etcd", "etcdctl", "etcdctl"].map(|name| folder.join(name));
+        round_trip(&Tools { etcd, etcdctl, etcdutl, directory: tempfile::tempdir().unwrap() })
+            .await;
+    }
+}
+
+#[tokio::test]
+async fn a_data_directory_with_an_unfinished_compaction_is_restored() {
+    let Some(tools) = Tools::find() else { return };
+    let etcd =
+        tools.start_etcd("--compaction-batch-limit 300 --compaction-sleep-interval 1h").await;
+    let now = send(&etcd, writes(0, 60)).await;
+    send(&etcd, [compact(now - 10)]).await;
+    tools.save(&etcd, "etcd.db");
+    run(&mut tools.command(&tools.etcdutl, "snapshot restore etcd.db --data-dir data")).unwrap();
+    tools.assert_rejected("data/member/snap/db", "--skip-hash-check");
+    let ours = tools.restore_quorate(1, "data/member/snap/db --skip-hash-check=true").await;
+    assert_same(&etcd, &ours, now - 11..now + 2).await;
+}
+
+#[tokio::test]
+async fn revisions_are_bumped_by_default_and_a_bump_of_etcd_is_kept() {
+    let Some(tools) = Tools::find() else { return };
+    let ours = Servers::quorate(1).await;
+    tools.save(&ours, "empty.db");
+    let etcd = tools.restore_etcd("empty.db --bump-revision 500 --mark-compacted").await;
+    assert_eq!(send(&etcd, [put("k", "v")]).await, 501);
+    tools.save(&etcd, "etcd.db");
+    let restored = tools.json(QUORATE, "snapshot restore etcd.db");
+    assert_eq!([&restored["revision"], &restored["totalKey"]], [1_000_000_501, 1]);
+    let warnings = restored["warnings"].to_string();
+    assert!(warnings.contains("HashKV") && warnings.contains("--bump-revision 0"), "{warnings}");
+}
+
+#[tokio::test]
+async fn damaged_files_and_files_with_users_are_rejected() {
+    let Some(tools) = Tools::find() else { return };
+    let etcd = tools.start_etcd("").await;
+    send(&etcd, [put("k", "precious")]).await;
+    tools.save(&etcd, "etcd.db");
+    tools.assert_rejected("etcd.db --initial-advertise-peer-urls http://a:1", "differs");
+    let mut bytes = fs::read(tools.path("etcd.db")).unwrap();
+    let value = bytes.windows(8).position(|window| window == b"precious").unwrap();
+    bytes[value] ^= 1;
+    for (cut, text) in [(0, "SHA-256"), (1, "no checksum"), (33, "truncated"), (4096, "SHA-256")] {
+        fs::write(tools.path("damaged.db"), &bytes[..bytes.len() - cut]).unwrap();
+        tools.assert_rejected("damaged.db", text);
+    }
+    for (add, remove) in
+        [("user add u --no-password", "user delete u"), ("role add r", "role delete r")]
+    {
+        tools.client(&tools.etcdctl, &etcd, add);
+        tools.save(&etcd, "etcd.db");
+        tools.assert_rejected("etcd.db", "has users, roles");
+        tools.client(&tools.etcdctl, &etcd, remove);
+    }
+    tools.save(&etcd, "etcd.db");
+    assert_eq!(tools.json(QUORATE, "snapshot status etcd.db")["totalKey"], 1);
+}
+
+/// Asserts that a stream counts down exactly, and reports the storage version of its file.
+async fn assert_stream_is_exact(tools: &Tools, servers: &Servers) {
+    let mut client = MaintenanceClient::new(channel(&servers.urls[0]).await.unwrap());
+    let mut stream = client.snapshot(SnapshotRequest {}).await.unwrap().into_inner();
+    let mut last = stream.message().await.unwrap().unwrap();
+    let mut file = last.blob.to_vec();
+    while let Some(chunk) = stream.message().await.unwrap() {
+        let expected = if last.remaining_bytes == 0 { 32 } else { last.remaining_bytes };
+        assert_eq!(chunk.remaining_bytes + chunk.blob.len() as u64, expected);
+        file.extend_from_slice(&chunk.blob);
+        last = chunk;
+    }
+    assert_eq!((last.remaining_bytes, last.blob.len()), (0, 32));
+    fs::write(tools.path("stream.db"), file).unwrap();
+    assert_eq!(tools.json(&tools.etcdutl, "snapshot status stream.db")["version"], last.version);
+}
+
+#[tokio::test]
+async fn the_scripts_of_operators_work_on_both_servers() {
+    let Some(tools) = Tools::find() else { return };
+    for (program, name) in [(&tools.etcdctl, "etcdctl"), (&tools.etcdutl, "etcdutl")] {
+        std::os::unix::fs::symlink(program, tools.path(name)).unwrap();
+    }
+    let path = format!("{}:{}", tools.directory.path().display(), env::var("PATH").unwrap());
+    let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/etcd/scripts");
+    let mut reports = Vec::new();
+    for servers in [tools.start_etcd("").await, Servers::quorate(3).await] {
+        // bbolt checks that this lease follows the positive ones.
+        send(&servers, [grant(-3, LONG_TTL)]).await;
+        let now = send(&servers, writes(0, 40)).await;
+        let [.., report] = ["backup.sh", "maintain.sh", "backup.sh", "verify.sh"].map(|script| {
+            let mut shell = tools.command("sh", "");
+            shell.env("PATH", &path).env("ETCDCTL_ENDPOINTS", &servers.urls[0]);
+            shell.envs([("ETCDCTL_COMMAND_TIMEOUT", "60s"), ("ETCDCTL_DIAL_TIMEOUT", "60s")]);
+            run(shell.arg(scripts.join(script))).expect(script)
+        });
+        assert!(report.starts_with(&format!("verified revision {} ", now + 1)), "{report}");
+        reports.push(report);
+        assert_stream_is_exact(&tools, &servers).await;
+    }
+    assert_eq!(reports[0], reports[1]);
+}

@@ -1,0 +1,38 @@
+//! End-to-end tests of the quota and its alarms (`docs/quota.md`).
+
+#![cfg(test)]
+
+mod alarms;
+mod memory;
+#[path = "../support/mod.rs"]
+mod support;
+
+use quorate_client::{Client, CompactOptions, DeleteOptions, Error};
+use tonic::Code;
+
+use crate::support::cluster::Member;
+use crate::support::wait_for;
+
+const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
+
+fn is_no_space<T>(result: &Result<T, Error>) -> bool {
+    matches!(
+        result,
+        Err(Error::Rejected { code: Code::ResourceExhausted, message, .. }) if message == NO_SPACE
+    )
+}
+
+/// Waits until the member reports some alarm, or none.
+async fn wait_for_alarm(member: &Member, is_active: bool) {
+    wait_for(&format!("{} has an alarm: {is_active}", member.name), async || {
+        let errors = member.status().await.ok()?.errors;
+        let are_alarms = errors.iter().all(|error| error.contains("alarm:NOSPACE"));
+        (are_alarms && errors.is_empty() != is_active).then_some(())
+    })
+    .await;
+}
+
+async fn delete_and_compact(client: &Client) {
+    let deleted = client.delete("k", DeleteOptions::new().prefix()).await.unwrap();
+    client.compact(deleted.header.unwrap().revision, CompactOptions::new()).await.unwrap();
+}

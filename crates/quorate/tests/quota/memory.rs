@@ -1,0 +1,178 @@
+//! Three members with 512 MB each survive clients that write without end.
+//!
+//! The members learn their limit from `QUORATE_MEMORY_LIMIT`, so the test needs no privileges. It
+//! compares the limit with the peak resident memory that the kernel records for each process.
+//! `QUORATE_BINARY` selects another build.
+
+use std::process::Command;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use std::{env, fs};
+
+use futures_util::future::join_all;
+use quorate_client::{Client, Error, Operation, PutOptions, RangeOptions, Txn};
+use tokio::time::{sleep, timeout};
+
+use crate::support::cluster::{Cluster, ELECTION_MS, Member};
+use crate::support::process::{PROGRAM, Process, WAIT_MAX};
+use crate::{delete_and_compact, is_no_space, wait_for_alarm};
+
+const LIMIT: u64 = 512_000_000;
+const WRITERS: usize = 192;
+
+/// The number of rejections by the quota after which a writer stops.
+const REJECTIONS: u32 = 3;
+
+static VALUE: [u8; 1_400_000] = [7; _];
+
+#[derive(Clone, Copy, Debug)]
+enum Load {
+    LargeValues,
+    TinyKeys,
+    Overwrites,
+    Messages,
+}
+
+impl Load {
+    async fn write(self, client: &Client, number: u64) -> Result<(), Error> {
+        let options = PutOptions::new;
+        match self {
+            Self::LargeValues => {
+                client.put(format!("k{number}"), &VALUE[..], options()).await.map(drop)
+            }
+            Self::TinyKeys => {
+                let put = |at| Operation::put(format!("k{at:02x}{number:x}"), "", options());
+                client.txn(Txn::new().and_then((0..128).map(put))).await.map(drop)
+            }
+            Self::Overwrites => {
+                client.put("k", &VALUE[..16_400], options().prev_kv()).await.map(drop)
+            }
+            Self::Messages => client.append("t", [&VALUE[..1000]; 100]).await.map(drop),
+        }
+    }
+
+    /// Writes on many connections until the quota has rejected every writer.
+    async fn flood(self, members: &[Member]) {
+        let next = AtomicU64::new(0);
+        let writers = members.iter().cycle().take(WRITERS).map(async |member| {
+            let (client, mut rejections) = (member.client(WAIT_MAX), 0);
+            while rejections < REJECTIONS {
+                let result = self.write(&client, next.fetch_add(1, Ordering::Relaxed)).await;
+                rejections += u32::from(is_no_space(&result));
+                checked_peak(member);
+                if result.is_err() {
+                    sleep(Duration::from_millis(200)).await;
+                }
+            }
+        });
+        timeout(5 * WAIT_MAX, join_all(writers)).await.expect("the quota rejects every writer");
+    }
+}
+
+fn spawn(member: &mut Member) {
+    let (usual, election) = (member.command(), ELECTION_MS.to_string());
+    let arguments =
+        usual.get_args().map(|one| if *one == *election { "2000".as_ref() } else { one });
+    let mut command = Command::new(env::var_os("QUORATE_BINARY").unwrap_or(PROGRAM.into()));
+    command.args(arguments).env("QUORATE_MEMORY_LIMIT", LIMIT.to_string());
+    member.process = Some(Process::spawn(&mut command));
+}
+
+/// Returns the member's peak memory in MB, which must be within the limit.
+fn checked_peak(member: &Member) -> u64 {
+    let id = member.process.as_ref().unwrap().id();
+    let status = fs::read_to_string(format!("/proc/{id}/status")).unwrap();
+    let (_, rest) = status.split_once("VmHWM:").expect("the member runs");
+    let peak = 1024 * rest.split_whitespace().next().unwrap().parse::<u64>().unwrap();
+    assert!(peak < LIMIT, "{} has used {peak} bytes", member.name);
+    peak / 1_000_000
+}
+
+/// Waits until all members have the same keys and the expected alarm state. Prints their peaks.
+async fn settle(members: &[Member], is_full: bool, step: &str) {
+    let mut counts = Vec::new();
+    for member in members {
+        member.wait_until_ready();
+        let all = RangeOptions::new().prefix().count_only();
+        counts.push(member.client(WAIT_MAX).get("k", all).await.unwrap().count);
+        wait_for_alarm(member, is_full).await;
+    }
+    assert_eq!(counts, [counts[0]; 3]);
+    let used = members[0].status().await.unwrap().db_size / 1_000_000;
+    let peaks: Vec<_> = members.iter().map(checked_peak).collect();
+    eprintln!("{step}: {} keys, {used} MB used, peaks {peaks:?} MB", counts[0]);
+}
+
+async fn clear(member: &Member) {
+    let client = member.client(WAIT_MAX);
+    client.delete_topic("t").await.unwrap();
+    delete_and_compact(&client).await;
+    wait_for_alarm(member, false).await;
+    prepare(member).await;
+}
+
+async fn prepare(member: &Member) {
+    let client = member.client(WAIT_MAX);
+    client.create_topic("t").await.unwrap();
+    client.put("k", "", PutOptions::new()).await.unwrap();
+}
+
+async fn survives(load: Load) {
+    if env::var_os("QUORATE_TEST_MEMORY").is_none() {
+        eprintln!("skipped: this test needs minutes; set QUORATE_TEST_MEMORY=1 to run it");
+        return;
+    }
+    let mut cluster = Cluster::new(3);
+    let members = &mut cluster.members;
+    members.iter_mut().for_each(spawn);
+    settle(members, false, "started").await;
+    prepare(&members[0]).await;
+    // Tombstones outlast a round, so the peak of tiny keys needs several rounds.
+    let rounds = if matches!(load, Load::TinyKeys) { 8 } else { 2 };
+    for _ in 0..rounds {
+        clear(&members[0]).await;
+        load.flood(members).await;
+        settle(members, true, "filled").await;
+    }
+
+    members.iter_mut().for_each(Member::kill);
+    members.iter_mut().for_each(spawn);
+    settle(members, true, "restarted").await;
+
+    // The large values displace the log, so the third member needs a snapshot while it is full.
+    members[2].kill();
+    for load in [Load::LargeValues, load] {
+        clear(&members[0]).await;
+        load.flood(&members[..2]).await;
+    }
+    spawn(&mut members[2]);
+    settle(members, true, "caught up").await;
+    members[2].process().stderr.wait_for("installed");
+
+    members[2].kill();
+    fs::remove_dir_all(&members[2].data_dir).unwrap();
+    spawn(&mut members[2]);
+    settle(members, true, "replaced a disk").await;
+    clear(&members[0]).await;
+    settle(members, false, "cleared").await;
+}
+
+#[tokio::test]
+async fn large_values() {
+    survives(Load::LargeValues).await;
+}
+
+#[tokio::test]
+async fn tiny_keys() {
+    survives(Load::TinyKeys).await;
+}
+
+#[tokio::test]
+async fn overwrites() {
+    survives(Load::Overwrites).await;
+}
+
+#[tokio::test]
+async fn messages() {
+    survives(Load::Messages).await;
+}

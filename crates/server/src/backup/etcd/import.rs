@@ -1,0 +1,188 @@
+//! Reading a backup in etcd's format.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufReader, Read, Seek, SeekFrom};
+use std::path::Path;
+
+use bytes::Bytes;
+use prost::Message;
+use quorate_proto::mvccpb::KeyValue;
+use quorate_queue::Topics;
+use quorate_raft::{EntryId, Index, Term};
+use quorate_store::{Import, ImportError, Record, Store};
+use sha2::{Digest, Sha256};
+
+use super::bolt::Reader;
+use super::{Lease, Source, bucket, decode_revision, field};
+use crate::backup::write::Hashing;
+use crate::backup::{Backup, BackupError, BackupInfo, HashCheck, SECTOR_BYTES, SHA_BYTES};
+
+/// The supported storage versions. Before 3.6, etcd stores none.
+const STORAGE_VERSIONS: [&str; 4] = ["", "3.5.0", "3.6.0", "3.7.0"];
+
+/// Reads and verifies a snapshot or a database file. `path` is used only as its name.
+pub(crate) fn read(
+    path: &Path,
+    mut file: impl Read + Seek,
+    check: HashCheck,
+) -> Result<Backup, BackupError> {
+    let failed = |error| BackupError::read(path, error);
+    let bytes = file.seek(SeekFrom::End(0)).map_err(failed)?;
+    let has_sum = bytes % SECTOR_BYTES == SHA_BYTES;
+    let length = if has_sum { bytes - SHA_BYTES } else { bytes };
+    if check == HashCheck::Verify && has_sum && !is_intact(&mut file, length).map_err(failed)? {
+        return Err(BackupError::damaged(path, length, "the SHA-256 checksum does not match"));
+    }
+    let mut database =
+        Database { path, reader: Reader::open(path, file, length)?, warnings: Vec::new() };
+    if check == HashCheck::Verify && !has_sum {
+        return Err(BackupError::NoChecksum { path: path.to_owned() });
+    }
+    let meta = database.meta()?;
+    database.check_auth()?;
+    let (written_by, source) = database.source()?;
+    let (store, topics) = (database.store(&meta)?, database.topics()?);
+    database.check_unread()?;
+    let (path, warnings) = (path.to_owned(), database.warnings);
+    Ok(Backup { path, bytes, source, written_by, warnings, store, topics })
+}
+
+/// Returns whether the first `length` bytes are followed by their SHA-256.
+fn is_intact(file: &mut (impl Read + Seek), length: u64) -> io::Result<bool> {
+    file.rewind()?;
+    let mut file = BufReader::with_capacity(1 << 18, file);
+    let mut hashing = Hashing { out: io::sink(), sum: Sha256::new() };
+    io::copy(&mut file.by_ref().take(length), &mut hashing)?;
+    let mut expected = Vec::new();
+    file.take(SHA_BYTES).read_to_end(&mut expected)?;
+    Ok(hashing.sum.finalize().as_slice() == expected)
+}
+
+/// The buckets of a file. Each method reads some of them.
+struct Database<'a, R> {
+    path: &'a Path,
+    reader: Reader<'a, R>,
+    warnings: Vec<String>,
+}
+
+impl<R: Read + Seek> Database<'_, R> {
+    /// Returns the bucket of the metadata, if the schema is known.
+    fn meta(&mut self) -> Result<BTreeMap<Bytes, Bytes>, BackupError> {
+        let path = self.path.to_owned();
+        let exists = |name| self.reader.unread().any(|other| other == name);
+        if ![bucket::KEY, bucket::LEASE, bucket::META].into_iter().all(exists) {
+            return Err(BackupError::NotABackup { path });
+        }
+        let meta = self.reader.pairs(bucket::META)?;
+        let version = meta.get(field::STORAGE_VERSION).map(printable).unwrap_or_default();
+        if !STORAGE_VERSIONS.contains(&version.as_str()) {
+            let what = format!("etcd's storage version {version}");
+            return Err(BackupError::Unsupported { path, what });
+        }
+        Ok(meta)
+    }
+
+    /// Rejects access control. Dropping it would expose the keys to every client.
+    fn check_auth(&mut self) -> Result<(), BackupError> {
+        let auth = self.reader.pairs(bucket::AUTH)?;
+        if auth.get(field::AUTH_ENABLED).is_some_and(|value| value[..] != [0])
+            || !self.reader.pairs(bucket::USERS)?.is_empty()
+            || !self.reader.pairs(bucket::ROLES)?.is_empty()
+        {
+            return Err(BackupError::Auth { path: self.path.to_owned() });
+        }
+        Ok(())
+    }
+
+    /// Rejects the buckets of a later quorate. Skipping them would lose their data.
+    fn check_unread(&self) -> Result<(), BackupError> {
+        let unknown =
+            self.reader.unread().find(|name| name.starts_with(bucket::QUORATE.as_bytes()));
+        let Some(name) = unknown.map(printable) else { return Ok(()) };
+        Err(BackupError::Unsupported {
+            path: self.path.to_owned(),
+            what: format!("the bucket {name}"),
+        })
+    }
+
+    /// Returns the program that wrote the file, and its cluster if that program is quorate.
+    fn source(&mut self) -> Result<(String, Option<BackupInfo>), BackupError> {
+        // Only etcd stores members. It retains the source of a file that it was restored from.
+        let is_ours = self.reader.pairs(bucket::MEMBERS)?.is_empty();
+        let source = self.reader.pairs(bucket::QUORATE)?.remove(field::SOURCE);
+        let Some(source) = source.filter(|_| is_ours) else {
+            let version = self.reader.pairs(bucket::CLUSTER)?.remove(field::CLUSTER_VERSION);
+            let name = version.map(|version| format!("etcd {}", printable(&version)));
+            return Ok((name.unwrap_or_else(|| "etcd".into()), None));
+        };
+        let Source { written_by, cluster, member, members, term, index } =
+            Source::decode(source)
+                .map_err(|_| BackupError::content(self.path, "the metadata is invalid"))?;
+        let point = EntryId::new(Term::new(term), Index::new(index));
+        Ok((written_by, Some(BackupInfo { cluster, member, members, point })))
+    }
+
+    fn store(&mut self, meta: &BTreeMap<Bytes, Bytes>) -> Result<Store, BackupError> {
+        let invalid = |what| BackupError::content(self.path, format!("{what} is invalid"));
+        let rejected = |error: ImportError| BackupError::content(self.path, error.to_string());
+        // An unfinished compaction counts, because it has already removed some versions.
+        let mut compacted = -1;
+        for value in field::COMPACTIONS.into_iter().filter_map(|key| meta.get(key)) {
+            compacted =
+                compacted.max(decode_revision(value).ok_or_else(|| invalid("a compaction"))?.0);
+        }
+        let mut import = Import::new(compacted);
+        self.reader.for_each(bucket::LEASE, |key, value| {
+            let lease = Lease::decode(value).ok().filter(|lease| key[..] == lease.id.to_be_bytes());
+            let Lease { id, ttl } = lease.ok_or_else(|| invalid("a lease"))?;
+            import.add_lease(id, ttl);
+            Ok(())
+        })?;
+        let mut is_bumped = false;
+        self.reader.for_each(bucket::KEY, |key, value| {
+            let (revision, sub, is_tombstone) =
+                decode_revision(&key).ok_or_else(|| invalid("a revision"))?;
+            // `etcdutl snapshot restore --bump-revision` leaves a record that belongs to no key.
+            if value.is_empty() && revision <= compacted {
+                is_bumped = true;
+                return Ok(());
+            }
+            let pair = KeyValue::decode(value).map_err(|_| invalid("a key-value pair"))?;
+            import.add(&Record { revision, sub, is_tombstone, pair }).map_err(rejected)
+        })?;
+        let (store, detached) = import.finish().map_err(rejected)?;
+        if is_bumped {
+            let text = "HashKV differs from etcd's, which includes an empty record from an earlier \
+                        --bump-revision; no key is affected";
+            self.warnings.push(text.into());
+        }
+        self.warnings.extend(detached.iter().map(printable).map(|key| {
+            format!(
+                "the lease of the key '{key}' is missing, so the key never expires and HashKV \
+                 differs from etcd's; delete the key if it is obsolete"
+            )
+        }));
+        Ok(store)
+    }
+
+    fn topics(&mut self) -> Result<Topics, BackupError> {
+        let (mut bytes, mut topics) = (Vec::new(), Topics::new());
+        self.reader.for_each(bucket::TOPICS, |_, part| {
+            bytes.extend_from_slice(&part);
+            Ok(())
+        })?;
+        if bytes.is_empty() {
+            return Ok(topics);
+        }
+        let invalid = || BackupError::content(self.path, "the topics are invalid");
+        let mut rest = bytes.strip_prefix(&quorate_queue::MAGIC).ok_or_else(invalid)?;
+        let loaded = quorate_queue::load(&mut rest);
+        topics.replace(loaded.map_err(|error| BackupError::of_content(self.path, error.into()))?);
+        if rest.is_empty() { Ok(topics) } else { Err(invalid()) }
+    }
+}
+
+/// Returns the beginning of untrusted bytes as one line of text.
+fn printable(bytes: &Bytes) -> String {
+    bytes.escape_ascii().take(200).map(char::from).collect()
+}

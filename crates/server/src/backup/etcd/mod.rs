@@ -1,0 +1,107 @@
+//! etcd's snapshot files, and the hash of their keys (`docs/backup.md`).
+//!
+//! A snapshot is a bbolt database, followed by its SHA-256. [`bolt`] handles the pages, and the
+//! other modules handle the content of the buckets.
+
+mod bolt;
+mod export;
+mod import;
+#[cfg(test)]
+mod tests;
+
+use prost::Message;
+use quorate_proto::etcdserverpb::Member;
+use quorate_store::{Record, View};
+
+pub(super) use self::bolt::is_database;
+pub(crate) use self::export::Export;
+pub(super) use self::import::read;
+
+/// The storage version of exported files. etcd 3.7 has the same schema, but 3.6 rejects "3.7.0".
+pub(crate) const STORAGE_VERSION: &str = "3.6.0";
+
+/// The names of the buckets.
+mod bucket {
+    pub(super) const ALARM: &str = "alarm";
+    pub(super) const AUTH: &str = "auth";
+    pub(super) const ROLES: &str = "authRoles";
+    pub(super) const USERS: &str = "authUsers";
+    pub(super) const CLUSTER: &str = "cluster";
+    pub(super) const KEY: &str = "key";
+    pub(super) const LEASE: &str = "lease";
+    pub(super) const MEMBERS: &str = "members";
+    pub(super) const REMOVED: &str = "members_removed";
+    pub(super) const META: &str = "meta";
+    /// The bucket for the [`Source`](super::Source). etcd ignores it.
+    pub(super) const QUORATE: &str = "quorate";
+    /// The snapshot of the topics, in numbered parts. etcd ignores it.
+    pub(super) const TOPICS: &str = "quorateTopics";
+}
+
+/// The keys of single values in the buckets.
+mod field {
+    pub(super) const AUTH_ENABLED: &[u8] = b"authEnabled";
+    pub(super) const CLUSTER_VERSION: &[u8] = b"clusterVersion";
+    /// The revisions of the last finished compaction and of the last started one.
+    pub(super) const COMPACTIONS: [&[u8]; 2] = [b"finishedCompactRev", b"scheduledCompactRev"];
+    pub(super) const STORAGE_VERSION: &[u8] = b"storageVersion";
+    pub(super) const SOURCE: &[u8] = b"source";
+}
+
+/// A value in the bucket of the leases. etcd may also store the remaining time, which is ignored.
+#[derive(Message)]
+struct Lease {
+    #[prost(int64, tag = "1")]
+    id: i64,
+    #[prost(int64, tag = "2")]
+    ttl: i64,
+}
+
+/// The program that exported a file, and its [`BackupInfo`](super::BackupInfo).
+#[derive(Message)]
+struct Source {
+    #[prost(string, tag = "1")]
+    written_by: String,
+    #[prost(uint64, tag = "2")]
+    cluster: u64,
+    #[prost(uint64, tag = "3")]
+    member: u64,
+    #[prost(message, repeated, tag = "4")]
+    members: Vec<Member>,
+    #[prost(uint64, tag = "5")]
+    term: u64,
+    #[prost(uint64, tag = "6")]
+    index: u64,
+}
+
+/// Returns etcd's `HashKV` at `revision`, where 0 means the view's revision. As in etcd, a
+/// negative revision covers no keys.
+///
+/// # Errors
+/// Fails if the revision is compacted or in the future.
+pub fn hash_kv(view: &View, revision: i64) -> Result<u32, quorate_store::Error> {
+    let empty = crc32c::crc32c(bucket::KEY.as_bytes());
+    if revision < 0 {
+        return Ok(empty);
+    }
+    let parts = view.hashed_records(revision)?.flat_map(encode_record);
+    Ok(parts.fold(empty, |hash, part| crc32c::crc32c_append(hash, &part)))
+}
+
+/// Returns the key and the value of a record in the bucket of the keys.
+fn encode_record(record: Record) -> [Vec<u8>; 2] {
+    [encode_revision(record.revision, record.sub, record.is_tombstone), record.pair.encode_to_vec()]
+}
+
+fn encode_revision(revision: i64, sub: i64, is_tombstone: bool) -> Vec<u8> {
+    let suffix: &[u8] = if is_tombstone { b"t" } else { b"" };
+    [&revision.to_be_bytes()[..], b"_", &sub.to_be_bytes(), suffix].concat()
+}
+
+/// Reverses [`encode_revision`].
+fn decode_revision(bytes: &[u8]) -> Option<(i64, i64, bool)> {
+    let (revision, rest) = bytes.split_first_chunk()?;
+    let (sub, suffix) = rest.strip_prefix(b"_")?.split_first_chunk()?;
+    let decoded = (i64::from_be_bytes(*revision), i64::from_be_bytes(*sub), suffix == b"t");
+    matches!(suffix, b"" | b"t").then_some(decoded)
+}

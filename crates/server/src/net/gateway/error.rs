@@ -1,0 +1,61 @@
+//! Errors as JSON. Each one has both the fields of etcd 3.5 and those of etcd 3.6.
+
+use axum::response::Response;
+use bytes::Bytes;
+use http::{HeaderValue, StatusCode, header};
+use serde_json::json;
+use tonic::{Code, Status};
+
+use super::responses::response;
+
+/// Returns the response for a failed unary call, or for an invalid request.
+pub(super) fn unary(status: &Status) -> Response {
+    let (code, message) = (i32::from(status.code()), status.message());
+    let body = json!({ "error": message, "code": code, "message": message });
+    response(http_status(status.code()), status.metadata().as_ref(), body.to_string().into())
+}
+
+/// Returns the response for a stream that failed before its first message.
+pub(super) fn stream(status: &Status) -> Response {
+    response(http_status(status.code()), status.metadata().as_ref(), line(status).into())
+}
+
+/// Returns the last line of a failed stream.
+pub(super) fn line(status: &Status) -> Bytes {
+    let (code, http) = (i32::from(status.code()), http_status(status.code()));
+    let body = json!({ "error": {
+        "code": code,
+        "message": status.message(),
+        "grpc_code": code,
+        "http_code": http.as_u16(),
+        "http_status": http.canonical_reason(),
+    }});
+    format!("{body}\n").into()
+}
+
+pub(super) fn method_not_allowed() -> Response {
+    let text = "the gateway accepts only POST, and does not support WebSocket; send a POST request";
+    let mut response = unary(&Status::unimplemented(text));
+    *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
+    response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("POST"));
+    response
+}
+
+fn http_status(code: Code) -> StatusCode {
+    match code {
+        Code::Ok => StatusCode::OK,
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
+            StatusCode::BAD_REQUEST
+        }
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::Cancelled => StatusCode::REQUEST_TIMEOUT,
+        Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
+        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
+    }
+}

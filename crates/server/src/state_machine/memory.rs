@@ -1,0 +1,145 @@
+//! The memory limit of a member, and its division between the state and the buffers.
+
+use std::path::Path;
+use std::{env, fs};
+
+use procfs::process::{MountInfo, Process};
+use procfs::{Current, Meminfo, ProcessCGroup};
+use quorate_store::WatchLimits;
+
+use crate::{ServerConfig, ServerError};
+
+/// The variable that replaces the detected limit of the process.
+const VARIABLE: &str = "QUORATE_MEMORY_LIMIT";
+
+/// The limit that is assumed if `/proc` is unavailable.
+const ASSUMED_BYTES: u64 = 2 << 30;
+
+/// The memory for the program, its threads and the peer connections.
+const FIXED_BYTES: u64 = 128 << 20;
+
+/// The memory that one member may use, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Memory(u64);
+
+impl Memory {
+    /// Determines this member's share of the process's limit.
+    pub(crate) fn detect(config: &ServerConfig) -> Result<Self, ServerError> {
+        let limit = match env::var(VARIABLE).ok().filter(|text| !text.is_empty()) {
+            Some(text) => {
+                let limit = text.parse().ok().filter(|limit| FIXED_BYTES <= *limit);
+                limit.ok_or(ServerError::MemoryLimit(text))?
+            }
+            None => system_limit().unwrap_or_else(|| {
+                tracing::warn!("the memory limit is unknown and 2 GiB is assumed; set {VARIABLE}");
+                ASSUMED_BYTES
+            }),
+        };
+        Ok(Self(limit / config.members_in_process.max(1) as u64))
+    }
+
+    /// Returns the configured or the default quota, and warns if it does not fit.
+    ///
+    /// A member that installs a snapshot holds two states. The default leaves three more fifths
+    /// for the buffers, the tombstones and the allocator.
+    pub(crate) fn quota(self, configured: Option<u64>) -> u64 {
+        let default = (self.0.saturating_sub(FIXED_BYTES) / 5).max(self.0 / 16);
+        let (quota, memory_limit) = (configured.unwrap_or(default), self.0);
+        if default + default / 2 < quota {
+            tracing::warn!(
+                quota,
+                memory_limit,
+                "the quota does not fit the memory limit, so the system may kill this member; \
+                 add memory, or lower --quota-backend-bytes to {default}"
+            );
+        }
+        quota
+    }
+
+    /// Returns the limit on the pending proposals, and on the log's cache.
+    pub(crate) fn node_buffers(self) -> u64 {
+        self.0 / 32
+    }
+
+    /// Returns the limit on the bodies of all requests and responses.
+    pub(crate) fn bodies(self) -> usize {
+        self.share(16)
+    }
+
+    pub(crate) fn watch_limits(self) -> WatchLimits {
+        let standard = WatchLimits::STANDARD;
+        WatchLimits {
+            recent_bytes_max: standard.recent_bytes_max.min(self.share(128)),
+            watchers_bytes_max: standard.watchers_bytes_max.min(self.share(16)),
+            ..standard
+        }
+    }
+
+    fn share(self, divisor: u64) -> usize {
+        usize::try_from(self.0 / divisor).unwrap_or(usize::MAX)
+    }
+}
+
+/// Returns the host's memory, or the limit of the process's cgroups if that is lower.
+fn system_limit() -> Option<u64> {
+    let of_cgroups = || {
+        let process = Process::myself().ok()?;
+        let (groups, mounts) = (process.cgroups().ok()?, process.mountinfo().ok()?);
+        mounts.iter().filter_map(|mount| cgroup_limit(&groups.0, mount)).min()
+    };
+    Meminfo::current().ok().map(|host| host.mem_total).into_iter().chain(of_cgroups()).min()
+}
+
+/// Returns the lowest limit of the process's cgroup and its ancestors in one mount.
+fn cgroup_limit(groups: &[ProcessCGroup], mount: &MountInfo) -> Option<u64> {
+    let has_memory = |group: &&ProcessCGroup| group.controllers.iter().any(|name| name == "memory");
+    let (group, files) = match mount.fs_type.as_str() {
+        "cgroup2" => {
+            (groups.iter().find(|group| group.hierarchy == 0)?, ["memory.max", "memory.high"])
+        }
+        "cgroup" => (groups.iter().find(has_memory)?, ["memory.limit_in_bytes", "memory.stat"]),
+        _ => return None,
+    };
+    let below = Path::new(&group.pathname).strip_prefix(&mount.root).ok()?;
+    let paths =
+        below.ancestors().flat_map(|at| files.map(|file| mount.mount_point.join(at).join(file)));
+    // In version 1, this statistic includes the ancestors that a container cannot see.
+    let parse = |line: &str| line.trim_start_matches("hierarchical_memory_limit ").parse().ok();
+    paths.filter_map(|path| fs::read_to_string(path).ok()?.lines().find_map(parse)).min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the limit of the cgroup `/a/b`, if `root` is mounted and has these files.
+    fn limit(kind: &str, root: &str, files: &[(&str, &str)]) -> Option<u64> {
+        let directory = tempfile::tempdir().unwrap();
+        fs::create_dir_all(directory.path().join("a/b")).unwrap();
+        for (name, text) in files {
+            fs::write(directory.path().join(name), format!("{text}\n")).unwrap();
+        }
+        let line = format!("40 36 0:36 {root} {} rw - {kind} x rw", directory.path().display());
+        let groups = [(4, vec!["memory".into()]), (0, vec![])].map(|(hierarchy, controllers)| {
+            ProcessCGroup { hierarchy, controllers, pathname: "/a/b".into() }
+        });
+        cgroup_limit(&groups, &MountInfo::from_line(&line).unwrap())
+    }
+
+    #[test]
+    fn the_lowest_limit_of_all_ancestors_applies() {
+        let files = [("a/b/memory.max", "max"), ("a/memory.max", "500"), ("memory.max", "900")];
+        assert_eq!(limit("cgroup2", "/", &files), Some(500));
+        assert_eq!(limit("cgroup2", "/", &files[..1]), None);
+        assert_eq!(limit("cgroup2", "/other", &files), None);
+        assert_eq!(limit("tmpfs", "/", &files), None);
+    }
+
+    #[test]
+    fn a_container_sees_its_cgroup_at_the_mount_point() {
+        let statistics = ("memory.stat", "rss 1\nhierarchical_memory_limit 600");
+        let files = [("memory.limit_in_bytes", "700"), statistics];
+        assert_eq!(limit("cgroup", "/a/b", &files[..1]), Some(700));
+        assert_eq!(limit("cgroup", "/a/b", &files), Some(600));
+    }
+}

@@ -1,0 +1,44 @@
+//! Counters of a store's work since the start of its process. They are not replicated state.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use quorate_proto::etcdserverpb::PutRequest;
+
+/// The operations that a store has executed, including those inside transactions.
+#[derive(Debug, Default)]
+pub struct Activity {
+    /// The reads of a key or a range.
+    pub ranges: Counter,
+    /// The puts.
+    pub puts: Counter,
+    /// The size of the keys and values of all puts.
+    pub put_bytes: Counter,
+    /// The deletions of a key or a range.
+    pub deletes: Counter,
+    /// The transactions.
+    pub txns: Counter,
+    /// The versions that compactions have freed.
+    pub freed: Counter,
+}
+
+impl Activity {
+    pub(crate) fn on_put(&self, request: &PutRequest) {
+        self.puts.add(1);
+        self.put_bytes.add((request.key.len() + request.value.len()) as u64);
+    }
+}
+
+/// A number that only increases.
+#[derive(Debug, Default)]
+pub struct Counter(AtomicU64);
+
+impl Counter {
+    /// Returns the current value.
+    pub fn value(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn add(&self, amount: u64) {
+        self.0.fetch_add(amount, Ordering::Relaxed);
+    }
+}

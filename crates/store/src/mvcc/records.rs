@@ -1,0 +1,157 @@
+//! The history in revision order, which is the order of etcd's database.
+//!
+//! The tree is in key order, and a sorted list of all versions would need too much memory. Each
+//! pass over the tree therefore selects only the earliest versions that remain.
+
+use std::cmp::Ordering;
+use std::ops::ControlFlow;
+
+use quorate_proto::mvccpb::KeyValue;
+
+use crate::mvcc::leaf::{HistoryVisitor, Revisions};
+use crate::mvcc::version::Version;
+use crate::mvcc::{ReadContext, Walk};
+
+/// The maximum number of passes. A pass buffers twice its share, or 6 bytes per stored version.
+const PASSES_MAX: usize = 8;
+
+/// The minimum number of versions that a pass selects.
+const PASS_VERSIONS_MIN: usize = 1 << 12;
+
+/// One version of a key, as etcd stores it.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Record {
+    /// The revision of the change.
+    pub revision: i64,
+    /// The sub-revision, which orders the changes within a revision.
+    pub sub: i64,
+    /// Whether the change deleted the key.
+    pub is_tombstone: bool,
+    /// The pair. A tombstone has only a key.
+    pub pair: KeyValue,
+}
+
+/// The selection among the versions at or before the compacted revision.
+#[derive(Clone, Copy)]
+enum Oldest {
+    All,
+    Puts,
+    /// The versions that are still live at the last revision.
+    Live,
+}
+
+/// Returns all readable versions.
+pub(crate) fn all(context: ReadContext<'_>) -> impl Iterator<Item = Record> {
+    in_order(context, Pass::new(&context, context.status.revision, Oldest::All))
+}
+
+/// Returns the versions that etcd's `HashKV` covers at the readable revision `through`.
+pub(crate) fn hashed(context: ReadContext<'_>, through: i64) -> impl Iterator<Item = Record> {
+    let mut probe = Pass::new(&context, through, Oldest::Live);
+    let mut walk = Walk::new(probe.revisions);
+    while !probe.has_live && context.walk(&mut walk, &mut probe) {
+        probe.found.clear();
+    }
+    // etcd treats an empty set of live versions as the absence of a filter.
+    let oldest = if probe.has_live { Oldest::Live } else { Oldest::Puts };
+    in_order(context, Pass::new(&context, through, oldest))
+}
+
+fn in_order(context: ReadContext<'_>, first: Pass) -> impl Iterator<Item = Record> {
+    let versions = usize::try_from(context.status.versions).expect("the versions are in memory");
+    let limit = versions.div_ceil(PASSES_MAX).max(PASS_VERSIONS_MIN);
+    let mut next = Some(first);
+    let passes = std::iter::from_fn(move || {
+        let mut pass = next.take()?;
+        let found = pass.run(&context, limit);
+        pass.from = pass.end.take();
+        next = pass.from.is_some().then_some(pass);
+        Some(found)
+    });
+    passes.flatten().map(|version| {
+        let (metadata, is_tombstone) = (version.metadata(), version.is_tombstone());
+        let pair = match is_tombstone {
+            true => KeyValue { key: version.key(), ..KeyValue::default() },
+            false => version.key_value(&metadata),
+        };
+        Record { revision: version.revision(), sub: metadata.sub, is_tombstone, pair }
+    })
+}
+
+/// A visitor that collects the selected versions in the range `from..end`.
+struct Pass {
+    revisions: Revisions,
+    oldest: Oldest,
+    from: Option<Version>,
+    end: Option<Version>,
+    found: Vec<Version>,
+    /// The number of versions of the current key that were not visited yet.
+    remaining: usize,
+    /// Whether the last revision deleted the current key. etcd then ignores a later put in the
+    /// same revision when it looks for live versions.
+    is_deleted: bool,
+    has_live: bool,
+}
+
+impl Pass {
+    fn new(context: &ReadContext<'_>, through: i64, oldest: Oldest) -> Self {
+        Self {
+            revisions: Revisions { after: 0, through, compacted: context.status.compacted },
+            oldest,
+            from: None,
+            end: None,
+            found: Vec::new(),
+            remaining: 0,
+            is_deleted: false,
+            has_live: false,
+        }
+    }
+
+    /// Returns the earliest versions in order. If more than `limit` remain, it may set `end`.
+    fn run(&mut self, context: &ReadContext<'_>, limit: usize) -> Vec<Version> {
+        // The spare capacity is for the step that exceeds the threshold.
+        self.found.reserve_exact(2 * limit + PASS_VERSIONS_MIN);
+        let mut walk = Walk::new(self.revisions);
+        while context.walk(&mut walk, self) {
+            // The selection runs between steps, because a step may hold the store's lock.
+            if 2 * limit <= self.found.len() {
+                self.end = Some(self.found.select_nth_unstable_by(limit, order).1.clone());
+                self.found.truncate(limit);
+            }
+        }
+        self.found.sort_unstable_by(order);
+        std::mem::take(&mut self.found)
+    }
+}
+
+impl HistoryVisitor for Pass {
+    fn key(&mut self, _key: &[u8], versions: usize) {
+        (self.remaining, self.is_deleted) = (versions, false);
+    }
+
+    fn version(&mut self, version: &Version) -> ControlFlow<()> {
+        self.remaining -= 1;
+        self.is_deleted |= version.is_tombstone() && version.revision() == self.revisions.through;
+        let is_live = self.remaining == 0 && !version.is_tombstone() && !self.is_deleted;
+        self.has_live |= is_live;
+        let is_selected = match self.oldest {
+            Oldest::All => true,
+            Oldest::Puts => !version.is_tombstone(),
+            Oldest::Live => is_live,
+        };
+        if (is_selected || self.revisions.compacted < version.revision())
+            && self.from.as_ref().is_none_or(|from| order(from, version).is_le())
+            && self.end.as_ref().is_none_or(|end| order(version, end).is_lt())
+        {
+            self.found.push(version.clone());
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+/// Compares by position. The key makes the order total even for a forged snapshot, in which two
+/// keys may share a position. Otherwise a pass might make no progress.
+fn order(one: &Version, other: &Version) -> Ordering {
+    let decoded = || (one.position(), one.key_bytes()).cmp(&(other.position(), other.key_bytes()));
+    one.revision().cmp(&other.revision()).then_with(decoded)
+}

@@ -1,0 +1,32 @@
+//! An estimate of the memory of the versions, including their share of the tree.
+
+use crate::mvcc::version::Version;
+
+/// The bytes for a version's slot in a leaf, or for the list of older versions.
+const VERSION_OVERHEAD: usize = 96;
+
+/// The estimated memory of stored versions, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Usage {
+    /// The memory of the versions that puts created.
+    pub values: u64,
+    /// The memory of the tombstones. They can outlast a compaction until later checkpoints.
+    pub tombstones: u64,
+}
+
+impl Usage {
+    pub(crate) fn add(&mut self, key: &[u8], version: &Version) {
+        // A key is also stored in its leaf, and possibly in a fence.
+        let bytes = version.bytes().cast_unsigned() + (2 * key.len() + VERSION_OVERHEAD) as u64;
+        if version.is_tombstone() {
+            self.tombstones += bytes;
+        } else {
+            self.values += bytes;
+        }
+    }
+
+    pub(crate) fn remove(&mut self, removed: Self) {
+        self.values -= removed.values;
+        self.tombstones -= removed.tombstones;
+    }
+}

@@ -1,0 +1,174 @@
+//! Building a store from the records of an etcd database.
+//!
+//! The records pass through the snapshot format. An imported state is therefore always one that a
+//! member can write to a checkpoint and load again.
+
+use std::collections::BTreeMap;
+use std::io::Read;
+
+use bytes::Bytes;
+
+use super::write::{Page, Pages};
+use super::{NUMBER_MAX, Preamble, RestoreError, Snapshot};
+use crate::hash::StateHash;
+use crate::lease::Lease;
+use crate::mvcc::leaf::Revisions;
+use crate::mvcc::version::{Fields, Version};
+use crate::{Record, Store};
+
+/// A store under construction. Equal calls produce stores with equal state hashes.
+#[derive(Debug)]
+pub struct Import {
+    compacted: i64,
+    /// The revision and sub-revision of the last record.
+    last: (i64, i64),
+    hash: StateHash,
+    versions: Vec<Version>,
+    leases: BTreeMap<i64, Lease>,
+}
+
+/// The reason for rejecting imported data.
+#[derive(Debug, thiserror::Error)]
+pub enum ImportError {
+    /// The numbers in a record are out of range, or contradict each other.
+    #[error("a change at revision {0} is invalid")]
+    Invalid(i64),
+    /// The uncompacted history is incomplete.
+    #[error("a change at or before revision {0} is missing")]
+    Missing(i64),
+    /// A version does not continue the history of its key.
+    #[error("the history of the key that changed at revision {0} has a gap")]
+    Gap(i64),
+    /// The data violates another rule of the store.
+    #[error(transparent)]
+    Rejected(#[from] RestoreError),
+}
+
+impl Import {
+    /// Starts an import. `compacted` is -1 if the history was never compacted.
+    pub fn new(compacted: i64) -> Self {
+        let mut hash = StateHash::new();
+        hash.compact(compacted);
+        Self { compacted, last: (1, i64::MAX), hash, versions: Vec::new(), leases: BTreeMap::new() }
+    }
+
+    /// Adds a lease with its time to live in seconds.
+    pub fn add_lease(&mut self, id: i64, ttl: i64) {
+        self.hash.grant(id, ttl);
+        self.leases.insert(id, Lease { ttl, generation: self.hash.value() });
+    }
+
+    /// Adds the next record in revision order. It may be one that the compaction makes obsolete.
+    ///
+    /// # Errors
+    /// Fails if the record is invalid or does not follow the previous one.
+    pub fn add(&mut self, record: &Record) -> Result<(), ImportError> {
+        let Record { revision, sub, is_tombstone, ref pair } = *record;
+        let position = (revision, sub);
+        let is_valid_put = pair.mod_revision == revision
+            && (1..=NUMBER_MAX).contains(&pair.version)
+            && (1..=revision).contains(&pair.create_revision)
+            && (pair.version != 1 || pair.create_revision == revision);
+        let is_in_range = self.last < position && revision <= NUMBER_MAX && 0 <= sub;
+        if !is_in_range || pair.key.is_empty() || !(is_tombstone || is_valid_put) {
+            return Err(ImportError::Invalid(revision));
+        }
+        let is_next =
+            (revision, sub - 1) == self.last || (revision - 1, sub) == (self.revision(), 0);
+        if self.compacted < revision && !is_next {
+            return Err(ImportError::Missing(revision));
+        }
+        self.last = position;
+        self.versions.push(if is_tombstone {
+            self.hash.remove(position, &pair.key);
+            Version::tombstone(revision, sub, &pair.key)
+        } else {
+            self.hash.set(position, &pair.key, &pair.value, pair.lease);
+            let (create_revision, version, lease) =
+                (pair.create_revision, pair.version, pair.lease);
+            let fields = Fields { create_revision, version, lease, value: &pair.value };
+            Version::set(revision, sub, &pair.key, fields)
+        });
+        Ok(())
+    }
+
+    /// Returns the store, and the live keys whose lease was missing. Such a key never expires in
+    /// etcd, so it is stored without a lease.
+    ///
+    /// # Errors
+    /// Fails if no sequence of commands could have produced the data.
+    pub fn finish(self) -> Result<(Store, Vec<Bytes>), ImportError> {
+        let through = self.revision();
+        let Self { compacted, hash, mut versions, leases, .. } = self;
+        // The sort is stable, so the versions of each key stay in order.
+        versions.sort_by(|one, other| one.key_bytes().cmp(other.key_bytes()));
+        let (mut counts, mut detached) = (Vec::new(), Vec::new());
+        for history in versions.chunk_by_mut(|one, other| one.key_bytes() == other.key_bytes()) {
+            let obsolete = count_obsolete(history, compacted);
+            check_history(&history[obsolete..], compacted)?;
+            counts.push((history.len(), obsolete));
+            detached.extend(history.last_mut().and_then(|newest| maybe_detach(newest, &leases)));
+        }
+        let revisions = Revisions { after: 0, through, compacted };
+        let (mut counts, mut versions) = (counts.into_iter(), versions.into_iter());
+        let keys =
+            Pages::boxed(&Preamble { revisions, hash, checksum: None }, move |page: &mut Page| {
+                let Some((count, obsolete)) = counts.next() else { return Ok(false) };
+                let history: Vec<_> = versions.by_ref().take(count).collect();
+                if obsolete < count {
+                    page.history(history[0].key_bytes(), &history[obsolete..]);
+                }
+                Ok(true)
+            });
+        let leases = Snapshot::encode_leases(&leases.into_iter().collect::<Vec<_>>());
+        let mut store = Store::new();
+        store.restore(&mut leases.as_slice().chain(keys))?;
+        Ok((store, detached))
+    }
+
+    /// Returns the current revision, whose changes a compaction may have removed.
+    fn revision(&self) -> i64 {
+        self.last.0.max(self.compacted)
+    }
+}
+
+/// Returns the number of a key's oldest versions that a complete compaction removes.
+fn count_obsolete(history: &[Version], compacted: i64) -> usize {
+    let (before, rest) =
+        history.split_at(history.partition_point(|one| one.revision() < compacted));
+    let is_readable = before.last().is_some_and(|last| !last.is_tombstone())
+        && rest.first().is_none_or(|next| compacted < next.revision());
+    before.len() - usize::from(is_readable)
+}
+
+/// Checks that each version continues the previous one, which the encoder relies on.
+fn check_history(history: &[Version], compacted: i64) -> Result<(), ImportError> {
+    let mut last = None;
+    for (at, version) in history.iter().enumerate() {
+        let metadata = version.metadata();
+        let next =
+            (!version.is_tombstone()).then_some((metadata.create_revision, metadata.version));
+        let follows = match last {
+            Some((created, count)) => next.is_none_or(|next| next == (created, count + 1)),
+            None if at == 0 && version.revision() <= compacted => true,
+            None => next == Some((version.revision(), 1)),
+        };
+        if !follows {
+            return Err(ImportError::Gap(version.revision()));
+        }
+        last = next;
+    }
+    Ok(())
+}
+
+/// Clears the lease of a version if that lease is missing, and then returns the key.
+fn maybe_detach(newest: &mut Version, leases: &BTreeMap<i64, Lease>) -> Option<Bytes> {
+    let metadata = newest.metadata();
+    if metadata.lease == 0 || leases.contains_key(&metadata.lease) {
+        return None;
+    }
+    let (create_revision, version) = (metadata.create_revision, metadata.version);
+    let fields = Fields { create_revision, version, lease: 0, value: newest.value(&metadata) };
+    *newest = Version::set(newest.revision(), metadata.sub, newest.key_bytes(), fields);
+    Some(newest.key())
+}
