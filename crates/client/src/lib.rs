@@ -58,6 +58,7 @@ pub use endpoint::{Endpoint, EndpointError};
 pub use error::{Attempt, Error, Loss};
 pub use request::{
     CompactOptions, DeleteOptions, MemberListOptions, PutOptions, RangeOptions, SortBy, SortOrder,
+    prefix_end,
 };
 pub use tonic::Code;
 pub use txn::{Condition, Operand, Operation, Relation, Txn};

@@ -49,8 +49,8 @@ impl Span {
     }
 }
 
-/// Returns the first key after all keys with `prefix`, or [`ZERO`] if there is no such key.
-fn prefix_end(prefix: &[u8]) -> Bytes {
+/// Returns the first key after all keys with `prefix`, or a zero byte if there is no such key.
+pub fn prefix_end(prefix: &[u8]) -> Bytes {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
         if let Some(next) = last.checked_add(1) {

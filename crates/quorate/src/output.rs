@@ -6,6 +6,7 @@ use std::io::{self, IsTerminal, Write};
 use anyhow::{Context, Result, anyhow};
 use clap::{Args, ValueEnum};
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::writer::{BoxMakeWriter, MakeWriterExt};
 
 /// The values of `--log-format`.
@@ -43,7 +44,10 @@ impl Logging {
             "warning" => "warn",
             level => level,
         };
-        let filter = EnvFilter::builder().parse(level).with_context(|| {
+        // A misspelled level would be read as a module name, and disable the whole log.
+        let has_level = level.contains(['=', ',']) || level.parse::<LevelFilter>().is_ok();
+        let filter = EnvFilter::builder().parse(level).ok().filter(|_| has_level);
+        let filter = filter.with_context(|| {
             format!("invalid --log-level '{level}'; use error, warn, info, debug or trace")
         })?;
         let writers =

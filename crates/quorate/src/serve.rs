@@ -65,15 +65,16 @@ pub(crate) struct Serve {
 impl Serve {
     /// Runs the member until a shutdown signal arrives.
     pub(crate) async fn run(self, compatibility: Compatibility) -> Result<()> {
-        let Compatibility { has_etcd_defaults, warnings } = compatibility;
+        let Compatibility { has_etcd_defaults, wal_dir, warnings } = compatibility;
         for warning in warnings {
             tracing::warn!("{warning}");
         }
         let member = self.member.as_deref();
-        let settings = match &self.config {
+        let mut settings = match &self.config {
             Some(path) => self.settings.or_file(path, member)?,
             None => self.settings,
         };
+        settings.etcd_wal_dir = wal_dir;
         let settings = if has_etcd_defaults { settings.with_etcd_defaults() } else { settings };
         let config = settings.plan()?.bind()?;
         if config.force_new_cluster {

@@ -34,6 +34,7 @@ use crate::metrics::probes::Probes;
 use crate::metrics::slow::{self, Part, SlowLog, Span};
 use crate::net::budget::Budget;
 use crate::state_machine::quota::{MeasuredState, Quota};
+use crate::state_machine::reservations::Reservation;
 use crate::state_machine::{Attributes, Encode, Reply};
 use crate::tasks;
 
@@ -192,9 +193,11 @@ impl Member {
         }
         command.record_keys();
         let proposed = async {
-            let _reserved = tasks::quota::admit(self, command.growth(), head.is_some()).await?;
+            let reserved = tasks::quota::admit(self, command, head.is_some()).await?;
             let command = session::command(head, command);
-            self.node.propose_timed(command, slow::record_stages).await.map_err(RequestError::Node)
+            let reply = self.node.propose_timed(command, slow::record_stages).await;
+            reserved.into_iter().for_each(Reservation::release);
+            reply.map_err(RequestError::Node)
         };
         match timeout(self.request_timeout, proposed).await {
             Ok(Ok(Ok(Reply::NoSpace))) => Err(RequestError::NoSpace { is_saved: head.is_some() }),
@@ -315,8 +318,8 @@ pub(crate) struct LongReads {
 }
 
 impl LongReads {
-    pub(crate) fn new() -> Self {
-        Self { permits: Arc::new(Semaphore::new(LONG_READS_MAX)) }
+    pub(crate) fn new(count: usize) -> Self {
+        Self { permits: Arc::new(Semaphore::new(count.clamp(1, LONG_READS_MAX))) }
     }
 
     /// Runs a read on a blocking thread, after waiting at most `request_timeout` for a permit.
@@ -347,14 +350,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_long_read_leaves_its_thread_to_other_clients() {
-        let reads = LongReads::new();
+        let reads = LongReads::new(0);
         let thread = reads.run(Duration::MAX, || thread::current().id()).await;
         assert_ne!(thread, Ok(thread::current().id()));
     }
 
     #[tokio::test]
     async fn a_long_read_waits_for_the_others() {
-        let reads = LongReads::new();
+        let reads = LongReads::new(usize::MAX);
         let others =
             reads.permits.clone().acquire_many_owned(u32::try_from(LONG_READS_MAX).unwrap());
         let others = others.await.unwrap();

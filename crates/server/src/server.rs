@@ -221,7 +221,7 @@ impl Server {
             election_timeout: config.timing.election_timeout,
             request_bytes_max: config.request_bytes_max,
             limits: Limits { txn_ops_max: config.txn_ops_max },
-            long_reads: LongReads::new(),
+            long_reads: LongReads::new(memory.long_reads()),
             budget: router::budget(config.request_bytes_max, config.range_bytes_max, memory),
             caught_up: SetOnce::new(),
             calls: Calls::new(),

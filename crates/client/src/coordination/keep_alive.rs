@@ -160,7 +160,8 @@ async fn renew_until_lost(client: Client, id: i64, state: watch::Sender<State>) 
 
 async fn renew(channel: Channel, id: i64) -> Result<Response<State>, Status> {
     let sent_at = Instant::now();
-    Ok(Response::new(match lease::renew(channel, id).await? {
+    let (_, ttl) = lease::renew(channel, &[id]).await?[0];
+    Ok(Response::new(match ttl {
         ..=0 => Err(Loss::LeaseEnded),
         seconds => {
             // The limit keeps the deadline from overflowing.

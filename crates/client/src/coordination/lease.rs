@@ -6,15 +6,15 @@ use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest,
     LeaseTimeToLiveRequest,
 };
-use tonic::Status;
 use tonic::transport::Channel;
+use tonic::{Response, Status};
 
 use crate::client::{Client, RESPONSE_BYTES_MAX};
 use crate::error::Error;
 use crate::message::{
     LeaseGrantResponse, LeaseLeasesResponse, LeaseRevokeResponse, LeaseTimeToLiveResponse,
 };
-use crate::retry::{self, Kind};
+use crate::retry::{self, BACKOFF_MAX, Kind};
 
 impl Client {
     /// Creates a lease that expires after `ttl` seconds, unless it is [renewed](Self::keep_alive).
@@ -73,6 +73,15 @@ impl Client {
         .await
     }
 
+    /// Renews several leases once, with one call. Returns pairs of an id and its time to live,
+    /// which is 0 if the lease does not exist. The call retries all members without a time limit.
+    pub async fn lease_renew(&self, ids: &[i64]) -> Vec<(i64, i64)> {
+        retry::race(&self.pool, BACKOFF_MAX, |channel, _| async move {
+            renew(channel, ids).await.map(Response::new)
+        })
+        .await
+    }
+
     /// Lists all leases.
     ///
     /// # Errors
@@ -86,11 +95,17 @@ impl Client {
     }
 }
 
-/// Renews a lease once. Returns its time to live, or 0 if it does not exist.
-pub(super) async fn renew(channel: Channel, id: i64) -> Result<i64, Status> {
-    let requests = stream::iter([LeaseKeepAliveRequest { id }]);
-    let mut responses = leases(channel).lease_keep_alive(requests).await?.into_inner();
-    Ok(retry::first_message(&mut responses).await?.ttl)
+/// Makes one attempt of [`Client::lease_renew`]. Returns as many pairs as there are ids.
+pub(super) async fn renew(channel: Channel, ids: &[i64]) -> Result<Vec<(i64, i64)>, Status> {
+    let requests: Vec<_> = ids.iter().map(|&id| LeaseKeepAliveRequest { id }).collect();
+    let mut responses =
+        leases(channel).lease_keep_alive(stream::iter(requests)).await?.into_inner();
+    let mut ttls = Vec::new();
+    for _ in ids {
+        let response = retry::first_message(&mut responses).await?;
+        ttls.push((response.id, response.ttl));
+    }
+    Ok(ttls)
 }
 
 fn leases(channel: Channel) -> LeaseClient<Channel> {

@@ -52,7 +52,7 @@ impl<M: Machine> Driver<M> {
                 | Event::Membership(_)
                 | Event::Members(_)
                 | Event::Segments(_)
-| Event::TakeSnapshot
+                | Event::TakeSnapshot
                 | Event::Detail(..)
                 | Event::Change(..)
                 | Event::Rejected

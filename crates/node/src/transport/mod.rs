@@ -44,7 +44,7 @@ use quorate_wire::Outgoing;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use crate::config::{Names, Peer};
+use crate::config::Names;
 use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox};
 use crate::metrics::{PeerCounters, PeerMetrics};
@@ -90,6 +90,8 @@ struct PeerState {
     requests: Mutex<Option<(NodeId, ByClass<Requests>)>>,
     /// The inbound streams.
     replies: Mutex<ByClass<Replies>>,
+    /// The URLs for the next connection to the peer.
+    urls: Mutex<Vec<String>>,
     /// The URLs that the peer advertised when it last connected.
     advertised_urls: Mutex<Vec<String>>,
     /// True if the driver found the append queue full and must be woken when it has capacity.
@@ -249,14 +251,8 @@ pub(crate) struct Transport<M: StateMachine> {
     timeouts: Timeouts,
     inbox: Arc<Inbox<M>>,
     states: SharedPeers,
-    links: BTreeMap<NodeId, Link>,
-}
-
-/// The connection that this member keeps to a peer.
-#[derive(Debug)]
-struct Link {
-    urls: Vec<String>,
-    task: JoinHandle<()>,
+    /// The tasks that connect to the peers.
+    links: BTreeMap<NodeId, JoinHandle<()>>,
 }
 
 /// The timeouts of the transport.
@@ -293,19 +289,25 @@ impl<M: Machine> Transport<M> {
 
     /// Connects to exactly these peers. For a peer without URLs, keeps the existing connection, or
     /// else uses the URLs that the peer advertised.
+    ///
+    /// New URLs do not end an established connection. A peer listens on its old URLs until it
+    /// restarts, and may be the leader until then.
     pub(crate) fn connect_to(&mut self, peers: &BTreeMap<NodeId, Option<Vec<String>>>) {
         // A member has two ids while its data directory is being replaced. Both have the same
         // address, so they share one connection.
         let by_number = peers.iter().map(|(id, urls)| (member_number(*id), urls.clone()));
         let peers: &BTreeMap<NodeId, Option<Vec<String>>> = &by_number.collect();
-        let is_over = |id: &NodeId, link: &Link| match peers.get(id) {
-            Some(Some(urls)) => *urls != link.urls,
+        let is_over = |id: &NodeId| match peers.get(id) {
+            Some(Some(urls)) => self
+                .states
+                .get(*id)
+                .is_none_or(|state| *urls != *lock(&state.urls) && lock(&state.requests).is_none()),
             Some(None) => false,
             None => true,
         };
-        let over: Vec<_> = self.links.extract_if(.., |id, link| is_over(id, link)).collect();
+        let over: Vec<_> = self.links.extract_if(.., |id, _| is_over(id)).collect();
         for (id, link) in over {
-            link.task.abort();
+            link.abort();
             if let Some(state) = self.states.get(id)
                 && let Some((id, _)) = lock(&state.requests).take()
             {
@@ -313,7 +315,7 @@ impl<M: Machine> Transport<M> {
             }
         }
         for (&id, urls) in peers {
-            if self.links.contains_key(&id) {
+            if urls.is_none() && self.links.contains_key(&id) {
                 continue;
             }
             let Some(state) = self.states.admit(id) else { continue };
@@ -321,10 +323,10 @@ impl<M: Machine> Transport<M> {
             if urls.is_empty() {
                 continue;
             }
-            let (own_urls, peer) = (self.urls.clone(), Peer { id, urls: urls.clone() });
-            let (timeouts, inbox) = (self.timeouts, &self.inbox);
-            let task = outbound::start(&self.local, own_urls, peer, timeouts, state, inbox);
-            self.links.insert(id, Link { urls, task });
+            *lock(&state.urls) = urls;
+            self.links.entry(id).or_insert_with(|| {
+                outbound::start(&self.local, self.urls.clone(), self.timeouts, state, &self.inbox)
+            });
         }
         self.states.tidy(|id| peers.contains_key(&id));
         self.states.mark(|id| peers.contains_key(&id));

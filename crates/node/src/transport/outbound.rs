@@ -23,7 +23,6 @@ use super::{
     ByClass, CONNECTION_WINDOW, LocalIdentity, MESSAGE_BYTES_MAX, PeerState, QUEUE_MAX, Requests,
     STREAM_WINDOW, Timeouts, identity, lock,
 };
-use crate::config::Peer;
 use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox};
 
@@ -34,18 +33,17 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// The backoff after a rejection. It is long because an operator must fix the configuration.
 const BACKOFF_REJECTED: Duration = Duration::from_secs(5);
 
-/// Spawns a task that keeps both connections to `peer` open, and reconnects until the task is
+/// Spawns a task that keeps both connections to a peer open, and reconnects until the task is
 /// aborted.
 pub(super) fn start<M: Machine>(
     local: &LocalIdentity,
     own_urls: Arc<[String]>,
-    peer: Peer,
     timeouts: Timeouts,
     state: Arc<PeerState>,
     inbox: &Arc<Inbox<M>>,
 ) -> JoinHandle<()> {
-    let link = Link { local: local.clone(), own_urls, id: peer.id, state, inbox: inbox.clone() };
-    tokio::spawn(link.maintain(peer.urls, timeouts))
+    let link = Link { local: local.clone(), own_urls, id: state.id, state, inbox: inbox.clone() };
+    tokio::spawn(link.maintain(timeouts))
 }
 
 struct Link<M: StateMachine> {
@@ -68,10 +66,12 @@ enum End {
 }
 
 impl<M: Machine> Link<M> {
-    async fn maintain(self, urls: Vec<String>, timeouts: Timeouts) {
+    async fn maintain(self, timeouts: Timeouts) {
         let mut backoff = BACKOFF_MIN;
         let mut last_reason = None;
-        for url in urls.iter().cycle() {
+        for attempt in 0.. {
+            let urls = lock(&self.state.urls).clone();
+            let url = &urls[attempt % urls.len()];
             let endpoints = match endpoints(url, timeouts) {
                 Ok(endpoints) => endpoints,
                 Err(error) => {

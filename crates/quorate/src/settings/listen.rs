@@ -2,10 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
-use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
+use std::net::{Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
 
 use anyhow::{Context, Result, anyhow};
 use quorate_server::check_url;
+use socket2::{Domain, Socket, Type};
+
+/// The length of the queue of connections that wait to be accepted.
+const BACKLOG: i32 = 1024;
 
 /// Splits a comma-separated list of URLs and removes trailing slashes and duplicates.
 fn urls(list: &str) -> Vec<String> {
@@ -55,7 +59,32 @@ fn bind(flag: &str, url: &str) -> Result<TcpListener> {
 pub(crate) fn listen(url: &str) -> io::Result<TcpListener> {
     let mut addresses = resolve(url)?;
     addresses.sort_by_key(SocketAddr::is_ipv6);
-    TcpListener::bind(&addresses[..])
+    // As in etcd, 0.0.0.0 includes IPv6 if the host supports it.
+    if let [address] = addresses[..]
+        && address.ip().is_unspecified()
+    {
+        addresses.insert(0, (Ipv6Addr::UNSPECIFIED, address.port()).into());
+    }
+    let mut failure = ErrorKind::AddrNotAvailable.into();
+    for address in addresses {
+        match listen_at(address) {
+            // If the port is in use, another address would divide the clients between two servers.
+            Err(error) if error.kind() != ErrorKind::AddrInUse => failure = error,
+            result => return result,
+        }
+    }
+    Err(failure)
+}
+
+fn listen_at(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    if address.is_ipv6() {
+        socket.set_only_v6(false)?;
+    }
+    socket.set_reuse_address(true)?;
+    socket.bind(&address.into())?;
+    socket.listen(BACKLOG)?;
+    Ok(socket.into())
 }
 
 #[cfg(test)]
@@ -65,7 +94,7 @@ mod tests {
     #[test]
     fn a_port_in_use_is_named() {
         let taken = TcpListener::bind("127.0.0.1:0").unwrap();
-        let url = format!("http://{}", taken.local_addr().unwrap());
+        let url = format!("http://localhost:{}", taken.local_addr().unwrap().port());
         let error = bind("--listen-peer-urls", &url).unwrap_err().to_string();
         assert!(error.contains(&url) && error.contains("the port is already in use"), "{error}");
     }

@@ -196,6 +196,10 @@ pub(crate) struct Settings {
     #[arg(skip)]
     #[serde(skip)]
     has_etcd_defaults: bool,
+
+    #[arg(skip)]
+    #[serde(skip)]
+    pub(crate) etcd_wal_dir: Option<PathBuf>,
 }
 
 /// Validated settings. No port is bound and nothing is written yet.
@@ -276,6 +280,7 @@ impl Settings {
                 .or(rest.warning_unary_request_duration),
             enable_grpc_gateway: self.enable_grpc_gateway.or(rest.enable_grpc_gateway),
             has_etcd_defaults: self.has_etcd_defaults || rest.has_etcd_defaults,
+            etcd_wal_dir: self.etcd_wal_dir.or(rest.etcd_wal_dir),
         }
     }
 
@@ -320,7 +325,7 @@ impl Settings {
     /// Applies the defaults and validates the settings, without binding ports or writing files.
     pub(crate) fn plan(self) -> Result<Plan> {
         let name = self.name.clone().unwrap_or_else(|| "default".into());
-        let data_dir = data_dir::choose(self.data_dir.clone(), &name, self.has_etcd_defaults)?;
+        let data_dir = data_dir::choose(&self, &name)?;
         let listen_client = self.listen_client_urls.as_deref().or(Some("http://localhost:2379"));
         let client_urls = checked_urls("--listen-client-urls", listen_client)?;
         ensure!(!client_urls.is_empty(), "--listen-client-urls is empty; set at least one URL");

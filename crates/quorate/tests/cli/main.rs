@@ -11,6 +11,7 @@ mod metrics;
 mod move_leader;
 mod reports;
 mod sim;
+mod single_member;
 #[path = "../support/mod.rs"]
 mod support;
 mod watch;

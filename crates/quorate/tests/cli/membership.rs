@@ -241,6 +241,21 @@ fn a_member_moves() {
     assert!(text.contains(&moved), "{text}");
 }
 
+/// The leader listens on its old URL until it restarts.
+#[test]
+fn followers_still_reach_a_leader_that_is_about_to_move() {
+    let mut cluster = Cluster::start(2);
+    let mut leader = cluster.members.remove(runtime().block_on(cluster.leader()));
+    leader.peer_listener_port = quorate_ports::free();
+    let moved = format!("http://127.0.0.1:{}", leader.peer_listener_port);
+    succeeds(&cluster.members, &["member", "update", &leader.name, "--peer-urls", &moved]);
+    succeeds(&cluster.members, &["put", "a", "b"]);
+    leader.kill();
+    leader.start();
+    leader.wait_until_ready();
+    succeeds(&cluster.members, &["put", "a", "c"]);
+}
+
 /// Waits until a member has logged twice that it was rejected by a peer that forced a new cluster.
 /// The member reconnects every five seconds, so the second log line proves that it survived the
 /// first rejection.

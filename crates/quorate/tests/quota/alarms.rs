@@ -1,14 +1,18 @@
 //! The behaviour of clusters with a small quota.
 
+use std::time::Duration;
+
 use futures_util::future::join_all;
 use quorate_client::{Client, DeleteOptions, Error, Operation, PutOptions, RangeOptions, Txn};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, PutRequest};
+use tokio::time::timeout;
 
 use crate::support::cluster::{Cluster, Member};
 use crate::support::http::Request;
+use crate::support::metrics::Page;
 use crate::support::process::{Process, WAIT_MAX, run, run_command};
 use crate::support::wait_for;
 use crate::{NO_SPACE, delete_and_compact, is_no_space, wait_for_alarm};
@@ -163,8 +167,11 @@ async fn a_client_activates_and_disarms_alarms() {
     assert_eq!(call(AlarmAction::Deactivate).await, own);
     assert_eq!(call(AlarmAction::Deactivate).await, []);
     fill(async |_| put(&client).await).await;
-    assert_eq!(call(AlarmAction::Deactivate).await, own);
-    assert!(is_no_space(&put(&client).await), "the member still exceeds its quota");
+    for _ in 0..50 {
+        let (written, disarmed) = tokio::join!(put(&client), call(AlarmAction::Deactivate));
+        assert!(is_no_space(&written), "the member still exceeds its quota");
+        assert_eq!(disarmed, own);
+    }
 }
 
 #[tokio::test]
@@ -199,4 +206,24 @@ async fn the_quota_follows_the_memory_limit() {
         assert_eq!(member.process().stderr.text().contains("does not fit"), warns);
         member.kill();
     }
+}
+
+#[tokio::test]
+async fn cancelled_requests_keep_their_reservations_until_they_are_applied() {
+    const PENDING: &str = "etcd_server_proposals_pending";
+    let (mut cluster, client) = start(&[SMALL; 2]);
+    let write = Txn::new().and_then([Operation::put("k", vec![0; 1000], PutOptions::new())]);
+    let reads = (0..127).map(|_| Operation::get("k", RangeOptions::new().prefix()));
+    let read = Txn::new().and_then(reads.chain([Operation::delete("a", DeleteOptions::new())]));
+    put(&client).await.unwrap();
+    cluster.members[0].process().stderr.wait_for("published");
+    cluster.members[1].kill();
+    let member = &cluster.members[0];
+    for txn in [&write, &read].repeat(10) {
+        timeout(Duration::from_millis(30), client.txn(txn.clone())).await.unwrap_err();
+    }
+    assert!(Page::of(member).value(PENDING) <= 2.0, "each kind needs the whole capacity");
+    cluster.members[1].start();
+    client.txn(write).await.unwrap();
+    client.txn(read).await.unwrap();
 }

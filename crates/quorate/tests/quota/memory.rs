@@ -79,7 +79,7 @@ fn spawn(member: &mut Member) {
 }
 
 /// Returns the member's peak memory in MB, which must be within the limit.
-fn checked_peak(member: &Member) -> u64 {
+pub(crate) fn checked_peak(member: &Member) -> u64 {
     let id = member.process.as_ref().unwrap().id();
     let status = fs::read_to_string(format!("/proc/{id}/status")).unwrap();
     let (_, rest) = status.split_once("VmHWM:").expect("the member runs");

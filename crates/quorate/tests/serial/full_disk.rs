@@ -8,7 +8,7 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::process::Command;
 
-use quorate_client::PutOptions;
+use quorate_client::{CompactOptions, DeleteOptions, PutOptions};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
@@ -48,6 +48,30 @@ async fn put(member: &Member) -> bool {
 
 #[test]
 fn a_full_disk_shows_until_there_is_space_again() {
+    on_small_disk(&[], fill_and_free);
+}
+
+#[test]
+fn a_member_with_a_full_disk_does_not_sustain_its_quota_alarm() {
+    on_small_disk(&["--quota-backend-bytes=500000"], async |full, other, _| {
+        // Rejected writes in a session still fill the log.
+        wait_for("the disk is full", async || {
+            put(other).await;
+            get(full, "/readyz").body.contains("[-]space failed").then_some(())
+        })
+        .await;
+        assert!(!put(other).await);
+        let client = other.client(WAIT_MAX);
+        let delete = async || client.delete("key", DeleteOptions::new()).await.ok()?.header;
+        let revision = wait_for("the key is deleted", delete).await.revision;
+        client.compact(revision, CompactOptions::new()).await.unwrap();
+        let write = async || client.put("key", "", PutOptions::new()).await.ok();
+        wait_for("the alarm is cleared", write).await;
+    });
+}
+
+/// Runs `test` with a member that has `flags` and a small disk, another member, and the ballast.
+fn on_small_disk(flags: &[&str], test: impl AsyncFnOnce(&Member, &Member, &Path)) {
     let _guard = exclusive();
     let mount = ["-rm", "mount", "-t", "tmpfs", "tmpfs", "/mnt"];
     let mounted = Command::new("unshare").args(mount).output();
@@ -59,6 +83,7 @@ fn a_full_disk_shows_until_there_is_space_again() {
     let mut cluster = Cluster::new(3);
     let volume = cluster.members[0].data_dir.with_file_name("volume");
     let small = &mut cluster.members[0];
+    small.flags.extend(flags.iter().map(|&flag| flag.to_owned()));
     small.data_dir = volume.join("n1");
     let wrapper = ["unshare", "-rm", "sh", "-c", ON_SMALL_DISK, volume.to_str().unwrap()];
     small.wrapper = wrapper.map(str::to_owned).to_vec();
@@ -66,7 +91,7 @@ fn a_full_disk_shows_until_there_is_space_again() {
     let process = cluster.members[0].process().id();
     let ballast = format!("/proc/{process}/root{}/ballast", volume.display());
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(fill_and_free(&cluster.members[0], &cluster.members[1], Path::new(&ballast)));
+    runtime.block_on(test(&cluster.members[0], &cluster.members[1], Path::new(&ballast)));
 }
 
 async fn fill_and_free(full: &Member, other: &Member, ballast: &Path) {

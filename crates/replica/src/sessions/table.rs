@@ -280,6 +280,25 @@ impl Session {
         {
             self.bytes -= cached.charged_bytes();
         }
+        // The usage omits spare capacity, so an idle session must not keep much of it.
+        if 4 * (self.cached.len() + 4) < self.cached.capacity() {
+            self.cached.shrink_to(2 * self.cached.len());
+        }
         before - self.bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn acknowledged_replies_free_their_slots() {
+        let mut session = Session::new(Index::ZERO, 0, Index::ZERO);
+        let reply = |sequence| CachedReply { sequence, fingerprint: 0, reply: None };
+        session.cached.extend((1..=1024).map(reply));
+        session.bytes = 1024 * Limits::REPLY_OVERHEAD;
+        session.acknowledge(1023);
+        assert!(session.cached.capacity() <= 16);
     }
 }

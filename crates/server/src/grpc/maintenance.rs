@@ -21,7 +21,7 @@ use super::snapshot::{self, ChunkStream};
 use super::{error, session};
 use crate::backup;
 use crate::member::Member;
-use crate::state_machine::alarms::{ALARMS_MAX, QuotaCommand};
+use crate::state_machine::alarms::{ALARMS_MAX, Cause, QuotaCommand};
 use crate::tasks::quota;
 use crate::{API_VERSION, CLUSTER_VERSION};
 
@@ -52,10 +52,15 @@ impl MaintenanceService {
 
     /// Removes and returns a replicated alarm. The alarm of a full disk lasts as long as its cause.
     async fn deactivate(&self, member: u64) -> Result<Vec<AlarmMember>, Status> {
-        if self.member.quota.alarms().of(member).is_none() {
-            return Ok(Vec::new());
+        match self.member.quota.alarms().of(member) {
+            None => return Ok(Vec::new()),
+            // The alarm would return at once, and writes could pass in between.
+            Some(Cause::Quota(_))
+                if member == self.member.id && self.member.quota.is_exceeded() => {}
+            Some(Cause::Quota(_) | Cause::Operator) => {
+                quota::propose(&self.member, QuotaCommand::Deactivate { member }).await?;
+            }
         }
-        quota::propose(&self.member, QuotaCommand::Deactivate { member }).await?;
         Ok(vec![AlarmMember { member_id: member, alarm: AlarmType::Nospace.into() }])
     }
 

@@ -33,13 +33,19 @@ const CHUNKS_MAX: usize = 2;
 /// The longest time that a client may stop reading.
 const STALL_MAX: Duration = Duration::from_secs(60);
 
+/// The longest silence in a stream with heartbeats.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
+
 /// The request metadata that selects the format.
 const FORMAT: &str = "quorate-snapshot-format";
 
 /// The file format of a backup.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Format {
-    Etcd,
+    /// An export pauses to measure and sort. Empty chunks then prevent a timeout in the client.
+    Etcd {
+        has_heartbeats: bool,
+    },
     Native,
 }
 
@@ -47,7 +53,7 @@ impl Format {
     /// Returns the format that a request selects. etcd's clients select none, and expect etcd's.
     pub(crate) fn requested(metadata: &MetadataMap) -> Result<Self, Status> {
         match metadata.get(FORMAT).map(|value| value.as_bytes()) {
-            None | Some(b"etcd") => Ok(Self::Etcd),
+            name @ (None | Some(b"etcd")) => Ok(Self::Etcd { has_heartbeats: name.is_some() }),
             Some(b"native") => Ok(Self::Native),
             Some(_) => {
                 Err(Status::invalid_argument(format!("{FORMAT} is invalid; use etcd or native")))
@@ -69,7 +75,7 @@ pub(crate) async fn stream(
     // Read the applied index first, so that the data covers at least that index.
     let node = member.node.status();
     let (segments, version) = match format {
-        Format::Etcd => (None, STORAGE_VERSION),
+        Format::Etcd { .. } => (None, STORAGE_VERSION),
         Format::Native => {
             (Some(member.node.segments().await.map_err(error::of_node)?), backup::WRITTEN_BY)
         }
@@ -94,7 +100,7 @@ pub(crate) async fn stream(
         }
         drop(permit);
     });
-    tokio::spawn(forward(written, sender));
+    tokio::spawn(forward(written, sender, format));
     Ok(ChunkStream { receiver, header, version, is_ended: false })
 }
 
@@ -107,7 +113,7 @@ fn write(
     let writer = |left, left_min| ChunkWriter { chunks, bytes: BytesMut::new(), left, left_min };
     match format {
         // As in etcd, the SHA-256 is a separate chunk, and the remaining bytes exclude it.
-        Format::Etcd => {
+        Format::Etcd { .. } => {
             let export = Export::new(content, info)?;
             let mut writer = writer(export.database_bytes(), 0);
             export.write_to(&mut writer)?;
@@ -120,8 +126,20 @@ fn write(
 }
 
 /// Forwards chunks until the backup is complete, or the client stalls or disconnects.
-async fn forward(mut written: mpsc::Receiver<Chunk>, sender: mpsc::Sender<Chunk>) {
-    while let Some(chunk) = written.recv().await {
+async fn forward(mut written: mpsc::Receiver<Chunk>, sender: mpsc::Sender<Chunk>, format: Format) {
+    let has_heartbeats = matches!(format, Format::Etcd { has_heartbeats: true });
+    // The size is unknown before the first chunk, and 0 would announce the end.
+    let mut remaining_bytes = 1;
+    loop {
+        let chunk = match timeout(HEARTBEAT_INTERVAL, written.recv()).await {
+            Ok(Some(chunk)) => chunk,
+            Ok(None) => return,
+            Err(_) if has_heartbeats => {
+                Chunk { bytes: Bytes::new(), remaining_bytes, is_last: false }
+            }
+            Err(_) => continue,
+        };
+        remaining_bytes = chunk.remaining_bytes;
         match timeout(STALL_MAX, sender.send(chunk)).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) => return,
@@ -207,5 +225,20 @@ impl Stream for ChunkStream {
             blob: bytes,
             version: self.version.to_owned(),
         })))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_export_is_not_silent_while_it_is_measured() {
+        let mut metadata = MetadataMap::new();
+        metadata.insert(FORMAT, "etcd".parse().unwrap());
+        let ((_chunks, written), (sender, mut receiver)) = (mpsc::channel(1), mpsc::channel(1));
+        tokio::spawn(forward(written, sender, Format::requested(&metadata).unwrap()));
+        let chunk = timeout(STALL_MAX, receiver.recv()).await.unwrap().unwrap();
+        assert_eq!((chunk.bytes.len(), chunk.remaining_bytes, chunk.is_last), (0, 1, false));
     }
 }

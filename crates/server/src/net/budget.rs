@@ -9,8 +9,10 @@
 //! new request or response is rejected instead. In that case, the server also disconnects clients
 //! that have stopped reading their responses.
 //!
-//! If nothing is currently charged, a body is accepted even if it exceeds the whole budget. A
-//! response stream is charged only for the frame that is being sent. Once its first frame is
+//! One large body at a time is exempt, even if it exceeds the whole budget. A large range therefore
+//! neither fails because of small requests, nor makes them fail.
+//!
+//! A response stream is charged only for the frame that is being sent. Once its first frame is
 //! accepted, the stream is never rejected.
 //!
 //! The memory for HTTP protocol state is not charged, because the limits on connections and streams
@@ -19,10 +21,15 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::Waker;
 
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
 use super::connections::CONNECTIONS;
+
+/// The size above which a body may use the exemption.
+const SMALL_BYTES_MAX: usize = 8 << 20;
 
 /// The memory budget of a server.
 #[derive(Debug)]
@@ -31,6 +38,8 @@ pub(crate) struct Budget {
     /// The bytes in use. Relaxed ordering is enough, because this counter guards no other data.
     bytes: AtomicUsize,
     incomplete: Mutex<Incomplete>,
+    /// The permit for the one large body that is not counted.
+    exemption: Arc<Semaphore>,
 }
 
 /// The partly received requests, in the order in which they first had to wait for data.
@@ -42,8 +51,8 @@ struct Incomplete {
 
 impl Budget {
     pub(crate) fn new(bytes_max: usize) -> Arc<Self> {
-        let incomplete = Mutex::default();
-        Arc::new(Self { bytes_max, bytes: AtomicUsize::new(0), incomplete })
+        let (incomplete, exemption) = (Mutex::default(), Arc::new(Semaphore::new(1)));
+        Arc::new(Self { bytes_max, bytes: AtomicUsize::new(0), incomplete, exemption })
     }
 
     /// Returns true if another request may begin. Evicts incomplete requests if necessary.
@@ -57,13 +66,21 @@ impl Budget {
         true
     }
 
+    /// Returns the exemption if the body is large, and no other body holds it.
+    fn try_exempt(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        let is_large = SMALL_BYTES_MAX.min(self.bytes_max) < bytes;
+        is_large.then(|| self.exemption.clone().try_acquire_owned().ok())?
+    }
+
     /// Reserves `bytes`, evicting incomplete requests if necessary. Returns false if they do not
     /// fit.
     fn try_reserve(&self, bytes: usize) -> bool {
-        let reserve = |before: usize| {
-            let after = before.checked_add(bytes)?;
-            (before == 0 || after <= self.bytes_max).then_some(after)
+        let Some(before_max) = self.bytes_max.checked_sub(bytes) else {
+            // Evicting requests cannot help, but a stalled client may hold the exemption.
+            CONNECTIONS.end_stalled();
+            return false;
         };
+        let reserve = |before: usize| (before <= before_max).then(|| before + bytes);
         while self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, reserve).is_err() {
             if !self.evict_oldest() {
                 return false;
@@ -108,17 +125,21 @@ pub(crate) struct Charge {
     bytes: AtomicUsize,
     /// True if the request was evicted to free memory for others.
     is_evicted: AtomicBool,
+    exemption: OnceLock<OwnedSemaphorePermit>,
 }
 
 impl Charge {
     /// Creates an empty charge.
     pub(crate) fn new(budget: &Arc<Budget>) -> Arc<Self> {
         let (bytes, is_evicted) = (AtomicUsize::new(0), AtomicBool::new(false));
-        Arc::new(Self { budget: budget.clone(), bytes, is_evicted })
+        Arc::new(Self { budget: budget.clone(), bytes, is_evicted, exemption: OnceLock::new() })
     }
 
     /// Reserves `bytes` more. Returns false if they do not fit, or if the request was evicted.
     pub(crate) fn try_add(&self, bytes: usize) -> bool {
+        if self.try_exempt(bytes) {
+            return !self.is_evicted();
+        }
         let is_reserved = self.budget.try_reserve(bytes);
         if is_reserved {
             self.bytes.fetch_add(bytes, Ordering::Release);
@@ -128,8 +149,14 @@ impl Charge {
 
     /// Reserves `bytes` more even if they exceed the budget, for a response that must be delivered.
     pub(crate) fn add(&self, bytes: usize) {
-        self.budget.reserve(bytes);
-        self.bytes.fetch_add(bytes, Ordering::Release);
+        if !self.try_exempt(bytes) {
+            self.budget.reserve(bytes);
+            self.bytes.fetch_add(bytes, Ordering::Release);
+        }
+    }
+
+    fn try_exempt(&self, bytes: usize) -> bool {
+        self.budget.try_exempt(bytes).is_some_and(|permit| self.exemption.set(permit).is_ok())
     }
 
     pub(crate) fn is_evicted(&self) -> bool {
@@ -184,12 +211,13 @@ impl Drop for Waiting {
 pub(crate) struct FrameCharge {
     budget: Arc<Budget>,
     bytes: usize,
+    exemption: Option<OwnedSemaphorePermit>,
     has_started: bool,
 }
 
 impl FrameCharge {
     pub(crate) fn new(budget: Arc<Budget>) -> Self {
-        Self { budget, bytes: 0, has_started: false }
+        Self { budget, bytes: 0, exemption: None, has_started: false }
     }
 
     /// Releases the previous frame and reserves `bytes` for the next. Returns false if the first
@@ -198,7 +226,12 @@ impl FrameCharge {
         if self.bytes > 0 {
             self.budget.release(std::mem::take(&mut self.bytes));
         }
+        self.exemption = None;
         if bytes == 0 {
+            return true;
+        }
+        if let Some(permit) = self.budget.try_exempt(bytes) {
+            (self.exemption, self.has_started) = (Some(permit), true);
             return true;
         }
         if self.has_started {
@@ -290,8 +323,23 @@ mod tests {
     }
 
     #[test]
-    fn a_single_stream_may_exceed_the_budget() {
+    fn one_large_response_and_small_requests_do_not_exclude_each_other() {
         let budget = Budget::new(2);
+        let small = Charge::new(&budget);
+        assert!(small.try_add(1));
+        let mut waiting = Waiting::new(small.clone());
+        waiting.wait(Waker::noop());
+        let mut large = response(&budget, &[b"1234"]);
+        assert!(next(&mut large).is_some_and(|part| part.is_ok()));
+        assert!(!Charge::new(&budget).try_add(4), "only one body is exempt");
+        assert!(budget.has_capacity() && small.try_add(1));
+        assert_eq!(next(&mut large), None);
+        assert!(Charge::new(&budget).try_add(4));
+    }
+
+    #[test]
+    fn a_stream_is_charged_for_one_frame() {
+        let budget = Budget::new(4);
         let mut stream = response(&budget, &[b"1234", b"5678"]);
         assert!(next(&mut stream).is_some_and(|part| part.is_ok()));
         assert!(!budget.has_capacity());

@@ -51,7 +51,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 pub enum Scope {
     /// All requests.
     All,
-    /// Only gRPC calls.
+    /// Only gRPC calls, and the status that members and tools fetch from advertised URLs.
     Grpc,
     /// All requests except gRPC calls.
     Http,
@@ -64,8 +64,9 @@ impl Scope {
     fn rejection(self, request: &Request<Incoming>) -> Option<&'static str> {
         match self {
             Self::All => None,
-            Self::Grpc => (!is_grpc(request))
-                .then_some("this URL serves only gRPC; use one of --listen-client-http-urls"),
+            Self::Grpc => (!is_grpc(request)
+                && !matches!(request.uri().path(), "/status" | "/cluster"))
+            .then_some("this URL serves only gRPC; use one of --listen-client-http-urls"),
             Self::Http => is_grpc(request)
                 .then_some("this URL does not serve gRPC; use one of --listen-client-urls"),
             Self::Probes => (!is_probe(request.uri().path()))
@@ -96,6 +97,7 @@ pub(crate) async fn serve(listener: TcpListener, scope: Scope, router: Router) {
             Ok(address) if address.ip().to_canonical().is_loopback() => Via::Loopback,
             Ok(_) | Err(_) => Via::Network,
         };
+        let address = SocketAddr::new(address.ip().to_canonical(), address.port());
         let connection = slot.connection().clone();
         let client = Client { router: router.clone(), connection, scope, via, address };
         let server = server.clone();

@@ -53,6 +53,12 @@ impl<B> Metered<B> {
         Self { body, meter: Meter::Request(meter) }
     }
 
+    /// Returns the charge of a request, which lasts until its response begins.
+    pub(super) fn request_charge(&self) -> Option<Arc<Charge>> {
+        let Meter::Request(meter) = &self.meter else { return None };
+        Some(meter.charge.clone())
+    }
+
     /// Wraps the body of a gRPC response. Ends `call` now if the headers already contain a status.
     pub(crate) fn grpc_response(
         response: Response<B>,

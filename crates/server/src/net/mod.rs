@@ -7,5 +7,6 @@ mod disconnect;
 pub(crate) mod gateway;
 pub(crate) mod http_client;
 pub(crate) mod listen;
+mod lists;
 pub(crate) mod metered_body;
 pub(crate) mod router;

@@ -11,10 +11,10 @@ use futures_util::TryFutureExt;
 use http::{Request, Response};
 use hyper::body::{Body as _, Incoming};
 use quorate_proto::etcdserverpb::cluster_server::ClusterServer;
-use quorate_proto::etcdserverpb::kv_server::KvServer;
+use quorate_proto::etcdserverpb::kv_server::{Kv as _, KvServer};
 use quorate_proto::etcdserverpb::lease_server::LeaseServer;
 use quorate_proto::etcdserverpb::maintenance_server::MaintenanceServer;
-use quorate_proto::v1::queue_server::QueueServer;
+use quorate_proto::v1::queue_server::{Queue as QueueApi, QueueServer};
 use quorate_proto::v3electionpb::election_server::ElectionServer;
 use quorate_proto::v3lockpb::lock_server::LockServer;
 use tonic::body::Body;
@@ -25,6 +25,7 @@ use tower::Service;
 use super::budget::{Budget, Charge};
 use super::connections::{Call, CallBody};
 use super::gateway::{self, Gateway, is_gateway_path};
+use super::lists::Lists;
 use super::metered_body::{Metered, ReceiveLimits};
 use crate::grpc::cluster::ClusterService;
 use crate::grpc::kv::KvService;
@@ -45,6 +46,9 @@ const REQUEST_MARGIN: usize = 512 * 1024;
 
 /// The maximum size of a lease request. It must be small, because keep-alives bypass the budget.
 const LEASE_REQUEST_MAX: usize = 1024;
+
+/// The maximum size of a membership request. It must be small, because decoding inflates its URLs.
+const CLUSTER_REQUEST_MAX: usize = 16 * 1024;
 
 /// The methods that wait for a lock. They must leave streams and memory for the holder's release,
 /// so they are charged only until they are decoded. The limit on watchers bounds their names.
@@ -92,6 +96,31 @@ struct Services {
     request_max: usize,
 }
 
+impl Services {
+    fn call_kv(&self, request: Request<Metered<Body>>) -> ResponseFuture {
+        if request.uri().path() != "/etcdserverpb.KV/Txn" {
+            return self.kv.clone().call(request);
+        }
+        let kv = KvService::new(self.member.clone());
+        Lists::Txn(self.member.limits).serve(request, self.request_max, kv, |kv, txn| kv.txn(txn))
+    }
+
+    fn call_queue(&self, request: Request<Metered<Body>>) -> ResponseFuture {
+        let (queue, bytes_max) = (Queue::new(self.member.clone()), self.request_max);
+        match request.uri().path() {
+            "/quorate.v1.Queue/Append" => {
+                Lists::Append.serve(request, bytes_max, queue, |queue, append| {
+                    QueueApi::append(queue, append)
+                })
+            }
+            "/quorate.v1.Queue/Ack" => {
+                Lists::Ack.serve(request, bytes_max, queue, |queue, ack| QueueApi::ack(queue, ack))
+            }
+            _ => self.queue.clone().call(request),
+        }
+    }
+}
+
 impl Router {
     pub(crate) fn new(
         member: &Arc<Member>,
@@ -117,7 +146,8 @@ impl Router {
             election: ElectionServer::new(LockService(member.clone()))
                 .max_decoding_message_size(request_max),
             queue,
-            cluster: ClusterServer::new(ClusterService::new(member.clone())),
+            cluster: ClusterServer::new(ClusterService::new(member.clone()))
+                .max_decoding_message_size(CLUSTER_REQUEST_MAX),
             maintenance: MaintenanceServer::new(MaintenanceService::new(member.clone())),
             health,
             web: crate::http::routes(web_state.clone()),
@@ -183,8 +213,7 @@ impl Router {
         let path = request.uri().path();
         match service_of(path) {
             "etcdserverpb.KV" => self.within_budget(request, call, |services, request| {
-                let response = services.kv.clone().call(request);
-                Box::pin(async move { response.await.map(too_long).map(too_deep) })
+                Box::pin(services.call_kv(request).map_ok(too_long))
             }),
             "etcdserverpb.Watch" => self.stream(request, call, |services, request| {
                 let response = watch::open(services.member.clone(), request, services.request_max);
@@ -203,10 +232,10 @@ impl Router {
                 Box::pin(services.election.clone().call(request).map_ok(too_long))
             }),
             "quorate.v1.Queue" => self.within_budget(request, call, |services, request| {
-                Box::pin(services.queue.clone().call(request).map_ok(too_long))
+                Box::pin(services.call_queue(request).map_ok(too_long))
             }),
             "etcdserverpb.Cluster" => self.within_budget(request, call, |services, request| {
-                services.cluster.clone().call(request)
+                Box::pin(services.cluster.clone().call(request).map_ok(too_long))
             }),
             "etcdserverpb.Maintenance" => self.within_budget(request, call, |services, request| {
                 services.maintenance.clone().call(request)
@@ -367,18 +396,6 @@ fn reject(is_grpc: bool, call: Call) -> ResponseFuture {
 fn too_long(response: Response<Body>) -> Response<Body> {
     let Some(status) = tonic::Status::from_header_map(response.headers()) else { return response };
     error::of_oversized(&status).map_or(response, tonic::Status::into_http)
-}
-
-/// Reports a transaction that exceeds the decoder's recursion limit as too deeply nested. tonic
-/// would report an internal error.
-fn too_deep(response: Response<Body>) -> Response<Body> {
-    let status = tonic::Status::from_header_map(response.headers());
-    let is_too_deep = status.is_some_and(|status| {
-        status.code() == tonic::Code::Internal
-            && status.message().starts_with("failed to decode Protobuf message")
-            && status.message().ends_with("recursion limit reached")
-    });
-    if is_too_deep { error::of_store(quorate_store::Error::TooDeep).into_http() } else { response }
 }
 
 /// Returns true for a gRPC request. gRPC needs HTTP/2, which browsers use only with TLS. This

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
+use quorate_store::{CommandLimits, Reader};
 
 use crate::ServerConfig;
 
@@ -14,6 +15,9 @@ const ITEM_BYTES: usize = 200;
 
 /// The memory of a lease or a topic.
 const CONTAINER_BYTES: usize = 1024;
+
+/// The pairs for which a sorted read allocates memory, even if its limit is lower.
+const SORTED_PAIRS: i64 = 1024;
 
 /// Returns whether an encoded command adds data.
 pub(super) fn is_growing(body: &Bytes) -> bool {
@@ -67,4 +71,23 @@ fn of_txn(txn: &TxnRequest) -> usize {
     let of_branch =
         |branch: &[RequestOp]| branch.iter().map(of_operation).fold(0, usize::saturating_add);
     of_branch(&txn.success).max(of_branch(&txn.failure))
+}
+
+/// Estimates the pairs that a transaction reads from ranges. Deletes return each key only once.
+pub(super) fn reply_pairs(txn: &TxnRequest, store: &Reader) -> usize {
+    let of_operation = |operation: &RequestOp| match &operation.request {
+        Some(Request::RequestRange(range)) if !range.range_end.is_empty() && !range.count_only => {
+            let limit = if 0 < range.limit { range.limit.max(SORTED_PAIRS) } else { i64::MAX };
+            let status = store.status();
+            let keys = if 0 < range.revision { status.versions } else { status.keys };
+            usize::try_from(limit.min(keys)).unwrap_or(usize::MAX)
+        }
+        Some(Request::RequestTxn(txn)) => reply_pairs(txn, store),
+        Some(
+            Request::RequestRange(_) | Request::RequestPut(_) | Request::RequestDeleteRange(_),
+        )
+        | None => 0,
+    };
+    let pairs = txn.success.iter().chain(&txn.failure).map(of_operation);
+    pairs.fold(0, usize::saturating_add).min(CommandLimits::STANDARD.keys_max)
 }

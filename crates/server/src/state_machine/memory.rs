@@ -18,6 +18,9 @@ const ASSUMED_BYTES: u64 = 2 << 30;
 /// The memory for the program, its threads and the peer connections.
 const FIXED_BYTES: u64 = 128 << 20;
 
+/// The memory limit for each long read. A million pairs and their encoding need a third of it.
+const LONG_READ_BYTES: u64 = 512 << 20;
+
 /// The memory that one member may use, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Memory(u64);
@@ -64,6 +67,11 @@ impl Memory {
     /// Returns the limit on the bodies of all requests and responses.
     pub(crate) fn bodies(self) -> usize {
         self.share(16)
+    }
+
+    /// Returns the number of the largest reads that fit.
+    pub(crate) fn long_reads(self) -> usize {
+        self.share(LONG_READ_BYTES)
     }
 
     pub(crate) fn watch_limits(self) -> WatchLimits {

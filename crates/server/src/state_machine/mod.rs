@@ -10,6 +10,7 @@ pub(crate) mod content;
 mod growth;
 pub(crate) mod memory;
 pub(crate) mod quota;
+pub(crate) mod reservations;
 mod sections;
 
 use std::collections::BTreeMap;
@@ -24,7 +25,7 @@ use quorate_replica::sessions::SavedReply;
 use quorate_replica::{
     Checkpoint, Command, History, ReplyMode, SegmentReader, StateMachine, WriteSnapshot,
 };
-use quorate_store::Store;
+use quorate_store::{Reader, Store};
 use tokio::sync::{Notify, watch};
 
 use self::alarms::{Alarms, QuotaCommand};
@@ -76,6 +77,11 @@ pub(crate) trait Encode {
     /// Returns the estimated memory that the command adds, or 0 if a full member accepts it.
     fn growth(&self) -> usize;
 
+    /// Returns an estimate of the most pairs that the command's range reads can return.
+    fn reply_pairs(&self, _store: &Reader) -> usize {
+        0
+    }
+
     /// Records the keys or the topic for the log of slow requests.
     fn record_keys(&self) {}
 }
@@ -92,6 +98,10 @@ impl Encode for quorate_store::Command {
 
     fn growth(&self) -> usize {
         growth::of_store(self)
+    }
+
+    fn reply_pairs(&self, store: &Reader) -> usize {
+        if let Self::Txn(txn) = self { growth::reply_pairs(txn, store) } else { 0 }
     }
 
     fn encoded_len(&self) -> usize {

@@ -10,9 +10,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use quorate_replica::sessions::{SessionError, Sessions};
 use quorate_replica::{Checkpoint, Command, SegmentReader, StateMachine, WriteSnapshot};
-use tokio::sync::{Notify, Semaphore, SemaphorePermit, watch};
+use tokio::sync::{Notify, watch};
 
 use super::alarms::{Alarms, QuotaCommand};
+use super::reservations::Reservations;
 use super::{Reply, ServerState};
 
 /// The usage of an empty state. It is not 0, because tools divide by it.
@@ -27,8 +28,8 @@ const SESSION_BYTES_MIN: u64 = 16 << 20;
 /// The divisor of the quota that yields the limit on the growth of pending proposals.
 const PENDING_DIVISOR: u64 = 32;
 
-/// The upper bound of that limit, which a semaphore supports on every platform.
-const PENDING_BYTES_MAX: u32 = 256 << 20;
+/// The approximate memory of a pair in a reply. Its key and value are shared with the store.
+const PAIR_BYTES: u64 = 128;
 
 /// The quota of this member, with its latest usage and the cluster's alarms.
 #[derive(Debug)]
@@ -37,9 +38,10 @@ pub(crate) struct Quota {
     used: AtomicU64,
     session_bytes: AtomicU64,
     alarms: watch::Receiver<Alarms>,
-    /// One permit for each byte that pending proposals may add.
-    pending: Semaphore,
-    pending_bytes_max: u32,
+    /// The bytes that pending proposals may add.
+    pub(crate) growth: Reservations,
+    /// The pairs that pending transactions may return. Apply builds many replies at once.
+    pub(crate) reply_pairs: Reservations,
     /// The signal that an alarm or a trim of the sessions is due.
     pub(crate) exceeded: Notify,
 }
@@ -74,12 +76,6 @@ impl Quota {
         is_due.then_some(QuotaCommand::TrimSessions { bytes_max: share - share / 16 })
     }
 
-    /// Waits until a proposal may add `growth` bytes. A very large proposal runs alone.
-    pub(crate) async fn reserve(&self, growth: usize) -> SemaphorePermit<'_> {
-        let permits = u32::try_from(growth).unwrap_or(u32::MAX).min(self.pending_bytes_max);
-        self.pending.acquire_many(permits).await.expect("the semaphore is never closed")
-    }
-
     fn record(&self, data: u64, sessions: u64) {
         // Clients cannot delete sessions, so sessions alone must never sustain an alarm.
         let used = EMPTY_BYTES + data + sessions.min(self.limit / SESSIONS_DIVISOR);
@@ -100,15 +96,13 @@ pub(crate) struct MeasuredState {
 
 impl MeasuredState {
     pub(crate) fn new(state: ServerState, limit: u64) -> (Self, Arc<Quota>) {
-        let pending = u32::try_from(limit / PENDING_DIVISOR).unwrap_or(u32::MAX);
-        let pending_bytes_max = pending.clamp(1, PENDING_BYTES_MAX);
         let quota = Arc::new(Quota {
             limit,
             used: EMPTY_BYTES.into(),
             session_bytes: 0.into(),
             alarms: state.alarms.subscribe(),
-            pending: Semaphore::new(pending_bytes_max as usize),
-            pending_bytes_max,
+            growth: Reservations::new(limit / PENDING_DIVISOR),
+            reply_pairs: Reservations::new(limit / PAIR_BYTES),
             exceeded: Notify::new(),
         });
         (Self { sessions: Sessions::new(state), quota: quota.clone() }, quota)

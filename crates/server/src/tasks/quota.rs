@@ -8,11 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_node::Error as NodeError;
-use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, timeout};
 
 use crate::member::{Member, RequestError};
+use crate::state_machine::Encode;
 use crate::state_machine::alarms::{Alarms, Cause, QuotaCommand};
+use crate::state_machine::reservations::Reservation;
 
 /// The time between two checks of the usage.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -24,34 +25,32 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
 /// The number of election timeouts after which the leader manages a silent member's alarm.
 const SILENCE_MAX: u32 = 3;
 
-/// Admits a command that adds `growth` bytes. The caller holds the permit until it has the reply.
+/// Admits a command. The caller releases the reservations once it has the reply.
 ///
 /// A request in a session may be a retry of an applied write, which only apply can detect. Such a
 /// request is therefore admitted during an alarm, and apply rejects it if it is new.
-pub(crate) async fn admit(
-    member: &Member,
-    growth: usize,
+pub(crate) async fn admit<'a>(
+    member: &'a Member,
+    command: &impl Encode,
     has_session: bool,
-) -> Result<Option<SemaphorePermit<'_>>, RequestError> {
-    if growth == 0 {
-        return Ok(None);
-    }
-    let quota = &member.quota;
-    let permit = quota.reserve(growth).await;
-    if quota.has_alarm() || quota.is_exceeded() {
+) -> Result<[Reservation<'a>; 2], RequestError> {
+    let (quota, growth) = (&member.quota, command.growth());
+    let pairs = quota.reply_pairs.reserve(command.reply_pairs(&member.reader)).await;
+    let reserved = [pairs, quota.growth.reserve(growth).await];
+    if 0 < growth && (quota.has_alarm() || quota.is_exceeded()) {
         // The box keeps the future of every other write small.
         let is_full = Box::pin(confirm_full(member)).await?;
         if is_full && !has_session {
             return Err(RequestError::NoSpace { is_saved: false });
         }
     }
-    Ok(Some(permit))
+    Ok(reserved)
 }
 
 /// Returns whether an alarm is active, after raising one if this member exceeds its quota.
 async fn confirm_full(member: &Member) -> Result<bool, RequestError> {
     member.linearize().await?;
-    if member.quota.is_exceeded() && !member.quota.has_alarm() {
+    while member.quota.is_exceeded() && !member.quota.has_alarm() {
         propose(member, raise(member)).await?;
     }
     Ok(member.quota.has_alarm())
@@ -63,19 +62,25 @@ pub(crate) async fn propose(member: &Member, command: QuotaCommand) -> Result<()
     applied.map_err(|_| RequestError::TimedOut)?.map(drop).map_err(RequestError::Node)
 }
 
-/// Manages the alarms and the size of the sessions until the member stops.
+/// Enforces the quota until the task is aborted.
 pub(crate) async fn run(member: Arc<Member>) {
+    let (quota, flush) = (&member.quota, || member.node.flush());
+    tokio::join!(manage(&member), quota.growth.reclaim(flush), quota.reply_pairs.reclaim(flush));
+}
+
+/// Manages the alarms and the size of the sessions until the member stops.
+async fn manage(member: &Member) {
     member.caught_up.wait().await;
     let (mut logged, mut repeat_at) = (Alarms::default(), Instant::now());
     let mut compacted = member.reader.compacted();
     loop {
-        match check(&member, &mut repeat_at).await {
+        match check(member, &mut repeat_at).await {
             Ok(()) => {}
             Err(RequestError::Node(NodeError::Stopped)) => return,
             Err(error) => tracing::debug!(?error, "the quota check failed and will be retried"),
         }
         let alarms = member.quota.alarms();
-        log_changes(&member, &logged, &alarms);
+        log_changes(member, &logged, &alarms);
         logged = alarms;
         // The usage omits tombstones, and only checkpoints release the compacted ones.
         let store = member.reader.status();
@@ -115,13 +120,15 @@ async fn check(member: &Member, repeat_at: &mut Instant) -> Result<(), RequestEr
 }
 
 /// Clears the alarms of removed members, and those of silent members whose quota the state fits.
+/// A member with a full disk counts as silent, because it cannot propose.
 async fn clear_for_absent(leader: &Member) -> Result<(), RequestError> {
     for (member, cause) in leader.quota.alarms().iter().filter(|(id, _)| *id != leader.id) {
         let Cause::Quota(quota) = cause else { continue };
         let is_obsolete = if can_clear(leader.quota.used(), quota) {
             let peers = leader.node.detail(0).await.map_err(RequestError::Node)?.peers;
             let silence_max = SILENCE_MAX * leader.election_timeout;
-            !peers.iter().any(|peer| peer.id.value() == member && peer.silence < silence_max)
+            leader.node.members_without_space().iter().any(|id| id.value() == member)
+                || !peers.iter().any(|peer| peer.id.value() == member && peer.silence < silence_max)
         } else {
             let members = leader.node.members().await.map_err(RequestError::Node)?;
             !members.iter().any(|known| known.id.value() == member)

@@ -8,8 +8,9 @@ use bytes::Bytes;
 use quorate_client::RangeOptions;
 use quorate_client::message::KeyValue;
 
+use super::cursor::Cursor;
 use super::side::{Side, has_text, is_transient};
-use super::write::{Change, key_after};
+use super::write::Change;
 use super::{OWNER_KEY, Revisions, Stop};
 
 /// The intended size of a page. The API limits only the number of keys, so that number adapts.
@@ -94,23 +95,24 @@ pub(super) struct Pages<'a> {
     revision: i64,
     scope: Scope<'a>,
     page: VecDeque<KeyValue>,
-    /// The start of the next page, if there is one.
-    next: Option<Bytes>,
+    /// The range of the next page, if there is one.
+    next: Option<Cursor>,
     limit: i64,
 }
 
 impl<'a> Pages<'a> {
     pub(super) fn new(side: &'a Side, revision: i64, scope: Scope<'a>) -> Self {
-        let next = Some(scope.prefix.to_owned().into());
+        let next = Some(Cursor::new(scope.prefix.as_bytes()));
         Self { side, revision, scope, page: VecDeque::new(), next, limit: PAGE_KEYS_FIRST }
     }
 
     pub(super) async fn peek(&mut self) -> Result<Option<&KeyValue>, Stop> {
         while self.page.is_empty()
-            && let Some(start) = self.next.clone()
+            && let Some(cursor) = &self.next
         {
-            let options = RangeOptions::new().from_key().revision(self.revision).limit(self.limit);
-            match self.side.client.get(start, options).await {
+            let options =
+                RangeOptions::new().until(cursor.end()).revision(self.revision).limit(self.limit);
+            match self.side.client.get(cursor.start.clone(), options).await {
                 Ok(response) => self.on_page(response.kvs, response.more),
                 Err(error) if self.limit > 1 && has_text(&error, "read in pages") => self.limit = 1,
                 Err(error) if is_transient(&error) => {
@@ -126,11 +128,13 @@ impl<'a> Pages<'a> {
 
     fn on_page(&mut self, pairs: Vec<KeyValue>, has_more: bool) {
         let bytes: usize = pairs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
-        let limit = if bytes < PAGE_BYTES { self.limit * 2 } else { self.limit / 2 };
-        self.limit = limit.clamp(1, PAGE_KEYS_MAX);
-        let prefix = self.scope.prefix.as_bytes();
-        let last = pairs.last().filter(|kv| has_more && kv.key.starts_with(prefix));
-        self.next = last.map(|kv| key_after(&kv.key));
+        if PAGE_BYTES <= bytes {
+            self.limit = (self.limit / 2).max(1);
+        } else if has_more {
+            self.limit = (self.limit * 2).min(PAGE_KEYS_MAX);
+        }
+        let last = pairs.last().filter(|_| has_more).map(|kv| &kv.key[..]);
+        self.next = self.next.take().and_then(|cursor| cursor.advance(last));
         self.page = pairs.into_iter().filter(|kv| self.scope.contains(&kv.key)).collect();
     }
 }

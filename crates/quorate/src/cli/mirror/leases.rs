@@ -6,12 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::try_join_all;
-use quorate_client::{Client, Error, Loss};
-use tokio::task::JoinSet;
-use tokio::time::sleep;
 
 use super::Stop;
-use super::side::{RETRY_INTERVAL, Side, has_text};
+use super::renewals::Renewals;
+use super::side::{Side, has_text};
 
 /// The time to live for a lease that has ended in the source, but whose keys are still replayed.
 const ENDED_TTL_SECONDS: i64 = 60;
@@ -20,31 +18,28 @@ const CONCURRENT_REQUESTS_MAX: usize = 64;
 pub(super) struct Leases<'a> {
     source: &'a Side,
     target: &'a Side,
-    /// The task that renews each lease. Dropping it ends the renewals.
-    renewals: BTreeMap<i64, JoinSet<()>>,
+    renewals: Renewals,
     /// The leases that the source no longer has, each with a source revision after its end.
     ended: BTreeMap<i64, i64>,
 }
 
 impl<'a> Leases<'a> {
     pub(super) fn new(source: &'a Side, target: &'a Side) -> Self {
-        Self { source, target, renewals: BTreeMap::new(), ended: BTreeMap::new() }
+        let renewals = Renewals::start(target.client.clone());
+        Self { source, target, renewals, ended: BTreeMap::new() }
     }
 
     /// Renews exactly the leases that the target has, and returns them.
-    pub(super) async fn refresh(&mut self) -> Result<BTreeSet<i64>, Stop> {
+    pub(super) async fn refresh(&self) -> Result<BTreeSet<i64>, Stop> {
         let ids = self.target.leases().await?;
-        self.renewals.retain(|id, _| ids.contains(id));
-        for &id in &ids {
-            self.renewals.entry(id).or_insert_with(|| renew(self.target.client.clone(), id));
-        }
+        self.renewals.replace(&ids);
         Ok(ids)
     }
 
     /// Grants those of the source's leases that the target lacks.
-    pub(super) async fn grant(&mut self, ids: &BTreeSet<i64>) -> Result<(), Stop> {
+    pub(super) async fn grant(&self, ids: &BTreeSet<i64>) -> Result<(), Stop> {
         let mut missing: Vec<_> =
-            ids.iter().copied().filter(|id| !self.renewals.contains_key(id)).collect();
+            ids.iter().copied().filter(|&id| !self.renewals.contains(id)).collect();
         while !missing.is_empty() {
             let ids = missing.split_off(missing.len().saturating_sub(CONCURRENT_REQUESTS_MAX));
             let ttls = try_join_all(ids.iter().map(|&id| self.source_ttl(id))).await?;
@@ -59,8 +54,7 @@ impl<'a> Leases<'a> {
                     grants.push(self.grant_one(id, ttl.unwrap_or(ENDED_TTL_SECONDS)));
                 }
             }
-            let renewals = try_join_all(grants).await?;
-            self.renewals.extend(renewals);
+            try_join_all(grants).await?;
         }
         Ok(())
     }
@@ -71,7 +65,7 @@ impl<'a> Leases<'a> {
         let present = self.refresh().await?;
         let wanted = self.source.leases().await?;
         let revision = self.source.header().await?.revision;
-        self.grant(&wanted).await?;
+        self.grant(&(&wanted - &present)).await?;
         let mut is_equal = wanted.is_subset(&present);
         let earlier = std::mem::take(&mut self.ended);
         let mut due = Vec::new();
@@ -93,10 +87,13 @@ impl<'a> Leases<'a> {
         Ok(Some(lease.await?.granted_ttl).filter(|&ttl| ttl > 0))
     }
 
-    async fn grant_one(&self, id: i64, ttl: i64) -> Result<(i64, JoinSet<()>), Stop> {
+    async fn grant_one(&self, id: i64, ttl: i64) -> Result<(), Stop> {
         match self.target.retry(async |client| client.lease_grant_with_id(id, ttl).await).await {
             Err(error) if !has_text(&error, "lease already exists") => Err(self.target.stop(error)),
-            Ok(_) | Err(_) => Ok((id, renew(self.target.client.clone(), id))),
+            Ok(_) | Err(_) => {
+                self.renewals.insert(id);
+                Ok(())
+            }
         }
     }
 
@@ -105,19 +102,4 @@ impl<'a> Leases<'a> {
         let lease = self.target.call(async |client| client.lease_time_to_live(id, true).await);
         if lease.await?.keys.is_empty() { self.target.revoke(id).await } else { Ok(()) }
     }
-}
-
-fn renew(client: Client, id: i64) -> JoinSet<()> {
-    let mut task = JoinSet::new();
-    task.spawn(async move {
-        // A lease outlives missed renewals if the target had no leader, so the renewals resume.
-        loop {
-            match client.keep_alive(id).await {
-                Ok(lease) => drop(lease.lost().await),
-                Err(Error::Lost(Loss::LeaseEnded)) => return,
-                Err(_) => sleep(RETRY_INTERVAL).await,
-            }
-        }
-    });
-    task
 }

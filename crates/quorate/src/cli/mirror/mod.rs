@@ -4,7 +4,9 @@
 //! and stops at the first revision that it did not intend.
 
 mod compare;
+mod cursor;
 mod leases;
+mod renewals;
 mod report;
 mod run;
 mod side;
@@ -112,8 +114,9 @@ enum Stop {
 impl Stop {
     fn different(problem: &str) -> Self {
         let text = format!(
-            "{problem}; restore the target from a new snapshot with --bump-revision 0, or use \
-             --overwrite to replace its data by a plain copy"
+            "{problem}. If the clients have switched to the target, do not start this mirror \
+             again. Otherwise, restore the target from a new snapshot with --bump-revision 0, or \
+             use --overwrite to replace its data by a plain copy"
         );
         Self::Failed(Failure::new(text).with_code(EXIT_DIFFERENT))
     }

@@ -59,7 +59,10 @@ impl Report for Progress {
                 "safe to switch if all writers are stopped: the source is quiet at revision \
                  {source}; {revisions}"
             ),
-            State::NoLongerSafe => "do not switch: the source has changed again".into(),
+            State::NoLongerSafe => {
+                "do not switch: the source has changed again, or a check has not succeeded in time"
+                    .into()
+            }
         };
         line(out, text.as_bytes(), Style::Plain);
     }

@@ -1,10 +1,11 @@
 //! The steps of a mirror: inspect the target, copy, follow the source, and verify.
 
 use std::mem::{discriminant, take};
+use std::pin::pin;
 use std::time::Duration;
 
 use quorate_client::{RangeOptions, Watch};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::compare::{Comparison, Pages, Scope};
 use super::leases::Leases;
@@ -16,6 +17,8 @@ use super::{Failure, Mirror, OWNER_KEY, Revisions, Session, Stop};
 
 /// The time between two checks of the lag, the leases and the target's revision.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// The minimum time for a check, after which `safe to switch` is withdrawn.
+const CHECK_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// The minimum time between two lines for the same state.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// The time to wait for further revisions before a batch is sent.
@@ -152,15 +155,11 @@ impl<'a> Job<'a> {
         let (mut is_safe, mut stalled_checks) = (false, 0_u64);
         loop {
             let (applied_before, written_before) = (self.applied, self.writer.revision);
-            self.replay(&mut watch, Instant::now() + CHECK_INTERVAL).await?;
+            let (latest, has_equal_leases) =
+                self.check_or_withdraw(&mut watch, &mut is_safe).await?;
             let is_in_sync = self.applied >= head;
-            let has_equal_leases = self.writer.leases.reconcile(self.applied).await?;
-            self.writer.check().await?;
-            head = self.source.header().await?.revision;
+            head = latest;
             let lag = head - self.applied;
-            if lag < 0 {
-                return Err(Stop::different("the source has returned to an earlier revision"));
-            }
             let is_stalled = lag > 0 && self.applied == applied_before;
             stalled_checks = if is_stalled { stalled_checks + 1 } else { 0 };
             if stalled_checks >= STALLED_CHECKS_MAX && stalled_checks.is_power_of_two() {
@@ -192,6 +191,38 @@ impl<'a> Job<'a> {
                 head = self.source.header().await?.revision;
             }
         }
+    }
+
+    /// Runs [`Self::check`]. If that fails or is slow, `safe to switch` must not remain the last
+    /// line, because the source may have writes that the target lacks.
+    async fn check_or_withdraw(
+        &mut self,
+        watch: &mut Watch,
+        is_safe: &mut bool,
+    ) -> Result<(i64, bool), Stop> {
+        let (session, withdrawal) = (self.session, self.progress(State::NoLongerSafe));
+        let limit = self.arguments.quiet_period.max(CHECK_TIMEOUT_MIN);
+        let mut check = pin!(self.check(watch));
+        let early = timeout(limit, &mut check).await;
+        if !matches!(early, Ok(Ok(_))) && take(is_safe) {
+            session.print(&withdrawal)?;
+        }
+        match early {
+            Ok(result) => result,
+            Err(_) => check.await,
+        }
+    }
+
+    /// Follows the source for one interval. Returns its revision, and whether the leases are equal.
+    async fn check(&mut self, watch: &mut Watch) -> Result<(i64, bool), Stop> {
+        self.replay(watch, Instant::now() + CHECK_INTERVAL).await?;
+        let has_equal_leases = self.writer.leases.reconcile(self.applied).await?;
+        self.writer.check().await?;
+        let head = self.source.header().await?.revision;
+        if head < self.applied {
+            return Err(Stop::different("the source has returned to an earlier revision"));
+        }
+        Ok((head, has_equal_leases))
     }
 
     /// Applies the source's revisions until the deadline.
@@ -261,11 +292,15 @@ impl<'a> Job<'a> {
         )
     }
 
-    /// Prints a line, unless it repeats the last line or updates it too soon.
-    fn print(&mut self, state: State) -> Result<(), Stop> {
+    fn progress(&self, state: State) -> Progress {
         let position =
             Position { source_revision: self.applied, target_revision: self.writer.revision };
-        let progress = Progress { state, position, revisions: self.scope().revisions };
+        Progress { state, position, revisions: self.scope().revisions }
+    }
+
+    /// Prints a line, unless it repeats the last line or updates it too soon.
+    fn print(&mut self, state: State) -> Result<(), Stop> {
+        let progress = self.progress(state);
         let is_repeated = self.printed.is_some_and(|(last, at)| {
             discriminant(&last.state) == discriminant(&state)
                 && (last == progress || at.elapsed() < REPORT_INTERVAL)

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Failure, OWNER_KEY, Stop};
 
-pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const WARNING_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The source or the target.

@@ -200,8 +200,7 @@ impl<'a> Writer<'a> {
         match found.first() {
             Some(change) if found != write => Err(Stop::different(&format!(
                 "another client or an expired lease changed the key \"{}\" in the target at \
-                 revision {next}. If the clients have switched, do not start the mirror again. \
-                 Otherwise, stop the target's writers",
+                 revision {next}",
                 change.key().escape_ascii()
             ))),
             Some(_) | None => Ok(()),

@@ -1,7 +1,7 @@
 //! The table of the flags and feature gates of etcd 3.5 to 3.7, and the rule for each.
 //!
 //! A flag is ignored only if clients get the same guarantees without it. A flag that enables TLS or
-//! configures authentication is never ignored.
+//! authentication is never ignored.
 
 use Rule::{Honoured, Ignored, Refused};
 
@@ -123,8 +123,6 @@ const TABLE: &[(Rule, &[Flag])] = &[
             text("peer-cert-allowed-hostname"),
             text("peer-trusted-ca-file"),
             switch("peer-auto-tls"),
-            switch("peer-skip-client-san-verification"),
-            text("self-signed-cert-validity").unless("1"),
         ],
     ),
     (
@@ -132,13 +130,8 @@ const TABLE: &[(Rule, &[Flag])] = &[
             "authentication is not supported yet; keep etcd, or remove the setting if all clients \
              are trusted",
         ),
-        &[
-            text("auth-token").unless("simple"),
-            text("auth-token-ttl").unless("300"),
-            text("bcrypt-cost").unless("10"),
-            // Bitnami's image enables authentication if ETCD_ROOT_PASSWORD is set.
-            text("root-password"),
-        ],
+        // Bitnami's image enables authentication if one of these variables is set.
+        &[text("root-password"), text("root-password-file")],
     ),
     (
         Refused(
@@ -158,13 +151,6 @@ const TABLE: &[(Rule, &[Flag])] = &[
             switch("discovery-insecure-transport").unless("true"),
             switch("discovery-insecure-skip-tls-verify"),
         ],
-    ),
-    (
-        Refused(
-            "the log is always in the data directory; remove the setting, and put --data-dir on \
-             the fast disk",
-        ),
-        &[text("wal-dir")],
     ),
     (
         Refused("quorate has no proxy mode; connect the clients to the members"),
@@ -196,8 +182,20 @@ const TABLE: &[(Rule, &[Flag])] = &[
             text("cipher-suites"),
             text("tls-min-version").unless("TLS1.2"),
             text("tls-max-version"),
+            switch("peer-skip-client-san-verification"),
+            text("self-signed-cert-validity").unless("1"),
         ],
     ),
+    (
+        // These do not enable authentication. `auth enable` fails, and so does an import of users.
+        Ignored("authentication is not supported yet, so every client has full access"),
+        &[
+            text("auth-token").unless("simple"),
+            text("auth-token-ttl").unless("300"),
+            text("bcrypt-cost").unless("10"),
+        ],
+    ),
+    (Ignored("the log is always in --data-dir, which needs a fast disk"), &[text("wal-dir")]),
     (
         Ignored("quorate does not use discovery"),
         &[

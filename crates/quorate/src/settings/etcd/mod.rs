@@ -11,11 +11,12 @@ mod yaml;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail, ensure};
 use clap::error::ErrorKind;
 
+use super::limits::REQUEST_BYTES;
 use command_line::CommandLine;
 use flags::{Kind, Rule};
 
@@ -36,6 +37,8 @@ pub(crate) enum Invocation {
 pub(crate) struct Compatibility {
     /// True if the member was started without `serve`, or with etcd's file.
     pub(crate) has_etcd_defaults: bool,
+    /// The value of `--wal-dir`, which is used only to detect etcd's data.
+    pub(crate) wal_dir: Option<PathBuf>,
     /// The warnings to log once logging has started.
     pub(crate) warnings: Vec<String>,
 }
@@ -92,6 +95,7 @@ pub(crate) fn translate(
     compatibility.has_etcd_defaults = line.subcommand.is_none();
     let sources = Sources { environment, serve };
     for setting in effective(sources.collect(line.settings, &mut compatibility)?)? {
+        sources.check_conflict(&setting)?;
         arguments.extend(apply(setting, &mut compatibility)?);
     }
     Ok(Invocation::Command(arguments, compatibility))
@@ -115,7 +119,7 @@ impl Sources<'_> {
         flags: Vec<Setting>,
         compatibility: &mut Compatibility,
     ) -> Result<Vec<Setting>> {
-        let Compatibility { has_etcd_defaults, warnings } = compatibility;
+        let Compatibility { has_etcd_defaults, warnings, .. } = compatibility;
         let mut settings = self.variables(warnings);
         let has_own_file =
             self.has_own_variable("config") || flags.iter().any(|flag| flag.name == "config");
@@ -127,7 +131,10 @@ impl Sources<'_> {
         let files = settings.extract_if(.., |setting| setting.name == "config-file");
         if let Some(file) = files.filter(|file| !file.value.is_empty()).last() {
             ensure!(!has_own_file, "--config and --config-file are both set; remove one of them");
-            let replaced = settings.extract_if(.., |setting| flags::find(&setting.name).is_some());
+            // Bitnami's image applies the password even if etcd reads a file.
+            let replaced = settings.extract_if(.., |Setting { name, .. }| {
+                flags::find(name).is_some() && !name.starts_with("root-password")
+            });
             let reason = "as in etcd, --config-file replaces flags and variables";
             warnings.extend(ignored(replaced.map(|setting| setting.origin), reason));
             settings.extend(yaml::read(Path::new(&file.value), warnings)?);
@@ -139,7 +146,7 @@ impl Sources<'_> {
         Ok(settings)
     }
 
-    /// Returns the `ETCD_…` variables that no `QUORATE_…` variable overrides.
+    /// Returns the `ETCD_…` variables.
     fn variables(&self, warnings: &mut Vec<String>) -> Vec<Setting> {
         let (mut settings, mut unknown) = (Vec::new(), Vec::new());
         for (variable, value) in &self.environment {
@@ -151,8 +158,21 @@ impl Sources<'_> {
             }
         }
         warnings.extend(ignored(unknown, "etcd has no such setting"));
-        settings.retain(|setting| !self.has_own_variable(&setting.name));
         settings
+    }
+
+    /// Rejects an `ETCD_…` variable that contradicts a `QUORATE_…` variable. Either may be a
+    /// default from an image or a unit file, so neither can take precedence.
+    fn check_conflict(&self, Setting { name, value, origin }: &Setting) -> Result<()> {
+        let own = own_flag(self.serve, name).and_then(clap::Arg::get_env);
+        if let Some(own) = own.filter(|_| origin.starts_with("ETCD_")) {
+            ensure!(
+                self.environment.get(own).is_none_or(|other| other == value),
+                "{origin} and {} differ; set one of them to the empty string, or use --{name}",
+                own.display()
+            );
+        }
+        Ok(())
     }
 
     fn has_own_variable(&self, flag: &str) -> bool {
@@ -199,6 +219,9 @@ fn apply(setting: Setting, compatibility: &mut Compatibility) -> Result<Option<O
         if flag.kind == Kind::Switch {
             value = value.to_str().and_then(boolean).map_or(value, OsString::from);
         }
+        if name == "wal-dir" {
+            compatibility.wal_dir = Some(value.clone().into());
+        }
         match rule {
             Rule::Honoured => {}
             Rule::Ignored(_) | Rule::Refused(_) if value == flag.neutral => return Ok(None),
@@ -212,6 +235,16 @@ fn apply(setting: Setting, compatibility: &mut Compatibility) -> Result<Option<O
     // The libraries would log every HTTP/2 frame, and etcd's sample file selects this level.
     if compatibility.has_etcd_defaults && name == "log-level" && value == "debug" {
         value = "info,quorate=debug".into();
+    }
+    // Many deployments of etcd set a generous limit that their requests never reach.
+    let bytes_max = *REQUEST_BYTES.end();
+    if compatibility.has_etcd_defaults
+        && name == "max-request-bytes"
+        && value.to_string_lossy().parse().is_ok_and(|bytes: usize| bytes_max < bytes)
+    {
+        let warning = format!("{origin} is lowered to {bytes_max}: larger requests are rejected");
+        compatibility.warnings.push(warning);
+        value = bytes_max.to_string().into();
     }
     let mut argument = OsString::from(format!("--{name}="));
     argument.push(value);

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::process::Command;
+use std::time::{Duration, SystemTime};
 
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
@@ -107,6 +108,9 @@ async fn each_listener_serves_only_its_part() {
         let has_grpc = KvClient::new(channel(&url).await.unwrap()).range(request).await.is_ok();
         let status = |path| site.http_status("host", port, path);
         assert_eq!((has_grpc, status("/kv/key"), status("/health")), expected, "{port}");
+        for path in ["/status", "/cluster"] {
+            assert_eq!(status(path) == 200, [2379, 80].contains(&port), "{port} {path}");
+        }
     }
 }
 
@@ -151,4 +155,34 @@ fn the_log_is_appended_to_every_output() {
     let log = fs::read_to_string(site.home("host").join("etcd.log")).unwrap();
     assert_eq!(log.matches(READY).count(), 2, "{log}");
     assert!(refusal(&site, "etcd --log-outputs missing/log").contains("cannot open missing/log"));
+}
+
+#[test]
+fn a_newer_log_of_etcd_prevents_a_start_with_stale_data() {
+    let site = Site::quorate();
+    site.start("host", "etcd", &DEFAULT_URLS).stderr.wait_for(READY);
+    let wal_dir = site.home("host").join("default.etcd/member/wal");
+    fs::create_dir_all(&wal_dir).unwrap();
+    let wal = fs::File::create(wal_dir.join("0.wal")).unwrap();
+    wal.set_modified(SystemTime::now() + Duration::from_mins(1)).unwrap();
+    assert!(refusal(&site, "etcd").contains("is newer than quorate's data"));
+    let line = "etcd --data-dir empty --wal-dir default.etcd/member/wal";
+    assert!(run(&site, line).stderr.contains("holds etcd's log"));
+    wal.set_modified(SystemTime::UNIX_EPOCH).unwrap();
+    site.start("host", "etcd", &DEFAULT_URLS).stderr.wait_for(READY);
+}
+
+#[test]
+fn common_tuning_causes_only_warnings() {
+    let site = Site::quorate();
+    let line = "etcd --max-request-bytes 33554432 --wal-dir wal --auth-token jwt";
+    let member = site.start("host", line, &DEFAULT_URLS);
+    for text in ["lowered to 15728640", "--wal-dir is ignored", "--auth-token is ignored", READY] {
+        member.stderr.wait_for(text);
+    }
+}
+
+#[test]
+fn a_misspelled_level_does_not_disable_the_log() {
+    assert!(refusal(&Site::quorate(), "etcd --log-level inf").contains("invalid --log-level"));
 }

@@ -48,7 +48,7 @@ async fn invalid_and_hostile_requests_are_rejected() {
         ("kv/txn", &nested(10_000), 400, 3, "recursion limit"),
         ("kv/txn", &format!(r#"{{"x":{}"#, "[".repeat(500_000)), 400, 3, "EOF"),
         ("kv/txn", &format!(r#""{}""#, "é".repeat(100_000)), 400, 3, "invalid type"),
-        ("kv/txn", &json!({"success": vec![json!({}); 140_000]}).to_string(), 400, 3, "too large"),
+        ("kv/txn", &json!({"success": vec![json!({}); 20_000]}).to_string(), 400, 3, "too many"),
         ("kv/put", &large_put(5_000_000), 429, 8, "vs. 4194304"),
         ("watch", &format!("{{{}", " ".repeat(4 << 20)), 429, 8, "vs. 4194304"),
         ("watch", "x", 400, 3, "expected a JSON object"),

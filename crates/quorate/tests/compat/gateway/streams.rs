@@ -43,16 +43,16 @@ async fn each_response_is_one_line_in_one_chunk() {
     assert!(1_000_000 < characters, "the snapshot contains the history");
 }
 
-/// The lease lasts longer than the limits on a pause in a body, and on the wait for a request.
+/// The lease lasts longer than the 5 seconds for which the body of a unary call may pause.
 #[tokio::test]
-async fn idle_streams_outlast_the_receive_timeouts() {
+async fn idle_streams_outlast_the_receive_timeout() {
     let server = &Servers::quorate(1).await;
-    post(server, "lease/grant", r#"{"ID":1,"TTL":11}"#);
+    post(server, "lease/grant", r#"{"ID":1,"TTL":6}"#);
     post(server, "kv/put", r#"{"key":"YQ==","lease":1}"#);
     let mut watch = Call::post(server, "watch", &[], WATCH);
     assert_eq!(watch.result()["created"], true);
     let mut renewals = Call::open(server, "lease/keepalive");
-    assert_eq!(renewals.send(r#"{"ID":1}"#).result()["TTL"], "11");
+    assert_eq!(renewals.send(r#"{"ID":1}"#).result()["TTL"], "6");
     assert_eq!(watch.result()["events"][0]["type"], "DELETE");
     assert_eq!(renewals.send(r#"{"ID":1}"#).result().get("TTL"), None);
     assert_eq!(renewals.send("").chunk(), "");

@@ -188,16 +188,10 @@ async fn a_copy_of_a_prefix_survives_a_compaction_and_low_limits() {
     put(&to, "own", "").await;
     let mut process = mirror(&source, &target, &["--prefix", "in/"]);
     printed(&process.stdout, SAFE, 1).await;
-    // The restart ends the watch, so the frozen mirror receives no further events.
-    process.signal(Signal::STOP);
-    source.members[0].kill();
-    source.start_all();
-    from.delete("in/1", DeleteOptions::new().prefix()).await.unwrap();
-    let revision = put(&from, "in/2", "").await;
-    from.compact(revision, CompactOptions::new()).await.unwrap();
-    process.signal(Signal::CONT);
+    let revision = compact_unseen(&mut process, &mut source, "in/1").await;
     printed(&process.stdout, "was compacted", 1).await;
     printed(&process.stdout, &format!("quiet at revision {revision};"), 1).await;
+    let from = client(&source);
     put(&from, "outside", "").await;
     mirrored(&process, &from, &to, "in/3").await;
     assert_eq!(
@@ -207,6 +201,73 @@ async fn a_copy_of_a_prefix_survives_a_compaction_and_low_limits() {
     put(&to, "in/4", "").await;
     fails(process, 3, "changed the key \"in/4\"");
     fails(mirror(&source, &target, &["--prefix", "in/"]), 3, "not empty");
+}
+
+#[tokio::test]
+async fn a_compaction_ends_identical_revisions() {
+    for flags in [&[][..], &["--overwrite"]] {
+        let (mut source, target, _, to) = twins().await;
+        let mut process = mirror(&source, &target, flags);
+        printed(&process.stdout, SAFE, 1).await;
+        let revision = compact_unseen(&mut process, &mut source, "first").await;
+        printed(&process.stdout, "do not switch", 1).await;
+        if flags.is_empty() {
+            fails(process, 3, "a compaction has discarded");
+            assert_eq!(Vec::from_iter(pairs(&to).await.keys()), ["first"]);
+        } else {
+            let line = format!("quiet at revision {revision}; revisions differ");
+            printed(&process.stdout, &line, 1).await;
+            assert_eq!(Vec::from_iter(pairs(&to).await.keys()), ["__quorate_mirror", "in/2"]);
+        }
+    }
+}
+
+#[tokio::test]
+async fn it_is_not_safe_to_switch_while_the_target_misses_writes() {
+    let (source, mut target, from, _) = twins().await;
+    let process = mirror(&source, &target, &[]);
+    printed(&process.stdout, SAFE, 1).await;
+    target.members[0].kill();
+    let revision = put(&from, "missed", "").await;
+    printed(&process.stdout, "do not switch", 1).await;
+    target.start_all();
+    printed(&process.stdout, &format!("quiet at revision {revision};"), 1).await;
+}
+
+#[tokio::test]
+async fn a_mirror_waits_for_its_target_and_can_be_reversed() {
+    let (mut old, mut new) = (etcd(1), Cluster::new(1));
+    old.start_all();
+    let (from, to) = (client(&old), client(&new));
+    let lease = from.lease_grant(600).await.unwrap().id;
+    fill(&from, "old", lease).await;
+    restore(&old, &new, &|| quorate(&[]));
+    let mut process = mirror(&old, &new, &["--exit-when-safe"]);
+    printed(&process.stderr, "target is unavailable", 1).await;
+    put(&from, "late", "").await;
+    new.start_all();
+    assert!(process.wait(WAIT_MAX).success(), "{}", process.stderr.text());
+
+    fill(&to, "new", to.lease_grant(700).await.unwrap().id).await;
+    to.lease_revoke(lease).await.unwrap();
+    fails(mirror(&old, &new, &[]), 3, "do not start this mirror again");
+    assert_eq!(finish(&new, &old, &[])["revisions"], "identical");
+    assert_equal_data(&from, &to).await;
+    assert_eq!(hash(&old).await, hash(&new).await);
+}
+
+/// Replaces a prefix by the key `in/2`, and compacts before the mirror can read these changes.
+async fn compact_unseen(mirror: &mut Process, source: &mut Cluster, prefix: &'static str) -> i64 {
+    // The restart ends the watch, so the frozen mirror receives no further events.
+    mirror.signal(Signal::STOP);
+    source.members[0].kill();
+    source.start_all();
+    let from = client(source);
+    from.delete(prefix, DeleteOptions::new().prefix()).await.unwrap();
+    let revision = put(&from, "in/2", "").await;
+    from.compact(revision, CompactOptions::new()).await.unwrap();
+    mirror.signal(Signal::CONT);
+    revision
 }
 
 /// Configures a cluster that runs etcd, if it is installed.

@@ -25,10 +25,6 @@ const UNCHARGED_BYTES_MAX: usize = 1024;
 /// The maximum length of a parser's error, which may quote its input.
 const REASON_CHARS_MAX: usize = 300;
 
-/// The share of the size limit that each object uses, which is about the size of the shortest valid
-/// operation. Without it, a list of `{}` would be decoded to a hundred times the limit.
-const BYTES_PER_OBJECT: usize = 32;
-
 /// The text of one request.
 pub(super) struct Json {
     text: Vec<u8>,
@@ -39,12 +35,9 @@ impl Json {
     /// Converts the request to a gRPC message with its prefix.
     async fn convert(self, gateway: &Gateway, input: MessageDescriptor) -> Result<Bytes, Status> {
         let Self { text, charge } = self;
-        let (bytes, objects_max) = (text.len(), gateway.json_bytes_max / BYTES_PER_OBJECT);
+        let bytes = text.len();
         let conversion = move || {
             let _charge = charge;
-            if objects_max < text.iter().filter(|byte| **byte == b'{').count() {
-                return Err(error::too_large());
-            }
             let message = from_json::message(&input, &text);
             let message = message.map_err(|error| invalid(&error.to_string()))?;
             let length = u32::try_from(message.len()).map_err(|_| error::too_large())?;

@@ -28,7 +28,7 @@ pub(super) struct Responses {
     body: Body,
     /// The remainder of the last frame.
     unread: Bytes,
-    /// The charge for the last JSON text. The next one is requested once the client has read it.
+    /// The charge for a stream's last line. The next is requested once the client has read it.
     charge: Option<Arc<Charge>>,
 }
 
@@ -46,10 +46,12 @@ impl Responses {
 
     pub(super) async fn into_single(self: Box<Self>) -> Result<Response, Status> {
         let (json, mut rest) = self.next().await?.ok_or_else(mismatch)?;
-        // The call has succeeded only once its trailers confirm it.
-        let (false, Some(charge)) = (rest.fill().await?, rest.charge) else {
+        // The call has succeeded only once its trailers confirm it. Reading them also releases the
+        // gRPC message, which may not fit into the budget together with its JSON.
+        if rest.fill().await? {
             return Err(mismatch());
-        };
+        }
+        let charge = rest.reserve(json.len())?;
         let body = HttpBody::new(Metered::http_response(Full::new(json), charge));
         Ok(response(StatusCode::OK, &rest.headers, body))
     }
@@ -89,7 +91,9 @@ impl Responses {
             Ok(move || {
                 let json = self.to_json(&message)?;
                 drop((message, charge));
-                self.charge = Some(self.reserve(json.len())?);
+                if self.method.is_server_streaming() {
+                    self.charge = Some(self.reserve(json.len())?);
+                }
                 Ok(Some((json, self)))
             })
         };

@@ -1,0 +1,93 @@
+//! The key ranges with which a prefix is read page by page.
+//!
+//! etcd counts all keys of a range, even with a limit. If each range reached the last key, a pass
+//! would need quadratic time. A range therefore ends with the common prefix of the previous page.
+//!
+//! **Invariant:** each range starts where the previous response has ended, so no key is skipped.
+
+use bytes::Bytes;
+use quorate_client::prefix_end;
+
+use super::write::key_after;
+
+/// The range of the next page.
+pub(super) struct Cursor {
+    pub(super) start: Bytes,
+    /// The prefix with whose keys the range ends.
+    prefix: Vec<u8>,
+    /// The length of the prefix that the whole pass reads.
+    prefix_bytes_min: usize,
+    /// The number of bytes that `prefix` loses once it has no more keys.
+    step: usize,
+}
+
+impl Cursor {
+    pub(super) fn new(prefix: &[u8]) -> Self {
+        let start = if prefix.is_empty() { key_after(b"") } else { prefix.to_vec().into() };
+        Self { start, prefix: prefix.to_vec(), prefix_bytes_min: prefix.len(), step: 1 }
+    }
+
+    pub(super) fn end(&self) -> Bytes {
+        prefix_end(&self.prefix)
+    }
+
+    /// Returns the next range. If this range has more keys, `last` is the last key of its page.
+    pub(super) fn advance(mut self, last: Option<&[u8]>) -> Option<Self> {
+        if let Some(last) = last {
+            let common = last.iter().zip(&self.start).take_while(|(a, b)| a == b).count();
+            let prefix = last[..common].to_vec();
+            return Some(Self { start: key_after(last), prefix, step: 1, ..self });
+        }
+        let start = self.end();
+        let is_complete = start == prefix_end(self.prefix.get(..self.prefix_bytes_min)?);
+        self.prefix
+            .truncate(self.prefix.len().saturating_sub(self.step).max(self.prefix_bytes_min));
+        (!is_complete).then_some(Self { start, step: self.step * 2, ..self })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Asserts that a pass reads exactly the prefix. Returns the number of keys in each range.
+    fn read(keys: &[Vec<u8>], prefix: &[u8], limit: usize) -> Vec<usize> {
+        let (mut next, mut found, mut counts) = (Some(Cursor::new(prefix)), Vec::new(), Vec::new());
+        while let Some(cursor) = next {
+            let position = |bound: &[u8]| keys.partition_point(|key| &key[..] < bound);
+            let end = if cursor.end() == "\0" { keys.len() } else { position(&cursor.end()) };
+            let range = &keys[position(&cursor.start)..end];
+            found.extend(range.iter().take(limit));
+            counts.push(range.len());
+            next = cursor.advance((limit < range.len()).then(|| &range[limit - 1][..]));
+        }
+        assert_eq!(found, Vec::from_iter(keys.iter().filter(|key| key.starts_with(prefix))));
+        counts
+    }
+
+    #[test]
+    fn every_key_is_read_once() {
+        let mut all = vec![Vec::new()];
+        for parent in 0..85 {
+            all.extend([0, 1, 0xfe, 0xff].map(|byte| [&all[parent][..], &[byte]].concat()));
+        }
+        for stride in [1, 2, 3, 7, 50] {
+            let mut keys: Vec<_> = all[1..].iter().step_by(stride).cloned().collect();
+            keys.sort();
+            for prefix in &all[..21] {
+                for limit in 1..8 {
+                    read(&keys, prefix, limit);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_page_does_not_count_all_remaining_keys() {
+        let keys: Vec<_> = (0..100_000).map(|n| format!("/pods/{n:08}").into_bytes()).collect();
+        let counts = read(&keys, b"", 64);
+        // Open ranges would count each key 780 times.
+        let counted = counts.iter().sum::<usize>() / keys.len();
+        assert!(counted < 100 && counts.len() < 2 * keys.len() / 64, "{counted} {}", counts.len());
+    }
+}
