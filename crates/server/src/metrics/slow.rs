@@ -84,7 +84,7 @@ pub(crate) enum Part {
     Apply,
 }
 
-/// The measurements of one request. Without a response, the request counts as cancelled.
+/// The measurements of one request. Without a response, the request was cancelled.
 #[derive(Debug)]
 pub(crate) struct Trace {
     log: Arc<SlowLog>,

@@ -4,7 +4,7 @@
 //! both limited, but many large bodies together could still exhaust the server's memory. Their
 //! bytes are therefore charged to one budget.
 //!
-//! If the budget is exhausted, the oldest partly received request is evicted: it fails with
+//! If the budget is exhausted, an old, partly received request is evicted: it fails with
 //! [`too_many_requests`](crate::grpc::error::too_many_requests). If there is no such request, the
 //! new request or response is rejected instead. In that case, the server also disconnects clients
 //! that have stopped reading their responses.
@@ -31,6 +31,9 @@ use super::connections::CONNECTIONS;
 /// The size above which a body may use the exemption.
 const SMALL_BYTES_MAX: usize = 8 << 20;
 
+/// The maximum number of incomplete requests that are evicted last.
+const PROTECTED_MAX: usize = 16;
+
 /// The memory budget of a server.
 #[derive(Debug)]
 pub(crate) struct Budget {
@@ -49,6 +52,23 @@ struct Incomplete {
     requests: BTreeMap<u64, (Arc<Charge>, Waker)>,
 }
 
+impl Incomplete {
+    /// Removes the oldest request that is not protected, or else the oldest of all.
+    ///
+    /// The oldest requests are closest to completion, so they are protected up to a total of
+    /// `protected_bytes`. Otherwise, an overload would evict every request before it completes.
+    fn pop_unprotected(&mut self, protected_bytes: usize) -> Option<(Arc<Charge>, Waker)> {
+        let mut total = 0;
+        let unprotected = self.requests.iter().enumerate().find(|(position, (_, (charge, _)))| {
+            total += charge.bytes.load(Ordering::Relaxed);
+            PROTECTED_MAX <= *position || protected_bytes < total
+        });
+        let (&ticket, _) =
+            unprotected.map(|(_, entry)| entry).or(self.requests.first_key_value())?;
+        self.requests.remove(&ticket)
+    }
+}
+
 impl Budget {
     pub(crate) fn new(bytes_max: usize) -> Arc<Self> {
         let (incomplete, exemption) = (Mutex::default(), Arc::new(Semaphore::new(1)));
@@ -59,7 +79,7 @@ impl Budget {
     pub(crate) fn has_capacity(&self) -> bool {
         let is_spent = || self.bytes_max <= self.bytes.load(Ordering::Relaxed);
         while is_spent() {
-            if !self.evict_oldest() {
+            if !self.evict() {
                 return false;
             }
         }
@@ -82,7 +102,7 @@ impl Budget {
         };
         let reserve = |before: usize| (before <= before_max).then(|| before + bytes);
         while self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, reserve).is_err() {
-            if !self.evict_oldest() {
+            if !self.evict() {
                 return false;
             }
         }
@@ -98,10 +118,10 @@ impl Budget {
         assert!(bytes <= before, "bytes are released only once");
     }
 
-    /// Evicts the oldest incomplete request, and returns true if one existed. Its bytes are
+    /// Evicts an incomplete request, and returns true if one existed. Its bytes are
     /// released immediately, because the request fails at its next poll.
-    fn evict_oldest(&self) -> bool {
-        let Some((_, (charge, waker))) = self.incomplete().requests.pop_first() else {
+    fn evict(&self) -> bool {
+        let Some((charge, waker)) = self.incomplete().pop_unprotected(self.bytes_max / 4) else {
             // No request can be evicted, so unread responses may be holding the budget. Disconnect
             // the clients that have stopped reading.
             CONNECTIONS.end_stalled();
@@ -345,5 +365,25 @@ mod tests {
         assert!(!budget.has_capacity());
         assert!(next(&mut stream).is_some_and(|part| part.is_ok()));
         assert_eq!(budget.bytes.load(Ordering::Relaxed), 4, "only the current frame is charged");
+    }
+
+    /// A hundred clients send ten frames each in turns, and retry at once after an eviction.
+    #[test]
+    fn requests_complete_during_an_overload() {
+        let budget = Budget::new(100);
+        let begin = || (Waiting::new(Charge::new(&budget)), 0);
+        let mut clients: Vec<_> = std::iter::repeat_with(begin).take(100).collect();
+        let mut completed = 0;
+        for turn in 0..100 * clients.len() {
+            let (request, frames) = &mut clients[turn % 100];
+            let is_accepted = !request.charge.is_evicted() && request.charge.try_add(1);
+            request.wait(Waker::noop());
+            *frames += 1;
+            if !is_accepted || *frames == 10 {
+                completed += u32::from(is_accepted);
+                clients[turn % 100] = begin();
+            }
+        }
+        assert!(15 <= completed, "{completed}");
     }
 }

@@ -120,7 +120,7 @@ async fn check(member: &Member, repeat_at: &mut Instant) -> Result<(), RequestEr
 }
 
 /// Clears the alarms of removed members, and those of silent members whose quota the state fits.
-/// A member with a full disk counts as silent, because it cannot propose.
+/// A member with a full disk is treated as silent, because it cannot propose.
 async fn clear_for_absent(leader: &Member) -> Result<(), RequestError> {
     for (member, cause) in leader.quota.alarms().iter().filter(|(id, _)| *id != leader.id) {
         let Cause::Quota(quota) = cause else { continue };

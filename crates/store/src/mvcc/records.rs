@@ -25,7 +25,7 @@ pub struct Record {
     pub revision: i64,
     /// The sub-revision, which orders the changes within a revision.
     pub sub: i64,
-    /// Whether the change deleted the key.
+    /// True if the change deleted the key.
     pub is_tombstone: bool,
     /// The pair. A tombstone has only a key.
     pub pair: KeyValue,
@@ -87,7 +87,7 @@ struct Pass {
     found: Vec<Version>,
     /// The number of versions of the current key that were not visited yet.
     remaining: usize,
-    /// Whether the last revision deleted the current key. etcd then ignores a later put in the
+    /// True if the last revision deleted the current key. etcd then ignores a later put in the
     /// same revision when it looks for live versions.
     is_deleted: bool,
     has_live: bool,

@@ -70,7 +70,7 @@ pub(crate) struct Mirror {
     #[arg(long)]
     exit_when_safe: bool,
 
-    /// Time without writes after which the source counts as quiet
+    /// Time without writes after which the source is quiet
     #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = duration::parse)]
     quiet_period: Duration,
 

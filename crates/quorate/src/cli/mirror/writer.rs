@@ -1,6 +1,6 @@
 //! The writes to the target. A *write* is a list of changes that becomes one revision.
 //!
-//! **Invariant:** a write counts as applied only if it created the target's next revision. If the
+//! **Invariant:** a write is confirmed only if it created the target's next revision. If the
 //! response does not prove this, the target's history decides.
 
 use std::collections::{BTreeSet, VecDeque};

@@ -188,7 +188,7 @@ fn ignored(origins: impl IntoIterator<Item = String>, reason: &str) -> Option<St
     (!origins.is_empty()).then(|| format!("{} {verb} ignored: {reason}", origins.join(", ")))
 }
 
-/// Keeps the last value of each setting. Each feature gate counts as a separate setting.
+/// Keeps the last value of each setting. Each feature gate is a separate setting.
 fn effective(settings: Vec<Setting>) -> Result<impl Iterator<Item = Setting>> {
     let mut by_name = BTreeMap::new();
     for setting in settings {

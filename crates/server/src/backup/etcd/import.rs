@@ -125,7 +125,7 @@ impl<R: Read + Seek> Database<'_, R> {
     fn store(&mut self, meta: &BTreeMap<Bytes, Bytes>) -> Result<Store, BackupError> {
         let invalid = |what| BackupError::content(self.path, format!("{what} is invalid"));
         let rejected = |error: ImportError| BackupError::content(self.path, error.to_string());
-        // An unfinished compaction counts, because it has already removed some versions.
+        // An unfinished compaction is in effect, because it has already removed some versions.
         let mut compacted = -1;
         for value in field::COMPACTIONS.into_iter().filter_map(|key| meta.get(key)) {
             compacted =

@@ -90,7 +90,7 @@ impl<W: Write> Writer<W> {
     fn push(&mut self, flags: u32, key: &[u8], value: &[u8]) -> io::Result<()> {
         let used = HEADER_BYTES + self.elements.len() * ELEMENT_BYTES + self.data.len();
         let free = used.next_multiple_of(PAGE_BYTES) - used;
-        // A leaf overflows rather than waste much space, because padding counts for etcd's quota.
+        // A leaf overflows rather than waste much space, because padding uses etcd's quota.
         if free < ELEMENT_BYTES + key.len() + value.len() && free <= used / 4 {
             self.end_leaf()?;
         }
