@@ -205,3 +205,18 @@ pub(crate) fn no_leader() -> Status {
 pub(crate) fn mismatch() -> Status {
     Status::internal("the reply type does not match the request; please report this bug")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// etcd accepts these versions, so the differential test cannot compare them.
+    #[test]
+    fn a_valid_downgrade_is_rejected_with_the_way_back() {
+        for version in ["3.6", "3.6.2", "3.6.0-rc.1"] {
+            let status = of_downgrade(version);
+            assert_eq!(status.code(), Code::FailedPrecondition, "{version}");
+            assert!(status.message().contains("etcdctl snapshot save"), "{status}");
+        }
+    }
+}
