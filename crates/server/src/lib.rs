@@ -15,7 +15,6 @@ pub mod backup;
 mod coordination;
 mod grpc;
 mod http;
-mod initial_cluster;
 mod member;
 mod metrics;
 mod net;
@@ -24,9 +23,9 @@ mod state_machine;
 mod tasks;
 
 pub use http::WebAccess;
-pub use initial_cluster::{Cluster, ClusterError, InitialMember, check_url};
 pub use net::http_client::{FetchError, fetch};
 pub use net::listen::Scope;
+pub use server::initial_cluster::{Cluster, ClusterError, InitialMember, check_url};
 pub use server::{Server, ServerConfig, ServerError};
 pub use tasks::compaction::AutoCompaction;
 

@@ -14,7 +14,6 @@ mod mirror;
 mod options;
 mod output;
 mod queue;
-mod repl;
 mod snapshot;
 mod watch;
 
@@ -64,7 +63,7 @@ pub(crate) enum ClientCommand {
     Ack(queue::Ack),
     /// Print the oldest message of a topic without removing it
     Peek(queue::Peek),
-    Repl(repl::Repl),
+    Repl(kv::repl::Repl),
     /// Show the status of each endpoint
     Status(status::Status),
     /// List, add and remove members

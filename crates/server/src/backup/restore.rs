@@ -20,7 +20,7 @@ use quorate_replica::{StateMachine, WriteSnapshot};
 use quorate_store::{AdvanceError, Status};
 
 use super::Backup;
-use crate::initial_cluster::Cluster;
+use crate::server::initial_cluster::Cluster;
 use crate::state_machine::{Attributes, ServerState};
 
 /// The subdirectory for incomplete files. A data directory that holds only this subdirectory is

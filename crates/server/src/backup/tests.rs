@@ -17,7 +17,7 @@ use quorate_store::{Command, ReplyMode, Store};
 use tempfile::TempDir;
 
 use super::{Backup, BackupError, BackupInfo, RestoreError, RestoreOptions, restore, write};
-use crate::initial_cluster::Cluster;
+use crate::server::initial_cluster::Cluster;
 use crate::state_machine::content::Content;
 use crate::state_machine::{Attributes, ServerState};
 

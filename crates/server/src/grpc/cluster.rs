@@ -20,9 +20,9 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use super::error;
-use crate::initial_cluster::check_url;
 use crate::member::Member;
 use crate::metrics::slow::{Part, Span};
+use crate::server::initial_cluster::check_url;
 
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterService {

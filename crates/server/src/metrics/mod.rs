@@ -24,8 +24,8 @@ use quorate_proto::etcdserverpb::AlarmType;
 use self::calls::code_name;
 use self::page::{Page, flag, number};
 use crate::API_VERSION;
-use crate::initial_cluster::hex_id;
 use crate::member::Member;
+use crate::server::initial_cluster::hex_id;
 
 /// Returns the metrics page.
 pub(crate) fn answer(member: &Member) -> Response {

@@ -21,7 +21,7 @@ use crate::fetch;
 use crate::http::Web;
 use crate::http::error::ApiError;
 use crate::http::response::Retryable;
-use crate::initial_cluster::hex_id;
+use crate::server::initial_cluster::hex_id;
 
 /// The timeout for fetching another member's status.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(1);

@@ -22,8 +22,8 @@ use self::log_entries::Entry;
 use super::error::ApiError;
 use super::{Web, response};
 use crate::API_VERSION;
-use crate::initial_cluster::hex_id;
 use crate::member::RequestError;
+use crate::server::initial_cluster::hex_id;
 
 /// The number of recent log entries to show.
 const ENTRIES_MAX: u64 = 10;

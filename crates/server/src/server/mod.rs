@@ -1,5 +1,7 @@
 //! The configuration, startup and shutdown of a server.
 
+pub(crate) mod initial_cluster;
+
 use std::net::TcpListener as StdListener;
 use std::path::PathBuf;
 use std::pin::Pin;
@@ -28,13 +30,13 @@ use crate::coordination::timers::LeaseTimers;
 use crate::coordination::waiters::Waiters;
 use crate::coordination::watch::{self, Watches};
 use crate::http::WebAccess;
-use crate::initial_cluster::{Cluster, InitialMember};
 use crate::member::{LongReads, Member};
 use crate::metrics::calls::Calls;
 use crate::metrics::probes::Probes;
 use crate::metrics::slow::SlowLog;
 use crate::net::listen::{self, Scope};
 use crate::net::router::{self, Router};
+use crate::server::initial_cluster::{Cluster, InitialMember};
 use crate::state_machine::memory::Memory;
 use crate::state_machine::quota::MeasuredState;
 use crate::state_machine::{Attributes, ServerState, publish};

@@ -7,9 +7,9 @@ use clap::Args;
 use quorate_client::{Client, Code, DeleteOptions, Error, PutOptions, RangeOptions};
 use quorate_command::{Command, Outcome, Target, execute};
 
-use super::Session;
-use super::failure::Failure;
-use super::options::ClientOptions;
+use crate::cli::Session;
+use crate::cli::failure::Failure;
+use crate::cli::options::ClientOptions;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -27,11 +27,11 @@ const PROMPT: &str = "quorate> ";
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Repl {
     #[command(flatten)]
-    pub(super) options: ClientOptions,
+    pub(crate) options: ClientOptions,
 }
 
 impl Repl {
-    pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(crate) async fn run(self, session: &Session) -> Result<(), Failure> {
         let is_terminal = io::stdin().is_terminal();
         let cluster = Cluster { client: &session.client };
         let (mut number, mut failed) = (0, 0);
