@@ -104,6 +104,9 @@ pub enum FormatError {
     /// Valid bytes contradict the preceding records.
     #[error("the record does not continue the log before it")]
     OutOfOrder,
+    /// The checksum is correct, but a number is one that no member writes.
+    #[error("an index, a term or a counter is out of range")]
+    OutOfRange,
     /// The checksum is correct, but the entries cannot be parsed.
     #[error("the entries of the record are malformed")]
     Entries,

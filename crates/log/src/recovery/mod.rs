@@ -11,7 +11,7 @@ mod quarantine;
 use std::io;
 
 use bytes::Bytes;
-use quorate_raft::{EntryId, HardState, Index, Term};
+use quorate_raft::{EntryId, HardState, Index, NUMBER_MAX, Term};
 
 use crate::block::{Block, EntryKind};
 use crate::disk::{Disk, DiskFile};
@@ -67,6 +67,9 @@ impl Recovery {
     /// Reads a log whose segments have these numbers.
     fn run<D: Disk>(disk: &D, identity: Identity, segments: &[u32]) -> Result<Self, OpenError> {
         let first = segments.iter().copied().filter(|&number| number > 0).min().unwrap_or(1);
+        if let Some(&number) = segments.iter().find(|&&number| SEGMENT_NUMBER_MAX < number) {
+            return Err(out_of_range(disk, Position::new(number, 0)));
+        }
         let mut recovery = Self::new(first);
         recovery.synced = recovery.synced.max(read_seal(disk)?);
         let mut reason = EndReason::End(FormatError::Missing);
@@ -88,6 +91,7 @@ impl Recovery {
             reason = recovery.read_records(disk, &mut window)?;
             recovery.ends.push(recovery.tail.offset());
         }
+        recovery.check_numbers(disk)?;
         recovery.classify_end(disk, identity, segments, &reason, next)?;
         if recovery.is_rejoining {
             let file = disk.path_of(&segment_name(recovery.tail.segment()));
@@ -95,6 +99,15 @@ impl Recovery {
             return Err(OpenError::Damaged { file, offset, what });
         }
         Ok(recovery)
+    }
+
+    /// Rejects numbers that no member writes, and that would overflow later.
+    fn check_numbers<D: Disk>(&self, disk: &D) -> Result<(), OpenError> {
+        let base = self.records.base();
+        let is_valid = self.records.last().index.value() <= NUMBER_MAX
+            && (base.index == Index::ZERO) == (base.term == Term::ZERO)
+            && self.incarnation.max(self.incarnation_min) < u32::MAX;
+        if is_valid { Ok(()) } else { Err(out_of_range(disk, self.tail)) }
     }
 
     fn new(first: u32) -> Self {
@@ -424,6 +437,11 @@ fn read_seal<D: Disk>(disk: &D) -> Result<Position, OpenError> {
     Ok(seal.map_or(Position::ZERO, |seal| seal.synced))
 }
 
+fn out_of_range<D: Disk>(disk: &D, position: Position) -> OpenError {
+    let (file, offset) = (disk.path_of(&segment_name(position.segment())), position.offset());
+    OpenError::Damaged { file, offset, what: FormatError::OutOfRange }
+}
+
 fn open_segment<D: Disk>(disk: &D, number: u32) -> Result<D::File, OpenError> {
     let name = segment_name(number);
     disk.open(&name).map_err(io_error(disk, &name))
@@ -525,6 +543,9 @@ impl<'a, F: DiskFile> Window<'a, F> {
 
 /// The size of one read.
 const WINDOW_BYTES: usize = 256 << 10;
+
+/// The highest segment number with which a log opens. A log reaches it after 64 PiB of writes.
+const SEGMENT_NUMBER_MAX: u32 = 1 << 31;
 
 #[cfg(test)]
 mod tests {

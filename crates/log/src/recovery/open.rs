@@ -95,6 +95,11 @@ impl<D: Disk> Log<D> {
             Self::resume(identity, options, recovery, writer)
         } else {
             check_empty(&disk, &names, &segments)?;
+            // The seal of a deleted log would make the new log look truncated after a crash.
+            if names.iter().any(|name| name == SEAL_FILE) {
+                disk.remove(SEAL_FILE).map_err(io_error(&disk, SEAL_FILE))?;
+                disk.sync_dir().map_err(io_error(&disk, ""))?;
+            }
             Self::create(&disk, identity, options, writer)
         }
     }
@@ -243,6 +248,7 @@ fn read_identity<D: Disk>(disk: &D, name: &str) -> Result<(Identity, u32), OpenE
             | FormatError::Misplaced
             | FormatError::Stale
             | FormatError::OutOfOrder
+            | FormatError::OutOfRange
             | FormatError::Entries
             | FormatError::Kind => OpenError::Damaged { file, offset, what },
         }
