@@ -66,7 +66,12 @@ pub fn check_state(raft: &Raft) {
             }
             let has_timer = follower.election_due < Instant::NEVER;
             let is_voter = |membership: &Membership| membership.is_voter(core.id());
-            assert!(has_timer || !is_voter(core.membership()), "a voter has an election timer");
+            // A member that has aborted the founding waits for a leader while its log is blank.
+            let is_waiting = core.is_blank() && !core.can_campaign();
+            assert!(
+                has_timer || is_waiting || !is_voter(core.membership()),
+                "a voter has an election timer"
+            );
             assert!(
                 !has_timer
                     || core.is_blank()

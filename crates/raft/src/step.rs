@@ -19,6 +19,7 @@ impl Raft {
     /// previous call, the later time is used.
     pub fn step(&mut self, now: Instant, input: Input) {
         self.core.advance(now);
+        let was_blank = self.core.is_blank();
         let transition = match input {
             Input::Timeout => self.on_timeout(),
             Input::Receive(envelope) => self.receive(envelope),
@@ -28,6 +29,10 @@ impl Raft {
             Input::Connected(peer) => self.on_connected(peer),
         };
         self.apply_transition(transition);
+        if was_blank && !self.core.is_blank() {
+            // Committing the founding entry may have allowed this member to campaign.
+            self.update_election_timer();
+        }
         invariants::check_cheap(self);
     }
 
