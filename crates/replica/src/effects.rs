@@ -452,6 +452,15 @@ pub enum Fatal {
     /// The log cannot be read any more.
     #[error("the log cannot be read: {0}")]
     Read(#[from] quorate_log::ReadError),
+    /// A committed proposal of this member is repeated, out of order, or was never sent.
+    #[error(
+        "the log up to entry {index} contains a request of this member that is repeated, out of \
+         order or forged; check who can reach the peer port, and keep the data for analysis"
+    )]
+    UnexpectedProposal {
+        /// The index of the entry, or the end of the snapshot that contains it.
+        index: Index,
+    },
     /// This member's state differs from the majority's. A marker file now prevents a restart.
     #[error(
         "the state of this member differs from that of a majority before entry {index}: its digest \

@@ -193,6 +193,22 @@ impl OwnProposals {
         Some(front.first + u64::from(front.applied))
     }
 
+    /// Returns false for an awaited proposal that is not the oldest one in flight.
+    pub(crate) fn can_apply(&self, incarnation: u64, sequence: u64) -> bool {
+        !self.awaited().contains(incarnation, sequence) || self.oldest_sent() == Some(sequence)
+    }
+
+    /// Returns false if a snapshot contains a proposal after those in flight.
+    pub(crate) fn can_have_outcome(&self, outcome: ProposalOutcome) -> bool {
+        match outcome {
+            ProposalOutcome::AppliedThrough(sequence) => {
+                let newest = self.batches.range(..self.sent).next_back();
+                newest.is_none_or(|newest| sequence <= newest.last())
+            }
+            ProposalOutcome::Unknown => true,
+        }
+    }
+
     /// Records an applied entry. Returns whether it is a pending proposal of this incarnation.
     ///
     /// # Panics
@@ -290,6 +306,18 @@ mod tests {
         // The first batch has been applied and dropped, but the second batch still names it as its
         // predecessor.
         assert_eq!(own.next_to_send(term).map(|b| (b.previous(), b.last())), Some((2, 5)));
+    }
+
+    #[test]
+    fn an_unsent_or_reordered_proposal_is_detected() {
+        let mut own = proposals();
+        own.add(commands(2));
+        assert!(!own.can_apply(9, 1) && own.can_apply(8, 1));
+        own.next_to_send(Term::new(1));
+        own.add(commands(1));
+        assert!(own.can_apply(9, 1) && !own.can_apply(9, 2));
+        assert!(own.can_have_outcome(ProposalOutcome::AppliedThrough(2)));
+        assert!(!own.can_have_outcome(ProposalOutcome::AppliedThrough(3)));
     }
 
     #[test]

@@ -76,7 +76,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                 assert!(replies.next().is_none(), "one reply per waiting command");
             }
             Outcome::Captured(checkpoint) => self.on_captured(checkpoint),
-            Outcome::Restored(result) => self.on_restored(now, result),
+            Outcome::Restored(result) => self.on_restored(now, result)?,
         }
         Ok(())
     }
@@ -103,6 +103,9 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                         self.applied_proposals.record(incarnation, sequence, block.last().index);
                     }
                     run = Some((entry.incarnation, entry.sequence));
+                    if !self.own.can_apply(entry.incarnation, entry.sequence) {
+                        return Err(Fatal::UnexpectedProposal { index: entry.id.index });
+                    }
                     if self.own.on_applied(entry.incarnation, entry.sequence) {
                         let reply = replies.next().expect("one reply per waiting command");
                         self.effects.replies.push((entry.sequence, reply));

@@ -33,7 +33,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
 
     fn poll_with(&mut self, now: Instant, is_blocking: bool) -> Result<Effects<D, M>, Fatal> {
         self.process_ready();
-        self.maybe_install(now);
+        self.maybe_install(now)?;
         if let Some(wanted) = self.wanted.take() {
             self.on_snapshot_needed(now, wanted);
         }

@@ -85,6 +85,37 @@ impl<M: StateMachine<Reply: SavedReply>> Sessions<M> {
         self.keys.trim(bytes_max - self.table.usage());
     }
 
+    /// Returns whether an earlier attempt of the request is known. Such a request is not applied
+    /// again. This call does not change the replicated state.
+    pub fn has_request(&mut self, header: RequestHeader) -> bool {
+        let header = self.stored_header(header);
+        if header.is_key() {
+            self.keys.contains(header.client)
+        } else {
+            self.table.contains(&header)
+        }
+    }
+
+    /// Applies an inner command as the request `header`, for a wrapper that has opened the
+    /// envelope. Returns the reply if the command asks for one.
+    ///
+    /// With a `rejection`, a new request is not applied, and the rejection is its saved reply.
+    pub fn apply_request(
+        &mut self,
+        command: &Command,
+        header: &RequestHeader,
+        rejection: Option<M::Reply>,
+    ) -> Option<Result<M::Reply, SessionError>> {
+        let Some(reply) = rejection else { return self.apply_once(command, header, 0) };
+        let header = &self.stored_header(*header);
+        let is_wanted = command.reply_mode == ReplyMode::Reply;
+        if header.is_key() {
+            self.keys.command(command.index, header, &command.body, is_wanted, || reply)
+        } else {
+            self.table.command(command.index, header, &command.body, is_wanted, || reply)
+        }
+    }
+
     /// Returns the header under which an earlier attempt of the request may be stored.
     ///
     /// Version 0.1.0 stored each idempotency key as a session with sequence number 1. Both forms

@@ -131,6 +131,14 @@ impl Table {
         }
     }
 
+    /// Returns whether the request has a cached reply or was acknowledged.
+    pub(super) fn contains(&mut self, header: &RequestHeader) -> bool {
+        self.sessions.find(header.client).is_some_and(|slot| {
+            let session = self.sessions.session(slot);
+            header.sequence <= session.acknowledged || session.position_of(header.sequence).is_ok()
+        })
+    }
+
     /// Handles the command at index `at`. Calls `apply` only if the request is new.
     pub(super) fn command<R: SavedReply>(
         &mut self,

@@ -12,7 +12,7 @@ use std::io;
 use quorate_log::Disk;
 use quorate_raft::{Installed, Instant};
 
-use crate::effects::Notice;
+use crate::effects::{Fatal, Notice};
 use crate::membership::history::MembershipHistory;
 use crate::replica::Replica;
 use crate::replica::apply_job::Task;
@@ -36,7 +36,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         self.snapshots.begun = None;
         let point = checkpoint.point();
         let meta = Meta::decode(checkpoint.file.meta());
-        let Some(meta) = meta.filter(|meta| meta.membership.0 <= point.index) else {
+        let Some(meta) = meta.filter(|meta| meta.is_valid_at(point)) else {
             self.snapshots.fetch_retry.start(now);
             self.effects.notices.push(Notice::NotUnderstood { point });
             return;
@@ -63,7 +63,11 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         Some(Task::Restore(checkpoint.clone()))
     }
 
-    pub(crate) fn on_restored(&mut self, now: Instant, result: io::Result<()>) {
+    pub(crate) fn on_restored(
+        &mut self,
+        now: Instant,
+        result: io::Result<()>,
+    ) -> Result<(), Fatal> {
         let install = self.install.take().expect("a checkpoint was being restored");
         // A local segment may have caused the failure, so the next transfer fetches all segments.
         self.snapshots.reuses = result.is_ok();
@@ -71,10 +75,10 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             self.snapshots.fetch_retry.start(now);
             let point = install.checkpoint.point();
             self.effects.notices.push(Notice::NotRestored { point, error });
-            return;
+            return Ok(());
         }
         self.install = Some(Install { restored: self.machine.take(), ..install });
-        self.maybe_install(now);
+        self.maybe_install(now)
     }
 
     /// Passes a restored checkpoint to the core.
@@ -82,7 +86,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// During the restore, late votes may have made this member the leader of an outdated term. The
     /// core then rejects the snapshot, so the state machine waits until the member has stepped
     /// down.
-    pub(crate) fn maybe_install(&mut self, now: Instant) {
+    pub(crate) fn maybe_install(&mut self, now: Instant) -> Result<(), Fatal> {
         let raft = &self.raft;
         let is_ready = |install: &mut Install<D, M>| {
             let point = install.checkpoint.point();
@@ -90,8 +94,11 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                 && (point.index <= raft.commit_index() || raft.would_install(point))
         };
         let Some(Install { checkpoint, meta, restored }) = self.install.take_if(is_ready) else {
-            return;
+            return Ok(());
         };
+        if !self.own.can_have_outcome(meta.applied_proposals.of(self.own.incarnation())) {
+            return Err(Fatal::UnexpectedProposal { index: checkpoint.point().index });
+        }
         self.machine = restored;
         let point = checkpoint.point();
         let (index, members) = &meta.membership;
@@ -116,5 +123,6 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
         self.effects.notices.push(Notice::Installed { point });
         self.process_ready();
+        Ok(())
     }
 }

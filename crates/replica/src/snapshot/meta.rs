@@ -10,7 +10,7 @@
 //! 7. In version 2, for each segment: the fields of [`SegmentInfo`] (64 bits each).
 
 use quorate_log::FileId;
-use quorate_raft::{EntryId, Index, Term};
+use quorate_raft::{EntryId, Index, NUMBER_MAX, Term};
 
 use crate::membership::Members;
 use crate::proposals::dedup::AppliedProposals;
@@ -59,6 +59,14 @@ pub(crate) struct Meta {
 }
 
 impl Meta {
+    /// Returns whether a member can have written this metadata for a snapshot that ends at `point`.
+    pub(crate) fn is_valid_at(&self, point: EntryId) -> bool {
+        let is_in_range = |number| (1..=NUMBER_MAX).contains(&number);
+        is_in_range(point.index.value())
+            && is_in_range(point.term.value())
+            && self.membership.0 <= point.index
+    }
+
     pub(crate) fn encode(&self) -> Vec<u8> {
         let number = |length: usize| {
             u32::try_from(length).expect("the length fits in 32 bits").to_le_bytes()

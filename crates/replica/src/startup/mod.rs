@@ -223,8 +223,7 @@ impl<D: Disk> LogOpener<'_, D> {
                     continue;
                 }
             };
-            let Some(meta) =
-                Meta::decode(file.meta()).filter(|meta| meta.membership.0 <= point.index)
+            let Some(meta) = Meta::decode(file.meta()).filter(|meta| meta.is_valid_at(point))
             else {
                 let error = format!("{name} has metadata in an unsupported format");
                 notices.push(Notice::SnapshotUnusable { error });
