@@ -57,12 +57,18 @@ func forEachServerSerially(t *testing.T, timeout time.Duration, test func(*testi
 	})
 }
 
-func startCluster(t *testing.T, timeout time.Duration, command ...string) *cluster {
+// newCluster returns a cluster without members.
+func newCluster(t *testing.T, timeout time.Duration) *cluster {
 	ctx, cancel := context.WithTimeoutCause(t.Context(), timeout,
 		fmt.Errorf("the test did not finish within %v", timeout))
 	t.Cleanup(cancel)
 	c := &cluster{t: t}
 	c.ctx, c.abort = context.WithCancelCause(ctx)
+	return c
+}
+
+func startCluster(t *testing.T, timeout time.Duration, command ...string) *cluster {
+	c := newCluster(t, timeout)
 	var peers []string
 	for _, name := range []string{"m1", "m2", "m3"} {
 		m := &member{name: name, address: freeAddress(t)}

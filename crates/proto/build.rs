@@ -13,6 +13,7 @@ fn main() -> anyhow::Result<()> {
         "etcd/rpc.proto",
         "etcd/watch.proto",
         "etcd/lease.proto",
+        "etcd/auth.proto",
         "etcd/lock.proto",
         "etcd/election.proto",
         "quorate/lessor.proto",

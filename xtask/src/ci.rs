@@ -57,6 +57,8 @@ const STEPS: [Step; 8] = [
                 "xtask",
                 "--exclude",
                 "quorate-ports",
+                "--exclude",
+                "quorate-fuzz",
                 "--no-verify",
                 "--allow-dirty",
                 "--quiet",

@@ -1,6 +1,7 @@
-//! The project's development commands: `cargo xtask ci`, `tidy` and `mutants`.
+//! The project's development commands: `cargo xtask ci`, `tidy`, `fuzz` and `mutants`.
 
 mod ci;
+mod fuzz;
 mod mutants;
 mod tidy;
 
@@ -15,6 +16,7 @@ Commands:
   ci       fmt, clippy, doc, tidy, simulated seeds, a part of the mutants; stops at the first
            failure
   tidy     checks crate dependencies, names, comments, folders and links
+  fuzz     searches for inputs that break a decoder; see --help
   mutants  plants known bugs in a copy and checks that each is caught; see --help
 ";
 
@@ -24,6 +26,8 @@ fn main() -> ExitCode {
     let result = match arguments[..] {
         ["ci"] => ci::run(&root()),
         ["tidy"] => tidy::run(&root()),
+        ["fuzz", "help" | "--help" | "-h"] => print(fuzz::USAGE),
+        ["fuzz", ref rest @ ..] => fuzz::run(&root(), rest),
         ["mutants", "help" | "--help" | "-h"] => print(mutants::USAGE),
         ["mutants", ref rest @ ..] => mutants::run(&root(), rest),
         ["help" | "--help" | "-h"] => print(USAGE),

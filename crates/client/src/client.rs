@@ -1,9 +1,11 @@
 //! The client, its options, and the download of a snapshot.
 
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use http_body_util::{BodyExt, Limited};
 use quorate_proto::etcdserverpb::cluster_client::ClusterClient;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -11,11 +13,15 @@ use quorate_proto::etcdserverpb::{
     MemberAddRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
     MoveLeaderRequest, SnapshotRequest, SnapshotResponse, StatusRequest,
 };
+use quorate_tls::Tls;
 use tokio::time::timeout;
+use tonic::body::Body;
+use tonic::codegen::Service;
+use tonic::codegen::http::{Request, StatusCode};
 use tonic::metadata::MetadataValue;
-use tonic::transport::Channel;
-use tonic::{Status, Streaming};
+use tonic::{Response, Status, Streaming};
 
+use crate::auth::login::{Channel, Credentials, INVALID_TOKEN};
 use crate::endpoint::Endpoint;
 use crate::error::Error;
 use crate::message::{
@@ -23,7 +29,7 @@ use crate::message::{
     MemberPromoteResponse, MemberRemoveResponse, MemberUpdateResponse, PutResponse, RangeResponse,
     StatusResponse, TxnResponse,
 };
-use crate::pool::{Pool, Slot};
+use crate::pool::Pool;
 use crate::request::{
     CompactOptions, DeleteOptions, MAX_STALENESS, MemberListOptions, PutOptions, RangeOptions,
 };
@@ -34,10 +40,14 @@ use crate::txn::{Txn, is_read_only};
 /// size of a range read.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 0x7fff_ffff;
 
+/// The maximum size of a fetched document. It fits the statuses of seven members with the maximum
+/// number of topics.
+const DOCUMENT_BYTES_MAX: usize = 16 << 20;
+
 /// A client of one cluster; clones share its connections.
 ///
 /// The [crate documentation](crate) describes retries, and what an error implies about the outcome
-/// of a request. Further methods are in `queue.rs`, `watch.rs` and `coordination/`.
+/// of a request. Further methods are in `queue.rs`, `auth/` and `coordination/`.
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(crate) pool: Arc<Pool>,
@@ -169,10 +179,16 @@ impl Client {
             let mut client = MaintenanceClient::new(channel);
             client.status(StatusRequest {}).await
         };
-        match self.pool.find(endpoint) {
-            Some(slot) => retry::run_at(&self.pool, slot, status).await,
-            None => retry::run_at(&self.pool, &Slot::new(endpoint.clone()), status).await,
-        }
+        retry::run_at(&self.pool, endpoint, status).await
+    }
+
+    /// Fetches a document such as `/status` from one member with an HTTP GET request.
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`]. Each HTTP status other than 200 is an error. No other endpoint is tried.
+    pub async fn fetch(&self, endpoint: &Endpoint, path: &str) -> Result<Bytes, Error> {
+        retry::run_at(&self.pool, endpoint, |channel, _| fetch(channel, path)).await
     }
 
     /// Transfers the leadership from the member at `endpoint` to the member `target`. Returns once
@@ -186,15 +202,10 @@ impl Client {
         let request = MoveLeaderRequest { target_id: target };
         let ask =
             |channel, _| async move { MaintenanceClient::new(channel).move_leader(request).await };
-        match self.pool.find(endpoint) {
-            Some(slot) => retry::run_at(&self.pool, slot, ask).await?,
-            None => retry::run_at(&self.pool, &Slot::new(endpoint.clone()), ask).await?,
-        };
-        Ok(())
+        retry::run_at(&self.pool, endpoint, ask).await.map(drop)
     }
 
-    /// Starts to download a snapshot from one member. The request timeout applies separately to the
-    /// initial call and to each chunk.
+    /// Starts to download a snapshot from one member. The request timeout applies to each chunk.
     ///
     /// # Errors
     ///
@@ -212,14 +223,13 @@ impl Client {
             let mut request = tonic::Request::new(SnapshotRequest {});
             let format = MetadataValue::from_static(format);
             request.metadata_mut().insert("quorate-snapshot-format", format);
-            MaintenanceClient::new(channel).snapshot(request).await
+            let mut chunks = MaintenanceClient::new(channel).snapshot(request).await?.into_inner();
+            // The rejection of a token may arrive instead of the first chunk.
+            Ok(Response::new((chunks.message().await?, chunks)))
         };
-        let chunks = match self.pool.find(endpoint) {
-            Some(slot) => retry::run_at(&self.pool, slot, ask).await?,
-            None => retry::run_at(&self.pool, &Slot::new(endpoint.clone()), ask).await?,
-        };
+        let (first, chunks) = retry::run_at(&self.pool, endpoint, ask).await?;
         let chunk_timeout = self.pool.options().request_timeout;
-        Ok(SnapshotStream::new(endpoint.clone(), chunks, chunk_timeout))
+        Ok(SnapshotStream { endpoint: endpoint.clone(), first, chunks, chunk_timeout })
     }
 
     /// Lists the members.
@@ -307,6 +317,31 @@ pub(crate) fn kv(channel: Channel) -> KvClient<Channel> {
     KvClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
 }
 
+/// Makes one attempt of [`Client::fetch`].
+async fn fetch(mut channel: Channel, path: &str) -> Result<Response<Bytes>, Status> {
+    let request = Request::get(path).body(Body::empty());
+    let request = request.map_err(|error| Status::invalid_argument(format!("{path}: {error}")))?;
+    let broken = |error| Status::from_error(Box::new(error));
+    poll_fn(|context| channel.poll_ready(context)).await.map_err(broken)?;
+    let (head, body) = channel.call(request).await.map_err(broken)?.into_parts();
+    let body = Limited::new(body, DOCUMENT_BYTES_MAX).collect().await;
+    let body = body.map_err(Status::from_error)?.to_bytes();
+    let problem = || {
+        let start: String = String::from_utf8_lossy(&body).chars().take(300).collect();
+        format!("{path} returned {}: {}", head.status, start.replace(char::is_control, " ").trim())
+    };
+    match head.status {
+        // A port that serves only gRPC reports its errors with this status.
+        StatusCode::OK => match Status::from_header_map(&head.headers) {
+            Some(status) => Err(status),
+            None => Ok(Response::new(body)),
+        },
+        StatusCode::UNAUTHORIZED => Err(Status::unauthenticated(INVALID_TOKEN)),
+        StatusCode::FORBIDDEN => Err(Status::permission_denied(problem())),
+        _ => Err(Status::unavailable(problem())),
+    }
+}
+
 /// The policy that selects the first endpoint for a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Choice {
@@ -327,12 +362,14 @@ pub enum Choice {
 ///     .request_timeout(Duration::from_secs(1))
 ///     .choice(Choice::RoundRobin);
 /// ```
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct Options {
     pub(crate) connect_timeout: Duration,
     pub(crate) request_timeout: Duration,
     pub(crate) choice: Choice,
     pub(crate) sessions: bool,
+    pub(crate) tls: Option<Tls>,
+    pub(crate) credentials: Option<Credentials>,
 }
 
 impl Options {
@@ -344,6 +381,8 @@ impl Options {
             request_timeout: Duration::from_secs(5),
             choice: Choice::Sticky,
             sessions: true,
+            tls: None,
+            credentials: None,
         }
     }
 
@@ -375,6 +414,30 @@ impl Options {
         self.sessions = wanted;
         self
     }
+
+    /// Sets the trusted CAs and the client's certificate. Endpoints without a scheme then use TLS.
+    /// Without this option, `https://` endpoints are verified with the CAs of the system.
+    #[must_use]
+    pub fn tls(mut self, tls: Tls) -> Self {
+        self.tls = Some(tls);
+        self
+    }
+
+    /// Logs in with a password, and again whenever a member rejects the token. The client also
+    /// works while users are disabled. This option replaces [`Self::token`].
+    #[must_use]
+    pub fn user(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
+        let (name, password) = (name.into(), password.into());
+        self.credentials = Some(Credentials::Password { name, password });
+        self
+    }
+
+    /// Sends a fixed token, which the client cannot renew. This option replaces [`Self::user`].
+    #[must_use]
+    pub fn token(mut self, token: impl Into<String>) -> Self {
+        self.credentials = Some(Credentials::Token(token.into()));
+        self
+    }
 }
 
 impl Default for Options {
@@ -389,19 +452,12 @@ impl Default for Options {
 #[derive(Debug)]
 pub struct SnapshotStream {
     endpoint: Endpoint,
+    first: Option<SnapshotResponse>,
     chunks: Streaming<SnapshotResponse>,
     chunk_timeout: Duration,
 }
 
 impl SnapshotStream {
-    pub(crate) fn new(
-        endpoint: Endpoint,
-        chunks: Streaming<SnapshotResponse>,
-        chunk_timeout: Duration,
-    ) -> Self {
-        Self { endpoint, chunks, chunk_timeout }
-    }
-
     /// Returns the endpoint of the sending member.
     pub fn endpoint(&self) -> &Endpoint {
         &self.endpoint
@@ -414,6 +470,9 @@ impl SnapshotStream {
     /// [`Error::NoAnswer`] if the connection or the member fails, or if no chunk arrives within the
     /// request timeout. An error ends the download.
     pub async fn next(&mut self) -> Result<Option<SnapshotResponse>, Error> {
+        if let Some(first) = self.first.take() {
+            return Ok(Some(first));
+        }
         let chunk = match timeout(self.chunk_timeout, self.chunks.message()).await {
             Ok(chunk) => chunk,
             Err(_) => {

@@ -1,11 +1,13 @@
 //! Parsing of client addresses, with errors that suggest a correction.
 
 use std::fmt;
+use std::net::SocketAddr;
 use std::str::FromStr;
 
 /// The address of one member's client port.
 ///
-/// Written as `host:port` or `http://host:port`; both mean the same.
+/// It is written as `https://host:port`, `http://host:port` or `host:port`. The last form uses TLS
+/// if the client has [TLS options](crate::Options::tls) or another endpoint with `https://`.
 ///
 /// ```
 /// use quorate_client::Endpoint;
@@ -21,6 +23,7 @@ pub struct Endpoint {
     text: String,
     /// The validated `host:port`.
     authority: String,
+    is_tls: bool,
 }
 
 impl Endpoint {
@@ -31,12 +34,31 @@ impl Endpoint {
 
     /// Returns the address with its scheme.
     pub fn url(&self) -> String {
-        format!("http://{}", self.authority)
+        format!("{}://{}", if self.is_tls { "https" } else { "http" }, self.authority)
+    }
+
+    /// Returns whether connections use TLS.
+    pub fn is_tls(&self) -> bool {
+        self.is_tls
     }
 
     /// Returns the address as the user wrote it, including any scheme.
     pub fn as_given(&self) -> &str {
         &self.text
+    }
+
+    /// Sets the protocol of an endpoint that has no scheme.
+    pub(crate) fn or_tls(self, is_tls: bool) -> Self {
+        if self.text.contains("://") { self } else { Self { is_tls, ..self } }
+    }
+
+    pub(crate) fn is_loopback(&self) -> bool {
+        self.authority.starts_with("localhost:")
+            || self.authority.parse().is_ok_and(|address: SocketAddr| address.ip().is_loopback())
+    }
+
+    pub(crate) fn error(&self, cause: impl Into<String>, fix: &str) -> EndpointError {
+        EndpointError { text: self.text.clone(), cause: cause.into(), fix: fix.to_owned() }
     }
 }
 
@@ -60,25 +82,25 @@ impl FromStr for Endpoint {
         if text.is_empty() {
             return Err(fail("it is empty", example()));
         }
-        let authority = match text.split_once("://") {
-            None => text,
-            Some(("http", rest)) => rest,
-            Some(("https", rest)) => {
-                return Err(fail("TLS is not supported yet", format!("use http://{rest}")));
-            }
+        if let Some((_, rest)) = text.rsplit_once('@') {
+            let fix = "remove everything up to and including the @".to_owned();
+            // The text may contain a password.
+            let text = format!("…@{rest}");
+            return Err(EndpointError { text, ..fail("it contains a user name", fix) });
+        }
+        let (authority, is_tls) = match text.split_once("://") {
+            None => (text, false),
+            Some(("http", rest)) => (rest, false),
+            Some(("https", rest)) => (rest, true),
             Some((_, rest)) => {
-                return Err(fail("its scheme is not http", format!("use http://{rest}")));
+                return Err(fail("its scheme is not http or https", format!("use {rest}")));
             }
         };
         if authority.contains(['/', '?', '#']) {
             return Err(fail("it has a path", "use only the host and the port".to_owned()));
         }
-        if authority.contains('@') {
-            let fix = "remove everything up to and including the @";
-            return Err(fail("it contains a user name", fix.to_owned()));
-        }
         check_authority(authority).map_err(|(cause, fix)| fail(cause, fix))?;
-        Ok(Self { text: text.to_owned(), authority: authority.to_owned() })
+        Ok(Self { text: text.to_owned(), authority: authority.to_owned(), is_tls })
     }
 }
 
@@ -166,10 +188,7 @@ mod tests {
             rejected("fe80::1:2379"),
             "endpoint \"fe80::1:2379\": an IPv6 address needs brackets; use [fe80::1]:2379"
         );
-        assert_eq!(
-            rejected("https://n1:2379"),
-            "endpoint \"https://n1:2379\": TLS is not supported yet; use http://n1:2379"
-        );
+        assert!(!rejected("https://ann:secret@n1:2379/v3").contains("secret"));
         assert_eq!(
             rejected("n1:http"),
             "endpoint \"n1:http\": its port is not a number from 1 to 65535; use n1:2379"

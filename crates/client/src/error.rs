@@ -2,6 +2,7 @@
 
 use tonic::Code;
 
+use crate::auth::login::is_denial;
 use crate::endpoint::{Endpoint, EndpointError};
 
 /// The reason why a request failed.
@@ -76,6 +77,9 @@ pub enum Loss {
     /// The key of a lock or a candidate no longer exists.
     #[error("the key was deleted, or its lease has ended")]
     KeyDeleted,
+    /// The client has lost the access that it needs. The lease may still exist.
+    #[error("the cluster has rejected the client's certificate, credentials or permissions")]
+    AccessDenied,
 }
 
 impl Error {
@@ -114,6 +118,22 @@ impl Error {
         }
     }
 
+    /// Returns whether the cause is a refused certificate, wrong credentials or a missing
+    /// permission. A retry fails too, until that cause is corrected.
+    pub fn is_access_denied(&self) -> bool {
+        match self {
+            Self::NotConnected { attempts } => {
+                !attempts.is_empty() && attempts.iter().all(|attempt| attempt.is_tls_failure)
+            }
+            Self::Rejected { code, message, .. } => is_denial(*code, message),
+            Self::Lost(loss) => *loss == Loss::AccessDenied,
+            Self::Endpoint(_)
+            | Self::Compacted { .. }
+            | Self::NoAnswer { .. }
+            | Self::OutcomeUnknown { .. } => false,
+        }
+    }
+
     /// Returns whether the request may have been applied despite the error.
     pub fn is_outcome_unknown(&self) -> bool {
         matches!(self, Self::OutcomeUnknown { .. })
@@ -128,6 +148,8 @@ pub struct Attempt {
     pub endpoint: Endpoint,
     /// The cause of the failure.
     pub cause: String,
+    /// True if either side refused the other's certificate or protocol.
+    pub is_tls_failure: bool,
 }
 
 fn joined(attempts: &[Attempt]) -> String {

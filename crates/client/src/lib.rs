@@ -36,10 +36,22 @@
 //! [`Client::watch`] reports changes, and [`Client::keep_alive`] renews a lease. [`Lock`] and
 //! [`Election`] are built on both. All of them fail over to other endpoints in background tasks.
 //!
-//! # Not supported
+//! # TLS and users
 //!
-//! The server does not yet support TLS or authentication, so neither does the client.
+//! ```no_run
+//! use quorate_client::{Client, Options, Tls, TlsConfig};
+//!
+//! # fn example(password: String) -> Result<(), Box<dyn std::error::Error>> {
+//! let tls = Tls::load(TlsConfig::mutual("ca.crt", "client.crt", "client.key"))?;
+//! let client = Client::connect(["n1:2379"], Options::new().tls(tls).user("app", password))?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! The client reloads changed certificate files and replaces an expired token by itself. It does
+//! not retry an error for which [`Error::is_access_denied`] is true.
 
+mod auth;
 mod client;
 mod coordination;
 mod endpoint;
@@ -50,23 +62,31 @@ mod request;
 mod retry;
 mod session;
 mod txn;
-mod watch;
 
+pub use auth::Keys;
 pub use client::{Choice, Client, Options, SnapshotFormat, SnapshotStream};
+pub use coordination::watch::{Changes, Watch, WatchOptions};
 pub use coordination::{Election, KeepAlive, Leadership, Lock, LockGuard, Observer};
 pub use endpoint::{Endpoint, EndpointError};
 pub use error::{Attempt, Error, Loss};
+pub use quorate_proto::authpb::permission::Type as PermissionType;
+pub use quorate_tls::{Tls, TlsConfig};
 pub use request::{
     CompactOptions, DeleteOptions, MemberListOptions, PutOptions, RangeOptions, SortBy, SortOrder,
     prefix_end,
 };
 pub use tonic::Code;
 pub use txn::{Condition, Operand, Operation, Relation, Txn};
-pub use watch::{Changes, Watch, WatchOptions};
 
 /// The response messages.
 pub mod message {
+    pub use quorate_proto::authpb::Permission;
     pub use quorate_proto::etcdserverpb::{
+        AuthDisableResponse, AuthEnableResponse, AuthRoleAddResponse, AuthRoleDeleteResponse,
+        AuthRoleGetResponse, AuthRoleGrantPermissionResponse, AuthRoleListResponse,
+        AuthRoleRevokePermissionResponse, AuthStatusResponse, AuthUserAddResponse,
+        AuthUserChangePasswordResponse, AuthUserDeleteResponse, AuthUserGetResponse,
+        AuthUserGrantRoleResponse, AuthUserListResponse, AuthUserRevokeRoleResponse,
         CompactionResponse, DeleteRangeResponse, LeaseGrantResponse, LeaseLeasesResponse,
         LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveResponse, Member, MemberAddResponse,
         MemberListResponse, MemberPromoteResponse, MemberRemoveResponse, MemberUpdateResponse,

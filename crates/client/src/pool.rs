@@ -1,16 +1,18 @@
 //! The connection pool: one connection per member, opened on demand.
 
 use std::error::Error as _;
+use std::sync::PoisonError;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use quorate_proto::etcdserverpb::StatusRequest;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use quorate_tls::{Connector, Tls, TlsConfig};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
-use tonic::Code;
-use tonic::transport::Channel;
+use tonic::{Code, ConnectError, Status};
 
+use crate::auth::login::{Channel, Login, LoginLock, is_token_error};
 use crate::client::{Choice, Options};
 use crate::endpoint::{Endpoint, EndpointError};
 use crate::session::{self, Sessions};
@@ -33,20 +35,41 @@ pub(crate) struct Pool {
     /// The slot to try first, modulo the number of slots.
     current: AtomicUsize,
     sessions: Sessions,
+    pub(crate) login: Option<Login>,
 }
 
 impl Pool {
-    pub(crate) fn new(endpoints: Vec<Endpoint>, options: Options) -> Result<Self, EndpointError> {
+    pub(crate) fn new(
+        endpoints: Vec<Endpoint>,
+        mut options: Options,
+    ) -> Result<Self, EndpointError> {
+        let is_tls = options.tls.is_some() || endpoints.iter().any(Endpoint::is_tls);
         let mut slots: Vec<Slot> = Vec::with_capacity(endpoints.len());
         for endpoint in endpoints {
             if slots.iter().all(|slot| slot.endpoint.authority() != endpoint.authority()) {
-                slots.push(Slot::new(endpoint));
+                slots.push(Slot::new(endpoint.or_tls(is_tls), &mut options.tls)?);
             }
         }
-        if slots.is_empty() {
-            return Err(EndpointError::none());
+        let first = &slots.first().ok_or_else(EndpointError::none)?.endpoint;
+        // A mixed list is valid, because a cluster moves to TLS one member at a time.
+        if is_tls && !slots.iter().any(|slot| slot.endpoint.is_tls()) {
+            let fix = "use https://, or remove the TLS settings";
+            return Err(first.error("it selects clear text, but TLS is configured", fix));
         }
-        Ok(Self { slots, options, current: AtomicUsize::new(0), sessions: Sessions::new() })
+        let login = options.credentials.take().map(Login::new);
+        Ok(Self { slots, options, current: AtomicUsize::new(0), sessions: Sessions::new(), login })
+    }
+
+    /// Creates a slot for an endpoint outside the pool, such as a URL that a member advertises.
+    pub(crate) fn discovered(&self, endpoint: &Endpoint) -> Result<Slot, EndpointError> {
+        let has_tls = self.options.tls.is_some();
+        let endpoint = endpoint.clone().or_tls(has_tls);
+        let is_safe = endpoint.is_tls() || (endpoint.is_loopback() && !has_tls);
+        if self.login.is_some() && !is_safe {
+            let fix = "enable TLS on that member, or add this URL to the endpoints";
+            return Err(endpoint.error("it would receive the credentials in clear text", fix));
+        }
+        Slot::new(endpoint, &mut self.options.tls.clone())
     }
 
     pub(crate) fn options(&self) -> &Options {
@@ -90,6 +113,10 @@ impl Pool {
 #[derive(Debug)]
 pub(crate) struct Slot {
     pub(crate) endpoint: Endpoint,
+    pub(crate) login_lock: LoginLock,
+    connector: Connector,
+    /// The time and cause of the last TLS failure, which concurrent requests share.
+    tls_failure: std::sync::Mutex<Option<(Instant, String)>>,
     state: Mutex<State>,
 }
 
@@ -98,78 +125,101 @@ struct State {
     /// The channel, which reconnects automatically. `None` before the first connection and after
     /// [`Slot::forget`].
     channel: Option<Channel>,
-    /// The committed log index that the member reported on this connection. It is `Some(None)` if
-    /// the member does not support sessions, and `None` before the client has checked.
-    session_index: Option<Option<u64>>,
+    session_support: SessionSupport,
     /// The time and cause of the last failed connection attempt.
     failed: Option<(Instant, String)>,
 }
 
+impl State {
+    /// Fails if a concurrent request has failed to connect after `started_at`.
+    fn check(&self, started_at: Instant) -> Result<(), Status> {
+        let failed = self.failed.as_ref().filter(|(when, _)| *when > started_at);
+        failed.map_or(Ok(()), |(_, cause)| Err(unconnected(cause)))
+    }
+
+    fn fail(&mut self, cause: String) -> Status {
+        self.channel = None;
+        unconnected(&self.failed.insert((Instant::now(), cause)).1)
+    }
+}
+
+/// A member's support for sessions, which the client checks once per connection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum SessionSupport {
+    #[default]
+    Unknown,
+    Absent,
+    /// The member has reported this committed log index.
+    Present(u64),
+}
+
 impl Slot {
-    pub(crate) fn new(endpoint: Endpoint) -> Self {
-        Self { endpoint, state: Mutex::default() }
+    /// Creates a slot. If the endpoint needs TLS and `tls` is empty, it loads the system's CAs.
+    fn new(endpoint: Endpoint, tls: &mut Option<Tls>) -> Result<Self, EndpointError> {
+        if endpoint.is_tls() && tls.is_none() {
+            let loaded = Tls::load(TlsConfig::default());
+            *tls =
+                Some(loaded.map_err(|error| endpoint.error(error.to_string(), "set a CA file"))?);
+        }
+        let (login_lock, tls_failure, state) = Default::default();
+        Ok(Self {
+            endpoint,
+            login_lock,
+            connector: Connector::new(tls.clone()),
+            tls_failure,
+            state,
+        })
     }
 
     /// Returns the channel, connecting first if necessary.
     ///
     /// Concurrent requests share one connection attempt. If the member is dead, they all fail after
     /// one timeout instead of timing out one after another.
-    pub(crate) async fn channel(&self, timeout: Duration) -> Result<Channel, String> {
-        let started_at = Instant::now();
-        self.connected(&mut *self.state.lock().await, started_at, timeout).await
-    }
-
-    /// Like [`Self::channel`], but also returns a committed log index from the member, for the
-    /// session header. The index is fetched once per connection, and is `None` if the member does
-    /// not support sessions.
-    pub(crate) async fn channel_and_index(
+    pub(crate) async fn channel(
         &self,
         timeout: Duration,
-    ) -> Result<(Channel, Option<u64>), String> {
+    ) -> Result<(Channel, SessionSupport), Status> {
         let started_at = Instant::now();
         let mut state = self.state.lock().await;
-        let channel = self.connected(&mut state, started_at, timeout).await?;
-        if let Some(index) = state.session_index {
-            return Ok((channel, index));
+        if let Some(channel) = &state.channel {
+            return Ok((channel.clone(), state.session_support));
         }
-        match probe_sessions(channel.clone(), timeout).await {
-            Ok(index) => {
-                state.session_index = Some(index);
-                Ok((channel, index))
-            }
-            Err(cause) => {
-                state.channel = None;
-                state.failed = Some((Instant::now(), cause.clone()));
-                Err(cause)
-            }
-        }
+        state.check(started_at)?;
+        let channel = connect(self, timeout).await.map_err(|cause| state.fail(cause))?;
+        state.channel = Some(channel.clone());
+        state.session_support = SessionSupport::Unknown;
+        Ok((channel, SessionSupport::Unknown))
     }
 
-    async fn connected(
+    /// Checks whether the member supports sessions. Concurrent requests share one check.
+    pub(crate) async fn probe(
         &self,
-        state: &mut State,
-        started_at: Instant,
+        channel: Channel,
         timeout: Duration,
-    ) -> Result<Channel, String> {
-        if let Some(channel) = &state.channel {
-            return Ok(channel.clone());
+    ) -> Result<SessionSupport, Status> {
+        let started_at = Instant::now();
+        let mut state = self.state.lock().await;
+        if state.session_support == SessionSupport::Unknown {
+            state.check(started_at)?;
+            let index = match probe_sessions(channel, timeout).await {
+                Ok(index) => index,
+                Err(status) if is_token_error(status.message()) => return Err(status),
+                Err(status) => return Err(state.fail(text(&status))),
+            };
+            state.session_support = index.map_or(SessionSupport::Absent, SessionSupport::Present);
         }
-        if let Some((when, cause)) = &state.failed
-            && *when > started_at
-        {
-            return Err(cause.clone());
+        Ok(state.session_support)
+    }
+
+    /// Returns the cause of a TLS failure after `since`. In TLS 1.3, a member refuses a certificate
+    /// after the handshake, so a request may see only a closed connection.
+    pub(crate) fn tls_failure(&self, since: Instant) -> Option<String> {
+        let mut last = self.tls_failure.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(cause) = self.connector.take_failure() {
+            *last = Some((Instant::now(), cause));
+            self.forget();
         }
-        match connect(&self.endpoint, timeout).await {
-            Ok(channel) => {
-                state.channel = Some(channel.clone());
-                state.session_index = None;
-                Ok(channel)
-            }
-            Err(cause) => {
-                state.failed = Some((Instant::now(), cause.clone()));
-                Err(cause)
-            }
-        }
+        last.as_ref().filter(|(when, _)| *when >= since).map(|(_, cause)| cause.clone())
     }
 
     /// Drops the connection, because it may be half-open.
@@ -183,19 +233,19 @@ impl Slot {
     }
 }
 
-async fn connect(endpoint: &Endpoint, timeout: Duration) -> Result<Channel, String> {
-    let transport = tonic::transport::Endpoint::from_shared(endpoint.url())
+async fn connect(slot: &Slot, timeout: Duration) -> Result<Channel, String> {
+    let transport = tonic::transport::Endpoint::from_shared(slot.endpoint.url())
         .map_err(|error| root_cause(&error))?
         .connect_timeout(timeout)
         .http2_keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(PING_TIMEOUT)
         .keep_alive_while_idle(true)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .tcp_nodelay(true);
-    // `connect_timeout` above limits each TCP connect, including automatic reconnects. The timeout
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
+    let connection = transport.connect_with_connector(slot.connector.clone());
+    // `connect_timeout` above limits each connect, including automatic reconnects. The timeout
     // below also covers the first HTTP/2 handshake.
-    match tokio::time::timeout(timeout, transport.connect()).await {
-        Ok(Ok(channel)) => Ok(channel),
+    match tokio::time::timeout(timeout, connection).await {
+        Ok(Ok(channel)) => Ok(channel.into()),
         Ok(Err(error)) => Err(root_cause(&error)),
         Err(_) => Err(format!("no connection within {timeout:?}")),
     }
@@ -203,23 +253,23 @@ async fn connect(endpoint: &Endpoint, timeout: Duration) -> Result<Channel, Stri
 
 /// Checks for session support with a status request, which needs no quorum. A member that supports
 /// sessions adds a committed log index to its response, and this function returns that index. An
-/// error means that the member is unavailable.
-async fn probe_sessions(channel: Channel, timeout: Duration) -> Result<Option<u64>, String> {
+/// error means that the member is unavailable or needs another token.
+async fn probe_sessions(channel: Channel, timeout: Duration) -> Result<Option<u64>, Status> {
     let status = async move { MaintenanceClient::new(channel).status(StatusRequest {}).await };
     let error = match tokio::time::timeout(timeout, status).await {
         Ok(Ok(answer)) => return Ok(session::index(answer.metadata())),
         Ok(Err(error)) => error,
-        Err(_) => return Err(format!("no answer within {timeout:?}")),
+        Err(_) => return Err(unconnected(&format!("no answer within {timeout:?}"))),
     };
     // If the status wraps a source error, the server did not send it: the connection broke.
-    if let Some(source) = error.source() {
-        return Err(root_cause(source));
+    if error.source().is_some() || is_token_error(error.message()) {
+        return Err(error);
     }
     match error.code() {
         Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::ResourceExhausted => {
-            Err(error.message().to_owned())
+            Err(error)
         }
-        // A server that lacks or forbids the status call is not quorate, so it has no sessions.
+        // Other servers may lack or forbid the status call, and have no sessions.
         Code::Ok
         | Code::Unknown
         | Code::InvalidArgument
@@ -232,12 +282,22 @@ async fn probe_sessions(channel: Channel, timeout: Duration) -> Result<Option<u6
         | Code::Unimplemented
         | Code::Internal
         | Code::DataLoss
-        | Code::Unauthenticated => Ok(None),
+        | Code::Unauthenticated => Ok(session::index(error.metadata())),
     }
 }
 
+/// Returns the status of a request that was never sent.
+pub(crate) fn unconnected(cause: &str) -> Status {
+    Status::from_error(Box::new(ConnectError(cause.into())))
+}
+
+/// Returns the server's message, or the root cause of a transport error.
+pub(crate) fn text(status: &Status) -> String {
+    status.source().map_or_else(|| status.message().to_owned(), root_cause)
+}
+
 /// Returns the root cause of an error, which has the most specific message.
-pub(crate) fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
+fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let mut bottom = error;
     while let Some(source) = bottom.source() {
         bottom = source;
@@ -274,6 +334,21 @@ mod tests {
         pool.answered(pool.order()[0]);
         assert_eq!(order(&pool), ["a:1", "b:1"]);
         assert_eq!(order(&pool), ["b:1", "a:1"]);
+    }
+
+    #[test]
+    fn a_discovered_url_receives_no_credentials_in_clear_text() {
+        let tls = Tls::load(TlsConfig { insecure_skip_verify: true, ..TlsConfig::default() });
+        let (plain, secure) = (Options::new(), Options::new().tls(tls.unwrap()));
+        let url = |options: Options, url: &str| {
+            let pool = Pool::new(vec!["a:1".parse().unwrap()], options).unwrap();
+            pool.discovered(&url.parse().unwrap()).ok().map(|slot| slot.endpoint.url())
+        };
+        assert_eq!(url(secure.clone().token("t"), "b:1").unwrap(), "https://b:1");
+        assert_eq!(url(secure.clone().token("t"), "http://127.0.0.1:1"), None);
+        assert_eq!(url(plain.clone().user("u", "p"), "http://b:1"), None);
+        assert!(url(plain.user("u", "p"), "http://[::1]:1").is_some());
+        assert!(url(secure, "http://b:1").is_some());
     }
 
     #[test]

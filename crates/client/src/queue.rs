@@ -9,8 +9,8 @@ use quorate_proto::v1::{
     ListTopicsRequest, PeekRequest, TakeRequest, TakeWaitRequest,
 };
 use tokio::time::Instant;
-use tonic::transport::Channel;
 
+use crate::auth::login::Channel;
 use crate::client::{Client, RESPONSE_BYTES_MAX};
 use crate::error::Error;
 use crate::message::{Message, Topic};

@@ -2,17 +2,18 @@
 //!
 //! **Invariant:** a write is applied at most once. A write with an unknown outcome is retried only
 //! with the same sequence number, and only at members that support sessions. Without a session, the
-//! result of the first send is final.
+//! result of the first send is final, unless the member rejected its token.
 
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, sleep_until, timeout_at};
-use tonic::transport::Channel;
 use tonic::{Code, ConnectError, Response, Status, Streaming};
 
+use crate::auth::login::{Channel, NO_USER, is_denial, is_token_error};
+use crate::endpoint::Endpoint;
 use crate::error::{Attempt, Error};
-use crate::pool::{Pool, Slot, root_cause};
+use crate::pool::{Pool, SessionSupport, Slot, text, unconnected};
 use crate::session::{self, SessionHeader, SessionOutcome, Ticket};
 
 /// The initial backoff after all endpoints have failed. It doubles up to [`BACKOFF_MAX`].
@@ -22,6 +23,7 @@ pub(crate) const BACKOFF_MAX: Duration = Duration::from_millis(400);
 /// The maximum number of attempts at one endpoint while the server rejects the session header's
 /// `since` index as too old. Each rejection includes a current index for the next attempt. That
 /// attempt is rejected too only if many new clients have caused session evictions in between.
+/// The same limit applies to rejected tokens.
 const RENEWALS_MAX: u32 = 3;
 
 /// The effect of a request on the store.
@@ -154,6 +156,8 @@ struct RetryState<'a> {
     ticket: Option<Ticket>,
     /// True if an earlier attempt of this write may have been applied.
     may_be_applied: bool,
+    /// True if this request has discarded a token.
+    has_discarded_token: bool,
     /// The failed connection attempts of the current pass over the endpoints.
     unconnected: Vec<Attempt>,
     /// The last retryable error.
@@ -213,6 +217,10 @@ where
                 return Err(retry.into_error());
             }
         }
+        if retry.unconnected.iter().filter(|it| it.is_tls_failure).count() == slots.len() {
+            retry.unanswered.take_if(|error| !error.is_outcome_unknown());
+            return Err(retry.into_error());
+        }
         // No endpoint is reachable, so fail without waiting for the deadline.
         if retry.unanswered.is_none() {
             return Err(retry.into_error());
@@ -228,7 +236,22 @@ where
 }
 
 /// Runs `request` once at one endpoint, which need not be in the pool.
-pub(crate) async fn run_at<T, F, Fut>(pool: &Pool, slot: &Slot, request: F) -> Result<T, Error>
+pub(crate) async fn run_at<T, F, Fut>(
+    pool: &Pool,
+    endpoint: &Endpoint,
+    request: F,
+) -> Result<T, Error>
+where
+    F: Fn(Channel, SessionHeader) -> Fut,
+    Fut: Future<Output = Result<Response<T>, Status>>,
+{
+    match pool.find(endpoint) {
+        Some(slot) => run_at_slot(pool, slot, request).await,
+        None => run_at_slot(pool, &pool.discovered(endpoint)?, request).await,
+    }
+}
+
+async fn run_at_slot<T, F, Fut>(pool: &Pool, slot: &Slot, request: F) -> Result<T, Error>
 where
     F: Fn(Channel, SessionHeader) -> Fut,
     Fut: Future<Output = Result<Response<T>, Status>>,
@@ -243,20 +266,35 @@ where
 
 /// Sends an idempotent request to the next endpoint after each `interval`, until one succeeds.
 /// Earlier attempts continue until the request timeout, so a slow member can still answer.
-pub(crate) async fn race<T, F, Fut>(pool: &Pool, interval: Duration, request: F) -> T
+/// Fails only if access is denied.
+pub(crate) async fn race<T, F, Fut>(pool: &Pool, interval: Duration, request: F) -> Result<T, Error>
 where
     F: Fn(Channel, SessionHeader) -> Fut,
     Fut: Future<Output = Result<Response<T>, Status>>,
 {
     let slots = pool.order();
     let mut attempts = FuturesUnordered::new();
+    // The endpoints whose latest attempt failed because of TLS.
+    let mut refused: Vec<Attempt> = Vec::new();
+    let mut is_second_round = false;
     loop {
         for slot in &slots {
-            attempts.push(run_at(pool, slot, &request));
+            attempts.push(run_at_slot(pool, slot, &request));
             let next_at = Instant::now() + interval;
             while let Ok(Some(result)) = timeout_at(next_at, attempts.next()).await {
-                if let Ok(response) = result {
-                    return response;
+                let Err(error) = result else { return result };
+                refused.retain(|attempt| Some(&attempt.endpoint) != error.endpoint());
+                if error.is_access_denied() {
+                    let Error::NotConnected { attempts } = error else { return Err(error) };
+                    refused.extend(attempts);
+                }
+                if refused.len() == slots.len() {
+                    if is_second_round {
+                        return Err(Error::NotConnected { attempts: refused });
+                    }
+                    // The failures may concern old connections with replaced certificates.
+                    is_second_round = true;
+                    refused.clear();
                 }
             }
             sleep_until(next_at).await;
@@ -273,7 +311,17 @@ impl<'a> RetryState<'a> {
     fn new(pool: &'a Pool, kind: Kind, deadline: Instant) -> Self {
         let (ticket, unconnected, unanswered) = (None, Vec::new(), None);
         let hold = Duration::ZERO;
-        Self { pool, kind, deadline, hold, ticket, may_be_applied: false, unconnected, unanswered }
+        Self {
+            pool,
+            kind,
+            deadline,
+            hold,
+            ticket,
+            may_be_applied: false,
+            has_discarded_token: false,
+            unconnected,
+            unanswered,
+        }
     }
 
     /// Makes one attempt. Returns `None` if the next endpoint may be tried.
@@ -287,17 +335,26 @@ impl<'a> RetryState<'a> {
         F: Fn(Channel, SessionHeader) -> Fut,
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
-        let (channel, supports_sessions) = match timeout_at(self.deadline, self.channel(slot)).await
-        {
+        let started_at = Instant::now();
+        let connected =
+            timeout_at(self.deadline, slot.channel(self.pool.options().connect_timeout));
+        let (mut channel, support) = match connected.await {
             Ok(Ok(connected)) => connected,
-            Ok(Err(cause)) => return self.not_connected(slot, cause),
-            Err(_) => return self.not_connected(slot, self.out_of_time()),
+            Ok(Err(status)) => return self.not_connected(slot, started_at, text(&status)),
+            Err(_) => return self.not_connected(slot, started_at, self.out_of_time()),
         };
-        if self.may_be_applied && !supports_sessions {
-            // This member has no sessions, so it could apply the write a second time.
-            return None;
-        }
         for _ in 0..RENEWALS_MAX {
+            let supports_sessions = match self.prepare(slot, &mut channel, support, is_last).await {
+                Ok(supports_sessions) => supports_sessions,
+                Err(status) if self.discard_token(slot, &channel, &status) => continue,
+                Err(status) => {
+                    return self.failed(slot, started_at, &status, classify(Kind::Read, &status));
+                }
+            };
+            if self.may_be_applied && !supports_sessions {
+                // This member has no sessions, so it could apply the write a second time.
+                return None;
+            }
             let numbered = self.ticket.as_mut().filter(|_| supports_sessions);
             let may_retry = self.kind == Kind::Read || numbered.is_some();
             let header =
@@ -308,6 +365,7 @@ impl<'a> RetryState<'a> {
                     self.pool.answered(slot);
                     return Some(Ok(response.into_inner()));
                 }
+                Ok(Err(status)) if self.discard_token(slot, &channel, &status) => continue,
                 Ok(Err(status)) => status,
                 Err(_) => {
                     slot.forget();
@@ -319,7 +377,7 @@ impl<'a> RetryState<'a> {
                 (Kind::Read | Kind::Write, _) => classify(self.kind, &status),
             };
             if failure != FailureKind::Renew {
-                return self.failed(slot, &status, failure);
+                return self.failed(slot, started_at, &status, failure);
             }
             if let (Some(ticket), Some(index)) =
                 (&mut self.ticket, session::index(status.metadata()))
@@ -327,20 +385,57 @@ impl<'a> RetryState<'a> {
                 self.pool.sessions().learn(index);
                 ticket.renew();
             }
-            self.unanswered = Some(no_answer(slot, &status));
+            self.record_no_answer(slot, &status);
         }
         None
     }
 
-    /// Returns the channel, and whether the request can use a session on it.
-    async fn channel(&self, slot: &Slot) -> Result<(Channel, bool), String> {
-        let timeout = self.pool.options().connect_timeout;
-        if self.ticket.is_none() {
-            return Ok((slot.channel(timeout).await?, false));
+    /// Attaches the token to the channel, and returns whether the request can use a session on it.
+    async fn prepare(
+        &self,
+        slot: &Slot,
+        channel: &mut Channel,
+        mut support: SessionSupport,
+        is_last: bool,
+    ) -> Result<bool, Status> {
+        if let Some(login) = &self.pool.login {
+            let attach = login.attach(channel, &slot.login_lock);
+            timeout_at(self.attempt_deadline(is_last), attach).await.map_err(|_| {
+                slot.forget();
+                Status::unavailable(format!("the login failed: {}", self.out_of_time()))
+            })??;
         }
-        let (channel, index) = slot.channel_and_index(timeout).await?;
-        index.inspect(|index| self.pool.sessions().learn(*index));
-        Ok((channel, index.is_some()))
+        // The probe also reveals a refused certificate, before the write is sent.
+        let needs_probe =
+            self.ticket.is_some() || (self.kind == Kind::Write && slot.endpoint.is_tls());
+        if needs_probe && support == SessionSupport::Unknown {
+            let probe = slot.probe(channel.clone(), self.pool.options().connect_timeout);
+            let probe = timeout_at(self.deadline, probe).await;
+            support = probe.map_err(|_| unconnected(&self.out_of_time()))??;
+        }
+        let SessionSupport::Present(index) = support else { return Ok(false) };
+        self.pool.sessions().learn(index);
+        Ok(true)
+    }
+
+    /// Discards the token if the member rejected it. Returns whether a new login may help.
+    fn discard_token(&mut self, slot: &Slot, channel: &Channel, status: &Status) -> bool {
+        // A request to add a user without a name always fails with this text.
+        let is_final = self.has_discarded_token && status.message() == NO_USER;
+        let login = self.pool.login.as_ref().filter(|_| is_token_error(status.message()));
+        if is_final || !login.is_some_and(|login| login.discard(channel)) {
+            return false;
+        }
+        self.has_discarded_token = true;
+        self.record_no_answer(slot, status);
+        true
+    }
+
+    /// Records a retryable error, unless it would hide the unknown outcome of an earlier attempt.
+    fn record_no_answer(&mut self, slot: &Slot, status: &Status) {
+        if !self.may_be_applied {
+            self.unanswered = Some(no_answer(slot, status));
+        }
     }
 
     /// Returns the deadline of one attempt. Unless this is the last endpoint, half of the time left
@@ -365,19 +460,33 @@ impl<'a> RetryState<'a> {
             (Kind::Write, true) => FailureKind::RetryInSession,
             (Kind::Write, false) => FailureKind::Unknown,
         };
-        self.failed(slot, &status, failure)
+        self.failed(slot, Instant::now(), &status, failure)
     }
 
     fn failed<T>(
         &mut self,
         slot: &Slot,
+        started_at: Instant,
         status: &Status,
         failure: FailureKind,
     ) -> Option<Result<T, Error>> {
+        let tls_failure =
+            std::error::Error::source(status).and_then(|_| slot.tls_failure(started_at));
+        let tls_failure = tls_failure.map(Status::unavailable);
+        let status = tls_failure.as_ref().unwrap_or(status);
+        // Only a reply from the log settles an earlier attempt, and a denial hides that reply.
+        let is_unsettled = is_denial(status.code(), status.message())
+            || (failure == FailureKind::Rejected && session::outcome(status).is_none());
+        if self.may_be_applied && is_unsettled {
+            return Some(Err(outcome_unknown(slot, status)));
+        }
         match failure {
-            FailureKind::NeverSent => self.not_connected(slot, text(status)),
+            FailureKind::NeverSent => self.not_connected(slot, started_at, text(status)),
+            FailureKind::TryNext if tls_failure.is_some() => {
+                self.not_connected(slot, started_at, text(status))
+            }
             FailureKind::TryNext | FailureKind::Renew => {
-                self.unanswered = Some(no_answer(slot, status));
+                self.record_no_answer(slot, status);
                 None
             }
             FailureKind::RetryInSession => {
@@ -394,8 +503,10 @@ impl<'a> RetryState<'a> {
         }
     }
 
-    fn not_connected<T>(&mut self, slot: &Slot, cause: String) -> Option<T> {
-        self.unconnected.push(Attempt { endpoint: slot.endpoint.clone(), cause });
+    fn not_connected<T>(&mut self, slot: &Slot, started_at: Instant, cause: String) -> Option<T> {
+        let tls_failure = slot.tls_failure(started_at);
+        let (is_tls_failure, cause) = (tls_failure.is_some(), tls_failure.unwrap_or(cause));
+        self.unconnected.push(Attempt { endpoint: slot.endpoint.clone(), cause, is_tls_failure });
         None
     }
 
@@ -418,14 +529,6 @@ fn outcome_unknown(slot: &Slot, status: &Status) -> Error {
     Error::OutcomeUnknown { endpoint, code, message: text(status) }
 }
 
-/// Returns the server's message, or the root cause of a transport error.
-fn text(status: &Status) -> String {
-    match std::error::Error::source(status) {
-        Some(source) => root_cause(source),
-        None => status.message().to_owned(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -440,7 +543,7 @@ mod tests {
 
     /// Returns the status that the transport creates when it cannot connect.
     fn unconnected() -> Status {
-        Status::from_error(Box::new(ConnectError("connection refused".into())))
+        super::unconnected("connection refused")
     }
 
     #[test]

@@ -5,8 +5,9 @@ use std::path::PathBuf;
 
 use quorate_raft::{LeaseConfig, NodeId};
 use quorate_replica::{SnapshotPolicy, StateMachine};
+use quorate_tls::Tls;
 
-use crate::config::{ConfigError, Names, NodeConfig, Peer, Timing, check_address};
+use crate::config::{ConfigError, Names, NodeConfig, Peer, Timing, check_address, peer_url};
 use crate::error::StartError;
 use crate::membership::join::{Joined, StoredIdentity};
 use crate::node::Node;
@@ -26,6 +27,8 @@ pub struct NodeBuilder<M> {
     members: Vec<(NodeId, String)>,
     contacts: Vec<String>,
     listen: Listen,
+    tls: Option<Tls>,
+    skip_client_san_verification: bool,
     timing: Timing,
     snapshots: SnapshotPolicy,
     lease: Option<LeaseConfig>,
@@ -53,6 +56,8 @@ impl<M> NodeBuilder<M> {
             members: Vec::new(),
             contacts: Vec::new(),
             listen: Listen::Own,
+            tls: None,
+            skip_client_san_verification: false,
             timing: Timing::default(),
             snapshots: SnapshotPolicy::default(),
             lease: None,
@@ -96,6 +101,22 @@ impl<M> NodeBuilder<M> {
     /// Listens for peers on a socket that is already bound. This suits tests that bind port 0.
     pub fn listener(mut self, listener: TcpListener) -> Self {
         self.listen = Listen::Bound(listener);
+        self
+    }
+
+    /// Uses TLS for all connections to and from peers. With [`crate::TlsConfig::mutual`], a peer
+    /// needs a certificate of the CA that is valid for the host of its address.
+    ///
+    /// All members must use TLS from their first start, because the log stores their URLs.
+    pub fn tls(mut self, tls: Tls) -> Self {
+        self.tls = Some(tls);
+        self
+    }
+
+    /// Accepts peers that connect from an address that their certificate does not name, for example
+    /// through a proxy.
+    pub const fn skip_client_san_verification(mut self) -> Self {
+        self.skip_client_san_verification = true;
         self
     }
 
@@ -162,7 +183,10 @@ impl<M> NodeBuilder<M> {
         self.timing.check()?;
         let peers = self.members.iter().filter(|(id, _)| *id != self.id);
         let peers = peers
-            .map(|(id, address)| Peer { id: *id, urls: vec![format!("http://{address}")] })
+            .map(|(id, address)| Peer {
+                id: *id,
+                urls: vec![peer_url(address, self.tls.is_some())],
+            })
             .collect();
         Ok((cluster_id(&self.cluster, ids), peers))
     }
@@ -180,16 +204,17 @@ where
     /// is damaged, is in use, or belongs to another member.
     pub async fn start(self) -> Result<Node<M>, StartError> {
         let (cluster, peers) = self.check()?;
+        let has_tls = self.tls.is_some();
         let own = self.members.into_iter().find(|(id, _)| *id == self.id);
-        let urls: Vec<_> = own.iter().map(|(_, address)| format!("http://{address}")).collect();
+        let urls: Vec<_> = own.iter().map(|(_, address)| peer_url(address, has_tls)).collect();
         let founds = self.contacts.is_empty();
         let stored = StoredIdentity::load(&self.data_dir, cluster)?;
         let joined = if founds || stored.is_some() {
             None
         } else {
             let contacts: Vec<_> =
-                self.contacts.iter().map(|address| format!("http://{address}")).collect();
-            Some(Joined::find(&contacts, &urls, self.timing).await?)
+                self.contacts.iter().map(|address| peer_url(address, has_tls)).collect();
+            Some(Joined::find(&contacts, &urls, self.timing, self.tls.as_ref()).await?)
         };
         let cluster = match (stored, &joined) {
             // A member that joined cannot derive the cluster id from its settings.
@@ -202,6 +227,8 @@ where
             (Listen::At(address), _) | (Listen::Own, Some((_, address))) => bind(address).await?,
             (Listen::Own, None) => unreachable!("this member was found among the members"),
         };
+        let (listeners, tls_listeners) =
+            if has_tls { (Vec::new(), vec![listener]) } else { (vec![listener], Vec::new()) };
         let config = NodeConfig {
             cluster,
             member: self.id,
@@ -210,7 +237,10 @@ where
             founds,
             joined,
             force_new_cluster: self.force_new_cluster,
-            listeners: vec![listener],
+            listeners,
+            tls_listeners,
+            tls: self.tls,
+            skip_client_san_verification: self.skip_client_san_verification,
             data_dir: self.data_dir,
             timing: self.timing,
             snapshots: self.snapshots,

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use quorate_raft::{LeaseConfig, NodeId};
 use quorate_replica::SnapshotPolicy;
+use quorate_tls::Tls;
 
 use crate::membership::join::Joined;
 
@@ -22,7 +23,7 @@ pub struct NodeConfig {
     pub cluster: u64,
     /// The number of this member. It must not be 0 and must never be reused.
     pub member: NodeId,
-    /// The peer URLs of this member, each as `http://host:port`.
+    /// The peer URLs of this member, each as `http://host:port` or `https://host:port`.
     pub urls: Vec<String>,
     /// The other initial members. Once the log has data, the log determines the membership.
     pub peers: Vec<Peer>,
@@ -34,9 +35,16 @@ pub struct NodeConfig {
     /// If true, this member continues as the only member, with the data it has (see
     /// docs/backup.md). Repeated starts with this option have no further effect.
     pub force_new_cluster: bool,
-    /// The peer listeners. They are already bound, so a port conflict is detected before anything
-    /// is written. A single-member cluster needs no listener.
+    /// The peer listeners for clear text. They are already bound, so a port conflict is detected
+    /// before anything is written. A single-member cluster needs no listener.
     pub listeners: Vec<TcpListener>,
+    /// The peer listeners for TLS.
+    pub tls_listeners: Vec<TcpListener>,
+    /// The settings for `tls_listeners` and `https://` peers. If they are set and `listeners` is
+    /// empty, the member never connects in clear text.
+    pub tls: Option<Tls>,
+    /// If true, a caller's address need not match a host of its certificate.
+    pub skip_client_san_verification: bool,
     /// The data directory, which is created if missing.
     pub data_dir: PathBuf,
     /// The heartbeat interval and election timeouts.
@@ -46,7 +54,7 @@ pub struct NodeConfig {
     /// The settings for lease reads, or `None` to disable them. All members must use the same
     /// value. docs/raft.md, *Leases*, describes the assumptions about clocks.
     pub lease: Option<LeaseConfig>,
-    /// The member names used in log messages.
+    /// The member names, for log messages and for certificates that name a member.
     pub names: Names,
     /// A limit on the pending proposals, and separately on the log's cache. It can only lower their
     /// standard sizes of 64 MiB and 32 MiB.
@@ -58,7 +66,7 @@ pub struct NodeConfig {
 pub struct Peer {
     /// The member id.
     pub id: NodeId,
-    /// The peer URLs, each as `http://host:port`. They are tried in turn.
+    /// The peer URLs, each as `http://host:port` or `https://host:port`. They are tried in turn.
     pub urls: Vec<String>,
 }
 
@@ -149,6 +157,10 @@ impl NodeConfig {
             }
             check_urls(peer.id, &peer.urls)?;
         }
+        let needs_tls = !self.tls_listeners.is_empty() || self.urls.iter().any(|url| is_https(url));
+        if needs_tls && self.tls.is_none() {
+            return Err(ConfigError::TlsMissing);
+        }
         self.timing.check()
     }
 }
@@ -159,14 +171,25 @@ pub(crate) fn check_urls(id: NodeId, urls: &[String]) -> Result<(), ConfigError>
         return Err(ConfigError::Unreachable { id });
     }
     for url in urls {
-        let address = url.strip_prefix("http://").ok_or_else(|| ConfigError::Address {
+        let address = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
+        let address = address.ok_or_else(|| ConfigError::Address {
             address: url.clone(),
-            reason: "it does not begin with http://",
+            reason: "it does not begin with http:// or https://",
             form: "http://host:port",
         })?;
         check_address(address.trim_end_matches('/'))?;
     }
     Ok(())
+}
+
+pub(crate) fn is_https(url: &str) -> bool {
+    url.starts_with("https://")
+}
+
+/// Returns the peer URL for `host:port`. A URL is returned unchanged.
+pub(crate) fn peer_url(address: &str, has_tls: bool) -> String {
+    let scheme = if has_tls { "https" } else { "http" };
+    if address.contains("://") { address.to_owned() } else { format!("{scheme}://{address}") }
 }
 
 /// Checks that `address` is a `host:port` that peers can connect to.
@@ -259,6 +282,9 @@ pub enum ConfigError {
         /// The member id.
         id: NodeId,
     },
+    /// This member has an `https://` URL or a TLS listener, but no TLS settings.
+    #[error("an https:// peer URL needs TLS; specify a peer certificate, its key and the CA")]
+    TlsMissing,
     /// The heartbeat interval is zero.
     #[error("heartbeat_interval is zero; set it to a tenth of election_timeout")]
     HeartbeatZero,
@@ -314,8 +340,11 @@ impl Names {
     /// Returns the name of a member, or its id.
     #[must_use]
     pub fn of(&self, id: NodeId) -> String {
-        let name = self.0.as_ref().and_then(|lookup| lookup(id));
-        name.filter(|name| !name.is_empty()).unwrap_or_else(|| format!("{:x}", id.value()))
+        self.find(id).unwrap_or_else(|| format!("{:x}", id.value()))
+    }
+
+    pub(crate) fn find(&self, id: NodeId) -> Option<String> {
+        self.0.as_ref().and_then(|lookup| lookup(id)).filter(|name| !name.is_empty())
     }
 }
 
@@ -343,6 +372,9 @@ mod tests {
             joined: None,
             force_new_cluster: false,
             listeners: vec![TcpListener::bind("127.0.0.1:0").unwrap()],
+            tls_listeners: Vec::new(),
+            tls: None,
+            skip_client_san_verification: false,
             data_dir: PathBuf::new(),
             timing: Timing::default(),
             snapshots: SnapshotPolicy::default(),
@@ -381,7 +413,7 @@ mod tests {
             assert_eq!(reason, expected, "{address}");
         }
         let error = check(1, vec![peer(2, &["h:1"])]).unwrap_err().to_string();
-        assert!(error.ends_with("does not begin with http://; use http://host:port"), "{error}");
+        assert!(error.ends_with("http:// or https://; use http://host:port"), "{error}");
     }
 
     #[test]

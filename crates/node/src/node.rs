@@ -10,11 +10,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_log::RealDisk;
 use quorate_raft::{Membership, NodeId};
-use quorate_replica::{Segments, StateMachine};
+use quorate_replica::{ConnectionClass, Segments, StateMachine};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::builder::NodeBuilder;
-use crate::config::NodeConfig;
+use crate::config::{NodeConfig, peer_url};
 use crate::driver;
 use crate::driver::inbox::{Consistency, Event, Inbox};
 use crate::driver::replies::{Outbox, new_query};
@@ -39,7 +39,7 @@ const CHANGE_PAUSE: Duration = Duration::from_millis(100);
 pub struct MemberInfo {
     /// The member id.
     pub id: NodeId,
-    /// The peer URLs, each as `http://host:port`.
+    /// The peer URLs, each as `http://host:port` or `https://host:port`.
     pub urls: Vec<String>,
     /// True for a voter, false for a learner.
     pub is_voter: bool,
@@ -318,6 +318,11 @@ where
     /// or [`ChangeErrorKind::Stopped`].
     pub async fn change(&self, change: Change) -> Result<(), ChangeError> {
         let local = &self.inner.local;
+        if let Change::Add { urls, .. } | Change::Update { urls, .. } = &change {
+            let usable = urls.iter().try_for_each(|url| local.dialer.check(url));
+            let usable = usable.inspect_err(|text| tracing::warn!("rejected a change: {text}"));
+            usable.map_err(|text| ChangeError::new(ChangeErrorKind::Invalid, text))?;
+        }
         loop {
             let (waiter, changed) = oneshot::channel();
             self.inner.inbox.push(Event::Change(change.clone(), waiter));
@@ -360,7 +365,8 @@ where
     /// # Errors
     /// As [`Self::change`].
     pub async fn add_learner(&self, id: u64, address: &str) -> Result<(), ChangeError> {
-        let (id, urls) = (NodeId::new(id), vec![url(address)]);
+        let (id, urls) =
+            (NodeId::new(id), vec![peer_url(address, self.inner.local.dialer.has_tls())]);
         self.change(Change::Add { id, urls, promote: false }).await
     }
 
@@ -385,7 +391,8 @@ where
     /// # Errors
     /// As [`Self::change`].
     pub async fn update(&self, id: u64, address: &str) -> Result<(), ChangeError> {
-        let (id, urls) = (NodeId::new(id), vec![url(address)]);
+        let (id, urls) =
+            (NodeId::new(id), vec![peer_url(address, self.inner.local.dialer.has_tls())]);
         self.change(Change::Update { id, urls }).await
     }
 
@@ -427,7 +434,17 @@ where
     /// # Errors
     /// Fails if the member is unreachable or does not reply. It may have received the request.
     pub async fn call(&self, to: NodeId, request: Bytes) -> Result<Bytes, CallError> {
-        calls::call(&self.inner.local, &self.inner.peers, to, request).await
+        calls::call(&self.inner.local, &self.inner.peers, to, ConnectionClass::Control, request)
+            .await
+    }
+
+    /// Like [`Self::call`], for a request or reply of up to 4 MiB. The call delays no heartbeat,
+    /// but may wait behind log entries.
+    ///
+    /// # Errors
+    /// As [`Self::call`].
+    pub async fn call_large(&self, to: NodeId, request: Bytes) -> Result<Bytes, CallError> {
+        calls::call(&self.inner.local, &self.inner.peers, to, ConnectionClass::Data, request).await
     }
 
     /// Starts accepting the [calls](Self::call) of other members. Closes any earlier receiver.
@@ -510,11 +527,6 @@ where
             Err(_) => panicked(),
         }
     }
-}
-
-/// Returns the peer URL for `host:port`. Also accepts a URL as [`Node::members`] returns it.
-fn url(address: &str) -> String {
-    format!("http://{}", address.strip_prefix("http://").unwrap_or(address))
 }
 
 /// Returns the stop reason for a driver thread that exited without one.

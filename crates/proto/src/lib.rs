@@ -38,6 +38,11 @@ package! {
 }
 
 package! {
+    /// etcd's records of users and roles.
+    authpb, "/authpb.rs"
+}
+
+package! {
     /// etcd's Lock service.
     v3lockpb, "/v3lockpb.rs"
 }

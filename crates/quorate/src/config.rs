@@ -22,7 +22,7 @@ enum ConfigCommand {
     /// Validate a file for 'quorate serve --config' and print the members that it defines
     #[command(after_help = "\
 Does not start a member, bind a port or write a file. Flags and environment variables, which would
-override the file, are ignored.
+override the file, are ignored. Certificates and keys are not read.
 
 Examples:
   quorate config check cluster.toml
@@ -82,6 +82,8 @@ struct Member {
     client_urls: Vec<String>,
     peer_urls: Vec<String>,
     data_dir: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 impl Report {
@@ -94,6 +96,7 @@ impl Report {
             client_urls: plan.client_urls.clone(),
             peer_urls: plan.peer_urls.clone(),
             data_dir: plan.data_dir.display().to_string(),
+            warnings: plan.security.warnings.clone(),
         };
         let timing = first.timing;
         Self {
@@ -115,11 +118,12 @@ impl Report {
             "{}: OK\n\n  {:<10} {:<17} {:<28} {:<28} data\n",
             self.file, "member", "id", "clients", "peers"
         );
-        for Member { name, id, client_urls, peer_urls, data_dir } in &self.members {
+        for Member { name, id, client_urls, peer_urls, data_dir, warnings } in &self.members {
             let (clients, peers) = (client_urls.join(","), peer_urls.join(","));
             let line = format!("  {name:<10} {id:<17} {clients:<28} {peers:<28} {data_dir}");
             text += &line;
             text.push('\n');
+            text.extend(warnings.iter().map(|warning| format!("    warning: {warning}\n")));
         }
         let [from, to] = self.election_timeout_ms;
         let lease = match self.lease_duration_ms {

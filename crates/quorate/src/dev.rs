@@ -3,17 +3,20 @@
 use std::future::pending;
 use std::io::ErrorKind;
 use std::net::TcpListener;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
-use quorate_node::{Halted, SnapshotPolicy, Timing};
-use quorate_server::{Cluster, Scope, Server, ServerConfig};
+use quorate_node::{Halted, SnapshotPolicy, StoredIdentity, Timing};
+use quorate_server::{AuthConfig, ClientListener, Cluster, Scope, Server, ServerConfig};
+use quorate_tls::pki::{Directory, LIFETIME, ROOT};
+use quorate_tls::{Tls, TlsConfig};
 use tokio::task::JoinSet;
 
 use crate::settings::{
-    CompactionMode, Retention, auto_compaction, listen, watch_progress_interval, web_access,
+    CompactionMode, Retention, address_of, auto_compaction, listen, watch_progress_interval,
+    web_access,
 };
 use crate::{duration, output, supervisor};
 
@@ -26,6 +29,7 @@ The data is kept across restarts.
 Examples:
   quorate dev
   quorate dev --members 1 --data-dir /tmp/scratch
+  quorate dev --certs dev-certs --data-dir quorate-dev-tls
 
 Exit status: 0 after Ctrl-C, 1 if a member fails, 2 for a usage error.")]
 pub(crate) struct Dev {
@@ -66,6 +70,11 @@ pub(crate) struct Dev {
     /// http://localhost:3000; * allows all [default: none]
     #[arg(long, value_name = "ORIGINS", env = "QUORATE_CORS")]
     cors: Option<String>,
+
+    /// Directory of 'quorate certs' with the members dev1, dev2, …; enables mutual TLS. Created if
+    /// missing
+    #[arg(long, value_name = "DIR")]
+    certs: Option<PathBuf>,
 }
 
 /// The name and addresses of one member.
@@ -82,12 +91,14 @@ impl Dev {
     pub(crate) async fn run(self) -> Result<()> {
         let begun = Instant::now();
         let members = self.members()?;
-        let pairs: Vec<_> = members.iter().map(|p| format!("{}={}", p.name, p.peer_url)).collect();
-        let cluster = Cluster::parse(&pairs.join(","), "quorate-dev")?;
+        let cluster = self.cluster(&members)?;
         // Bind all ports first, so that nothing is written if one is in use.
         let mut configs = Vec::new();
         for member in &members {
             configs.push(self.config(member, &members, &cluster)?);
+        }
+        if let Some(certs) = &self.certs {
+            enable_tls(certs, &mut configs)?;
         }
         let mut servers = Vec::new();
         for config in configs {
@@ -97,13 +108,35 @@ impl Dev {
                 .push(server.with_context(|| format!("cannot start the member in {directory}"))?);
         }
         output::print(&self.table(&members, &servers))?;
-        let signal = serve(&members, &servers, begun).await?;
+        let signal = serve(&members, &servers, begun, self.certs.as_deref()).await?;
         tracing::info!(signal, "stopping");
         supervisor::notify("STOPPING=1");
         stop(servers).await?;
         // The leading newline ends the line on which the terminal echoed `^C`.
         let data_dir = self.data_dir.display();
         Ok(output::print(&format!("\nstopped; data kept in {data_dir}\n"))?)
+    }
+
+    /// Returns the URL scheme of the members, and the other scheme.
+    fn schemes(&self) -> [&'static str; 2] {
+        if self.certs.is_some() { ["https", "http"] } else { ["http", "https"] }
+    }
+
+    /// Returns the initial cluster. Rejects data whose stored peer URLs have the other scheme.
+    fn cluster(&self, members: &[Member]) -> Result<Cluster> {
+        let [cluster, other] = self.schemes().map(|scheme| {
+            let pair = |it: &Member| format!("{}={scheme}://{}", it.name, address_of(&it.peer_url));
+            Cluster::parse(&Vec::from_iter(members.iter().map(pair)).join(","), "quorate-dev")
+        });
+        let (cluster, other) = (cluster?, other?);
+        let stored = StoredIdentity::load(&self.data_dir.join(&members[0].name), cluster.id);
+        ensure!(
+            !matches!(stored, Ok(Some(stored)) if stored.cluster == other.id),
+            "the cluster in {} was created {} --certs; start it that way, or change --data-dir",
+            self.data_dir.display(),
+            if self.certs.is_some() { "without" } else { "with" },
+        );
+        Ok(cluster)
     }
 
     fn members(&self) -> Result<Vec<Member>> {
@@ -127,13 +160,14 @@ impl Dev {
                  choose client ports that are at least 2 apart",
             );
         }
+        let [scheme, _] = self.schemes();
         let member = |(i, port): (usize, u16)| {
             let peer = port.checked_add(1).context("a client port must be below 65535")?;
             Ok(Member {
                 name: format!("dev{}", i + 1),
                 port,
-                client_url: format!("http://127.0.0.1:{port}"),
-                peer_url: format!("http://127.0.0.1:{peer}"),
+                client_url: format!("{scheme}://127.0.0.1:{port}"),
+                peer_url: format!("{scheme}://127.0.0.1:{peer}"),
             })
         };
         ports.into_iter().enumerate().map(member).collect()
@@ -150,10 +184,20 @@ impl Dev {
             joins: false,
             force_new_cluster: false,
             data_dir: self.data_dir.join(&member.name),
-            client_listeners: vec![(bind(member.port, all)?, Scope::All)],
+            client_listeners: vec![ClientListener {
+                socket: bind(member.port, all)?,
+                scope: Scope::All,
+                is_tls: self.certs.is_some(),
+            }],
             advertise_client_urls: vec![member.client_url.clone()],
             advertise_peer_urls: vec![member.peer_url.clone()],
             peer_listeners: vec![bind(member.port + 1, all)?],
+            peer_tls_listeners: Vec::new(),
+            peer_skip_client_san_verification: false,
+            client_tls: None,
+            peer_tls: None,
+            auth: AuthConfig::default(),
+            audit_log: None,
             timing: Timing::default(),
             snapshots: SnapshotPolicy::default(),
             auto_compaction: auto_compaction(
@@ -192,10 +236,40 @@ impl Dev {
     }
 }
 
-fn advice(members: &[Member], servers: &[Server], took: Duration) -> String {
+/// Loads the certificates of all members, after creating them if `certs` does not exist.
+fn enable_tls(certs: &Path, configs: &mut [ServerConfig]) -> Result<()> {
+    if !certs.exists() {
+        let member = |config: &ServerConfig| (config.name.clone(), vec!["127.0.0.1".to_owned()]);
+        let members: Vec<_> = configs.iter().map(member).collect();
+        Directory::create(certs, &members, LIFETIME)?;
+    }
+    for config in configs {
+        let folder = certs.join(&config.name);
+        ensure!(
+            folder.is_dir(),
+            "{} does not exist; add that member with 'quorate certs', or name a new directory",
+            folder.display()
+        );
+        config.client_tls = Some(Tls::load(TlsConfig::client_port_folder(&folder))?);
+        config.peer_tls = Some(Tls::load(TlsConfig::peer_port_folder(&folder))?);
+        config.peer_tls_listeners.append(&mut config.peer_listeners);
+    }
+    Ok(())
+}
+
+fn advice(members: &[Member], servers: &[Server], took: Duration, certs: Option<&Path>) -> String {
     let leader = members.iter().zip(servers).find(|(_, server)| server.is_leader());
     let leader = leader.map_or("a member", |(member, _)| &member.name);
     let program = std::env::args().next().unwrap_or_else(|| "quorate".into());
+    let program = match certs {
+        Some(certs) => format!("{program} --certs {}", certs.join(ROOT).display()),
+        None => program,
+    };
+    // A browser has neither the CA nor a client certificate.
+    let browser = match certs {
+        Some(_) => String::new(),
+        None => format!("open {}/ in a browser, or ", members[0].client_url),
+    };
     let all: Vec<_> =
         members.iter().map(|member| member.client_url.trim_start_matches("http://")).collect();
     let first = all.first().unwrap_or(&"127.0.0.1:2379");
@@ -205,7 +279,7 @@ fn advice(members: &[Member], servers: &[Server], took: Duration) -> String {
          {program} put greeting hello --endpoints {first}\n  \
          {program} get greeting --endpoints {last}\n  \
          {program} status --endpoints {}\n\n\
-         To monitor the cluster, open http://{first}/ in a browser, or run\n  \
+         To monitor the cluster, {browser}run\n  \
          {program} status --watch --endpoints {first}\n\n\
          Press Ctrl-C to stop the cluster. Its data is kept.\n",
         took.as_secs_f64(),
@@ -227,7 +301,12 @@ async fn first_to_stop(servers: &[Server]) -> Halted {
 }
 
 /// Serves until a signal arrives, and returns the name of the signal.
-async fn serve(members: &[Member], servers: &[Server], begun: Instant) -> Result<&'static str> {
+async fn serve(
+    members: &[Member],
+    servers: &[Server],
+    begun: Instant,
+    certs: Option<&Path>,
+) -> Result<&'static str> {
     let ready = async {
         for server in servers {
             if !server.ready().await {
@@ -236,7 +315,7 @@ async fn serve(members: &[Member], servers: &[Server], begun: Instant) -> Result
             }
         }
         supervisor::notify("READY=1");
-        match output::print(&advice(members, servers, begun.elapsed())) {
+        match output::print(&advice(members, servers, begun.elapsed(), certs)) {
             Ok(()) => pending().await,
             Err(error) => error,
         }

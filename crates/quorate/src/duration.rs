@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+pub(crate) use quorate_server::parse_duration as with_units;
 use serde::{Deserialize, Deserializer};
 
 const FORM: &str = "use a positive number and a unit, such as 500ms, 5s or 1m30s";
@@ -48,31 +49,6 @@ pub(crate) fn deserialize_millis<'de, D: Deserializer<'de>>(
 
 fn is_number(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
-}
-
-/// Parses a duration in Go's syntax.
-pub(crate) fn with_units(text: &str) -> Option<Duration> {
-    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
-    let mut total = Duration::ZERO;
-    let mut rest = text;
-    while !rest.is_empty() {
-        let (number, tail) = rest.split_at(rest.find(|c| !is_numeric(c))?);
-        let number: f64 = number.parse().ok()?;
-        let letters = tail.find(is_numeric).unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(letters);
-        let seconds = match unit {
-            "ns" => number / 1e9,
-            "us" | "µs" => number / 1e6,
-            "ms" => number / 1e3,
-            "s" => number,
-            "m" => number * 60.0,
-            "h" => number * 3600.0,
-            _ => return None,
-        };
-        total = total.checked_add(Duration::try_from_secs_f64(seconds).ok()?)?;
-        rest = tail;
-    }
-    (!text.is_empty()).then_some(total)
 }
 
 #[cfg(test)]

@@ -89,6 +89,7 @@ fn run() -> Result<ExitCode> {
     let Arguments { logging, client, command } = arguments(line);
     match command {
         Command::Dev(dev) => {
+            anyhow::ensure!(!client.has_certs(), "--certs is ignored here; write it after 'dev'");
             logging.start("warn", &[])?;
             serve(dev.run())
         }

@@ -8,8 +8,8 @@ use clap::Args;
 use quorate_node::Halted;
 use quorate_server::{API_VERSION, Server};
 
-use crate::settings::Settings;
 use crate::settings::etcd::Compatibility;
+use crate::settings::{Settings, address_of};
 use crate::supervisor;
 
 /// Run one member of a cluster.
@@ -18,6 +18,9 @@ use crate::supervisor;
 Examples:
   A single-member cluster, with its data in ./default.quorate:
     quorate serve
+
+  The same with mutual TLS, from a folder of 'quorate certs' (docs/tls.md):
+    quorate serve --name n1 --certs certs/n1
 
   The first of three members (run the same with n2 and n3, each on its own host):
     quorate serve --name n1 --data-dir /var/lib/quorate \\
@@ -76,7 +79,11 @@ impl Serve {
         };
         settings.etcd_wal_dir = wal_dir;
         let settings = if has_etcd_defaults { settings.with_etcd_defaults() } else { settings };
-        let config = settings.plan()?.bind()?;
+        let plan = settings.plan()?;
+        for warning in &plan.security.warnings {
+            tracing::warn!("{warning}");
+        }
+        let config = plan.bind()?;
         if config.force_new_cluster {
             tracing::warn!(
                 "started with --force-new-cluster: remove this flag before the next start"
@@ -121,7 +128,7 @@ impl Serve {
 /// Warns if an advertised URL has a wildcard address, which clients on other hosts cannot use.
 fn warn_of_unspecified(urls: &[String]) {
     let is_unspecified = |url: &&String| {
-        let host = url.trim_start_matches("http://").rsplit_once(':').map_or("", |(host, _)| host);
+        let host = address_of(url).rsplit_once(':').map_or("", |(host, _)| host);
         ["0.0.0.0", "[::]"].contains(&host)
     };
     if let Some(url) = urls.iter().find(is_unspecified) {

@@ -11,6 +11,7 @@
 //! - Errors carry etcd's codes and texts, because clients match on them.
 //! - Invalid input from a client can at worst close that client's connection.
 
+mod auth;
 pub mod backup;
 mod coordination;
 mod grpc;
@@ -22,12 +23,17 @@ mod server;
 mod state_machine;
 mod tasks;
 
+pub use auth::config::{AuthConfig, Password, TokenProvider};
 pub use http::WebAccess;
-pub use net::http_client::{FetchError, fetch};
-pub use net::listen::Scope;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub use net::fuzzing;
+pub use net::listen::{ClientListener, Scope};
+pub use server::duration::parse_duration;
 pub use server::initial_cluster::{Cluster, ClusterError, InitialMember, check_url};
 pub use server::{Server, ServerConfig, ServerError};
 pub use tasks::compaction::AutoCompaction;
+pub use tasks::root_reset::{ResetError, reset_root};
 
 /// The supported version of etcd's API. Clients parse it, so it has only digits and dots.
 pub const API_VERSION: &str = "3.7.5";

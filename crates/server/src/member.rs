@@ -10,6 +10,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use quorate_auth::Access;
 use quorate_node::{Error as NodeError, MemberInfo, Names, Node};
 use quorate_proto::etcdserverpb::{
     AlarmMember, AlarmType, Member as MemberRecord, RangeRequest, RangeResponse, ResponseHeader,
@@ -24,6 +25,10 @@ use tokio::time::timeout;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
+use crate::auth::Caller;
+use crate::auth::audit::AuditLog;
+use crate::auth::passwords::Passwords;
+use crate::auth::tokens::Tokens;
 use crate::coordination::timers::LeaseTimers;
 use crate::coordination::waiters::Waiters;
 use crate::coordination::watch::Watches;
@@ -33,17 +38,26 @@ use crate::metrics::operations::Operations;
 use crate::metrics::probes::Probes;
 use crate::metrics::slow::{self, Part, SlowLog, Span};
 use crate::net::budget::Budget;
+use crate::server::security::Security;
+use crate::state_machine::caller::Origin;
 use crate::state_machine::quota::{MeasuredState, Quota};
 use crate::state_machine::reservations::Reservation;
 use crate::state_machine::{Attributes, Encode, Reply};
 use crate::tasks;
 
-/// The local member, shared by all request handlers.
+/// The local member, shared by all request handlers. Its access checks are in `auth/mod.rs` and
+/// `auth/barrier.rs`.
 #[derive(Debug)]
 pub(crate) struct Member {
     pub(crate) node: Node<MeasuredState>,
     pub(crate) quota: Arc<Quota>,
     pub(crate) reader: Reader,
+    /// The users and roles.
+    pub(crate) auth: quorate_auth::Reader,
+    /// The signal that a caller may have lost a permission.
+    pub(crate) auth_changes: watch::Receiver<()>,
+    pub(crate) tokens: Tokens,
+    pub(crate) passwords: Arc<Passwords>,
     pub(crate) watches: Watches,
     pub(crate) lease_timers: LeaseTimers,
     /// The channel of [`crate::state_machine::ServerState::is_freeing`].
@@ -68,10 +82,16 @@ pub(crate) struct Member {
     /// A flag that is set once the member has applied all entries committed before its latest
     /// start.
     pub(crate) caught_up: SetOnce<()>,
+    /// True if the member has had no leader for longer than an ordinary election.
+    pub(crate) is_leaderless: watch::Sender<bool>,
     /// The gRPC metrics.
     pub(crate) calls: Calls,
     pub(crate) operations: Arc<Operations>,
     pub(crate) probes: Probes,
+    pub(crate) security: Arc<Security>,
+    pub(crate) audit_log: Option<AuditLog>,
+    /// True if users were enabled before this start, or if this start enables them.
+    pub(crate) expects_users: bool,
     pub(crate) slow_log: Arc<SlowLog>,
 }
 
@@ -88,12 +108,15 @@ pub(crate) enum RequestError {
     Session(SessionError),
     /// An alarm rejected the request. If a session saved this reply, every retry receives it.
     NoSpace { is_saved: bool },
+    /// The caller may not make the request.
+    Denied(quorate_auth::Error),
 }
 
 impl From<RequestError> for Status {
     fn from(error: RequestError) -> Self {
         match error {
             RequestError::TooLarge => error::too_large(),
+            RequestError::Denied(error) => error::of_auth(error),
             RequestError::TimedOut => error::timed_out(),
             RequestError::Node(error) => error::of_node(error),
             RequestError::Session(error) => session::status(error),
@@ -163,8 +186,24 @@ impl Member {
     ) -> Result<quorate_store::Reply, Status> {
         match self.propose(head, &command).await? {
             Reply::Store(reply) => Ok(reply),
-            Reply::Queue(_) | Reply::Published | Reply::NoSpace => Err(error::mismatch()),
+            Reply::Queue(_)
+            | Reply::Published
+            | Reply::NoSpace
+            | Reply::Auth(_)
+            | Reply::Denied(_) => Err(error::mismatch()),
         }
+    }
+
+    /// Proposes a command for the users and roles, like [`Self::propose`].
+    pub(crate) async fn propose_to_auth(
+        &self,
+        head: Option<&RequestHeader>,
+        command: quorate_auth::Command,
+    ) -> Result<quorate_auth::Reply, Status> {
+        let Reply::Auth(reply) = self.propose(head, &command).await? else {
+            return Err(error::mismatch());
+        };
+        Ok(reply)
     }
 
     /// Proposes a command like [`Self::propose`], but returns session errors in the inner `Result`.
@@ -181,7 +220,7 @@ impl Member {
     }
 
     /// Proposes a command and waits until it is applied. With a session header, the command is
-    /// applied at most once across retries.
+    /// applied at most once across retries. The current caller is checked now, and again in apply.
     pub(crate) async fn propose(
         &self,
         head: Option<&RequestHeader>,
@@ -192,15 +231,49 @@ impl Member {
             return Err(RequestError::TooLarge);
         }
         command.record_keys();
+        let mut has_retried = false;
+        loop {
+            let origin =
+                self.authorize(command.access()).await?.map_or(Origin::Anonymous, Origin::User);
+            let was_anonymous = matches!(origin, Origin::Anonymous);
+            match self.propose_as(&origin, head, command).await {
+                // Users were enabled after the check, so the caller's credentials now matter.
+                Err(RequestError::Denied(_)) if was_anonymous && !has_retried => has_retried = true,
+                Err(RequestError::Denied(error)) => return Err(Caller::current().denial(error)),
+                result => return result,
+            }
+        }
+    }
+
+    /// Proposes a command of this member itself, which needs no permission. If access control is
+    /// enabled meanwhile, a command for the store may still be denied.
+    pub(crate) async fn propose_as_system(
+        &self,
+        command: &impl Encode,
+    ) -> Result<Reply, RequestError> {
+        self.propose_as(&Origin::System, None, command).await
+    }
+
+    async fn propose_as<C: Encode>(
+        &self,
+        origin: &Origin,
+        head: Option<&RequestHeader>,
+        command: &C,
+    ) -> Result<Reply, RequestError> {
         let proposed = async {
             let reserved = tasks::quota::admit(self, command, head.is_some()).await?;
-            let command = session::command(head, command);
+            let command = if C::NEEDS_ENVELOPE || self.auth.is_enabled() {
+                session::command_of(origin, head, command)
+            } else {
+                session::command(head, command)
+            };
             let reply = self.node.propose_timed(command, slow::record_stages).await;
             reserved.into_iter().for_each(Reservation::release);
             reply.map_err(RequestError::Node)
         };
         match timeout(self.request_timeout, proposed).await {
             Ok(Ok(Ok(Reply::NoSpace))) => Err(RequestError::NoSpace { is_saved: head.is_some() }),
+            Ok(Ok(Ok(Reply::Denied(error)))) => Err(RequestError::Denied(error)),
             Ok(Ok(reply)) => reply.map_err(RequestError::Session),
             Ok(Err(error)) => Err(error),
             Err(_) => Err(RequestError::TimedOut),
@@ -271,14 +344,17 @@ impl Member {
         request: RangeRequest,
     ) -> Result<Result<RangeResponse, Error>, RequestError> {
         slow::record_key(&request.key, &request.range_end);
+        self.authorize_read(Access::Read(&request.key, &request.range_end)).await?;
         let span = Span::of(Part::Apply);
-        let response = if reader.is_short(&request) {
-            reader.range(&request)
+        let (response, request) = if reader.is_short(&request) {
+            (reader.range(&request), request)
         } else {
             let reader = reader.clone();
-            self.run_long(move || reader.range(&request)).await?
+            self.run_long(move || (reader.range(&request), request)).await?
         };
         self.operations.ranges[usize::from(response.is_ok())].add(span.elapsed());
+        // The data may be newer than the permissions of the first check.
+        self.authorize_read(Access::Read(&request.key, &request.range_end)).await?;
         Ok(response)
     }
 
@@ -287,12 +363,16 @@ impl Member {
         &self,
         request: TxnRequest,
     ) -> Result<Result<TxnResponse, Error>, RequestError> {
+        self.authorize_read(Access::Txn(&request)).await?;
         let _span = Span::of(Part::Apply);
-        if self.reader.is_short_txn(&request) {
-            return Ok(self.reader.txn(&request));
-        }
-        let reader = self.reader.clone();
-        self.run_long(move || reader.txn(&request)).await
+        let (response, request) = if self.reader.is_short_txn(&request) {
+            (self.reader.txn(&request), request)
+        } else {
+            let reader = self.reader.clone();
+            self.run_long(move || (reader.txn(&request), request)).await?
+        };
+        self.authorize_read(Access::Txn(&request)).await?;
+        Ok(response)
     }
 
     /// Runs a long read on a blocking thread.
@@ -323,7 +403,7 @@ impl LongReads {
     }
 
     /// Runs a read on a blocking thread, after waiting at most `request_timeout` for a permit.
-    async fn run<T: Send + 'static>(
+    pub(crate) async fn run<T: Send + 'static>(
         &self,
         request_timeout: Duration,
         read: impl FnOnce() -> T + Send + 'static,

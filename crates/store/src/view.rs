@@ -116,6 +116,11 @@ impl Reader {
         self.shared.read().leases.table.keys(id)
     }
 
+    /// Returns the lowest key of a lease that is not below `from`.
+    pub fn lease_key_from(&self, id: i64, from: &[u8]) -> Option<Bytes> {
+        self.shared.read().leases.table.key_from(id, from)
+    }
+
     /// Returns the number of leases, and the counters.
     pub fn lease_status(&self) -> LeaseStatus {
         self.shared.read().leases.status()

@@ -53,7 +53,7 @@ impl Kind {
 }
 
 /// A frame that can be checked.
-pub(crate) trait Checked {
+pub trait Checked {
     /// Returns the checksum of the frame when it is sent on `route`.
     fn checksum_on(&self, route: Route) -> u32;
 }

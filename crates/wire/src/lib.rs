@@ -20,6 +20,9 @@ mod decode;
 mod encode;
 mod framing;
 
+// The fuzz targets repair the checksums of their frames.
+#[doc(hidden)]
+pub use checksum::Checked;
 pub use decode::Incoming;
 pub use encode::{Outgoing, encode};
 pub use framing::{from_bytes, to_bytes};

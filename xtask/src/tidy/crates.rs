@@ -5,26 +5,32 @@ use super::manifest::{Dependency, Role, dependencies, entries};
 use super::tree::Tree;
 
 /// The workspace crates that each crate may depend on; `*` allows all. Tests may use more.
-const ARROWS: [(&str, &[&str]); 15] = [
+const ARROWS: [(&str, &[&str]); 18] = [
     ("codec", &[]),
     ("raft", &[]),
     ("log", &["raft"]),
     ("replica", &["raft", "log", "codec"]),
     ("store", &["proto", "codec"]),
     ("queue", &["proto", "codec"]),
+    ("auth", &["proto", "codec"]),
+    ("tls", &[]),
     ("proto", &[]),
     ("wire", &["raft", "log", "replica", "proto"]),
-    ("node", &["raft", "log", "replica", "wire", "proto"]),
+    ("node", &["raft", "log", "replica", "wire", "proto", "tls"]),
     ("command", &[]),
-    ("server", &["raft", "log", "replica", "node", "store", "queue", "proto", "command"]),
-    ("client", &["proto"]),
+    (
+        "server",
+        &["raft", "log", "replica", "node", "store", "queue", "auth", "tls", "proto", "command"],
+    ),
+    ("client", &["proto", "tls"]),
     ("sim", &["raft", "log", "replica", "wire", "store", "queue", "proto"]),
     ("quorate", &["*"]),
+    ("fuzz", &["*"]),
     ("ports", &[]),
 ];
 
 /// The crates that may depend on an asynchronous runtime.
-const ASYNCHRONOUS: [&str; 4] = ["node", "server", "client", "quorate"];
+const ASYNCHRONOUS: [&str; 6] = ["tls", "node", "server", "client", "quorate", "fuzz"];
 /// The asynchronous libraries. An entry also matches as a prefix, as in `hyper-util`.
 const RUNTIMES: [&str; 5] = ["tokio", "tonic", "hyper", "axum", "tower"];
 /// The path of this file, for messages.

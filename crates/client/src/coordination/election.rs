@@ -144,7 +144,7 @@ impl Observer {
     ///
     /// # Errors
     ///
-    /// See [`Error`]. Only the read after a compaction can fail, and the next call retries it.
+    /// See [`Error`]. Only the read after a compaction or a denial can fail. The next call retries.
     pub async fn next(&mut self) -> Result<Option<KeyValue>, Error> {
         loop {
             let leader = self.candidates.values().min_by_key(|pair| pair.create_revision);

@@ -8,10 +8,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
-use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 use super::lease;
+use crate::auth::login::Channel;
 use crate::client::Client;
 use crate::error::{Error, Loss};
 use crate::retry::{self, BACKOFF_MAX, Kind};
@@ -48,7 +48,7 @@ impl Client {
         };
         let first = tokio::select! {
             state = retry::run(&self.pool, Kind::Read, renew) => state?,
-            state = others => state,
+            state = others => state?,
         }?;
         let state = watch::Sender::new(Ok(first));
         let mut tasks = JoinSet::new();
@@ -112,11 +112,13 @@ impl KeepAlive {
     }
 
     /// Reports a loss once `deleted` completes.
-    pub(super) fn end_after(&mut self, deleted: impl Future<Output = ()> + Send + 'static) {
+    pub(super) fn end_after(
+        &mut self,
+        deleted: impl Future<Output = Result<(), Loss>> + Send + 'static,
+    ) {
         let state = self.state.clone();
         self.tasks.spawn(async move {
-            deleted.await;
-            update(&state, Err(Loss::KeyDeleted));
+            update(&state, deleted.await.and(Err(Loss::KeyDeleted)));
         });
     }
 
@@ -154,7 +156,11 @@ async fn renew_until_lost(client: Client, id: i64, state: watch::Sender<State>) 
         sleep_until(sent_at + ttl / RENEWALS_PER_TTL).await;
         let interval = BACKOFF_MAX.min(ttl / ATTEMPTS_PER_TTL);
         let renewal = retry::race(&client.pool, interval, |channel, _| renew(channel, id));
-        update(&state, timeout_at(sent_at + ttl, renewal).await.unwrap_or(Err(Loss::NotRenewed)));
+        let next = match timeout_at(sent_at + ttl, renewal).await {
+            Ok(renewal) => renewal.unwrap_or(Err(Loss::AccessDenied)),
+            Err(_) => Err(Loss::NotRenewed),
+        };
+        update(&state, next);
     }
 }
 

@@ -6,9 +6,9 @@ use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest,
     LeaseTimeToLiveRequest,
 };
-use tonic::transport::Channel;
 use tonic::{Response, Status};
 
+use crate::auth::login::Channel;
 use crate::client::{Client, RESPONSE_BYTES_MAX};
 use crate::error::Error;
 use crate::message::{
@@ -75,7 +75,11 @@ impl Client {
 
     /// Renews several leases once, with one call. Returns pairs of an id and its time to live,
     /// which is 0 if the lease does not exist. The call retries all members without a time limit.
-    pub async fn lease_renew(&self, ids: &[i64]) -> Vec<(i64, i64)> {
+    ///
+    /// # Errors
+    ///
+    /// Fails only if [access is denied](Error::is_access_denied).
+    pub async fn lease_renew(&self, ids: &[i64]) -> Result<Vec<(i64, i64)>, Error> {
         retry::race(&self.pool, BACKOFF_MAX, |channel, _| async move {
             renew(channel, ids).await.map(Response::new)
         })

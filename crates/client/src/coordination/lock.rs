@@ -152,10 +152,11 @@ impl Lock {
         let read = Operation::get(self.prefix.clone(), older);
         let txn = Txn::new().when([guard.condition()]).and_then([read]);
         while let Some(pair) = &predecessor {
-            deleted(self.client.clone(), pair.key.clone(), pair.create_revision).await;
+            deleted(self.client.clone(), pair.key.clone(), pair.create_revision).await?;
             match self.client.txn(txn.clone()).await {
                 Ok(response) if response.succeeded => predecessor = first_pair(response),
                 Ok(_) => return Err(Loss::KeyDeleted),
+                Err(error) if error.is_access_denied() => return Err(Loss::AccessDenied),
                 Err(_) => sleep(BACKOFF_MAX).await,
             }
         }
@@ -237,9 +238,9 @@ impl Drop for Revoker {
     }
 }
 
-/// Waits until the key that was created at `create_revision` is gone. After any error, including a
-/// compaction, it reads the key again.
-async fn deleted(client: Client, key: Bytes, create_revision: i64) {
+/// Waits until the key that was created at `create_revision` is gone. After any error other than a
+/// denial, it reads the key again.
+async fn deleted(client: Client, key: Bytes, create_revision: i64) -> Result<(), Loss> {
     let attempt = || async {
         let found = client.get(key.clone(), RangeOptions::new().keys_only()).await?;
         if found.kvs.first().is_some_and(|pair| pair.create_revision == create_revision) {
@@ -249,9 +250,13 @@ async fn deleted(client: Client, key: Bytes, create_revision: i64) {
         }
         Ok::<(), Error>(())
     };
-    while attempt().await.is_err() {
+    while let Err(error) = attempt().await {
+        if error.is_access_denied() {
+            return Err(Loss::AccessDenied);
+        }
         sleep(BACKOFF_MAX).await;
     }
+    Ok(())
 }
 
 fn first_by_creation(order: SortOrder) -> RangeOptions {

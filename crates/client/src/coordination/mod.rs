@@ -1,9 +1,10 @@
-//! Leases, and the locks and elections that are built on them.
+//! Watches, leases, and the locks and elections that are built on them.
 
 mod election;
 mod keep_alive;
 mod lease;
 mod lock;
+pub(crate) mod watch;
 
 pub use election::{Election, Leadership, Observer};
 pub use keep_alive::KeepAlive;

@@ -1,10 +1,13 @@
 //! Tests of sessions against fake members that deduplicate writes and fail on demand.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures_util::future::{Ready, join_all, ready};
 use quorate_client::{Client, Code, Operation, Options, PutOptions, Txn};
 use quorate_proto::etcdserverpb::kv_server::{Kv, KvServer};
 use quorate_proto::etcdserverpb::maintenance_server::{Maintenance, MaintenanceServer};
@@ -18,7 +21,9 @@ use quorate_proto::etcdserverpb::{
     TxnRequest, TxnResponse,
 };
 use tokio::task::JoinHandle;
-use tonic::codegen::BoxStream;
+use tonic::body::Body;
+use tonic::codegen::{BoxStream, Service, http};
+use tonic::server::NamedService;
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status};
@@ -42,6 +47,11 @@ struct Log {
     seen: Vec<(u64, u64, u64)>,
     /// The number of applied writes, including those without a session.
     applied: i64,
+    logins: usize,
+    is_password_changed: bool,
+    version: &'static str,
+    /// True if the latest put had a token.
+    has_token: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -95,6 +105,7 @@ impl Kv for Fake {
         if let Some((_, [sequence, acknowledged, since])) = numbered(&request) {
             self.log.lock().expect("it works").seen.push((sequence, acknowledged, since));
         }
+        self.log.lock().expect("it works").has_token = request.metadata().contains_key("token");
         let next = self.script.lock().expect("it works").pop_front();
         match next {
             None => {}
@@ -179,9 +190,37 @@ impl Maintenance for Fake {
     }
 
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
-        let mut response = Response::new(StatusResponse::default());
+        let mut response = Response::new(StatusResponse {
+            version: self.log.lock().expect("it works").version.into(),
+            ..StatusResponse::default()
+        });
         response.metadata_mut().insert("quorate-index", 7.into());
         Ok(response)
+    }
+}
+
+impl NamedService for Fake {
+    const NAME: &'static str = "etcdserverpb.Auth";
+}
+
+/// An Auth service that records logins. It reports that users are disabled, which is a success.
+impl Service<http::Request<Body>> for Fake {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = Ready<Result<Self::Response, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _: http::Request<Body>) -> Self::Future {
+        let mut log = self.log.lock().expect("it works");
+        log.logins += 1;
+        let status = match log.is_password_changed {
+            true => Status::invalid_argument("etcdserver: authentication failed"),
+            false => Status::failed_precondition("etcdserver: authentication is not enabled"),
+        };
+        ready(Ok(status.into_http()))
     }
 }
 
@@ -203,8 +242,10 @@ impl Member {
         let incoming = TcpIncoming::bind(SocketAddr::from(([127, 0, 0, 1], 0))).expect("it works");
         let address = incoming.local_addr().expect("it works").to_string();
         let sessions = supports_sessions.then(|| MaintenanceServer::new(fake.clone()));
-        let server =
-            Server::builder().add_service(KvServer::new(fake)).add_optional_service(sessions);
+        let server = Server::builder()
+            .add_service(fake.clone())
+            .add_service(KvServer::new(fake))
+            .add_optional_service(sessions);
         let task = tokio::spawn(async move {
             server.serve_with_incoming(incoming).await.expect("it serves");
         });
@@ -328,4 +369,62 @@ async fn an_error_from_the_log_is_final() {
     let error = put(&client(&[&first], TIMEOUT)).await.unwrap_err();
     assert!(!error.is_outcome_unknown(), "{error}");
     assert_eq!(error.message(), Some("quorate: session: decided"));
+}
+
+fn user(member: &Member) -> Client {
+    let options = Options::new().request_timeout(TIMEOUT).user("ann", "secret");
+    Client::connect([&member.address], options).expect("it works")
+}
+
+fn invalid_token() -> Next {
+    Next::Fail(Status::unauthenticated("etcdserver: invalid auth token"))
+}
+
+#[tokio::test]
+async fn a_login_between_two_attempts_does_not_repeat_the_write() {
+    let log = Arc::default();
+    let member = Member::start(&log, true, [invalid_token(), Next::Lose, invalid_token()]).await;
+    assert_eq!(put(&user(&member)).await.unwrap(), 1);
+    let log = log.lock().unwrap();
+    assert_eq!((log.applied, log.logins), (1, 3));
+    assert_eq!(log.seen, [log.seen[0]; 4]);
+}
+
+#[tokio::test]
+async fn a_denial_does_not_resolve_an_earlier_attempt() {
+    for denial in [invalid_token(), Next::Fail(Status::permission_denied("denied"))] {
+        let log = Arc::default();
+        let member = Member::start(&log, true, [Next::Lose, denial]).await;
+        let client = user(&member);
+        client.get("k", Default::default()).await.unwrap();
+        log.lock().unwrap().is_password_changed = true;
+        assert!(put(&client).await.unwrap_err().is_outcome_unknown());
+        assert_eq!(log.lock().unwrap().seen.len(), 2);
+    }
+}
+
+#[tokio::test]
+async fn concurrent_requests_share_a_login_and_its_failure() {
+    let log = Arc::default();
+    let member = Member::start(&log, true, vec![invalid_token(); 8]).await;
+    let client = user(&member);
+    assert!(join_all((0..8).map(|_| put(&client))).await.iter().all(Result::is_ok));
+    assert_eq!(log.lock().unwrap().logins, 2);
+
+    log.lock().unwrap().is_password_changed = true;
+    let client = user(&member);
+    for result in join_all((0..8).map(|_| put(&client))).await {
+        assert!(result.unwrap_err().is_access_denied());
+    }
+    assert_eq!(log.lock().unwrap().logins, 3);
+}
+
+#[tokio::test]
+async fn an_old_etcd_receives_no_token_while_users_are_disabled() {
+    for (version, has_token) in [("3.4.23", false), ("3.5.1", false), ("3.7.5", true)] {
+        let log = Arc::new(Mutex::new(Log { version, ..Log::default() }));
+        let member = Member::start(&log, true, []).await;
+        put(&user(&member)).await.unwrap();
+        assert_eq!(log.lock().unwrap().has_token, has_token, "{version}");
+    }
 }

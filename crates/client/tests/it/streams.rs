@@ -121,7 +121,7 @@ fn start(kv: Scripted) -> String {
 #[tokio::test]
 async fn a_watch_resumes_after_its_last_event_and_leaves_a_partitioned_member() {
     let options = Options::new().request_timeout(Duration::from_secs(2));
-    let client = Client::connect([start(Scripted::default())], options).unwrap();
+    let client = Client::connect([start(Scripted::default())], options.clone()).unwrap();
     let mut watch = client.watch("k", WatchOptions::new()).await.unwrap();
     for expected in [(11, 2), (12, 1), (29, 1)] {
         let changes = timeout(WAIT_MAX, watch.next()).await.unwrap().unwrap();

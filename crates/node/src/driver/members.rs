@@ -12,9 +12,9 @@ use tokio::task::JoinHandle;
 use super::inbox::MembersView;
 use super::{Driver, Machine, logging};
 use crate::error::Halted;
-use crate::membership::MemberMetadata;
 use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeReply, ChangeWaiter};
 use crate::membership::removal::RemovalCheck;
+use crate::membership::{MemberMetadata, PeerUrls, peer_urls};
 use crate::transport::{Removed, member_number};
 
 /// The number of election timeouts after which a removed leader stops even without a successor.
@@ -238,11 +238,37 @@ impl<M: Machine> Driver<M> {
                 ids: ids.iter().copied().collect(),
                 members: present.members().map(NodeId::value).collect(),
             });
+            self.admit_members();
+        }
+    }
+
+    /// Makes the transport admit the known members, including those whose removal is not final.
+    fn admit_members(&self) {
+        let MembersView { current, applied } = self.members_view();
+        let mut known = PeerUrls::new();
+        if self.replica.raft().member_kind() == MemberKind::NonMember {
+            known.extend(self.membership.initial.iter().map(|(id, context)| (*id, urls(context))));
+        }
+        known.extend(peer_urls(&applied));
+        known.extend(peer_urls(&current));
+        self.transport.admit(known);
+    }
+
+    /// Warns of peers without URLs. After a restore, only the settings have their URLs.
+    pub(super) fn warn_of_unlisted_peers(&self) {
+        let Members { membership, contexts, .. } = self.membership.complete(self.replica.members());
+        let own = self.replica.raft().id();
+        if membership.members().any(|id| id != own && !contexts.contains_key(&id)) {
+            tracing::warn!(
+                "the URLs of some members are unknown; use the --initial-cluster and the token of \
+                 the restore, or restore again with the new URLs"
+            );
         }
     }
 
     /// Connects to the current members.
     pub(super) fn connect(&mut self) {
+        self.admit_members();
         self.peers = self.peers_and_leader().collect();
         let own = self.replica.raft().id();
         let members = self.membership.complete(self.replica.members());

@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::thread;
 
 use quorate_log::{Identity, Options, RealDisk, identity};
-use quorate_raft::{Config, Membership};
+use quorate_raft::{Config, Membership, NodeId};
 use quorate_replica::{CheckPolicy, Members, Replica, Setup};
 use tokio::sync::{oneshot, watch};
 
@@ -24,7 +25,7 @@ use crate::error::{Halted, StartError};
 use crate::membership::MemberMetadata;
 use crate::membership::join::RejoinCheck;
 use crate::status::Space;
-use crate::transport::{LocalIdentity, Timeouts, Transport};
+use crate::transport::{Dialer, Listeners, LocalIdentity, Timeouts, Transport};
 
 /// Starts the driver thread. Returns the member's identity once the log is open and the peer URL is
 /// served. `halt` later receives the stop reason.
@@ -84,6 +85,7 @@ impl<M: Machine> Driver<M> {
             path: config.data_dir.display().to_string(),
             error,
         })?;
+        warn_if_exposed(&config.data_dir);
         let found = identity(&disk).map_err(|error| StartError::Open(error.into()))?;
         let directory = found.map_or_else(new_directory, |found| found.directory);
         let setup = setup(&config, directory);
@@ -99,16 +101,15 @@ impl<M: Machine> Driver<M> {
             .map_err(io("cannot start a thread"))?;
         let workers =
             Workers::start(&shared.inbox, &shared.counters).map_err(io("cannot start a thread"))?;
-        let (cluster, founded) = (replica.cluster(), config.cluster);
-        let member = replica.raft().id();
-        let urls = config.peers.iter().flat_map(|peer| &peer.urls).chain(&config.urls);
-        let mut urls: Vec<_> = urls.map(String::as_str).collect();
-        urls.sort_unstable();
-        let local = LocalIdentity { cluster, founded, member, founders: urls.join(",").into() };
+        let local = local_identity(&config, replica.cluster(), replica.raft().id());
         let timeouts = Timeouts { silence_max: config.timing.election_timeout_max };
-        let (urls, listeners) = (config.urls, config.listeners);
+        let listeners = Listeners {
+            clear: config.listeners,
+            tls: config.tls_listeners,
+            checks_address: !config.skip_client_san_verification,
+        };
         let peers = shared.peers.clone();
-        let transport = Transport::start(local, urls, listeners, timeouts, peers, &shared.inbox)
+        let transport = Transport::start(local, listeners, timeouts, peers, &shared.inbox)
             .map_err(io("cannot serve the peer URL"))?;
         let timeout = config.timing.election_timeout;
         let leadership = Leadership::new(clock.now(), timeout, replica.raft().is_blank());
@@ -142,7 +143,29 @@ impl<M: Machine> Driver<M> {
         // The transport must know the removed members before it accepts its first connection.
         driver.reject_removed();
         driver.connect();
+        driver.warn_of_unlisted_peers();
         Ok(driver)
+    }
+}
+
+fn local_identity(config: &NodeConfig, cluster: u64, member: NodeId) -> LocalIdentity {
+    let urls = config.peers.iter().flat_map(|peer| &peer.urls).chain(&config.urls);
+    let mut urls: Vec<_> = urls.map(String::as_str).collect();
+    urls.sort_unstable();
+    let (founded, founders) = (config.cluster, urls.join(",").into());
+    LocalIdentity { cluster, founded, member, founders, dialer: Dialer::of(config) }
+}
+
+/// Warns if other users can access the data directory. This is no error, because container
+/// platforms grant access to a volume through its group.
+fn warn_if_exposed(data_dir: &Path) {
+    let Ok(metadata) = data_dir.metadata() else { return };
+    let (mode, path) = (metadata.permissions().mode() & 0o777, data_dir.display());
+    if mode & 0o077 != 0 {
+        tracing::warn!(
+            "other users can access the data directory, which has mode {mode:04o}; unless they \
+             need to, run 'chmod -R go= {path}'"
+        );
     }
 }
 

@@ -23,7 +23,7 @@ pub enum Change {
     Add {
         /// The member id, which must never have been used before.
         id: NodeId,
-        /// The peer URLs, each as `http://host:port`.
+        /// The peer URLs, each as `http://host:port` or `https://host:port`.
         urls: Vec<String>,
         /// If true, the learner is promoted as soon as it has caught up.
         promote: bool,
@@ -42,7 +42,7 @@ pub enum Change {
     Update {
         /// The member id.
         id: NodeId,
-        /// The new peer URLs, each as `http://host:port`.
+        /// The new peer URLs, each as `http://host:port` or `https://host:port`.
         urls: Vec<String>,
     },
     /// Replaces the whole membership in one step. Each new voter must be a learner that has caught

@@ -11,12 +11,13 @@ use bytes::Bytes;
 use quorate_log::{IDENTITY_FILE, QUARANTINE_FILE, RealDisk, identity, remove_blank};
 use quorate_raft::{Membership, NodeId};
 use quorate_replica::Members;
+use quorate_tls::Tls;
 use tokio::time::{Instant, sleep};
 
 use crate::config::{NodeConfig, Timing};
 use crate::error::StartError;
 use crate::membership::MemberMetadata;
-use crate::transport::{Timeouts, members};
+use crate::transport::{Dialer, Timeouts, members};
 
 /// The time for which a joining member retries. Its peers may still be starting, or may not know it
 /// yet.
@@ -103,7 +104,9 @@ impl Joined {
         peer_urls: &[String],
         own: &[String],
         timing: Timing,
+        tls: Option<&Tls>,
     ) -> Result<Self, JoinError> {
+        let dialer = Dialer::for_join(tls, own);
         let timeouts = Timeouts { silence_max: timing.election_timeout_max };
         let ends_at = Instant::now() + JOIN_TIMEOUT;
         let mut is_logged = false;
@@ -111,7 +114,7 @@ impl Joined {
             let mut failed =
                 JoinError::Unreachable { reason: "no other peer URL is configured".to_owned() };
             for url in peer_urls.iter().filter(|url| !own.contains(url)) {
-                match members::list(url, timeouts).await {
+                match members::list(&dialer, None, url, timeouts).await {
                     Ok((cluster, members)) => match find_own(&members, own) {
                         Some(member) => return Ok(Self::begin(cluster, member, members)),
                         None => failed = JoinError::Unknown { urls: own.join(",") },
@@ -164,15 +167,17 @@ fn find_own(members: &Members, own: &[String]) -> Option<NodeId> {
 pub(crate) struct RejoinCheck {
     member: NodeId,
     urls: Vec<String>,
+    dialer: Dialer,
     timing: Timing,
 }
 
 impl RejoinCheck {
     /// Creates a check that contacts the configured peers.
     pub(crate) fn of(config: &NodeConfig) -> Self {
-        let urls = config.peers.iter().flat_map(|peer| peer.urls.clone());
+        let dialer = Dialer::of(config);
+        let urls = config.peers.iter().flat_map(|peer| dialer.select(&peer.urls));
         let urls = urls.filter(|url| !config.urls.contains(url)).collect();
-        Self { member: config.member, urls, timing: config.timing }
+        Self { member: config.member, urls, dialer, timing: config.timing }
     }
 
     /// Returns whether `cluster` is available and still lists this member. `reason` describes the
@@ -195,7 +200,8 @@ impl RejoinCheck {
         let ends_at = Instant::now() + JOIN_TIMEOUT;
         loop {
             for url in &self.urls {
-                if let Ok((founded, members)) = members::list(url, timeouts).await
+                if let Ok((founded, members)) =
+                    members::list(&self.dialer, None, url, timeouts).await
                     && members.cluster(founded) == cluster
                 {
                     let mut members = members.membership.members();

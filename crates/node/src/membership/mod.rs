@@ -4,9 +4,24 @@ pub(crate) mod change;
 pub(crate) mod join;
 pub(crate) mod removal;
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
+use quorate_raft::NodeId;
+use quorate_replica::Members;
+
+use crate::transport::member_number;
 
 const VERSION: u8 = 1;
+
+/// The peer URLs of members, by member number.
+pub(crate) type PeerUrls = BTreeMap<NodeId, Vec<String>>;
+
+pub(crate) fn peer_urls(members: &Members) -> PeerUrls {
+    let metadata = |id| MemberMetadata::decode(members.contexts.get(&id)?);
+    let ids = members.membership.members();
+    ids.map(|id| (member_number(id), metadata(id).unwrap_or_default().urls)).collect()
+}
 
 /// The metadata of a member. A membership entry stores it as opaque bytes, called the member's
 /// *context*.

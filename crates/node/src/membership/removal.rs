@@ -48,7 +48,8 @@ impl RemovalCheck {
         let mut requests = JoinSet::new();
         for voter in voters.members().filter(|voter| *voter != local.member) {
             let (local, urls) = (local.clone(), urls.get(&voter).cloned().unwrap_or_default());
-            requests.spawn(async move { (voter, stop_reason(&local, &urls, timeouts).await) });
+            requests
+                .spawn(async move { (voter, stop_reason(&local, voter, &urls, timeouts).await) });
         }
         let mut agreed = BTreeMap::new();
         while let Some(answer) = requests.join_next().await {
@@ -75,14 +76,14 @@ impl RemovalCheck {
 
 /// Returns the reason why this member must stop, according to the peer at `urls`. Returns `None` if
 /// the peer still lists this member or does not reply.
-async fn stop_reason(local: &LocalIdentity, urls: &[String], timeouts: Timeouts) -> Option<Halted> {
-    for url in urls {
-        if let Ok((cluster, members)) = members::list(url, timeouts).await {
-            let is_same = members.cluster(cluster) == local.cluster;
-            return Halted::of_member(local.member, &members.membership).filter(|_| is_same);
-        }
-    }
-    None
+async fn stop_reason(
+    local: &LocalIdentity,
+    peer: NodeId,
+    urls: &[String],
+    timeouts: Timeouts,
+) -> Option<Halted> {
+    let members = members::list_at(local, peer, urls, timeouts).await?;
+    Halted::of_member(local.member, &members.membership)
 }
 
 #[cfg(test)]
@@ -98,7 +99,7 @@ mod tests {
 
     /// Returns whether member 9, with this membership in its log, stops when only member 1 replies.
     async fn stops(membership: Membership, cluster: u64, url: &str) -> bool {
-        let local = LocalIdentity { cluster, founded: cluster, member: ME, founders: "".into() };
+        let local = LocalIdentity::for_test(cluster, ME);
         let context = |urls| MemberMetadata { urls, auto_promote: false }.encode();
         let contexts = [(1, vec![url.to_owned()]), (2, vec!["http://127.0.0.1:1".to_owned()])];
         let contexts = contexts.map(|(id, urls)| (NodeId::new(id), context(urls))).into();

@@ -1,10 +1,11 @@
-//! Requests between the applications of two members, on the control connection.
+//! Requests between the applications of two members.
 
 use bytes::Bytes;
 use quorate_proto::peer::Payload;
 use quorate_proto::peer::application_client::ApplicationClient;
 use quorate_proto::peer::application_server::Application;
 use quorate_raft::NodeId;
+use quorate_replica::ConnectionClass;
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Request, Response, Status};
 
@@ -34,12 +35,16 @@ pub(crate) async fn call(
     local: &LocalIdentity,
     peers: &Peers,
     to: NodeId,
+    class: ConnectionClass,
     body: Bytes,
 ) -> Result<Bytes, CallError> {
     let channel = peers.get(to).and_then(|state| {
-        lock(&state.requests).as_ref().map(|(_, requests)| requests.control.channel.clone())
+        lock(&state.requests).as_ref().map(|(_, requests)| requests.of(class).channel.clone())
     });
-    let channel = channel.ok_or_else(|| CallError("it is not connected".to_owned()))?;
+    let channel = channel.ok_or_else(|| {
+        let failure = peers.get(to).and_then(|state| lock(&state.failure).clone());
+        CallError(failure.unwrap_or_else(|| "it is not connected".to_owned()))
+    })?;
     let mut request = Request::new(with_checksum(body));
     identity::introduce(&mut request, local, to);
     let reply = ApplicationClient::new(channel).call(request).await;
@@ -48,14 +53,12 @@ pub(crate) async fn call(
 }
 
 pub(super) struct CallService {
-    pub(super) local: LocalIdentity,
     pub(super) states: SharedPeers,
 }
 
 #[tonic::async_trait]
 impl Application for CallService {
     async fn call(&self, request: Request<Payload>) -> Result<Response<Payload>, Status> {
-        identity::admit(request.metadata(), &self.local, |id| self.states.is_removed(id))?;
         let (reply, replied) = oneshot::channel();
         let call = PeerCall { request: verify(request.into_inner())?, reply };
         let unanswered = || Status::unavailable("the application did not reply");

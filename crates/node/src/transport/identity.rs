@@ -33,7 +33,7 @@ const REMOVED: &str = "quorate-removed";
 
 /// The version of the peer protocol. In versions 1 and 2, data directories had no ids. Release
 /// 0.1.0 uses version 1.
-const PROTOCOL_VERSION: u64 = 6;
+const PROTOCOL_VERSION: u64 = 7;
 
 /// Adds the identities of the caller and the receiver to a request.
 pub(super) fn introduce<T>(request: &mut Request<T>, local: &LocalIdentity, to: NodeId) {
@@ -170,7 +170,7 @@ pub(super) fn admit(
 
 /// Returns the error message for a caller from another cluster.
 fn foreign(caller: u64, theirs: Option<&str>, local: &LocalIdentity) -> String {
-    let LocalIdentity { cluster, founded, member, founders } = local;
+    let LocalIdentity { cluster, founded, member, founders, .. } = local;
     if caller == *founded {
         let member = member.value();
         return format!(
@@ -208,7 +208,8 @@ mod tests {
 
     fn local(cluster: u64, founded: u64, member: u64) -> LocalIdentity {
         let member = NodeId::new(member).in_directory(0xd0 + member);
-        LocalIdentity { cluster, founded, member, founders: format!("http://h:{cluster}").into() }
+        let founders = format!("http://h:{cluster}").into();
+        LocalIdentity { founded, founders, ..LocalIdentity::for_test(cluster, member) }
     }
 
     fn call(cluster: u64, from: u64, to: u64) -> Result<Route, Status> {

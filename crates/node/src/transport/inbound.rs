@@ -1,8 +1,8 @@
 //! The service at the peer URL, which accepts streams from peers.
 
-use std::future::pending;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -15,19 +15,21 @@ use quorate_proto::peer::{
     AppendEntriesRequest, AppendEntriesResponse, ForwardRequest, ForwardResponse,
     RequestVoteRequest, RequestVoteResponse,
 };
-use quorate_raft::NodeId;
-use quorate_replica::StateMachine;
-use quorate_wire::{Incoming, Route};
+use quorate_raft::{Message as RaftMessage, NodeId};
+use quorate_replica::{Body, StateMachine};
+use quorate_wire::Incoming;
 use tokio::sync::mpsc;
+use tonic::service::Routes;
 use tonic::transport::Server;
-use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::accept::Sockets;
 use super::calls::CallService;
+use super::gate::{Admitted, Gate, Gated};
 use super::members::MembersService;
 use super::{
-    CONNECTION_WINDOW, LocalIdentity, MESSAGE_BYTES_MAX, PeerState, QUEUE_MAX, Replies,
-    STREAM_WINDOW, SharedPeers, Timeouts, identity, lock,
+    CONNECTION_WINDOW, MESSAGE_BYTES_MAX, PeerState, QUEUE_MAX, Replies, STREAM_WINDOW, identity,
+    lock,
 };
 use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox};
@@ -37,68 +39,54 @@ use crate::driver::inbox::{Event, Inbox};
 /// much sooner.
 const PING_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The maximum size of a request to list or change the members.
+const MEMBERS_REQUEST_MAX: usize = 16 * 1024;
+
+/// The maximum number of concurrent calls on a connection.
+const CALLS_MAX: u32 = 512;
+
 /// Serves the peers for as long as the runtime lives.
-pub(super) fn start<M: Machine>(
-    local: &LocalIdentity,
-    listener: std::net::TcpListener,
-    timeouts: Timeouts,
-    states: &SharedPeers,
-    inbox: &Arc<Inbox<M>>,
-) -> std::io::Result<()> {
-    listener.set_nonblocking(true)?;
-    let listener = tokio::net::TcpListener::from_std(listener)?;
-    let members = MembersService::new(local.clone(), states.clone(), inbox.clone());
-    let calls = CallService { local: local.clone(), states: states.clone() };
-    let service = Service { local: local.clone(), states: states.clone(), inbox: inbox.clone() };
-    let service = RaftServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX);
+pub(super) fn start<M: Machine>(gate: &Arc<Gate<M>>, sockets: Sockets) {
+    let members = MembersService { founded: gate.local.founded, inbox: gate.inbox.clone() };
+    let raft = RaftServer::new(Service(gate.clone()));
+    let routes = Routes::new(raft.max_decoding_message_size(MESSAGE_BYTES_MAX))
+        .add_service(ApplicationServer::new(CallService { states: gate.states.clone() }))
+        .add_service(MembersServer::new(members).max_decoding_message_size(MEMBERS_REQUEST_MAX));
+    let service = Gated(gate.clone(), routes.prepare());
     let server = Server::builder()
-        .http2_keepalive_interval(Some(timeouts.silence_max))
+        .http2_keepalive_interval(Some(gate.timeouts.silence_max))
         .http2_keepalive_timeout(Some(PING_TIMEOUT))
+        .max_concurrent_streams(CALLS_MAX)
         .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
-        .add_service(service)
-        .add_service(ApplicationServer::new(calls))
-        .add_service(MembersServer::new(members));
-    let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
+        .initial_connection_window_size(CONNECTION_WINDOW);
     tokio::spawn(async move {
-        let ended = server.serve_with_incoming_shutdown(incoming, pending()).await;
-        if let Err(error) = ended {
+        if let Err(error) = server.serve_with_incoming(service, sockets).await {
             tracing::error!(%error, "the peer URL is no longer served");
         }
     });
-    Ok(())
 }
 
-struct Service<M: StateMachine> {
-    local: LocalIdentity,
-    states: SharedPeers,
-    inbox: Arc<Inbox<M>>,
-}
+struct Service<M: StateMachine>(Arc<Gate<M>>);
 
 impl<M: Machine> Service<M> {
-    /// Validates the caller and starts receiving its stream. At the end of the stream, the driver
+    /// Starts receiving the stream of an admitted caller. At the end of the stream, the driver
     /// receives the event that `ended` returns, unless a newer stream has replaced this one.
     fn open<Q: Incoming + Message + 'static, A: Send + 'static>(
         &self,
-        request: Request<Streaming<Q>>,
+        mut request: Request<Streaming<Q>>,
         sender_of: fn(&mut Replies) -> &mut Option<mpsc::Sender<A>>,
         ended: fn(NodeId) -> Option<Event<M>>,
     ) -> Result<Response<Answers<A>>, Status> {
-        let is_removed = |id| self.states.is_removed(id);
-        let route =
-            identity::admit(request.metadata(), &self.local, is_removed).inspect_err(|status| {
-                let caller = request.remote_addr().map(|address| address.to_string());
-                let reason = status.message();
-                tracing::error!(caller, reason, "rejected a connection to the peer URL");
-            })?;
+        let admitted: Admitted = request.extensions_mut().remove().expect("it passed the gate");
+        let (gate, route) = (self.0.clone(), admitted.route);
         let (sender, answers) = mpsc::channel(QUEUE_MAX);
-        let state = self.states.admit(route.from).ok_or_else(|| {
+        let state = gate.states.admit(route.from).ok_or_else(|| {
             Status::resource_exhausted(
                 "too many connections from unknown peers; check what is connecting to the peer \
                  port",
             )
         })?;
-        *lock(&state.advertised_urls) = identity::advertised_urls(request.metadata(), route.from);
+        *lock(&state.advertised_urls) = admitted.urls.clone();
         let class = identity::connection_class(request.metadata());
         // Keep only a weak handle, so that the peer state owns the only sender. If a newer stream
         // replaces that sender, this stream ends and its caller reconnects.
@@ -112,9 +100,14 @@ impl<M: Machine> Service<M> {
             }
             *sender_of(replies) = Some(sender);
         }
-        let inbox = self.inbox.clone();
+        // A separate task keeps the gate's timers out of the path of each message.
+        let (requests, inbox) = (request.into_inner(), gate.inbox.clone());
+        let mut receiver = tokio::spawn(receive(requests, admitted.clone(), state.clone(), inbox));
         tokio::spawn(async move {
-            receive(request.into_inner(), route, &state, &inbox).await;
+            tokio::select! {
+                _ = &mut receiver => {}
+                () = gate.expelled(&admitted) => receiver.abort(),
+            }
             let mut replies = lock(&state.replies);
             let current = sender_of(replies.of_mut(class));
             let is_own = |current: &mpsc::Sender<A>| {
@@ -123,28 +116,32 @@ impl<M: Machine> Service<M> {
             if current.as_ref().is_some_and(is_own) {
                 *current = None;
                 if let Some(event) = ended(route.from) {
-                    inbox.push(event);
+                    gate.inbox.push(event);
                 }
             }
         });
         let mut response = Response::new(Answers(answers));
-        identity::name_directory(response.metadata_mut(), self.local.member);
+        identity::name_directory(response.metadata_mut(), self.0.local.member);
         Ok(response)
     }
 }
 
 async fn receive<Q: Incoming + Message, M: Machine>(
     mut requests: Streaming<Q>,
-    route: Route,
-    state: &PeerState,
-    inbox: &Inbox<M>,
+    Admitted { route, is_confirmed, .. }: Admitted,
+    state: Arc<PeerState>,
+    inbox: Arc<Inbox<M>>,
 ) {
     loop {
         match requests.message().await {
             Ok(Some(request)) => {
                 state.counters.on_received(request.encoded_len());
                 match request.decode(route) {
-                    Ok(message) => inbox.push(Event::Message(message)),
+                    Ok(message) => {
+                        if is_confirmed.load(Ordering::Relaxed) || !needs_member(&message.body) {
+                            inbox.push(Event::Message(message));
+                        }
+                    }
                     Err(malformed) => {
                         state.counters.on_malformed();
                         tracing::warn!(peer = %state.name(), %malformed, "connection ended");
@@ -159,6 +156,19 @@ async fn receive<Q: Incoming + Message, M: Machine>(
                 return;
             }
         }
+    }
+}
+
+/// Returns whether a request is ignored if its sender is unconfirmed.
+const fn needs_member(body: &Body) -> bool {
+    match body {
+        Body::Append(_) => false,
+        Body::Raft(message) => matches!(message, RaftMessage::ReadIndex { .. }),
+        Body::Proposals(_)
+        | Body::ProposalsRejected { .. }
+        | Body::SnapshotRequest { .. }
+        | Body::SnapshotChunk(_)
+        | Body::Digest { .. } => true,
     }
 }
 
@@ -206,28 +216,33 @@ impl<A> Stream for Answers<A> {
 
 #[cfg(test)]
 mod tests {
+    use std::net::SocketAddr;
+
     use quorate_proto::peer::raft_client::RaftClient;
-    use quorate_raft::{Index, Instant, Message, Term};
-    use quorate_replica::{Body, PeerMessage};
+    use quorate_raft::{EntryId, Index, Instant, Membership, Message, Term};
+    use quorate_replica::{Body, Members, PeerMessage};
     use quorate_wire::{Outgoing, encode};
     use tonic::transport::Endpoint;
 
     use super::*;
-    use crate::driver::EmptyMachine;
+    use crate::driver::inbox::MembersView;
+    use crate::transport::tests::{start, start_with};
+    use crate::transport::{LocalIdentity, Removed, Timeouts};
 
     const ME: NodeId = NodeId::new(1);
     const PEER: NodeId = NodeId::new(2);
     const TIMEOUT: Duration = Duration::from_secs(30);
+    const SHORT: Timeouts = Timeouts { silence_max: Duration::from_millis(50) };
 
     fn local(member: NodeId) -> LocalIdentity {
-        LocalIdentity { cluster: 1, founded: 1, member, founders: "".into() }
+        LocalIdentity::for_test(1, member)
     }
 
     /// A stream that yields its frames and then stays open.
-    struct Frames(std::vec::IntoIter<AppendEntriesRequest>);
+    struct Frames<T>(std::vec::IntoIter<T>);
 
-    impl Stream for Frames {
-        type Item = AppendEntriesRequest;
+    impl<T: Unpin> Stream for Frames<T> {
+        type Item = T;
 
         fn poll_next(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Self::Item>> {
             self.0.next().map_or(Poll::Pending, |frame| Poll::Ready(Some(frame)))
@@ -244,12 +259,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_damaged_frame_ends_its_stream_and_never_reaches_the_replica() {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let url = format!("http://{}", listener.local_addr().unwrap());
-        let states = SharedPeers::default();
-        let inbox: Arc<Inbox<EmptyMachine>> = Arc::new(Inbox::new());
-        let timeouts = Timeouts { silence_max: TIMEOUT };
-        start(&local(ME), listener, timeouts, &states, &inbox).unwrap();
+        let (_transport, inbox, address) = start(ME);
+        let url = format!("http://{address}");
 
         let damaged = AppendEntriesRequest { term: 3, ..heartbeat(2) };
         let frames = Frames(vec![heartbeat(1), damaged, heartbeat(3)].into_iter());
@@ -272,23 +283,93 @@ mod tests {
         assert_eq!(round, 1);
     }
 
-    /// Any caller can open a stream in a peer's name, and then receives that peer's replies. The
+    #[tokio::test]
+    async fn an_unconfirmed_caller_only_leads_and_is_expelled_by_the_next_list() {
+        let (transport, inbox, address) = start_with(ME, SHORT);
+        transport.admit([(ME, Vec::new())].into());
+        let channel = Endpoint::from_shared(format!("http://{address}")).unwrap().connect_lazy();
+        let body = Body::SnapshotRequest { point: EntryId::ZERO, segment: 0, offset: 0 };
+        let message = PeerMessage { from: PEER, to: ME, term: Term::new(1), body };
+        let Outgoing::Forward(download) = encode(message) else { panic!("a follower sends it") };
+        let caller = async {
+            let mut forward = Request::new(Frames(vec![download].into_iter()));
+            let mut append = Request::new(Frames(vec![heartbeat(1)].into_iter()));
+            identity::introduce(&mut forward, &local(PEER), ME);
+            identity::introduce(&mut append, &local(PEER), ME);
+            let mut client = RaftClient::new(channel);
+            let mut forward = client.forward(forward).await.unwrap().into_inner();
+            let mut append = client.append_entries(append).await.unwrap().into_inner();
+            assert!(forward.message().await.unwrap().is_none());
+            assert!(append.message().await.unwrap().is_none());
+        };
+        // This driver confirms no read until it has received the heartbeat.
+        let driver = async {
+            let (mut events, mut has_quorum) = (Vec::new(), false);
+            loop {
+                inbox.wait().await;
+                inbox.take(&mut events);
+                for event in events.drain(..) {
+                    if let Event::Message(message) = event {
+                        assert!(matches!(message.body, Body::Raft(Message::Heartbeat { .. })));
+                        has_quorum = true;
+                    } else if let Event::Members(waiter) = event {
+                        let applied: Members = Membership::of_voters([ME]).into();
+                        waiter.send(MembersView { current: applied.clone(), applied }).ok();
+                    } else if has_quorum && let Event::Read(waiter) = event {
+                        waiter.send(Ok(())).ok();
+                    }
+                }
+            }
+        };
+        tokio::select! {
+            () = caller => {}
+            _ = tokio::time::timeout(TIMEOUT, driver) => panic!("the streams did not end"),
+        }
+    }
+
+    /// Opens a stream as `PEER`.
+    async fn open(address: SocketAddr) -> Result<Streaming<AppendEntriesResponse>, Status> {
+        let mut request = Request::new(Frames(vec![heartbeat(1)].into_iter()));
+        identity::introduce(&mut request, &local(PEER), ME);
+        let channel = Endpoint::from_shared(format!("http://{address}")).unwrap().connect_lazy();
+        Ok(RaftClient::new(channel).append_entries(request).await?.into_inner())
+    }
+
+    #[tokio::test]
+    async fn a_rejected_read_does_not_admit_an_unknown_caller() {
+        let (transport, inbox, address) = start(ME);
+        transport.admit([(ME, Vec::new())].into());
+        let driver = async {
+            for _ in 0..3 {
+                let mut events = Vec::new();
+                while !events.iter().any(|event| matches!(event, Event::Read(_))) {
+                    inbox.wait().await;
+                    inbox.take(&mut events);
+                }
+            }
+        };
+        tokio::select! {
+            opened = open(address) => panic!("the gate did not repeat the read: {opened:?}"),
+            () = driver => {}
+        }
+    }
+
+    #[tokio::test]
+    async fn the_streams_of_a_removed_member_end() {
+        let (transport, _, address) = start_with(ME, SHORT);
+        let mut answers = open(address).await.unwrap();
+        transport.reject(Removed { ids: [PEER].into(), members: [ME.value()].into() });
+        let ended = tokio::time::timeout(TIMEOUT, answers.message()).await;
+        assert!(ended.expect("the stream ends").unwrap().is_none());
+        assert!(identity::is_removal(&open(address).await.unwrap_err()));
+    }
+
+    /// In clear text, any caller can open a stream in a peer's name and receive its replies. The
     /// peer's own stream must end, or the peer would wait on it for replies that never arrive.
     #[tokio::test]
     async fn a_stream_ends_when_another_one_gets_the_replies() {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let url = format!("http://{}", listener.local_addr().unwrap());
-        let (states, inbox) = (SharedPeers::default(), Arc::new(Inbox::<EmptyMachine>::new()));
-        let timeouts = Timeouts { silence_max: TIMEOUT };
-        start(&local(ME), listener, timeouts, &states, &inbox).unwrap();
-        let mut opened = Vec::new();
-        for _ in 0..2 {
-            let mut request = Request::new(Frames(vec![heartbeat(1)].into_iter()));
-            identity::introduce(&mut request, &local(PEER), ME);
-            let channel = Endpoint::from_shared(url.clone()).unwrap().connect().await.unwrap();
-            let answers = RaftClient::new(channel).append_entries(request).await.unwrap();
-            opened.push(answers.into_inner());
-        }
+        let (_transport, _, address) = start(ME);
+        let mut opened = [open(address).await.unwrap(), open(address).await.unwrap()];
         let ended = tokio::time::timeout(TIMEOUT, opened[0].message()).await;
         assert!(ended.expect("the first stream ends").expect("it ends cleanly").is_none());
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use hyper_util::client::legacy::connect::HttpConnector;
 use quorate_proto::peer::members_client::MembersClient;
 use quorate_proto::peer::members_server::Members as MembersApi;
 use quorate_proto::peer::{ChangeRequest, ChangeResponse, ListRequest, ListResponse};
@@ -11,47 +12,28 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
-use super::{LocalIdentity, SharedPeers, Timeouts, identity, outbound};
+use super::{Dialer, LocalIdentity, Timeouts, identity, outbound};
 use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox};
 use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeReply};
 
-/// The timeout of a list request, in election timeouts. It leaves time to elect a leader.
-const LIST_TIMEOUTS: u32 = 3;
-
 pub(super) struct MembersService<M: StateMachine> {
-    local: LocalIdentity,
-    states: SharedPeers,
-    inbox: Arc<Inbox<M>>,
-}
-
-impl<M: StateMachine> MembersService<M> {
-    pub(super) fn new(local: LocalIdentity, states: SharedPeers, inbox: Arc<Inbox<M>>) -> Self {
-        Self { local, states, inbox }
-    }
+    /// The id that the cluster was founded with.
+    pub(super) founded: u64,
+    pub(super) inbox: Arc<Inbox<M>>,
 }
 
 #[tonic::async_trait]
 impl<M: Machine> MembersApi for MembersService<M> {
     async fn list(&self, _: Request<ListRequest>) -> Result<Response<ListResponse>, Status> {
-        // The read must be linearizable. A caller that has lost its disk relies on this list, and a
-        // stale list might not show the caller as a voter.
-        let (waiter, confirmed) = oneshot::channel();
-        self.inbox.push(Event::Read(waiter));
-        let confirmed = confirmed.await.map_err(|_| stopped())?;
-        confirmed.map_err(|error| Status::unavailable(error.to_string()))?;
-        let (waiter, members) = oneshot::channel();
-        self.inbox.push(Event::Members(waiter));
-        let members = members.await.map_err(|_| stopped())?;
-        let members = members.applied.encode().into();
-        Ok(Response::new(ListResponse { cluster: self.local.founded, members }))
+        let members = list_locally(&self.inbox).await?.encode().into();
+        Ok(Response::new(ListResponse { cluster: self.founded, members }))
     }
 
     async fn change(
         &self,
         request: Request<ChangeRequest>,
     ) -> Result<Response<ChangeResponse>, Status> {
-        identity::admit(request.metadata(), &self.local, |id| self.states.is_removed(id))?;
         let change = Change::of_request(request.into_inner())
             .ok_or_else(|| Status::invalid_argument("unknown kind of membership change"))?;
         let (waiter, changed) = oneshot::channel();
@@ -64,6 +46,19 @@ impl<M: Machine> MembersApi for MembersService<M> {
         let (number, text) = (error.kind.number(), error.to_string());
         Ok(Response::new(ChangeResponse { error: number, text }))
     }
+}
+
+/// Returns the members that this member has applied, once a quorum has confirmed them.
+pub(super) async fn list_locally<M: Machine>(inbox: &Inbox<M>) -> Result<Members, Status> {
+    // The read must be linearizable. A caller that has lost its disk relies on this list, and a
+    // stale list might not show the caller as a voter.
+    let (waiter, confirmed) = oneshot::channel();
+    inbox.push(Event::Read(waiter));
+    let confirmed = confirmed.await.map_err(|_| stopped())?;
+    confirmed.map_err(|error| Status::unavailable(error.to_string()))?;
+    let (waiter, members) = oneshot::channel();
+    inbox.push(Event::Members(waiter));
+    Ok(members.await.map_err(|_| stopped())?.applied)
 }
 
 fn stopped() -> Status {
@@ -79,9 +74,10 @@ pub(crate) async fn forward(
     change: &Change,
 ) -> Result<(), ChangeError> {
     let mut why = ChangeError::not_leader();
-    for url in urls {
+    for url in &local.dialer.select(urls) {
         let Ok(endpoint) = outbound::endpoint(url, timeouts) else { continue };
-        let Ok(channel) = endpoint.connect().await else { continue };
+        let dial = local.dialer.dial(Some(leader), HttpConnector::new());
+        let Ok(channel) = dial.connect(endpoint).await else { continue };
         let mut request = Request::new(change.to_request());
         identity::introduce(&mut request, local, leader);
         match MembersClient::new(channel).change(request).await {
@@ -93,6 +89,7 @@ pub(crate) async fn forward(
                 };
             }
             Err(status) => {
+                let status = dial.explain(status);
                 // The change may have reached the leader's log.
                 why = ChangeError::new(ChangeErrorKind::Unknown, status.message().to_owned());
                 break;
@@ -102,21 +99,40 @@ pub(crate) async fn forward(
     Err(why)
 }
 
+/// Fetches the member list from a member of this cluster.
+pub(crate) async fn list_at(
+    local: &LocalIdentity,
+    peer: NodeId,
+    urls: &[String],
+    timeouts: Timeouts,
+) -> Option<Members> {
+    for url in &local.dialer.select(urls) {
+        if let Ok((founded, members)) = list(&local.dialer, Some(peer), url, timeouts).await {
+            return (members.cluster(founded) == local.cluster).then_some(members);
+        }
+    }
+    None
+}
+
 /// Fetches from a peer the member list and the id that the cluster was founded with. Without a
 /// leader, the request times out.
-pub(crate) async fn list(url: &str, timeouts: Timeouts) -> Result<(u64, Members), Status> {
+pub(crate) async fn list(
+    dialer: &Dialer,
+    peer: Option<NodeId>,
+    url: &str,
+    timeouts: Timeouts,
+) -> Result<(u64, Members), Status> {
     let endpoint = outbound::endpoint(url, timeouts);
     let endpoint = endpoint.map_err(|error| Status::invalid_argument(error.to_string()))?;
-    let channel = endpoint.connect().await.map_err(|error| {
-        let causes = outbound::causes(&error);
-        Status::unavailable(causes)
-    })?;
-    let mut client = MembersClient::new(channel);
-    let listed = timeout(LIST_TIMEOUTS * timeouts.silence_max, client.list(ListRequest {})).await;
+    let dial = dialer.dial(peer, HttpConnector::new());
+    let mut client = MembersClient::new(dial.connect(endpoint).await?);
+    let mut request = Request::new(ListRequest {});
+    identity::advertise_urls(&mut request, &dialer.own_urls);
+    let listed = timeout(timeouts.list(), client.list(request)).await;
     let listed = listed.map_err(|_| {
         Status::unavailable("no leader confirmed the member list; is a majority running?")
     })?;
-    let listed = listed?.into_inner();
+    let listed = listed.map_err(|status| dial.explain(status))?.into_inner();
     match Members::decode(&listed.members) {
         Some(members) => Ok((listed.cluster, members)),
         None => Err(Status::internal("the response has an unknown format")),
@@ -142,7 +158,7 @@ mod tests {
         let node = Node::builder(1, dir.path(), EmptyMachine).members(members).listener(listener);
         let node = node.start().await.unwrap();
         let timeouts = Timeouts { silence_max: Duration::from_millis(500) };
-        let result = list(&format!("http://{own}"), timeouts).await;
+        let result = list(&Dialer::default(), None, &format!("http://{own}"), timeouts).await;
         node.stop().await;
         result
     }

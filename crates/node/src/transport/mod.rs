@@ -1,8 +1,7 @@
 //! The peer transport: long-lived gRPC streams that reconnect with exponential backoff.
 //!
-//! A member opens streams to new members and closes those to removed members. An unknown caller is
-//! accepted, as Raft requires, because the local log may lack the entry that added it. A
-//! permanently removed caller is rejected with an error that reports its removal.
+//! A member opens streams to new members and closes those to removed members. The [`gate`] admits
+//! only members. A permanently removed caller is rejected with an error that reports its removal.
 //!
 //! Each member opens two connections to each other member, one per [`ConnectionClass`]. The
 //! *control* connection carries small messages. The *data* connection carries entries, proposals
@@ -22,13 +21,18 @@
 //! validates the messages. A damaged or malformed message closes its connection and never reaches
 //! the replica.
 
+mod accept;
 pub(crate) mod calls;
+mod certificates;
+mod dialer;
+mod gate;
 mod identity;
 mod inbound;
 pub(crate) mod members;
 mod outbound;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::TcpListener;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
@@ -44,9 +48,13 @@ use quorate_wire::Outgoing;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
+use self::accept::{Acceptor, Rejections};
+pub(crate) use self::dialer::Dialer;
+use self::gate::Gate;
 use crate::config::Names;
 use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox};
+use crate::membership::PeerUrls;
 use crate::metrics::{PeerCounters, PeerMetrics};
 
 /// The capacity of a stream's queue, in messages. The driver sends entries only while more than
@@ -71,6 +79,22 @@ pub(crate) struct LocalIdentity {
     pub(crate) member: NodeId,
     /// The peer URLs of the configured members, for error messages.
     pub(crate) founders: Arc<str>,
+    pub(crate) dialer: Dialer,
+}
+
+#[cfg(test)]
+impl LocalIdentity {
+    pub(crate) fn for_test(cluster: u64, member: NodeId) -> Self {
+        Self { cluster, founded: cluster, member, founders: "".into(), dialer: Dialer::default() }
+    }
+}
+
+/// The sockets at which peers connect.
+pub(crate) struct Listeners {
+    pub(crate) clear: Vec<TcpListener>,
+    pub(crate) tls: Vec<TcpListener>,
+    /// True if a caller's address must match a host of its certificate.
+    pub(crate) checks_address: bool,
 }
 
 /// Returns the member number: the id without its data directory part. A member runs one process at
@@ -94,6 +118,8 @@ struct PeerState {
     urls: Mutex<Vec<String>>,
     /// The URLs that the peer advertised when it last connected.
     advertised_urls: Mutex<Vec<String>>,
+    /// The reason why the last connection failed or ended.
+    failure: Mutex<Option<String>>,
     /// True if the driver found the append queue full and must be woken when it has capacity.
     wants_capacity: AtomicBool,
     /// True for a known peer, false for an unknown caller.
@@ -159,6 +185,8 @@ impl Replies {
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
     states: RwLock<BTreeMap<NodeId, Arc<PeerState>>>,
+    /// The members that the local log or the settings list.
+    members: Mutex<PeerUrls>,
     /// The permanently removed members, whose connections are rejected.
     removed: RwLock<Removed>,
     /// The application's queue of calls, if it accepts them.
@@ -246,8 +274,7 @@ impl Peers {
 /// The streams to all peers, and the tasks that maintain them.
 pub(crate) struct Transport<M: StateMachine> {
     local: LocalIdentity,
-    /// The peer URLs of this member.
-    urls: Arc<[String]>,
+    _acceptor: Acceptor,
     timeouts: Timeouts,
     inbox: Arc<Inbox<M>>,
     states: SharedPeers,
@@ -262,21 +289,42 @@ pub(crate) struct Timeouts {
     pub(crate) silence_max: Duration,
 }
 
+impl Timeouts {
+    /// Returns the timeout for fetching the member list. It leaves time to elect a leader.
+    fn list(self) -> Duration {
+        3 * self.silence_max
+    }
+}
+
 impl<M: Machine> Transport<M> {
     /// Starts listening for peers. The streams run in the current runtime.
     pub(crate) fn start(
-        local: LocalIdentity,
-        urls: Vec<String>,
-        listeners: Vec<std::net::TcpListener>,
+        mut local: LocalIdentity,
+        listeners: Listeners,
         timeouts: Timeouts,
         states: SharedPeers,
         inbox: &Arc<Inbox<M>>,
     ) -> std::io::Result<Self> {
-        for listener in listeners {
-            inbound::start(&local, listener, timeouts, &states, inbox)?;
+        let acceptor = Acceptor::start()?;
+        local.dialer.handshakes = Some(acceptor.handshakes.clone());
+        let gate = Arc::new(Gate {
+            local: local.clone(),
+            states: states.clone(),
+            inbox: inbox.clone(),
+            timeouts,
+            checks_address: listeners.checks_address,
+            fetched: None.into(),
+            rejections: Rejections::default(),
+        });
+        for listener in listeners.clear {
+            inbound::start(&gate, acceptor.listen(listener, None, timeouts)?);
         }
-        let (urls, inbox) = (urls.into(), inbox.clone());
-        Ok(Self { local, urls, timeouts, inbox, states, links: BTreeMap::new() })
+        for listener in listeners.tls {
+            let tls = local.dialer.tls.clone().expect("the configuration was checked");
+            inbound::start(&gate, acceptor.listen(listener, Some(tls), timeouts)?);
+        }
+        let inbox = inbox.clone();
+        Ok(Self { local, _acceptor: acceptor, timeouts, inbox, states, links: BTreeMap::new() })
     }
 
     pub(crate) const fn local(&self) -> &LocalIdentity {
@@ -324,12 +372,17 @@ impl<M: Machine> Transport<M> {
                 continue;
             }
             *lock(&state.urls) = urls;
-            self.links.entry(id).or_insert_with(|| {
-                outbound::start(&self.local, self.urls.clone(), self.timeouts, state, &self.inbox)
-            });
+            self.links
+                .entry(id)
+                .or_insert_with(|| outbound::start(&self.local, self.timeouts, state, &self.inbox));
         }
         self.states.tidy(|id| peers.contains_key(&id));
         self.states.mark(|id| peers.contains_key(&id));
+    }
+
+    /// Sets the members whose calls are admitted without a request to the cluster.
+    pub(crate) fn admit(&self, members: PeerUrls) {
+        *lock(&self.states.members) = members;
     }
 
     /// Sets the removed members, whose connections are rejected from now on.

@@ -37,18 +37,16 @@ const BACKOFF_REJECTED: Duration = Duration::from_secs(5);
 /// aborted.
 pub(super) fn start<M: Machine>(
     local: &LocalIdentity,
-    own_urls: Arc<[String]>,
     timeouts: Timeouts,
     state: Arc<PeerState>,
     inbox: &Arc<Inbox<M>>,
 ) -> JoinHandle<()> {
-    let link = Link { local: local.clone(), own_urls, id: state.id, state, inbox: inbox.clone() };
+    let link = Link { local: local.clone(), id: state.id, state, inbox: inbox.clone() };
     tokio::spawn(link.maintain(timeouts))
 }
 
 struct Link<M: StateMachine> {
     local: LocalIdentity,
-    own_urls: Arc<[String]>,
     /// The peer's member number, without a data directory id.
     id: NodeId,
     state: Arc<PeerState>,
@@ -68,9 +66,8 @@ enum End {
 impl<M: Machine> Link<M> {
     async fn maintain(self, timeouts: Timeouts) {
         let mut backoff = BACKOFF_MIN;
-        let mut last_reason = None;
         for attempt in 0.. {
-            let urls = lock(&self.state.urls).clone();
+            let urls = self.local.dialer.select(&lock(&self.state.urls));
             let url = &urls[attempt % urls.len()];
             let endpoints = match endpoints(url, timeouts) {
                 Ok(endpoints) => endpoints,
@@ -81,23 +78,28 @@ impl<M: Machine> Link<M> {
                     continue;
                 }
             };
-            let ByClass { control, data } = endpoints;
-            let data = data.connect_with_connector(data_connector(timeouts));
-            let end = match tokio::try_join!(control.connect(), data) {
+            let [control, data] = [HttpConnector::new(), data_connector(timeouts)]
+                .map(|tcp| self.local.dialer.dial(Some(self.id), tcp));
+            let explain = |status| control.explain(data.explain(status));
+            let connected =
+                tokio::try_join!(control.connect(endpoints.control), data.connect(endpoints.data));
+            let end = match connected {
                 Ok((control, data)) => {
                     let end = self.serve_streams(control, data, &mut backoff).await;
                     self.state.counters.on_disconnected();
                     *lock(&self.state.requests) = None;
                     end
                 }
-                Err(error) => End::Broken(Status::unavailable(causes(&error))),
+                Err(status) => End::Broken(status),
             };
             match end {
                 End::Lost(status) => {
-                    self.report("lost the connection to a peer", url, &status, &mut last_reason);
+                    let status = explain(status);
+                    self.report("lost the connection to a peer", url, &status);
                 }
                 End::Broken(status) => {
-                    self.report("cannot connect to a peer", url, &status, &mut last_reason);
+                    let status = explain(status);
+                    self.report("cannot connect to a peer", url, &status);
                 }
                 End::Rejected(status) => {
                     if identity::is_removal(&status) {
@@ -105,6 +107,7 @@ impl<M: Machine> Link<M> {
                     }
                     let (peer, reason) = (self.state.name(), status.message());
                     tracing::error!(%peer, url, reason, "a peer rejected this member");
+                    *lock(&self.state.failure) = Some(reason.to_owned());
                     backoff = BACKOFF_REJECTED;
                 }
             }
@@ -114,11 +117,10 @@ impl<M: Machine> Link<M> {
     }
 
     /// Logs the end of a connection, unless the last one ended for the same reason.
-    fn report(&self, what: &str, url: &str, status: &Status, last_reason: &mut Option<String>) {
+    fn report(&self, what: &str, url: &str, status: &Status) {
         let reason = reason(status);
-        if last_reason.as_ref() != Some(&reason) {
+        if lock(&self.state.failure).replace(reason.clone()).as_ref() != Some(&reason) {
             tracing::info!(peer = %self.state.name(), url, reason, "{what}");
-            *last_reason = Some(reason);
         }
     }
 
@@ -219,7 +221,7 @@ impl<M: Machine> Link<M> {
         let mut request = Request::new(Signalling { queue, link });
         identity::introduce(&mut request, &self.local, self.id);
         identity::name_connection(&mut request, class);
-        identity::advertise_urls(&mut request, &self.own_urls);
+        identity::advertise_urls(&mut request, &self.local.dialer.own_urls);
         request
     }
 }
@@ -243,7 +245,6 @@ pub(super) fn endpoint(url: &str, timeouts: Timeouts) -> Result<Endpoint, tonic:
 
 fn plain_endpoint(url: &str, timeouts: Timeouts) -> Result<Endpoint, tonic::transport::Error> {
     Ok(Endpoint::from_shared(url.to_owned())?
-        .tcp_nodelay(true)
         .connect_timeout(timeouts.silence_max)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW))
@@ -261,8 +262,6 @@ fn data_connector(timeouts: Timeouts) -> HttpConnector {
     // The operating system measures idle time in whole seconds.
     let idle_max = timeouts.silence_max.max(Duration::from_secs(1));
     let mut connector = HttpConnector::new();
-    connector.enforce_http(false);
-    connector.set_nodelay(true);
     connector.set_keepalive(Some(idle_max));
     connector.set_keepalive_interval(Some(idle_max));
     #[cfg(target_os = "linux")]

@@ -19,15 +19,21 @@ const TIMEOUTS: Timeouts = Timeouts { silence_max: Duration::from_secs(30) };
 /// Bytes that the link carries on each connection before it stops.
 const LINK_BYTES_MAX: u64 = 256 * 1024;
 
-fn start(member: NodeId) -> (Transport<EmptyMachine>, Arc<Inbox<EmptyMachine>>, SocketAddr) {
+type Started = (Transport<EmptyMachine>, Arc<Inbox<EmptyMachine>>, SocketAddr);
+
+pub(super) fn start(member: NodeId) -> Started {
+    start_with(member, TIMEOUTS)
+}
+
+pub(super) fn start_with(member: NodeId, timeouts: Timeouts) -> Started {
     let listener = StdListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    let local = LocalIdentity { cluster: 1, founded: 0xa, member, founders: "".into() };
+    let local = LocalIdentity::for_test(1, member);
     let inbox = Arc::new(Inbox::new());
-    let urls = vec![format!("http://{address}")];
+    let listeners = Listeners { clear: vec![listener], tls: Vec::new(), checks_address: true };
     let transport =
-        Transport::start(local, urls, vec![listener], TIMEOUTS, SharedPeers::default(), &inbox)
-            .unwrap();
+        Transport::start(local, listeners, timeouts, SharedPeers::default(), &inbox).unwrap();
+    transport.admit([(ME, Vec::new()), (PEER, Vec::new())].into());
     (transport, inbox, address)
 }
 

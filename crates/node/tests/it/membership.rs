@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use quorate_node::{
     ChangeErrorKind, Command, Halted, MemberInfo, MemberKind, Node, NodeBuilder, NodeId, ReplyMode,
-    SnapshotPolicy, StateMachine, Timing, WriteSnapshot,
+    SnapshotPolicy, StateMachine, Timing, Tls, TlsConfig, WriteSnapshot,
 };
+use quorate_tls::pki::{Directory, LIFETIME};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -367,4 +368,29 @@ async fn invalid_changes_are_rejected_at_any_member() {
     // The other members learn of the change asynchronously.
     nodes[2].linearize().await.unwrap();
     assert_eq!(ids(&nodes[2]).await, [1, 2, 3, 7]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_join_and_leave_with_tls() {
+    let dir = tempfile::tempdir().unwrap();
+    let pki = Directory::create(dir.path().join("pki"), &[], LIFETIME).unwrap();
+    let secure = |id: u64, (address, listener): (String, TcpListener)| {
+        let name = format!("n{id}");
+        pki.add_member(&name, &[], LIFETIME).unwrap();
+        let tls = Tls::load(TlsConfig::peer_port_folder(pki.folder(&name))).unwrap();
+        builder(&dir, id).members([(id, address)]).listener(listener).tls(tls)
+    };
+    let (one, two) = (listener(), listener());
+    let (contact, address) = (one.0.clone(), two.0.clone());
+    let first = secure(1, one).start().await.unwrap();
+    propose(&first, "a").await;
+    let clear = first.add_learner(2, &format!("http://{address}")).await.unwrap_err();
+    assert!(clear.to_string().contains("is not encrypted"), "{clear}");
+    first.add_learner(2, &address).await.unwrap();
+    let second = secure(2, two).join([contact]).start().await.unwrap();
+    promote(&second, 2).await;
+    timeout(TIMEOUT, second.remove(1)).await.unwrap().unwrap();
+    assert_eq!(timeout(TIMEOUT, first.stopped()).await.unwrap(), Halted::Removed);
+    assert_eq!(text(&second).await, "a");
+    assert_eq!(second.members().await.unwrap()[0].urls, [format!("https://{address}")]);
 }

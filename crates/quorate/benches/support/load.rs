@@ -17,7 +17,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::leases::{KeepAlive, grant};
 use super::statistics::{self, latency_ms};
-use super::{Cluster, Outcome, key_bytes, put, random, range};
+use super::{Cluster, Outcome, key_bytes, open_channel, put, random, range};
 
 pub(crate) const KEYS: u64 = 100_000;
 /// The number of clients that share a connection.
@@ -169,8 +169,7 @@ pub(crate) async fn connect(urls: &[String], clients: usize) -> Outcome<Vec<Chan
     let connections = clients.div_ceil(CLIENTS_PER_CONNECTION).next_multiple_of(urls.len());
     let mut channels = Vec::new();
     for i in 0..connections {
-        let endpoint = Endpoint::from_shared(urls[i % urls.len()].clone())?.tcp_nodelay(true);
-        channels.push(endpoint.connect().await?);
+        channels.push(open_channel(&urls[i % urls.len()]).await?);
     }
     Ok(channels)
 }

@@ -7,6 +7,7 @@
 
 pub(crate) mod failover;
 pub(crate) mod fill;
+pub(crate) mod flood;
 pub(crate) mod leases;
 pub(crate) mod load;
 pub(crate) mod metrics;
@@ -18,12 +19,15 @@ use std::error::Error;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, StatusRequest};
+use quorate_tls::pki::Directory;
+use quorate_tls::{Connector, Tls};
 use tonic::transport::{Channel, Endpoint};
 
 pub(crate) type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
@@ -38,6 +42,18 @@ const PROBE_PAUSE: Duration = Duration::from_millis(2);
 /// The timeout of a read probe, and the pause after it. Both suit a member that is busy.
 const READ_PROBE_MAX: Duration = Duration::from_secs(5);
 const READ_PROBE_PAUSE: Duration = Duration::from_millis(20);
+
+/// The credentials for `https` URLs.
+pub(crate) static CLIENT_TLS: OnceLock<Tls> = OnceLock::new();
+
+fn connector(url: &str) -> Connector {
+    Connector::new(CLIENT_TLS.get().filter(|_| url.starts_with("https://")).cloned())
+}
+
+/// Connects to a member.
+async fn open_channel(url: &str) -> Outcome<Channel> {
+    Ok(Endpoint::from_shared(url.to_owned())?.connect_with_connector(connector(url)).await?)
+}
 
 pub(crate) fn print_line(line: &str) -> Outcome<()> {
     Ok(writeln!(std::io::stdout().lock(), "{line}")?)
@@ -99,6 +115,8 @@ pub(crate) struct Cluster {
     commands: Vec<Command>,
     pub(crate) members: Vec<Child>,
     pub(crate) urls: Vec<String>,
+    /// The client ports, followed by the peer ports.
+    pub(crate) ports: Vec<u16>,
     data: tempfile::TempDir,
 }
 
@@ -128,10 +146,25 @@ impl Cluster {
         count: usize,
         flags: &[&str],
     ) -> Outcome<Self> {
+        Self::launch(server, count, flags, None).await
+    }
+
+    /// Starts three members of quorate with mutual TLS. [`CLIENT_TLS`] must be set.
+    pub(crate) async fn start_tls(pki: &Directory, flags: &[&str]) -> Outcome<Self> {
+        Self::launch(&Server::Quorate, 3, flags, Some(pki)).await
+    }
+
+    async fn launch(
+        server: &Server,
+        count: usize,
+        flags: &[&str],
+        pki: Option<&Directory>,
+    ) -> Outcome<Self> {
         let data = temporary_directory()?;
+        let scheme = if pki.is_some() { "https" } else { "http" };
         let ports: Vec<_> = (0..2 * count).map(|_| quorate_ports::free()).collect();
         let (client, peer) = ports.split_at(count);
-        let url = |port: &u16| format!("http://127.0.0.1:{port}");
+        let url = |port: &u16| format!("{scheme}://127.0.0.1:{port}");
         let pairs: Vec<_> =
             peer.iter().enumerate().map(|(i, port)| format!("n{i}={}", url(port))).collect();
         let mut commands = Vec::new();
@@ -147,10 +180,13 @@ impl Cluster {
                 .args(["--initial-cluster", &pairs.join(",")])
                 .args(flags)
                 .stdout(Stdio::null());
+            if let Some(pki) = pki {
+                command.arg("--certs").arg(pki.folder(&format!("n{i}")));
+            }
             commands.push(command);
         }
         let urls = client.iter().map(url).collect();
-        let mut cluster = Self { commands, members: Vec::new(), urls, data };
+        let mut cluster = Self { commands, members: Vec::new(), urls, ports, data };
         cluster.spawn()?;
         cluster.wait_for_put(&[0]).await?;
         Ok(cluster)
@@ -221,14 +257,16 @@ impl Cluster {
 
     /// Returns a channel to a member that connects and reconnects on demand.
     pub(crate) fn lazy(&self, member: usize) -> Outcome<Channel> {
-        let endpoint = Endpoint::from_shared(self.urls[member].clone())?.tcp_nodelay(true);
-        Ok(endpoint.connect_timeout(PROBE_MAX).connect_lazy())
+        let endpoint = Endpoint::from_shared(self.urls[member].clone())?;
+        Ok(endpoint
+            .connect_timeout(PROBE_MAX)
+            .connect_with_connector_lazy(connector(&self.urls[member])))
     }
 
     /// Returns the index of the leader. Skips members that are not running.
     pub(crate) async fn leader(&self) -> Outcome<usize> {
         for (at, url) in self.urls.iter().enumerate() {
-            let Ok(channel) = Endpoint::from_shared(url.clone())?.connect().await else { continue };
+            let Ok(channel) = open_channel(url).await else { continue };
             let mut client = MaintenanceClient::new(channel);
             let status = client.status(StatusRequest {}).await?.into_inner();
             if status.header.is_some_and(|header| header.member_id == status.leader) {

@@ -10,9 +10,8 @@ use quorate_proto::etcdserverpb::kv_client::KvClient;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep_until, timeout_at};
-use tonic::transport::Endpoint;
 
-use super::{Outcome, number, put, random};
+use super::{Outcome, number, open_channel, put, random};
 
 /// The time after which a put fails. It also bounds the number of pending puts.
 const PUT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -70,7 +69,7 @@ async fn send_puts(
     let interval = Duration::from_secs(1) / u32::try_from(number("BENCH_RATE", 1000)?.max(1))?;
     let mut clients = Vec::new();
     for url in urls {
-        clients.push(KvClient::new(Endpoint::from_shared(url)?.tcp_nodelay(true).connect().await?));
+        clients.push(KvClient::new(open_channel(&url).await?));
     }
     let mut samples = Samples::default();
     let mut record = |(latency, has_failed): (Duration, bool)| {

@@ -6,6 +6,9 @@ use std::process::ExitCode;
 
 use quorate_client::{Code, Error, Loss};
 
+pub(super) const TLS_HINT: &str = "check --certs, or --cacert, --cert and --key";
+const PERMISSION_HINT: &str = "check the user's roles with 'quorate user get NAME --detail'";
+
 /// A one-line error message with the cause and a suggested fix, and an exit code.
 #[derive(Debug)]
 pub(super) struct Failure {
@@ -16,6 +19,11 @@ pub(super) struct Failure {
 impl Failure {
     pub(super) fn new(text: impl Into<String>) -> Self {
         Self { text: text.into(), code: 1 }
+    }
+
+    /// Reports invalid arguments, with the exit code that `clap` uses.
+    pub(super) fn usage(text: impl Into<String>) -> Self {
+        Self::new(text).with_code(2)
     }
 
     /// Ends the command with this exit code and without a message.
@@ -70,6 +78,10 @@ fn hint(error: &Error) -> Option<&'static str> {
             Some("check the members with 'quorate status --cluster', or use a longer TTL")
         }
         Error::Compacted { .. } => Some("read the keys again, or use a later --rev"),
+        Error::Lost(Loss::AccessDenied) => Some(PERMISSION_HINT),
+        Error::NotConnected { attempts } if attempts.iter().any(|it| it.is_tls_failure) => {
+            Some(TLS_HINT)
+        }
         Error::NotConnected { .. } => Some(
             "is a member running there? Set other endpoints with --endpoints or QUORATE_ENDPOINTS, \
              or start a cluster with 'quorate dev'",
@@ -103,8 +115,26 @@ fn hint_for_rejection(code: Code, message: &str) -> Option<&'static str> {
         Some("it may have expired; see 'quorate lease list' and 'quorate lease grant'")
     } else if has("too many requests") {
         Some("the cluster is overloaded; retry later")
+    } else if has("given member URLs are invalid") {
+        Some("use https://HOST:PORT if the members use TLS, and http://HOST:PORT otherwise")
     } else if has("no leader") {
         Some("is a majority of the members running? Check with 'quorate status --cluster'")
+    } else if has("user name is empty") {
+        Some("access control is enabled, so use --user or a client certificate")
+    } else if has("invalid user ID or password") {
+        Some("check --user and the password")
+    } else if has("invalid auth token") || has("revision of auth store is old") {
+        Some("use --user, or a new token")
+    } else if has("root user does not exist") {
+        Some("run 'quorate user add root' first")
+    } else if has("user name not found") {
+        Some("see 'quorate user list'")
+    } else if has("role name not found") {
+        Some("see 'quorate role list'")
+    } else if has("permission is not granted to the role") {
+        Some("specify the keys exactly as 'quorate role get' shows them")
+    } else if has("permission denied") {
+        Some(PERMISSION_HINT)
     } else if code == Code::Unimplemented {
         Some("the server at this endpoint does not support this call")
     } else {

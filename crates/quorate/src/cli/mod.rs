@@ -14,6 +14,7 @@ mod mirror;
 mod options;
 mod output;
 mod queue;
+mod security;
 mod snapshot;
 mod watch;
 
@@ -23,7 +24,7 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use quorate_client::Client;
 
-use cluster::{member, move_leader, status};
+use cluster::{member, move_leader, probe, status};
 pub(crate) use coordination::launcher::launch_if_requested;
 use coordination::{elect, lease, lock};
 use failure::Failure;
@@ -66,6 +67,8 @@ pub(crate) enum ClientCommand {
     Repl(kv::repl::Repl),
     /// Show the status of each endpoint
     Status(status::Status),
+    /// Check that the local member is ready, without credentials
+    Probe(probe::Probe),
     /// List, add and remove members
     Member(member::Member),
     /// Transfer leadership to another member
@@ -74,6 +77,14 @@ pub(crate) enum ClientCommand {
     Snapshot(snapshot::Snapshot),
     /// Keep another cluster equal to a running one, and report when to switch
     Mirror(mirror::Mirror),
+    /// Create, renew and revoke the certificates for mutual TLS
+    Certs(security::certs::Certs),
+    /// Add, list and delete users, and grant roles to them
+    User(security::user::User),
+    /// Add, list and delete roles, and grant permissions to them
+    Role(security::role::Role),
+    /// Enable or disable access control
+    Auth(security::auth::Auth),
 }
 
 impl ClientCommand {
@@ -99,8 +110,24 @@ impl ClientCommand {
             Self::Member(member) => member.options(),
             Self::MoveLeader(mover) => mover.options.clone(),
             Self::Snapshot(snapshot) => snapshot.options(),
-            Self::Mirror(mirror) => mirror.options.clone(),
+            Self::Mirror(mirror) => mirror.options(),
+            Self::Probe(_) => ClientOptions::default(),
+            Self::Certs(certs) => certs.options(),
+            Self::User(user) => user.options.client(),
+            Self::Role(role) => role.options.client(),
+            Self::Auth(auth) => auth.options.client(),
         }
+    }
+
+    /// Returns whether the command uses the endpoints and the credentials.
+    fn needs_client(&self) -> bool {
+        if let Self::Snapshot(snapshot) = self {
+            return snapshot.needs_client();
+        }
+        if let Self::Auth(auth) = self {
+            return auth.needs_client();
+        }
+        !matches!(self, Self::Certs(_) | Self::Probe(_))
     }
 }
 
@@ -116,7 +143,13 @@ pub(crate) async fn run(before: ClientOptions, command: ClientCommand) -> ExitCo
 
 async fn try_run(before: ClientOptions, command: ClientCommand) -> Result<(), Failure> {
     let settings = command.options().or(before).resolve()?;
-    let client = Client::connect(&settings.endpoints, settings.client)?;
+    let options = settings.client.clone();
+    let client = if command.needs_client() {
+        Client::connect(&settings.endpoints, settings.credentials.clone().apply("", options)?)?
+    } else {
+        // A restore must not prompt for a password, or fail because a certificate is missing.
+        Client::connect([options::ENDPOINTS_DEFAULT], options)?
+    };
     let session = Session { client, settings };
     match command {
         ClientCommand::Put(put) => put.run(&session).await,
@@ -138,7 +171,12 @@ async fn try_run(before: ClientOptions, command: ClientCommand) -> Result<(), Fa
         ClientCommand::Member(member) => member.run(&session).await,
         ClientCommand::MoveLeader(mover) => mover.run(&session).await,
         ClientCommand::Snapshot(snapshot) => snapshot.run(&session).await,
-        ClientCommand::Mirror(mirror) => mirror.run(session).await,
+        ClientCommand::Mirror(mirror) => mirror.run(&session).await,
+        ClientCommand::Probe(probe) => probe.run().await,
+        ClientCommand::Certs(certs) => certs.run(&session),
+        ClientCommand::User(user) => user.run(&session).await,
+        ClientCommand::Role(role) => role.run(&session).await,
+        ClientCommand::Auth(auth) => auth.run(&session).await,
     }
 }
 

@@ -10,12 +10,13 @@ use quorate_client::Options;
 
 use super::failure::Failure;
 use super::output::{Format, Style};
+use super::security::credentials::Credentials;
 use crate::duration;
 
-/// The environment variable that is used if `--endpoints` is absent.
-const ENDPOINTS_VARIABLE: &str = "QUORATE_ENDPOINTS";
+/// The prefixes of the environment variables, in descending order of precedence.
+pub(super) const VARIABLE_PREFIXES: [&str; 2] = ["QUORATE_", "ETCDCTL_"];
 /// The default client address of a member.
-const ENDPOINTS_DEFAULT: &str = "127.0.0.1:2379";
+pub(super) const ENDPOINTS_DEFAULT: &str = "127.0.0.1:2379";
 
 /// The options that all client commands have in common.
 #[derive(Args, Clone, Debug, Default)]
@@ -41,6 +42,9 @@ pub(crate) struct ClientOptions {
     /// Timeout for the command's requests, such as 1m30s [default: 5s]
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     command_timeout: Option<Duration>,
+
+    #[command(flatten)]
+    credentials: Box<Credentials>,
 }
 
 /// The values of `--write-out`.
@@ -63,20 +67,26 @@ impl ClientOptions {
             hex: self.hex || other.hex,
             dial_timeout: self.dial_timeout.or(other.dial_timeout),
             command_timeout: self.command_timeout.or(other.command_timeout),
+            credentials: Box::new(self.credentials.or(*other.credentials)),
         }
+    }
+
+    pub(crate) fn has_certs(&self) -> bool {
+        self.credentials.certs.is_some()
+    }
+
+    pub(super) fn with_json(self) -> Self {
+        Self { format: Some(FormatName::Json), ..self }
+    }
+
+    pub(super) fn with_endpoints(self, endpoints: &str) -> Self {
+        Self { endpoints: Some(endpoints.to_owned()), ..self }
     }
 
     /// Fills unset options from the environment and the defaults.
     pub(super) fn resolve(self) -> Result<Settings, Failure> {
-        let variable = match std::env::var(ENDPOINTS_VARIABLE) {
-            Ok(text) if !text.is_empty() => Some(text),
-            Ok(_) | Err(std::env::VarError::NotPresent) => None,
-            Err(std::env::VarError::NotUnicode(_)) => {
-                let cause = format!("{ENDPOINTS_VARIABLE} is not UTF-8; set it to host:port,…");
-                return Err(Failure::new(cause));
-            }
-        };
-        Ok(self.resolve_with(variable))
+        let [own, etcdctl] = VARIABLE_PREFIXES.map(|it| variable(&format!("{it}ENDPOINTS")));
+        Ok(self.resolve_with(own?.or(etcdctl?)))
     }
 
     fn resolve_with(self, variable: Option<String>) -> Settings {
@@ -96,6 +106,7 @@ impl ClientOptions {
         Settings {
             endpoints: endpoints.split(',').map(|text| text.trim().to_owned()).collect(),
             client,
+            credentials: *self.credentials,
             format,
             style: if self.hex { Style::Hex } else { Style::Plain },
         }
@@ -106,10 +117,19 @@ impl ClientOptions {
 pub(super) struct Settings {
     /// The unparsed endpoints. The client parses them.
     pub(super) endpoints: Vec<String>,
+    /// The client's options, without TLS and credentials.
     pub(super) client: Options,
+    pub(super) credentials: Credentials,
     /// `None` selects the default format of the report.
     pub(super) format: Option<Format>,
     pub(super) style: Style,
+}
+
+/// Returns the value of an environment variable, unless it is unset or empty.
+pub(super) fn variable(name: &str) -> Result<Option<String>, Failure> {
+    let value = std::env::var_os(name).filter(|value| !value.is_empty());
+    let text = value.map(|value| value.into_string()).transpose();
+    text.map_err(|_| Failure::new(format!("{name} is not UTF-8; correct or remove it")))
 }
 
 #[cfg(test)]

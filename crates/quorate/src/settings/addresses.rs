@@ -48,9 +48,10 @@ pub(super) fn read(text: &Text<'_>) -> Result<ClusterFile> {
         let internal_port = address.internal_port.unwrap_or(default_peer_port(address.port));
         members.push(Listed {
             name: index.to_string(),
-            peer: format!("http://{host}:{internal_port}"),
-            client: format!("http://{host}:{}", address.port),
+            peer: format!("{host}:{internal_port}"),
+            client: format!("{host}:{}", address.port),
             data_dir: None,
+            certs: None,
             line,
         });
     }

@@ -8,6 +8,7 @@
 //! peer = "10.0.0.1:2380"              # the address for other members
 //! client = "10.0.0.1:2379"            # the address for clients
 //! data-dir = "/var/lib/quorate"       # optional
+//! certs = "/etc/quorate/n1"           # optional; makes the addresses https
 //!
 //! [timing]                            # in milliseconds; all optional
 //! heartbeat-interval = 100
@@ -27,9 +28,9 @@ use quorate_server::check_url;
 use serde::Deserialize;
 use toml::Spanned;
 
-use super::Settings;
 use super::file::{SEE_HELP, Text};
 use super::limits::{self, Timers};
+use super::{Settings, address_of};
 
 /// A validated cluster file.
 #[derive(Debug)]
@@ -43,11 +44,12 @@ pub(crate) struct ClusterFile {
 #[derive(Debug)]
 pub(super) struct Listed {
     pub(super) name: String,
-    /// The peer URL.
+    /// The peer URL, whose scheme is optional.
     pub(super) peer: String,
-    /// The client URL.
+    /// The client URL, whose scheme is optional.
     pub(super) client: String,
     pub(super) data_dir: Option<PathBuf>,
+    pub(super) certs: Option<PathBuf>,
     /// The line at which the entry begins.
     pub(super) line: usize,
 }
@@ -68,6 +70,7 @@ struct MemberToml {
     peer: String,
     client: String,
     data_dir: Option<PathBuf>,
+    certs: Option<PathBuf>,
 }
 
 #[derive(Deserialize)]
@@ -117,8 +120,8 @@ pub(super) fn read(text: &Text<'_>) -> Result<ClusterFile> {
     let mut members = Vec::new();
     for member in file.member {
         let line = text.line(member.span().start);
-        let MemberToml { name, peer, client, data_dir } = member.into_inner();
-        members.push(Listed { name, peer: url(&peer), client: url(&client), data_dir, line });
+        let MemberToml { name, peer, client, data_dir, certs } = member.into_inner();
+        members.push(Listed { name, peer, client, data_dir, certs, line });
     }
     let mut common = match file.settings {
         Some(settings) => other_settings(text, settings)?,
@@ -178,9 +181,9 @@ fn timing_settings(text: &Text<'_>, timing: Spanned<TimingToml>) -> Result<Setti
 }
 
 /// Converts `host:port` or a URL to a URL.
-fn url(address: &str) -> String {
+fn url(scheme: &str, address: &str) -> String {
     let address = address.trim_end_matches('/');
-    if address.contains("://") { address.to_owned() } else { format!("http://{address}") }
+    if address.contains("://") { address.to_owned() } else { format!("{scheme}://{address}") }
 }
 
 impl ClusterFile {
@@ -203,10 +206,10 @@ impl ClusterFile {
                     "the name {name} is in use (line {before}); names must be unique"
                 )));
             }
-            for url in [peer, client] {
-                check_url(url).map_err(|error| invalid(error.to_string()))?;
-                if let Some((other, before)) = urls.insert(url, (name, *line)) {
-                    let address = url.trim_start_matches("http://");
+            for given in [peer, client] {
+                let address = address_of(given).trim_end_matches('/');
+                check_url(&url("http", given)).map_err(|error| invalid(error.to_string()))?;
+                if let Some((other, before)) = urls.insert(address, (name, *line)) {
                     return Err(invalid(if other == name {
                         format!("{name} uses {address} for peers and for clients; use two ports")
                     } else {
@@ -222,7 +225,12 @@ impl ClusterFile {
     }
 
     /// Returns the settings of the member whose name or index is `chosen`.
-    pub(super) fn settings(self, path: &Path, chosen: Option<&str>) -> Result<Settings> {
+    pub(super) fn settings(
+        self,
+        path: &Path,
+        chosen: Option<&str>,
+        flags: &Settings,
+    ) -> Result<Settings> {
         let names: Vec<_> = self.members.iter().map(|member| member.name.as_str()).collect();
         let (file, line) = (path.display(), self.members[0].line);
         let Some(chosen) = chosen else {
@@ -241,16 +249,24 @@ impl ClusterFile {
                 names.len() - 1
             );
         };
-        let pairs: Vec<_> =
-            self.members.iter().map(|member| format!("{}={}", member.name, member.peer)).collect();
+        // All members must derive the same URLs, so the certificates of any member select https.
+        let has_certs =
+            self.common.certs.is_some() || self.members.iter().any(|member| member.certs.is_some());
+        let url = |address| url(if has_certs { "https" } else { flags.default_scheme() }, address);
+        let pairs: Vec<_> = self
+            .members
+            .iter()
+            .map(|member| format!("{}={}", member.name, url(&member.peer)))
+            .collect();
         let member = &self.members[index];
         let settings = Settings {
             name: Some(member.name.clone()),
-            listen_client_urls: Some(member.client.clone()),
-            advertise_client_urls: Some(member.client.clone()),
-            listen_peer_urls: Some(member.peer.clone()),
-            initial_advertise_peer_urls: Some(member.peer.clone()),
+            listen_client_urls: Some(url(&member.client)),
+            advertise_client_urls: Some(url(&member.client)),
+            listen_peer_urls: Some(url(&member.peer)),
+            initial_advertise_peer_urls: Some(url(&member.peer)),
             initial_cluster: Some(pairs.join(",")),
+            certs: member.certs.clone(),
             ..Settings::default()
         };
         let data_dir = member.data_dir.clone();
@@ -304,6 +320,14 @@ client = '10.0.0.3:2379'
             let plan = settings.plan().unwrap();
             assert_eq!(plan.cluster.members.len(), 3);
         }
+    }
+
+    #[test]
+    fn certificates_make_the_addresses_https() {
+        let text = THREE.replace("http://", "").replace("data-dir", "certs");
+        let plan = |member| settings("c.toml", &text, Some(member)).unwrap().plan();
+        assert_eq!(plan("n2").unwrap().cluster.members[0].peer_urls, ["https://10.0.0.1:2380"]);
+        assert!(plan("n1").unwrap_err().to_string().contains("needs a certificate"));
     }
 
     #[test]

@@ -68,7 +68,7 @@ impl Settings {
                 Ok(self.or(rest))
             }
             File::Cluster(cluster) => {
-                let rest = cluster.settings(path, member.or(self.name.as_deref()))?;
+                let rest = cluster.settings(path, member.or(self.name.as_deref()), &self)?;
                 let (requested, found) = (self.name.as_deref(), rest.name.as_deref());
                 ensure!(
                     member.is_none() || requested.is_none() || requested == found,

@@ -25,23 +25,30 @@ pub(super) fn checked_urls(flag: &'static str, list: Option<&str>) -> Result<Vec
     Ok(urls)
 }
 
-/// Returns true if two URLs resolve to a common address.
+pub(super) fn is_https(url: &str) -> bool {
+    url.starts_with("https://")
+}
+
+/// Returns a URL without its scheme.
+pub(crate) fn address_of(url: &str) -> &str {
+    url.split_once("://").map_or(url, |(_, address)| address)
+}
+
+/// Returns true if two URLs have the same scheme, and resolve to a common address.
 pub(super) fn is_same_address(first: &str, second: &str) -> bool {
     let addresses = |url| BTreeSet::from_iter(resolve(url).unwrap_or_default());
     let is_same_port = first.rsplit(':').next() == second.rsplit(':').next();
-    is_same_port && !addresses(first).is_disjoint(&addresses(second))
+    is_same_port
+        && is_https(first) == is_https(second)
+        && !addresses(first).is_disjoint(&addresses(second))
 }
 
 fn resolve(url: &str) -> io::Result<Vec<SocketAddr>> {
-    Ok(url.trim_start_matches("http://").to_socket_addrs()?.collect())
+    Ok(address_of(url).to_socket_addrs()?.collect())
 }
 
-/// Binds the ports of URLs that are known to be `http://host:port`.
-pub(super) fn bind_all(flag: &str, urls: &[String]) -> Result<Vec<TcpListener>> {
-    urls.iter().map(|url| bind(flag, url)).collect()
-}
-
-fn bind(flag: &str, url: &str) -> Result<TcpListener> {
+/// Binds the port of a valid URL.
+pub(super) fn bind(flag: &str, url: &str) -> Result<TcpListener> {
     listen(url).map_err(|error| {
         if error.kind() == ErrorKind::AddrInUse {
             anyhow!(

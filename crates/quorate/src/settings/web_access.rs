@@ -3,12 +3,14 @@
 use anyhow::{Result, ensure};
 use quorate_server::WebAccess;
 
+/// Splits a comma-separated list.
+pub(super) fn items(list: Option<&str>) -> Vec<String> {
+    let items = list.unwrap_or_default().split(',').map(str::trim);
+    items.filter(|item| !item.is_empty()).map(str::to_owned).collect()
+}
+
 /// Reads the lists of `--host-whitelist` and `--cors`.
 pub(crate) fn web_access(hosts: Option<&str>, origins: Option<&str>) -> Result<WebAccess> {
-    let items = |list: Option<&str>| -> Vec<String> {
-        let items = list.unwrap_or_default().split(',').map(str::trim);
-        items.filter(|item| !item.is_empty()).map(str::to_owned).collect()
-    };
     let (hosts, mut origins) = (items(hosts), items(origins));
     for host in &hosts {
         let is_name = !host.contains(['/', ':']) || host.starts_with('[');

@@ -13,8 +13,10 @@ use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, Member};
+use crate::support::http::Request;
 use crate::support::process::{WAIT_MAX, run_command};
+use crate::support::wait_for;
 
 fn runtime() -> Runtime {
     Builder::new_current_thread().enable_all().build().unwrap()
@@ -181,9 +183,38 @@ fn that_is_full_only_on_the_leader() {
             writes_again(&client, vec![b'v'; 512 * 1024]).await;
         }
         assert_ne!(cluster.leader().await, leader, "more was written than it has space for");
+        asks_the_leader_about_users(&mut cluster.members[leader], &client).await;
     });
     drop(cluster);
     drop(disks);
+}
+
+/// Checks the calls that bypass the log of a full member, which cannot learn about users from it.
+async fn asks_the_leader_about_users(full: &mut Member, other: &Client) {
+    let id = full.status().await.unwrap().header.unwrap().member_id;
+    let lease = r#"{"ID":1}"#;
+    let promotion = format!(r#"{{"ID":"{id}"}}"#);
+    full.kill();
+    full.flags.push("--client-timeout=500".to_owned());
+    full.start();
+    let answers = |path, body: &str, text| {
+        let answer = Request::new("POST", path).body(body).send(full.client_port);
+        answer.ok().filter(|answer| answer.parts().1.contains(text)).map(drop)
+    };
+    let calls = [
+        ("/lease/1/keep-alive", "", "lease not found"),
+        ("/v3/lease/timetolive", lease, "TTL"),
+        ("/v3/cluster/member/promote", &promotion, "can only promote a learner"),
+    ];
+    for (path, body, text) in calls {
+        wait_for(path, async || answers(path, body, text)).await;
+    }
+    other.user_add("root", None).await.unwrap();
+    other.user_grant_role("root", "root").await.unwrap();
+    other.auth_enable().await.unwrap();
+    for (path, body, _) in calls {
+        answers(path, body, "timed out").expect(path);
+    }
 }
 
 /// Writes that were accepted before the disk filled up wait for space. They are unacknowledged, so

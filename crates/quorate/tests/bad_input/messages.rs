@@ -69,6 +69,45 @@ async fn malformed_and_stalled_messages() {
     assert!(stopped.await.unwrap().success());
 }
 
+#[tokio::test]
+async fn invalid_enums_strings_and_missing_fields_stop_no_member() {
+    let mut cluster = tokio::task::spawn_blocking(|| Cluster::start(1)).await.unwrap();
+    let channel = connect(&cluster.members[0]).await;
+    let send = async |method: &Method, payload: &[u8]| {
+        let message = [&[0, 0, 0, 0, payload.len().try_into().unwrap()], payload].concat();
+        call(channel.clone(), method, stream::iter([message.into()])).await
+    };
+    let waiting = ["Lock", "Campaign", "TakeWait"];
+    let is_prompt = |method: &&Method| method.kind == "unary" && !waiting.contains(&method.name);
+    // Each message has a key or nothing, and then one field: a number, or an empty or invalid text.
+    for method in METHODS.iter().filter(is_prompt) {
+        for (start, field) in [(&b""[..], 1), (b"", 2), (b"", 3), (b"\x0a\x01k", 2)] {
+            let (number, text) = (field << 3, field << 3 | 2);
+            for end in [&[number, 99][..], &[text, 0], &[text, 1, 0xff]] {
+                send(method, &[start, end].concat()).await;
+            }
+        }
+    }
+    for (name, payload, code) in [
+        // The sort order and the sort target are 99, also within a transaction.
+        ("Range", &b"\x0a\x01k\x28\x63"[..], Code::InvalidArgument),
+        ("Range", b"\x0a\x01k\x30\x63", Code::InvalidArgument),
+        ("Txn", b"\x12\x07\x0a\x05\x0a\x01k\x30\x63", Code::InvalidArgument),
+        // An operation has no request, and a comparison has no value.
+        ("Txn", b"\x12\x00", Code::InvalidArgument),
+        ("Txn", b"\x0a\x03\x1a\x01k", Code::Ok),
+        // A name must be UTF-8, unlike a key.
+        ("UserAdd", b"\x0a\x01\xff", Code::Internal),
+        ("Put", b"\x0a\x01\xff", Code::Ok),
+    ] {
+        let status =
+            send(METHODS.iter().find(|method| method.name == name).unwrap(), payload).await;
+        assert_eq!(status.code(), code, "{name} {payload:?}: {status}");
+    }
+    let stopped = tokio::task::spawn_blocking(move || cluster.members[0].stop());
+    assert!(stopped.await.unwrap().success());
+}
+
 /// Sends raw bytes as the body of a call, and returns its final status.
 async fn call(
     mut channel: Channel,

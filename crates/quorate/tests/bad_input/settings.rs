@@ -99,14 +99,16 @@ fn a_variable_is_validated_like_its_flag() {
 fn urls_to_listen_on() {
     for flag in ["--listen-client-urls", "--listen-peer-urls"] {
         for (url, reason) in [
-            ("127.0.0.1:2379", "it does not begin with http://; use http://host:port"),
-            ("ftp://127.0.0.1:2379", "it does not begin with http://; use http://host:port"),
+            ("127.0.0.1:2379", "it does not begin with https:// or http://; use http://host:port"),
+            (
+                "ftp://127.0.0.1:2379",
+                "it does not begin with https:// or http://; use http://host:port",
+            ),
             ("http://127.0.0.1", "it has no port; use http://host:port"),
             ("http://127.0.0.1:0", "its port is 0"),
             ("http://127.0.0.1:99999", "its port is not a number from 1 to 65535"),
             ("http://127.0.0.1:2379/path", "it has a path"),
             ("http://::1:2379", "its IPv6 address is not in brackets; use http://host:port"),
-            ("https://127.0.0.1:2379", "TLS is not supported yet; use http://host:port"),
             ("http://192.0.2.1:2379", "cannot listen there"),
         ] {
             // The advertised URL defaults to the listen URL, so set a valid one explicitly.
@@ -124,15 +126,14 @@ fn urls_to_listen_on() {
 #[test]
 fn advertised_urls() {
     for (url, reason) in [
-        ("127.0.0.1:2380", "it does not begin with http://"),
+        ("127.0.0.1:2380", "it does not begin with https:// or http://"),
         ("http://127.0.0.1", "it has no port"),
         ("http://127.0.0.1:x", "its port is not a number from 1 to 65535"),
-        ("https://127.0.0.1:2380", "TLS is not supported yet"),
     ] {
         let settings = Settings::valid().with("--initial-advertise-peer-urls", url);
         settings.is_rejected(&[url, reason, "use http://host:port"]);
     }
-    for url in ["nonsense", "127.0.0.1:2379", "https://127.0.0.1:2379", "http://127.0.0.1"] {
+    for url in ["nonsense", "127.0.0.1:2379", "http://127.0.0.1"] {
         // Clients must be able to connect to an advertised URL.
         let settings = Settings::valid().with("--advertise-client-urls", url);
         settings.is_rejected(&["--advertise-client-urls", url, "use http://host:port"]);
@@ -160,7 +161,7 @@ fn initial_clusters() {
     member("=http://a:1").is_rejected(&["is not name=URL"]);
     member(",").is_rejected(&["the initial cluster has no members"]);
     member("n1=http://a:1,n2=http://a:1").is_rejected(&["http://a:1 appears twice"]);
-    member("n1=https://a:1").is_rejected(&["https://a:1", "TLS is not supported yet"]);
+    member("n2=https://a:1").is_rejected(&["https://a:1 needs a certificate"]);
     member("n2=http://a:1,n3=http://b:1")
         .is_rejected(&["'n1' is not in the initial cluster", "n2, n3"]);
     member("n1=http://elsewhere:1").is_rejected(&[
@@ -199,6 +200,27 @@ fn compaction_and_progress_notifications() {
         ["--watch-progress-notify-interval", "--experimental-watch-progress-notify-interval"]
     {
         Settings::valid().with(flag, "25h").is_rejected(&["is 90000000 ms", "at most 86400000"]);
+    }
+}
+
+#[test]
+fn a_negative_retention_is_rejected() {
+    for (mode, retention) in [("periodic", "-1"), ("periodic", "-1h"), ("revision", "-1")] {
+        let settings = Settings::valid().with("--auto-compaction-mode", mode);
+        let outcome = settings.with("--auto-compaction-retention", retention).run();
+        assert_eq!(outcome.code, Some(2), "{outcome:?}");
+        assert!(outcome.stderr.contains("use a duration such as 30m"), "{outcome:?}");
+    }
+}
+
+#[test]
+fn a_yaml_file_exhausts_neither_the_stack_nor_the_memory() {
+    let doubled = (0..16).map(|level| format!("- &a{} [*a{level}, *a{level}]\n", level + 1));
+    let aliases = format!("- &a0 x\n{}", String::from_iter(doubled));
+    for (text, error) in [("- ".repeat(100_000), "nested too deeply"), (aliases, "too large")] {
+        let settings = Settings::valid();
+        fs::write(settings.directory.path().join("etcd.yml"), text).unwrap();
+        settings.with("--config-file", "etcd.yml").is_rejected(&[error]);
     }
 }
 

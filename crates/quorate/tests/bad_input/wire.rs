@@ -119,6 +119,43 @@ fn endless_headers() {
     });
 }
 
+/// Asserts that the server ends a connection with ENHANCE_YOUR_CALM after these frames.
+fn ends_the_connection(frames: impl Iterator<Item = u8>) {
+    let cluster = Cluster::start(1);
+    let bytes: Vec<_> = http2::opening().into_iter().chain(frames).collect();
+    let answer = exchange(cluster.members[0].client_port, &bytes);
+    let has_reason = answer.windows(13).any(|part| part == b"\0\0\0\x0btoo_many_");
+    assert!(has_reason, "{}", answer.escape_ascii());
+    serves(&cluster);
+}
+
+#[test]
+fn rustsec_2024_0332_a_flood_of_continuations_ends_the_connection() {
+    let empty = http2::frame(http2::CONTINUATION, 0, 1, &[]).repeat(1000);
+    let last = http2::frame(http2::CONTINUATION, http2::END_HEADERS, 1, &[]);
+    let frames = [http2::head(1, "/etcdserverpb.KV/Put", &[]), empty, last];
+    ends_the_connection(frames.into_iter().flatten());
+}
+
+/// Returns the frames of many calls, each followed by a frame of this kind.
+fn calls_followed_by(kind: u8, payload: [u8; 4]) -> impl Iterator<Item = u8> {
+    (1..4000).step_by(2).flat_map(move |stream| {
+        let head = http2::whole_head(stream, "/etcdserverpb.KV/Put");
+        [head, http2::frame(kind, 0, stream, &payload)].concat()
+    })
+}
+
+#[test]
+fn rustsec_2023_0034_rapid_resets_end_the_connection() {
+    ends_the_connection(calls_followed_by(http2::RST_STREAM, [0, 0, 0, 8]));
+}
+
+/// Each window overflows, which forces the server to queue a reset.
+#[test]
+fn rustsec_2024_0003_provoked_resets_end_the_connection() {
+    ends_the_connection(calls_followed_by(http2::WINDOW_UPDATE, i32::MAX.to_be_bytes()));
+}
+
 #[test]
 fn a_message_of_four_gigabytes() {
     for path in ["/etcdserverpb.KV/Put", "/quorate.peer.v1.Raft/AppendEntries"] {
@@ -270,7 +307,7 @@ fn slow_clients_are_disconnected() {
         ("nothing at all", slow(Vec::new())),
         ("a third of a preface", slow(PREFACE[..8].to_vec())),
     ];
-    // An HTTP/2 connection without a call is also closed.
+    // An HTTP/2 connection with an incomplete handshake is also closed.
     exchange(port, &http2::opening());
     let ends = cases.map(|(name, case)| (name, case.join().unwrap()));
     serves(&cluster);

@@ -43,6 +43,7 @@ fn newcomer(name: &str, old: &Member) -> Member {
         token: old.token.clone(),
         process: None,
         wrapper: Vec::new(),
+        pki: None,
         flags: vec!["--initial-cluster-state".into(), "existing".into()],
     }
 }

@@ -241,7 +241,10 @@ fn every_metric_is_documented() {
         let leader = cluster.leader().await;
         Request::new("GET", "/livez").send(cluster.members[leader].client_port).unwrap();
         let page = Page::of(&cluster.members[leader]);
-        assert_eq!(page.kinds, documented());
+        let mut expected = documented();
+        // This metric has a series for each TLS file, and this cluster has none.
+        expected.remove("quorate_tls_expiry_timestamp_seconds").unwrap();
+        assert_eq!(page.kinds, expected);
     });
 }
 

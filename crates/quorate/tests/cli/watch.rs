@@ -5,9 +5,9 @@ use tokio::runtime::Runtime;
 
 use crate::support::browser::{Browser, Screenshots};
 use crate::support::cluster::{Cluster, Member};
+use crate::support::load::writer::Writer;
 use crate::support::process::run;
 use crate::support::screen::{Palette, Screen};
-use crate::support::writer::Writer;
 
 /// Starts the program on a terminal. Returns `None` if no pseudo-terminal is available.
 fn screen(arguments: &[&str], columns: u16, rows: u16) -> Option<Screen> {

@@ -11,8 +11,12 @@ use std::time::{Duration, Instant};
 
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
+use quorate_tls::pki::LIFETIME;
+use quorate_tls::{Connector, Tls};
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
+
+use crate::support::pki::Pki;
 
 /// The maximum time until a server is ready.
 const START_MAX: Duration = Duration::from_secs(60);
@@ -28,6 +32,8 @@ pub(crate) struct Servers {
     /// The client URLs.
     pub(crate) urls: Vec<String>,
     pub(crate) peer_urls: Vec<String>,
+    /// The credentials of a client, if the servers use TLS.
+    tls: Option<Tls>,
     processes: Vec<Process>,
     /// Declared last, so that it is removed after the processes are killed.
     _directory: TempDir,
@@ -37,10 +43,20 @@ impl Servers {
     /// Starts a quorate cluster and waits until every member is ready. `QUORATE_BINARY` selects
     /// another build, such as an optimized one.
     pub(crate) async fn quorate(count: usize) -> Self {
-        let servers = Self::start("quorate", count, |member, cluster| {
+        Self::quorate_with(count, None).await
+    }
+
+    /// Starts a quorate cluster, with mutual TLS if `pki` is set.
+    pub(crate) async fn quorate_with(count: usize, pki: Option<&Pki>) -> Self {
+        let tls = pki.map(|pki| pki.root.clone());
+        let servers = Self::start("quorate", count, tls, |member, cluster| {
             let program = std::env::var_os("QUORATE_BINARY");
             let mut command = Command::new(program.unwrap_or(env!("CARGO_BIN_EXE_quorate").into()));
             command.args(["--log-level", "warn", "serve"]);
+            if let Some(pki) = pki {
+                pki.directory.add_member(&member.name, &[], LIFETIME).unwrap();
+                command.arg("--certs").arg(pki.folder(&member.name));
+            }
             member.arguments(&mut command, cluster);
             command
         });
@@ -49,7 +65,7 @@ impl Servers {
 
     /// Starts one etcd member and waits until it is ready.
     pub(crate) async fn etcd(program: &Path) -> Self {
-        let servers = Self::start("etcd", 1, |member, cluster| {
+        let servers = Self::start("etcd", 1, None, |member, cluster| {
             let mut command = Command::new(program);
             command.args(["--log-level", "error", "--unsafe-no-fsync"]);
             // These settings save processor time with one sequential client.
@@ -63,7 +79,7 @@ impl Servers {
     /// Starts any release of either server. `prepare` receives the flags that a member shares with
     /// `snapshot restore`, and returns the server's command.
     pub(crate) async fn prepared(count: usize, prepare: impl Fn(&[&str]) -> Command) -> Self {
-        let servers = Self::start("server", count, |member, cluster| {
+        let servers = Self::start("server", count, None, |member, cluster| {
             let shared = [
                 ["--name", &member.name],
                 ["--initial-cluster", cluster],
@@ -80,9 +96,15 @@ impl Servers {
         servers.ready().await
     }
 
-    fn start(what: &str, count: usize, command: impl Fn(&Member, &str) -> Command) -> Self {
+    fn start(
+        what: &str,
+        count: usize,
+        tls: Option<Tls>,
+        command: impl Fn(&Member, &str) -> Command,
+    ) -> Self {
         let directory = directory();
-        let url = || format!("http://{}", quorate_ports::free_address());
+        let scheme = if tls.is_some() { "https" } else { "http" };
+        let url = || format!("{scheme}://{}", quorate_ports::free_address());
         let members: Vec<_> = (1..=count)
             .map(|number| Member {
                 name: format!("m{number}"),
@@ -97,6 +119,7 @@ impl Servers {
             Process::start(directory.path(), name, command(member, &pairs.join(",")))
         });
         Self {
+            tls,
             processes: processes.collect(),
             urls: members.iter().map(|member| member.client_url.clone()).collect(),
             peer_urls: members.into_iter().map(|member| member.peer_url).collect(),
@@ -108,7 +131,7 @@ impl Servers {
     async fn ready(mut self) -> Self {
         let begun = Instant::now();
         for (process, url) in self.processes.iter_mut().zip(&self.urls) {
-            while let Err(reason) = probe(url).await {
+            while let Err(reason) = probe(url, self.tls.clone()).await {
                 process.check();
                 let log = process.log();
                 assert!(
@@ -139,12 +162,16 @@ pub(crate) async fn channel(url: &str) -> Result<Channel, tonic::transport::Erro
     Endpoint::from_shared(url.to_owned()).unwrap().connect().await
 }
 
-async fn probe(url: &str) -> Result<(), String> {
-    let mut client = KvClient::new(channel(url).await.map_err(|error| error.to_string())?);
+async fn probe(url: &str, tls: Option<Tls>) -> Result<(), String> {
+    let endpoint = Endpoint::from_shared(url.to_owned()).unwrap();
+    let mut client = KvClient::new(endpoint.connect_with_connector_lazy(Connector::new(tls)));
     let request = RangeRequest { key: "ready".into(), ..RangeRequest::default() };
     let answer = tokio::time::timeout(Duration::from_secs(5), client.range(request)).await;
-    answer.map_err(|_| "no answer".to_owned())?.map_err(|status| status.to_string())?;
-    Ok(())
+    match answer.map_err(|_| "no answer".to_owned())? {
+        // A server with users denies this anonymous read.
+        Err(status) if !status.message().ends_with("user name is empty") => Err(status.to_string()),
+        Ok(_) | Err(_) => Ok(()),
+    }
 }
 
 /// One member's settings.

@@ -14,8 +14,8 @@ use crate::support::browser::{Browser, Screenshots};
 use crate::support::cluster::{Cluster, Member};
 use crate::support::exclusive;
 use crate::support::http::Request;
+use crate::support::load::writer::Writer;
 use crate::support::process::WAIT_MAX;
-use crate::support::writer::Writer;
 
 #[test]
 fn the_page_is_served_with_its_headers() {
@@ -85,13 +85,15 @@ fn a_member_collects_the_status_of_all_members() {
     cluster.members[1].kill();
     cluster.members[2].process().signal(Signal::STOP);
     let mut seen = cluster_at(&cluster.members[0]);
-    // The previous result is cached briefly.
-    while !seen["members"][1]["status"].is_null() || !seen["members"][2]["status"].is_null() {
+    // The previous result is cached briefly, and the first cause is the lost connection.
+    let begun = Instant::now();
+    while !seen["members"][1]["error"].to_string().contains("Connection refused")
+        || !seen["members"][2]["error"].is_string()
+    {
+        assert!(begun.elapsed() < WAIT_MAX, "{seen}");
         seen = cluster_at(&cluster.members[0]);
     }
-    let cause = |index: usize| seen["members"][index]["error"].as_str().unwrap();
-    assert!(cause(1).contains("Connection refused"), "{seen}");
-    assert!(cause(2).contains("did not answer within 1s"), "{seen}");
+    assert!([1, 2].iter().all(|index| seen["members"][index]["status"].is_null()), "{seen}");
     assert_eq!(seen["members"][0]["status"]["name"], "n1");
     cluster.members[2].process().signal(Signal::CONT);
 }

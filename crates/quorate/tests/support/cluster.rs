@@ -3,14 +3,17 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_client::message::StatusResponse;
 use quorate_client::{Client, Endpoint, Error, Options};
+use quorate_tls::{Connector, Tls, TlsConfig};
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tonic::transport::Channel;
 
+use super::pki::Pki;
 use super::process::{PROGRAM, Process, WAIT_MAX, quorate};
 
 /// The log message of a member that is ready.
@@ -45,6 +48,8 @@ pub(crate) struct Member {
     pub(crate) wrapper: Vec<String>,
     /// Additional flags.
     pub(crate) flags: Vec<String>,
+    /// The certificates, if both ports use mutual TLS.
+    pub(crate) pki: Option<Arc<Pki>>,
 }
 
 impl Cluster {
@@ -74,9 +79,31 @@ impl Cluster {
             process: None,
             wrapper: Vec::new(),
             flags: Vec::new(),
+            pki: None,
         };
         let members = ports.iter().enumerate().map(member).collect();
         Self { members, _directory: None }
+    }
+
+    /// Configures members with mutual TLS, without starting them. Their clients act as `root`.
+    pub(crate) fn new_tls(count: usize) -> Self {
+        let (mut cluster, pki) = (Self::new(count), Arc::new(Pki::new(count)));
+        for member in &mut cluster.members {
+            member.initial_cluster = member.initial_cluster.replace("http://", "https://");
+            member.pki = Some(pki.clone());
+        }
+        cluster
+    }
+
+    /// Starts a cluster with mutual TLS and waits until it is ready.
+    pub(crate) fn start_tls(count: usize) -> Self {
+        let mut cluster = Self::new_tls(count);
+        cluster.start_all();
+        cluster
+    }
+
+    pub(crate) fn pki(&self) -> Arc<Pki> {
+        self.members[0].pki.clone().expect("the cluster uses TLS")
     }
 
     /// Starts a cluster and waits until it is ready.
@@ -158,23 +185,27 @@ impl Cluster {
 }
 
 impl Member {
+    fn url(&self, port: u16) -> String {
+        format!("{}://127.0.0.1:{port}", if self.pki.is_some() { "https" } else { "http" })
+    }
+
     pub(crate) fn client_url(&self) -> String {
-        format!("http://127.0.0.1:{}", self.client_port)
+        self.url(self.client_port)
     }
 
     pub(crate) fn peer_url(&self) -> String {
-        format!("http://127.0.0.1:{}", self.peer_port)
+        self.url(self.peer_port)
     }
 
     pub(crate) fn endpoint(&self) -> Endpoint {
-        format!("127.0.0.1:{}", self.client_port).parse().unwrap()
+        self.client_url().parse().unwrap()
     }
 
     /// Returns the command that starts the member.
     pub(crate) fn command(&self) -> Command {
         let data_dir = self.data_dir.display().to_string();
         let (client, peer) = (self.client_url(), self.peer_url());
-        let listener = format!("http://127.0.0.1:{}", self.peer_listener_port);
+        let listener = self.url(self.peer_listener_port);
         let (heartbeat, election) = (HEARTBEAT_MS.to_string(), ELECTION_MS.to_string());
         let serve = [
             "serve",
@@ -202,6 +233,9 @@ impl Member {
             let mut traced = Command::new(tracer);
             traced.args(options).arg(PROGRAM).args(serve).env("NO_COLOR", "1");
             command = traced;
+        }
+        if let Some(pki) = &self.pki {
+            command.arg("--certs").arg(pki.folder(&self.name));
         }
         command.args(&self.flags);
         command
@@ -239,13 +273,26 @@ impl Member {
 
     /// Returns a client that connects only to this member.
     pub(crate) fn client(&self, timeout: Duration) -> Client {
-        let options = Options::new().connect_timeout(timeout).request_timeout(timeout);
+        let mut options = Options::new().connect_timeout(timeout).request_timeout(timeout);
+        if let Some(pki) = &self.pki {
+            options = options.tls(pki.root.clone());
+        }
         Client::connect([self.client_url()], options).unwrap()
     }
 
     /// Returns a gRPC channel to this member, for calls without retries.
     pub(crate) fn channel(&self) -> Channel {
-        Channel::from_shared(self.client_url()).unwrap().connect_lazy()
+        self.channel_over(self.pki.as_ref().map(|pki| pki.root.clone()))
+    }
+
+    /// Returns a gRPC channel with other TLS settings than those of `root`.
+    pub(crate) fn channel_with(&self, config: TlsConfig) -> Channel {
+        self.channel_over(Some(Tls::load(config).unwrap()))
+    }
+
+    fn channel_over(&self, tls: Option<Tls>) -> Channel {
+        let endpoint = Channel::from_shared(self.client_url()).unwrap();
+        endpoint.connect_with_connector_lazy(Connector::new(tls))
     }
 
     /// Waits until the member is a voter and no membership change is in progress. This includes

@@ -83,7 +83,7 @@ impl Request {
         connect(port, self.timeout)?.write_all(&self.bytes())
     }
 
-    fn bytes(&self) -> Vec<u8> {
+    pub(crate) fn bytes(&self) -> Vec<u8> {
         let mut bytes = self.head.clone().into_bytes();
         if let Some(body) = &self.body {
             bytes.extend(format!("content-length: {}\r\n", body.len()).into_bytes());

@@ -12,10 +12,10 @@ pub(crate) mod history;
 pub(crate) mod http;
 pub(crate) mod load;
 pub(crate) mod metrics;
+pub(crate) mod pki;
 pub(crate) mod process;
 pub(crate) mod scenario;
 pub(crate) mod screen;
-pub(crate) mod writer;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};

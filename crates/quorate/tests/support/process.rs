@@ -20,7 +20,7 @@ pub(crate) fn quorate(arguments: &[&str]) -> Command {
     command.args(arguments).stdin(Stdio::null());
     for (variable, _) in std::env::vars_os() {
         let name = variable.to_string_lossy();
-        if name.starts_with("QUORATE_") || name.starts_with("ETCD_") {
+        if name.starts_with("QUORATE_") || name.starts_with("ETCD") {
             command.env_remove(variable);
         }
     }

@@ -33,15 +33,6 @@ pub enum BackupError {
         /// The file.
         path: PathBuf,
     },
-    /// The file is from an etcd with access control.
-    #[error(
-        "{path} has users, roles or enabled authentication, which quorate does not support yet; \
-         remove them in a copy of the etcd cluster, and save a snapshot of that copy"
-    )]
-    Auth {
-        /// The file.
-        path: PathBuf,
-    },
     /// The file is an etcd database with an unknown schema.
     #[error("{path} has {what}, which this version cannot read; upgrade quorate")]
     Unsupported {

@@ -36,6 +36,8 @@ pub struct Backup {
     pub store: Store,
     /// The topics.
     pub topics: Topics,
+    /// The users and roles.
+    pub auth: quorate_auth::View,
 }
 
 /// The treatment of the SHA-256 of a file in etcd's format. A native backup is always verified.
@@ -117,7 +119,16 @@ impl Backup {
         let Meta { written_by, member, members, .. } = meta;
         let path = path.to_owned();
         let source = Some(BackupInfo { cluster, member, members, point });
-        Ok(Self { path, bytes, source, written_by, warnings: Vec::new(), store, topics })
+        Ok(Self {
+            path,
+            bytes,
+            source,
+            written_by,
+            warnings: Vec::new(),
+            store,
+            topics,
+            auth: loaded.auth,
+        })
     }
 }
 

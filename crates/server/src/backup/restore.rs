@@ -116,8 +116,10 @@ pub fn restore(
         store.advance(*revision_bump)?;
     }
     let status = store.status();
+    let mut auth = quorate_auth::Auth::new();
+    auth.replace(backup.auth);
     // A member's snapshot includes the session table, which starts empty.
-    let machine = ServerState::new(store, backup.topics, Attributes::default());
+    let machine = ServerState::new(store, backup.topics, Attributes::default()).with_auth(auth);
     let body = Sessions::new(machine).snapshot();
     // The other members are restored separately and cannot know an id for this data directory. Use
     // directory id 0, so that the member id alone identifies it.

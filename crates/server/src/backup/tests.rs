@@ -48,7 +48,12 @@ fn bytes(store: &Store) -> Vec<u8> {
 }
 
 pub(super) fn content(store: &Store, topics: &Topics) -> Content {
-    Content { store: store.snapshot(), topics: topics.snapshot(), segments: None }
+    Content {
+        store: store.snapshot(),
+        topics: topics.snapshot(),
+        auth: Default::default(),
+        segments: None,
+    }
 }
 
 fn bytes_with(store: &Store, topics: &Topics) -> Vec<u8> {
@@ -134,7 +139,6 @@ fn every_damaged_byte_is_noticed() {
             }
             BackupError::Read { .. }
             | BackupError::NoChecksum { .. }
-            | BackupError::Auth { .. }
             | BackupError::Unsupported { .. }
             | BackupError::Newer { .. }
             | BackupError::Content { .. } => false,

@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use quorate_auth::Access;
 use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse,
     LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest,
@@ -14,6 +15,7 @@ use quorate_proto::lessor::{TimerQuery, TimerState};
 use quorate_replica::sessions::RequestHeader;
 use quorate_store::{Command, Error, Reply};
 use sha2::{Digest, Sha256};
+use tokio::task::coop::consume_budget;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
@@ -23,13 +25,16 @@ use crate::grpc::kv::final_error;
 use crate::member::Member;
 use crate::metrics::slow::{Part, Span};
 
+/// The maximum number of leases in one access check, which blocks its thread.
+const CHECKED_LEASES_MAX: usize = 64;
+
 /// Creates a lease.
 pub(crate) async fn grant(
     member: &Member,
     head: Option<&RequestHeader>,
     LeaseGrantRequest { id, ttl }: LeaseGrantRequest,
 ) -> Result<LeaseGrantResponse, Status> {
-    let id = if id == 0 { choose_id(head, ttl) } else { id };
+    let id = if id == 0 { choose_id(member, head, ttl).await? } else { id };
     let reply = propose_grant(member, head, id, ttl).await?;
     let mut response = reply.map_err(|error| final_error(head, error))?;
     member.complete(&mut response.header);
@@ -51,7 +56,7 @@ pub(crate) async fn grant_for_put(
     head: Option<&RequestHeader>,
     ttl: i64,
 ) -> Result<PutLease, Status> {
-    let id = choose_id(head, ttl);
+    let id = choose_id(member, head, ttl).await?;
     loop {
         let granted = propose_grant(member, None, id, ttl).await;
         // An earlier attempt may have been applied, so the put must reach its session.
@@ -79,7 +84,8 @@ pub(crate) async fn revoke_unused(member: &Member, lease: PutLease) -> Result<()
 }
 
 async fn has_keys(member: &Member, id: i64) -> Result<bool, Status> {
-    Ok(!time_to_live(member, LeaseTimeToLiveRequest { id, keys: true }).await?.keys.is_empty())
+    member.linearize().await?;
+    Ok(member.reader.lease_key_from(id, &[]).is_some())
 }
 
 async fn propose_grant(
@@ -103,17 +109,21 @@ async fn propose_grant(
 
 /// Returns a new positive id. In a session, every member chooses the same id for a request,
 /// because a retry must repeat the same command.
-fn choose_id(head: Option<&RequestHeader>, ttl: i64) -> i64 {
+async fn choose_id(member: &Member, head: Option<&RequestHeader>, ttl: i64) -> Result<i64, Status> {
     // Consecutive ids from a random start keep the inserts into the table in the processor's cache.
     static NEXT: LazyLock<AtomicU64> = LazyLock::new(|| RandomState::new().hash_one(0).into());
     let bits = match head {
         None => NEXT.fetch_add(1, Ordering::Relaxed),
         Some(head) => {
-            let hash = Sha256::digest(format!("{:x}-{}-{ttl}", head.client.value(), head.sequence));
+            let mut request = format!("{:x}-{}-{ttl}", head.client.value(), head.sequence);
+            // Two users may choose the same idempotency key, and must not share a lease.
+            let identity = member.authorize(Access::AnyUser).await?;
+            request.extend(identity.map(|identity| format!("-{}", identity.user)));
+            let hash = Sha256::digest(request);
             u64::from_le_bytes(*hash.first_chunk().expect("the hash has 32 bytes"))
         }
     };
-    (bits.cast_signed() & i64::MAX).max(1)
+    Ok((bits.cast_signed() & i64::MAX).max(1))
 }
 
 /// Ends a lease, and deletes its keys.
@@ -153,6 +163,13 @@ pub(crate) async fn try_keep_alive(
     member: &Member,
     ids: &[i64],
 ) -> Result<(Vec<LeaseKeepAliveResponse>, Vec<i64>), Status> {
+    // The leader does not know the caller, so this member needs the current keys of the leases.
+    if member.auth.is_enabled() || !member.caught_up.initialized() {
+        Box::pin(member.await_permissions()).await?;
+    }
+    for &id in ids {
+        member.authorize_read(Access::WriteLease(id)).await?;
+    }
     // The revision is read first, so a renewed lease had not ended at that revision.
     let header = Some(member.header(member.reader.revision()));
     let (mut responses, mut expiring) = (Vec::with_capacity(ids.len()), Vec::new());
@@ -170,14 +187,26 @@ pub(crate) async fn time_to_live(
     member: &Member,
     LeaseTimeToLiveRequest { id, keys: wants_keys }: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, Status> {
+    if !member.caught_up.initialized() {
+        member.await_permissions().await?;
+    }
+    member.authorize_read(Access::AnyUser).await?;
     let TimerState { mut granted_ttl, mut ttl, .. } = query(member, &[id], false).await?[0];
     let mut keys = Vec::new();
     if wants_keys && granted_ttl > 0 {
         member.linearize().await?;
+        member.authorize_read(Access::ReadLeases(&[id])).await?;
         let reader = member.reader.clone();
         match member.run_long(move || reader.lease_keys(id)).await? {
             Some(attached) => keys = attached,
             None => (granted_ttl, ttl) = (0, -1),
+        }
+        // The lease may have had other keys during the first check.
+        if !member.is_allowed(Access::Admin) {
+            for key in &keys {
+                member.authorize_read(Access::Read(key, &[])).await?;
+                consume_budget().await;
+            }
         }
     }
     let header = Some(member.header(member.reader.revision()));
@@ -189,6 +218,11 @@ pub(crate) async fn list(member: &Member) -> Result<LeaseLeasesResponse, Status>
     member.linearize().await?;
     let reader = member.reader.clone();
     let ids = member.run_long(move || reader.leases()).await?;
+    member.authorize_read(Access::AnyUser).await?;
+    for ids in ids.chunks(CHECKED_LEASES_MAX) {
+        member.authorize_read(Access::ReadLeases(ids)).await?;
+        consume_budget().await;
+    }
     let leases = ids.into_iter().map(|id| LeaseStatus { id }).collect();
     Ok(LeaseLeasesResponse { header: Some(member.header(member.reader.revision())), leases })
 }

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_auth::Access;
 use quorate_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::request_op::Request;
@@ -20,6 +21,7 @@ use tokio::sync::oneshot;
 use tonic::{Code, Status};
 
 use super::watch::Watch;
+use crate::auth::Caller;
 use crate::grpc::error;
 use crate::member::Member;
 
@@ -40,6 +42,13 @@ pub(crate) fn key(name: &[u8], lease: i64) -> Bytes {
     [name, format!("/{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into()
 }
 
+/// Checks that the current caller may read all claims of a lock.
+pub(crate) async fn authorize_queue(member: &Member, name: &[u8]) -> Result<(), Status> {
+    let RangeRequest { key, range_end, .. } = oldest(name);
+    member.authorize(Access::Read(&key, &range_end)).await?;
+    Ok(())
+}
+
 /// Puts a claim. An existing claim of the lease keeps its position.
 pub(crate) async fn enqueue(
     member: &Member,
@@ -47,6 +56,7 @@ pub(crate) async fn enqueue(
     lease: i64,
     value: Bytes,
 ) -> Result<Claim, Status> {
+    authorize_queue(member, name).await?;
     let key = key(name, lease);
     let put = PutRequest { key: key.clone(), value, lease, prev_kv: true, ..Default::default() };
     let Reply::Put(reply) = member.propose_to_store(None, Command::Put(put)).await? else {
@@ -65,7 +75,9 @@ pub(crate) async fn find(
     lease: i64,
 ) -> Result<Option<Claim>, Status> {
     member.linearize().await?;
-    let (_, found) = first(member, single(key(name, lease))).await?;
+    let key = key(name, lease);
+    member.authorize_read(Access::Write(&key, &[])).await?;
+    let (_, found) = first(member, single(key)).await?;
     Ok(found.map(|KeyValue { key, create_revision, mod_revision, .. }| Claim {
         key,
         token: create_revision,
@@ -76,7 +88,17 @@ pub(crate) async fn find(
 
 /// Waits until the claim holds the lock, and returns a revision at which it did. Returns `None` if
 /// the claim has ended. The local state must include the claim.
-pub(crate) async fn wait(member: &Member, claim: &Claim) -> Result<Option<i64>, Status> {
+pub(crate) async fn wait(member: &Arc<Member>, claim: &Claim) -> Result<Option<i64>, Status> {
+    let RangeRequest { key, range_end, .. } = oldest(&claim.name);
+    tokio::select! {
+        biased;
+        error = member.revocation(Access::Write(&claim.key, &[])) => Err(error.into()),
+        error = member.revocation(Access::Read(&key, &range_end)) => Err(error.into()),
+        held = wait_in_queue(member, claim) => held,
+    }
+}
+
+async fn wait_in_queue(member: &Arc<Member>, claim: &Claim) -> Result<Option<i64>, Status> {
     loop {
         let earlier = RangeRequest {
             sort_order: SortOrder::Descend.into(),
@@ -97,7 +119,7 @@ pub(crate) async fn wait(member: &Member, claim: &Claim) -> Result<Option<i64>, 
             ..Default::default()
         };
         let watch = Watch::new(member).with(&deletion(predecessor.key))?;
-        watch.with(&deletion(claim.key.clone()))?.next().await;
+        watch.with(&deletion(claim.key.clone()))?.next().await?;
         member.linearize().await?;
     }
 }
@@ -113,7 +135,7 @@ pub(crate) async fn acquire(
     let (keep, is_kept) = oneshot::channel();
     // A proposal cannot be cancelled, so its own task waits for it and then cleans up.
     let owner = member.clone();
-    tokio::spawn(async move {
+    tokio::spawn(Caller::current().scope(async move {
         let claim = enqueue(&owner, &name, lease, value).await;
         sender.send(claim.clone()).ok();
         if let (Ok(claim), Err(_)) = (claim, is_kept.await)
@@ -121,7 +143,7 @@ pub(crate) async fn acquire(
         {
             tracing::debug!(%error, "an abandoned claim remains until its lease ends");
         }
-    });
+    }));
     let claim = enqueued.await.map_err(|_| error::stopped())??;
     let held = wait(&member, &claim).await?;
     keep.send(()).ok();
@@ -144,7 +166,10 @@ async fn withdraw(member: &Member, claim: Claim) -> Result<(), Status> {
         let Some(holder) = holder.filter(|holder| holder.key != key) else { return Ok(()) };
         conditions.push(is_claimed(holder.key, holder.create_revision));
     }
-    change_if(member, conditions, deletion(key)).await.map(drop)
+    // The caller may have lost its permission, and its claim must not block the lock.
+    let success = vec![RequestOp { request: Some(deletion(key)) }];
+    let txn = TxnRequest { compare: conditions, success, failure: Vec::new() };
+    Ok(member.propose_as_system(&Command::Txn(txn)).await.map(drop)?)
 }
 
 /// Returns the condition that the claim with this key and token exists.
@@ -219,7 +244,7 @@ impl Observer {
                     found => return Ok((revision, found?.1)),
                 }
             }
-            let Notification::Events { events: next, .. } = watch.next().await else { break };
+            let Notification::Events { events: next, .. } = watch.next().await? else { break };
             *events = next.into_iter();
         }
         let (revision, holder) = holder(&self.member, &self.name).await?;

@@ -5,8 +5,9 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use prost::Message;
-use quorate_node::{Leadership, Node, PeerCall};
+use quorate_node::{Leadership, Node};
 use quorate_proto::lessor::{TimerQueries, TimerQuery, TimerState, TimerStates};
 use quorate_replica::sessions::plain;
 use quorate_store::{Command, Lessor};
@@ -34,6 +35,7 @@ type Waiting = (Vec<TimerQuery>, oneshot::Sender<Vec<TimerState>>);
 #[derive(Clone, Debug)]
 pub(crate) struct LeaseTimers {
     queue: mpsc::Sender<Waiting>,
+    local: LocalLessor,
 }
 
 impl LeaseTimers {
@@ -45,9 +47,16 @@ impl LeaseTimers {
         let (queue, queued) = mpsc::channel(BATCH_QUERIES);
         let local = LocalLessor { node, lessor, epoch: Instant::now() };
         tasks.spawn(local.clone().serve_clients(queued));
-        tasks.spawn(local.clone().serve_peers());
-        tasks.spawn(local.follow_leadership(Self { queue: queue.clone() }));
-        Self { queue }
+        let timers = Self { queue, local: local.clone() };
+        tasks.spawn(local.follow_leadership(timers.clone()));
+        timers
+    }
+
+    /// Answers the encoded queries of a follower.
+    pub(crate) async fn answer_peer(&self, request: Bytes) -> Option<Bytes> {
+        let TimerQueries { queries } = TimerQueries::decode(request).ok()?;
+        let states = self.local.answer(&queries).await.unwrap_or_default();
+        Some(TimerStates { states }.encode_to_vec().into())
     }
 
     /// Returns the leader's reply to each query. The call waits while there is no leader.
@@ -59,7 +68,7 @@ impl LeaseTimers {
 }
 
 /// This member's lessor, with its node and its clock.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 struct LocalLessor {
     node: Node<MeasuredState>,
     lessor: Lessor,
@@ -112,21 +121,6 @@ impl LocalLessor {
         let request = TimerQueries { queries }.encode_to_vec().into();
         let reply = self.node.call(leadership.leader?, request).await.ok()?;
         Some(TimerStates::decode(reply).ok()?.states).filter(|states| states.len() == count)
-    }
-
-    async fn serve_peers(self) {
-        let mut calls = self.node.accept_calls();
-        while let Some(PeerCall { request, mut reply }) = calls.recv().await {
-            let Ok(TimerQueries { queries }) = TimerQueries::decode(request) else { continue };
-            let local = self.clone();
-            tokio::spawn(async move {
-                let states = tokio::select! {
-                    states = local.answer(&queries) => states.unwrap_or_default(),
-                    () = reply.closed() => return,
-                };
-                reply.send(TimerStates { states }.encode_to_vec().into()).ok();
-            });
-        }
     }
 
     /// Answers queries if this member can confirm that it is the leader.

@@ -1,20 +1,23 @@
 //! The asynchronous side of the store's watches: the dispatcher, and the searches of old history.
 
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use quorate_auth::{Access, Error as Denial};
 use quorate_proto::etcdserverpb::WatchCreateRequest;
 use quorate_store::{Notification, Reader, Search, SearchResult, WatchStep, WatchStream};
-use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::sync::{Notify, Semaphore, oneshot, watch};
 use tokio::task::{spawn_blocking, yield_now};
 use tokio::time::sleep;
 use tonic::Status;
 
+use crate::auth::Caller;
 use crate::member::Member;
-use crate::net::budget::{Budget, Charge};
+use crate::net::budget::Charge;
 
 /// The maximum number of concurrent searches. They do not compete with long reads for permits.
 const SEARCHES_MAX: usize = 4;
@@ -56,24 +59,43 @@ pub(crate) async fn dispatch(reader: Reader, applied: Arc<Notify>) {
     }
 }
 
-/// A watch stream that runs its searches on blocking threads.
+/// A watch stream that runs its searches on blocking threads. It ends each watcher whose keys its
+/// caller may no longer read.
 pub(crate) struct Watch {
     pub(crate) stream: WatchStream,
-    searches: Arc<Semaphore>,
-    budget: Arc<Budget>,
+    pub(crate) caller: Caller,
+    member: Arc<Member>,
+    /// The revision of the permissions against which all watchers were last checked.
+    checked: Option<u64>,
+    /// The watchers that were ended, but are not yet reported.
+    revoked: Vec<Revoked>,
+    auth_change: BoxFuture<'static, watch::Receiver<()>>,
     search: Option<oneshot::Receiver<Charged>>,
     /// The charge for the result of the last search, until its events are sent.
     charge: Option<Arc<Charge>>,
 }
 
+/// The id of a watcher that has lost its permission, and the reason.
+pub(crate) type Revoked = (i64, Denial);
+
 impl Watch {
-    pub(crate) fn new(member: &Member) -> Self {
-        let (searches, budget) = (member.watches.searches.clone(), member.budget.clone());
-        Self { stream: member.reader.watch(), searches, budget, search: None, charge: None }
+    /// Opens a stream for the current caller.
+    pub(crate) fn new(member: &Arc<Member>) -> Self {
+        Self {
+            stream: member.reader.watch(),
+            caller: Caller::current(),
+            member: member.clone(),
+            checked: None,
+            revoked: Vec::new(),
+            auth_change: next_change(member.auth_changes.clone()).boxed(),
+            search: None,
+            charge: None,
+        }
     }
 
-    /// Adds a watcher that the server itself has specified, so only the limit can reject it.
+    /// Adds a watcher that the server itself has specified, so it is valid.
     pub(crate) fn with(mut self, request: &WatchCreateRequest) -> Result<Self, Status> {
+        self.caller.check(&self.member, Access::Read(&request.key, &request.range_end))?;
         match self.stream.create(request) {
             Ok(_) => Ok(self),
             Err(error) => Err(Status::resource_exhausted(error.to_string())),
@@ -81,11 +103,57 @@ impl Watch {
     }
 
     /// Waits for the next notification. Dropping the future loses nothing.
-    pub(crate) async fn next(&mut self) -> Notification {
-        poll_fn(|context| self.poll_next(context)).await
+    pub(crate) async fn next(&mut self) -> Result<Notification, Status> {
+        let next = poll_fn(|context| self.poll_next(context)).await;
+        next.map_err(|(_, error)| crate::grpc::error::of_auth(error))
     }
 
-    pub(crate) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Notification> {
+    pub(crate) fn poll_next(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<Notification, Revoked>> {
+        if let Some(revoked) = self.revoked.pop() {
+            return Poll::Ready(Err(revoked));
+        }
+        let next = self.poll_unchecked(context);
+        while next.is_pending()
+            && let Poll::Ready(changes) = self.auth_change.poll_unpin(context)
+        {
+            self.auth_change = next_change(changes).boxed();
+        }
+        // This check follows the read, so it includes every change that precedes the events.
+        self.check_watchers();
+        let is_revoked = |id| self.revoked.iter().any(|revoked| revoked.0 == id);
+        match next {
+            Poll::Ready(Notification::Events { id, .. }) if is_revoked(id) => {}
+            Poll::Ready(notification) => return Poll::Ready(Ok(notification)),
+            Poll::Pending => {}
+        }
+        self.revoked.pop().map_or(Poll::Pending, |revoked| Poll::Ready(Err(revoked)))
+    }
+
+    /// Returns whether an ended watcher is unreported. Its id must not be reused until then.
+    pub(crate) fn has_revoked(&self) -> bool {
+        !self.revoked.is_empty()
+    }
+
+    /// If the permissions have changed, ends the watchers that they do not allow.
+    fn check_watchers(&mut self) {
+        let revision = self.member.auth_revision();
+        if std::mem::replace(&mut self.checked, revision) == revision {
+            return;
+        }
+        self.revoked = self.stream.select(|(id, key, range_end)| {
+            let error = self.caller.evaluate(&self.member, Access::Read(key, range_end)).err()?;
+            self.caller.audit(|audit| audit.on_watcher((key, range_end), "Ended", Some(error)));
+            Some((id, error))
+        });
+        for (id, _) in &self.revoked {
+            self.stream.cancel(*id);
+        }
+    }
+
+    fn poll_unchecked(&mut self, context: &mut Context<'_>) -> Poll<Notification> {
         self.charge.take_if(|_| !self.stream.is_replaying());
         for _ in 0..STEPS_IN_A_ROW {
             if let Some(search) = &mut self.search
@@ -112,7 +180,11 @@ impl Watch {
     fn spawn(&mut self, search: Search) {
         let (mut sender, receiver) = oneshot::channel();
         (self.search, self.charge) = (Some(receiver), None);
-        let result = run(Arc::new(search), self.searches.clone(), Charge::new(&self.budget));
+        let result = run(
+            Arc::new(search),
+            self.member.watches.searches.clone(),
+            Charge::new(&self.member.budget),
+        );
         tokio::spawn(async move {
             tokio::select! {
                 Some(result) = result => drop(sender.send(result)),
@@ -120,6 +192,11 @@ impl Watch {
             }
         });
     }
+}
+
+/// Waits for a change of the permissions, and returns the channel for the next one.
+async fn next_change(mut changes: watch::Receiver<()>) -> watch::Receiver<()> {
+    if changes.changed().await.is_ok() { changes } else { pending().await }
 }
 
 /// The result of a search, and the charge for its memory.

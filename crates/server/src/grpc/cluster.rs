@@ -9,6 +9,7 @@ use std::hash::BuildHasher;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use quorate_auth::Access;
 use quorate_node::{Change, NodeId};
 use quorate_proto::etcdserverpb::cluster_server::Cluster;
 use quorate_proto::etcdserverpb::{
@@ -20,9 +21,10 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use super::error;
+use crate::auth::audit;
 use crate::member::Member;
 use crate::metrics::slow::{Part, Span};
-use crate::server::initial_cluster::check_url;
+use crate::server::initial_cluster::{check_url, hex_id};
 
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterService {
@@ -35,7 +37,11 @@ impl ClusterService {
     }
 
     /// Requests a membership change and waits until it completes.
-    async fn change(&self, change: Change) -> Result<(), Status> {
+    async fn change(&self, id: NodeId, change: Change) -> Result<(), Status> {
+        audit::record_target("member", &hex_id(id.value()));
+        // The change does not pass the state machine, so this check needs the current state.
+        self.member.await_permissions().await?;
+        self.member.authorize_read(Access::Admin).await?;
         let _span = Span::of(Part::Log);
         let is_removal = matches!(change, Change::Remove { .. });
         match timeout(self.member.request_timeout, self.member.node.change(change)).await {
@@ -60,7 +66,7 @@ impl Cluster for ClusterService {
         let urls = peer_urls(peer_ur_ls)?;
         let id = random_id(&urls);
         let (node_id, promote) = (NodeId::new(id), !is_learner);
-        self.change(Change::Add { id: node_id, urls, promote }).await?;
+        self.change(node_id, Change::Add { id: node_id, urls, promote }).await?;
         let members = self.member.members().await?;
         let member = members.iter().find(|member| member.id == id).cloned();
         Ok(Response::new(MemberAddResponse { header: self.header(), member, members }))
@@ -71,7 +77,7 @@ impl Cluster for ClusterService {
         request: Request<MemberRemoveRequest>,
     ) -> Result<Response<MemberRemoveResponse>, Status> {
         let id = NodeId::new(request.into_inner().id);
-        self.change(Change::Remove { id }).await?;
+        self.change(id, Change::Remove { id }).await?;
         let members = self.member.members().await?;
         Ok(Response::new(MemberRemoveResponse { header: self.header(), members }))
     }
@@ -82,7 +88,7 @@ impl Cluster for ClusterService {
     ) -> Result<Response<MemberUpdateResponse>, Status> {
         let MemberUpdateRequest { id, peer_ur_ls } = request.into_inner();
         let urls = peer_urls(peer_ur_ls)?;
-        self.change(Change::Update { id: NodeId::new(id), urls }).await?;
+        self.change(NodeId::new(id), Change::Update { id: NodeId::new(id), urls }).await?;
         let members = self.member.members().await?;
         Ok(Response::new(MemberUpdateResponse { header: self.header(), members }))
     }
@@ -92,7 +98,7 @@ impl Cluster for ClusterService {
         request: Request<MemberPromoteRequest>,
     ) -> Result<Response<MemberPromoteResponse>, Status> {
         let id = NodeId::new(request.into_inner().id);
-        self.change(Change::Promote { id }).await?;
+        self.change(id, Change::Promote { id }).await?;
         let members = self.member.members().await?;
         Ok(Response::new(MemberPromoteResponse { header: self.header(), members }))
     }
@@ -106,6 +112,7 @@ impl Cluster for ClusterService {
             self.member.linearize().await?;
         }
         let members = self.member.members().await?;
+        self.member.authorize_read(Access::AnyUser).await?;
         Ok(Response::new(MemberListResponse { header: self.header(), members }))
     }
 }

@@ -13,6 +13,11 @@ pub(crate) fn of_store(error: quorate_store::Error) -> Status {
     Status::new(Code::from_i32(error.code().number()), error.to_string())
 }
 
+/// Converts a denial, or an error from changing users and roles.
+pub(crate) fn of_auth(error: quorate_auth::Error) -> Status {
+    Status::new(Code::from_i32(error.code() as i32), error.to_string())
+}
+
 /// Converts a queue error.
 pub(crate) fn of_queue(error: quorate_queue::Error) -> Status {
     Status::new(Code::from_i32(error.code().number()), error.to_string())

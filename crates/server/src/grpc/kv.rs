@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use futures_util::StreamExt;
+use quorate_auth::Access;
 use quorate_proto::etcdserverpb::kv_server::Kv;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::{
@@ -15,6 +17,7 @@ use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::{error, session, staleness};
+use crate::auth::Caller;
 use crate::member::Member;
 use crate::metrics::slow;
 
@@ -63,6 +66,8 @@ impl Kv for KvService {
         check_streamed(&request)?;
         self.member.await_read(staleness, request.serializable).await?;
         let member = self.member.clone();
+        let (key, range_end) = (request.key.clone(), request.range_end.clone());
+        member.authorize_read(Access::Read(&key, &range_end)).await?;
         let cursor = Some(RangeCursor::new(&member.reader, request));
         let chunks = futures_util::stream::try_unfold(cursor, move |cursor| {
             let (reader, member) = (member.reader.clone(), member.clone());
@@ -76,7 +81,11 @@ impl Kv for KvService {
                 Ok(Some((RangeStreamResponse { range_response: Some(chunk) }, rest)))
             }
         });
-        Ok(Response::new(Box::pin(chunks)))
+        let (member, caller) = (self.member.clone(), Caller::current());
+        Ok(Response::new(Box::pin(chunks.map(move |chunk| {
+            caller.check(&member, Access::Read(&key, &range_end))?;
+            chunk
+        }))))
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {

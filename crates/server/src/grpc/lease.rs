@@ -8,6 +8,7 @@ use std::vec;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, Stream, StreamExt, TryStreamExt};
+use quorate_auth::Access;
 use quorate_proto::etcdserverpb::lease_server::Lease;
 use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
@@ -60,6 +61,13 @@ impl Lease for LeaseService {
         let requests = Some(request.into_inner());
         let stream = KeepAlives { member, requests, failure: None, queued, batch, responses };
         let stream = stream.map_err(|status| error::of_oversized(&status).unwrap_or(status));
+        let member = self.0.clone();
+        let interruption = Box::pin(async move {
+            tokio::select! {
+                status = interruption => status,
+                error = member.revocation(Access::AnyUser) => error.into(),
+            }
+        });
         Ok(Response::new(interruptible(stream, interruption)))
     }
 

@@ -110,7 +110,7 @@ impl Election for LockService {
         request: Request<LeaderRequest>,
     ) -> Result<Response<LeaderResponse>, Status> {
         self.0.check_leader(request.metadata())?;
-        match locks::holder(&self.0, &request.into_inner().name).await? {
+        match locks::holder(&self.0, &request.into_inner().name).await.map_err(without_code)? {
             (_, None) => Err(Status::unknown("election: no leader")),
             (revision, kv) => {
                 Ok(Response::new(LeaderResponse { header: Some(self.0.header(revision)), kv }))
@@ -124,9 +124,11 @@ impl Election for LockService {
     ) -> Result<Response<Self::ObserveStream>, Status> {
         self.0.check_leader(request.metadata())?;
         let (member, interruption) = (self.0.clone(), self.0.interruption(request.metadata()));
-        let observer = Observer::new(member.clone(), detached(request.into_inner().name));
+        let name = detached(request.into_inner().name);
+        locks::authorize_queue(&member, &name).await.map_err(without_code)?;
+        let observer = Observer::new(member.clone(), name);
         let leaders = stream::try_unfold(observer, |mut observer| async move {
-            Ok(Some((observer.next().await?, observer)))
+            Ok(Some((observer.next().await.map_err(without_code)?, observer)))
         });
         let responses = leaders.map_ok(move |(revision, pair)| LeaderResponse {
             header: Some(member.header(revision)),
@@ -155,9 +157,12 @@ fn no_leader_key() -> Status {
     Status::unknown(r#""leader" field must be provided"#)
 }
 
-/// Reports invalid input as `Unknown`, as these services of etcd do. Temporary errors keep their
-/// code, so that clients retry.
-fn without_code(status: Status) -> Status {
-    let is_invalid = matches!(status.code(), Code::InvalidArgument | Code::NotFound);
+/// Reports invalid input and denials as `Unknown`, as these services of etcd do. Temporary errors
+/// keep their code, so that clients retry.
+pub(crate) fn without_code(status: Status) -> Status {
+    let is_invalid = matches!(
+        status.code(),
+        Code::InvalidArgument | Code::NotFound | Code::PermissionDenied | Code::Unauthenticated
+    );
     if is_invalid { Status::unknown(status.message()) } else { status }
 }

@@ -2,14 +2,16 @@
 
 use std::sync::Arc;
 
+use futures_util::StreamExt;
+use quorate_auth::Access;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_proto::etcdserverpb::maintenance_server::Maintenance;
 use quorate_proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
     DowngradeInfo, DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest,
-    HashResponse, MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, StatusRequest,
-    StatusResponse,
+    HashResponse, MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse,
+    StatusRequest, StatusResponse,
 };
 use quorate_raft::{MemberKind, NodeId};
 use quorate_store::View;
@@ -17,12 +19,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
-use super::snapshot::{self, ChunkStream};
+use super::snapshot;
 use super::{error, session};
+use crate::auth::Caller;
 use crate::backup;
 use crate::member::Member;
 use crate::state_machine::alarms::{ALARMS_MAX, Cause, QuotaCommand};
-use crate::tasks::quota;
 use crate::{API_VERSION, CLUSTER_VERSION};
 
 /// The maximum number of concurrent full scans of the store, for snapshots and hashes.
@@ -42,7 +44,7 @@ impl MaintenanceService {
 
     /// Activates an alarm, and returns it.
     async fn activate(&self, member: u64) -> Result<Vec<AlarmMember>, Status> {
-        quota::propose(&self.member, QuotaCommand::Activate { member }).await?;
+        self.member.propose(None, &QuotaCommand::Activate { member }).await?;
         let alarms = self.member.quota.alarms();
         if alarms.of(member).is_none() && ALARMS_MAX <= alarms.iter().count() {
             return Err(Status::resource_exhausted("quorate: too many alarms; disarm some first"));
@@ -58,7 +60,7 @@ impl MaintenanceService {
             Some(Cause::Quota(_))
                 if member == self.member.id && self.member.quota.is_exceeded() => {}
             Some(Cause::Quota(_) | Cause::Operator) => {
-                quota::propose(&self.member, QuotaCommand::Deactivate { member }).await?;
+                self.member.propose(None, &QuotaCommand::Deactivate { member }).await?;
             }
         }
         Ok(vec![AlarmMember { member_id: member, alarm: AlarmType::Nospace.into() }])
@@ -73,6 +75,7 @@ impl MaintenanceService {
         let permit = self.permit()?;
         self.member.catch_up().await?;
         let view = self.member.reader.view();
+        self.member.authorize_read(Access::Admin).await?;
         let hashing = tokio::task::spawn_blocking(move || {
             let hash = backup::hash_kv(&view, revision).map_err(error::of_store);
             drop(permit);
@@ -98,6 +101,11 @@ impl Maintenance for MaintenanceService {
         if self.member.node.members_without_space().is_empty() {
             self.member.linearize().await?;
         }
+        let is_list = request.action == i32::from(AlarmAction::Get);
+        if !is_list {
+            self.member.catch_up().await?;
+        }
+        self.member.authorize_read(if is_list { Access::AnyUser } else { Access::Admin }).await?;
         let alarms = match (request.action(), request.alarm()) {
             (AlarmAction::Get, AlarmType::None | AlarmType::Nospace) => self.member.alarms(),
             (AlarmAction::Activate, AlarmType::Nospace) => self.activate(request.member_id).await?,
@@ -120,6 +128,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<MoveLeaderRequest>,
     ) -> Result<Response<MoveLeaderResponse>, Status> {
+        self.member.authorize(Access::Admin).await?;
         let to = NodeId::new(request.into_inner().target_id);
         match timeout(self.member.request_timeout, self.member.node.transfer_leadership(Some(to)))
             .await
@@ -180,19 +189,25 @@ impl Maintenance for MaintenanceService {
         }))
     }
 
-    type SnapshotStream = ChunkStream;
+    type SnapshotStream = tonic::codegen::BoxStream<SnapshotResponse>;
 
     /// Streams a backup of the local state. As in etcd, this needs no quorum. After a restart,
     /// however, the member must first catch up, or the backup could lack committed data.
     async fn snapshot(
         &self,
         request: Request<SnapshotRequest>,
-    ) -> Result<Response<ChunkStream>, Status> {
+    ) -> Result<Response<Self::SnapshotStream>, Status> {
         let format = snapshot::Format::requested(request.metadata())?;
         let permit = self.permit()?;
         self.member.catch_up().await?;
         let members = self.member.members().await?;
-        snapshot::stream(&self.member, members, format, permit).await.map(Response::new)
+        self.member.authorize_read(Access::Admin).await?;
+        let chunks = snapshot::stream(&self.member, members, format, permit).await?;
+        let (member, caller) = (self.member.clone(), Caller::current());
+        Ok(Response::new(Box::pin(chunks.map(move |chunk| {
+            caller.check(&member, Access::Admin)?;
+            chunk
+        }))))
     }
 
     /// Returns the local status without waiting for a leader.
@@ -223,6 +238,7 @@ impl Maintenance for MaintenanceService {
             storage_version: CLUSTER_VERSION.to_owned(),
             db_size_quota: member.quota.limit().try_into().unwrap_or(i64::MAX),
             downgrade_info: Some(DowngradeInfo::default()),
+            quorate_warnings: member.security.warnings(),
             quorate_version: env!("CARGO_PKG_VERSION").to_owned(),
         });
         // Clients use this index to start a session.

@@ -17,14 +17,19 @@ use futures_util::stream::{self, BoxStream, Stream};
 use futures_util::{FutureExt, StreamExt};
 use tonic::Status;
 
-/// Fails a stream of responses once `interruption` completes.
+use crate::auth::Caller;
+
+/// Runs a stream of responses as the current caller, and fails it once `interruption` completes.
 fn interruptible<T: 'static>(
     responses: impl Stream<Item = Result<T, Status>> + Send + 'static,
     interruption: BoxFuture<'static, Status>,
 ) -> BoxStream<'static, Result<T, Status>> {
     let (mut responses, mut interruption) = (responses.boxed(), interruption.fuse());
-    Box::pin(stream::poll_fn(move |context| match responses.poll_next_unpin(context) {
-        next if next.is_ready() => next,
-        _ => interruption.poll_unpin(context).map(|status| Some(Err(status))),
+    let caller = Caller::current();
+    Box::pin(stream::poll_fn(move |context| {
+        caller.enter(|| match responses.poll_next_unpin(context) {
+            next if next.is_ready() => next,
+            _ => interruption.poll_unpin(context).map(|status| Some(Err(status))),
+        })
     }))
 }

@@ -22,6 +22,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_auth::Access;
 use quorate_proto::v1::queue_server::Queue as QueueApi;
 use quorate_proto::v1::{
     AckRequest, AckResponse, AppendRequest, AppendResponse, CreateTopicRequest,
@@ -113,6 +114,8 @@ impl Queue {
     ) -> Result<TakeResponse, Status> {
         check::take(&request).map_err(error::of_queue)?;
         let deadline = Instant::now() + wait.min(WAIT_MAX);
+        let topic = request.topic.clone();
+        self.member.authorize(Access::ReadTopic(&topic)).await?;
         let waiting = Command::TakeWait(request.clone());
         // Keep a woken waiter until the next take completes. If this request ends earlier, dropping
         // the waiter passes the wake-up to another request.
@@ -138,6 +141,9 @@ impl Queue {
                     Ok(()) => woken_by = Some(waiter),
                     Err(_) => return self.close(head, request).await,
                 },
+                error = self.member.revocation(Access::ReadTopic(&topic)) => {
+                    return Err(error.into());
+                }
                 _ = self.member.node.stopped() => return Err(error::stopped()),
             }
         }
@@ -187,6 +193,8 @@ impl Queue {
             Ok(
                 state_machine::Reply::Store(_)
                 | state_machine::Reply::Published
+                | state_machine::Reply::Auth(_)
+                | state_machine::Reply::Denied(_)
                 | state_machine::Reply::NoSpace,
             ) => {
                 return Err(error::mismatch());
@@ -212,7 +220,7 @@ impl Queue {
         request: ListTopicsRequest,
     ) -> Result<ListTopicsResponse, Status> {
         self.member.await_read(None, request.serializable).await?;
-        Ok(ListTopicsResponse { topics: self.member.topics.topics() })
+        Ok(ListTopicsResponse { topics: self.member.readable_topics().await? })
     }
 
     /// Returns the oldest messages of a topic without removing them.
@@ -220,6 +228,7 @@ impl Queue {
         check::name(&request.topic).map_err(error::of_queue)?;
         self.member.await_read(None, request.serializable).await?;
         let messages = self.member.topics.peek(&request.topic, request.max);
+        self.member.authorize_read(Access::ReadTopic(&request.topic)).await?;
         Ok(PeekResponse { messages: messages.map_err(error::of_queue)? })
     }
 
@@ -227,8 +236,9 @@ impl Queue {
     pub(crate) async fn length(&self, request: LenRequest) -> Result<LenResponse, Status> {
         check::name(&request.topic).map_err(error::of_queue)?;
         self.member.await_read(None, request.serializable).await?;
-        let length = self.member.topics.length(&request.topic).map_err(error::of_queue)?;
-        Ok(LenResponse { length })
+        let length = self.member.topics.length(&request.topic);
+        self.member.authorize_read(Access::ReadTopic(&request.topic)).await?;
+        Ok(LenResponse { length: length.map_err(error::of_queue)? })
     }
 
     async fn propose(
@@ -240,6 +250,8 @@ impl Queue {
             state_machine::Reply::Queue(reply) => Ok(reply),
             state_machine::Reply::Store(_)
             | state_machine::Reply::Published
+            | state_machine::Reply::Auth(_)
+            | state_machine::Reply::Denied(_)
             | state_machine::Reply::NoSpace => Err(error::mismatch()),
         }
     }

@@ -10,6 +10,7 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 
 use crate::state_machine::Encode;
+use crate::state_machine::caller::Origin;
 
 /// The header that identifies a request. Its four fields share one header for speed. Sessions
 /// reduce put throughput by 4 % with one header, and by 7 % with four separate headers.
@@ -83,6 +84,22 @@ pub(crate) fn command(head: Option<&RequestHeader>, command: &impl Encode) -> By
     };
     let mut bytes = BytesMut::with_capacity(RequestHeader::BYTES_MAX + command.encoded_len());
     head.put(&mut bytes);
+    command.encode_to(&mut bytes);
+    bytes.freeze()
+}
+
+/// Encodes a command like [`command`], inside the envelope of its caller.
+pub(crate) fn command_of(
+    origin: &Origin,
+    head: Option<&RequestHeader>,
+    command: &impl Encode,
+) -> Bytes {
+    let length = origin.encoded_len() + RequestHeader::BYTES_MAX + command.encoded_len();
+    let mut bytes = BytesMut::with_capacity(length);
+    origin.put(&mut bytes);
+    if let Some(head) = head {
+        head.put(&mut bytes);
+    }
     command.encode_to(&mut bytes);
     bytes.freeze()
 }

@@ -1,7 +1,8 @@
 //! CORS, and protection against cross-site requests and DNS rebinding.
 //!
 //! A malicious web page can use a visitor's browser to send requests to a member on the visitor's
-//! private network. There is no authentication yet, so a member checks these headers:
+//! private network. Users may be disabled, and a browser presents its certificate for any page.
+//! A member therefore checks these headers:
 //!
 //! - `Origin`. Browsers send it with every cross-origin request that could change data. Other
 //!   clients omit it, so they are unaffected regardless of their `Content-Type`.
@@ -10,19 +11,20 @@
 //!   member therefore accepts only private and configured host names.
 //! - Headers that identify a browser, if `Origin` is absent: see [`is_browser`].
 //!
-//! docs/rest.md, *Browsers*, explains the design. gRPC calls and probes are exempt.
+//! docs/rest.md, *Browsers*, explains the design. Probes are exempt, and so are gRPC calls without
+//! `Origin`.
 
 use std::net::IpAddr;
 use std::sync::PoisonError;
 
 use axum::extract::{Request, State};
 use axum::http::uri::Authority;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Version, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
 use super::error::ApiError;
-use super::request::idempotency;
+use super::request::{access, idempotency};
 use super::{Web, is_probe};
 use crate::grpc::session;
 use crate::net::gateway::is_gateway_path;
@@ -52,8 +54,12 @@ pub(crate) enum Via {
     Network,
 }
 
-/// The paths that the dashboards of other members may read.
-const FOR_MEMBERS_PAGES: [&str; 3] = ["/cluster", "/status", "/health"];
+/// The extension of a request that has an `Origin` and arrived over TLS.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OverTls;
+
+/// The paths that the dashboards of other members may use.
+const FOR_MEMBERS_PAGES: [&str; 5] = ["/cluster", "/status", "/health", "/login", "/logout"];
 
 /// Domains that cannot be registered in the public DNS. Names without a dot are also private.
 const PRIVATE_DOMAINS: [&str; 7] =
@@ -71,7 +77,7 @@ const CORS_REQUEST: HeaderValue = HeaderValue::from_static(
 const CORS_RESPONSE: HeaderValue = HeaderValue::from_static("etag, quorate-index, quorate-session");
 
 pub(super) async fn guard(State(web): State<Web>, request: Request, next: Next) -> Response {
-    guarded(&web, request, |request| next.run(request)).await
+    guarded(&web, request, |request| access::serve(&web, request, next)).await
 }
 
 /// Rejects requests that may come from a disallowed page, and adds CORS headers. Also adds a
@@ -83,8 +89,7 @@ pub(crate) async fn guarded<F: Future<Output = Response>>(
 ) -> Response {
     let origin = request.headers().get(header::ORIGIN).cloned();
     let is_preflight = request.method() == Method::OPTIONS;
-    let reader =
-        origin.filter(|origin| web.may_read(origin, request.method(), request.uri().path()));
+    let reader = origin.filter(|origin| web.may_read(origin, request.uri().path()));
     let mut response = if is_preflight {
         // Load balancers also use `OPTIONS` as a probe.
         StatusCode::OK.into_response()
@@ -111,12 +116,19 @@ pub(crate) async fn guarded<F: Future<Output = Response>>(
 }
 
 impl Web {
+    /// Returns true unless a gRPC call comes from a disallowed page.
+    pub(crate) fn allows<B>(&self, request: &Request<B>) -> bool {
+        let Some(origin) = request.headers().get(header::ORIGIN) else { return true };
+        let is_allowed = self.may_read(origin, request.uri().path());
+        check(request, is_allowed, |host| self.is_own(host)).is_ok()
+    }
+
     /// Returns true if `origin` may read the response: it is listed in `--cors`, or it is another
     /// member's dashboard.
-    fn may_read(&self, origin: &HeaderValue, method: &Method, path: &str) -> bool {
+    fn may_read(&self, origin: &HeaderValue, path: &str) -> bool {
         let is = |known: &str| known.trim_end_matches('/').as_bytes() == origin.as_bytes();
         self.access.origins.iter().any(|listed| listed == "*" || is(listed))
-            || method == Method::GET && FOR_MEMBERS_PAGES.contains(&path) && self.any_member_url(is)
+            || FOR_MEMBERS_PAGES.contains(&path) && self.any_member_url(is)
     }
 
     /// Returns true if any member's client URL satisfies `condition`.
@@ -135,8 +147,8 @@ impl Web {
 }
 
 /// Rejects a request that may come from a disallowed page.
-fn check(
-    request: &Request,
+fn check<B>(
+    request: &Request<B>,
     is_allowed: bool,
     is_own: impl FnOnce(&str) -> bool,
 ) -> Result<(), ApiError> {
@@ -148,16 +160,13 @@ fn check(
     if is_gateway_path(uri.path()) && !headers.contains_key(header::ORIGIN) {
         return Ok(());
     }
-    let host = uri
-        .authority()
-        .cloned()
-        .or_else(|| Authority::try_from(headers.get(header::HOST)?.as_bytes()).ok());
+    let host = host_of(request);
     let name = host.as_ref().map(|host| name_of(host.host()));
     let is_known = match &name {
         Some(name) => is_private(name) || is_own(name),
         // Browsers always send `Host`, so a request without it is safe. An invalid `Host` is
-        // treated as unknown.
-        None => !headers.contains_key(header::HOST),
+        // treated as unknown. In HTTP/2, the listener has removed an invalid `:authority`.
+        None => !headers.contains_key(header::HOST) && request.version() < Version::HTTP_2,
     };
     let is_loopback = request.extensions().get() == Some(&Via::Loopback);
     if !is_known && (is_loopback || is_browser(headers)) {
@@ -167,8 +176,7 @@ fn check(
         return Ok(());
     }
     if let Some(origin) = headers.get(header::ORIGIN) {
-        let is_same = host.is_some_and(|host| is_same_origin(origin, &host));
-        return if is_same { Ok(()) } else { Err(foreign_page(origin)) };
+        return if is_cross_origin(request) { Err(foreign_page(origin)) } else { Ok(()) };
     }
     let has = |name: &HeaderName, value: &str| headers.get(name).is_some_and(|v| v == value);
     let is_foreign = has(&FETCH_SITE, "cross-site") || has(&FETCH_SITE, "same-site");
@@ -188,6 +196,20 @@ fn check(
         ));
     }
     Ok(())
+}
+
+fn host_of<B>(request: &Request<B>) -> Option<Authority> {
+    let header = || Authority::try_from(request.headers().get(header::HOST)?.as_bytes()).ok();
+    request.uri().authority().cloned().or_else(header)
+}
+
+/// Returns true if a request has an `Origin` other than the requested host.
+pub(crate) fn is_cross_origin<B>(request: &Request<B>) -> bool {
+    let Some(origin) = request.headers().get(header::ORIGIN) else { return false };
+    // Anyone on the network can forge a page that was loaded in clear text.
+    let is_weaker = request.extensions().get::<OverTls>().is_some()
+        && !origin.as_bytes().starts_with(b"https://");
+    is_weaker || !host_of(request).is_some_and(|host| is_same_origin(origin, &host))
 }
 
 fn unknown_host(name: &str) -> ApiError {
@@ -314,6 +336,8 @@ mod tests {
         for host in ["a b", "", "a,b:1:2"] {
             assert_eq!(status(Via::Network, "GET /kv/k", &[("host", host), BROWSER]), 421);
         }
+        let filtered = Request::get("/kv/k").version(Version::HTTP_2).header(BROWSER.0, BROWSER.1);
+        assert!(check(&filtered.body(()).unwrap(), false, |_| false).is_err(), "no :authority");
         assert_eq!(status(Via::Loopback, "GET /livez", &[host, BROWSER]), OK, "a probe");
     }
 

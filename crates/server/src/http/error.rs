@@ -45,6 +45,12 @@ impl ApiError {
         Self::new(StatusCode::BAD_REQUEST, error)
     }
 
+    pub(super) fn unauthorized(text: impl Into<String>) -> Self {
+        // With `Basic`, a browser would store the password and send it on behalf of any page.
+        let header = Some((header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer")));
+        Self { header, ..Self::new(StatusCode::UNAUTHORIZED, text) }
+    }
+
     pub(super) fn not_found(error: impl Into<String>) -> Self {
         Self::new(StatusCode::NOT_FOUND, error)
     }
@@ -127,6 +133,7 @@ impl From<RequestError> for ApiError {
             RequestError::Node(NodeError::Stopped) => {
                 Self::unavailable("this member has stopped; try another one")
             }
+            RequestError::Denied(error) => error.into(),
             RequestError::Session(error) => Self::of_session(error),
             RequestError::NoSpace { .. } => Self::quota_exceeded(),
         }
@@ -167,6 +174,9 @@ impl ApiError {
     pub(super) fn of_status(status: &Status) -> Self {
         if grpc::error::is_quota_exceeded(status) {
             return Self::quota_exceeded();
+        }
+        if let Some(error) = crate::auth::error_of(status) {
+            return error.into();
         }
         let metadata: &HeaderMap = status.metadata().as_ref();
         let outcome = metadata.get(session::OUTCOME);
@@ -210,6 +220,23 @@ impl ApiError {
 impl From<Status> for ApiError {
     fn from(status: Status) -> Self {
         Self::of_status(&status)
+    }
+}
+
+impl From<quorate_auth::Error> for ApiError {
+    fn from(error: quorate_auth::Error) -> Self {
+        use quorate_auth::Error::{
+            AuthFailed, InvalidToken, NoPasswordUser, OldRevision, PermissionDenied, UserEmpty,
+        };
+        if error == PermissionDenied {
+            let fix = "ask an administrator for a role that allows this request (docs/users.md)";
+            return Self::new(StatusCode::FORBIDDEN, format!("{error}; {fix}"));
+        }
+        if ![AuthFailed, InvalidToken, NoPasswordUser, OldRevision, UserEmpty].contains(&error) {
+            return Self::new(StatusCode::CONFLICT, error.to_string());
+        }
+        let text = format!("{error}; send a valid password, or a new token from POST /login");
+        Self::unauthorized(text)
     }
 }
 

@@ -35,12 +35,14 @@ use axum::routing::{MethodRouter, get, post, put};
 use tokio::sync::Semaphore;
 
 pub use cors::WebAccess;
-pub(crate) use cors::{Via, guarded};
+pub(crate) use cors::{OverTls, Via, guarded, is_cross_origin};
 use error::ApiError;
 use kv::{listing, watch};
+pub(crate) use request::access::skip_body;
 use request::{encoding, idempotency};
 pub(crate) use response::metered;
-use status::{cluster, dashboard, health};
+pub(crate) use status::cluster::{STATUS_CALL, own_status};
+use status::{cluster, dashboard, health, login};
 
 use crate::member::Member;
 
@@ -93,6 +95,8 @@ fn table() -> Vec<(&'static str, MethodRouter<Web>)> {
         ("/lock/{*name}", get(lock::show).post(lock::acquire).delete(lock::release)),
         ("/executeCommand", post(execute::run)),
         ("/watch", get(watch::stream)),
+        ("/login", get(login::show).post(login::log_in)),
+        ("/logout", post(login::log_out)),
         ("/status", get(status::show)),
         ("/cluster", get(cluster::show)),
         ("/version", get(health::version)),
@@ -196,6 +200,14 @@ mod tests {
         let served: BTreeSet<_> =
             table().into_iter().map(|(path, _)| path.replace("{*", "{")).collect();
         assert_eq!(documented, served);
+    }
+
+    #[test]
+    fn every_file_of_the_dashboard_has_a_rule() {
+        use crate::auth::rules::{Rule, of_http};
+        for (path, _) in dashboard::table() {
+            assert_eq!(of_http(&http::Method::GET, path).1, Rule::Public, "{path}");
+        }
     }
 
     #[test]

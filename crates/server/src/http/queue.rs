@@ -10,6 +10,7 @@ use axum::extract::{Request, State};
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
+use quorate_auth::Access;
 use quorate_command::Failure as CommandFailure;
 use quorate_proto::v1::{AckRequest, AppendRequest, CreateTopicRequest, Message, TakeRequest};
 use quorate_queue::{Command, Error, Reply, check};
@@ -58,7 +59,7 @@ struct Topics {
 /// Handles `GET /topic`.
 pub(super) async fn list_topics(State(web): State<Web>) -> Result<Response, ApiError> {
     web.member.linearize().await?;
-    let topics = web.member.topics.topics().into_iter().map(|topic| topic.name).collect();
+    let topics = web.member.readable_topics().await?.into_iter().map(|topic| topic.name).collect();
     Ok(retryable(response::exact(StatusCode::OK, &Topics { success: true, topics })))
 }
 
@@ -76,7 +77,9 @@ pub(super) async fn show_topic(
 ) -> Result<Response, ApiError> {
     check::name(&topic)?;
     web.member.linearize().await?;
-    match web.member.topics.length(&topic) {
+    let length = web.member.topics.length(&topic);
+    web.member.authorize_read(Access::ReadTopic(&topic)).await?;
+    match length {
         Ok(length) => {
             let shown = Shown { success: true, topic: &topic, length };
             Ok(retryable(response::exact(StatusCode::OK, &shown)))
@@ -288,6 +291,8 @@ async fn propose(
         state_machine::Reply::Queue(reply) => Ok(reply),
         state_machine::Reply::Store(_)
         | state_machine::Reply::Published
+        | state_machine::Reply::Auth(_)
+        | state_machine::Reply::Denied(_)
         | state_machine::Reply::NoSpace => Err(ApiError::mismatch()),
     }
 }

@@ -23,11 +23,11 @@ pub(super) fn exact(status: StatusCode, body: &impl Serialize) -> Response {
     of_bytes(status, bytes_of(body))
 }
 
-fn bytes_of(body: &impl Serialize) -> Vec<u8> {
+pub(super) fn bytes_of(body: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(body).expect("a response serializes to JSON")
 }
 
-fn of_bytes(status: StatusCode, bytes: Vec<u8>) -> Response {
+pub(super) fn of_bytes(status: StatusCode, bytes: Vec<u8>) -> Response {
     let json = HeaderValue::from_static("application/json");
     (status, [(header::CONTENT_TYPE, json)], bytes).into_response()
 }

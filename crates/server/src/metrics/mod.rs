@@ -11,6 +11,7 @@ pub(crate) mod operations;
 mod page;
 pub(crate) mod probes;
 mod process;
+mod security;
 pub(crate) mod slow;
 
 use std::collections::BTreeSet;
@@ -53,6 +54,7 @@ fn page(member: &Member) -> Page {
     checkpoints(&mut page, &node);
     operations::add(&mut page, member);
     member.probes.add_to(&mut page);
+    security::add(&mut page, &member.security);
     process::add(&mut page);
     page
 }
@@ -371,6 +373,11 @@ fn delays(page: &mut Page, member: &Member, node: &NodeMetrics) {
         "quorate_slow_requests_total",
         "The number of slow requests, including those whose log line was suppressed.",
         number(member.slow_log.total()),
+    );
+    page.counter(
+        "quorate_audit_lines_lost_total",
+        "The number of lines that could not be written to the audit log.",
+        number(member.audit_log.as_ref().map_or(0, |log| log.lost())),
     );
 }
 

@@ -101,7 +101,7 @@ pub(crate) struct Trace {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Outcome {
+pub(crate) enum Outcome {
     Grpc(Code),
     Http(StatusCode),
     /// The request is never logged.
@@ -109,7 +109,15 @@ enum Outcome {
 }
 
 impl Outcome {
-    fn of<B>(response: &Response<B>) -> Self {
+    pub(crate) fn name(&self) -> Option<&str> {
+        match self {
+            Self::Grpc(code) => Some(code_name(*code)),
+            Self::Http(status) => Some(status.as_str()),
+            Self::Exempt => None,
+        }
+    }
+
+    pub(crate) fn of<B>(response: &Response<B>) -> Self {
         let header = |name| response.headers().get(name).map(HeaderValue::as_bytes);
         if header(CONTENT_TYPE) != Some(b"application/grpc") {
             return Self::Http(response.status());
@@ -126,11 +134,7 @@ impl Trace {
         if total <= self.log.threshold {
             return;
         }
-        let result = match &self.outcome {
-            Outcome::Grpc(code) => code_name(*code),
-            Outcome::Http(status) => status.as_str(),
-            Outcome::Exempt => return,
-        };
+        let Some(result) = self.outcome.name() else { return };
         let Some(suppressed) = self.log.limiter().admit(now) else { return };
         let [leader, log, apply] = self.parts;
         let reply = self.parts_ended.map_or(Duration::ZERO, |ended| now - ended);

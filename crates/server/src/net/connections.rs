@@ -1,9 +1,9 @@
 //! The limit on client connections, and the choice of connections to close at that limit.
 //!
 //! Each connection uses a file descriptor and some memory. Legitimate clients stay idle for hours,
-//! so there is no idle timeout. However, a new connection must send its first request soon. Near
-//! the limit, idle connections are closed: first those that were never used, then those idle the
-//! longest.
+//! so there is no idle timeout. However, a new connection must soon send a request or complete the
+//! HTTP/2 handshake. Near the limit, idle connections are closed: first those that were never used,
+//! then those idle the longest.
 //!
 //! A connection with an active call is closed only if its client has stopped reading and other
 //! clients need its resources ([`super::budget`]). The last few connections below the limit are
@@ -22,12 +22,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
+use quorate_tls::Certificate;
 use rustix::process::{Resource, getrlimit};
-use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit, SetOnce};
 use tokio::time::{timeout, timeout_at};
 
 /// The maximum number of connections in this process. Further connections wait to be accepted.
-const CONNECTIONS_MAX: u64 = 10_000;
+const CONNECTIONS_MAX: u64 = 16_000;
 
 /// The file descriptors reserved for the log, peer connections and other internal uses.
 const DESCRIPTORS_RESERVED: u64 = 128;
@@ -98,6 +99,10 @@ pub(crate) struct Connection {
     is_ending: AtomicBool,
     /// True if the client has stopped reading, so the connection closes despite active calls.
     is_stalled: AtomicBool,
+    /// A flag that is set once the connection is no longer pending ([`super::listen`]).
+    established: SetOnce<()>,
+    /// True if the connection lost its permit while it was pending.
+    has_lost_permit: AtomicBool,
     end: Notify,
 }
 
@@ -147,6 +152,8 @@ impl Connections {
             is_for_probes: open.connections.len() >= self.probe_threshold,
             is_ending: AtomicBool::new(false),
             is_stalled: AtomicBool::new(false),
+            established: SetOnce::new(),
+            has_lost_permit: AtomicBool::new(false),
             end: Notify::new(),
         });
         if open.connections.len() - open.ending >= self.evict_threshold {
@@ -220,11 +227,25 @@ impl Slot<'_> {
         &self.connection
     }
 
+    /// Restarts the time for the first call, after the connection has waited for the server.
+    pub(crate) fn restart_deadline(&mut self) {
+        self.first_call_by = tokio::time::Instant::now() + self.connections.first_call_max;
+    }
+
+    /// Runs a step. Returns `None` if the connection must close first.
+    pub(crate) async fn unless_ended<T>(&self, step: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            output = step => Some(output),
+            () = self.end() => None,
+        }
+    }
+
     /// Waits until the connection must close.
     pub(crate) async fn end(&self) {
         let connection = &self.connection;
         let notified = timeout_at(self.first_call_by, connection.end.notified()).await;
-        if notified.is_err() && connection.had_call.load(Ordering::Relaxed) {
+        let may_stay = connection.had_call.load(Ordering::Relaxed) || connection.is_established();
+        if notified.is_err() && may_stay {
             connection.end.notified().await;
         }
     }
@@ -252,7 +273,37 @@ impl Connection {
 
     /// Returns true if the connection may be dropped after the grace period.
     pub(crate) fn can_end(&self) -> bool {
-        self.is_idle() || self.is_stalled.load(Ordering::Relaxed)
+        self.is_idle() || self.is_stalled.load(Ordering::Relaxed) || self.is_displaced()
+    }
+
+    /// Records that the connection is no longer pending.
+    pub(crate) fn establish(&self) {
+        self.established.set(()).ok();
+    }
+
+    pub(crate) fn is_established(&self) -> bool {
+        self.established.initialized()
+    }
+
+    /// Waits until the connection is established.
+    pub(crate) async fn established(&self) {
+        self.established.wait().await;
+    }
+
+    /// Ends a pending connection in favour of a new one.
+    pub(crate) fn displace(&self) {
+        self.has_lost_permit.store(true, Ordering::Relaxed);
+        self.end.notify_one();
+    }
+
+    /// Returns true if the connection was displaced, and is still not established.
+    pub(crate) fn is_displaced(&self) -> bool {
+        self.has_lost_permit.load(Ordering::Relaxed) && !self.is_established()
+    }
+
+    /// Marks the connection as unused, so that it has a deadline and is evicted first.
+    pub(crate) fn forget_calls(&self) {
+        self.had_call.store(false, Ordering::Relaxed);
     }
 
     /// Records the start of a call.
@@ -263,7 +314,7 @@ impl Connection {
             // Close the connection after this call, to free the slot for the next probe.
             self.end.notify_one();
         }
-        Call { connection: self.clone(), client: None }
+        Call { connection: self.clone(), client: None, certificate: None, is_tls: false }
     }
 }
 
@@ -273,6 +324,10 @@ pub(crate) struct Call {
     connection: Arc<Connection>,
     /// The client's address, for the log.
     pub(crate) client: Option<SocketAddr>,
+    /// The client's verified certificate, if its common name may act as a user.
+    pub(crate) certificate: Option<Arc<Certificate>>,
+    /// True if the connection uses TLS.
+    pub(crate) is_tls: bool,
 }
 
 impl Call {
@@ -510,9 +565,11 @@ mod tests {
     async fn a_connection_without_a_call_ends_and_one_that_had_a_call_stays() {
         let moment = Duration::from_millis(5);
         let connections = Connections::new(100, moment);
-        let slots = open(&connections, 2).await;
+        let slots = open(&connections, 3).await;
         drop(slots[1].connection.begin_call());
+        slots[2].connection.establish();
         slots[0].end().await;
         assert!(timeout(5 * moment, slots[1].end()).await.is_err());
+        assert!(timeout(5 * moment, slots[2].end()).await.is_err(), "it is an idle gRPC channel");
     }
 }

@@ -60,7 +60,7 @@ impl Lists {
     }
 
     /// Returns the memory for the decoded elements, or the error for too many of them.
-    fn decoded_bytes(self, message: &[u8]) -> Result<usize, Status> {
+    pub(super) fn decoded_bytes(self, message: &[u8]) -> Result<usize, Status> {
         let of_queue = |count, size, too_many| match count <= MESSAGES_MAX {
             true => Ok(count * size),
             false => Err(error::of_queue(too_many)),

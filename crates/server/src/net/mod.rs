@@ -3,9 +3,9 @@
 mod authority;
 pub(crate) mod budget;
 mod connections;
-mod disconnect;
+#[cfg(feature = "fuzzing")]
+pub mod fuzzing;
 pub(crate) mod gateway;
-pub(crate) mod http_client;
 pub(crate) mod listen;
 mod lists;
 pub(crate) mod metered_body;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::TryFutureExt;
 use http::{Request, Response};
-use hyper::body::{Body as _, Incoming};
+use hyper::body::Body as _;
 use quorate_proto::etcdserverpb::cluster_server::ClusterServer;
 use quorate_proto::etcdserverpb::kv_server::{Kv as _, KvServer};
 use quorate_proto::etcdserverpb::lease_server::LeaseServer;
@@ -25,8 +25,11 @@ use tower::Service;
 use super::budget::{Budget, Charge};
 use super::connections::{Call, CallBody};
 use super::gateway::{self, Gateway, is_gateway_path};
+use super::listen::RequestBody;
 use super::lists::Lists;
 use super::metered_body::{Metered, ReceiveLimits};
+use crate::auth::service::AuthService;
+use crate::auth::{Gate, Source, rules};
 use crate::grpc::cluster::ClusterService;
 use crate::grpc::kv::KvService;
 use crate::grpc::lease::LeaseService;
@@ -122,6 +125,10 @@ impl Services {
 }
 
 impl Router {
+    pub(super) fn web_state(&self) -> &Web {
+        &self.services.web_state
+    }
+
     pub(crate) fn new(
         member: &Arc<Member>,
         health: HealthServer<HealthService>,
@@ -161,7 +168,7 @@ impl Router {
     /// Dispatches a request to its service.
     pub(crate) fn respond(
         &self,
-        request: Request<Incoming>,
+        request: Request<RequestBody>,
         call: Call,
         via: Via,
     ) -> ResponseFuture {
@@ -177,14 +184,14 @@ impl Router {
         if !is_grpc {
             return self.web(request, call, via);
         }
-        self.grpc(request.map(Body::new), Caller::Direct(call))
+        self.grpc(request.map(Body::new), Recipient::Direct(call))
     }
 
     /// Serves a request of the JSON gateway as a gRPC call.
     async fn gateway(
         self,
         gateway: Gateway,
-        mut request: Request<Incoming>,
+        mut request: Request<RequestBody>,
         call: Call,
         via: Via,
     ) -> Result<Response<Body>, Infallible> {
@@ -193,13 +200,7 @@ impl Router {
         }
         request.extensions_mut().insert(via);
         let is_http1 = request.version() < http::Version::HTTP_2;
-        let dispatch = |request| {
-            self.grpc(
-                request,
-                Caller::Gateway { concurrent: call.concurrent(), client: call.client },
-            )
-        };
-        let respond = |request| gateway.respond(request, dispatch);
+        let respond = |request| self.admit_json(&gateway, request, &call);
         let request = request.map(axum::body::Body::new);
         let response = crate::http::guarded(&self.services.web_state, request, respond).await;
         Ok(match is_http1 && response.size_hint().exact().is_none() {
@@ -208,8 +209,65 @@ impl Router {
         })
     }
 
+    /// Applies the rule of a gateway request's method before the gateway reads the body.
+    async fn admit_json(
+        &self,
+        gateway: &Gateway,
+        request: axum::extract::Request,
+        call: &Call,
+    ) -> axum::response::Response {
+        let (member, client) = (&self.services.member, call.client);
+        let row = || rules::of_grpc(gateway::method_of(request.uri().path()));
+        // As in etcd, a certificate does not name the user of a gateway request.
+        let source = Source { address: client, certificate: None };
+        let gate = Gate::new(member, row, &gateway::credentials(request.headers()), source);
+        if let Some(gate) = &gate
+            && let Err(status) = Box::pin(gate.admit(member)).await
+        {
+            let response = gateway::rejection(request.uri().path(), &status);
+            gate.finish(status.into_http::<()>());
+            crate::http::skip_body(&self.services.web_state, request).await;
+            return response;
+        }
+        let dispatch = |request| {
+            let (concurrent, gate) = (call.concurrent(), gate.clone());
+            self.grpc(request, Recipient::Gateway { concurrent, client, gate })
+        };
+        let response = gateway.respond(request, dispatch).await;
+        match gate {
+            Some(gate) => gate.finish(response),
+            None => response,
+        }
+    }
+
+    /// Calls a gRPC service as the request's caller, if the method's rule allows it.
+    fn admit<B>(
+        &self,
+        request: Request<B>,
+        call: &Recipient,
+        respond: impl FnOnce(&Services, Request<B>) -> ResponseFuture,
+    ) -> ResponseFuture {
+        let gate = match call {
+            Recipient::Direct(call) => {
+                let row = || rules::of_grpc(request.uri().path());
+                Gate::new(&self.services.member, row, request.headers(), source_of(call))
+            }
+            Recipient::Gateway { gate, .. } => gate.clone(),
+        };
+        // The service reads the body only once this future is polled.
+        let response = respond(&self.services, request);
+        let Some(gate) = gate else { return response };
+        let member = self.services.member.clone();
+        Box::pin(async move {
+            Ok(gate.finish(match gate.admit(&member).await {
+                Ok(()) => gate.caller.scope(response).await?,
+                Err(status) => status.into_http(),
+            }))
+        })
+    }
+
     /// Dispatches a gRPC call, which may come from the gateway.
-    fn grpc(&self, request: Request<Body>, call: Caller) -> ResponseFuture {
+    fn grpc(&self, request: Request<Body>, call: Recipient) -> ResponseFuture {
         let path = request.uri().path();
         match service_of(path) {
             "etcdserverpb.KV" => self.within_budget(request, call, |services, request| {
@@ -234,6 +292,10 @@ impl Router {
             "quorate.v1.Queue" => self.within_budget(request, call, |services, request| {
                 Box::pin(services.call_queue(request).map_ok(too_long))
             }),
+            "etcdserverpb.Auth" => self.within_budget(request, call, |services, request| {
+                let mut auth = AuthService::server(services.member.clone(), request.uri().path());
+                Box::pin(auth.call(request).map_ok(too_long))
+            }),
             "etcdserverpb.Cluster" => self.within_budget(request, call, |services, request| {
                 Box::pin(services.cluster.clone().call(request).map_ok(too_long))
             }),
@@ -257,7 +319,7 @@ impl Router {
     fn stream(
         &self,
         request: Request<Body>,
-        call: Caller,
+        call: Recipient,
         respond: impl FnOnce(&Services, Request<Body>) -> ResponseFuture,
     ) -> ResponseFuture {
         let calls = &self.services.member.calls;
@@ -267,7 +329,7 @@ impl Router {
         };
         metrics.on_headers(request.headers());
         let (budget, traffic) = (self.services.member.budget.clone(), calls.traffic().clone());
-        Box::pin(respond(&self.services, request).map_ok(|response| {
+        Box::pin(self.admit(request, &call, respond).map_ok(|response| {
             with_call(Metered::grpc_response(response, budget, Some(metrics), traffic), call)
         }))
     }
@@ -276,7 +338,7 @@ impl Router {
     fn within_budget(
         &self,
         request: Request<Body>,
-        call: Caller,
+        call: Recipient,
         respond: impl FnOnce(&Services, Request<Metered<Body>>) -> ResponseFuture,
     ) -> ResponseFuture {
         let calls = &self.services.member.calls;
@@ -303,7 +365,7 @@ impl Router {
         let charge = (!waits).then_some(charge);
         let is_traced = metrics.as_ref().is_some_and(CallMetrics::is_prompt);
         let trace = is_traced.then(|| self.services.member.slow_log.begin(&request, call.client()));
-        Box::pin(traced(trace, respond(&self.services, request)).map_ok(|response| {
+        Box::pin(traced(trace, self.admit(request, &call, respond)).map_ok(|response| {
             drop(charge);
             with_call(Metered::grpc_response(response, budget, metrics, traffic), call)
         }))
@@ -311,30 +373,31 @@ impl Router {
 
     /// Calls the HTTP API, and meters the request and the response. The budget is checked only as
     /// body bytes arrive, so probes, which have no body, are served under any load.
-    fn web(&self, request: Request<Incoming>, call: Call, via: Via) -> ResponseFuture {
+    fn web(&self, request: Request<RequestBody>, call: Call, via: Via) -> ResponseFuture {
         let charge = Charge::new(&self.services.member.budget);
         let mut request = request
             .map(|body| Metered::request(body, charge.clone(), ReceiveLimits::DEFAULT, None));
         request.extensions_mut().insert(via);
         let is_traced = !crate::http::is_probe(request.uri().path());
         let trace = is_traced.then(|| self.services.member.slow_log.begin(&request, call.client));
-        let response = self.services.web.clone().call(request);
+        let response = source_of(&call).scope(self.services.web.clone().call(request));
         let response = response.map_ok(|response| crate::http::metered(response, charge));
         Box::pin(traced(trace, response).map_ok(|response| with_call(response, call)))
     }
 }
 
 /// The receiver of a response.
-pub(super) enum Caller {
+pub(super) enum Recipient {
     Direct(Call),
     /// The gateway, which keeps the [`Call`] for its own response.
     Gateway {
         concurrent: usize,
         client: Option<SocketAddr>,
+        gate: Option<Gate>,
     },
 }
 
-impl Caller {
+impl Recipient {
     fn client(&self) -> Option<SocketAddr> {
         match self {
             Self::Direct(call) => call.client,
@@ -351,10 +414,14 @@ impl Caller {
     }
 }
 
-impl From<Call> for Caller {
+impl From<Call> for Recipient {
     fn from(call: Call) -> Self {
         Self::Direct(call)
     }
+}
+
+fn source_of(call: &Call) -> Source {
+    Source { address: call.client, certificate: call.certificate.clone() }
 }
 
 /// Returns the service in a path of the form `/service/method`.
@@ -370,7 +437,7 @@ pub(crate) type ResponseFuture =
     Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
 /// Keeps `call` active until the response body is dropped.
-pub(super) fn with_call<B>(response: Response<B>, call: impl Into<Caller>) -> Response<Body>
+pub(super) fn with_call<B>(response: Response<B>, call: impl Into<Recipient>) -> Response<Body>
 where
     B: hyper::body::Body<Data = Bytes, Error: Into<tonic::codegen::StdError>>
         + Send
@@ -378,8 +445,8 @@ where
         + 'static,
 {
     response.map(|body| match call.into() {
-        Caller::Direct(call) => Body::new(CallBody::new(body, call)),
-        Caller::Gateway { .. } => Body::new(body),
+        Recipient::Direct(call) => Body::new(CallBody::new(body, call)),
+        Recipient::Gateway { .. } => Body::new(body),
     })
 }
 
@@ -398,9 +465,8 @@ fn too_long(response: Response<Body>) -> Response<Body> {
     error::of_oversized(&status).map_or(response, tonic::Status::into_http)
 }
 
-/// Returns true for a gRPC request. gRPC needs HTTP/2, which browsers use only with TLS. This
-/// server has no TLS, so web pages cannot send it gRPC requests, and CORS checks are unnecessary.
-pub(super) fn is_grpc(request: &Request<Incoming>) -> bool {
+/// Returns true for a gRPC request. If it has an `Origin`, the listener checks that page.
+pub(super) fn is_grpc(request: &Request<RequestBody>) -> bool {
     let kind = request.headers().get(http::header::CONTENT_TYPE);
     request.version() == http::Version::HTTP_2
         && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))

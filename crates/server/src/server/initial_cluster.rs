@@ -85,16 +85,14 @@ impl Cluster {
     }
 }
 
-/// Checks that a member's URL has the form `http://host:port`.
+/// Checks that a member's URL has the form `http://host:port` or `https://host:port`.
 ///
 /// # Errors
 /// Fails if the URL has another form, or if its port is 0.
 pub fn check_url(url: &str) -> Result<(), ClusterError> {
     let bad = |reason| ClusterError::BadUrl { url: url.to_owned(), reason };
-    if url.starts_with("https://") {
-        return Err(bad("TLS is not supported yet"));
-    }
-    let rest = url.strip_prefix("http://").ok_or_else(|| bad("it does not begin with http://"))?;
+    let rest = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
+    let rest = rest.ok_or_else(|| bad("it does not begin with https:// or http://"))?;
     let (host, port) = rest.rsplit_once(':').ok_or_else(|| bad("it has no port"))?;
     if host.is_empty() {
         return Err(bad("it has no host"));
@@ -168,18 +166,17 @@ mod tests {
             Err(ClusterError::DuplicateUrl("http://h:1".into()))
         );
         for (text, reason) in [
-            ("a=h:1", "it does not begin with http://"),
+            ("a=h:1", "it does not begin with https:// or http://"),
             ("a=http://h", "it has no port"),
             ("a=http://:1", "it has no host"),
             ("a=http://h:99999", "its port is not a number from 1 to 65535"),
             ("a=http://h:1/x", "it has a path"),
-            ("a=https://h:1", "TLS is not supported yet"),
             ("a=http://::1:2380", "its IPv6 address is not in brackets"),
             ("a=http://h :1", "it contains whitespace"),
         ] {
             let url = text.trim_start_matches("a=").to_owned();
             assert_eq!(parse(text), Err(ClusterError::BadUrl { url, reason }), "{text}");
         }
-        assert!(parse("a=http://[::1]:2380").is_ok());
+        assert!(parse("a=http://[::1]:2380,b=https://h:1").is_ok());
     }
 }

@@ -1,7 +1,10 @@
 //! The configuration, startup and shutdown of a server.
 
+pub(crate) mod duration;
 pub(crate) mod initial_cluster;
+pub(crate) mod security;
 
+use std::mem;
 use std::net::TcpListener as StdListener;
 use std::path::PathBuf;
 use std::pin::Pin;
@@ -18,7 +21,7 @@ use quorate_raft::{NodeId, TransferError};
 use quorate_replica::sessions::plain;
 use quorate_store::Store;
 use quorate_store::check::Limits;
-use tokio::net::TcpListener;
+use quorate_tls::Tls;
 use tokio::sync::SetOnce;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -26,6 +29,10 @@ use tonic_health::ServingStatus;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::HealthService;
 
+use crate::auth::audit::AuditLog;
+use crate::auth::passwords::Passwords;
+use crate::auth::tokens::Tokens;
+use crate::auth::{login, marker};
 use crate::coordination::timers::LeaseTimers;
 use crate::coordination::waiters::Waiters;
 use crate::coordination::watch::{self, Watches};
@@ -34,13 +41,15 @@ use crate::member::{LongReads, Member};
 use crate::metrics::calls::Calls;
 use crate::metrics::probes::Probes;
 use crate::metrics::slow::SlowLog;
-use crate::net::listen::{self, Scope};
+use crate::net::listen::{self, ClientListener};
 use crate::net::router::{self, Router};
 use crate::server::initial_cluster::{Cluster, InitialMember};
+use crate::server::security::Security;
 use crate::state_machine::memory::Memory;
 use crate::state_machine::quota::MeasuredState;
 use crate::state_machine::{Attributes, ServerState, publish};
 use crate::tasks::compaction::{self, AutoCompaction};
+use crate::{AuthConfig, Password};
 
 /// The settings of a server. The listeners are already bound, so a port conflict is detected before
 /// anything is written.
@@ -61,12 +70,16 @@ pub struct ServerConfig {
     pub force_new_cluster: bool,
     /// The data directory, which is created if missing.
     pub data_dir: PathBuf,
-    /// The listeners for client connections, and the requests that each serves.
-    pub client_listeners: Vec<(StdListener, Scope)>,
+    /// The listeners for client connections.
+    pub client_listeners: Vec<ClientListener>,
     /// The URLs advertised to clients.
     pub advertise_client_urls: Vec<String>,
-    /// The listeners for peer connections.
+    /// The listeners for peer connections in clear text.
     pub peer_listeners: Vec<StdListener>,
+    /// The listeners for peer connections with TLS, which need `peer_tls`.
+    pub peer_tls_listeners: Vec<StdListener>,
+    /// True to accept a peer whose certificate does not name its address.
+    pub peer_skip_client_san_verification: bool,
     /// The Raft timeouts.
     pub timing: Timing,
     /// The policy for snapshots and log retention.
@@ -95,6 +108,14 @@ pub struct ServerConfig {
     pub slow_request_threshold: Duration,
     /// True to serve etcd's JSON gateway under `/v3`.
     pub enable_gateway: bool,
+    /// The TLS settings of the client listeners that use TLS.
+    pub client_tls: Option<Tls>,
+    /// The TLS settings for connections from and to other members.
+    pub peer_tls: Option<Tls>,
+    /// The settings for tokens and passwords.
+    pub auth: AuthConfig,
+    /// The file to which the audit log is appended, if it is enabled.
+    pub audit_log: Option<PathBuf>,
 }
 
 impl ServerConfig {
@@ -132,6 +153,12 @@ pub enum ServerError {
     /// The variable for the memory limit is invalid.
     #[error("QUORATE_MEMORY_LIMIT: '{0}' is invalid; use a number of bytes, at least 134217728")]
     MemoryLimit(String),
+    /// The audit log cannot be opened.
+    #[error("--audit-log: cannot open {0}: {1}; choose a file that this user may write")]
+    AuditLog(PathBuf, std::io::Error),
+    /// The root password is empty or too long.
+    #[error("the root password has an invalid length; use 1 to 72 bytes")]
+    RootPassword,
     /// A listener cannot be used.
     #[error("the client URL cannot be served: {0}")]
     Listen(#[from] std::io::Error),
@@ -164,14 +191,13 @@ impl Server {
         Box::pin(Self::open(config))
     }
 
-    async fn open(config: ServerConfig) -> Result<Self, ServerError> {
+    async fn open(mut config: ServerConfig) -> Result<Self, ServerError> {
+        config.auth.check()?;
         let memory = Memory::detect(&config)?;
-        let Identity { cluster, member: id, founds, joined } = Identity::find(&config).await?;
-        let members = config.cluster.members.iter();
-        let others = members.filter(|other| other.name != config.name && other.id != id.value());
-        let peers = others
-            .map(|other| Peer { id: NodeId::new(other.id), urls: other.peer_urls.clone() })
-            .collect();
+        let expects_users =
+            config.auth.root_password.is_some() || marker::may_exist(&config.data_dir);
+        let audit_log = config.audit_log.as_deref().map(AuditLog::open).transpose()?;
+        let security = Security::new(&config)?;
         let store = Store::new().with_watch_limits(memory.watch_limits());
         let lessor = store.lessor(config.timing.election_timeout);
         let reader = store.reader().with_read_bytes_max(config.range_bytes_max);
@@ -180,23 +206,12 @@ impl Server {
         let topics = Topics::new().with_observer(waiters.clone());
         let topics_reader = topics.reader();
         let names = names(&attributes, &config.cluster);
-        let node = NodeConfig {
-            cluster,
-            member: id,
-            urls: config.advertise_peer_urls,
-            peers,
-            founds,
-            joined,
-            force_new_cluster: config.force_new_cluster,
-            listeners: config.peer_listeners,
-            data_dir: config.data_dir,
-            timing: config.timing,
-            snapshots: config.snapshots,
-            lease: config.lease,
-            names: names.clone(),
-            buffer_bytes_max: memory.node_buffers(),
-        };
+        let node = node_config(&mut config, names.clone(), memory).await?;
+        let id = node.member;
         let machine = ServerState::new(store, topics, attributes.clone());
+        let tokens = Tokens::new(&config.auth);
+        let machine = machine.with_auth(quorate_auth::Auth::new().with_observer(tokens.observer()));
+        let (auth, auth_changes) = machine.auth();
         let operations = machine.operations();
         let (applied, is_freeing) = (machine.applied(), machine.is_freeing());
         let (machine, quota) = MeasuredState::new(machine, memory.quota(config.quota_bytes));
@@ -209,6 +224,10 @@ impl Server {
             node,
             quota,
             reader,
+            auth,
+            auth_changes,
+            tokens,
+            passwords: Passwords::new(config.auth.bcrypt_cost, config.client_timeout),
             watches: Watches::new(config.watch_progress_interval),
             lease_timers,
             is_freeing,
@@ -226,24 +245,41 @@ impl Server {
             long_reads: LongReads::new(memory.long_reads()),
             budget: router::budget(config.request_bytes_max, config.range_bytes_max, memory),
             caught_up: SetOnce::new(),
+            is_leaderless: tokio::sync::watch::Sender::new(false),
             calls: Calls::new(),
             operations,
             probes: Probes::default(),
+            security,
+            audit_log,
+            expects_users,
             slow_log: SlowLog::new(config.slow_request_threshold),
         });
+        Self::serve(member, tasks, config).await
+    }
+
+    /// Starts the background tasks and the listeners of a running member.
+    async fn serve(
+        member: Arc<Member>,
+        mut tasks: JoinSet<()>,
+        config: ServerConfig,
+    ) -> Result<Self, ServerError> {
         let mut access = config.web_access;
         for url in &config.advertise_client_urls {
             access.add_url(url);
         }
         let record = MemberRecord {
-            id,
+            id: member.id,
             name: config.name,
             client_ur_ls: config.advertise_client_urls,
             ..MemberRecord::default()
         };
-        tasks.spawn(publish_attributes(member.clone(), record));
+        tasks.spawn(publish_attributes(member.clone(), record, config.auth.root_password));
+        tasks.spawn(marker::maintain(member.clone(), config.data_dir.clone()));
+        tasks.spawn(crate::auth::barrier::track_leader(member.clone()));
+        tasks.spawn(crate::tasks::peer_calls::run(member.clone()));
         tasks.spawn(crate::tasks::redelivery::run(member.clone()));
         tasks.spawn(crate::tasks::quota::run(member.clone()));
+        tasks.spawn(crate::tasks::root_reset::run(member.clone(), config.data_dir));
         if let Some(mode) = config.auto_compaction {
             tasks.spawn(compaction::run(member.clone(), mode));
         }
@@ -258,17 +294,21 @@ impl Server {
             reporter.set_service_status("", ServingStatus::NotServing).await;
         });
         let router = Router::new(&member, health, access, config.enable_gateway);
-        for (listener, scope) in config.client_listeners {
-            listener.set_nonblocking(true)?;
-            tasks.spawn(listen::serve(TcpListener::from_std(listener)?, scope, router.clone()));
+        for listener in config.client_listeners {
+            let tls = config.client_tls.as_ref();
+            tasks.spawn(listen::serve(listener, tls, router.clone(), member.security.clone())?);
         }
+        tasks.spawn(member.security.clone().log_expiries());
         Ok(Self { member, tasks, stop_step_timeout: config.timing.election_timeout_max })
     }
 
     /// Waits until the member has a leader and has applied all previously committed entries.
     /// Returns false if the member stops first.
     pub async fn ready(&self) -> bool {
-        self.member.node.linearize().await.is_ok()
+        tokio::select! {
+            () = self.member.caught_up.wait() => self.member.node.linearize().await.is_ok(),
+            _ = self.stopped() => false,
+        }
     }
 
     /// Returns the cluster's id.
@@ -325,8 +365,44 @@ impl Server {
     pub async fn stop(mut self) -> Halted {
         let halted = self.member.node.stop().await;
         self.tasks.shutdown().await;
+        if let Some(log) = &self.member.audit_log {
+            log.flush(self.stop_step_timeout).await;
+        }
         halted
     }
+}
+
+/// Returns the settings of the node, and moves the peer listeners into them.
+async fn node_config(
+    config: &mut ServerConfig,
+    names: Names,
+    memory: Memory,
+) -> Result<NodeConfig, ServerError> {
+    let Identity { cluster, member: id, founds, joined } = Identity::find(config).await?;
+    let members = config.cluster.members.iter();
+    let others = members.filter(|other| other.name != config.name && other.id != id.value());
+    let peers = others
+        .map(|other| Peer { id: NodeId::new(other.id), urls: other.peer_urls.clone() })
+        .collect();
+    Ok(NodeConfig {
+        cluster,
+        member: id,
+        urls: config.advertise_peer_urls.clone(),
+        peers,
+        founds,
+        joined,
+        force_new_cluster: config.force_new_cluster,
+        listeners: mem::take(&mut config.peer_listeners),
+        tls_listeners: mem::take(&mut config.peer_tls_listeners),
+        tls: config.peer_tls.clone(),
+        skip_client_san_verification: config.peer_skip_client_san_verification,
+        data_dir: config.data_dir.clone(),
+        timing: config.timing,
+        snapshots: config.snapshots,
+        lease: config.lease,
+        names,
+        buffer_bytes_max: memory.node_buffers(),
+    })
 }
 
 /// The identity of a starting member.
@@ -366,7 +442,8 @@ impl Identity {
             return Ok(Self { cluster: *cluster, member, founds: true, joined: None });
         }
         let urls: Vec<_> = members.iter().flat_map(|other| other.peer_urls.clone()).collect();
-        let joined = Joined::find(&urls, &config.advertise_peer_urls, config.timing).await;
+        let tls = config.peer_tls.as_ref();
+        let joined = Joined::find(&urls, &config.advertise_peer_urls, config.timing, tls).await;
         let joined = joined.map_err(StartError::Join)?;
         let (cluster, member) = (joined.cluster, joined.member);
         Ok(Self { cluster, member, founds: false, joined: Some(joined) })
@@ -399,8 +476,18 @@ const PUBLISH_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const HEALTH_REQUEST_MAX: usize = 1024;
 
 /// Waits until the member has caught up, then publishes its name and client URLs if they changed.
-async fn publish_attributes(member: Arc<Member>, record: MemberRecord) {
+async fn publish_attributes(
+    member: Arc<Member>,
+    record: MemberRecord,
+    root_password: Option<Password>,
+) {
     if member.node.linearize().await.is_err() {
+        return;
+    }
+    // Clients wait for `caught_up`, so none is served before users are enabled.
+    if let Some(password) = root_password
+        && !login::bootstrap(&member, password).await
+    {
         return;
     }
     member.caught_up.set(()).ok();

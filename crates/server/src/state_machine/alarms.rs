@@ -6,8 +6,11 @@
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use quorate_auth::Access;
 use sha2::{Digest, Sha256};
+
+use super::Encode;
 
 /// The number of alarms above which clients cannot activate more. They may name any member id.
 pub(crate) const ALARMS_MAX: usize = 256;
@@ -71,6 +74,27 @@ impl QuotaCommand {
             Self::Clear { .. } | Self::Deactivate { .. } => "clear the alarm NOSPACE",
             Self::TrimSessions { .. } => "evict old sessions",
         }
+    }
+}
+
+impl Encode for QuotaCommand {
+    fn access(&self) -> Access<'_> {
+        match self {
+            Self::Activate { .. } | Self::Deactivate { .. } => Access::Admin,
+            Self::Raise { .. } | Self::Clear { .. } | Self::TrimSessions { .. } => Access::Public,
+        }
+    }
+
+    fn growth(&self) -> usize {
+        0
+    }
+
+    fn encoded_len(&self) -> usize {
+        COMMAND_BYTES
+    }
+
+    fn encode_to(&self, bytes: &mut BytesMut) {
+        bytes.put(self.encode());
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read, Write};
+use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 use std::thread;
 
@@ -17,6 +18,7 @@ use super::sections::{self, Label, Section, array, expect_end};
 /// The published attributes of the members.
 const MEMBERS: Label<'_> = ("members", 1);
 const ALARMS: Label<'_> = ("alarms", 1);
+const AUTH: Label<'_> = ("auth", 1);
 const TOPICS: Label<'_> = ("topics", 1);
 /// A copy of one segment of a checkpoint. Only backups have such sections.
 const SEGMENT: Label<'_> = ("segment", 1);
@@ -32,19 +34,21 @@ const SEGMENTS_MAX: usize = 1024;
 /// The unit in which the segments of a backup are buffered and freed.
 const BUFFER_BYTES: u64 = 1 << 18;
 
-/// A consistent snapshot of the store and the topics.
+/// A consistent snapshot of the store, the topics and the users.
 #[derive(Debug)]
 pub struct Content {
     /// The store.
     pub store: quorate_store::Snapshot,
     /// The topics.
     pub topics: quorate_queue::Snapshot,
+    /// The users and roles.
+    pub auth: Arc<quorate_auth::View>,
     /// The segments of an earlier checkpoint of the same store.
     pub segments: Option<Segments<RealDisk>>,
 }
 
 impl Content {
-    /// Writes the topics and the store, without flushing `out`. Copies the segments if
+    /// Writes the users, the topics and the store, without flushing `out`. Copies the segments if
     /// possible, and encodes the remaining history from memory.
     ///
     /// # Errors
@@ -54,7 +58,7 @@ impl Content {
         let stored = segments.map_or(0, Segments::revision).cast_signed();
         let copies = segments.map(Segments::readers).unwrap_or_default();
         let keys = |out: &mut dyn Write| self.store.write_after(stored, out);
-        write(out, (&BTreeMap::new(), &Alarms::default()), &self.topics, copies, keys)
+        write(out, (&BTreeMap::new(), &Alarms::default(), &self.auth), &self.topics, copies, keys)
     }
 
     /// Returns whether the segments are intact and free of compacted versions. A backup must not
@@ -71,14 +75,14 @@ impl Content {
 
     /// Returns the approximate encoded size.
     pub(crate) fn bytes_estimate(&self) -> u64 {
-        self.store.bytes_estimate().saturating_add(self.topics.bytes())
+        self.store.bytes_estimate().saturating_add(self.topics.bytes() + self.auth.usage())
     }
 }
 
 /// Writes all sections. An unused feature has none, so it does not require a newer reader.
 pub(super) fn write(
     out: &mut dyn Write,
-    (members, alarms): (&BTreeMap<u64, Member>, &Alarms),
+    (members, alarms, auth): (&BTreeMap<u64, Member>, &Alarms, &quorate_auth::View),
     topics: &quorate_queue::Snapshot,
     segments: Vec<SegmentReader>,
     keys: impl FnOnce(&mut dyn Write) -> io::Result<()>,
@@ -86,6 +90,9 @@ pub(super) fn write(
     out.write_all(&sections::MAGIC)?;
     if !alarms.is_empty() {
         sections::write(out, ALARMS, |out| out.write_all(&alarms.encode()))?;
+    }
+    if !auth.is_untouched() {
+        sections::write(out, AUTH, |out| out.write_all(&auth.encode()))?;
     }
     if !members.is_empty() {
         sections::write(out, MEMBERS, |out| write_attributes(members, out))?;
@@ -129,6 +136,7 @@ impl From<ReadError> for io::Error {
 #[derive(Debug)]
 pub(crate) struct Loaded {
     pub(crate) alarms: Alarms,
+    pub(crate) auth: quorate_auth::View,
     pub(crate) members: BTreeMap<u64, Member>,
     pub(crate) topics: quorate_queue::Loaded,
     pub(crate) store: quorate_store::Loaded,
@@ -152,10 +160,11 @@ pub(crate) fn read(from: &mut dyn Read, source: Source) -> Result<Loaded, ReadEr
         Source::Backup => Vec::new(),
     };
     let (mut members, mut topics, mut store) = (BTreeMap::new(), Default::default(), None);
-    let mut alarms = Alarms::default();
+    let (mut alarms, mut auth) = Default::default();
     while let Some(mut section) = Section::next(from)? {
         match (section.name.as_str(), section.version) {
             ALARMS => alarms = Alarms::read(&mut section)?,
+            AUTH => auth = read_auth(&mut section)?,
             MEMBERS => members = read_attributes(&mut section)?,
             TOPICS => {
                 if array(&mut section)? != quorate_queue::MAGIC {
@@ -176,6 +185,7 @@ pub(crate) fn read(from: &mut dyn Read, source: Source) -> Result<Loaded, ReadEr
     }
     Ok(Loaded {
         alarms,
+        auth,
         members,
         topics,
         store: store.ok_or(quorate_store::RestoreError::NoSnapshot)?,
@@ -194,7 +204,7 @@ fn read_without_sections(from: &mut dyn Read, source: &Source) -> Result<Loaded,
     } else {
         (Default::default(), load_store(Vec::new(), &mut magic.chain(from))?)
     };
-    Ok(Loaded { alarms: Alarms::default(), members, topics, store })
+    Ok(Loaded { alarms: Alarms::default(), auth: Default::default(), members, topics, store })
 }
 
 /// Loads the store. Each segment is read, verified and decoded on its own thread.
@@ -258,6 +268,13 @@ fn write_attributes(known: &BTreeMap<u64, Member>, out: &mut dyn Write) -> io::R
     Ok(())
 }
 
+fn read_auth(from: &mut dyn Read) -> io::Result<quorate_auth::View> {
+    let mut bytes = Vec::new();
+    from.read_to_end(&mut bytes)?;
+    quorate_auth::View::decode(&bytes)
+        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+}
+
 fn read_attributes(from: &mut dyn Read) -> io::Result<BTreeMap<u64, Member>> {
     let mut known = BTreeMap::new();
     for _ in 0..u32::from_le_bytes(array(from)?) {
@@ -300,8 +317,12 @@ mod tests {
 
     fn bytes(topics: &Topics) -> Vec<u8> {
         let mut bytes = Vec::new();
-        let content =
-            Content { store: store().snapshot(), topics: topics.snapshot(), segments: None };
+        let content = Content {
+            store: store().snapshot(),
+            topics: topics.snapshot(),
+            auth: Arc::default(),
+            segments: None,
+        };
         content.write_to(&mut bytes).unwrap();
         bytes
     }

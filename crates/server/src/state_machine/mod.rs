@@ -1,13 +1,16 @@
-//! The server's state machine: the store, the topics, and the members' attributes. The server wraps
-//! it in [`quorate_replica::sessions`].
+//! The server's state machine: the store, the topics, the users, and the members' attributes. The
+//! server wraps it in [`quorate_replica::sessions`], and those in the [`guard`].
 //!
 //! The first byte of a command is a tag that selects the component to apply it. [`PUBLISH`] selects
 //! the attributes. The store's tags are lower, and the topics' tags ([`quorate_queue::TAGS`]) are
-//! higher. The tags of the [`alarms`] lie between [`PUBLISH`] and those of the topics.
+//! higher. The tags of the [`alarms`] lie between [`PUBLISH`] and those of the topics. The tags of
+//! the users and of the [`caller`] envelope follow the topics.
 
 pub(crate) mod alarms;
+pub(crate) mod caller;
 pub(crate) mod content;
 mod growth;
+mod guard;
 pub(crate) mod memory;
 pub(crate) mod quota;
 pub(crate) mod reservations;
@@ -19,6 +22,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
+use quorate_auth::{Access, Auth};
 use quorate_proto::etcdserverpb::Member;
 use quorate_queue::Topics;
 use quorate_replica::sessions::SavedReply;
@@ -36,11 +40,14 @@ use crate::metrics::slow;
 /// The tag of the command that publishes a member's name and client URLs.
 const PUBLISH: u8 = 0x80;
 
-/// The store, the topics and the members' attributes.
+/// The store, the topics, the users and the members' attributes.
 #[derive(Debug)]
 pub(crate) struct ServerState {
     store: Store,
     topics: Topics,
+    auth: Auth,
+    /// The signal that follows each change to the users, each logout, and each restore.
+    auth_changes: watch::Sender<()>,
     attributes: Attributes,
     alarms: watch::Sender<Alarms>,
     /// The signal that the watches need a dispatch.
@@ -64,10 +71,21 @@ pub(crate) enum Reply {
     Published,
     /// An alarm rejected the command.
     NoSpace,
+    /// The result of a command for the users and roles.
+    Auth(quorate_auth::Reply),
+    /// The caller may not run the command.
+    Denied(quorate_auth::Error),
 }
 
-/// A command for the store or the topics.
+/// A command that a request handler can propose.
 pub(crate) trait Encode {
+    /// True if the command needs a [`caller`] envelope even while access control is disabled.
+    const NEEDS_ENVELOPE: bool = false;
+
+    /// Returns the rights that the caller needs. A command that no request can create is public,
+    /// because members propose it without an envelope.
+    fn access(&self) -> Access<'_>;
+
     /// Returns the encoded length in bytes.
     fn encoded_len(&self) -> usize;
 
@@ -86,7 +104,40 @@ pub(crate) trait Encode {
     fn record_keys(&self) {}
 }
 
+impl Encode for quorate_auth::Command {
+    const NEEDS_ENVELOPE: bool = true;
+
+    fn access(&self) -> Access<'_> {
+        self.access()
+    }
+
+    /// Returns 0, because operators must be able to log in and revoke rights during an alarm.
+    fn growth(&self) -> usize {
+        0
+    }
+
+    fn encoded_len(&self) -> usize {
+        self.encode().len()
+    }
+
+    fn encode_to(&self, bytes: &mut BytesMut) {
+        bytes.put(self.encode());
+    }
+}
+
 impl Encode for quorate_store::Command {
+    fn access(&self) -> Access<'_> {
+        match self {
+            Self::Put(put) => Access::Put(put),
+            Self::DeleteRange(range) => Access::DeleteRange(range),
+            Self::Txn(txn) => Access::Txn(txn),
+            Self::Compact(_) => Access::Admin,
+            Self::LeaseGrant(_) => Access::AnyUser,
+            Self::LeaseRevoke(revoke) => Access::WriteLease(revoke.id),
+            Self::Expire(_) => Access::Public,
+        }
+    }
+
     fn record_keys(&self) {
         match self {
             Self::Put(put) => slow::record_key(&put.key, &[]),
@@ -114,6 +165,17 @@ impl Encode for quorate_store::Command {
 }
 
 impl Encode for quorate_queue::Command {
+    fn access(&self) -> Access<'_> {
+        match self {
+            Self::CreateTopic(request) => Access::WriteTopic(&request.topic),
+            Self::DeleteTopic(request) => Access::WriteTopic(&request.topic),
+            Self::Append(request) => Access::WriteTopic(&request.topic),
+            Self::Take(request) | Self::TakeWait(request) => Access::ReadTopic(&request.topic),
+            Self::Ack(request) => Access::ReadTopic(&request.topic),
+            Self::Redeliver(_) => Access::Public,
+        }
+    }
+
     fn record_keys(&self) {
         let topic = match self {
             Self::CreateTopic(request) => &request.topic,
@@ -147,12 +209,17 @@ const SAVED_PUBLISHED: u8 = PUBLISH;
 /// could be applied after the client has seen the rejection.
 const SAVED_NO_SPACE: u8 = 0x81;
 
+/// The first bytes of [`Reply::Auth`] and [`Reply::Denied`]. An error's number or 0 follows.
+const SAVED_AUTH: u8 = 0x82;
+const SAVED_DENIED: u8 = 0x83;
+
 impl SavedReply for Reply {
     fn saved_len(&self) -> usize {
         match self {
             Self::Store(reply) => reply.encoded_len(),
             Self::Queue(reply) => reply.encoded_len(),
             Self::Published | Self::NoSpace => 1,
+            Self::Auth(_) | Self::Denied(_) => 2,
         }
     }
 
@@ -162,6 +229,9 @@ impl SavedReply for Reply {
             Self::Queue(reply) => reply.encode(out),
             Self::Published => out.push(SAVED_PUBLISHED),
             Self::NoSpace => out.push(SAVED_NO_SPACE),
+            Self::Auth(Ok(())) => out.extend([SAVED_AUTH, 0]),
+            Self::Auth(Err(error)) => out.extend([SAVED_AUTH, *error as u8]),
+            Self::Denied(error) => out.extend([SAVED_DENIED, *error as u8]),
         }
     }
 
@@ -169,6 +239,9 @@ impl SavedReply for Reply {
         match bytes {
             [SAVED_PUBLISHED] => Some(Self::Published),
             [SAVED_NO_SPACE] => Some(Self::NoSpace),
+            [SAVED_AUTH, 0] => Some(Self::Auth(Ok(()))),
+            [SAVED_AUTH, error] => Some(Self::Auth(Err(quorate_auth::Error::from_number(*error)?))),
+            [SAVED_DENIED, error] => quorate_auth::Error::from_number(*error).map(Self::Denied),
             _ if quorate_queue::is_command(bytes) => {
                 quorate_queue::Reply::decode(bytes).map(Self::Queue)
             }
@@ -178,7 +251,9 @@ impl SavedReply for Reply {
 
     fn is_final(&self) -> bool {
         match self {
-            Self::Store(_) | Self::Published | Self::NoSpace => true,
+            Self::Store(_) | Self::Published | Self::NoSpace | Self::Auth(_) | Self::Denied(_) => {
+                true
+            }
             Self::Queue(reply) => reply.is_final(),
         }
     }
@@ -194,12 +269,23 @@ impl ServerState {
         Self {
             store,
             topics,
+            auth: Auth::new(),
+            auth_changes: watch::Sender::new(()),
             attributes,
             alarms,
             applied,
             is_freeing: watch::Sender::new(false),
             compaction,
         }
+    }
+
+    pub(crate) fn with_auth(self, auth: Auth) -> Self {
+        Self { auth, ..self }
+    }
+
+    /// Returns a reader of the users and roles, and a signal that they may have changed.
+    pub(crate) fn auth(&self) -> (quorate_auth::Reader, watch::Receiver<()>) {
+        (self.auth.reader(), self.auth_changes.subscribe())
     }
 
     pub(crate) fn operations(&self) -> Arc<Operations> {
@@ -222,12 +308,29 @@ impl ServerState {
         let members = self.attributes.read().unwrap_or_else(PoisonError::into_inner).clone();
         let topics = self.topics.snapshot();
         let alarms = self.alarms.borrow().clone();
-        Box::new(move |out| content::write(out, (&members, &alarms), &topics, Vec::new(), keys))
+        let auth = self.auth.view();
+        Box::new(move |out| {
+            content::write(out, (&members, &alarms, &auth), &topics, Vec::new(), keys)
+        })
     }
 
-    /// Returns a consistent snapshot of the store and the topics.
+    /// Returns a consistent snapshot of the store, the topics and the users.
     pub(crate) fn content(&self) -> Content {
-        Content { store: self.store.snapshot(), topics: self.topics.snapshot(), segments: None }
+        Content {
+            store: self.store.snapshot(),
+            topics: self.topics.snapshot(),
+            auth: self.auth.view(),
+            segments: None,
+        }
+    }
+
+    fn apply_to_auth(&mut self, body: &[u8]) -> quorate_auth::Reply {
+        let command = quorate_auth::Command::decode(body)?;
+        // Logins are frequent and remove no rights, so they must not wake every open stream.
+        let is_login = matches!(command, quorate_auth::Command::Authenticate { .. });
+        self.auth.apply(command)?;
+        self.auth_changes.send_if_modified(|()| !is_login);
+        Ok(())
     }
 
     fn apply_to_topics(&mut self, command: &Command, replies: &mut Vec<Reply>) {
@@ -278,6 +381,11 @@ impl StateMachine for ServerState {
                 self.alarms.send_modify(|alarms| alarms.apply(command));
                 is_full = !self.alarms.borrow().is_empty();
                 replies.extend(needs_reply.then_some(Reply::Published));
+                continue;
+            }
+            if quorate_auth::is_command(&command.body) {
+                let reply = self.apply_to_auth(&command.body);
+                replies.extend(needs_reply.then_some(Reply::Auth(reply)));
                 continue;
             }
             if is_full && growth::is_growing(&command.body) {
@@ -337,6 +445,9 @@ impl StateMachine for ServerState {
         head: &mut dyn Read,
     ) -> io::Result<()> {
         let loaded = content::read(head, Source::Checkpoint(segments))?;
+        // No reader may see the new keys with the old permissions.
+        self.auth.replace(loaded.auth);
+        self.auth_changes.send_replace(());
         self.store.replace(loaded.store);
         self.topics.replace(loaded.topics);
         self.alarms.send_replace(loaded.alarms);
@@ -345,10 +456,11 @@ impl StateMachine for ServerState {
         Ok(())
     }
 
-    /// Returns a hash of the store, topics and alarms. Without the latter two, it is the store's
-    /// hash, and so matches the digest of versions without topics.
+    /// Returns a hash of the store, topics, alarms and users. An unused part contributes 0, so the
+    /// digest matches that of versions without this part.
     fn digest(&self) -> u64 {
-        self.store.state_hash() ^ self.topics.state_hash() ^ self.alarms.borrow().digest()
+        let data = self.store.state_hash() ^ self.topics.state_hash();
+        data ^ self.alarms.borrow().digest() ^ self.auth.view().state_hash()
     }
 }
 
@@ -409,7 +521,11 @@ mod tests {
         let messages = vec![TopicMessage { id: 7, body: "m".into(), ..TopicMessage::default() }];
         let taken = quorate_queue::Reply::Take(Ok(TakeResponse { messages }));
         let malformed = quorate_store::Reply::Malformed(quorate_store::Error::Malformed);
-        for reply in [Reply::Queue(taken), Reply::Store(malformed), Reply::Published] {
+        let errors =
+            quorate_auth::Error::ALL.map(|error| [Reply::Auth(Err(error)), Reply::Denied(error)]);
+        let others =
+            [Reply::Queue(taken), Reply::Store(malformed), Reply::Published, Reply::Auth(Ok(()))];
+        for reply in errors.into_iter().flatten().chain(others) {
             let mut bytes = Vec::new();
             reply.save(&mut bytes);
             assert_eq!(bytes.len(), reply.saved_len());

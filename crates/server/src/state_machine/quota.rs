@@ -14,7 +14,7 @@ use tokio::sync::{Notify, watch};
 
 use super::alarms::{Alarms, QuotaCommand};
 use super::reservations::Reservations;
-use super::{Reply, ServerState};
+use super::{Reply, ServerState, caller, guard};
 
 /// The usage of an empty state. It is not 0, because tools divide by it.
 const EMPTY_BYTES: u64 = 4096;
@@ -113,8 +113,8 @@ impl MeasuredState {
     }
 
     fn measure(&self) {
-        let ServerState { store, topics, .. } = self.machine();
-        self.quota.record(store.usage() + topics.usage(), self.sessions.usage());
+        let ServerState { store, topics, auth, .. } = self.machine();
+        self.quota.record(store.usage() + topics.usage() + auth.usage(), self.sessions.usage());
     }
 }
 
@@ -124,7 +124,7 @@ impl StateMachine for MeasuredState {
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Self::Reply>) {
         let decode = |command: &Command| QuotaCommand::decode(&command.body);
         for batch in commands.split_inclusive(|command| decode(command).is_some()) {
-            self.sessions.apply(batch, replies);
+            guard::apply(&mut self.sessions, batch, replies);
             if let Some(QuotaCommand::TrimSessions { bytes_max }) = batch.last().and_then(decode) {
                 self.sessions.trim(bytes_max);
             }
@@ -132,6 +132,9 @@ impl StateMachine for MeasuredState {
     }
 
     fn is_short(&self, command: &Bytes) -> bool {
+        if caller::has_envelope(command) {
+            return caller::open(command).is_none_or(|(_, rest)| self.sessions.is_short(&rest));
+        }
         self.sessions.is_short(command)
     }
 

@@ -63,7 +63,7 @@ pub(crate) async fn run(member: Arc<Member>, mode: AutoCompaction) {
 
 async fn compact(member: &Member, revision: i64) {
     let command = Command::Compact(CompactionRequest { revision, physical: false });
-    match member.propose(None, &command).await.map_err(Status::from) {
+    match member.propose_as_system(&command).await.map_err(Status::from) {
         Ok(Reply::Store(quorate_store::Reply::Compact(Ok(_)))) => {
             tracing::info!(revision, "compacted the history");
         }

@@ -57,7 +57,7 @@ async fn confirm_full(member: &Member) -> Result<bool, RequestError> {
 }
 
 /// Proposes a command and waits until it is applied.
-pub(crate) async fn propose(member: &Member, command: QuotaCommand) -> Result<(), RequestError> {
+async fn propose(member: &Member, command: QuotaCommand) -> Result<(), RequestError> {
     let applied = timeout(member.request_timeout, member.node.propose(command.encode())).await;
     applied.map_err(|_| RequestError::TimedOut)?.map(drop).map_err(RequestError::Node)
 }

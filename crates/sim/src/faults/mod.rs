@@ -321,7 +321,7 @@ impl<W: Workload> World<W> {
 
     /// Occasionally delivers a message forged in the name of `from`, which must have no effect.
     ///
-    /// Members do not authenticate each other yet, so anyone on the network can send such a
+    /// If members do not use mutual TLS, anyone on the network can send such a
     /// message. It has either an extremely high term or an append that contradicts committed
     /// entries.
     pub(crate) fn maybe_forge(&mut self, member: usize, from: NodeId) {

@@ -49,7 +49,7 @@ impl<W: Workload> World<W> {
         let Some(replica) = &mut here.replica else { return };
         match replica.apply_done(local, job.run()) {
             Ok(()) => self.process_effects(member),
-            Err(fatal) => self.on_fatal(member, &fatal.to_string()),
+            Err(fatal) => self.on_fatal(member, &fatal),
         }
     }
 
@@ -60,7 +60,7 @@ impl<W: Workload> World<W> {
         match replica.append_read(job.run()) {
             Ok(Some(append)) => self.send(member, append),
             Ok(None) => self.marks.hit(Mark::AppendReadObsolete),
-            Err(fatal) => return self.on_fatal(member, &fatal.to_string()),
+            Err(fatal) => return self.on_fatal(member, &fatal),
         }
         self.process_effects(member);
     }

@@ -5,7 +5,7 @@
 
 use quorate_log::{MemDisk, SyncFailure};
 use quorate_raft::{Index, Message, VoteResult};
-use quorate_replica::{Body, Effects, PeerMessage, Pulled, RejectReason};
+use quorate_replica::{Body, Effects, Fatal, PeerMessage, Pulled, RejectReason};
 use quorate_wire::Route;
 
 use crate::checkers::{Checker, Durable, ensure, violated};
@@ -40,7 +40,7 @@ impl<W: Workload> World<W> {
         let Some(replica) = &mut self.members[member].replica else { return };
         let effects = match replica.poll(local) {
             Ok(effects) => effects,
-            Err(fatal) => return self.on_fatal(member, &fatal.to_string()),
+            Err(fatal) => return self.on_fatal(member, &fatal),
         };
         self.check(member, &effects.events, &effects.notices);
         let Effects {
@@ -118,7 +118,7 @@ impl<W: Workload> World<W> {
                 }
                 Ok(None) => return true,
                 Err(fatal) => {
-                    self.on_fatal(member, &fatal.to_string());
+                    self.on_fatal(member, &fatal);
                     return false;
                 }
             }
@@ -302,7 +302,10 @@ impl<W: Workload> World<W> {
         self.safety.on_synced(member, covers);
     }
 
-    pub(crate) fn on_fatal(&mut self, member: usize, reason: &str) {
+    pub(crate) fn on_fatal(&mut self, member: usize, fatal: &Fatal) {
+        let reason = fatal.to_string();
+        // A damaged disk cannot cause this error.
+        assert!(!matches!(fatal, Fatal::UnexpectedProposal { .. }), "{reason}");
         let health = self.members[member].health;
         ensure!(
             health != Health::Healthy || reason.contains("input/output"),

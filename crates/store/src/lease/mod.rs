@@ -6,6 +6,7 @@
 mod lessor;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 use bytes::Bytes;
 
@@ -101,6 +102,12 @@ impl LeaseTable {
     pub(crate) fn keys(&self, id: i64) -> Option<Vec<Bytes>> {
         let keys = self.keys.get(&id).into_iter().flat_map(|keys| &keys.names);
         self.get(id).map(|_| keys.map(|key| Bytes::copy_from_slice(key)).collect())
+    }
+
+    pub(crate) fn key_from(&self, id: i64, from: &[u8]) -> Option<Bytes> {
+        let names = &self.keys.get(&id)?.names;
+        let key = names.range::<[u8], _>((Bound::Included(from), Bound::Unbounded)).next()?;
+        Some(Bytes::copy_from_slice(key))
     }
 
     pub(crate) fn attach(&mut self, Attachment { key, from, to }: Attachment) {

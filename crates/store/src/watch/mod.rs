@@ -187,6 +187,11 @@ impl WatchStream {
         self.with(|stream, hub| stream.cancel(hub, id))
     }
 
+    /// Passes the id, key and range end of each watcher to `select`, and collects the results.
+    pub fn select<T>(&self, select: impl FnMut((i64, &[u8], &[u8])) -> Option<T>) -> Vec<T> {
+        self.with(|stream, _| stream.ranges().filter_map(select).collect())
+    }
+
     /// Requests the progress of the whole stream, at the current revision or later. As in etcd,
     /// there is no reply if the stream has no watcher, or one that starts in the future.
     pub fn request_progress(&mut self) {

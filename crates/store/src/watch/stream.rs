@@ -201,6 +201,10 @@ impl Stream {
         true
     }
 
+    pub(super) fn ranges(&self) -> impl Iterator<Item = (i64, &[u8], &[u8])> {
+        self.watchers.iter().map(|(id, it)| (*id, &*it.filter.key, &*it.filter.range_end))
+    }
+
     pub(super) fn close(mut self, hub: &mut Hub) {
         self.turns.clear();
         self.replaying.clear();

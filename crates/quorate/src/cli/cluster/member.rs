@@ -27,7 +27,10 @@ Examples:
 
 Prints the settings for the new member, which must start with an empty data directory. The member
 becomes a voter automatically once it has caught up. With --learner it remains a learner until you
-run 'quorate member promote'.";
+run 'quorate member promote'. The member also needs its own listen URLs.
+
+With TLS, use an https URL, create the member's folder with 'quorate certs add-member', and start
+the member with --certs.";
 
 const REMOVE_EXAMPLES: &str = "\
 Examples:

@@ -2,4 +2,5 @@
 
 pub(super) mod member;
 pub(super) mod move_leader;
+pub(super) mod probe;
 pub(super) mod status;

@@ -4,6 +4,7 @@
 //! If some endpoints fail, the command prints the rest and exits with an error. With `--watch` it
 //! shows a live display instead ([`mod@watch`]).
 
+use std::io::{self, Write};
 use std::time::Duration;
 
 use clap::Args;
@@ -13,7 +14,7 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 
 use crate::cli::Session;
-use crate::cli::failure::Failure;
+use crate::cli::failure::{Failure, TLS_HINT};
 use crate::cli::options::ClientOptions;
 use crate::cli::output::json::{Header, Id, is_zero};
 use crate::cli::output::{Format, Report, Style, Table, line};
@@ -30,6 +31,7 @@ Examples:
 On a terminal the output is a table. In a pipe or with -w simple, each line has these fields:
 endpoint, id, etcd API version, data size, is leader, is learner, term, last index, applied index,
 errors. If a member does not respond, the others are still shown and the exit status is 1.
+Warnings about expiring certificates and clear text are printed to stderr.
 
 --watch polls one endpoint for the whole cluster, and fails over to another if necessary.
 Keys: q or Esc quits, the arrows or Tab select a member, Enter shows only that member, p pauses.";
@@ -62,7 +64,7 @@ impl Status {
                 let text = "--watch draws a live display and cannot use -w; remove one of them";
                 return Err(Failure::new(text));
             }
-            return watch::run(session.client.endpoints().cloned().collect(), self.interval).await;
+            return watch::run(session.client.clone(), self.interval).await;
         }
         let endpoints = match self.cluster {
             true => members(session).await?,
@@ -78,21 +80,28 @@ impl Status {
         }
         let all = rows.len() + failures.len();
         if !rows.is_empty() {
-            session.print(&Rows { rows })?;
+            let rows = Rows { rows };
+            session.print(&rows)?;
+            rows.print_warnings();
         }
         if failures.is_empty() {
             return Ok(());
         }
         let causes: Vec<String> = failures.iter().map(cause).collect();
         let (count, causes) = (failures.len(), causes.join(", "));
-        Err(Failure::new(format!("{count} of {all} endpoints failed: {causes}; are they running?")))
+        let is_silent = |error: &Error| error.code().is_some() && !error.is_access_denied();
+        let hint = if failures.iter().any(is_silent) { "; are they running?" } else { "" };
+        Err(Failure::new(format!("{count} of {all} endpoints failed: {causes}{hint}")))
     }
 }
 
 /// Formats the error of one endpoint, without the prefix "cannot connect to any endpoint".
-fn cause(error: &Error) -> String {
+pub(in crate::cli) fn cause(error: &Error) -> String {
     match error {
-        Error::NotConnected { attempts } if attempts.len() == 1 => attempts[0].to_string(),
+        Error::NotConnected { attempts } if attempts.len() == 1 => match &attempts[0] {
+            attempt if attempt.is_tls_failure => format!("{attempt}; {TLS_HINT}"),
+            attempt => attempt.to_string(),
+        },
         Error::Rejected { .. } => Failure::from(error.clone()).to_string(),
         Error::NotConnected { .. }
         | Error::Endpoint(_)
@@ -140,6 +149,18 @@ struct Rows {
     rows: Vec<Row>,
 }
 
+impl Rows {
+    /// Prints the members' warnings to stderr, so that scripts still find their fields in stdout.
+    fn print_warnings(&self) {
+        for Row { endpoint, status } in &self.rows {
+            for warning in &status.quorate_warnings {
+                // A failure to write to stderr cannot be reported.
+                drop(writeln!(io::stderr(), "Warning: {}: {warning}", endpoint.as_given()));
+            }
+        }
+    }
+}
+
 struct Row {
     endpoint: Endpoint,
     status: StatusResponse,
@@ -185,6 +206,9 @@ struct StatusJson {
     /// An extension: etcd does not have this field.
     #[serde(skip_serializing_if = "str::is_empty")]
     quorate_version: String,
+    /// Another extension.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    quorate_warnings: Vec<String>,
 }
 
 impl Row {
@@ -224,6 +248,7 @@ impl Row {
                 storage_version: status.storage_version.clone(),
                 db_size_quota: status.db_size_quota,
                 quorate_version: status.quorate_version.clone(),
+                quorate_warnings: status.quorate_warnings.clone(),
             },
         }
     }

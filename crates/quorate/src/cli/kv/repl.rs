@@ -31,7 +31,7 @@ pub(crate) struct Repl {
 }
 
 impl Repl {
-    pub(crate) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         let is_terminal = io::stdin().is_terminal();
         let cluster = Cluster { client: &session.client };
         let (mut number, mut failed) = (0, 0);

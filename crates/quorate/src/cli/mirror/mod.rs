@@ -16,8 +16,9 @@ mod writer;
 use std::time::Duration;
 
 use clap::Args;
+use quorate_client::Client;
 
-use super::output::Format;
+use super::security::credentials::{Credentials, TargetCredentials};
 use super::{ClientOptions, Failure, Session};
 use crate::duration;
 use side::Side;
@@ -36,6 +37,9 @@ Each side may be etcd or quorate. If the target was restored from a snapshot of 
 --bump-revision 0, all revisions stay identical; this is the recommended way. An empty target \
 receives a plain copy, whose revisions differ. Users, roles and topics are not mirrored.
 
+--certs, --user and the related flags apply only to the source. The target has the same flags \
+with the prefix --dest-.
+
 To switch, wait for 'in sync', stop all writers, and wait for 'safe to switch'. Then stop the \
 mirror and start the clients on the target.
 
@@ -43,6 +47,7 @@ Examples:
   quorate mirror --from old1:2379,old2:2379 --to new1:2379,new2:2379
   quorate mirror --from old1:2379 --to new1:2379 --exit-when-safe --json
   quorate mirror --from old1:2379 --to new1:2379 --prefix /service/
+  quorate mirror --from old1:2379 --cacert old.crt --user root --to new1:2379 --dest-certs pki/root
 
 Exit codes:
   0  it is safe to switch (with --exit-when-safe)
@@ -79,17 +84,25 @@ pub(crate) struct Mirror {
     json: bool,
 
     #[command(flatten)]
-    pub(super) options: ClientOptions,
+    options: ClientOptions,
+
+    #[command(flatten)]
+    target: Box<TargetCredentials>,
 }
 
 impl Mirror {
-    pub(super) async fn run(self, mut session: Session) -> Result<(), Failure> {
-        if self.json {
-            session.settings.format = Some(Format::Json);
-        }
-        let source = Side::connect("source", &self.from, session.settings.client)?;
-        let target = Side::connect("target", &self.to, session.settings.client)?;
-        Ok(run::run(&self, &session, &source, &target).await?)
+    /// Returns the options of the source.
+    pub(super) fn options(&self) -> ClientOptions {
+        let options = self.options.clone().with_endpoints(&self.from);
+        if self.json { options.with_json() } else { options }
+    }
+
+    pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let credentials = Credentials::from(*self.target.clone());
+        let options = credentials.apply("dest-", session.settings.client.clone())?;
+        let source = Side::new("source", session.client.clone());
+        let target = Side::new("target", Client::connect(self.to.split(','), options)?);
+        Ok(run::run(&self, session, &source, &target).await?)
     }
 }
 

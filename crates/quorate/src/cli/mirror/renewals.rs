@@ -18,6 +18,8 @@ const CALL_LEASES_MAX: usize = 64;
 const ROUND_LEASES_MAX: usize = 16 * CALL_LEASES_MAX;
 /// The pause after a round that has renewed all due leases.
 const ROUND_INTERVAL: Duration = Duration::from_millis(100);
+/// The pause after the target has denied a renewal.
+const DENIAL_INTERVAL: Duration = Duration::from_secs(1);
 const RENEWALS_PER_TTL: u32 = 3;
 
 /// The leases that are being renewed. Dropping this value ends the renewals.
@@ -66,7 +68,12 @@ async fn renew(client: Client, schedule: Arc<Mutex<Schedule>>) {
         let ids = due(&lock(&schedule), sent_at);
         let calls: Vec<_> =
             ids.chunks(CALL_LEASES_MAX).map(|ids| client.lease_renew(ids)).collect();
-        for (id, ttl) in join_all(calls).await.concat() {
+        let results = join_all(calls).await;
+        if let Some(Err(error)) = results.iter().find(|result| result.is_err()) {
+            tracing::warn!(%error, "cannot renew leases in the target; check the --dest- flags");
+            sleep(DENIAL_INTERVAL).await;
+        }
+        for (id, ttl) in results.into_iter().flatten().flatten() {
             let interval = Duration::from_secs(ttl.max(1).cast_unsigned()) / RENEWALS_PER_TTL;
             lock(&schedule)
                 .entry(id)

@@ -38,6 +38,12 @@ pub(super) async fn run(
     target: &Side,
 ) -> Result<(), Stop> {
     let source_id = source.header().await?.cluster_id;
+    if source.has_users().await {
+        tracing::warn!(
+            "the source has users, and the mirror does not copy users or roles; before the switch, \
+             check 'quorate auth status' and 'quorate user list' on the target"
+        );
+    }
     // This test passes through the target's log, so it also awaits the writes of a killed mirror.
     reject_same_cluster(source, target).await?;
     let header = target.header().await?;

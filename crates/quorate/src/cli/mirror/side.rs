@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_client::message::ResponseHeader;
-use quorate_client::{Client, Code, Error, Options, RangeOptions, Watch, WatchOptions};
+use quorate_client::{Client, Code, Error, RangeOptions, Watch, WatchOptions};
 use tokio::time::{Instant, sleep};
 
 use super::{Failure, OWNER_KEY, Stop};
@@ -21,9 +21,8 @@ pub(super) struct Side {
 }
 
 impl Side {
-    pub(super) fn connect(name: &'static str, list: &str, options: Options) -> Result<Self, Error> {
-        let client = Client::connect(list.split(',').map(str::trim), options)?;
-        Ok(Self { name, client, warned_at: Cell::new(None) })
+    pub(super) fn new(name: &'static str, client: Client) -> Self {
+        Self { name, client, warned_at: Cell::new(None) }
     }
 
     /// Repeats an idempotent request until the cluster answers it.
@@ -61,8 +60,18 @@ impl Side {
         if matches!(error, Error::Compacted { .. }) || has_text(&error, "has been compacted") {
             return Stop::Compacted;
         }
-        Failure::new(format!("a request to the {} failed: {}", self.name, Failure::from(error)))
-            .into()
+        let is_target_denied = self.name == "target" && error.is_access_denied();
+        let note = if is_target_denied { " (the target's flags begin with --dest-)" } else { "" };
+        let cause = Failure::from(error);
+        Failure::new(format!("a request to the {} failed: {cause}{note}", self.name)).into()
+    }
+
+    /// Returns whether the cluster has users. A denial proves that it has some.
+    pub(super) async fn has_users(&self) -> bool {
+        match self.retry(Client::user_list).await {
+            Ok(list) => !list.users.is_empty(),
+            Err(error) => error.is_access_denied(),
+        }
     }
 
     /// Returns the header of a linearizable read.
@@ -99,6 +108,7 @@ impl Side {
 
 pub(super) fn is_transient(error: &Error) -> bool {
     match error {
+        _ if error.is_access_denied() => false,
         Error::NotConnected { .. } | Error::NoAnswer { .. } | Error::OutcomeUnknown { .. } => true,
         Error::Rejected { code, .. } => {
             [Code::Unavailable, Code::Unknown, Code::DeadlineExceeded, Code::Cancelled]

@@ -22,7 +22,7 @@ pub(crate) struct Snapshot {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Save all keys, history, leases and topics to a file
+    /// Save all keys, history, leases, topics and users to a file
     Save(save::Save),
     /// Verify a backup file and summarize its contents
     Status(status::Status),
@@ -57,6 +57,10 @@ impl Snapshot {
             Command::Status(status) => status.options.clone(),
             Command::Restore(restore) => restore.options.clone(),
         }
+    }
+
+    pub(super) fn needs_client(&self) -> bool {
+        matches!(self.command, Command::Save(_))
     }
 
     pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {

@@ -31,7 +31,9 @@ Then start `quorate serve` with the same name, directory, cluster and token. The
 cluster, which rejects members of the old one. The revision is increased and the earlier history is
 compacted, so clients never see a revision reused. If the file is damaged, nothing is written.
 Use --bump-revision 0 only if the old cluster accepted no write after the backup, or if
-`quorate mirror` will copy those writes.";
+`quorate mirror` will copy those writes.
+
+If the members will use TLS, --initial-cluster must already have their https URLs.";
 
 /// Restore a backup into a data directory for a new cluster
 #[derive(Args, Debug)]

@@ -122,8 +122,10 @@ async fn download(
         let part = part.display();
         Failure::new(format!("cannot write {part}: {error}; check the path and the disk"))
     };
+    // An existing file or link could be readable for other users.
+    fs::remove_file(part).ok();
     let mut options = File::options();
-    options.write(true).create(true).truncate(true).mode(0o600);
+    options.write(true).create_new(true).mode(0o600);
     let mut out = options.open(part).map_err(failed)?;
     let bar = bar();
     let mut sum = Checksum::default();

@@ -8,27 +8,26 @@ use std::io::{self, IsTerminal};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use quorate_client::Endpoint;
-use quorate_server::fetch;
+use quorate_client::{Client, Endpoint, Error};
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
 use super::model::{Direction, Model};
 use super::sample::Cluster;
 use super::view;
+use crate::cli::cluster::status::cause;
 use crate::cli::failure::Failure;
 use crate::supervisor;
-
-/// The timeout of a poll. The polled member uses a shorter timeout to query the other members.
-const POLL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The capacity of the input queue.
 const QUEUE_LENGTH: usize = 16;
 
+/// A sample and the endpoint that sent it, or the error of the poll.
+type Sample = Result<(String, Cluster), String>;
+
 /// An input of the event loop.
 enum Input {
-    /// A sample and the endpoint that sent it, or the error of the poll.
-    Sample(Result<(String, Cluster), String>),
+    Sample(Sample),
     /// A key press or a resize.
     Terminal(Event),
     /// Reading from the terminal failed.
@@ -36,10 +35,7 @@ enum Input {
 }
 
 /// Shows the display until the user quits or a signal arrives.
-pub(in crate::cli) async fn run(
-    endpoints: Vec<Endpoint>,
-    interval: Duration,
-) -> Result<(), Failure> {
+pub(in crate::cli) async fn run(client: Client, interval: Duration) -> Result<(), Failure> {
     if !io::stdout().is_terminal() {
         let text = "--watch draws a live display and needs a terminal; omit it to print once";
         return Err(Failure::new(text));
@@ -53,15 +49,16 @@ pub(in crate::cli) async fn run(
     let (sender, inputs) = channel(QUEUE_LENGTH);
     let keys = sender.clone();
     thread::spawn(move || send_keys(&keys));
-    let samples = tokio::spawn(send_samples(endpoints, interval, sender));
     let outcome = tokio::select! {
-        outcome = show(&mut terminal, inputs, begun) => outcome,
+        outcome = show(&mut terminal, inputs, begun) => outcome.map_err(fail),
+        outcome = send_samples(client, interval, sender) => outcome.map_err(Failure::from),
         // Catch signals, so that the terminal is restored.
-        signal = supervisor::shutdown_signal() => signal.map(|_| ()).map_err(io::Error::other),
+        signal = supervisor::shutdown_signal() => {
+            signal.map(drop).map_err(io::Error::other).map_err(fail)
+        }
     };
-    samples.abort();
     ratatui::restore();
-    outcome.map_err(fail)
+    outcome
 }
 
 async fn show(
@@ -127,16 +124,16 @@ fn send_keys(to: &Sender<Input>) {
     }
 }
 
-/// Polls the cluster until the receiver is dropped.
-async fn send_samples(configured: Vec<Endpoint>, interval: Duration, to: Sender<Input>) {
-    let mut poller = Poller::new(configured.iter().map(Endpoint::url).collect());
+/// Polls the cluster until the receiver is dropped, or a member denies the access.
+async fn send_samples(client: Client, interval: Duration, to: Sender<Input>) -> Result<(), Error> {
+    let mut poller = Poller::new(client.endpoints().map(Endpoint::url).collect());
     let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let sample = poller.poll().await;
+        let sample = poller.poll(&client).await?;
         if to.send(Input::Sample(sample)).await.is_err() {
-            return;
+            return Ok(());
         }
     }
 }
@@ -156,21 +153,26 @@ impl Poller {
         Self { configured, discovered: Vec::new(), current }
     }
 
-    async fn poll(&mut self) -> Result<(String, Cluster), String> {
+    async fn poll(&mut self, client: &Client) -> Result<Sample, Error> {
         let mut causes = Vec::new();
         for url in self.order() {
-            match fetch_cluster(&url).await {
-                Ok(cluster) => {
+            match fetch_cluster(client, &url).await {
+                Ok(Ok((address, cluster))) => {
                     let urls = cluster.members.iter().flat_map(|member| &member.client_urls);
                     self.discovered =
                         urls.map(|url| url.trim_end_matches('/').to_owned()).collect();
                     self.current.clone_from(&url);
-                    return Ok((url.trim_start_matches("http://").to_owned(), cluster));
+                    return Ok(Ok((address, cluster)));
                 }
-                Err(cause) => causes.push(cause),
+                Ok(Err(cause)) => causes.push(cause),
+                // Further polls would repeat a wrong password.
+                Err(error @ Error::Rejected { .. }) if error.is_access_denied() => {
+                    return Err(error);
+                }
+                Err(error) => causes.push(cause(&error)),
             }
         }
-        Err(causes.join("; "))
+        Ok(Err(causes.join("; ")))
     }
 
     /// Returns the URLs to try, without duplicates.
@@ -185,10 +187,11 @@ impl Poller {
     }
 }
 
-async fn fetch_cluster(url: &str) -> Result<Cluster, String> {
-    let body = fetch(&format!("{url}/cluster"), POLL_TIMEOUT).await.map_err(|e| e.to_string())?;
-    serde_json::from_slice(&body)
-        .map_err(|error| format!("{url} did not return a valid cluster status: {error}"))
+async fn fetch_cluster(client: &Client, url: &str) -> Result<Sample, Error> {
+    let endpoint = url.parse()?;
+    Ok(serde_json::from_slice(&client.fetch(&endpoint, "/cluster").await?)
+        .map(|cluster| (endpoint.to_string(), cluster))
+        .map_err(|error| format!("{url} did not return a valid cluster status: {error}")))
 }
 
 #[cfg(test)]

@@ -50,7 +50,8 @@ impl CommandLine {
                 }
                 continue;
             };
-            line.has_member_flag |= !own.is_some_and(clap::Arg::is_global_set);
+            // The client commands also accept --certs before their name.
+            line.has_member_flag |= name != "certs" && !own.is_some_and(clap::Arg::is_global_set);
             let value = value.or_else(|| match kind {
                 Kind::Switch => Some(OsStr::new("true")),
                 Kind::Text | Kind::Duration => arguments.next().map(OsString::as_os_str),

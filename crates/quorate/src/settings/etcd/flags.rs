@@ -96,20 +96,11 @@ const TABLE: &[(Rule, &[Flag])] = &[
             text("log-level"),
             text("log-format"),
             text("log-outputs"),
-        ],
-    ),
-    (
-        Refused(
-            "TLS is not supported yet; keep etcd, or remove the TLS settings and protect the \
-             network in another way",
-        ),
-        &[
             text("cert-file"),
             text("key-file"),
-            text("client-cert-file"),
-            text("client-key-file"),
             switch("client-cert-auth"),
             text("client-crl-file"),
+            text("client-cert-allowed-cn"),
             text("client-cert-allowed-hostname"),
             text("trusted-ca-file"),
             switch("auto-tls"),
@@ -123,15 +114,18 @@ const TABLE: &[(Rule, &[Flag])] = &[
             text("peer-cert-allowed-hostname"),
             text("peer-trusted-ca-file"),
             switch("peer-auto-tls"),
+            switch("peer-skip-client-san-verification"),
+            text("self-signed-cert-validity"),
+            text("cipher-suites"),
+            text("tls-min-version"),
+            text("tls-max-version"),
+            text("auth-token"),
+            text("auth-token-ttl"),
+            text("bcrypt-cost"),
+            // Bitnami's image enables authentication if one of these variables is set.
+            text("root-password"),
+            text("root-password-file"),
         ],
-    ),
-    (
-        Refused(
-            "authentication is not supported yet; keep etcd, or remove the setting if all clients \
-             are trusted",
-        ),
-        // Bitnami's image enables authentication if one of these variables is set.
-        &[text("root-password"), text("root-password-file")],
     ),
     (
         Refused(
@@ -176,24 +170,8 @@ const TABLE: &[(Rule, &[Flag])] = &[
         ],
     ),
     (
-        Ignored("it applies only to https URLs, and this member has none"),
-        &[
-            // The sample file of etcd sets these without enabling TLS.
-            text("cipher-suites"),
-            text("tls-min-version").unless("TLS1.2"),
-            text("tls-max-version"),
-            switch("peer-skip-client-san-verification"),
-            text("self-signed-cert-validity").unless("1"),
-        ],
-    ),
-    (
-        // These do not enable authentication. `auth enable` fails, and so does an import of users.
-        Ignored("authentication is not supported yet, so every client has full access"),
-        &[
-            text("auth-token").unless("simple"),
-            text("auth-token-ttl").unless("300"),
-            text("bcrypt-cost").unless("10"),
-        ],
+        Ignored("the gateway needs no certificate, because it opens no connection"),
+        &[text("client-cert-file"), text("client-key-file")],
     ),
     (Ignored("the log is always in --data-dir, which needs a fast disk"), &[text("wal-dir")]),
     (

@@ -212,8 +212,14 @@ fn effective(settings: Vec<Setting>) -> Result<impl Iterator<Item = Setting>> {
 /// Applies the table to a setting. If the setting is honoured, returns the argument for `serve`.
 fn apply(setting: Setting, compatibility: &mut Compatibility) -> Result<Option<OsString>> {
     let Setting { name, mut value, origin } = setting;
+    ensure!(
+        name != "root-password" || !origin.starts_with("--"),
+        "{origin} cannot be used: other users can read a command line; use --root-password-file"
+    );
     if let Some((flag, rule)) = flags::find(&name) {
-        if value.is_empty() && (compatibility.has_etcd_defaults || rule != Rule::Honoured) {
+        // An empty --auth-token disables passwords and tokens.
+        let is_unset = value.is_empty() && name != "auth-token";
+        if is_unset && (compatibility.has_etcd_defaults || rule != Rule::Honoured) {
             return Ok(None);
         }
         if flag.kind == Kind::Switch {
@@ -252,7 +258,7 @@ fn apply(setting: Setting, compatibility: &mut Compatibility) -> Result<Option<O
 }
 
 /// Normalizes a boolean in Go's syntax.
-fn boolean(text: &str) -> Option<&'static str> {
+pub(crate) fn boolean(text: &str) -> Option<&'static str> {
     match text {
         "1" | "t" | "T" | "true" | "True" | "TRUE" => Some("true"),
         "0" | "f" | "F" | "false" | "False" | "FALSE" => Some("false"),

@@ -38,6 +38,7 @@ fn the_table_agrees_with_the_flags_of_serve() {
 #[test]
 fn command_lines_and_variables_become_flags_of_serve() {
     for (line, expected) in [
+        ("etcd --auth-token=", "serve --auth-token= --log-format=json"),
         ("/bin/etcd", "serve --log-format=json"),
         ("quorate -name a -name=b --data-dir= --", "serve --log-format=json --name=b"),
         ("QUORATE_LOG_FORMAT=text etcd -force-new-cluster", "serve --force-new-cluster=true"),
@@ -48,7 +49,11 @@ fn command_lines_and_variables_become_flags_of_serve() {
         ("ETCD_NAME=a quorate serve --name b", "serve --name=b"),
         ("ETCD_NAME=a QUORATE_NAME=a quorate serve", "serve --name=a"),
         ("ETCD_NAME=a QUORATE_NAME=b quorate serve --name c", "serve --name=c"),
-        ("quorate serve --auto-tls=0 --cert-file= --pre-vote --proxy off", "serve"),
+        ("quorate serve --auto-tls=0 --pre-vote --proxy off", "serve --auto-tls=false"),
+        (
+            "ETCD_ROOT_PASSWORD_FILE=a etcd --config-file /dev/null",
+            "serve --log-format=json --root-password-file=a",
+        ),
         (
             "ETCD_EXPERIMENTAL_WARNING_UNARY_REQUEST_DURATION=1s quorate serve",
             "serve --warning-unary-request-duration=1s",
@@ -84,13 +89,7 @@ fn an_ignored_setting_causes_one_warning() {
 #[test]
 fn a_refused_setting_is_named_without_its_value() {
     for (line, expected) in [
-        ("etcd --key-file secret", "--key-file cannot be used: TLS"),
-        ("ETCD_CLIENT_CERT_AUTH=yes etcd", "ETCD_CLIENT_CERT_AUTH cannot be used: TLS"),
-        ("ETCD_ROOT_PASSWORD=secret etcd", "authentication is not supported"),
-        (
-            "ETCD_ROOT_PASSWORD_FILE=secret etcd --config-file /dev/null",
-            "authentication is not supported",
-        ),
+        ("etcd --root-password secret", "use --root-password-file"),
         ("etcd --discovery-srv secret", "list the members in --initial-cluster"),
         ("etcd -feature-gates LeaseCheckpoint=1 -feature-gates AllBeta=0", "its full TTL"),
         ("etcd --feature-gates Typo=true", "Typo in --feature-gates is unknown"),
@@ -123,13 +122,22 @@ fn the_file_replaces_the_flags_and_variables_of_etcd() {
 }
 
 #[test]
-fn invalid_files_and_files_with_tls_are_refused() {
+fn the_security_sections_become_flags() {
+    let text = "auth-token:\nclient-transport-security: {cert-file: a, allowed-cn: [b, c]}\n\
+                peer-transport-security: {auto-tls: on, allowed-hostname: [d], client-key-file: e}";
+    assert_eq!(
+        run_with_file("etcd --config-file PATH", text).unwrap().0,
+        "serve --cert-file=a --client-cert-allowed-cn=b,c --log-format=json --peer-auto-tls=true \
+         --peer-cert-allowed-hostname=d --peer-client-key-file=e"
+    );
+}
+
+#[test]
+fn invalid_files_are_refused() {
     for (text, expected) in [
-        ("client-transport-security:\n  cert-file: a", "TLS is not supported"),
-        ("{\"peer-transport-security\": {\"allowed-cn\": [\"a\"]}}", "TLS is not supported"),
-        ("peer-transport-security:\n  auto-tls: on", "TLS is not supported"),
         ("peer-transport-security:\n  ca-file: a", "unknown TLS setting"),
         ("discovery-config:\n  token: a", "discovery is not supported"),
+        ("peer-transport-security: {trusted-ca-file: a}\npeer-trusted-ca-file: ''", "contradicts"),
         ("<<: {data-dir: a}", "merge keys"),
         ("data-dir: {a: b}", "use a plain value"),
         ("name = 'a'", "pass TOML to --config"),

@@ -1,5 +1,7 @@
 //! The calls under comparison, and their normalized responses.
 
+use quorate_proto::etcdserverpb::auth_client::AuthClient;
+use quorate_proto::etcdserverpb::cluster_client::ClusterClient;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -47,10 +49,15 @@ macro_rules! calls {
 
             /// Sends a unary request.
             pub(crate) async fn call(self, channel: Channel) -> Answer {
+                self.call_with(channel, None).await
+            }
+
+            /// Sends a unary request with an optional token.
+            pub(crate) async fn call_with(self, channel: Channel, token: Option<&str>) -> Answer {
                 match self {
                     $(Self::$name(request) => {
                         let mut client = $client::new(channel);
-                        let result = Box::pin(client.$method(request)).await;
+                        let result = Box::pin(client.$method(with_token(request, token))).await;
                         Answer::new(result.map(|response| Answer::$name(response.into_inner())))
                     })*
                     Self::Stream(exchange) => panic!("{exchange:?} needs a stream"),
@@ -95,6 +102,39 @@ calls! {
     Proclaim: ElectionClient.proclaim(election::ProclaimRequest) -> election::ProclaimResponse;
     Leader: ElectionClient.leader(election::LeaderRequest) -> election::LeaderResponse;
     Resign: ElectionClient.resign(election::ResignRequest) -> election::ResignResponse;
+    AuthEnable: AuthClient.auth_enable(pb::AuthEnableRequest) -> pb::AuthEnableResponse;
+    AuthDisable: AuthClient.auth_disable(pb::AuthDisableRequest) -> pb::AuthDisableResponse;
+    AuthStatus: AuthClient.auth_status(pb::AuthStatusRequest) -> pb::AuthStatusResponse;
+    Authenticate: AuthClient.authenticate(pb::AuthenticateRequest) -> pb::AuthenticateResponse;
+    UserAdd: AuthClient.user_add(pb::AuthUserAddRequest) -> pb::AuthUserAddResponse;
+    UserGet: AuthClient.user_get(pb::AuthUserGetRequest) -> pb::AuthUserGetResponse;
+    UserList: AuthClient.user_list(pb::AuthUserListRequest) -> pb::AuthUserListResponse;
+    UserDelete: AuthClient.user_delete(pb::AuthUserDeleteRequest) -> pb::AuthUserDeleteResponse;
+    UserChangePassword: AuthClient.user_change_password(pb::AuthUserChangePasswordRequest)
+        -> pb::AuthUserChangePasswordResponse;
+    UserGrantRole: AuthClient.user_grant_role(pb::AuthUserGrantRoleRequest)
+        -> pb::AuthUserGrantRoleResponse;
+    UserRevokeRole: AuthClient.user_revoke_role(pb::AuthUserRevokeRoleRequest)
+        -> pb::AuthUserRevokeRoleResponse;
+    RoleAdd: AuthClient.role_add(pb::AuthRoleAddRequest) -> pb::AuthRoleAddResponse;
+    RoleGet: AuthClient.role_get(pb::AuthRoleGetRequest) -> pb::AuthRoleGetResponse;
+    RoleList: AuthClient.role_list(pb::AuthRoleListRequest) -> pb::AuthRoleListResponse;
+    RoleDelete: AuthClient.role_delete(pb::AuthRoleDeleteRequest) -> pb::AuthRoleDeleteResponse;
+    RoleGrantPermission: AuthClient.role_grant_permission(pb::AuthRoleGrantPermissionRequest)
+        -> pb::AuthRoleGrantPermissionResponse;
+    RoleRevokePermission: AuthClient.role_revoke_permission(pb::AuthRoleRevokePermissionRequest)
+        -> pb::AuthRoleRevokePermissionResponse;
+    Alarm: MaintenanceClient.alarm(pb::AlarmRequest) -> pb::AlarmResponse;
+    Status: MaintenanceClient.status(pb::StatusRequest) -> pb::StatusResponse;
+    MemberList: ClusterClient.member_list(pb::MemberListRequest) -> pb::MemberListResponse;
+}
+
+pub(crate) fn with_token<T>(message: T, token: Option<&str>) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    if let Some(token) = token {
+        request.metadata_mut().insert("token", token.parse().unwrap());
+    }
+    request
 }
 
 /// A request on a stream.

@@ -30,6 +30,8 @@ pub(crate) enum Exception {
     OpenRemoval,
     ChangedTwice,
     CachedHash,
+    CallerFirst,
+    OutdatedJwt,
 }
 
 impl Exception {
@@ -69,6 +71,14 @@ impl Exception {
             Self::CachedHash => {
                 "HashKV at the revision of a compaction is skipped; until it restarts, etcd \
                  returns a cached hash of the history before that compaction"
+            }
+            Self::CallerFirst => {
+                "if both the caller and the request are invalid, quorate reports the caller, \
+                 because it does not read the body; this includes transactions without keys"
+            }
+            Self::OutdatedJwt => {
+                "an outdated JWT is compared only in KV and Watch calls; in other calls, quorate \
+                 rejects it exactly if the user's password has changed"
             }
             Self::OpenRemoval => {
                 "a transaction with a put and an unbounded or inverted deletion is skipped if it \

@@ -17,6 +17,7 @@ mod session;
 mod streams;
 mod summary;
 mod target;
+mod users;
 
 use std::path::Path;
 use std::thread;
@@ -40,10 +41,6 @@ async fn hand_written_requests_match_etcd() {
 /// the number of sessions with a three-member cluster, which needs the most processor time.
 #[test]
 fn random_requests_match_etcd() {
-    let number = |variable, default: u64| match std::env::var(variable) {
-        Ok(text) => text.parse().unwrap_or_else(|_| panic!("{variable} is not a number: {text}")),
-        Err(_) => default,
-    };
     let (first, jobs) = (number("QUORATE_DIFF_SEED", 1), number("QUORATE_DIFF_JOBS", 1));
     let calls = number("QUORATE_DIFF_CALLS", 5000).div_ceil(jobs);
     let clusters = number("QUORATE_DIFF_CLUSTERS", jobs);
@@ -66,4 +63,11 @@ async fn run_seed(etcd: &Path, seed: u64, calls: u64, has_cluster: bool) -> Summ
     }
     let hint = format!("To repeat this run: QUORATE_DIFF_SEED={seed} QUORATE_DIFF_CALLS={calls}");
     session.finish(&hint).await
+}
+
+fn number(variable: &str, default: u64) -> u64 {
+    match std::env::var(variable) {
+        Ok(text) => text.parse().unwrap_or_else(|_| panic!("{variable} is not a number: {text}")),
+        Err(_) => default,
+    }
 }

@@ -40,11 +40,13 @@ struct Revisions {
 /// A generator of random requests.
 pub(crate) struct Generator {
     state: u64,
+    /// True if a range may end at or before its first key.
+    pub(crate) has_empty_ranges: bool,
 }
 
 impl Generator {
     pub(crate) fn new(seed: u64) -> Self {
-        Self { state: seed }
+        Self { state: seed, has_empty_ranges: true }
     }
 
     /// Sends a random request, and the requests that must precede it.
@@ -69,6 +71,21 @@ impl Generator {
             }
         };
         s.send(request).await;
+    }
+
+    /// Returns a request for keys or leases of a store that is at `revision` and never compacts.
+    pub(crate) fn access(&mut self, revision: i64) -> Request {
+        let revisions = Revisions { revision, compacted: -1 };
+        match self.below(20) {
+            0 => Exchange::RangeStream(RangeRequest { sort_target: 0, ..self.range(revisions) })
+                .into(),
+            1..4 => self.range(revisions).into(),
+            4..8 => self.put().into(),
+            8..10 => self.delete_range().into(),
+            10..14 => self.txn(revisions, 1).into(),
+            14..18 => self.lease_call(),
+            _ => Exchange::WatchCreate(self.watch(revisions)).into(),
+        }
     }
 
     fn lease_call(&mut self) -> Request {
@@ -230,18 +247,24 @@ impl Generator {
             Some(TargetUnion::Value(_)) => 3,
             Some(TargetUnion::Lease(_)) => 4,
         };
+        let (key, range_end) = self.span_with_end(30);
         Compare {
             result: self.pick(&[0, 0, 1, 1, 2, 2, 3, 3, 9]),
             target: if self.chance(10) { self.pick(&[0, 1, 2, 3, 4, 9]) } else { target },
-            key: self.key(),
-            range_end: if self.chance(30) { self.range_end() } else { Bytes::new() },
+            key,
+            range_end,
             target_union: operand,
         }
     }
 
-    fn span(&mut self) -> (Bytes, Bytes) {
-        let range_end = if self.chance(55) { self.range_end() } else { Bytes::new() };
-        (self.key(), range_end)
+    pub(crate) fn span(&mut self) -> (Bytes, Bytes) {
+        self.span_with_end(55)
+    }
+
+    fn span_with_end(&mut self, percent: u64) -> (Bytes, Bytes) {
+        let (key, end) = (self.key(), self.range_end());
+        let is_allowed = self.has_empty_ranges || key < end || end[..] == [0];
+        (key, if is_allowed && self.chance(percent) { end } else { Bytes::new() })
     }
 
     /// Returns a range end: unbounded, after all keys, or a random key.
@@ -289,16 +312,16 @@ impl Generator {
         }
     }
 
-    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+    pub(crate) fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
         let at = self.below(u64::try_from(choices.len()).unwrap());
         choices[usize::try_from(at).unwrap()]
     }
 
-    fn chance(&mut self, percent: u64) -> bool {
+    pub(crate) fn chance(&mut self, percent: u64) -> bool {
         self.below(100) < percent
     }
 
-    fn below(&mut self, limit: u64) -> u64 {
+    pub(crate) fn below(&mut self, limit: u64) -> u64 {
         self.next() % limit
     }
 

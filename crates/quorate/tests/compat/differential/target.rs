@@ -134,7 +134,10 @@ impl Target {
 }
 
 /// Streams a range, and checks that only the last chunk has fields other than the pairs.
-async fn merge_chunks(channel: Channel, request: RangeRequest) -> tonic::Result<RangeResponse> {
+pub(crate) async fn merge_chunks(
+    channel: Channel,
+    request: impl tonic::IntoRequest<RangeRequest>,
+) -> tonic::Result<RangeResponse> {
     let mut chunks = KvClient::new(channel).range_stream(request).await?.into_inner();
     let (mut last, mut kvs) = (RangeResponse::default(), Vec::new());
     while let Some(chunk) = chunks.message().await? {

@@ -89,9 +89,10 @@ pub(crate) fn move_leader(ctl: &Ctl, servers: &Servers) {
 }
 
 /// Adds, updates and removes a learner that never starts. Invalid changes return etcd's errors.
-pub(crate) fn membership(ctl: &Ctl) {
-    let url = "http://127.0.0.1:1";
-    let add = ["member", "add", "late", "--learner", "--peer-urls=http://127.0.0.1:1"];
+pub(crate) fn membership(ctl: &Ctl, servers: &Servers) {
+    let (host, _) = servers.peer_urls[0].rsplit_once(':').unwrap();
+    let url = format!("{host}:1");
+    let add = ["member", "add", "late", "--learner", "--peer-urls", &url];
     let text = ctl.stdout(&add);
     assert!(text.contains(" added as learner to cluster "), "{text}");
     assert!(text.contains("ETCD_NAME=\"late\""), "{text}");
@@ -103,7 +104,7 @@ pub(crate) fn membership(ctl: &Ctl) {
     assert_eq!(late["peerURLs"], json!([url]));
     let hex = |member: &serde_json::Value| format!("{:x}", member["ID"].as_u64().unwrap());
     let (id, voter) = (hex(late), hex(members.iter().find(|member| !is_late(member)).unwrap()));
-    let peer_urls = "--peer-urls=http://127.0.0.1:1,http://127.0.0.1:3";
+    let peer_urls = &format!("--peer-urls={url},{host}:3");
     let error = ctl.fails(&["member", "add", "other", "--learner", peer_urls]);
     assert!(error.contains("etcdserver: Peer URLs already exists"), "{error}");
     let error = ctl.fails(&["member", "promote", &id]);
@@ -111,10 +112,10 @@ pub(crate) fn membership(ctl: &Ctl) {
     assert!(error.contains(in_sync), "{error}");
     let error = ctl.fails(&["member", "promote", &voter]);
     assert!(error.contains("etcdserver: can only promote a learner member"), "{error}");
-    let text = ctl.stdout(&["member", "update", &id, "--peer-urls=http://127.0.0.1:2"]);
+    let text = ctl.stdout(&["member", "update", &id, &format!("--peer-urls={host}:2")]);
     assert!(text.contains(&format!("{id} updated in cluster ")), "{text}");
     let text = ctl.stdout(&["member", "list"]);
-    assert!(text.contains(&format!("{id}, unstarted, , http://127.0.0.1:2, , true")), "{text}");
+    assert!(text.contains(&format!("{id}, unstarted, , {host}:2, , true")), "{text}");
     let text = ctl.stdout(&["member", "remove", &id]);
     assert!(text.contains(&format!("{id} removed from cluster ")), "{text}");
     let error = ctl.fails(&["member", "remove", &id]);

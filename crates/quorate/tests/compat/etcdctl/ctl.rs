@@ -4,26 +4,33 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use quorate_tls::TlsConfig;
 use serde_json::Value;
 
 use crate::servers::without_settings;
+use crate::support::pki;
 
 /// An etcdctl with fixed endpoints.
 #[derive(Clone)]
 pub(crate) struct Ctl {
     program: PathBuf,
     endpoints: String,
+    tls_flags: Vec<String>,
 }
 
 impl Ctl {
     pub(crate) fn new(program: &Path, urls: &[String]) -> Self {
         let hosts: Vec<_> = urls.iter().map(|url| url.trim_start_matches("http://")).collect();
-        Self { program: program.to_owned(), endpoints: hosts.join(",") }
+        Self { program: program.to_owned(), endpoints: hosts.join(","), tls_flags: Vec::new() }
+    }
+
+    pub(crate) fn with_tls(self, config: &TlsConfig) -> Self {
+        Self { tls_flags: pki::flags(config), ..self }
     }
 
     /// Returns the same etcdctl with a single endpoint.
     pub(crate) fn at(&self, url: &str) -> Self {
-        Self::new(&self.program, &[url.to_owned()])
+        Self { tls_flags: self.tls_flags.clone(), ..Self::new(&self.program, &[url.to_owned()]) }
     }
 
     /// Runs a command that must succeed, and returns its standard output.
@@ -66,12 +73,17 @@ impl Ctl {
         stderr.lines().last().unwrap_or_default().to_owned()
     }
 
-    fn run(&self, arguments: &[&str], input: &str) -> Outcome {
+    pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(&self.program);
         without_settings(&mut command);
-        command.args(["--endpoints", &self.endpoints]);
+        command.args(["--endpoints", &self.endpoints]).args(&self.tls_flags);
         // Use long timeouts, because the machine may be busy.
         command.args(["--command-timeout", "30s", "--dial-timeout", "30s"]).args(arguments);
+        command
+    }
+
+    fn run(&self, arguments: &[&str], input: &str) -> Outcome {
+        let mut command = self.command(arguments);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
         // Dropping the pipe closes standard input. The write may fail, because a command that reads

@@ -8,8 +8,8 @@ mod cluster;
 mod ctl;
 mod keys;
 mod maintenance;
-
-use std::path::PathBuf;
+mod tls;
+mod users;
 
 use self::ctl::Ctl;
 use crate::servers::{Servers, find_etcd, find_etcdctl};
@@ -18,7 +18,7 @@ use crate::servers::{Servers, find_etcd, find_etcdctl};
 async fn etcdctl_works() {
     let Some(program) = find_etcdctl() else { return };
     let mut servers = Servers::quorate(3).await;
-    try_all(program, &servers, true);
+    try_all(&Ctl::new(&program, &servers.urls), &servers, true);
     servers.check();
 }
 
@@ -26,14 +26,14 @@ async fn etcdctl_works() {
 async fn the_expectations_hold_for_etcd() {
     let (Some(program), Some(etcd)) = (find_etcdctl(), find_etcd()) else { return };
     let mut servers = Servers::etcd(&etcd).await;
-    try_all(program, &servers, false);
+    try_all(&Ctl::new(&program, &servers.urls), &servers, false);
     servers.check();
 }
 
 /// Runs the commands against each member, and then against all endpoints together.
-fn try_all(program: PathBuf, servers: &Servers, is_ours: bool) {
+fn try_all(all: &Ctl, servers: &Servers, is_ours: bool) {
     for url in &servers.urls {
-        let ctl = Ctl::new(&program, std::slice::from_ref(url));
+        let ctl = all.at(url);
         keys::puts_and_gets(&ctl);
         keys::ranges(&ctl);
         keys::transactions(&ctl);
@@ -41,17 +41,17 @@ fn try_all(program: PathBuf, servers: &Servers, is_ours: bool) {
         keys::errors(&ctl);
         keys::removals(&ctl);
     }
-    let all = Ctl::new(&program, &servers.urls);
-    keys::puts_and_gets(&all);
-    keys::removals(&all);
-    cluster::members(&all, servers);
-    cluster::status(&all, servers);
-    cluster::health(&all, servers);
-    maintenance::hashes(&all, servers);
-    maintenance::snapshots(&all, servers, is_ours);
-    maintenance::defragmentation(&all, servers);
-    cluster::membership(&all);
+    keys::puts_and_gets(all);
+    keys::removals(all);
+    cluster::members(all, servers);
+    cluster::status(all, servers);
+    cluster::health(all, servers);
+    maintenance::hashes(all, servers);
+    maintenance::snapshots(all, servers, is_ours);
+    maintenance::defragmentation(all, servers);
+    users::users_and_roles(all, servers);
+    cluster::membership(all, servers);
     if servers.urls.len() > 1 {
-        cluster::move_leader(&all, servers);
+        cluster::move_leader(all, servers);
     }
 }

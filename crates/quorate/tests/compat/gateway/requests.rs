@@ -53,7 +53,7 @@ async fn invalid_and_hostile_requests_are_rejected() {
         ("watch", &format!("{{{}", " ".repeat(4 << 20)), 429, 8, "vs. 4194304"),
         ("watch", "x", 400, 3, "expected a JSON object"),
         ("lease/keepalive", "{", 400, 3, "ends inside an object"),
-        ("auth/enable", "{}", 501, 12, "etcdserverpb.Auth"),
+        ("auth/enable", "{}", 400, 9, "root user does not exist"),
     ] {
         let mut call = Call::post(server, path, &[], body);
         let error = call.json();

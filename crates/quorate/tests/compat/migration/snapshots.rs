@@ -249,7 +249,7 @@ async fn revisions_are_bumped_by_default_and_a_bump_of_etcd_is_kept() {
 }
 
 #[tokio::test]
-async fn damaged_files_and_files_with_users_are_rejected() {
+async fn damaged_files_are_rejected() {
     let Some(tools) = Tools::find() else { return };
     let etcd = tools.start_etcd("").await;
     send(&etcd, [put("k", "precious")]).await;
@@ -262,16 +262,58 @@ async fn damaged_files_and_files_with_users_are_rejected() {
         fs::write(tools.path("damaged.db"), &bytes[..bytes.len() - cut]).unwrap();
         tools.assert_rejected("damaged.db", text);
     }
-    for (add, remove) in
-        [("user add u --no-password", "user delete u"), ("role add r", "role delete r")]
-    {
-        tools.client(&tools.etcdctl, &etcd, add);
-        tools.save(&etcd, "etcd.db");
-        tools.assert_rejected("etcd.db", "has users, roles");
-        tools.client(&tools.etcdctl, &etcd, remove);
-    }
-    tools.save(&etcd, "etcd.db");
     assert_eq!(tools.json(QUORATE, "snapshot status etcd.db")["totalKey"], 1);
+}
+
+/// Asserts the rights of `ann`, and returns a description of all users and roles.
+fn describe_users(tools: &Tools, servers: &Servers) -> [String; 6] {
+    let client = |line: &str| tools.client(&tools.etcdctl, servers, line);
+    client("--user ann:a put app/k v");
+    client("--user ann:a get x --from-key");
+    for (line, text) in [
+        ("get app/k", "user name is empty"),
+        ("--user ann:a put x v", "permission denied"),
+        ("--user ann:a get app0", "permission denied"),
+        ("--user ann:b get app/k", "authentication failed"),
+        ("--user cert:c get app/k", "authentication failed"),
+    ] {
+        let options =
+            ["--endpoints", &servers.urls[0], "--command-timeout=60s", "--dial-timeout=60s"];
+        let error = run(tools.command(&tools.etcdctl, line).args(options)).unwrap_err();
+        assert!(error.contains(text), "{line}: {error}");
+    }
+    ["auth status", "user list", "role list", "user get ann", "user get cert", "role get app"]
+        .map(|line| client(&format!("--user root:r {line}")))
+}
+
+#[tokio::test]
+async fn users_move_from_etcd_through_a_native_backup_and_back() {
+    let Some(tools) = Tools::find() else { return };
+    let first = tools.start_etcd("--bcrypt-cost 4").await;
+    for line in [
+        "user add root:r",
+        "user add ann:a",
+        "user add cert --no-password",
+        "role add app",
+        "role grant-permission app readwrite app/ --prefix",
+        "role grant-permission app read x --from-key",
+        "user grant-role ann app",
+        "auth enable",
+        "--user root:r snapshot save first.db",
+    ] {
+        tools.client(&tools.etcdctl, &first, line);
+    }
+    let ours = tools.restore_quorate(1, "first.db").await;
+    assert_eq!(describe_users(&tools, &ours), describe_users(&tools, &first));
+    for line in ["user add new:n", "user grant-role new app", "snapshot save native.snap"] {
+        tools.client(QUORATE, &ours, &format!("--user root:r {line}"));
+    }
+    let restored = tools.restore_quorate(1, "native.snap").await;
+    tools.client(&tools.etcdctl, &restored, "--user root:r snapshot save ours.db");
+    tools.json(&tools.etcdutl, "snapshot status ours.db");
+    let second = tools.restore_etcd("ours.db").await;
+    assert_eq!(describe_users(&tools, &second), describe_users(&tools, &ours));
+    assert_eq!(tools.client(&tools.etcdctl, &second, "--user new:n get app/k"), "app/k\nv\n");
 }
 
 /// Asserts that a stream counts down exactly, and reports the storage version of its file.

@@ -48,10 +48,12 @@ impl<'a> Export<'a> {
     }
 
     fn write_database(&self, out: &mut dyn Write) -> io::Result<Layout> {
-        let Content { store, topics, .. } = self.content;
+        let Content { store, topics, auth, .. } = self.content;
         let mut writer = Writer::new(out, self.layout)?;
-        // etcd expects these buckets to exist. Its restore adds the members.
-        for name in [ALARM, AUTH, ROLES, USERS, CLUSTER, MEMBERS, REMOVED] {
+        // etcd expects all of its buckets to exist. Its restore adds the members.
+        writer.end_bucket(ALARM)?;
+        write_auth(&mut writer, auth)?;
+        for name in [CLUSTER, MEMBERS, REMOVED] {
             writer.end_bucket(name)?;
         }
 
@@ -85,6 +87,19 @@ impl<'a> Export<'a> {
         }
         writer.finish()
     }
+}
+
+fn write_auth(writer: &mut Writer<impl Write>, auth: &quorate_auth::View) -> io::Result<()> {
+    let quorate_auth::Records { is_enabled, revision, users, roles } = auth.export();
+    if !auth.is_untouched() {
+        writer.put(field::AUTH_ENABLED, &[is_enabled.into()])?;
+        writer.put(field::AUTH_REVISION, &revision.to_be_bytes())?;
+    }
+    writer.end_bucket(AUTH)?;
+    roles.iter().try_for_each(|role| writer.put(&role.name, &role.encode_to_vec()))?;
+    writer.end_bucket(ROLES)?;
+    users.iter().try_for_each(|user| writer.put(&user.name, &user.encode_to_vec()))?;
+    writer.end_bucket(USERS)
 }
 
 /// A writer that stores its input as numbered values in the current bucket.

@@ -6,6 +6,8 @@ use std::path::Path;
 
 use bytes::Bytes;
 use prost::Message;
+use quorate_auth::{Records, View};
+use quorate_proto::authpb::{Role, User};
 use quorate_proto::mvccpb::KeyValue;
 use quorate_queue::Topics;
 use quorate_raft::{EntryId, Index, Term};
@@ -39,12 +41,12 @@ pub(crate) fn read(
         return Err(BackupError::NoChecksum { path: path.to_owned() });
     }
     let meta = database.meta()?;
-    database.check_auth()?;
+    let auth = database.auth()?;
     let (written_by, source) = database.source()?;
     let (store, topics) = (database.store(&meta)?, database.topics()?);
     database.check_unread()?;
     let (path, warnings) = (path.to_owned(), database.warnings);
-    Ok(Backup { path, bytes, source, written_by, warnings, store, topics })
+    Ok(Backup { path, bytes, source, written_by, warnings, store, topics, auth })
 }
 
 /// Returns whether the first `length` bytes are followed by their SHA-256.
@@ -82,16 +84,30 @@ impl<R: Read + Seek> Database<'_, R> {
         Ok(meta)
     }
 
-    /// Rejects access control. Dropping it would expose the keys to every client.
-    fn check_auth(&mut self) -> Result<(), BackupError> {
-        let auth = self.reader.pairs(bucket::AUTH)?;
-        if auth.get(field::AUTH_ENABLED).is_some_and(|value| value[..] != [0])
-            || !self.reader.pairs(bucket::USERS)?.is_empty()
-            || !self.reader.pairs(bucket::ROLES)?.is_empty()
-        {
-            return Err(BackupError::Auth { path: self.path.to_owned() });
-        }
-        Ok(())
+    /// Returns the users and roles. An unknown value is an error, because ignoring it could expose
+    /// the keys to every client.
+    fn auth(&mut self) -> Result<View, BackupError> {
+        let invalid = |what| BackupError::content(self.path, format!("{what} is invalid"));
+        let fields = self.reader.pairs(bucket::AUTH)?;
+        let is_enabled = match fields.get(field::AUTH_ENABLED).map(Bytes::as_ref) {
+            None | Some([0]) => false,
+            Some([1]) => true,
+            Some(_) => return Err(invalid("authEnabled")),
+        };
+        let revision = fields.get(field::AUTH_REVISION).map_or(Ok([0; 8]), |it| it[..].try_into());
+        let revision = u64::from_be_bytes(revision.map_err(|_| invalid("authRevision"))?);
+        let mut records = Records { is_enabled, revision, ..Records::default() };
+        self.reader.for_each(bucket::USERS, |name, value| {
+            let user = User::decode(value).ok().filter(|user| user.name == name);
+            records.users.push(user.ok_or_else(|| invalid("a user"))?);
+            Ok(())
+        })?;
+        self.reader.for_each(bucket::ROLES, |name, value| {
+            let role = Role::decode(value).ok().filter(|role| role.name == name);
+            records.roles.push(role.ok_or_else(|| invalid("a role"))?);
+            Ok(())
+        })?;
+        View::import(records).map_err(|error| BackupError::content(self.path, error.to_string()))
     }
 
     /// Rejects the buckets of a later quorate. Skipping them would lose their data.

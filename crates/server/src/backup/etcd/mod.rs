@@ -41,6 +41,7 @@ mod bucket {
 /// The keys of single values in the buckets.
 mod field {
     pub(super) const AUTH_ENABLED: &[u8] = b"authEnabled";
+    pub(super) const AUTH_REVISION: &[u8] = b"authRevision";
     pub(super) const CLUSTER_VERSION: &[u8] = b"clusterVersion";
     /// The revisions of the last finished compaction and of the last started one.
     pub(super) const COMPACTIONS: [&[u8]; 2] = [b"finishedCompactRev", b"scheduledCompactRev"];

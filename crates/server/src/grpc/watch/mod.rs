@@ -16,6 +16,7 @@ use futures_util::future::BoxFuture;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Request, Response};
 use hyper::body::Frame;
+use quorate_auth::{Access, Error as Denial};
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use quorate_store::Notification;
@@ -39,6 +40,9 @@ const CHUNK_BYTES: usize = 16 * 1024;
 /// The maximum number of requests that a stream handles between two notifications.
 const REQUESTS_IN_A_ROW: usize = 64;
 
+/// The size limit of a request from a caller without valid credentials.
+const ANONYMOUS_BYTES_MAX: usize = 16 * 1024;
+
 /// Opens a watch stream. `message_bytes_max` limits both requests and fragments, as in etcd.
 pub(crate) async fn open(
     member: Arc<Member>,
@@ -50,11 +54,14 @@ pub(crate) async fn open(
     member.check_leader(&metadata)?;
     // While the log is replayed, the current revision is one that clients have already passed.
     member.catch_up().await?;
+    let is_user = member.is_allowed(Access::AnyUser);
+    let request_bytes_max = if is_user { message_bytes_max } else { ANONYMOUS_BYTES_MAX };
     let traffic = member.calls.traffic().clone();
     let mut response = Response::new(Body::new(Stream {
         watch: Watch::new(&member),
-        requests: Some(Requests::new(body, member.budget.clone(), traffic, message_bytes_max)),
+        requests: Some(Requests::new(body, member.budget.clone(), traffic, request_bytes_max)),
         responses: Responses::new(message_bytes_max),
+        postponed: None,
         progress: None,
         interruption: member.interruption(&metadata),
         state: State::Open,
@@ -71,6 +78,8 @@ struct Stream {
     /// The requests, until the client closes its side. Its watchers continue after that.
     requests: Option<Requests>,
     responses: Responses,
+    /// A denied request for a watcher. It is checked again once this member has caught up.
+    postponed: Option<BoxFuture<'static, Result<WatchCreateRequest, Status>>>,
     /// The timer for periodic progress, once a watcher has requested it.
     progress: Option<Interval>,
     interruption: BoxFuture<'static, Status>,
@@ -90,7 +99,15 @@ impl Stream {
         if let Poll::Ready(status) = self.interruption.as_mut().poll(context) {
             return Err(status);
         }
+        if self.watch.has_revoked() {
+            return Ok(());
+        }
         for count in 1..=REQUESTS_IN_A_ROW {
+            if let Some(postponed) = &mut self.postponed {
+                let Poll::Ready(request) = postponed.as_mut().poll(context)? else { break };
+                self.postponed = None;
+                self.create(&request);
+            }
             let Some(requests) = &mut self.requests else { break };
             match requests.poll_next(context)? {
                 Poll::Ready(Some(request)) => {
@@ -116,11 +133,33 @@ impl Stream {
 
     fn on_request(&mut self, request: Option<RequestUnion>) {
         match request {
-            Some(RequestUnion::CreateRequest(request)) => self.create(&request),
+            Some(RequestUnion::CreateRequest(request)) => match self.denial(&request) {
+                None => self.create(&request),
+                Some(_) => self.postpone(request),
+            },
             Some(RequestUnion::CancelRequest(request)) => self.cancel(request.watch_id, ""),
             Some(RequestUnion::ProgressRequest(_)) => self.watch.stream.request_progress(),
             None => {}
         }
+    }
+
+    /// Returns the reason why the caller may not create a watcher.
+    fn denial(&self, request: &WatchCreateRequest) -> Option<Denial> {
+        let access = Access::Read(&request.key, &request.range_end);
+        // The store rejects a negative revision, and that error takes precedence in etcd.
+        self.watch
+            .caller
+            .evaluate(&self.member, access)
+            .err()
+            .filter(|_| request.start_revision >= 0)
+    }
+
+    fn postpone(&mut self, request: WatchCreateRequest) {
+        let (member, caller) = (self.member.clone(), self.watch.caller.clone());
+        self.postponed = Some(Box::pin(async move {
+            caller.prepare(&member, Access::Read(&request.key, &request.range_end)).await?;
+            Ok(request)
+        }));
     }
 
     fn create(&mut self, request: &WatchCreateRequest) {
@@ -129,9 +168,17 @@ impl Stream {
             let timer = self.progress.insert(interval_at(Instant::now() + period, period));
             timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         }
-        let response = match self.watch.stream.create(request) {
+        let denial = self.denial(request);
+        let created = match denial {
+            Some(error) => Err(cancel_reason(error)),
+            None => self.watch.stream.create(request).map_err(|error| error.to_string()),
+        };
+        let result = if created.is_ok() { "Created" } else { "Rejected" };
+        let range = (&request.key[..], &request.range_end[..]);
+        self.watch.caller.audit(|audit| audit.on_watcher(range, result, denial));
+        let response = match created {
             Ok((id, revision)) => self.response(id, revision),
-            Err(error) => self.cancellation(NO_WATCHER, error.to_string()),
+            Err(reason) => self.cancellation(NO_WATCHER, reason),
         };
         self.responses.push(WatchResponse { created: true, ..response });
     }
@@ -170,6 +217,11 @@ impl Stream {
     }
 }
 
+/// Formats a denial as etcd does. Clients compare the whole text.
+fn cancel_reason(error: Denial) -> String {
+    format!("rpc error: code = {:?} desc = {error}", error.code())
+}
+
 impl hyper::body::Body for Stream {
     type Data = Bytes;
     type Error = Status;
@@ -190,9 +242,15 @@ impl hyper::body::Body for Stream {
         while self.responses.drain_into(&mut chunk)
             && chunk.len() < CHUNK_BYTES
             && matches!(self.state, State::Open)
-            && let Poll::Ready(notification) = self.watch.poll_next(context)
+            && let Poll::Ready(next) = self.watch.poll_next(context)
         {
-            self.notify(notification);
+            match next {
+                Ok(notification) => self.notify(notification),
+                Err((id, error)) => {
+                    let response = self.cancellation(id, cancel_reason(error));
+                    self.responses.push(response);
+                }
+            }
         }
         if !chunk.is_empty() {
             turn.made_progress();

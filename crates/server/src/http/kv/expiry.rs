@@ -55,7 +55,8 @@ impl Expiry {
         // A client that polls with a condition must not leave one lease for each attempt. After
         // other errors, the put may still be applied.
         let status = outcome.as_ref().map_or_else(ApiError::status, Response::status);
-        if [StatusCode::PRECONDITION_FAILED, StatusCode::LOCKED].contains(&status)
+        if [StatusCode::PRECONDITION_FAILED, StatusCode::LOCKED, StatusCode::FORBIDDEN]
+            .contains(&status)
             && let Err(error) = leases::revoke_unused(&web.member, lease).await
         {
             tracing::debug!("the unused lease {:x} was not revoked: {}", lease.id, error.message());

@@ -396,6 +396,8 @@ async fn propose(
         state_machine::Reply::Store(reply) => Ok(reply),
         state_machine::Reply::Queue(_)
         | state_machine::Reply::Published
+        | state_machine::Reply::Auth(_)
+        | state_machine::Reply::Denied(_)
         | state_machine::Reply::NoSpace => Err(ApiError::mismatch()),
     }
 }

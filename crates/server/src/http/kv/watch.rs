@@ -30,6 +30,7 @@ use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use hyper::body::Frame;
+use quorate_auth::Access;
 use quorate_proto::etcdserverpb::WatchCreateRequest;
 use quorate_store::{Event, Notification};
 use serde::{Deserialize, Serialize};
@@ -110,16 +111,17 @@ pub(crate) async fn stream(State(web): State<Web>, uri: Uri) -> Result<Response,
     let permit = web.watches.clone().try_acquire_owned();
     let permit = permit.map_err(|_| ApiError::too_many_requests())?;
     web.member.linearize().await?;
+    let (key, range_end) = prefix_range(params.prefix.as_bytes());
+    web.member.authorize_read(Access::Read(&key, &range_end)).await?;
     let revision = params.revision.unwrap_or_else(|| web.member.reader.revision() + 1).max(1);
     if revision < web.member.reader.compacted() {
         return Ok(compacted(&web));
     }
-    let (key, range_end) = prefix_range(params.prefix.as_bytes());
     let (chunks, body) = mpsc::channel(1);
     let request =
         WatchCreateRequest { key, range_end, start_revision: revision, ..Default::default() };
     let stream = Stream {
-        watch: Watch::new(&web.member).with(&request).map_err(|_| ApiError::too_many_requests())?,
+        watch: Watch::new(&web.member).with(&request)?,
         member: web.member,
         encoding,
         heartbeat: Duration::from_millis(heartbeat),
@@ -165,6 +167,8 @@ enum End {
     Compacted,
     /// The member cannot serve the watch.
     Member(&'static str),
+    /// The caller has lost its permission.
+    Denied(tonic::Status),
 }
 
 impl Stream {
@@ -177,6 +181,7 @@ impl Stream {
                 let compacted = self.member.reader.compacted();
                 self.write(&Line::Compacted { compacted, error: COMPACTED });
             }
+            End::Denied(status) => self.write(&Line::Error { error: status.message() }),
             End::Member(error) => self.write(&Line::Error { error }),
         }
         // The stream ends even if this send fails.
@@ -189,7 +194,7 @@ impl Stream {
         self.send().await?;
         loop {
             tokio::select! {
-                notification = self.watch.next() => self.notify(notification).await?,
+                next = self.watch.next() => self.notify(next.map_err(End::Denied)?).await?,
                 () = self.chunks.closed() => return Err(End::Disconnected),
                 () = sleep(self.heartbeat) => self.request_progress(before).await?,
                 _ = self.member.node.stopped() => {

@@ -1,6 +1,7 @@
 //! Parsing of requests. This module reads the JSON body and limits its size, and the submodules
 //! parse headers and parameters. [`crate::net::metered_body`] enforces the time limits.
 
+pub(super) mod access;
 pub(super) mod encoding;
 pub(super) mod idempotency;
 

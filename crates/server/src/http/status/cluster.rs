@@ -3,25 +3,29 @@
 //! A dashboard therefore needs to reach only one member. Members that this member cannot reach
 //! appear as down. The response is cached briefly, so the load on the other members does not grow
 //! with the number of dashboards.
+//!
+//! The statuses travel over the peer connections, so a member needs no client credentials.
 
 use std::time::Duration;
 
 use axum::extract::State;
-use axum::http::{HeaderValue, StatusCode, header};
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use bytes::Bytes;
+use quorate_node::NodeId;
 use quorate_proto::etcdserverpb::Member as MemberRecord;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
-use crate::fetch;
 use crate::http::Web;
 use crate::http::error::ApiError;
-use crate::http::response::Retryable;
+use crate::member::Member;
 use crate::server::initial_cluster::hex_id;
+
+/// The peer call that requests a status. No protobuf message begins with a zero byte.
+pub(crate) const STATUS_CALL: Bytes = Bytes::from_static(b"\0status");
 
 /// The timeout for fetching another member's status.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -72,10 +76,7 @@ pub(crate) async fn show(State(web): State<Web>) -> Result<Response, ApiError> {
         }
     };
     drop(last);
-    let json = HeaderValue::from_static("application/json");
-    let mut response = (StatusCode::OK, [(header::CONTENT_TYPE, json)], bytes).into_response();
-    response.extensions_mut().insert(Retryable);
-    Ok(response)
+    super::redaction::redact(&web.member, &bytes).await
 }
 
 async fn gather(web: &Web) -> Result<Body, ApiError> {
@@ -85,11 +86,11 @@ async fn gather(web: &Web) -> Result<Body, ApiError> {
     })?;
     let mut fetches = JoinSet::new();
     for record in members {
-        let own = (record.id == member.id).then(|| web.clone());
+        let member = member.clone();
         fetches.spawn(async move {
-            let status = match own {
-                Some(web) => own_status(&web).await,
-                None => fetch_status(&record).await,
+            let status = match record.id == member.id {
+                true => own_status(&member).await,
+                false => fetch_status(&member, record.id).await,
             };
             row(record, status)
         });
@@ -99,43 +100,16 @@ async fn gather(web: &Web) -> Result<Body, ApiError> {
     Ok(Body { cluster: hex_id(member.cluster), collected_by: hex_id(member.id), members })
 }
 
-async fn own_status(web: &Web) -> Result<Box<RawValue>, String> {
-    let body = super::body(web).await.map_err(|failure| failure.text())?;
+pub(crate) async fn own_status(member: &Member) -> Result<Box<RawValue>, String> {
+    let body = super::body(member).await.map_err(|failure| failure.text())?;
     Ok(to_raw_value(&body).expect("a status can be written as JSON"))
 }
 
-/// Fetches another member's status, trying each of its client URLs in turn.
-async fn fetch_status(record: &MemberRecord) -> Result<Box<RawValue>, String> {
-    let mut causes = Vec::new();
-    for url in &record.client_ur_ls {
-        let url = format!("{}/status", url.trim_end_matches('/'));
-        match fetch(&url, FETCH_TIMEOUT).await {
-            Ok(body) => match status_of(record.id, &body) {
-                Ok(status) => return Ok(status),
-                Err(cause) => causes.push(format!("{url}: {cause}")),
-            },
-            Err(error) => causes.push(error.to_string()),
-        }
-    }
-    match causes.is_empty() {
-        true => Err("the member has not published its client URLs yet".to_owned()),
-        false => Err(causes.join(", ")),
-    }
-}
-
-/// Parses a status and checks that it belongs to member `id`. An advertised `localhost` URL may
-/// lead to a different member.
-fn status_of(id: u64, body: &[u8]) -> Result<Box<RawValue>, String> {
-    #[derive(Deserialize)]
-    struct IdOnly {
-        id: String,
-    }
-    let IdOnly { id: found } = serde_json::from_slice(body)
-        .map_err(|error| format!("the response is not a member status: {error}"))?;
-    if found != hex_id(id) {
-        return Err(format!("this URL belongs to member {found}; check --advertise-client-urls"));
-    }
-    serde_json::from_slice(body).map_err(|error| format!("the response is not JSON: {error}"))
+async fn fetch_status(member: &Member, id: u64) -> Result<Box<RawValue>, String> {
+    let reply = timeout(FETCH_TIMEOUT, member.node.call_large(NodeId::new(id), STATUS_CALL)).await;
+    let reply = reply.map_err(|_| format!("no response within {FETCH_TIMEOUT:?}"))?;
+    let body = reply.map_err(|error| error.to_string())?;
+    serde_json::from_slice(&body).map_err(|error| format!("the response is not JSON: {error}"))
 }
 
 fn row(record: MemberRecord, status: Result<Box<RawValue>, String>) -> Row {
@@ -151,32 +125,5 @@ fn row(record: MemberRecord, status: Result<Box<RawValue>, String>) -> Row {
         is_learner: record.is_learner,
         status,
         error,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_status_must_belong_to_the_expected_member() {
-        let status = br#"{"role":"Leader","id":"1f","term":2.0}"#;
-        let kept = status_of(0x1f, status).unwrap();
-        assert_eq!(kept.get().as_bytes(), status, "the status is unchanged");
-        let other = status_of(0x2f, status).unwrap_err();
-        assert!(other.contains("this URL belongs to member 1f"), "{other}");
-        for noise in [&b"{}"[..], b"[1]", b"{\"id\":\"1f\"} x", b"<html>"] {
-            assert!(status_of(0x1f, noise).unwrap_err().contains("not a member status"));
-        }
-    }
-
-    #[tokio::test]
-    async fn an_unreachable_member_is_reported_with_the_cause() {
-        let mut record = MemberRecord { id: 1, ..MemberRecord::default() };
-        assert!(fetch_status(&record).await.unwrap_err().contains("not published"));
-        record.client_ur_ls = vec!["http://127.0.0.1:1/".into(), "nonsense".into()];
-        let cause = fetch_status(&record).await.unwrap_err();
-        assert!(cause.contains("127.0.0.1:1: Connection refused"), "{cause}");
-        assert!(cause.contains(", \"nonsense/status\" is not a valid URL"), "{cause}");
     }
 }

@@ -14,12 +14,17 @@ struct Asset {
     text: &'static str,
 }
 
-const ASSETS: [Asset; 6] = [
+const ASSETS: [Asset; 7] = [
     Asset { path: "/", kind: "text/html; charset=utf-8", text: include_str!("assets/index.html") },
     Asset {
         path: "/dashboard/app.js",
         kind: "text/javascript; charset=utf-8",
         text: include_str!("assets/app.js"),
+    },
+    Asset {
+        path: "/dashboard/login.js",
+        kind: "text/javascript; charset=utf-8",
+        text: include_str!("assets/login.js"),
     },
     Asset {
         path: "/dashboard/model.js",
@@ -46,7 +51,7 @@ const ASSETS: [Asset; 6] = [
 /// The content security policy. The page may load only its own assets, and may not be framed. It
 /// may connect to any HTTP address, because the membership can change while it is open.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
-                      connect-src 'self' http:; base-uri 'none'; form-action 'none'; \
+                      connect-src 'self' http: https:; base-uri 'none'; form-action 'none'; \
                       frame-ancestors 'none'";
 
 /// Returns the dashboard's routes, which are not part of the OpenAPI document.

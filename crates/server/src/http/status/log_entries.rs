@@ -8,6 +8,8 @@ use quorate_replica::sessions;
 use quorate_store::Command;
 use serde::Serialize;
 
+use crate::state_machine::caller;
+
 /// The maximum number of characters shown for a key.
 const KEY_CHARS_MAX: usize = 40;
 
@@ -34,7 +36,8 @@ fn described(kind: EntryKind, body: &Bytes) -> String {
         EntryKind::NoOp => "new term (no-op)".to_owned(),
         EntryKind::Membership => "membership change".to_owned(),
         EntryKind::Check => "consistency check".to_owned(),
-        EntryKind::Command => match sessions::inner(body) {
+        EntryKind::Command => match caller::open(body).and_then(|(_, rest)| sessions::inner(&rest))
+        {
             Some((_, inner)) => command(&inner),
             None => "unknown command".to_owned(),
         },
@@ -47,6 +50,9 @@ fn command(body: &Bytes) -> String {
     }
     if let Some(command) = crate::state_machine::alarms::QuotaCommand::decode(body) {
         return command.describe().to_owned();
+    }
+    if let Ok(command) = quorate_auth::Command::decode(body) {
+        return of_auth(&command);
     }
     if quorate_queue::is_command(body) {
         return of_queue(body);
@@ -64,6 +70,27 @@ fn command(body: &Bytes) -> String {
         },
         Err(_) => "unknown command".to_owned(),
     }
+}
+
+fn of_auth(command: &quorate_auth::Command) -> String {
+    use quorate_auth::Command;
+    let (action, name) = match command {
+        Command::Enable | Command::Bootstrap { .. } => return "enable authentication".to_owned(),
+        Command::Disable => return "disable authentication".to_owned(),
+        Command::Logout { .. } => return "log out".to_owned(),
+        Command::ResetRoot { .. } => return "reset the password of root".to_owned(),
+        Command::Authenticate { user, .. } => ("log in as", user),
+        Command::UserAdd { user, .. } => ("add user", user),
+        Command::UserDelete { user } => ("delete user", user),
+        Command::UserChangePassword { user, .. } => ("change the password of", user),
+        Command::UserGrantRole { user, .. } => ("grant a role to", user),
+        Command::UserRevokeRole { user, .. } => ("revoke a role from", user),
+        Command::RoleAdd { role } => ("add role", role),
+        Command::RoleDelete { role } => ("delete role", role),
+        Command::RoleGrantPermission { role, .. } => ("grant a permission to", role),
+        Command::RoleRevokePermission { role, .. } => ("revoke a permission from", role),
+    };
+    format!("{action} {}", key(name.as_bytes()))
 }
 
 fn of_queue(body: &Bytes) -> String {
@@ -173,6 +200,14 @@ mod tests {
         assert_eq!(render_queue(OfQueue::TakeWait(take)), "take from \"t\"");
         let long = render(Command::Put(put(&"ключ".repeat(20))));
         assert_eq!(long, format!("put \"{}\"…", "ключ".repeat(10)));
+    }
+
+    #[test]
+    fn envelopes_are_skipped_and_hashes_omitted() {
+        let password_hash = Some(quorate_auth::PasswordHash::from_bcrypt(&b"$2".repeat(30)));
+        let add = quorate_auth::Command::UserAdd { user: "u".into(), password_hash };
+        let body = crate::grpc::session::command_of(&caller::Origin::System, None, &add);
+        assert_eq!(described(EntryKind::Command, &body), "add user \"u\"");
     }
 
     #[test]

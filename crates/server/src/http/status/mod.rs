@@ -4,6 +4,8 @@ pub(super) mod cluster;
 pub(super) mod dashboard;
 pub(super) mod health;
 mod log_entries;
+pub(super) mod login;
+mod redaction;
 
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
@@ -22,7 +24,7 @@ use self::log_entries::Entry;
 use super::error::ApiError;
 use super::{Web, response};
 use crate::API_VERSION;
-use crate::member::RequestError;
+use crate::member::{Member, RequestError};
 use crate::server::initial_cluster::hex_id;
 
 /// The number of recent log entries to show.
@@ -57,8 +59,11 @@ pub(super) struct Body {
     watch_revisions_behind: u64,
     leases: u64,
     revision: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    auth_revision: Option<u64>,
     version: &'static str,
     etcd_version: &'static str,
+    warnings: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -86,12 +91,13 @@ struct Peer {
 
 /// Handles `GET /status`, which needs no leader.
 pub(super) async fn show(State(web): State<Web>) -> Result<Response, ApiError> {
-    Ok(response::of_read(&body(&web).await?))
+    let mut bytes = response::bytes_of(&body(&web.member).await?);
+    bytes.push(b'\n');
+    redaction::redact(&web.member, &bytes).await
 }
 
 /// Collects this member's status.
-pub(super) async fn body(web: &Web) -> Result<Body, ApiError> {
-    let member = &web.member;
+pub(super) async fn body(member: &Member) -> Result<Body, ApiError> {
     let detail = match timeout(DRIVER_TIMEOUT, member.node.detail(ENTRIES_MAX)).await {
         Ok(detail) => detail.map_err(RequestError::Node)?,
         Err(_) => return Err(ApiError::unavailable("the member is busy; retry later")),
@@ -99,9 +105,10 @@ pub(super) async fn body(web: &Web) -> Result<Body, ApiError> {
     if member.node.halted().is_some() {
         return Err(RequestError::Node(NodeError::Stopped).into());
     }
-    let names = names(web);
+    let names = names(member);
     let peers = detail.peers.iter().map(|detail| peer(detail, &names)).collect();
     let watches = member.reader.watch_status();
+    let is_hidden = redaction::may_lack_permissions(member, &detail.entries);
     Ok(Body {
         role: role(detail.role),
         term: detail.term,
@@ -118,26 +125,28 @@ pub(super) async fn body(web: &Web) -> Result<Body, ApiError> {
         snapshot_index: detail.snapshot_index,
         election_timer: detail.election_timer.map(timer),
         peers,
-        log: log(&detail),
-        topics: topics(web),
+        log: if is_hidden { Vec::new() } else { log(&detail) },
+        topics: if is_hidden { Vec::new() } else { topics(member) },
         watchers: watches.watchers,
         slow_watchers: watches.slow_watchers,
         watch_revisions_behind: watches.revisions_behind,
         leases: member.reader.lease_status().leases,
         revision: member.reader.revision(),
+        auth_revision: member.auth_revision(),
         version: env!("CARGO_PKG_VERSION"),
         etcd_version: API_VERSION,
+        warnings: member.security.warnings(),
     })
 }
 
-fn topics(web: &Web) -> Vec<Topic> {
-    let topics = web.member.topics.topics().into_iter();
+fn topics(member: &Member) -> Vec<Topic> {
+    let topics = member.topics.topics().into_iter();
     topics.map(|topic| Topic { topic: topic.name, length: topic.length }).collect()
 }
 
 /// Returns the published member names by id.
-fn names(web: &Web) -> BTreeMap<u64, String> {
-    let known = web.member.attributes.read().unwrap_or_else(PoisonError::into_inner);
+fn names(member: &Member) -> BTreeMap<u64, String> {
+    let known = member.attributes.read().unwrap_or_else(PoisonError::into_inner);
     known.iter().map(|(id, member)| (*id, member.name.clone())).collect()
 }
 

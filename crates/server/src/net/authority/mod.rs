@@ -14,11 +14,13 @@ mod hpack;
 use std::io;
 use std::mem;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use self::hpack::{INVALID, Table};
+use super::connections::Connection;
 
 /// The length of the HTTP/2 connection preface.
 const PREFACE_LEN: usize = 24;
@@ -32,8 +34,10 @@ const BLOCK_MAX: usize = 64 * 1024;
 const READ_MAX: usize = 4 * 1024;
 
 const HEADERS: u8 = 1;
+const SETTINGS: u8 = 4;
 const CONTINUATION: u8 = 9;
 
+const ACK: u8 = 0x1;
 const END_STREAM: u8 = 0x1;
 const END_HEADERS: u8 = 0x4;
 const PADDED: u8 = 0x8;
@@ -51,6 +55,8 @@ pub(crate) struct AuthorityFilter<S> {
     /// Filtered bytes to deliver to `h2`. The first `read` bytes were already delivered.
     filtered: Vec<u8>,
     read: usize,
+    /// The connection, until the client has acknowledged the server's settings.
+    pending: Option<Arc<Connection>>,
 }
 
 impl<S> AuthorityFilter<S> {
@@ -63,7 +69,14 @@ impl<S> AuthorityFilter<S> {
             partial: Vec::new(),
             filtered: Vec::new(),
             read: 0,
+            pending: None,
         }
+    }
+
+    /// Establishes `connection` once the client acknowledges the server's settings. hyper does not
+    /// report this end of the HTTP/2 handshake.
+    pub(crate) fn establishing(self, connection: Arc<Connection>) -> Self {
+        Self { pending: Some(connection), ..self }
     }
 
     /// Filters `bytes` within the buffer and returns the new length. Retains an incomplete header
@@ -76,6 +89,12 @@ impl<S> AuthorityFilter<S> {
             self.passing -= passing;
             if at == end {
                 break;
+            }
+            let is_ack = |frame: Frame| frame.kind == SETTINGS && frame.flags & ACK != 0;
+            if let Some(connection) =
+                self.pending.take_if(|_| Frame::read(&bytes[at..end]).is_some_and(is_ack))
+            {
+                connection.establish();
             }
             match Unit::read(&bytes[at..end]) {
                 Unit::Other(length) => self.passing = length,

@@ -8,7 +8,7 @@ use base64::alphabet::{STANDARD, URL_SAFE};
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use prost::encoding::{bytes, int32, int64, string, uint32, uint64};
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
-use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Unexpected, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::from_str;
 use serde_json::value::RawValue;
@@ -23,7 +23,7 @@ static BASE64: [GeneralPurpose; 2] =
 const FLOAT_EXACT_MAX: f64 = (1u64 << f64::MANTISSA_DIGITS) as f64;
 
 /// Converts the first value in `json`, and ignores the rest, as etcd does.
-pub(super) fn message(descriptor: &MessageDescriptor, json: &[u8]) -> serde_json::Result<Vec<u8>> {
+pub(crate) fn message(descriptor: &MessageDescriptor, json: &[u8]) -> serde_json::Result<Vec<u8>> {
     if json.trim_ascii_start().is_empty() {
         return Ok(Vec::new());
     }
@@ -43,6 +43,11 @@ impl<'de> Visitor<'de> for Object<'_> {
 
     fn visit_unit<E>(self) -> Result<Self::Value, E> {
         Ok(None)
+    }
+
+    fn visit_str<E: Error>(self, _: &str) -> Result<Self::Value, E> {
+        // The default error quotes the string, which may contain a password.
+        Err(E::invalid_type(Unexpected::Other("string"), &self))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {

@@ -7,11 +7,11 @@
 //! - Dropping the response cancels the call.
 
 mod error;
-mod from_json;
+pub(super) mod from_json;
 mod requests;
 mod responses;
 mod routes;
-mod to_json;
+pub(super) mod to_json;
 
 use std::future::pending;
 use std::sync::Arc;
@@ -140,6 +140,24 @@ impl Gateway {
 /// Returns the error for a request on a connection that serves only probes.
 pub(super) fn too_many_connections() -> Response {
     error::unary(&too_many_requests())
+}
+
+/// Returns the path of the gRPC method behind a gateway path, or an empty string.
+pub(super) fn method_of(path: &str) -> &'static str {
+    routes::find(path).map_or("", |route| route.uri.path())
+}
+
+/// Returns the error for a request that was rejected before its body was read.
+pub(super) fn rejection(path: &str, status: &Status) -> Response {
+    let is_stream = routes::find(path).is_ok_and(|route| route.method.is_server_streaming());
+    if is_stream { error::stream(status) } else { error::unary(status) }
+}
+
+/// Returns the metadata of a request if it has credentials. Otherwise avoids the allocation.
+pub(super) fn credentials(headers: &HeaderMap) -> HeaderMap {
+    let names = ["authorization", "grpc-metadata-authorization", "grpc-metadata-token"];
+    let has_any = names.into_iter().any(|name| headers.contains_key(name));
+    if has_any { metadata(headers) } else { HeaderMap::new() }
 }
 
 /// Returns the headers of the gRPC call. A client cannot set those that control the protocol.

@@ -7,8 +7,6 @@ use http::Uri;
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 use tonic::Status;
 
-use crate::grpc::error::no_service;
-
 const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
 
 /// Each path without its prefix, with its service and method.
@@ -41,6 +39,23 @@ const TABLE: &[(&str, &str, &str)] = &[
     ("maintenance/snapshot", "etcdserverpb.Maintenance", "Snapshot"),
     ("maintenance/transfer-leadership", "etcdserverpb.Maintenance", "MoveLeader"),
     ("maintenance/downgrade", "etcdserverpb.Maintenance", "Downgrade"),
+    ("auth/enable", "etcdserverpb.Auth", "AuthEnable"),
+    ("auth/disable", "etcdserverpb.Auth", "AuthDisable"),
+    ("auth/status", "etcdserverpb.Auth", "AuthStatus"),
+    ("auth/authenticate", "etcdserverpb.Auth", "Authenticate"),
+    ("auth/user/add", "etcdserverpb.Auth", "UserAdd"),
+    ("auth/user/get", "etcdserverpb.Auth", "UserGet"),
+    ("auth/user/list", "etcdserverpb.Auth", "UserList"),
+    ("auth/user/delete", "etcdserverpb.Auth", "UserDelete"),
+    ("auth/user/changepw", "etcdserverpb.Auth", "UserChangePassword"),
+    ("auth/user/grant", "etcdserverpb.Auth", "UserGrantRole"),
+    ("auth/user/revoke", "etcdserverpb.Auth", "UserRevokeRole"),
+    ("auth/role/add", "etcdserverpb.Auth", "RoleAdd"),
+    ("auth/role/get", "etcdserverpb.Auth", "RoleGet"),
+    ("auth/role/list", "etcdserverpb.Auth", "RoleList"),
+    ("auth/role/delete", "etcdserverpb.Auth", "RoleDelete"),
+    ("auth/role/grant", "etcdserverpb.Auth", "RoleGrantPermission"),
+    ("auth/role/revoke", "etcdserverpb.Auth", "RoleRevokePermission"),
     ("lock/lock", "v3lockpb.Lock", "Lock"),
     ("lock/unlock", "v3lockpb.Lock", "Unlock"),
     ("election/campaign", "v3electionpb.Election", "Campaign"),
@@ -73,14 +88,7 @@ pub(crate) fn is_gateway_path(path: &str) -> bool {
 
 pub(super) fn find(path: &str) -> Result<&'static Route, Status> {
     let path = without_prefix(path).unwrap_or_default();
-    ROUTES.get(path).ok_or_else(|| match path {
-        // After this error, a client that has a password continues without a token.
-        "auth/authenticate" => {
-            Status::failed_precondition("etcdserver: authentication is not enabled")
-        }
-        _ if path.starts_with("auth/") => no_service("etcdserverpb.Auth"),
-        _ => Status::not_found("Not Found"),
-    })
+    ROUTES.get(path).ok_or_else(|| Status::not_found("Not Found"))
 }
 
 fn without_prefix(path: &str) -> Option<&str> {

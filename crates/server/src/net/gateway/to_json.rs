@@ -11,7 +11,7 @@ use prost::encoding::{WireType, decode_key, decode_varint};
 use prost_reflect::{Kind, MessageDescriptor};
 
 /// Appends a message as a JSON object. Returns `None` if it does not match its descriptor.
-pub(super) fn message(
+pub(crate) fn message(
     descriptor: &MessageDescriptor,
     mut input: &[u8],
     json: &mut String,

@@ -1,6 +1,7 @@
 // Polls one member for the cluster status and renders it. Switches members if that one fails.
 
 import { LineChart, drawLanes, short } from "./charts.js";
+import { Login } from "./login.js";
 import { Model, roleOf, seconds } from "./model.js";
 
 /** The polling intervals in milliseconds, with and without a leader. */
@@ -28,10 +29,11 @@ let readBegan = null;
 
 const sleep = (millis) => new Promise((wake) => setTimeout(wake, millis));
 const path = (name) => (base ? `${base}/${name}` : name);
-
-async function get(url, timeout) {
-  return fetch(url, { cache: "no-store", signal: AbortSignal.timeout(timeout) });
-}
+const login = new Login(path, () => poll().then(show), () => {
+  // These tables show names of keys and topics, which the next user must not see.
+  model.last.clear();
+  for (const id of ["log-table", "queue-table"]) $(id).tBodies[0].replaceChildren();
+});
 
 // Polling
 
@@ -44,11 +46,15 @@ function named(view) {
 /** Fetches the cluster status. On failure, selects the next member for the following poll. */
 async function poll() {
   try {
-    const response = await get(path("cluster"), POLL_TIMEOUT);
+    const response = await login.send("cluster", POLL_TIMEOUT);
+    if (response.status === 401 || response.status === 403) return login.require();
     if (!response.ok) throw new Error(`HTTP status ${response.status}`);
     announce(model.record(named(await response.json()), performance.now()));
+    await login.accept(POLL_TIMEOUT);
   } catch {
-    const all = ["", ...(model.view?.members ?? []).flatMap((member) => member.client_urls)];
+    const urls = (model.view?.members ?? []).flatMap((member) => member.client_urls);
+    // A page that was loaded with TLS never sends its token in clear text.
+    const all = ["", ...urls.filter((url) => url.startsWith(location.protocol))];
     const tried = all.indexOf(base) + 1;
     base = all[tried % all.length].replace(/\/$/, "");
     if (all.length <= tried) announce(model.recordFailure(performance.now()));
@@ -57,7 +63,7 @@ async function poll() {
 
 async function watch() {
   for (;;) {
-    if (!isPaused) {
+    if (!isPaused && !login.isRequired) {
       await poll();
       show();
     }
@@ -69,12 +75,12 @@ async function watch() {
 /** Repeatedly measures the latency of a linearizable read. */
 async function measure() {
   for (;;) {
-    if (!isPaused) {
+    if (!isPaused && !login.isRequired) {
       const begun = performance.now();
       readBegan = begun;
       let isAnswered = false;
       try {
-        const response = await get(path("health"), READ_TIMEOUT);
+        const response = await login.send("health", READ_TIMEOUT, { headers: {} });
         await response.arrayBuffer();
         isAnswered = response.ok;
       } catch {
@@ -110,6 +116,7 @@ const clockOf = (time) => time.toLocaleTimeString([], { hourCycle: "h23" });
 const nameOf = (id) => model.view.members.find((member) => member.id === id)?.name ?? id;
 
 function show() {
+  if (login.isRequired) return;
   const { health, word, why } = model.health();
   $("health").dataset.health = health;
   setText($("health-word"), word);
@@ -227,6 +234,8 @@ function showLog() {
     return line;
   });
   $("log-table").tBodies[0].replaceChildren(...lines);
+  $("log-table").hidden = login.caller?.is_admin === false;
+  if ($("log-table").hidden) return setText($("log-hint"), "Only users with the role root can see log entries.");
   const isOld = !model.answered || !member?.status;
   const age = known ? seconds(performance.now() - known.at) : "";
   setText($("log-hint"), isOld && known
@@ -292,6 +301,7 @@ function pause() {
 
 $("pause").addEventListener("click", pause);
 document.addEventListener("keydown", (event) => {
+  if (login.isRequired) return;
   if (event.key === "p" && !event.ctrlKey && !event.metaKey && !event.altKey) pause();
 });
 $("member-table").addEventListener("keydown", (event) => {

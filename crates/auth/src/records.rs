@@ -1,0 +1,171 @@
+//! Users and roles, and the tables that store them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message;
+use quorate_codec::{SEEDS, hash_bytes};
+use quorate_proto::authpb::permission::Type;
+use quorate_proto::authpb::{self, Permission, UserAddOptions};
+
+use crate::ROOT;
+use crate::ranges::Ranges;
+
+/// The estimated memory of a record, a granted role or a permission, apart from names and keys.
+const ITEM_BYTES: u64 = 256;
+
+/// The bcrypt hash of a password. The default is empty, and matches no password.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct PasswordHash(Bytes);
+
+impl PasswordHash {
+    /// Wraps the output of bcrypt. Other bytes could be a password, so they yield the default.
+    #[must_use]
+    pub fn from_bcrypt(hash: &[u8]) -> Self {
+        let hash = hash.trim_ascii_end();
+        let is_bcrypt = hash.starts_with(b"$2") && (59..=60).contains(&hash.len());
+        if is_bcrypt { Self(Bytes::copy_from_slice(hash)) } else { Self::default() }
+    }
+
+    /// Returns the hash in bcrypt's text format.
+    #[must_use]
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl fmt::Debug for PasswordHash {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("PasswordHash(..)")
+    }
+}
+
+/// A user.
+#[derive(Clone, Debug)]
+pub struct User {
+    /// The hash of the password, or `None` if only a certificate can authenticate the user.
+    pub password_hash: Option<PasswordHash>,
+    /// The revision of the user's creation or last password change.
+    pub password_revision: u64,
+    /// The names of the granted roles.
+    pub roles: BTreeSet<String>,
+    /// The creation number. It differs for a later user with the same name.
+    pub number: u32,
+}
+
+impl User {
+    /// Returns whether the user has the role `root`.
+    #[must_use]
+    pub fn is_admin(&self) -> bool {
+        self.roles.contains(ROOT)
+    }
+
+    pub(crate) fn to_etcd(&self, name: &str) -> authpb::User {
+        authpb::User {
+            name: name.to_owned().into(),
+            password: self.password_hash.clone().unwrap_or_default().0,
+            roles: self.roles.iter().cloned().collect(),
+            options: Some(UserAddOptions { no_password: self.password_hash.is_none() }),
+        }
+    }
+}
+
+/// A role, with the merged ranges of its permissions.
+#[derive(Debug)]
+pub(crate) struct Role {
+    /// The permissions, sorted by their first key.
+    pub(crate) permissions: Vec<Permission>,
+    pub(crate) readable: Ranges,
+    pub(crate) writable: Ranges,
+}
+
+impl Role {
+    pub(crate) fn new(mut permissions: Vec<Permission>) -> Self {
+        permissions.sort_by(|left, right| left.key.cmp(&right.key));
+        let [readable, writable] =
+            [Type::Read, Type::Write].map(|kind| Ranges::of(&permissions, kind));
+        Self { permissions, readable, writable }
+    }
+
+    pub(crate) fn to_etcd(&self, name: &str) -> authpb::Role {
+        authpb::Role { name: name.to_owned().into(), key_permission: self.permissions.clone() }
+    }
+}
+
+/// A value in a [`Table`].
+pub(crate) trait Record {
+    /// Returns the hash and the estimated memory of the record.
+    fn measure(&self, name: &str) -> (u64, u64);
+}
+
+impl Record for User {
+    fn measure(&self, name: &str) -> (u64, u64) {
+        let mut bytes = self.to_etcd(name).encode_to_vec();
+        bytes.extend(self.password_revision.to_le_bytes());
+        bytes.extend(self.number.to_le_bytes());
+        measure(&bytes, self.roles.len())
+    }
+}
+
+impl Record for Role {
+    fn measure(&self, name: &str) -> (u64, u64) {
+        measure(&self.to_etcd(name).encode_to_vec(), self.permissions.len())
+    }
+}
+
+fn measure(bytes: &[u8], items: usize) -> (u64, u64) {
+    (hash(bytes), bytes.len() as u64 + (1 + items as u64) * ITEM_BYTES)
+}
+
+/// Returns a hash that detects accidental differences.
+pub(crate) fn hash(bytes: &[u8]) -> u64 {
+    hash_bytes(SEEDS[0], bytes, [SEEDS[1], SEEDS[2], SEEDS[3]])
+}
+
+/// Records by name, with their combined hash and size. A clone shares the records.
+#[derive(Debug)]
+pub(crate) struct Table<R> {
+    records: BTreeMap<Arc<str>, Arc<R>>,
+    pub(crate) hash: u64,
+    pub(crate) bytes: u64,
+}
+
+impl<R> Clone for Table<R> {
+    fn clone(&self) -> Self {
+        Self { records: self.records.clone(), ..*self }
+    }
+}
+
+impl<R: Record> Table<R> {
+    pub(crate) fn new() -> Self {
+        Self { records: BTreeMap::new(), hash: 0, bytes: 0 }
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&R> {
+        self.records.get(name).map(Arc::as_ref)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, &R)> {
+        self.records.iter().map(|(name, record)| (name.as_ref(), record.as_ref()))
+    }
+
+    /// Stores a record, and returns the one that it replaces.
+    pub(crate) fn put(&mut self, name: &str, record: R) -> Option<Arc<R>> {
+        let previous = self.remove(name);
+        let (hash, bytes) = record.measure(name);
+        self.hash ^= hash;
+        self.bytes += bytes;
+        self.records.insert(name.into(), record.into());
+        previous
+    }
+
+    pub(crate) fn remove(&mut self, name: &str) -> Option<Arc<R>> {
+        let record = self.records.remove(name)?;
+        let (hash, bytes) = record.measure(name);
+        self.hash ^= hash;
+        self.bytes -= bytes;
+        Some(record)
+    }
+}

@@ -1,0 +1,199 @@
+//! Credentials, and the token that all requests of a client share.
+//!
+//! Concurrent requests to one member share one login. Logins at different members are independent,
+//! so a frozen member cannot delay a failover.
+
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+
+use quorate_proto::etcdserverpb::auth_client::AuthClient;
+use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use quorate_proto::etcdserverpb::{AuthenticateRequest, StatusRequest};
+use tokio::time::Instant;
+use tonic::body::Body;
+use tonic::codegen::Service;
+use tonic::codegen::http::{HeaderValue, Request, Response};
+use tonic::{Code, Status, transport};
+
+pub(crate) const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
+pub(crate) const NO_USER: &str = "etcdserver: user name is empty";
+const OLD_REVISION: &str = "etcdserver: revision of auth store is old";
+const DENIED: &str = "etcdserver: permission denied";
+const NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
+
+/// The token while users are disabled. Once they are enabled, its rejection triggers a login.
+/// Without it, the client would then act as the user that its certificate names.
+const PLACEHOLDER: &str = "none";
+
+/// The proof of a user's identity.
+#[derive(Clone)]
+pub(crate) enum Credentials {
+    Password { name: String, password: String },
+    Token(String),
+}
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Password { name, .. } => write!(f, "Password({name:?}, ..)"),
+            Self::Token(_) => f.write_str("Token(..)"),
+        }
+    }
+}
+
+/// The result of one login. Two logins can yield equal text, so tokens are compared by address.
+type Token = Arc<Option<HeaderValue>>;
+
+/// The lock for logins at one member, with the time and cause of the last failure.
+pub(crate) type LoginLock = tokio::sync::Mutex<Option<(Instant, Status)>>;
+
+/// The credentials of a client, and its current token.
+#[derive(Debug)]
+pub(crate) struct Login {
+    credentials: Credentials,
+    token: Mutex<Option<Token>>,
+}
+
+impl Login {
+    pub(crate) fn new(credentials: Credentials) -> Self {
+        Self { credentials, token: Mutex::new(None) }
+    }
+
+    /// Attaches the token to a channel. If there is no token, it first logs in on that channel.
+    pub(crate) async fn attach(
+        &self,
+        channel: &mut Channel,
+        lock: &LoginLock,
+    ) -> Result<(), Status> {
+        channel.token = self.token().clone();
+        if channel.token.is_some() {
+            return Ok(());
+        }
+        let started_at = Instant::now();
+        let mut failed = lock.lock().await;
+        channel.token = self.token().clone();
+        if channel.token.is_some() {
+            return Ok(());
+        }
+        if let Some((_, status)) = failed.as_ref().filter(|(when, _)| *when > started_at) {
+            return Err(status.clone());
+        }
+        // The box keeps the futures of all requests small.
+        let token = Box::pin(self.request_token(channel.clone())).await;
+        let token = token.inspect_err(|status| *failed = Some((Instant::now(), status.clone())))?;
+        channel.token = Some(token);
+        self.token().clone_from(&channel.token);
+        Ok(())
+    }
+
+    /// Discards the token of a channel. Returns false if no login can replace it.
+    pub(crate) fn discard(&self, channel: &Channel) -> bool {
+        self.token().take_if(|now| channel.token.as_ref().is_some_and(|it| Arc::ptr_eq(it, now)));
+        matches!(self.credentials, Credentials::Password { .. })
+    }
+
+    async fn request_token(&self, channel: Channel) -> Result<Token, Status> {
+        let text = match self.credentials.clone() {
+            Credentials::Token(token) => token,
+            Credentials::Password { name, password } => {
+                let request = AuthenticateRequest { name, password };
+                match AuthClient::new(channel.clone()).authenticate(request).await {
+                    Ok(response) => response.into_inner().token,
+                    Err(status) if status.message() == NOT_ENABLED => {
+                        if is_old_etcd(channel).await {
+                            return Ok(Arc::new(None));
+                        }
+                        PLACEHOLDER.to_owned()
+                    }
+                    // The member has too many pending logins, so a later attempt may succeed.
+                    Err(status) if status.code() == Code::ResourceExhausted => {
+                        return Err(Status::unavailable(status.message()));
+                    }
+                    Err(status) => return Err(status),
+                }
+            }
+        };
+        let mut token = HeaderValue::try_from(text.trim()).map_err(|_| {
+            Status::unauthenticated("the token contains a control character; copy it again")
+        })?;
+        // This also hides the token from `Debug`.
+        token.set_sensitive(true);
+        Ok(Arc::new(Some(token)))
+    }
+
+    fn token(&self) -> MutexGuard<'_, Option<Token>> {
+        self.token.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns whether the server's version may reject [`PLACEHOLDER`] even while users are disabled.
+async fn is_old_etcd(channel: Channel) -> bool {
+    let status = MaintenanceClient::new(channel).status(StatusRequest {}).await;
+    status.is_ok_and(|status| matches!(status.get_ref().version.get(..4), Some("3.4." | "3.5.")))
+}
+
+/// A connection that adds a token to each request.
+#[derive(Clone, Debug)]
+pub(crate) struct Channel {
+    transport: transport::Channel,
+    token: Option<Token>,
+}
+
+impl From<transport::Channel> for Channel {
+    fn from(transport: transport::Channel) -> Self {
+        Self { transport, token: None }
+    }
+}
+
+impl Service<Request<Body>> for Channel {
+    type Response = Response<Body>;
+    type Error = transport::Error;
+    type Future = transport::channel::ResponseFuture;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        self.transport.poll_ready(context)
+    }
+
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        if let Some(Some(token)) = self.token.as_deref() {
+            request.headers_mut().insert("token", token.clone());
+        }
+        self.transport.call(request)
+    }
+}
+
+/// Returns whether an error reports a missing, invalid or outdated token.
+pub(crate) fn is_token_error(message: &str) -> bool {
+    [INVALID_TOKEN, NO_USER, OLD_REVISION].contains(&message)
+}
+
+/// Returns whether an error rejects the credentials or reports a missing permission.
+pub(crate) fn is_denial(code: Code, message: &str) -> bool {
+    matches!(code, Code::PermissionDenied | Code::Unauthenticated)
+        || is_token_error(message)
+        || message.contains(": authentication failed")
+}
+
+/// Converts the reason for a rejected watch into the status that a unary call would return.
+pub(crate) fn cancel_status(reason: &str) -> Status {
+    match reason.split_once(" desc = ").map_or(reason, |(_, message)| message) {
+        DENIED => Status::permission_denied(DENIED),
+        INVALID_TOKEN => Status::unauthenticated(INVALID_TOKEN),
+        message => Status::invalid_argument(message),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reason_for_a_rejected_watch_is_recognised() {
+        let status = |text| cancel_status(&format!("rpc error: code = Any desc = {text}"));
+        assert_eq!(status(DENIED).code(), Code::PermissionDenied);
+        assert!(is_token_error(status(OLD_REVISION).message()));
+        let other = cancel_status("mvcc: watcher range is empty");
+        assert!(!is_denial(other.code(), other.message()));
+    }
+}

@@ -1,0 +1,76 @@
+//! The repair of checksums, so that a changed input reaches the code behind them.
+//!
+//! A checksum of zero is left unchanged, so that inputs also reach the handling of damage. The
+//! offsets are those of `docs/log-format.md` and `docs/snapshot-file.md`. Each function returns
+//! `None` if the file ends early.
+
+use crc32c::{crc32c, crc32c_append};
+
+/// Repairs the identity file, a segment of the log or a snapshot file.
+pub(crate) fn file(bytes: &mut [u8]) -> Option<()> {
+    match bytes.first_chunk()? {
+        b"quorid\r\n" => header(bytes.get_mut(..64)?).map(drop),
+        b"quorlg\r\n" => log_segment(bytes),
+        b"quorsn\r\n" => snapshot(bytes),
+        _ => None,
+    }
+}
+
+/// Repairs a meta page of etcd's database, whose checksum is FNV-1a.
+pub(crate) fn meta_page(page: &mut [u8]) -> Option<()> {
+    let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
+    let sum = page.get(16..72)?.iter().fold(0xcbf2_9ce4_8422_2325, step);
+    replace(page, 72, sum.to_le_bytes())
+}
+
+fn header(bytes: &mut [u8]) -> Option<u32> {
+    let sum = crc32c(bytes.get(12..)?);
+    replace(bytes, 8, sum.to_le_bytes()).map(|()| sum)
+}
+
+fn log_segment(bytes: &mut [u8]) -> Option<()> {
+    header(bytes.get_mut(..128)?)?;
+    for offset in (128..bytes.len()).step_by(8) {
+        let (record, rest) = bytes[offset..].split_at_mut_checked(64)?;
+        if record.starts_with(b"qRe\xc1") {
+            // A record names its own position, which changes if an earlier record is removed.
+            replace(record, 16, u32::try_from(offset).ok()?.to_le_bytes())?;
+            if let Some(body) = rest.get(..length_at(record, 36)?) {
+                replace(record, 40, crc32c(body).to_le_bytes())?;
+            }
+            replace(record, 4, crc32c(&record[8..]).to_le_bytes())?;
+        }
+    }
+    Some(())
+}
+
+/// Repairs a snapshot file with one chunk, including the lengths that follow from the file's size.
+fn snapshot(bytes: &mut [u8]) -> Option<()> {
+    let file_bytes = bytes.len() as u64;
+    let (head, rest) = bytes.split_at_mut_checked(128)?;
+    let (meta, rest) = rest.split_at_mut(length_at(head, 40)?.min(rest.len()));
+    replace(head, 44, crc32c(meta).to_le_bytes())?;
+    let head_sum = header(head)?;
+    let (chunk, footer) = rest.split_last_chunk_mut::<64>()?;
+    let (chunk, body) = chunk.split_at_mut_checked(16)?;
+    replace(chunk, 8, u32::try_from(body.len()).ok()?.to_le_bytes())?;
+    let sum = crc32c_append(crc32c_append(head_sum, &chunk[..12]), body).to_le_bytes();
+    replace(chunk, 12, sum)?;
+    replace(footer, 12, sum)?;
+    replace(footer, 24, (body.len() as u64).to_le_bytes())?;
+    replace(footer, 32, file_bytes.to_le_bytes())?;
+    let sum = crc32c_append(head_sum, &footer[12..]);
+    replace(footer, 8, sum.to_le_bytes())
+}
+
+fn length_at(bytes: &[u8], offset: usize) -> Option<usize> {
+    u32::from_le_bytes(*bytes.get(offset..)?.first_chunk()?).try_into().ok()
+}
+
+fn replace<const N: usize>(bytes: &mut [u8], offset: usize, value: [u8; N]) -> Option<()> {
+    let field = bytes.get_mut(offset..)?.first_chunk_mut()?;
+    if *field != [0; N] {
+        *field = value;
+    }
+    Some(())
+}

@@ -1,0 +1,81 @@
+//! Transactions, counted, validated and applied to a store. Each part is a `TxnRequest`.
+
+use prost::Message;
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
+use quorate_server::fuzzing;
+use quorate_store::check::{self, Limits};
+use quorate_store::{Command, Reply, ReplyMode, Store, is_read_only};
+
+use super::{join, split};
+use crate::state;
+
+const TXNS_MAX: usize = 8;
+
+pub(super) fn run(input: &[u8]) -> bool {
+    let txns = Vec::from_iter(split(input).into_iter().take(TXNS_MAX).filter_map(decode));
+    if txns.is_empty() {
+        return false;
+    }
+    // Only the member that proposed a command builds the reply.
+    let (mut proposer, mut other) = (Store::new(), Store::new());
+    for command in state::key_commands() {
+        proposer.apply(&command, ReplyMode::NoReply);
+        other.apply(&command, ReplyMode::NoReply);
+    }
+    for txn in txns {
+        apply(&mut proposer, &txn);
+        other.apply(&Command::Txn(txn).encode(), ReplyMode::NoReply);
+        assert_eq!(proposer.state_hash(), other.state_hash(), "all members have the same state");
+    }
+    let mut snapshot = Vec::new();
+    proposer.snapshot().write_to(&mut snapshot).expect("a state can be written");
+    other.restore(&mut &snapshot[..]).expect("a member can restore its own snapshot");
+    let [first, second] = [&proposer, &other].map(|store| store.reader().range(&state::all_keys()));
+    assert_eq!(first, second, "a snapshot preserves the keys");
+    state::check_keys(&proposer.reader());
+    true
+}
+
+fn decode(message: &[u8]) -> Option<TxnRequest> {
+    let [charged, ..] = fuzzing::charged_bytes(message);
+    let txn = TxnRequest::decode(message).ok()?;
+    let needed = elements(&txn) * size_of::<RequestOp>();
+    assert!(charged.is_none_or(|charged| needed <= charged), "all elements are charged");
+    check::txn(&txn, Limits::default()).ok()?;
+    let [charged, ..] = fuzzing::charged_bytes(&txn.encode_to_vec());
+    assert_eq!(charged, Some(needed), "counting accepts every valid transaction");
+    Some(txn)
+}
+
+fn elements(txn: &TxnRequest) -> usize {
+    let operations = txn.success.iter().chain(&txn.failure).map(|operation| {
+        if let Some(Request::RequestTxn(txn)) = &operation.request { 1 + elements(txn) } else { 1 }
+    });
+    txn.compare.len() + operations.sum::<usize>()
+}
+
+fn apply(store: &mut Store, txn: &TxnRequest) {
+    let (reader, revision) = (store.reader(), store.status().revision);
+    let keys = |revision| {
+        reader.range(&RangeRequest { revision, ..state::all_keys() }).expect("it is retained").kvs
+    };
+    let (before, read) = (keys(0), is_read_only(txn).then(|| reader.txn(txn)));
+    let reply = store.apply(&Command::Txn(txn.clone()).encode(), ReplyMode::Reply);
+    let Some(Reply::Txn(result)) = reply else { panic!("the reply is {reply:?}") };
+    assert_eq!(keys(revision), before, "the history is immutable");
+    if result.is_err() || read.is_some() {
+        assert_eq!(reader.revision(), revision, "a failure or a read uses no revision");
+    }
+    match reader.revision() - revision {
+        0 => assert_eq!(keys(0), before, "every change uses a revision"),
+        used => assert_eq!(used, 1, "a transaction is atomic"),
+    }
+    assert!(read.is_none_or(|read| read == result), "a read has the same result outside the log");
+}
+
+pub(super) fn seeds() -> Vec<Vec<u8>> {
+    let write = state::txn();
+    let read = TxnRequest { success: write.failure.clone(), ..write.clone() }.encode_to_vec();
+    vec![join([&write.encode_to_vec(), &read]), write.encode_to_vec(), read]
+}

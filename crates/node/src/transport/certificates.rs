@@ -1,0 +1,111 @@
+//! The rules that bind a verified certificate to a member and to an address.
+
+use std::net::IpAddr;
+
+use quorate_raft::NodeId;
+use quorate_tls::{Certificate, TlsConfig};
+use tokio::net::lookup_host;
+use tokio::task::JoinSet;
+
+use crate::config::Names;
+use crate::membership::PeerUrls;
+
+/// The maximum number of names that one address check resolves.
+const LOOKUPS_MAX: usize = 32;
+
+/// Returns whether the certificate names `member`. Fails if it names another member.
+pub(super) fn check_name(
+    certificate: &Certificate,
+    member: NodeId,
+    names: &Names,
+) -> Result<bool, String> {
+    match (certificate.member_name(), names.find(member)) {
+        (Some(owner), Some(name)) if owner != name => Err(belongs_to(owner, &name)),
+        (Some(_), Some(_)) => Ok(true),
+        (None, _) | (_, None) => Ok(false),
+    }
+}
+
+/// Fails if the certificate's name or hosts belong to one of `members`, but not to `member`.
+pub(super) fn check_owner(
+    certificate: &Certificate,
+    member: NodeId,
+    members: &PeerUrls,
+    names: &Names,
+) -> Result<(), String> {
+    let name = certificate.member_name();
+    let by_name = members.keys().find(|id| name.is_some() && names.find(**id).as_deref() == name);
+    let is_covered = |id: &&NodeId| members.get(id).is_some_and(|urls| covers(certificate, urls));
+    let by_host = || [&member].into_iter().chain(members.keys()).find(is_covered);
+    match by_name.or_else(by_host).filter(|owner| **owner != member) {
+        Some(owner) => Err(belongs_to(&names.of(*owner), &names.of(member))),
+        None => Ok(()),
+    }
+}
+
+/// Checks that a peer with these URLs may use the certificate.
+///
+/// A member's certificate is valid for its peer host, unlike that of a client of the same CA. The
+/// rule does not apply if the settings list the allowed names, or have a separate certificate for
+/// outbound connections.
+pub(super) fn check_hosts(
+    certificate: &Certificate,
+    urls: &[String],
+    config: &TlsConfig,
+) -> Result<(), String> {
+    let has_list = !config.allowed_cns.is_empty() || !config.allowed_hostnames.is_empty();
+    if has_list || config.client_cert_file.is_some() || covers(certificate, urls) {
+        return Ok(());
+    }
+    Err(format!(
+        "the certificate is not valid for the caller's peer URL ({}); use a peer certificate \
+         with that host, or allow its name with --peer-cert-allowed-cn",
+        urls.join(",")
+    ))
+}
+
+/// Checks that one of the certificate's hosts has the caller's address. A wildcard stands for the
+/// hosts in `urls` that it matches. Certificates without hosts or with a member name are exempt.
+pub(super) async fn check_address(
+    certificate: &Certificate,
+    address: IpAddr,
+    urls: &[String],
+) -> Result<(), String> {
+    let (address, hosts) = (address.to_canonical(), certificate.hosts());
+    let is_exempt = hosts.is_empty() || certificate.member_name().is_some();
+    if is_exempt || certificate.is_valid_for(&address.to_string()) {
+        return Ok(());
+    }
+    let covered = urls.iter().map(|url| host(url)).filter(|host| certificate.is_valid_for(host));
+    let listed = hosts.iter().map(String::as_str).filter(|host| !host.starts_with('*'));
+    let names = covered.chain(listed).take(LOOKUPS_MAX);
+    let mut lookups: JoinSet<_> = names.map(|name| lookup_host((name.to_owned(), 0))).collect();
+    while let Some(found) = lookups.join_next().await {
+        if let Ok(Ok(mut found)) = found
+            && found.any(|found| found.ip().to_canonical() == address)
+        {
+            return Ok(());
+        }
+    }
+    Err(format!(
+        "the caller's address {address} matches no host of its certificate ({}); add the address \
+         to the certificate, or set --peer-skip-client-san-verification",
+        hosts.join(", ")
+    ))
+}
+
+fn covers(certificate: &Certificate, urls: &[String]) -> bool {
+    urls.iter().any(|url| certificate.is_valid_for(host(url)))
+}
+
+fn host(url: &str) -> &str {
+    let address = url.split_once("://").map_or(url, |(_, address)| address);
+    address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
+}
+
+fn belongs_to(owner: &str, user: &str) -> String {
+    format!(
+        "the certificate belongs to member {owner}, not to member {user}; start each member with \
+         its own peer certificate"
+    )
+}

@@ -1,0 +1,246 @@
+//! The check that every call at the peer URL passes, before its body is read.
+//!
+//! A caller must be a member of this cluster, and its certificate must fit that member. Only the
+//! member list is open to other peers, because joining and removed members need it.
+//!
+//! The local log may lack the entry that added the caller. Before the gate rejects a caller, it
+//! therefore requests the current member list from all members that it knows. If none has a leader,
+//! the caller may be the leader that this member needs, or may need its vote (thesis §4.1). The
+//! caller is then *unconfirmed*: it may only lead and campaign, until a list becomes available.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use quorate_raft::NodeId;
+use quorate_replica::StateMachine;
+use quorate_wire::Route;
+use tokio::sync::Mutex;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http::{Request, Response};
+use tonic::codegen::{BoxFuture, Service};
+use tonic::metadata::MetadataMap;
+use tonic::service::Routes;
+
+use super::accept::{Caller, Rejections};
+use super::certificates::{check_address, check_hosts, check_name, check_owner};
+use super::{LocalIdentity, SharedPeers, Timeouts, identity, lock, member_number, members};
+use crate::driver::Machine;
+use crate::driver::inbox::Inbox;
+use crate::membership::{PeerUrls, peer_urls};
+
+const PACKAGE: &str = "/quorate.peer.v1.";
+
+/// The lifetime of a fetched member list. It bounds the load that unknown callers cause.
+const LIST_AGE_MAX: Duration = Duration::from_millis(250);
+
+/// The pause before a rejected read of the member list is repeated.
+const READ_PAUSE: Duration = Duration::from_millis(50);
+
+/// The result of a successful check, which the gate attaches to the request.
+#[derive(Clone)]
+pub(super) struct Admitted {
+    pub(super) route: Route,
+    /// The peer URLs that the caller advertised.
+    pub(super) urls: Vec<String>,
+    /// True once the caller is known to be a member.
+    pub(super) is_confirmed: Arc<AtomicBool>,
+    caller: Arc<Caller>,
+}
+
+pub(super) struct Gate<M: StateMachine> {
+    pub(super) local: LocalIdentity,
+    pub(super) states: SharedPeers,
+    pub(super) inbox: Arc<Inbox<M>>,
+    pub(super) timeouts: Timeouts,
+    pub(super) checks_address: bool,
+    /// The last attempt to fetch the member list. The lock is held during an attempt.
+    pub(super) fetched: Mutex<Option<(Instant, Option<PeerUrls>)>>,
+    pub(super) rejections: Rejections,
+}
+
+impl<M: Machine> Gate<M> {
+    /// Returns when an admitted stream must end, because its caller is not a member.
+    pub(super) async fn expelled(&self, admitted: &Admitted) {
+        let Admitted { route, urls, is_confirmed, caller } = admitted;
+        while !is_confirmed.load(Ordering::Relaxed) {
+            sleep(LIST_AGE_MAX).await;
+            match self.confirm(caller, route.from, urls).await {
+                Ok(is_member) => is_confirmed.store(is_member, Ordering::Relaxed),
+                Err(reason) => return self.rejections.log(Some(caller.address), &reason),
+            }
+        }
+        while !self.states.is_removed(route.from) {
+            sleep(self.timeouts.list()).await;
+        }
+        // A removed leader needs time to transfer its leadership.
+        sleep(self.timeouts.list()).await;
+    }
+
+    async fn admit(
+        &self,
+        method: &str,
+        metadata: &MetadataMap,
+        caller: &Arc<Caller>,
+    ) -> Result<Option<Admitted>, Status> {
+        if method == "Members/List" {
+            let urls = identity::advertised_urls(metadata, NodeId::ZERO);
+            self.check_peer(caller, &urls).await.map_err(Status::permission_denied)?;
+            return Ok(None);
+        }
+        let route = identity::admit(metadata, &self.local, |id| self.states.is_removed(id))?;
+        let urls = identity::advertised_urls(metadata, route.from);
+        let confirmed = self.confirm(caller, route.from, &urls).await;
+        let is_confirmed = confirmed.map_err(Status::permission_denied)?;
+        if !is_confirmed && !method.starts_with("Raft/") {
+            return Err(Status::permission_denied(not_a_member(route.from)));
+        }
+        caller.lift_limits();
+        let is_confirmed = Arc::new(is_confirmed.into());
+        Ok(Some(Admitted { route, urls, is_confirmed, caller: caller.clone() }))
+    }
+
+    /// Returns true if the caller is the member `from`, and false if it is unconfirmed.
+    async fn confirm(
+        &self,
+        caller: &Caller,
+        from: NodeId,
+        urls: &[String],
+    ) -> Result<bool, String> {
+        let from = member_number(from);
+        if caller.member.get() == Some(&from) {
+            return Ok(true);
+        }
+        let known = lock(&self.states.members).clone();
+        if self.check_member(caller, from, &known).await.is_err() {
+            let Some(current) = self.current_members(&known).await else {
+                // The caller may have inherited the name or host of a member whose removal is not
+                // applied here yet, so `check_owner` could prevent every election.
+                if let Some(certificate) = &caller.certificate {
+                    check_name(certificate, from, &self.states.names)?;
+                }
+                return self.check_peer(caller, urls).await.map(|()| false);
+            };
+            self.check_member(caller, from, &current).await?;
+        }
+        caller.member.set(from).ok();
+        Ok(true)
+    }
+
+    async fn check_member(
+        &self,
+        caller: &Caller,
+        from: NodeId,
+        members: &PeerUrls,
+    ) -> Result<(), String> {
+        let urls = members.get(&from).ok_or_else(|| not_a_member(from))?;
+        let Some(certificate) = &caller.certificate else { return Ok(()) };
+        if check_name(certificate, from, &self.states.names)? {
+            return Ok(());
+        }
+        check_owner(certificate, from, members, &self.states.names)?;
+        self.check_peer(caller, urls).await
+    }
+
+    /// Checks that the caller's certificate, if TLS requires one, suits a peer with these URLs.
+    async fn check_peer(&self, caller: &Caller, urls: &[String]) -> Result<(), String> {
+        if let (Some(certificate), Some(tls)) = (&caller.certificate, &self.local.dialer.tls) {
+            check_hosts(certificate, urls, tls.config())?;
+            if self.checks_address {
+                check_address(certificate, caller.address.ip(), urls).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the first member list that a quorum confirms, at this member or at a `known` one.
+    async fn current_members(&self, known: &PeerUrls) -> Option<PeerUrls> {
+        let mut fetched = self.fetched.lock().await;
+        if let Some((at, members)) = &*fetched
+            && at.elapsed() < LIST_AGE_MAX
+        {
+            return members.clone();
+        }
+        let mut requests = JoinSet::new();
+        let (inbox, timeouts) = (self.inbox.clone(), self.timeouts);
+        // An overloaded member rejects reads. That must not pass for the lack of a leader.
+        requests.spawn(async move {
+            loop {
+                if let Ok(members) = members::list_locally(&inbox).await {
+                    return Some(members);
+                }
+                sleep(READ_PAUSE).await;
+            }
+        });
+        for (&id, urls) in known.iter().filter(|(id, _)| **id != member_number(self.local.member)) {
+            let (local, urls) = (self.local.clone(), urls.clone());
+            requests.spawn(async move { members::list_at(&local, id, &urls, timeouts).await });
+        }
+        let first = async {
+            loop {
+                if let Ok(Some(members)) = requests.join_next().await? {
+                    return Some(peer_urls(&members));
+                }
+            }
+        };
+        // The wait outlasts an ordinary election.
+        let members = timeout(2 * timeouts.silence_max, first).await.ok().flatten();
+        fetched.insert((Instant::now(), members)).1.clone()
+    }
+}
+
+fn not_a_member(id: NodeId) -> String {
+    let id = id.value();
+    format!("{id:x} is not a member of the cluster; add it first ('quorate member add')")
+}
+
+/// The peer services behind the gate.
+pub(super) struct Gated<M: StateMachine>(pub(super) Arc<Gate<M>>, pub(super) Routes);
+
+impl<M: StateMachine> Clone for Gated<M> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone(), self.1.clone())
+    }
+}
+
+impl<M: Machine> Service<Request<Body>> for Gated<M> {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<Self::Response, Infallible>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let Self(gate, mut routes) = self.clone();
+        let (mut head, body) = request.into_parts();
+        let caller = head.extensions.remove::<Arc<Caller>>().filter(|caller| caller.on_call());
+        Box::pin(async move {
+            let Some(caller) = caller else {
+                let text = "too many calls from a caller that is not a member";
+                return Ok(Status::resource_exhausted(text).into_http());
+            };
+            let Some(method) = head.uri.path().strip_prefix(PACKAGE) else {
+                // Clients recognise an unknown service by the empty message.
+                return Ok(Status::unimplemented("").into_http());
+            };
+            let metadata = MetadataMap::from_headers(head.headers);
+            match gate.admit(method, &metadata, &caller).await {
+                Ok(Some(admitted)) => drop(head.extensions.insert(admitted)),
+                Ok(None) => {}
+                Err(status) => {
+                    gate.rejections.log(Some(caller.address), status.message());
+                    return Ok(status.into_http());
+                }
+            }
+            head.headers = metadata.into_headers();
+            routes.call(Request::from_parts(head, body)).await
+        })
+    }
+}

@@ -1,0 +1,73 @@
+//! `probe`: a health check for images that have no HTTP client.
+
+use std::time::Duration;
+
+use clap::Args;
+use quorate_client::{Client, Endpoint, Error, Options, Tls, TlsConfig};
+
+use crate::cli::failure::Failure;
+use crate::cli::options::variable;
+use crate::duration;
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate probe
+  quorate probe http://127.0.0.1:2381 --live
+
+The default URL comes from the member's own variables: QUORATE_LISTEN_METRICS_URLS, then \
+QUORATE_LISTEN_CLIENT_HTTP_URLS, then QUORATE_LISTEN_CLIENT_URLS, or their ETCD_… forms. The probe \
+sends no credentials and verifies no certificate. Under mutual TLS, it needs an http:// metrics URL.
+
+The exit code is 0 if the member passes the check, and 1 otherwise.";
+
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Probe {
+    /// The member's metrics URL or client URL [default: see below, or http://127.0.0.1:2379]
+    url: Option<String>,
+
+    /// Check /livez, which needs no quorum, instead of /readyz
+    #[arg(long)]
+    live: bool,
+
+    /// Time after which the check fails
+    #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = duration::parse)]
+    timeout: Duration,
+}
+
+impl Probe {
+    pub(in crate::cli) async fn run(self) -> Result<(), Failure> {
+        let url = self.url.map_or_else(listen_url, Ok)?;
+        let endpoint: Endpoint = url.parse().map_err(Error::from)?;
+        let mut options =
+            Options::new().connect_timeout(self.timeout).request_timeout(self.timeout);
+        if endpoint.is_tls() {
+            let tls = Tls::load(TlsConfig { insecure_skip_verify: true, ..TlsConfig::default() });
+            options = options.tls(tls.map_err(|error| Failure::new(error.to_string()))?);
+        }
+        let path = if self.live { "/livez" } else { "/readyz" };
+        match Client::connect([url], options)?.fetch(&endpoint, path).await {
+            Ok(_) => Ok(()),
+            Err(error) if error.is_access_denied() => Err(Failure::new(format!(
+                "{error}; set QUORATE_LISTEN_METRICS_URLS to an http:// URL, also for the member"
+            ))),
+            Err(error) => Err(Failure::new(error.to_string())),
+        }
+    }
+}
+
+/// Returns a URL at which a member with the same variables serves its health checks.
+fn listen_url() -> Result<String, Failure> {
+    for listener in ["METRICS", "CLIENT_HTTP", "CLIENT"] {
+        for prefix in ["QUORATE", "ETCD"] {
+            let list = variable(&format!("{prefix}_LISTEN_{listener}_URLS"))?.unwrap_or_default();
+            let urls = list.split(',').map(str::trim).filter(|url| !url.is_empty());
+            if let Some(url) = urls.min_by_key(|url| url.starts_with("https")) {
+                // A listener on the unspecified IPv6 address also accepts IPv4.
+                let loopback = "//127.0.0.1:";
+                return Ok(url.replace("//0.0.0.0:", loopback).replace("//[::]:", loopback));
+            }
+        }
+    }
+    Ok("http://127.0.0.1:2379".to_owned())
+}

@@ -1,0 +1,81 @@
+//! `auth`: enables and disables access control.
+
+use clap::{Args, Subcommand};
+use quorate_client::message::AuthEnableResponse;
+use quorate_client::{Client, Error};
+use serde_json::json;
+
+use super::report::{EXIT_CODES, GroupOptions, Outcome};
+use crate::cli::Session;
+use crate::cli::failure::Failure;
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate user add root && quorate auth enable
+  quorate auth status --json
+  quorate auth disable --user root
+  quorate auth reset-root --data-dir /var/lib/quorate";
+
+#[derive(Args, Debug)]
+#[command(after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
+pub(crate) struct Auth {
+    #[command(subcommand)]
+    command: Command,
+
+    #[command(flatten)]
+    pub(in crate::cli) options: GroupOptions,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Require a user for all requests; the user root must exist, and receives the role root
+    Enable,
+    /// Allow all requests without a user; users and roles are kept
+    Disable,
+    /// Show whether access control is enabled
+    Status,
+    /// Set a lost root password through the data directory of a stopped member
+    ResetRoot(super::reset::ResetRoot),
+}
+
+impl Auth {
+    pub(in crate::cli) fn needs_client(&self) -> bool {
+        !matches!(self.command, Command::ResetRoot(_))
+    }
+
+    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let client = &session.client;
+        session.print(&match self.command {
+            Command::Enable => {
+                Outcome::new(enable(client).await?.header, ["Authentication Enabled".into()])
+            }
+            Command::Disable => Outcome::new(
+                client.auth_disable().await?.header,
+                ["Authentication Disabled".into()],
+            ),
+            Command::ResetRoot(reset) => reset.run()?,
+            Command::Status => {
+                let status = client.auth_status().await?;
+                let lines = [
+                    format!("Authentication Status: {}", status.enabled),
+                    format!("AuthRevision: {}", status.auth_revision),
+                ];
+                Outcome::new(status.header, lines)
+                    .with(json!({"enabled": status.enabled, "authRevision": status.auth_revision}))
+            }
+        })
+    }
+}
+
+/// Enables access control. If the user root lacks the role root, it grants that role first.
+async fn enable(client: &Client) -> Result<AuthEnableResponse, Error> {
+    match client.auth_enable().await {
+        Err(error) if error.message() == Some("etcdserver: root user does not have root role") => {}
+        result => return result,
+    }
+    if !client.role_list().await?.roles.iter().any(|role| role == "root") {
+        client.role_add("root").await?;
+    }
+    client.user_grant_role("root", "root").await?;
+    client.auth_enable().await
+}

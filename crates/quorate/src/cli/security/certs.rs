@@ -1,0 +1,271 @@
+//! `quorate certs`, which manages a directory of certificates without contacting a member.
+
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
+
+use clap::{Args, Subcommand, ValueEnum, value_parser};
+use quorate_tls::pki::{Directory, Listing, ROOT, Step};
+use quorate_tls::{EXPIRY_WARNING, Error, format_time};
+use serde::Serialize;
+
+use crate::cli::failure::Failure;
+use crate::cli::output::{Report, Style, Table};
+use crate::cli::{ClientOptions, Session};
+
+/// The arguments of `quorate certs`.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Examples:
+  quorate certs create n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3
+  quorate serve --name n1 --certs certs/n1 …      run a member with mutual TLS
+  quorate --certs certs/root put greeting hello   connect as the first client
+  quorate certs add-client alice                  create certs/alice for the user alice
+  quorate certs renew                             renew all certificates")]
+pub(crate) struct Certs {
+    /// Directory with the CAs, and a folder for each member and client
+    #[arg(long, default_value = "certs", global = true)]
+    dir: PathBuf,
+
+    /// Print JSON
+    #[arg(long, global = true)]
+    json: bool,
+
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Create the CAs, a folder for each member, and the client root
+    #[command(after_help = "\
+Examples:
+  quorate certs create n1=10.0.0.1,n1.example.com n2=10.0.0.2 n3=10.0.0.3
+  quorate certs create n1 n2 n3                   for a cluster on this machine")]
+    Create {
+        /// Members, each with the DNS names and IP addresses in its URLs
+        #[arg(value_name = "NAME[=HOST,…]", required = true)]
+        members: Vec<String>,
+        #[command(flatten)]
+        lifetime: Lifetime,
+    },
+    /// Create the folder of another member
+    #[command(after_help = "Examples:\n  quorate certs add-member n4=10.0.0.4,n4.example.com")]
+    AddMember {
+        /// The member, with the DNS names and IP addresses in its URLs
+        #[arg(value_name = "NAME[=HOST,…]")]
+        member: String,
+        #[command(flatten)]
+        lifetime: Lifetime,
+    },
+    /// Create the folder of another client
+    #[command(after_help = "Examples:\n  quorate certs add-client alice --days 90")]
+    AddClient {
+        /// The user as which the client acts
+        name: String,
+        #[command(flatten)]
+        lifetime: Lifetime,
+    },
+    /// Replace certificates with ones that expire later
+    #[command(after_help = "Examples:\n  quorate certs renew\n  quorate certs renew n1 --new-keys")]
+    Renew {
+        /// Members and clients [default: all that are not revoked]
+        names: Vec<String>,
+        /// Replace the keys too
+        #[arg(long)]
+        new_keys: bool,
+        #[command(flatten)]
+        lifetime: Lifetime,
+    },
+    /// Revoke all certificates of a member or client, including earlier ones
+    #[command(after_help = "Examples:\n  quorate certs revoke alice")]
+    Revoke {
+        /// The member or client
+        name: String,
+    },
+    /// List the certificates with their hosts and expiry
+    #[command(after_help = "Examples:\n  quorate certs show --json")]
+    Show,
+    /// Replace the CAs in three steps, while the cluster runs
+    #[command(after_help = "\
+Examples (copy the folders to their hosts after each step):
+  quorate certs rotate-ca begin
+  quorate certs rotate-ca switch
+  quorate certs rotate-ca finish")]
+    RotateCa {
+        /// The next step
+        step: StepName,
+        #[command(flatten)]
+        lifetime: Lifetime,
+    },
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum StepName {
+    /// Create new CAs, and trust them beside the old ones
+    Begin,
+    /// Renew all certificates with the new CAs
+    Switch,
+    /// Stop trusting the old CAs, and delete their keys
+    Finish,
+}
+
+#[derive(Args, Debug)]
+struct Lifetime {
+    /// Days until the new certificates expire; they never outlast their CA
+    #[arg(long, default_value_t = 365, value_parser = value_parser!(u64).range(1..=3650))]
+    days: u64,
+}
+
+impl Lifetime {
+    fn duration(&self) -> Duration {
+        Duration::from_hours(self.days * 24)
+    }
+}
+
+impl Certs {
+    pub(in crate::cli) fn options(&self) -> ClientOptions {
+        let options = ClientOptions::default();
+        if self.json { options.with_json() } else { options }
+    }
+
+    pub(in crate::cli) fn run(&self, session: &Session) -> Result<(), Failure> {
+        let failure = |error: Error| Failure::new(error.to_string());
+        let message = self.change().map_err(failure)?;
+        let listings = Directory::open(&self.dir).and_then(|directory| directory.list());
+        let certificates = listings.map_err(failure)?.into_iter().map(Row::new).collect();
+        session.print(&Summary { message, certificates })
+    }
+
+    /// Makes the requested change, and returns its description with the next step.
+    fn change(&self) -> Result<Option<String>, Error> {
+        const COPY: &str =
+            "Copy the folders to their hosts; members reload them without a restart.";
+        let open = || Directory::open(&self.dir);
+        let folder = |name: &str| self.dir.join(name).display().to_string();
+        let serve =
+            |name: &str| format!("  quorate serve --name {name} --certs {} …", folder(name));
+        let connect = |name: &str| format!("  quorate --certs {} get KEY", folder(name));
+        Ok(Some(match &self.action {
+            Action::Show => return Ok(None),
+            Action::Create { members, lifetime } => {
+                let members: Vec<_> = members.iter().map(|member| parse_member(member)).collect();
+                Directory::create(&self.dir, &members, lifetime.duration())?;
+                let commands: String = members.iter().map(|(name, _)| serve(name) + "\n").collect();
+                format!(
+                    "Created the certificates. Keep {} secret, and back it up.\n\
+                     Copy each member's folder to its host, and use https:// in all URLs:\n\
+                     {commands}Then connect as {ROOT}:\n{}",
+                    folder("ca"),
+                    connect(ROOT)
+                )
+            }
+            Action::AddMember { member, lifetime } => {
+                let (name, hosts) = parse_member(member);
+                open()?.add_member(&name, &hosts, lifetime.duration())?;
+                let next = "Copy it to its host, run `quorate member add`, and start the member";
+                format!("Created {}. {next}:\n{}", folder(&name), serve(&name))
+            }
+            Action::AddClient { name, lifetime } => {
+                open()?.add_client(name, lifetime.duration())?;
+                format!(
+                    "Created {}, which acts as the user {name}:\n{}",
+                    folder(name),
+                    connect(name)
+                )
+            }
+            Action::Renew { names, new_keys, lifetime } => {
+                open()?.renew(names, lifetime.duration(), *new_keys)?;
+                format!("Renewed the certificates.\n{COPY}")
+            }
+            Action::Revoke { name } => {
+                open()?.revoke(name)?;
+                format!("Added {name} to the revocation lists in all folders.\n{COPY}")
+            }
+            Action::RotateCa { step, lifetime } => {
+                let (step, done, next) = match step {
+                    StepName::Begin => (Step::Begin, "Added the new CAs", Some("switch")),
+                    StepName::Switch => (Step::Switch, "Renewed all certificates", Some("finish")),
+                    StepName::Finish => (Step::Finish, "Removed the old CAs", None),
+                };
+                open()?.rotate(step, lifetime.duration())?;
+                let next = next.map(|next| {
+                    format!("\nOnce all members and clients use them, run the step '{next}'.")
+                });
+                format!("{done}.\n{COPY}{}", next.unwrap_or_default())
+            }
+        }))
+    }
+}
+
+fn parse_member(text: &str) -> (String, Vec<String>) {
+    match text.split_once('=') {
+        Some((name, hosts)) => (name.to_owned(), hosts.split(',').map(str::to_owned).collect()),
+        None => (text.to_owned(), Vec::new()),
+    }
+}
+
+/// The description of a change, and the certificates after it.
+#[derive(Clone, Serialize)]
+struct Summary {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    message: Option<String>,
+    certificates: Vec<Row>,
+}
+
+#[derive(Clone, Serialize)]
+struct Row {
+    name: String,
+    file: String,
+    serial: String,
+    hosts: Vec<String>,
+    expires: String,
+    state: &'static str,
+}
+
+impl Row {
+    fn new(Listing { name, file, certificate, is_revoked }: Listing) -> Self {
+        let state = match certificate.not_after().duration_since(SystemTime::now()) {
+            _ if is_revoked => "revoked",
+            Err(_) => "expired",
+            Ok(left) if left <= EXPIRY_WARNING => "expiring",
+            Ok(_) => "valid",
+        };
+        let (file, expires) = (file.display().to_string(), format_time(certificate.not_after()));
+        Self {
+            name,
+            file,
+            serial: certificate.serial(),
+            hosts: certificate.hosts(),
+            expires,
+            state,
+        }
+    }
+
+    fn cells(&self) -> [String; 4] {
+        [self.file.clone(), self.state.into(), self.expires.clone(), self.hosts.join(" ")]
+    }
+}
+
+impl Report for Summary {
+    type Json = Self;
+
+    const IS_TABLE_ON_TERMINAL: bool = true;
+
+    fn simple(&self, _: Style, out: &mut Vec<u8>) {
+        let rows: Vec<_> = self.certificates.iter().map(|row| row.cells().join(", ")).collect();
+        out.extend(self.message.clone().unwrap_or(rows.join("\n")).bytes());
+        out.push(b'\n');
+    }
+
+    fn json(&self, _: Style) -> Self {
+        self.clone()
+    }
+
+    fn table(&self, _: Style) -> Option<Table> {
+        let mut table = Table::new(["FILE", "STATE", "EXPIRES", "HOSTS"]);
+        for row in &self.certificates {
+            table.row(row.cells());
+        }
+        self.message.is_none().then_some(table)
+    }
+}

@@ -1,0 +1,192 @@
+//! `role`: manages roles and their permissions.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+
+use clap::{Args, Subcommand, ValueEnum};
+use quorate_client::message::Permission;
+use quorate_client::{Keys, PermissionType, prefix_end};
+use serde_json::{Value, json};
+
+use super::report::{EXIT_CODES, GroupOptions, Outcome, without_defaults};
+use crate::cli::Session;
+use crate::cli::failure::Failure;
+use crate::cli::output::json::base64;
+use crate::cli::output::{Style, cell};
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate role add app
+  quorate role grant-permission app readwrite app/ --prefix
+  quorate role grant-permission app read a m               the keys from a up to m, exclusive
+  quorate role grant-permission app write --topic jobs     create, delete and send
+  quorate role grant-permission app read --topic results   take, peek and ack
+  quorate role revoke-permission app app/ --prefix
+  quorate role get app
+
+A lock or an election needs readwrite on the prefix NAME/.";
+
+#[derive(Args, Debug)]
+#[command(after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
+pub(crate) struct Role {
+    #[command(subcommand)]
+    command: Command,
+
+    #[command(flatten)]
+    pub(in crate::cli) options: GroupOptions,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Add a role without permissions
+    Add { role: String },
+    /// Delete a role, and revoke it from all users
+    Delete { role: String },
+    /// Show the permissions of a role
+    Get { role: String },
+    /// List all roles
+    List,
+    /// Grant access to a key, a range of keys or a topic
+    #[command(after_help = EXAMPLES)]
+    GrantPermission {
+        role: String,
+
+        #[arg(value_enum, ignore_case = true)]
+        access: Access,
+
+        #[command(flatten)]
+        selection: Selection,
+    },
+    /// Revoke the permission that was granted for exactly these keys
+    RevokePermission {
+        role: String,
+
+        #[command(flatten)]
+        selection: Selection,
+    },
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Access {
+    Read,
+    Write,
+    Readwrite,
+}
+
+#[derive(Args, Debug)]
+struct Selection {
+    /// The key, or the start of the range
+    #[arg(required_unless_present = "topic")]
+    key: Option<OsString>,
+
+    /// The end of the range, exclusive
+    #[arg(conflicts_with_all = ["prefix", "from_key"])]
+    end: Option<OsString>,
+
+    /// Select all keys or topics that begin with the given one
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true")]
+    prefix: Option<bool>,
+
+    /// Select the key and all keys after it
+    #[arg(long, conflicts_with = "prefix")]
+    from_key: bool,
+
+    /// Select a topic instead of a key
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["key", "from_key"])]
+    topic: Option<String>,
+}
+
+impl Selection {
+    fn keys(self) -> Keys {
+        let (key, is_prefix) = (self.key.unwrap_or_default().into_vec(), self.prefix == Some(true));
+        match (self.topic, self.end) {
+            (Some(topic), _) if is_prefix => Keys::topic_prefix(&topic),
+            (Some(topic), _) => Keys::topic(&topic),
+            (None, Some(end)) => Keys::range(key, end.into_vec()),
+            (None, None) if is_prefix => Keys::prefix(key),
+            (None, None) if self.from_key => Keys::from_key(key),
+            (None, None) => Keys::key(key),
+        }
+    }
+}
+
+impl Role {
+    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let (client, style) = (&session.client, session.settings.style);
+        session.print(&match self.command {
+            Command::Add { role } => {
+                Outcome::new(client.role_add(&role).await?.header, [format!("Role {role} created")])
+            }
+            Command::Delete { role } => {
+                let header = client.role_delete(&role).await?.header;
+                Outcome::new(header, [format!("Role {role} deleted")])
+            }
+            Command::Get { role } => {
+                let found = client.role_get(&role).await?;
+                Outcome::new(found.header, lines(&role, &found.perm, style))
+                    .with(json!({"perm": json(&found.perm)}))
+            }
+            Command::List => {
+                let list = client.role_list().await?;
+                Outcome::new(list.header, list.roles.clone()).with(json!({"roles": list.roles}))
+            }
+            Command::GrantPermission { role, access, selection } => {
+                let kind = match access {
+                    Access::Read => PermissionType::Read,
+                    Access::Write => PermissionType::Write,
+                    Access::Readwrite => PermissionType::Readwrite,
+                };
+                let done = client.role_grant_permission(&role, kind, selection.keys()).await?;
+                Outcome::new(done.header, [format!("Role {role} updated")])
+            }
+            Command::RevokePermission { role, selection } => {
+                let keys = selection.keys();
+                let (key, end) = keys.bounds();
+                let noun = if end.is_empty() { "key" } else { "range" };
+                let range = range(key, end, style);
+                let text = format!("Permission of {noun} {range} is revoked from role {role}");
+                Outcome::new(client.role_revoke_permission(&role, keys).await?.header, [text])
+            }
+        })
+    }
+}
+
+pub(super) fn root_permission() -> Permission {
+    let perm_type = PermissionType::Readwrite.into();
+    Permission { perm_type, key: "".into(), range_end: "\0".into() }
+}
+
+/// Formats a role in etcdctl's layout.
+pub(super) fn lines(name: &str, permissions: &[Permission], style: Style) -> Vec<String> {
+    let mut lines = vec![format!("Role {name}")];
+    for (heading, other) in [("Read", PermissionType::Write), ("Write", PermissionType::Read)] {
+        lines.push(format!("KV {heading}:"));
+        for permission in permissions.iter().filter(|it| it.perm_type() != other) {
+            let Permission { key, range_end, .. } = permission;
+            let range = range(key, range_end, style);
+            lines.push(match !key.is_empty() && prefix_end(key) == range_end {
+                true => format!("\t{range} (prefix {})", cell(key, style)),
+                false => format!("\t{range}"),
+            });
+        }
+    }
+    lines
+}
+
+pub(super) fn json(permissions: &[Permission]) -> Value {
+    let object = |permission: &Permission| {
+        let (key, end) = (base64(&permission.key), base64(&permission.range_end));
+        without_defaults(json!({"permType": permission.perm_type, "key": key, "range_end": end}))
+    };
+    permissions.iter().map(object).collect()
+}
+
+fn range(key: &[u8], end: &[u8], style: Style) -> String {
+    let key = cell(key, style);
+    match end {
+        b"" => key,
+        b"\0" => format!("[{key}, <open ended>"),
+        end => format!("[{key}, {})", cell(end, style)),
+    }
+}

@@ -1,0 +1,305 @@
+//! The settings for TLS and users.
+//!
+//! **Invariant:** no setting is ignored silently. An access control that can protect no listener is
+//! an error. Any other setting without an effect causes a warning.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use quorate_node::is_vacant;
+use quorate_server::{AuthConfig, Password};
+use quorate_tls::{Tls, TlsConfig, Version};
+
+use super::listen::{address_of, is_https};
+use super::web_access::items;
+use super::{Plan, Settings};
+
+const YEAR: Duration = Duration::from_hours(365 * 24);
+const SELF_SIGNED_YEARS_MAX: u32 = 1000;
+
+/// The validated settings. No file has been read yet.
+#[derive(Debug, Default)]
+pub(crate) struct Security {
+    pub(super) client: Port,
+    pub(super) peer: Port,
+    /// The warnings about settings that have no effect on some listeners.
+    pub(crate) warnings: Vec<String>,
+    settings: Settings,
+}
+
+/// The TLS settings for clients or for peers.
+#[derive(Debug, Default)]
+pub(super) struct Port {
+    /// The word `client` or `peer`.
+    name: &'static str,
+    /// The start of the flags for this port.
+    prefix: &'static str,
+    config: TlsConfig,
+    /// The hosts and the lifetime of a self-signed certificate, if one is requested.
+    self_signed: Option<(Vec<String>, Duration)>,
+}
+
+impl Security {
+    /// Checks the settings against each other and against the URLs of `plan`.
+    pub(super) fn new(settings: Settings, plan: &Plan) -> Result<Self> {
+        ensure!(
+            settings.root_password.is_none() || settings.root_password_file.is_none(),
+            "root's password is set both as a variable and as a file; remove one of them"
+        );
+        let data_urls = [&plan.client_urls[..], &plan.http_urls].concat();
+        let client_urls = [&data_urls[..], &plan.metrics_urls].concat();
+        let mut client = Port::for_clients(&settings, [&client_urls, &plan.advertise_client_urls])?;
+        let mut peer = Port::for_peers(&settings, [&plan.peer_urls, &plan.advertise_peer_urls])?;
+        let mut warnings = Vec::new();
+        client.check(&client_urls, &data_urls, &mut warnings)?;
+        peer.check(&plan.peer_urls, &plan.peer_urls, &mut warnings)?;
+        check_schemes("--advertise-client-urls", &plan.advertise_client_urls, &data_urls)?;
+        ensure!(
+            peer.self_signed.is_none() || peer.config.trusted_ca_file.is_none(),
+            "no CA can verify the certificates of --peer-auto-tls; replace that flag with \
+             --peer-cert-file and --peer-key-file, or remove --peer-trusted-ca-file"
+        );
+        if is_vacant(&plan.data_dir) {
+            for member in &plan.cluster.members {
+                peer.check_certificate(&member.peer_urls)?;
+                check_schemes("--initial-cluster", &member.peer_urls, &plan.peer_urls)?;
+            }
+        }
+        if !client.has_certificate() && !peer.has_certificate() {
+            let flags = [
+                ("--cipher-suites", &settings.cipher_suites),
+                ("--tls-min-version", &settings.tls_min_version),
+                ("--tls-max-version", &settings.tls_max_version),
+            ];
+            let set = flags.into_iter().filter(|(_, value)| value.is_some());
+            warnings.extend(set.map(|(flag, _)| format!("{flag} is ignored: no URL uses https")));
+        }
+        Ok(Self { client, peer, warnings, settings })
+    }
+
+    /// Rejects a `--certs` that names the whole directory or the folder of a client.
+    pub(super) fn check_folder(&self, name: &str) -> Result<()> {
+        if let Some(folder) = &self.settings.certs {
+            let missing = [&self.client, &self.peer]
+                .into_iter()
+                .filter_map(|port| port.config.cert_file.as_ref())
+                .find(|file| file.starts_with(folder) && matches!(file.try_exists(), Ok(false)));
+            if let Some(file) = missing {
+                let file = file.display();
+                bail!("{file} is missing; set --certs to a member's folder, such as certs/{name}");
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn skips_peer_address_check(&self) -> bool {
+        self.settings.peer_skip_client_san_verification.unwrap_or(false)
+    }
+
+    pub(super) fn audit_log(&self) -> Option<PathBuf> {
+        self.settings.audit_log.clone()
+    }
+
+    /// Loads the peer port's files. With the certificate of another name, a member could join, but
+    /// could not reconnect after it has published its own name.
+    pub(super) fn load_peer(&self, name: &str, data_dir: &Path) -> Result<Option<Tls>> {
+        let tls = self.peer.load(data_dir)?;
+        if let Some(certificate) = tls.as_ref().and_then(Tls::certificate)
+            && let Some(owner) = certificate.member_name().filter(|owner| *owner != name)
+        {
+            bail!(
+                "the peer certificate belongs to member {owner}, but --name is {name}; use this \
+                 member's certificate, or set --name {owner}"
+            );
+        }
+        Ok(tls)
+    }
+
+    /// Reads the keys for tokens, and root's password.
+    pub(super) fn load_auth(&self) -> Result<AuthConfig> {
+        let Settings { auth_token, auth_token_ttl, bcrypt_cost, .. } = &self.settings;
+        let provider = auth_token.as_deref().unwrap_or("simple").parse();
+        let ttl = auth_token_ttl.map(|seconds| Duration::from_secs(seconds.into()));
+        let from_file =
+            self.settings.root_password_file.as_deref().map(read_password).transpose()?;
+        Ok(AuthConfig {
+            token_provider: provider.map_err(|error| anyhow!("--auth-token: {error}"))?,
+            token_ttl: ttl.unwrap_or(AuthConfig::TOKEN_TTL),
+            bcrypt_cost: bcrypt_cost.unwrap_or(AuthConfig::BCRYPT_COST),
+            root_password: from_file.or_else(|| self.settings.root_password.clone()),
+        })
+    }
+}
+
+fn read_password(path: &Path) -> Result<Password> {
+    let file = path.display();
+    let text = fs::read_to_string(path)
+        .with_context(|| format!("--root-password-file: {file} cannot be read"))?;
+    let password = text.trim_end_matches(['\r', '\n']);
+    ensure!(!password.is_empty(), "--root-password-file: {file} is empty; write a password to it");
+    Ok(password.to_owned().into())
+}
+
+/// Rejects an http URL if all listeners use TLS. The opposite is valid behind a proxy.
+fn check_schemes(flag: &str, urls: &[String], listeners: &[String]) -> Result<()> {
+    if let Some(url) = urls.iter().find(|url| !is_https(url))
+        && listeners.iter().all(|url| is_https(url))
+    {
+        let address = address_of(url);
+        bail!("{flag} has {url}, but this member listens only with TLS; use https://{address}");
+    }
+    Ok(())
+}
+
+impl Port {
+    fn for_clients(settings: &Settings, urls: [&[String]; 2]) -> Result<Self> {
+        let base = settings.base(|folder| TlsConfig::client_port_folder(folder))?;
+        let config = TlsConfig {
+            cert_file: settings.cert_file.clone().or(base.cert_file),
+            key_file: settings.key_file.clone().or(base.key_file),
+            trusted_ca_file: settings.trusted_ca_file.clone().or(base.trusted_ca_file),
+            crl_file: settings.client_crl_file.clone().or(base.crl_file),
+            client_cert_auth: settings.client_cert_auth.unwrap_or(base.client_cert_auth),
+            allowed_cns: items(settings.client_cert_allowed_cn.as_deref()),
+            allowed_hostnames: items(settings.client_cert_allowed_hostname.as_deref()),
+            ..base
+        };
+        let self_signed = settings.self_signed(settings.auto_tls, urls)?;
+        Ok(Self { name: "client", prefix: "--", config, self_signed })
+    }
+
+    fn for_peers(settings: &Settings, urls: [&[String]; 2]) -> Result<Self> {
+        let base = settings.base(|folder| TlsConfig::peer_port_folder(folder))?;
+        let config = TlsConfig {
+            cert_file: settings.peer_cert_file.clone().or(base.cert_file),
+            key_file: settings.peer_key_file.clone().or(base.key_file),
+            client_cert_file: settings.peer_client_cert_file.clone(),
+            client_key_file: settings.peer_client_key_file.clone(),
+            trusted_ca_file: settings.peer_trusted_ca_file.clone().or(base.trusted_ca_file),
+            crl_file: settings.peer_crl_file.clone().or(base.crl_file),
+            client_cert_auth: settings.peer_client_cert_auth.unwrap_or(base.client_cert_auth),
+            allowed_cns: items(settings.peer_cert_allowed_cn.as_deref()),
+            allowed_hostnames: items(settings.peer_cert_allowed_hostname.as_deref()),
+            ..base
+        };
+        let self_signed = settings.self_signed(settings.peer_auto_tls, urls)?;
+        Ok(Self { name: "peer", prefix: "--peer-", config, self_signed })
+    }
+
+    fn has_certificate(&self) -> bool {
+        self.config.cert_file.is_some() || self.self_signed.is_some()
+    }
+
+    /// Rejects an https URL if this port has no certificate.
+    fn check_certificate(&self, urls: &[String]) -> Result<()> {
+        if let Some(url) = urls.iter().find(|url| is_https(url) && !self.has_certificate()) {
+            let prefix = self.prefix;
+            bail!("{url} needs a certificate; set --certs, or {prefix}cert-file and its key");
+        }
+        Ok(())
+    }
+
+    /// Checks the settings against all listen `urls`, of which `data_urls` serve more than probes.
+    fn check(
+        &mut self,
+        urls: &[String],
+        data_urls: &[String],
+        warnings: &mut Vec<String>,
+    ) -> Result<()> {
+        let (name, prefix, config) = (self.name, self.prefix, &self.config);
+        for (kind, certificate, key) in [
+            ("", &config.cert_file, &config.key_file),
+            ("client-", &config.client_cert_file, &config.client_key_file),
+        ] {
+            ensure!(
+                certificate.is_some() == key.is_some(),
+                "only one of {prefix}{kind}cert-file and {prefix}{kind}key-file is set; set both"
+            );
+        }
+        if config.cert_file.is_some() && self.self_signed.take().is_some() {
+            warnings.push(format!("{prefix}auto-tls is ignored: a certificate file is set"));
+        }
+        self.check_certificate(urls)?;
+        let has_ca = config.trusted_ca_file.is_some();
+        let has_https = urls.iter().any(|url| is_https(url));
+        let controls = [
+            (format!("{prefix}client-cert-auth"), config.client_cert_auth),
+            (format!("--{name}-crl-file"), config.crl_file.is_some()),
+            (format!("--{name}-cert-allowed-cn"), !config.allowed_cns.is_empty()),
+            (format!("--{name}-cert-allowed-hostname"), !config.allowed_hostnames.is_empty()),
+            // During a migration to TLS, the peers' CA first verifies only outgoing connections.
+            (format!("{prefix}trusted-ca-file"), has_ca && name == "client"),
+        ];
+        if let Some((flag, _)) = controls.iter().find(|(_, is_set)| *is_set) {
+            ensure!(has_ca, "{flag} needs the CA of the {name}s; set {prefix}trusted-ca-file");
+            ensure!(
+                has_https,
+                "--certs or {flag} requires certificates, but no {name} URL uses TLS; use https \
+                 in --listen-{name}-urls"
+            );
+        }
+        ensure!(
+            self.has_certificate() || !has_ca && config.client_cert_file.is_none(),
+            "the TLS settings for {name}s lack a certificate; set {prefix}cert-file and its key"
+        );
+        let bypasses = data_urls.iter().filter(|url| self.has_certificate() && !is_https(url));
+        warnings.extend(bypasses.map(|url| {
+            format!("the TLS settings do not apply to {url}, which admits {name}s without TLS")
+        }));
+        config.check().with_context(|| format!("the TLS settings for {name}s cannot be used"))
+    }
+
+    /// Loads the files. A self-signed certificate is kept in the data directory, as in etcd.
+    pub(super) fn load(&self, data_dir: &Path) -> Result<Option<Tls>> {
+        let context = || format!("the TLS settings for {}s cannot be used", self.name);
+        let mut config = self.config.clone();
+        if let Some((hosts, lifetime)) = &self.self_signed {
+            let folder = data_dir.join("fixtures").join(self.name);
+            let files = TlsConfig::self_signed(&folder, hosts, *lifetime).with_context(context)?;
+            (config.cert_file, config.key_file) = (files.cert_file, files.key_file);
+            // The other members also have self-signed certificates.
+            config.insecure_skip_verify = self.name == "peer";
+        }
+        self.has_certificate().then(|| Tls::load(config)).transpose().with_context(context)
+    }
+}
+
+impl Settings {
+    /// Returns the files of `--certs`, with the versions and cipher suites that both ports share.
+    fn base(&self, of_folder: impl Fn(&Path) -> TlsConfig) -> Result<TlsConfig> {
+        let version = |flag: &str, text: &Option<String>| {
+            let version = text.as_deref().map(str::parse::<Version>).transpose();
+            version.map_err(|error| anyhow!("{flag}: {error}"))
+        };
+        Ok(TlsConfig {
+            min_version: version("--tls-min-version", &self.tls_min_version)?,
+            max_version: version("--tls-max-version", &self.tls_max_version)?,
+            cipher_suites: items(self.cipher_suites.as_deref()),
+            ..self.certs.as_deref().map(of_folder).unwrap_or_default()
+        })
+    }
+
+    /// Returns the hosts and the lifetime of a self-signed certificate for these URLs.
+    fn self_signed(
+        &self,
+        is_requested: Option<bool>,
+        urls: [&[String]; 2],
+    ) -> Result<Option<(Vec<String>, Duration)>> {
+        if is_requested != Some(true) {
+            return Ok(None);
+        }
+        let years = self.self_signed_cert_validity.unwrap_or(1);
+        ensure!(
+            (1..=SELF_SIGNED_YEARS_MAX).contains(&years),
+            "--self-signed-cert-validity is {years}; use 1 to {SELF_SIGNED_YEARS_MAX} years"
+        );
+        let addresses =
+            urls.into_iter().flatten().filter_map(|url| address_of(url).rsplit_once(':'));
+        let mut hosts: Vec<_> = addresses.map(|(host, _)| host.replace(['[', ']'], "")).collect();
+        hosts.sort();
+        hosts.dedup();
+        Ok(Some((hosts, YEAR * years)))
+    }
+}

@@ -1,0 +1,35 @@
+//! The common name of a client certificate as the user.
+
+use serde_json::json;
+
+use super::wire::Caller;
+use super::{ANONYMOUS, BAD_TOKEN, DENIED, World};
+use crate::support::cluster::Cluster;
+
+#[tokio::test]
+async fn a_certificate_names_the_user_except_in_the_gateway_and_for_other_sites() {
+    let world = World::start_with(Cluster::new_tls(1), &["--cors=*"]).await;
+    let holder =
+        |name| Caller::new(world.cluster.members[0].channel_with(world.cluster.pki().client(name)));
+    let (alice, own, other) = (holder("alice"), json!({"key": "shop/k"}), json!({"key": "bank/k"}));
+    alice.ok("Put", own.clone()).await;
+    alice.fails("Range", other.clone(), DENIED).await;
+    holder("mallory").fails("Range", own.clone(), DENIED).await;
+    // This caller has root's certificate and alice's token.
+    world.alice.fails("Range", other, DENIED).await;
+    alice.with("token", "forged.1").fails("Range", own.clone(), BAD_TOKEN).await;
+    assert!(alice.gateway("Range", "kv/range", own.clone()).await.text().await.contains(ANONYMOUS));
+    assert_eq!(alice.http("GET /kv/shop/k", "").await.status, 200);
+    let page = alice.with("origin", "https://other.test");
+    assert_eq!(page.http("GET /kv/shop/k", "").await.status, 401);
+    page.fails("Put", own.clone(), ANONYMOUS).await;
+
+    // A stream that began without users keeps the watchers that its certificate allows.
+    world.root.ok("AuthDisable", json!({})).await;
+    let mut stream = alice.watch(&["shop/k", "bank/k"]).await;
+    alice.ok("AuthEnable", json!({})).await;
+    let response = stream.watched().await;
+    assert_eq!((response.watch_id, response.canceled), (1, true));
+    alice.ok("Put", own).await;
+    assert_eq!(stream.watched().await.events.len(), 1);
+}

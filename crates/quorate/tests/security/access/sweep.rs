@@ -1,0 +1,275 @@
+//! Every method and route of the schemas, as an anonymous caller, a user and an administrator.
+//!
+//! In the tables, `$` is a tenant's name and `@` is its lease. The first column names the permitted
+//! callers: `all`, any `user`, the tenant's `owner` or `root`. After `!`, the permitted call fails
+//! for another reason.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use super::wire::{Caller, methods, silence};
+use super::{ANONYMOUS, BAD_TOKEN, BANK, DENIED, PASSWORD, SHOP, World};
+
+/// The callers, the method, its path in the gateway, and the request.
+const GRPC: &str = r#"
+owner Range kv/range {"key":"$/","range_end":"$0"}
+owner Range kv/range {"key":"$/k","serializable":true,"count_only":true}
+owner RangeStream kv/rangestream {"key":"$/k"}
+owner Put kv/put {"key":"$/a"}
+owner Put kv/put {"key":"shop/a","lease":@}
+owner DeleteRange kv/deleterange {"key":"$/a"}
+owner Txn kv/txn {"compare":[{"key":"$/k"}]}
+owner Txn kv/txn {"failure":[{"request_put":{"key":"$/a"}}]}
+root Compact kv/compaction {"revision":1}
+owner Watch watch {"create_request":{"key":"$/k"}}
+user LeaseGrant lease/grant {"TTL":600}
+owner LeaseKeepAlive lease/keepalive {"ID":@}
+user LeaseTimeToLive lease/timetolive {"ID":@}
+owner LeaseTimeToLive lease/timetolive {"ID":@,"keys":true}
+root LeaseLeases lease/leases {}
+owner Lock lock/lock {"name":"$/l","lease":1}
+root Lock lock/lock {"name":"write/l"}
+owner Unlock lock/unlock {"key":"$/l/1"}
+owner Campaign election/campaign {"name":"$/e","lease":1}
+owner Proclaim election/proclaim {"leader":{"key":"$/p","lease":1}}
+owner Leader election/leader {"name":"$"}
+owner Observe election/observe {"name":"$"}
+owner Resign election/resign {"leader":{"key":"$/k"}}
+owner LeaseRevoke lease/revoke {"ID":@}
+user ListTopics - {}
+owner Append - {"topic":"$","messages":["m"]}
+owner Peek - {"topic":"$"}
+owner Len - {"topic":"$"}
+owner Take - {"topic":"$"}
+owner TakeWait - {"topic":"$"}
+owner Ack - {"topic":"$","deliveries":[1]}
+owner DeleteTopic - {"topic":"$"}
+owner CreateTopic - {"topic":"$"}
+user MemberList cluster/member/list {}
+root MemberAdd cluster/member/add {"peerURLs":["http://127.0.0.1:1"],"isLearner":true}
+root! MemberRemove cluster/member/remove {"ID":1}
+root! MemberUpdate cluster/member/update {"ID":1,"peerURLs":["http://127.0.0.1:2"]}
+root! MemberPromote cluster/member/promote {"ID":1}
+user Status maintenance/status {}
+user Alarm maintenance/alarm {}
+root Alarm maintenance/alarm {"action":1,"memberID":1,"alarm":1}
+root Alarm maintenance/alarm {"action":2,"memberID":1,"alarm":1}
+root Defragment maintenance/defragment {}
+root Hash maintenance/hash {}
+root HashKV maintenance/hashkv {}
+root Snapshot maintenance/snapshot {}
+root! MoveLeader maintenance/transfer-leadership {"targetID":1}
+root Downgrade maintenance/downgrade {"action":2}
+all Authenticate auth/authenticate {"name":"alice","password":"PASSWORD"}
+all AuthStatus auth/status {}
+root AuthEnable auth/enable {}
+root UserAdd auth/user/add {"name":"bob","password":"PASSWORD"}
+user UserGet auth/user/get {"name":"alice"}
+root UserGet auth/user/get {"name":"root"}
+root UserList auth/user/list {}
+root UserChangePassword auth/user/changepw {"name":"bob","password":"PASSWORD"}
+root UserGrantRole auth/user/grant {"user":"alice","role":"root"}
+root UserRevokeRole auth/user/revoke {"name":"alice","role":"root"}
+root UserDelete auth/user/delete {"name":"bob"}
+root RoleAdd auth/role/add {"name":"r"}
+owner RoleGet auth/role/get {"role":"$"}
+root RoleList auth/role/list {}
+root RoleGrantPermission auth/role/grant {"name":"shop","perm":{"key":"a"}}
+root RoleRevokePermission auth/role/revoke {"role":"shop","key":"a"}
+root RoleDelete auth/role/delete {"role":"r"}
+root AuthDisable auth/disable {}"#;
+
+/// The callers, the method, the route with its query, and the body.
+const REST: &str = r#"
+owner GET /kv/{key}
+owner GET /kv?prefix=$/
+root GET /kv?count_only=true
+owner GET /watch?prefix=$/
+root GET /watch
+owner PUT /kv/{key}?ttl=600 {"value":1}
+owner PUT /kv {"shop/a":1,"$/b":2}
+owner PUT /kv?lease=@ {"shop/a":1}
+owner PUT /kv?fence_key=$/k&fence_token=2 {"shop/a":1}
+owner DELETE /kv/{key}
+owner DELETE /kv?prefix=$/
+owner POST /lock/{name}?lease=1
+owner GET /lock/{name}
+owner DELETE /lock/{name}?lease=1
+user POST /lease {"ttl":600}
+root GET /lease
+user GET /lease/{id}
+owner GET /lease/{id}?keys=true
+owner POST /lease/{id}/keep-alive
+owner DELETE /lease/{id}
+owner! PUT /topic {"topic":"$"}
+user GET /topic
+owner GET /topic/{topic}
+owner PUT /message {"topic":"$","message":1}
+owner GET /message/{topic}?ack_within_ms=600000
+owner! GET /message/{topic}?wait_ms=1
+owner POST /ack {"topic":"$","delivery":1}
+owner POST /executeCommand {"command":"SET $/k 1"}
+owner POST /executeCommand {"command":"GET $/k"}
+owner PUT /message {"topic":"$","message":2}
+owner POST /executeCommand {"command":"POP $"}
+user GET /status
+user GET /cluster
+all GET /version
+all GET /health
+all GET /metrics
+all GET /livez
+all GET /livez/{check}
+all GET /readyz
+all GET /readyz/{check}
+all GET /openapi.json
+all POST /login {"name":"alice","password":"PASSWORD"}
+user GET /login
+user POST /logout"#;
+
+type Case = [&'static str; 4];
+
+fn cases(table: &'static str) -> impl Iterator<Item = Case> {
+    let columns = table.trim().lines().map(|line| line.splitn(4, ' '));
+    columns.map(|mut columns| [(); 4].map(|()| columns.next().unwrap_or_default()))
+}
+
+fn fill(text: &str, (name, lease): (&str, i64)) -> String {
+    let replacements = [
+        ("{key}", "$/k"),
+        ("{name}", "$"),
+        ("{topic}", "$"),
+        ("{id}", "@"),
+        ("{check}", "serializable_read"),
+        ("PASSWORD", PASSWORD),
+        ("$", name),
+        ("@", &lease.to_string()),
+    ];
+    replacements.iter().fold(text.to_owned(), |text, (from, to)| text.replace(from, to))
+}
+
+/// Runs the cases. `send` returns whether a call succeeded, and its response or error.
+async fn sweep(
+    world: &World,
+    cases: Vec<Case>,
+    send: impl AsyncFn(&Caller, Case, (&str, i64)) -> (bool, String),
+) {
+    let World { nobody, root, alice, .. } = world;
+    let forger = nobody.with("authorization", "forged.1");
+    let state = async || {
+        let mut state = Vec::new();
+        for name in ["HashKV", "AuthStatus", "ListTopics", "MemberList", "Alarm"] {
+            state.push(root.ok(name, json!({})).await);
+        }
+        state
+    };
+    let before = state().await;
+    for &case in cases.iter().filter(|case| case[0] != "all") {
+        let others = [(nobody, ANONYMOUS), (&forger, BAD_TOKEN)].into_iter();
+        for (caller, error) in others.chain((case[0] != "user").then_some((alice, DENIED))) {
+            let (_, text) = send(caller, case, BANK).await;
+            assert!(text.contains(error), "{case:?} must fail with {error:?}: {text}");
+        }
+    }
+    assert_eq!(state().await, before);
+    for case in cases {
+        // This puts a foreign key among the recent log entries.
+        root.ok("DeleteRange", json!({"key": "bank/recent"})).await;
+        let (caller, tenant) = match case[0].trim_end_matches('!') {
+            "all" => (nobody, BANK),
+            "user" => (alice, BANK),
+            "owner" => (alice, SHOP),
+            _ => (root, BANK),
+        };
+        let (is_ok, text) = send(caller, case, tenant).await;
+        let is_denied = [ANONYMOUS, BAD_TOKEN, DENIED].iter().any(|error| text.contains(error));
+        assert!(!is_denied && is_ok != case[0].ends_with('!'), "{case:?}: {text}");
+        assert!(case[0] == "root" || !text.contains("bank"), "{case:?} reveals a name: {text}");
+    }
+}
+
+#[tokio::test]
+async fn a_user_reaches_nothing_else_through_grpc() {
+    let covered = BTreeSet::from_iter(cases(GRPC).map(|case| case[1]));
+    assert_eq!(covered, methods().iter().map(|method| method.name()).collect());
+    assert_eq!(covered.len(), methods().len(), "two methods share a name");
+    sweep(&World::start().await, cases(GRPC).collect(), async |caller, case, tenant| match caller
+        .call(case[1], fill(case[3], tenant).parse().unwrap())
+        .await
+    {
+        Ok(bytes) => (true, String::from_utf8_lossy(&bytes).into_owned()),
+        Err(status) => (false, status.message().to_owned()),
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_user_reaches_nothing_else_through_the_gateway() {
+    let cases = cases(GRPC).filter(|case| case[2] != "-").collect();
+    sweep(&World::start().await, cases, async |caller, [_, name, path, body], tenant| {
+        let mut reply = caller.gateway(name, path, fill(body, tenant).parse().unwrap()).await;
+        (reply.status == 200, reply.line().await)
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_user_reaches_nothing_else_through_rest() {
+    let world = World::start().await;
+    let document = world.nobody.http("GET /openapi.json", "").await.text().await;
+    for (route, item) in document.parse::<Value>().unwrap()["paths"].as_object().unwrap() {
+        for method in item.as_object().unwrap().keys().filter(|key| *key != "parameters") {
+            let covers = |[_, verb, path, _]: Case| {
+                verb.eq_ignore_ascii_case(method) && path.split('?').next() == Some(route)
+            };
+            assert!(cases(REST).any(covers), "{method} {route} has no case");
+        }
+    }
+    world.root.ok("Append", json!({"topic": "bank", "messages": ["m"]})).await;
+    sweep(&world, cases(REST).collect(), async |caller, [_, method, path, body], tenant| {
+        let line = format!("{method} {}", fill(path, tenant));
+        let mut reply = caller.http(&line, fill(body, tenant)).await;
+        let status = reply.status;
+        let text = if path == "/metrics" { reply.text().await } else { reply.line().await };
+        assert_eq!(status == 401, text.contains(ANONYMOUS) || text.contains(BAD_TOKEN), "{text}");
+        assert_eq!(status == 403, text.contains(DENIED), "{line}: {text}");
+        (status == 200, text)
+    })
+    .await;
+    for line in ["GET /status", "GET /cluster"] {
+        assert!(world.root.http(line, "").await.text().await.contains("bank/recent"), "{line}");
+    }
+    assert_eq!(world.root.http("GET /other", "").await.status, 403);
+}
+
+#[tokio::test]
+async fn rest_reveals_nothing_to_a_user_who_may_only_write() {
+    let World { alice, root, cluster: _cluster, .. } = World::start().await;
+    let body = r#"{"value":1}"#;
+    for _retry in 0..2 {
+        let once = alice.with("idempotency-key", "0123456789abcdef");
+        assert_eq!(once.http("PUT /kv/write/k?ttl=600", body).await.status, 200);
+    }
+    let leases = root.ok("LeaseLeases", json!({})).await;
+    for (caller, line) in [
+        (&alice.with("if-none-match", "*"), "PUT /kv/write/k?ttl=600"),
+        (&alice.with("if-match", "\"1\""), "DELETE /kv/write/k"),
+        (&alice, "DELETE /kv/write/k?previous=true"),
+        (&alice, "HEAD /kv/write/k"),
+    ] {
+        assert_eq!(caller.http(line, body).await.status, 403, "{line}");
+    }
+    assert_eq!(root.ok("LeaseLeases", json!({})).await, leases);
+}
+
+#[tokio::test]
+async fn an_anonymous_call_is_rejected_before_its_body_arrives() {
+    let world = World::start().await;
+    let grpc = world.nobody.with("content-type", "application/grpc");
+    let mut reply = grpc.send("POST /etcdserverpb.KV/Put", silence()).await;
+    assert_eq!(reply.message().await.unwrap_err().message(), ANONYMOUS);
+    for line in ["POST /v3/kv/put", "PUT /kv/a"] {
+        assert!(world.nobody.send(line, silence()).await.line().await.contains(ANONYMOUS));
+    }
+    grpc.http("POST /grpc.health.v1.Health/Check", [0; 5]).await.message().await.unwrap();
+}

@@ -1,0 +1,20 @@
+//! `quorate certs`, and the replacement of certificates in a running cluster.
+
+mod commands;
+mod guide;
+mod rotation;
+
+use std::path::Path;
+
+use crate::support::process::{Outcome, quorate, run_command};
+
+fn try_certs(directory: &Path, line: &str) -> Outcome {
+    run_command(quorate(&["certs", "--dir"]).arg(directory).args(line.split(' ')))
+}
+
+/// Runs `quorate certs`, which must succeed, and returns its output.
+fn certs(directory: &Path, line: &str) -> String {
+    let outcome = try_certs(directory, line);
+    assert_eq!(outcome.code, Some(0), "{line}: {outcome:?}");
+    outcome.stdout
+}

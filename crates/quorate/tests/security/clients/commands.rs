@@ -1,0 +1,189 @@
+//! The command line.
+
+use std::io::{self, Write};
+use std::process::Command;
+
+use serde_json::{Value, json};
+
+use super::start;
+use crate::support::cluster::Cluster;
+use crate::support::process::{Outcome, quorate, run_command};
+use crate::support::screen::Screen;
+
+/// Returns a command that runs in the folder of the certificates. Leading `NAME=VALUE` words are
+/// variables, as in a shell.
+fn command(cluster: &Cluster, line: &str) -> Command {
+    let mut command = quorate(&[]);
+    command.current_dir(cluster.pki().path());
+    command.env("ETCDCTL_ENDPOINTS", cluster.members[0].endpoint().authority());
+    let mut words = line.split(' ').peekable();
+    while let Some(word) = words.next_if(|word| word.starts_with(char::is_uppercase)) {
+        command.envs(word.split_once('='));
+    }
+    command.args(words);
+    command
+}
+
+#[track_caller]
+fn succeed(cluster: &Cluster, line: &str) -> Outcome {
+    let outcome = run_command(&mut command(cluster, line));
+    assert_eq!(outcome.code, Some(0), "{line}: {outcome:?}");
+    outcome
+}
+
+#[track_caller]
+fn fail(cluster: &Cluster, line: &str, code: i32, text: &str) {
+    let outcome = run_command(&mut command(cluster, line));
+    assert!(outcome.code == Some(code) && outcome.stderr.contains(text), "{line}: {outcome:?}");
+    assert!(!outcome.stderr.contains("secret"), "{line}: {outcome:?}");
+}
+
+/// Starts a cluster with the user `root`, and with a certificate `guest` that names no user.
+fn start_with_root(count: usize, password: &str) -> Cluster {
+    let cluster = start(count, &[]);
+    cluster.pki().client("guest");
+    succeed(&cluster, &format!("--certs guest user add root:{password}"));
+    succeed(&cluster, "auth --certs guest enable");
+    cluster
+}
+
+#[test]
+fn users_and_roles_are_managed() {
+    let cluster = start_with_root(1, "secret");
+    let root = |line| succeed(&cluster, &format!("{line} --certs root")).stdout;
+    let json = |line| serde_json::from_str::<Value>(&root(line)).unwrap();
+    assert_eq!(json("auth status --json")["enabled"], true);
+    assert_eq!(root("user add ann --new-user-password old"), "User ann created\n");
+    root("role add app");
+    root("role grant-permission app readwrite app/ --prefix");
+    root("role grant-permission app READ b d");
+    root("role grant-permission app write x --from-key");
+    root("role grant-permission app write --topic jobs");
+    root("user grant-role ann app");
+    assert_eq!(
+        root("user get ann --detail"),
+        "User: ann\n\nRole app\nKV Read:\n\t[app/, app0) (prefix app/)\n\t[b, d)\nKV Write:\n\
+         \t/quorate/topics/jobs\n\t[app/, app0) (prefix app/)\n\t[x, <open ended>\n"
+    );
+    assert_eq!(
+        json("role get app -w json")["perm"][2],
+        json!({"key": "Yg==", "range_end": "ZA=="})
+    );
+
+    let (input, mut writer) = io::pipe().unwrap();
+    writer.write_all(b"new:secret\n").unwrap();
+    let mut passwd = command(&cluster, "user passwd ann --interactive=false --certs root");
+    assert_eq!(run_command(passwd.stdin(input)).stdout, "Password updated\n");
+    let ann = |line| format!("--certs root --user ann:new:secret {line}");
+    succeed(&cluster, &ann("topic create jobs"));
+    root("role revoke-permission app --topic jobs");
+    fail(&cluster, &ann("send jobs m"), 1, "permission denied");
+    fail(&cluster, &ann("user list"), 1, "permission denied");
+    fail(&cluster, "user add bob: --certs root", 2, "password is empty");
+    fail(&cluster, "user add bob --certs root", 2, "--interactive=false");
+
+    root("user revoke-role ann app");
+    assert_eq!(root("user get ann"), "User: ann\nRoles:\n");
+    root("role delete app");
+    root("user delete ann");
+    root("user add guest --no-password");
+    root("auth disable");
+    assert_eq!(json("user list --json")["users"], json!(["guest", "root"]));
+    assert_eq!(succeed(&cluster, "role list --certs guest").stdout, "root\n");
+}
+
+#[test]
+fn commands_take_credentials_from_flags_and_variables() {
+    let cluster = start_with_root(2, "secret");
+    let etcdctl = "ETCDCTL_CACERT=guest/ca.crt ETCDCTL_CERT=guest/client.crt \
+                   ETCDCTL_KEY=guest/client.key ETCDCTL_USER=root:secret";
+    for line in
+        ["status --cluster", "member list", "lock l -- true", "snapshot save f", "move-leader n2"]
+    {
+        succeed(&cluster, &format!("{etcdctl} {line}"));
+    }
+    for line in [
+        "QUORATE_CLIENT_CERTS=guest QUORATE_PASSWORD=secret ETCDCTL_PASSWORD=x get k --user root",
+        "QUORATE_CACERT=x QUORATE_PASSWORD=x get k --certs guest --user root:secret",
+        "get k --insecure-skip-tls-verify --cert root/client.crt --key root/client.key",
+        "QUORATE_CACERT=x QUORATE_USER=root snapshot status f",
+    ] {
+        succeed(&cluster, line);
+    }
+    for (line, code, text) in [
+        ("status", 1, "requires TLS"),
+        ("get k --cacert root/ca.crt", 1, "--cert and --key"),
+        ("get k --cert root/client.crt --key root/client.key", 1, "CA"),
+        ("get k --certs guest", 1, "permission denied"),
+        ("get k --certs root --user root:not-secret", 1, "authentication failed"),
+        ("get k --certs root --auth-jwt-token secret", 1, "invalid auth token"),
+        ("get k --certs root --endpoints http://127.0.0.1:1", 1, "clear text"),
+        ("get k --certs .", 1, "a client's folder"),
+        ("serve --certs root", 1, "a member's folder"),
+        ("member add n --peer-urls http://127.0.0.1:1 --certs root", 1, "use https://"),
+        ("--certs root dev", 1, "after 'dev'"),
+        ("get k --user root", 2, "no terminal"),
+        ("get k --password secret", 2, "without a user"),
+        ("get k --cert root/client.crt", 2, "set both"),
+    ] {
+        fail(&cluster, line, code, text);
+    }
+    let help = succeed(&cluster, "QUORATE_USER=a:secret QUORATE_PASSWORD=secret get --help").stdout;
+    assert!(help.contains("QUORATE_PASSWORD") && !help.contains("secret"), "{help}");
+}
+
+#[test]
+fn the_live_display_prompts_for_a_password() {
+    if !Screen::is_available() {
+        return writeln!(io::stderr().lock(), "SKIPPED: install 'script' (util-linux)").unwrap();
+    }
+    let cluster = start_with_root(1, "secret");
+    let (url, certs) = (cluster.members[0].client_url(), cluster.pki().folder("guest"));
+    let line = format!("status --watch --user root --endpoints {url} --certs {}", certs.display());
+    let log_in = |keys, expected| {
+        let mut screen = Screen::start(&[&line], 160, 30);
+        screen.wait_for("the prompt", |text| text.contains("Password for --user root:"));
+        screen.press(keys);
+        screen.wait_for(expected, |text| text.contains(expected));
+        screen
+    };
+    let mut screen = log_in("secret\n", "Healthy:");
+    screen.press("q");
+    assert!(screen.end().success());
+    assert_eq!(log_in("wrong\n", "authentication failed").end().code(), Some(1));
+}
+
+#[test]
+fn a_mirror_has_separate_credentials_for_each_side() {
+    let (source, target) = (start_with_root(1, "secret"), start_with_root(1, "other"));
+    succeed(&source, "put k v --certs root");
+    let mirror = format!(
+        "mirror --exit-when-safe --quiet-period 1ms --from {} --certs guest --user root:secret \
+         --to {} --dest-certs",
+        source.members[0].endpoint(),
+        target.members[0].endpoint(),
+    );
+    fail(&source, &format!("{mirror} root"), 1, "the target's flags begin with --dest-");
+    let mirror = format!("{mirror} {}", target.pki().folder("guest").display());
+    fail(&source, &mirror, 1, "permission denied");
+    let outcome =
+        succeed(&source, &format!("QUORATE_DEST_PASSWORD=other {mirror} --dest-user root"));
+    assert!(outcome.stderr.contains("does not copy users"), "{outcome:?}");
+    assert_eq!(succeed(&target, "get k --certs root").stdout, "k\nv\n");
+}
+
+#[test]
+fn a_probe_needs_no_credentials_and_notices_a_lost_quorum() {
+    let (mut cluster, port) = (Cluster::new_tls(2), quorate_ports::free());
+    cluster.members[0].flags.push(format!("--listen-metrics-urls=http://127.0.0.1:{port}"));
+    cluster.start_all();
+    succeed(&cluster, "user add root --no-password --certs root");
+    succeed(&cluster, "auth enable --certs root");
+    let client = format!("QUORATE_LISTEN_CLIENT_URLS={} probe", cluster.members[0].client_url());
+    fail(&cluster, &client, 1, "set QUORATE_LISTEN_METRICS_URLS");
+    let probe = format!("QUORATE_USER=x ETCD_LISTEN_METRICS_URLS=http://0.0.0.0:{port} {client}");
+    succeed(&cluster, &probe);
+    cluster.members[1].kill();
+    fail(&cluster, &format!("{probe} --timeout 200ms"), 1, &port.to_string());
+    succeed(&cluster, &format!("{probe} --live"));
+}

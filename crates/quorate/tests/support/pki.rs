@@ -1,0 +1,112 @@
+//! Certificates in a temporary directory, with the layout of `quorate certs`.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+pub(crate) use quorate_tls::pki::Port;
+use quorate_tls::pki::{Authority, Directory, Issued, LIFETIME, ROOT, Subject, Validity};
+use quorate_tls::{Tls, TlsConfig};
+use tempfile::TempDir;
+
+/// The CAs, the members `n1`, `n2`, … on loopback, and the client `root`.
+#[derive(Debug)]
+pub(crate) struct Pki {
+    pub(crate) directory: Directory,
+    /// The loaded settings of the client `root`.
+    pub(crate) root: Tls,
+    temporary: TempDir,
+}
+
+impl Pki {
+    pub(crate) fn new(members: usize) -> Self {
+        let temporary = tempfile::tempdir().unwrap();
+        let directory = Directory::create(temporary.path(), &[], LIFETIME).unwrap();
+        // These are revoked before any member starts, so no test waits for a reload.
+        directory.add_client("former-client", LIFETIME).unwrap();
+        directory.revoke("former-client").unwrap();
+        directory.add_member("former-member", &[], LIFETIME).unwrap();
+        directory.revoke("former-member").unwrap();
+        for number in 1..=members {
+            directory.add_member(&format!("n{number}"), &[], LIFETIME).unwrap();
+        }
+        let root = Tls::load(TlsConfig::client_folder(directory.folder(ROOT))).unwrap();
+        Self { directory, root, temporary }
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        self.temporary.path()
+    }
+
+    pub(crate) fn folder(&self, name: &str) -> PathBuf {
+        self.directory.folder(name)
+    }
+
+    /// Returns the settings of a client, and creates its folder if necessary.
+    pub(crate) fn client(&self, name: &str) -> TlsConfig {
+        if !self.folder(name).exists() {
+            self.directory.add_client(name, LIFETIME).unwrap();
+        }
+        TlsConfig::client_folder(self.folder(name))
+    }
+
+    /// Returns the settings of a member's peer port, and creates its folder if necessary.
+    pub(crate) fn peer(&self, name: &str) -> TlsConfig {
+        if !self.folder(name).exists() {
+            self.directory.add_member(name, &[], LIFETIME).unwrap();
+        }
+        TlsConfig::peer_port_folder(self.folder(name))
+    }
+
+    /// Revokes a member or client. Running members log `reloaded TLS files` for each port.
+    pub(crate) fn revoke(&self, name: &str) {
+        self.directory.revoke(name).unwrap();
+    }
+
+    /// Returns settings with any certificate of the port's CA.
+    pub(crate) fn issue(&self, port: Port, subject: &Subject, validity: Validity) -> TlsConfig {
+        self.config(
+            port,
+            &self.directory.authority(port).unwrap().issue(subject, validity).unwrap(),
+        )
+    }
+
+    /// Returns labelled settings that trust the port, and that the port must refuse.
+    pub(crate) fn refused(&self, port: Port) -> [(&'static str, TlsConfig); 4] {
+        let subject = match port {
+            Port::Client => Subject::client(ROOT),
+            Port::Peer => Subject::peer("n2", &["127.0.0.1"]),
+        };
+        let (now, day) = (SystemTime::now(), Duration::from_hours(24));
+        let past = Validity { not_before: now - 2 * day, not_after: now - day };
+        let valid = Validity::from_now(LIFETIME);
+        let foreign = Authority::new("other", valid).unwrap().issue(&subject, valid).unwrap();
+        [
+            ("none", TlsConfig { cert_file: None, key_file: None, ..self.revoked(port) }),
+            ("expired", self.issue(port, &subject, past)),
+            ("revoked", self.revoked(port)),
+            ("other CA", self.config(port, &foreign)),
+        ]
+    }
+
+    fn revoked(&self, port: Port) -> TlsConfig {
+        match port {
+            Port::Client => self.client("former-client"),
+            Port::Peer => self.peer("former-member"),
+        }
+    }
+
+    fn config(&self, port: Port, issued: &Issued) -> TlsConfig {
+        let stem = self.path().join(issued.certificate.serial());
+        let (cert, key) = (stem.with_extension("crt"), stem.with_extension("key"));
+        issued.write(&cert, &key).unwrap();
+        TlsConfig { cert_file: Some(cert), key_file: Some(key), ..self.revoked(port) }
+    }
+}
+
+/// Returns the flags with which `quorate` and `etcdctl` use these settings.
+pub(crate) fn flags(config: &TlsConfig) -> Vec<String> {
+    [("cacert", &config.trusted_ca_file), ("cert", &config.cert_file), ("key", &config.key_file)]
+        .into_iter()
+        .filter_map(|(flag, path)| Some(format!("--{flag}={}", path.as_ref()?.display())))
+        .collect()
+}

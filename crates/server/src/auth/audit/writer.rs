@@ -1,0 +1,190 @@
+//! The thread that writes the audit log.
+//!
+//! The thread opens the file for each batch of lines, so rotation needs no signal. A slow or full
+//! disk never delays a request. Instead, lines are lost, and the log states their number.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::thread;
+use std::time::{Duration, Instant, SystemTime};
+
+use serde::Serialize;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+use tokio::sync::oneshot;
+
+use super::Record;
+use crate::ServerError;
+
+/// The maximum number of unwritten lines.
+const QUEUED_MAX: usize = 16_384;
+
+/// The maximum number of lines in one write.
+const BATCH_MAX: usize = 512;
+
+/// The interval at which an idle writer retries to report a loss, and between two warnings.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A handle to the audit log.
+#[derive(Clone, Debug)]
+pub(crate) struct AuditLog {
+    queue: SyncSender<Item>,
+    lost: Arc<AtomicU64>,
+}
+
+enum Item {
+    Line(SystemTime, Box<Record>),
+    /// A sender that is dropped once the earlier lines are written.
+    Flush(oneshot::Sender<()>),
+}
+
+impl AuditLog {
+    /// Creates the file if necessary, and starts the thread.
+    pub(crate) fn open(path: &Path) -> Result<Self, ServerError> {
+        let failed = |error| ServerError::AuditLog(path.to_owned(), error);
+        open(path).map_err(failed)?;
+        let (log, mut writer) = Self::new(path, QUEUED_MAX);
+        let builder = thread::Builder::new().name("quorate-audit".into());
+        builder.spawn(move || while writer.step() {}).map_err(failed)?;
+        Ok(log)
+    }
+
+    fn new(path: &Path, queued_max: usize) -> (Self, Writer) {
+        let ((queue, items), lost) = (sync_channel(queued_max), Arc::default());
+        let log = Self { queue, lost: Arc::clone(&lost) };
+        let path = path.to_owned();
+        (log, Writer { path, items, lost, reported: 0, is_torn: false, warned_at: None })
+    }
+
+    pub(super) fn write(&self, record: Record) {
+        if self.queue.try_send(Item::Line(SystemTime::now(), Box::new(record))).is_err() {
+            self.lost.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the number of lines that could not be written.
+    pub(crate) fn lost(&self) -> u64 {
+        self.lost.load(Ordering::Relaxed)
+    }
+
+    /// Waits for at most `limit` until the queued lines are written.
+    pub(crate) async fn flush(&self, limit: Duration) {
+        let (sender, written) = oneshot::channel();
+        if self.queue.try_send(Item::Flush(sender)).is_err()
+            || tokio::time::timeout(limit, written).await.is_err()
+        {
+            tracing::error!("the audit log may lack its last lines, because its disk is too slow");
+        }
+    }
+}
+
+fn open(path: &Path) -> io::Result<File> {
+    OpenOptions::new().append(true).create(true).mode(0o600).open(path)
+}
+
+struct Writer {
+    path: PathBuf,
+    items: Receiver<Item>,
+    lost: Arc<AtomicU64>,
+    /// The number of lost lines that the file mentions.
+    reported: u64,
+    /// True if a failed write may have left an incomplete line.
+    is_torn: bool,
+    warned_at: Option<Instant>,
+}
+
+impl Writer {
+    /// Writes one batch. Returns false once all handles are dropped.
+    fn step(&mut self) -> bool {
+        let first = self.items.recv_timeout(REPORT_INTERVAL);
+        let is_open = !matches!(first, Err(RecvTimeoutError::Disconnected));
+        let (mut text, mut count, mut flushes) = (Vec::new(), 0, Vec::new());
+        text.extend(self.is_torn.then_some(b'\n'));
+        for item in first.into_iter().chain(self.items.try_iter()).take(BATCH_MAX) {
+            match item {
+                Item::Line(time, record) => {
+                    push_line(&mut text, time, record);
+                    count += 1;
+                }
+                Item::Flush(sender) => flushes.push(sender),
+            }
+        }
+        let lost = self.lost.load(Ordering::Relaxed) - self.reported;
+        if lost > 0 {
+            push_line(&mut text, SystemTime::now(), serde_json::json!({ "lost": lost }));
+        }
+        match self.append(&text) {
+            Ok(()) if lost == 0 => {}
+            Ok(()) => {
+                self.reported += lost;
+                self.warn("the disk was too slow or failed");
+            }
+            Err(error) => {
+                self.lost.fetch_add(count, Ordering::Relaxed);
+                self.warn(&error.to_string());
+            }
+        }
+        drop(flushes);
+        is_open
+    }
+
+    fn append(&mut self, text: &[u8]) -> io::Result<()> {
+        if text.is_empty() {
+            return Ok(());
+        }
+        let written = open(&self.path)?.write_all(text);
+        self.is_torn = written.is_err();
+        written
+    }
+
+    fn warn(&mut self, cause: &str) {
+        if self.warned_at.is_none_or(|time| REPORT_INTERVAL <= time.elapsed()) {
+            self.warned_at = Some(Instant::now());
+            let (path, total) = (self.path.display(), self.lost.load(Ordering::Relaxed));
+            tracing::error!(%path, total, cause, "the audit log lost lines; check its disk");
+        }
+    }
+}
+
+fn push_line(text: &mut Vec<u8>, time: SystemTime, fields: impl Serialize) {
+    #[derive(Serialize)]
+    struct Line<T> {
+        time: String,
+        #[serde(flatten)]
+        fields: T,
+    }
+    let time = OffsetDateTime::from(time).format(&Rfc3339).unwrap_or_default();
+    serde_json::to_writer(&mut *text, &Line { time, fields }).expect("a line serializes to JSON");
+    text.push(b'\n');
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn a_full_queue_and_a_failed_write_are_reported_once() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("missing/audit");
+        let (log, mut writer) = AuditLog::new(&path, 2);
+        (0..5).for_each(|_| log.write(Record::default()));
+        assert_eq!(log.lost(), 3);
+        writer.step();
+        assert_eq!(log.lost(), 5);
+        fs::create_dir(path.parent().unwrap()).unwrap();
+        for _ in 0..2 {
+            log.write(Record::default());
+            writer.step();
+        }
+        let text = fs::read_to_string(path).unwrap();
+        let lost = |line| serde_json::from_str::<serde_json::Value>(line).unwrap()["lost"].as_u64();
+        assert_eq!(Vec::from_iter(text.lines().map(lost)), [None, Some(5), None]);
+    }
+}

@@ -1,0 +1,362 @@
+//! The listener for client connections, in clear text or with TLS.
+//!
+//! A connection has three stages. It waits for its first bytes, without buffers. It is then
+//! [`pending`] until it has completed the HTTP/2 handshake or a request, and established after
+//! that. gRPC clients connect to all members, and reconnect at once if an unused channel is closed.
+
+mod handshake;
+mod pending;
+mod socket;
+
+use std::convert::Infallible;
+use std::future::{self, Future};
+use std::io::{self, Cursor};
+use std::net::{SocketAddr, TcpListener as StdListener};
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, TryFutureExt};
+use http::{Request, Response, header};
+use hyper::body::Incoming;
+use hyper::server::conn::{http1, http2};
+use hyper::service::Service;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use quorate_tls::{Certificate, Tls};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::net::TcpListener;
+use tokio::time::{sleep, timeout};
+use tonic::body::Body;
+
+use self::handshake::Acceptor;
+pub(crate) use self::pending::RequestBody;
+use self::pending::{CLIENTS, PROBES};
+use self::socket::Socket;
+use super::authority::AuthorityFilter;
+use super::connections::{CONNECTIONS, Connection, FIRST_CALL_MAX, Slot};
+use super::router::{ResponseFuture, Router, is_grpc, with_call};
+use crate::http::{OverTls, Via, is_probe, wrong_listener};
+use crate::server::security::Security;
+
+/// The maximum number of concurrent calls on one connection.
+pub(super) const STREAMS_MAX: u32 = 1_000;
+
+/// The HTTP/2 receive windows, in bytes.
+const STREAM_WINDOW: u32 = 1024 * 1024;
+const CONNECTION_WINDOW: u32 = 4 * 1024 * 1024;
+
+/// The start of the HTTP/2 connection preface, which begins no HTTP/1 request (RFC 9113, 3.4).
+const PREFACE: [u8; 4] = *b"PRI ";
+
+/// The idle time before the server sends a PING. A client that does not respond is disconnected, so
+/// that a suspended client does not hold response memory for long.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2 * 60);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The time that an idle client has to disconnect during a graceful shutdown.
+const GRACE_PERIOD: Duration = Duration::from_millis(250);
+
+/// The time for sending GOAWAY to a displaced connection, whose permit is already in use again.
+const DISPLACED_GRACE_PERIOD: Duration = Duration::from_millis(10);
+
+/// The number of unread bytes at which the socket of a displaced connection is closed.
+const DISPLACED_BYTES_MAX: usize = 512;
+
+/// The pause after `accept` fails, which may mean that file descriptors are exhausted.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// A bound socket for client connections.
+#[derive(Debug)]
+pub struct ClientListener {
+    /// The listening socket.
+    pub socket: StdListener,
+    /// The requests that the listener serves.
+    pub scope: Scope,
+    /// True for an `https` URL, which needs [`crate::ServerConfig::client_tls`].
+    pub is_tls: bool,
+}
+
+/// The requests that a listener serves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// All requests.
+    All,
+    /// Only gRPC calls, and the status that members and tools fetch from advertised URLs.
+    Grpc,
+    /// All requests except gRPC calls.
+    Http,
+    /// Only the metrics and the probes, which reveal no keys or values.
+    Probes,
+}
+
+impl Scope {
+    /// Returns the error text for a request outside this scope.
+    fn rejection(self, request: &Request<RequestBody>) -> Option<&'static str> {
+        match self {
+            Self::All => None,
+            Self::Grpc => (!is_grpc(request)
+                && !matches!(request.uri().path(), "/status" | "/cluster"))
+            .then_some("this URL serves only gRPC; use one of --listen-client-http-urls"),
+            Self::Http => is_grpc(request)
+                .then_some("this URL does not serve gRPC; use one of --listen-client-urls"),
+            Self::Probes => (!is_probe(request.uri().path()))
+                .then_some("this URL serves only metrics and probes; use a client URL"),
+        }
+    }
+}
+
+/// Returns a future that accepts and serves connections until it is dropped.
+pub(crate) fn serve(
+    ClientListener { socket, scope, is_tls }: ClientListener,
+    tls: Option<&Tls>,
+    router: Router,
+    security: Arc<Security>,
+) -> io::Result<impl Future<Output = ()> + use<>> {
+    let acceptor = is_tls.then(|| Acceptor::new(tls)).transpose()?;
+    let mut http1 = http1::Builder::new();
+    http1.timer(TokioTimer::new()).header_read_timeout(FIRST_CALL_MAX);
+    let mut http2 = http2::Builder::new(TokioExecutor::new());
+    http2
+        .timer(TokioTimer::new())
+        .max_concurrent_streams(STREAMS_MAX)
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        .keep_alive_interval(KEEPALIVE_INTERVAL)
+        .keep_alive_timeout(KEEPALIVE_TIMEOUT);
+    let listener = Arc::new(Listener { router, scope, acceptor, security, http1, http2 });
+    socket.set_nonblocking(true)?;
+    Ok(listener.accept_all(TcpListener::from_std(socket)?))
+}
+
+/// The state that the connections of one listener share.
+struct Listener {
+    router: Router,
+    scope: Scope,
+    acceptor: Option<Acceptor>,
+    security: Arc<Security>,
+    http1: http1::Builder,
+    http2: http2::Builder<TokioExecutor>,
+}
+
+/// A byte stream in clear text or with TLS.
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
+/// A connection that is ready for HTTP.
+struct Transport {
+    stream: Box<dyn Stream>,
+    is_http2: bool,
+    /// A future that completes once the client should reconnect with newer certificates.
+    outdated: BoxFuture<'static, ()>,
+}
+
+impl Listener {
+    async fn accept_all(self: Arc<Self>, socket: TcpListener) {
+        loop {
+            let permit = CONNECTIONS.reserve().await;
+            let (stream, address) = match socket.accept().await {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    tracing::warn!(%error, "failed to accept a connection");
+                    sleep(ACCEPT_PAUSE).await;
+                    continue;
+                }
+            };
+            let slot = CONNECTIONS.open(permit);
+            if let Err(error) = stream.set_nodelay(true) {
+                tracing::debug!(%error, "failed to set TCP_NODELAY; closing the connection");
+                continue;
+            }
+            let via = match stream.local_addr() {
+                Ok(address) if address.ip().to_canonical().is_loopback() => Via::Loopback,
+                Ok(_) | Err(_) => Via::Network,
+            };
+            let address = SocketAddr::new(address.ip().to_canonical(), address.port());
+            let (listener, connection) = (self.clone(), slot.connection().clone());
+            let client = Client { listener, connection, via, address, certificate: None };
+            tokio::spawn(self.clone().serve(Socket::new(stream), client, slot));
+        }
+    }
+
+    /// Leads a connection through its stages.
+    async fn serve(self: Arc<Self>, socket: Socket, client: Client, mut slot: Slot<'_>) {
+        let pending = if self.scope == Scope::Probes { &PROBES } else { &CLIENTS };
+        let admitted = async {
+            match self.acceptor {
+                Some(_) => handshake::wait_for_hello(&socket).await?,
+                None => socket.wait_for_bytes(PREFACE.len()).await?,
+            }
+            let permit = pending.admit().await;
+            if let Some(acceptor) = &self.acceptor {
+                acceptor.wait_for_threads().await;
+            }
+            io::Result::Ok(permit)
+        };
+        let Some(Ok(permit)) = slot.unless_ended(admitted).await else { return };
+        slot.restart_deadline();
+        let connection = slot.connection();
+        let hold_permit = async {
+            pending.supervise(connection).await;
+            drop(permit);
+            future::pending().await
+        };
+        tokio::select! {
+            // Bytes that have already arrived may prevent a displacement.
+            biased;
+            // The box keeps the task small before and after this step.
+            () = Box::pin(self.serve_http(&socket, client, &slot)) => {}
+            () = hold_permit => {}
+        }
+        if connection.is_displaced() {
+            self.security.displaced_connections.fetch_add(1, Ordering::Relaxed);
+            // The socket stays open until its deadline. Otherwise, slow clients that
+            // reconnect would displace each other in an endless series of handshakes.
+            connection.forget_calls();
+            slot.unless_ended(socket.wait_for_bytes(DISPLACED_BYTES_MAX)).await;
+        }
+    }
+
+    /// Performs the handshake, if any, and detects the version of HTTP.
+    async fn open(&self, socket: Socket, client: &mut Client) -> io::Result<Transport> {
+        let Some(acceptor) = &self.acceptor else {
+            let (is_http2, outdated) = (socket.peek().await? == PREFACE, future::pending().boxed());
+            return Ok(Transport { stream: Box::new(socket), is_http2, outdated });
+        };
+        let accepted = acceptor.accept(socket).await;
+        let mut stream = accepted
+            .inspect_err(|error| self.security.on_failed_handshake(client.address, error))?;
+        self.security.handshakes.fetch_add(1, Ordering::Relaxed);
+        client.certificate =
+            stream.certificate().filter(|_| acceptor.tls.config().client_cert_auth);
+        let outdated = stream.outdated().boxed();
+        if stream.is_http2() {
+            return Ok(Transport { stream: Box::new(stream), is_http2: true, outdated });
+        }
+        // Some clients and proxies use HTTP/2 without announcing it through ALPN.
+        let mut first = [0; PREFACE.len()];
+        stream.read_exact(&mut first).await?;
+        let (reader, writer) = tokio::io::split(stream);
+        let stream = Box::new(tokio::io::join(Cursor::new(first).chain(reader), writer));
+        Ok(Transport { stream, is_http2: first == PREFACE, outdated })
+    }
+
+    /// Serves a connection until either side closes it.
+    async fn serve_http(&self, socket: &Socket, mut client: Client, slot: &Slot<'_>) {
+        let opened = slot.unless_ended(self.open(socket.clone(), &mut client)).await;
+        let Some(Ok(Transport { stream, is_http2, outdated })) = opened else { return };
+        let served = if is_http2 {
+            let stream = AuthorityFilter::new(stream).establishing(slot.connection().clone());
+            let served = pin!(self.http2.serve_connection(TokioIo::new(stream), client));
+            until_end(slot, outdated, served, |served| served.graceful_shutdown()).await
+        } else {
+            let served = pin!(self.http1.serve_connection(TokioIo::new(stream), client));
+            let served = until_end(slot, outdated, served, |served| {
+                // HTTP/1 has no GOAWAY, and hyper would close the socket.
+                if !slot.connection().is_displaced() {
+                    served.graceful_shutdown();
+                }
+            });
+            tokio::select! {
+                served = served => served,
+                () = socket.disconnected() => Ok(()),
+            }
+        };
+        if let Err(error) = served {
+            tracing::debug!(%error, "client connection failed");
+        }
+    }
+}
+
+/// Serves a connection until the client closes it or the server evicts it. After an eviction,
+/// active calls may still finish.
+async fn until_end<S: Future<Output = hyper::Result<()>>>(
+    slot: &Slot<'_>,
+    outdated: BoxFuture<'_, ()>,
+    mut served: Pin<&mut S>,
+    shut_down: impl Fn(Pin<&mut S>),
+) -> hyper::Result<()> {
+    let mut outdated = outdated.fuse();
+    loop {
+        tokio::select! {
+            served = served.as_mut() => return served,
+            () = &mut outdated => shut_down(served.as_mut()),
+            () = slot.end() => break,
+        }
+    }
+    let connection = slot.connection();
+    if connection.is_evicted_unused() {
+        return Ok(());
+    }
+    loop {
+        shut_down(served.as_mut());
+        let grace = if connection.is_displaced() { DISPLACED_GRACE_PERIOD } else { GRACE_PERIOD };
+        match timeout(grace, served.as_mut()).await {
+            Ok(served) => return served,
+            Err(_) if connection.can_end() => return Ok(()),
+            Err(_) => {}
+        }
+    }
+}
+
+/// The hyper service of one connection.
+struct Client {
+    listener: Arc<Listener>,
+    connection: Arc<Connection>,
+    via: Via,
+    address: SocketAddr,
+    certificate: Option<Arc<Certificate>>,
+}
+
+impl Client {
+    fn respond(&self, mut request: Request<RequestBody>) -> ResponseFuture {
+        let Listener { router, scope, acceptor, .. } = &*self.listener;
+        let mut call = self.connection.begin_call();
+        call.client = Some(self.address);
+        call.certificate.clone_from(&self.certificate);
+        call.is_tls = acceptor.is_some();
+        if let Some(advice) = scope.rejection(&request) {
+            let response = match is_grpc(&request) {
+                true => with_call(tonic::Status::unimplemented(advice).into_http::<Body>(), call),
+                false => with_call(wrong_listener(advice), call),
+            };
+            return Box::pin(async { Ok(response) });
+        }
+        if request.headers().contains_key(header::ORIGIN) {
+            if call.is_tls {
+                request.extensions_mut().insert(OverTls);
+            }
+            // With TLS, a browser uses HTTP/2 and presents its user's certificate for any page.
+            call.certificate.take_if(|_| crate::http::is_cross_origin(&request));
+            if is_grpc(&request) && !router.web_state().allows(&request) {
+                let advice =
+                    "this web page may not use this member; see --cors and --host-whitelist";
+                let rejected = tonic::Status::permission_denied(advice).into_http::<Body>();
+                return Box::pin(async { Ok(with_call(rejected, call)) });
+            }
+        }
+        router.respond(request, call, self.via)
+    }
+}
+
+impl Service<Request<Incoming>> for Client {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = ResponseFuture;
+
+    fn call(&self, request: Request<Incoming>) -> ResponseFuture {
+        let response = self.respond(request.map(|body| RequestBody::new(body, &self.connection)));
+        if self.connection.is_established() {
+            return response;
+        }
+        // The request of a stream never ends, so its acceptance also establishes the connection.
+        let connection = self.connection.clone();
+        Box::pin(response.inspect_ok(move |response| {
+            if response.status().is_success() && !response.headers().contains_key("grpc-status") {
+                connection.establish();
+            }
+        }))
+    }
+}

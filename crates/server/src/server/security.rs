@@ -1,0 +1,132 @@
+//! The state of a member's transport security, for the log, the status and the metrics.
+//!
+//! A warning never makes a member unhealthy, so it is not among the errors in etcd's status.
+
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
+
+use quorate_tls::Tls;
+
+use super::ServerConfig;
+use crate::net::listen::Scope;
+
+/// The interval between checks of the certificates, and between repetitions of their warnings.
+const CHECK_INTERVAL: Duration = Duration::from_mins(1);
+const REPEAT_INTERVAL: Duration = Duration::from_hours(24);
+
+/// The log has at most `FAILURES_LOGGED_MAX` failed handshakes in each `FAILURE_WINDOW`.
+const FAILURES_LOGGED_MAX: u64 = 10;
+const FAILURE_WINDOW: Duration = Duration::from_mins(1);
+
+/// The transport security of one member.
+#[derive(Debug)]
+pub(crate) struct Security {
+    /// The ports that have TLS settings, as `client` or `peer`.
+    pub(crate) ports: Vec<(&'static str, Tls)>,
+    /// One warning for each unprotected listener.
+    pub(crate) exposures: Vec<String>,
+    pub(crate) handshakes: AtomicU64,
+    pub(crate) failed_handshakes: AtomicU64,
+    pub(crate) displaced_connections: AtomicU64,
+    /// The start of the current window, and the number of failed handshakes in it.
+    window: Mutex<(Instant, u64)>,
+}
+
+impl Security {
+    /// Examines the listeners, and logs a warning for each unprotected one.
+    pub(super) fn new(config: &ServerConfig) -> io::Result<Arc<Self>> {
+        let ports = [("client", &config.client_tls), ("peer", &config.peer_tls)];
+        let ports = ports.into_iter().filter_map(|(port, tls)| Some((port, tls.clone()?)));
+        let exposures = exposures(config)?;
+        for warning in &exposures {
+            tracing::warn!("{warning}");
+        }
+        Ok(Arc::new(Self {
+            ports: ports.collect(),
+            exposures,
+            handshakes: AtomicU64::new(0),
+            failed_handshakes: AtomicU64::new(0),
+            displaced_connections: AtomicU64::new(0),
+            window: Mutex::new((Instant::now(), 0)),
+        }))
+    }
+
+    /// Returns all current warnings.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        [self.exposures.clone(), self.expiry_warnings()].concat()
+    }
+
+    fn expiry_warnings(&self) -> Vec<String> {
+        let now = SystemTime::now();
+        let expiries = self.ports.iter().flat_map(|(_, tls)| tls.expiries());
+        let mut warnings: Vec<_> = expiries.filter_map(|expiry| expiry.warning(now)).collect();
+        // Both ports may use the same file.
+        warnings.sort();
+        warnings.dedup();
+        warnings
+    }
+
+    /// Logs each warning about a certificate when it appears or changes, and then daily.
+    pub(super) async fn log_expiries(self: Arc<Self>) {
+        let mut logged: Vec<(String, Instant)> = Vec::new();
+        while !self.ports.is_empty() {
+            logged.retain(|(_, time)| time.elapsed() < REPEAT_INTERVAL);
+            for warning in self.expiry_warnings() {
+                if logged.iter().all(|(known, _)| *known != warning) {
+                    tracing::warn!("{warning}");
+                    logged.push((warning, Instant::now()));
+                }
+            }
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Counts a client's failed handshake, and logs it unless the log has too many recent ones.
+    pub(crate) fn on_failed_handshake(&self, client: SocketAddr, error: &io::Error) {
+        let total = self.failed_handshakes.fetch_add(1, Ordering::Relaxed) + 1;
+        // A client with several endpoints often exits while it still connects to the others.
+        if matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset) {
+            return;
+        }
+        let mut window = self.window.lock().unwrap_or_else(PoisonError::into_inner);
+        if FAILURE_WINDOW <= window.0.elapsed() {
+            *window = (Instant::now(), 0);
+        }
+        window.1 += 1;
+        if window.1 <= FAILURES_LOGGED_MAX {
+            tracing::warn!(%client, %error, total, "a client's TLS handshake failed");
+        }
+    }
+}
+
+/// Describes the unprotected listeners that other hosts can reach. Metrics and probes reveal no
+/// keys, so their listeners need no protection.
+fn exposures(config: &ServerConfig) -> io::Result<Vec<String>> {
+    let mut warnings = Vec::new();
+    let mut add = |listener: &TcpListener, risk: &str| {
+        let address = listener.local_addr()?;
+        if !address.ip().to_canonical().is_loopback() {
+            warnings.push(format!("the listener at {address} {risk} (docs/tls.md)"));
+        }
+        io::Result::Ok(())
+    };
+    for client in &config.client_listeners {
+        if !client.is_tls && client.scope != Scope::Probes {
+            add(&client.socket, "serves clients in clear text; use an https URL")?;
+        }
+    }
+    for peer in &config.peer_listeners {
+        add(peer, "serves peers in clear text, so anyone can act as a member; use an https URL")?;
+    }
+    if !config.peer_tls.as_ref().is_some_and(Tls::requires_client_certificate) {
+        for peer in &config.peer_tls_listeners {
+            let risk = "does not authenticate peers, so anyone can act as a member; use --certs \
+                        or --peer-trusted-ca-file";
+            add(peer, risk)?;
+        }
+    }
+    Ok(warnings)
+}

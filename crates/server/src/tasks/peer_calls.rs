@@ -1,0 +1,36 @@
+//! The task that answers the calls of other members about the status, users and lease timers.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_node::PeerCall;
+
+use crate::auth::barrier::NO_USERS_CALL;
+use crate::http::{STATUS_CALL, own_status};
+use crate::member::Member;
+
+pub(crate) async fn run(member: Arc<Member>) {
+    let mut calls = member.node.accept_calls();
+    while let Some(PeerCall { request, mut reply }) = calls.recv().await {
+        let member = member.clone();
+        tokio::spawn(async move {
+            let answer = tokio::select! {
+                answer = answer(&member, request) => answer,
+                () = reply.closed() => None,
+            };
+            if let Some(answer) = answer {
+                reply.send(answer).ok();
+            }
+        });
+    }
+}
+
+async fn answer(member: &Member, request: Bytes) -> Option<Bytes> {
+    if request == STATUS_CALL {
+        return Some(own_status(member).await.ok()?.get().to_owned().into());
+    }
+    if request == NO_USERS_CALL {
+        return member.confirm_no_users().await;
+    }
+    member.lease_timers.answer_peer(request).await
+}

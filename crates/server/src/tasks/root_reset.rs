@@ -1,0 +1,107 @@
+//! The offline reset of root's password (`docs/operations.md`).
+//!
+//! A change to one member's files would make its state differ from the others. The offline command
+//! therefore only leaves the new hash in the data directory, and the member proposes it at its next
+//! start. Apply ignores a repetition, so a crash before the file's removal is harmless.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use quorate_auth::{Command, PasswordHash};
+use quorate_log::{Disk, IDENTITY_FILE, RealDisk};
+use quorate_node::Error as NodeError;
+
+use crate::AuthConfig;
+use crate::auth::passwords::{self, PASSWORD_BYTES_MAX};
+use crate::member::{Member, RequestError};
+use crate::state_machine::Reply;
+
+const FILE: &str = "root-reset";
+/// The name of [`FILE`] while it is being written.
+const FILE_NEW: &str = "root-reset.new";
+
+/// An error from [`reset_root`].
+#[derive(Debug, thiserror::Error)]
+pub enum ResetError {
+    /// The password is empty, or too long for bcrypt.
+    #[error("the password has an invalid length; use 1 to {PASSWORD_BYTES_MAX} bytes")]
+    Password,
+    /// The directory belongs to no member.
+    #[error("{0} contains no member data; specify the --data-dir of a member")]
+    NoMember(PathBuf),
+    /// The member is running.
+    #[error("{0} is in use; stop its member first")]
+    InUse(PathBuf),
+    /// The directory cannot be written.
+    #[error("{0} cannot be written ({1}); check its permissions and the disk")]
+    Write(PathBuf, io::Error),
+}
+
+/// Makes a stopped member set root's password for the whole cluster at its next start.
+///
+/// # Errors
+/// See [`ResetError`].
+pub fn reset_root(data_dir: &Path, password: &str) -> Result<(), ResetError> {
+    if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
+        return Err(ResetError::Password);
+    }
+    write(data_dir, password).map_err(|error| {
+        if error.kind() == ErrorKind::NotFound {
+            ResetError::NoMember(data_dir.to_owned())
+        } else if error.kind() == ErrorKind::WouldBlock {
+            ResetError::InUse(data_dir.to_owned())
+        } else {
+            ResetError::Write(data_dir.to_owned(), error)
+        }
+    })
+}
+
+fn write(data_dir: &Path, password: &str) -> io::Result<()> {
+    let owner = fs::metadata(data_dir.join(IDENTITY_FILE))?.uid();
+    let _lock = RealDisk::at(data_dir)?.lock()?;
+    let new = data_dir.join(FILE_NEW);
+    fs::remove_file(&new).ok();
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&new)?;
+    // Under `sudo`, the file would otherwise be unreadable for the member.
+    fchown(&file, Some(owner), None)?;
+    file.write_all(passwords::hash(password, AuthConfig::BCRYPT_COST).as_bytes())?;
+    file.sync_all()?;
+    fs::rename(new, data_dir.join(FILE))?;
+    File::open(data_dir)?.sync_all()
+}
+
+/// Completes a pending reset, if there is one.
+pub(crate) async fn run(member: Arc<Member>, data_dir: PathBuf) {
+    let file = data_dir.join(FILE);
+    if let Err(error) = complete(&member, &file).await
+        && error.kind() != ErrorKind::NotFound
+    {
+        let file = file.display();
+        tracing::error!(%file, %error, "the reset is incomplete; repeat `auth reset-root`");
+    }
+}
+
+async fn complete(member: &Member, file: &Path) -> io::Result<()> {
+    let password_hash = PasswordHash::from_bcrypt(&fs::read(file)?);
+    if password_hash == PasswordHash::default() {
+        return Err(io::Error::other("the file contains no password hash"));
+    }
+    let command = Command::ResetRoot { password_hash };
+    member.caught_up.wait().await;
+    let reply = loop {
+        match member.propose_as_system(&command).await {
+            Ok(Reply::Auth(reply)) => break reply,
+            Err(RequestError::Node(NodeError::Stopped)) => return Ok(()),
+            Ok(_) | Err(_) => tokio::time::sleep(member.election_timeout).await,
+        }
+    };
+    let removed = fs::remove_file(file);
+    match reply {
+        Ok(()) => tracing::warn!("completed the offline reset of root's password"),
+        Err(error) => tracing::warn!(%error, "discarded the offline reset of root's password"),
+    }
+    removed
+}

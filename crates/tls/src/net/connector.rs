@@ -1,0 +1,168 @@
+//! Outgoing connections for tonic and hyper.
+
+use std::error::Error as _;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, ready};
+use std::{future, io, mem};
+
+use http::Uri;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tower::Service;
+
+use super::{HTTP1, HTTP2, TLS_REQUIRED};
+use crate::error::refusal;
+use crate::{Certificate, Tls, TlsStream, lock};
+
+/// A connector that uses TLS for `https://` URLs, and clear text for all others.
+#[derive(Clone, Debug)]
+pub struct Connector {
+    tcp: HttpConnector,
+    tls: Option<Tls>,
+    protocol: &'static [u8],
+    failure: Failure,
+}
+
+impl Connector {
+    /// Creates a connector for HTTP/2. Without `tls`, it refuses `https://` URLs.
+    pub fn new(tls: Option<Tls>) -> Self {
+        Self::with_tcp(HttpConnector::new(), tls)
+    }
+
+    /// Creates a connector with the socket options of `tcp`.
+    pub fn with_tcp(mut tcp: HttpConnector, tls: Option<Tls>) -> Self {
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        Self { tcp, tls, protocol: HTTP2, failure: Failure::default() }
+    }
+
+    /// Makes handshakes offer HTTP/1.1 instead of HTTP/2.
+    #[must_use]
+    pub fn http1(self) -> Self {
+        Self { protocol: HTTP1, ..self }
+    }
+
+    /// Returns and clears the last refusal on a connection of this connector or its clones.
+    /// A refusal can arrive after the handshake, and HTTP/2 may then only report a closed
+    /// connection.
+    pub fn take_failure(&self) -> Option<String> {
+        lock(&self.failure.0).take()
+    }
+
+    /// Opens a connection.
+    pub async fn connect(&self, uri: Uri) -> io::Result<Connection> {
+        let stream = self.open(uri).await.inspect_err(|error| self.failure.record(error))?;
+        Ok(Connection { stream, failure: self.failure.clone(), has_read: false })
+    }
+
+    async fn open(&self, uri: Uri) -> io::Result<Stream> {
+        let mut tcp = self.tcp.clone();
+        future::poll_fn(|context| tcp.poll_ready(context)).await.map_err(io::Error::other)?;
+        let socket = tcp.call(uri.clone()).await.map_err(|error| {
+            match error.source().and_then(|cause| cause.downcast_ref::<io::Error>()) {
+                Some(cause) => io::Error::new(cause.kind(), cause.to_string()),
+                None => io::Error::other(error),
+            }
+        })?;
+        if uri.scheme_str() != Some("https") {
+            return Ok(Stream::Clear(socket.into_inner()));
+        }
+        let tls = self.tls.as_ref().ok_or_else(|| {
+            refusal("the URL has https://, but TLS is not configured; set the TLS files")
+        })?;
+        let host = uri.host().unwrap_or_default();
+        tls.connect_for(self.protocol, host, socket.into_inner()).await.map(Stream::Tls)
+    }
+}
+
+impl Service<Uri> for Connector {
+    type Response = TokioIo<Connection>;
+    type Error = io::Error;
+    type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let connector = self.clone();
+        Box::pin(async move { connector.connect(uri).await.map(TokioIo::new) })
+    }
+}
+
+/// The last refusal since a server last answered on a new connection.
+#[derive(Clone, Debug, Default)]
+struct Failure(Arc<Mutex<Option<String>>>);
+
+impl Failure {
+    fn record(&self, error: &io::Error) {
+        if error.kind() == io::ErrorKind::InvalidData {
+            *lock(&self.0) = Some(error.to_string());
+        }
+    }
+}
+
+/// An outgoing connection, with or without TLS.
+#[derive(Debug)]
+pub struct Connection {
+    stream: Stream,
+    failure: Failure,
+    has_read: bool,
+}
+
+#[derive(Debug)]
+enum Stream {
+    Clear(TcpStream),
+    Tls(TlsStream<TcpStream>),
+}
+
+impl Connection {
+    /// Returns the server's certificate, if it was verified.
+    pub fn certificate(&self) -> Option<Arc<Certificate>> {
+        match &self.stream {
+            Stream::Clear(_) => None,
+            Stream::Tls(stream) => stream.certificate(),
+        }
+    }
+
+    fn write_with<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        write: impl FnOnce(Pin<&mut dyn AsyncWrite>, &mut Context<'_>) -> T,
+    ) -> T {
+        match &mut self.stream {
+            Stream::Clear(stream) => write(Pin::<&mut TcpStream>::new(stream), context),
+            Stream::Tls(stream) => write(Pin::<&mut TlsStream<_>>::new(stream), context),
+        }
+    }
+}
+
+impl AsyncRead for Connection {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        target: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let (this, start) = (self.get_mut(), target.filled().len());
+        let mut result = ready!(match &mut this.stream {
+            Stream::Clear(stream) => Pin::new(stream).poll_read(context, target),
+            Stream::Tls(stream) => Pin::new(stream).poll_read(context, target),
+        });
+        if !mem::replace(&mut this.has_read, true) && result.is_ok() {
+            if &target.filled()[start..] == TLS_REQUIRED {
+                target.set_filled(start);
+                result = Err(refusal("the server requires TLS; use https://"));
+            } else {
+                *lock(&this.failure.0) = None;
+            }
+        }
+        Poll::Ready(result.inspect_err(|error| this.failure.record(error)))
+    }
+}
+
+impl AsyncWrite for Connection {
+    super::write_methods!();
+}

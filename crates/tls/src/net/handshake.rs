@@ -1,0 +1,140 @@
+//! Handshakes, limited in time and size.
+
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy, sink};
+use tokio::time::{Instant, timeout, timeout_at};
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+use super::socket::Socket;
+use super::stream::Inner;
+use super::{HTTP1, HTTP2, TLS_REQUIRED};
+use crate::certificate::server_name;
+use crate::error::{explain, explain_io, refusal};
+use crate::tls::State;
+use crate::trust::{Remote, parse_chain};
+use crate::{Tls, TlsStream};
+
+/// The time limit of a handshake.
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The time that a refused client has to read the reason.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The bytes that are discarded during that time.
+const LINGER_BYTES_MAX: u64 = 256 << 10;
+
+/// The first byte of every TLS connection.
+const HANDSHAKE_RECORD: u8 = 22;
+
+impl Tls {
+    /// Performs the server's handshake. If either side refuses the other, the error has the kind
+    /// [`ErrorKind::InvalidData`].
+    pub async fn accept<IO>(&self, mut io: IO) -> io::Result<TlsStream<IO>>
+    where
+        IO: AsyncRead + AsyncWrite + Unpin,
+    {
+        let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
+        let first = timeout_at(deadline, io.read_u8()).await.map_err(|_| timed_out())??;
+        // The box keeps this future small while the client is silent.
+        Box::pin(async move {
+            if first != HANDSHAKE_RECORD {
+                linger(io, TLS_REQUIRED).await;
+                return Err(refusal(
+                    "the client sent clear text to a TLS port; it must use https://",
+                ));
+            }
+            let state = self.0.state();
+            let config = state.server.clone().ok_or_else(|| {
+                refusal("a TLS server needs a certificate; set a certificate file and a key file")
+            })?;
+            let handshake = TlsAcceptor::from(config).accept(Socket::new(io, vec![first]));
+            match timeout_at(deadline, handshake.into_fallible()).await.map_err(|_| timed_out())? {
+                Ok(stream) => self.open(stream.into(), state, Remote::Client),
+                Err((error, socket)) => {
+                    linger(socket.io, &[]).await;
+                    Err(explain_io(error, Remote::Client.name()))
+                }
+            }
+        })
+        .await
+    }
+
+    /// Performs the client's handshake for HTTP/2. In TLS 1.3, the server verifies the client
+    /// afterwards, so its refusal is the error of the first read.
+    pub async fn connect<IO>(&self, host: &str, io: IO) -> io::Result<TlsStream<IO>>
+    where
+        IO: AsyncRead + AsyncWrite + Unpin,
+    {
+        self.connect_for(HTTP2, host, io).await
+    }
+
+    /// Performs the client's handshake for HTTP/1.1, like [`Self::connect`].
+    pub async fn connect_http1<IO>(&self, host: &str, io: IO) -> io::Result<TlsStream<IO>>
+    where
+        IO: AsyncRead + AsyncWrite + Unpin,
+    {
+        self.connect_for(HTTP1, host, io).await
+    }
+
+    pub(super) async fn connect_for<IO: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        protocol: &[u8],
+        host: &str,
+        io: IO,
+    ) -> io::Result<TlsStream<IO>> {
+        let name = server_name(self.config().server_name.as_deref().unwrap_or(host));
+        let name = name.map_err(|error| refusal(error.to_string()))?;
+        let state = self.0.state();
+        let handshake = TlsConnector::from(state.client.clone())
+            .with_alpn(vec![protocol.to_vec()])
+            .connect(name, Socket::new(io, Vec::new()));
+        let closed = [ErrorKind::UnexpectedEof, ErrorKind::ConnectionReset];
+        match timeout(HANDSHAKE_TIMEOUT, Box::pin(handshake)).await.map_err(|_| timed_out())? {
+            Ok(stream) => self.open(stream.into(), state, Remote::Server),
+            Err(error) if closed.contains(&error.kind()) => Err(io::Error::new(
+                error.kind(),
+                "the server closed the connection in the TLS handshake; check that it uses TLS",
+            )),
+            Err(error) => Err(explain_io(error, Remote::Server.name())),
+        }
+    }
+
+    fn open<IO>(
+        &self,
+        mut inner: Inner<IO>,
+        state: Arc<State>,
+        remote: Remote,
+    ) -> io::Result<TlsStream<IO>> {
+        let refused = |error| refusal(explain(&error, remote.name()));
+        let (socket, connection) = inner.get_mut();
+        socket.handshake_bytes = None;
+        let is_verified = remote == Remote::Client || !self.config().insecure_skip_verify;
+        let chain = connection.peer_certificates().filter(|_| is_verified).unwrap_or_default();
+        let chain = parse_chain(chain).map_err(refused)?;
+        // The other side may have stalled the handshake until after a reload.
+        if self.0.state().material.trust.is_revoked(&chain) {
+            return Err(refused(rustls::CertificateError::Revoked.into()));
+        }
+        let session = self.0.sessions.add(state, remote, chain);
+        Ok(TlsStream { inner: Box::new(inner), session, _tls: self.clone() })
+    }
+}
+
+/// Sends `response`, and waits until the client closes the connection. Closing a socket with unread
+/// bytes would reset the connection, and the client could lose the reason for its refusal.
+async fn linger(mut io: impl AsyncRead + AsyncWrite + Unpin, response: &[u8]) {
+    let drain = async {
+        io.write_all(response).await?;
+        io.shutdown().await?;
+        copy(&mut io.take(LINGER_BYTES_MAX), &mut sink()).await
+    };
+    // The caller reports the original error.
+    drop(timeout(LINGER_TIMEOUT, drain).await);
+}
+
+fn timed_out() -> io::Error {
+    let text = format!("the TLS handshake did not complete within {HANDSHAKE_TIMEOUT:?}");
+    io::Error::new(ErrorKind::TimedOut, text)
+}

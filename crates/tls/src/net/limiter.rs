@@ -1,0 +1,109 @@
+//! The limit on connections that have not authenticated yet.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex};
+
+use tokio::sync::Semaphore;
+
+use crate::lock;
+
+/// A limit on pending handshakes. If it is reached, a new connection evicts the oldest one of the
+/// address that has the most. A flood therefore cannot lock out a client at another address.
+#[derive(Clone, Debug)]
+pub struct Limiter(Arc<Mutex<Pending>>);
+
+#[derive(Debug)]
+struct Pending {
+    count_max: usize,
+    next_id: u64,
+    /// An empty semaphore for each permit. Closing it signals the eviction.
+    signals: BTreeMap<IpAddr, BTreeMap<u64, Arc<Semaphore>>>,
+}
+
+impl Pending {
+    fn evict(&mut self) {
+        let sources = self.signals.values_mut();
+        let busiest = sources.max_by_key(|own| (own.len(), Reverse(own.keys().next().copied())));
+        if let Some((_, oldest)) = busiest.and_then(BTreeMap::pop_first) {
+            oldest.close();
+        }
+    }
+}
+
+impl Limiter {
+    /// Creates a limiter for `count_max` connections.
+    pub fn new(count_max: usize) -> Self {
+        Self(Arc::new(Mutex::new(Pending { count_max, next_id: 0, signals: BTreeMap::new() })))
+    }
+
+    /// Counts a connection until its permit is dropped or evicted.
+    pub fn admit_from(&self, source: IpAddr) -> Permit {
+        let mut pending = lock(&self.0);
+        if pending.count_max <= pending.signals.values().map(BTreeMap::len).sum() {
+            pending.evict();
+        }
+        let (id, signal) = (pending.next_id, Arc::new(Semaphore::new(0)));
+        pending.next_id += 1;
+        pending.signals.entry(source).or_default().insert(id, signal.clone());
+        Permit { limiter: self.clone(), source, id, signal }
+    }
+}
+
+/// One connection's share of a [`Limiter`].
+#[derive(Debug)]
+pub struct Permit {
+    limiter: Limiter,
+    source: IpAddr,
+    id: u64,
+    signal: Arc<Semaphore>,
+}
+
+impl Permit {
+    /// Waits until a newer connection evicts this one.
+    pub async fn evicted(&self) {
+        drop(self.signal.acquire().await);
+    }
+
+    /// Runs a handshake, and cancels it if the connection is evicted.
+    pub async fn run<T>(&self, handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+        tokio::select! {
+            biased;
+            () = self.evicted() => Err(io::Error::new(
+                io::ErrorKind::ConnectionAborted,
+                "too many handshakes are pending, and this one was the oldest",
+            )),
+            result = handshake => result,
+        }
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        let signals = &mut lock(&self.limiter.0).signals;
+        if let Some(own) = signals.get_mut(&self.source) {
+            own.remove(&self.id);
+            if own.is_empty() {
+                signals.remove(&self.source);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flood_evicts_only_its_own_connections() {
+        let limiter = Limiter::new(3);
+        let permits = [1, 2, 2, 2, 2].map(|host| limiter.admit_from([127, 0, 0, host].into()));
+        assert_eq!(
+            permits.map(|permit| permit.signal.is_closed()),
+            [false, true, true, false, false]
+        );
+        assert!(lock(&limiter.0).signals.is_empty());
+    }
+}

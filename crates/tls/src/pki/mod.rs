@@ -1,0 +1,244 @@
+//! Creates CAs, certificates and revocation lists. All new keys are ECDSA keys on P-256.
+
+mod directory;
+mod disk;
+mod folders;
+mod rotation;
+
+use std::fmt;
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, DnType, IsCa, Issuer,
+    KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SanType,
+};
+use rustls::pki_types::ServerName;
+use time::OffsetDateTime;
+
+pub use self::directory::{Directory, Listing, ROOT};
+pub use self::folders::Port;
+pub use self::rotation::Step;
+use crate::certificate::{MEMBER_URI, hex, server_name};
+use crate::files::{Contents, Identity};
+use crate::{Certificate, Error};
+
+/// The default lifetime of a certificate.
+pub const LIFETIME: Duration = Duration::from_hours(365 * 24);
+/// The lifetime of the CAs of a [`Directory`].
+pub const CA_LIFETIME: Duration = LIFETIME.saturating_mul(10);
+
+/// The period in which a certificate is valid.
+#[derive(Clone, Copy, Debug)]
+pub struct Validity {
+    /// The start of the period.
+    pub not_before: SystemTime,
+    /// The end of the period.
+    pub not_after: SystemTime,
+}
+
+impl Validity {
+    /// Returns a period that ends after `lifetime`, and after at most 1,000 years. It began an hour
+    /// ago, because clocks differ.
+    pub fn from_now(lifetime: Duration) -> Self {
+        let (now, lifetime) = (SystemTime::now(), lifetime.min(LIFETIME * 1000));
+        Self { not_before: now - Duration::from_hours(1), not_after: now + lifetime }
+    }
+}
+
+/// The names and purposes of a certificate.
+#[derive(Clone, Debug)]
+pub struct Subject {
+    /// The common name.
+    pub common_name: String,
+    /// The DNS names and IP addresses.
+    pub hosts: Vec<String>,
+    /// The only member that may use the certificate.
+    pub member_name: Option<String>,
+    /// The roles in a handshake.
+    pub usage: Usage,
+}
+
+/// The roles that a certificate may have in a handshake.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Usage {
+    /// Only the client's role.
+    Client,
+    /// Only the server's role.
+    Server,
+    /// Both roles.
+    Peer,
+}
+
+impl Subject {
+    /// Describes the certificate of a user.
+    pub fn client(name: &str) -> Self {
+        Self { common_name: name.into(), hosts: vec![], member_name: None, usage: Usage::Client }
+    }
+
+    /// Describes the certificate of a client port. It cannot act as a user.
+    pub fn server(name: &str, hosts: &[impl AsRef<str>]) -> Self {
+        let hosts = hosts.iter().map(|host| host.as_ref().to_owned()).collect();
+        Self { hosts, usage: Usage::Server, ..Self::client(name) }
+    }
+
+    /// Describes the certificate with which the member `name` talks to other members.
+    pub fn peer(name: &str, hosts: &[impl AsRef<str>]) -> Self {
+        Self { member_name: Some(name.into()), usage: Usage::Peer, ..Self::server(name, hosts) }
+    }
+
+    fn params(&self, validity: Validity) -> Result<CertificateParams, Error> {
+        let mut params = params(&self.common_name, validity)?;
+        for host in &self.hosts {
+            let parsed = server_name(host.strip_prefix("*.").unwrap_or(host))?;
+            let name = if let ServerName::IpAddress(address) = parsed {
+                SanType::IpAddress(address.into())
+            } else {
+                SanType::DnsName(host.as_str().try_into().map_err(failed)?)
+            };
+            if !params.subject_alt_names.contains(&name) {
+                params.subject_alt_names.push(name);
+            }
+        }
+        if let Some(member) = &self.member_name {
+            let uri = format!("{MEMBER_URI}{member}").try_into().map_err(failed)?;
+            params.subject_alt_names.push(SanType::URI(uri));
+        }
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.use_authority_key_identifier_extension = true;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = match self.usage {
+            Usage::Client => vec![ClientAuth],
+            Usage::Server => vec![ServerAuth],
+            Usage::Peer => vec![ServerAuth, ClientAuth],
+        };
+        Ok(params)
+    }
+}
+
+/// A certificate with its key.
+#[derive(Clone)]
+pub struct Issued {
+    /// The certificate in PEM format.
+    pub cert_pem: String,
+    /// The private key in PEM format.
+    pub key_pem: String,
+    /// The parsed certificate.
+    pub certificate: Certificate,
+}
+
+impl Issued {
+    /// Replaces each of the two files atomically. Only the owner can read the key.
+    pub fn write(&self, cert_file: &Path, key_file: &Path) -> Result<(), Error> {
+        disk::write(key_file, &self.key_pem, disk::PRIVATE)?;
+        disk::write(cert_file, &self.cert_pem, disk::PUBLIC)
+    }
+
+    fn new(signed: &rcgen::Certificate, key: &KeyPair) -> Result<Self, Error> {
+        let certificate = Certificate::parse(signed.der()).map_err(failed)?;
+        Ok(Self { cert_pem: signed.pem(), key_pem: key.serialize_pem(), certificate })
+    }
+
+    fn self_signed(params: &CertificateParams) -> Result<Self, Error> {
+        let key = new_key()?;
+        Self::new(&params.self_signed(&key).map_err(failed)?, &key)
+    }
+
+    fn read(cert_file: &Path, key_file: &Path) -> Result<Self, Error> {
+        let mut pair = Identity::parse(&Contents::read(cert_file), &Contents::read(key_file))?;
+        let (cert_pem, key_pem) = (disk::read(cert_file)?, disk::read(key_file)?);
+        Ok(Self { cert_pem, key_pem, certificate: pair.chain.swap_remove(0) })
+    }
+
+    fn key(&self) -> Result<KeyPair, Error> {
+        KeyPair::from_pem(&self.key_pem).map_err(failed)
+    }
+}
+
+impl fmt::Debug for Issued {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.certificate.fmt(formatter)
+    }
+}
+
+/// A certificate authority with its key.
+#[derive(Clone, Debug)]
+pub struct Authority(Issued);
+
+impl Authority {
+    /// Creates a CA. Its name gets a random suffix, which distinguishes it from its successors.
+    pub fn new(name: &str, validity: Validity) -> Result<Self, Error> {
+        let mut params = params(&format!("{name} {}", hex(&random::<4>()?)), validity)?;
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        Issued::self_signed(&params).map(Self)
+    }
+
+    /// Returns the CA's certificate in PEM format.
+    pub fn cert_pem(&self) -> &str {
+        &self.0.cert_pem
+    }
+
+    /// Issues a certificate for a new key.
+    pub fn issue(&self, subject: &Subject, validity: Validity) -> Result<Issued, Error> {
+        self.sign(subject, validity, &new_key()?)
+    }
+
+    /// Returns a revocation list in PEM format, with the certificates in `revoked` of this CA.
+    pub fn revocation_list(&self, revoked: &[Certificate]) -> Result<String, Error> {
+        let now = OffsetDateTime::now_utc();
+        let entry = |certificate: &Certificate| RevokedCertParams {
+            serial_number: certificate.serial.clone().into(),
+            revocation_time: now,
+            reason_code: None,
+            invalidity_date: None,
+        };
+        let own = revoked.iter().filter(|certificate| self.has_issued(certificate));
+        let list = CertificateRevocationListParams {
+            this_update: now,
+            next_update: now + CA_LIFETIME,
+            crl_number: now.unix_timestamp_nanos().to_be_bytes().to_vec().into(),
+            issuing_distribution_point: None,
+            revoked_certs: own.map(entry).collect(),
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        list.signed_by(&self.issuer()?).and_then(|list| list.pem()).map_err(failed)
+    }
+
+    fn has_issued(&self, certificate: &Certificate) -> bool {
+        certificate.issuer == self.0.certificate.subject
+    }
+
+    fn sign(&self, subject: &Subject, validity: Validity, key: &KeyPair) -> Result<Issued, Error> {
+        let signed = subject.params(validity)?.signed_by(key, &self.issuer()?).map_err(failed)?;
+        Issued::new(&signed, key)
+    }
+
+    fn issuer(&self) -> Result<Issuer<'static, KeyPair>, Error> {
+        Issuer::from_ca_cert_der(&self.0.certificate.der, self.0.key()?).map_err(failed)
+    }
+}
+
+fn params(common_name: &str, validity: Validity) -> Result<CertificateParams, Error> {
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, common_name);
+    params.serial_number = Some(random::<16>()?.to_vec().into());
+    params.not_before = validity.not_before.into();
+    params.not_after = validity.not_after.into();
+    Ok(params)
+}
+
+fn new_key() -> Result<KeyPair, Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)
+}
+
+fn random<const N: usize>() -> Result<[u8; N], Error> {
+    let mut bytes = [0; N];
+    aws_lc_rs::rand::fill(&mut bytes).map_err(failed)?;
+    Ok(bytes)
+}
+
+fn failed(error: impl fmt::Display) -> Error {
+    Error::Invalid(format!("cannot create a certificate: {error}"))
+}

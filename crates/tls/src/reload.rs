@@ -1,0 +1,148 @@
+//! Loads the files, and follows their changes.
+//!
+//! Each [`Source`] reloads separately, so a broken key does not delay a revocation. A change
+//! applies once two consecutive reads agree, which skips most files that are still being written.
+//! Comparing contents works for renames, symbolic links and network file systems alike.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use crate::files::{Contents, Identity};
+use crate::tls::{Shared, State};
+use crate::trust::{Remote, Trust};
+use crate::{Certificate, Error, TlsConfig, lock};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The parsed contents of all files.
+#[derive(Clone)]
+pub(crate) struct Material {
+    pub(crate) identity: Option<Identity>,
+    pub(crate) client_identity: Option<Identity>,
+    pub(crate) trust: Arc<Trust>,
+}
+
+impl Material {
+    /// Returns the certificate that this side presents to `remote`.
+    pub(crate) fn identity_for(&self, remote: Remote) -> Option<&Identity> {
+        match remote {
+            Remote::Client => self.identity.as_ref(),
+            Remote::Server => self.client_identity.as_ref().or(self.identity.as_ref()),
+        }
+    }
+}
+
+/// Files that change together.
+#[derive(Clone, PartialEq, Eq)]
+enum Source {
+    Identity(Contents, Contents),
+    ClientIdentity(Contents, Contents),
+    Roots(Contents),
+    Revocations(Contents),
+}
+
+impl Source {
+    fn read_all(config: &TlsConfig) -> Vec<Self> {
+        let read = |path: &Option<PathBuf>| path.as_deref().map(Contents::read);
+        let own = read(&config.cert_file).zip(read(&config.key_file));
+        let client = read(&config.client_cert_file).zip(read(&config.client_key_file));
+        let sources = [
+            read(&config.trusted_ca_file).map(Self::Roots),
+            own.map(|(cert, key)| Self::Identity(cert, key)),
+            client.map(|(cert, key)| Self::ClientIdentity(cert, key)),
+            read(&config.crl_file).map(Self::Revocations),
+        ];
+        sources.into_iter().flatten().collect()
+    }
+
+    fn apply(&self, material: &mut Material) -> Result<(), Error> {
+        match self {
+            Self::Identity(cert, key) => material.identity = Some(Identity::parse(cert, key)?),
+            Self::ClientIdentity(cert, key) => {
+                material.client_identity = Some(Identity::parse(cert, key)?);
+            }
+            Self::Roots(file) => Arc::make_mut(&mut material.trust).roots = file.certificates()?,
+            // The set only grows, so neither a partial nor a stale file undoes a revocation.
+            Self::Revocations(file) => {
+                Arc::make_mut(&mut material.trust).revoked.extend(file.revoked_serials()?);
+            }
+        }
+        Ok(())
+    }
+
+    fn path(&self) -> &Path {
+        match self {
+            Self::Identity(file, _)
+            | Self::ClientIdentity(file, _)
+            | Self::Roots(file)
+            | Self::Revocations(file) => &file.path,
+        }
+    }
+}
+
+/// The state of the thread `quorate-tls`.
+pub(crate) struct Reloader {
+    /// The contents at the previous poll.
+    seen: Vec<Source>,
+    /// The contents that were last applied or rejected.
+    handled: Vec<Source>,
+}
+
+impl Reloader {
+    pub(crate) fn load(config: Arc<TlsConfig>) -> Result<(Self, Material), Error> {
+        config.check()?;
+        let sources = Source::read_all(&config);
+        let mut roots = Vec::new();
+        if config.trusted_ca_file.is_none() && !config.insecure_skip_verify {
+            let system = rustls_native_certs::load_native_certs().certs;
+            roots.extend(system.iter().flat_map(|der| Certificate::parse(der)));
+        }
+        let provider = Arc::new(config.provider()?);
+        let trust = Arc::new(Trust { config, provider, roots, revoked: BTreeSet::new() });
+        let mut material = Material { identity: None, client_identity: None, trust };
+        for source in &sources {
+            source.apply(&mut material)?;
+        }
+        Ok((Self { seen: sources.clone(), handled: sources }, material))
+    }
+
+    /// Polls until the last `Tls` and its last stream are dropped.
+    pub(crate) fn run(mut self, shared: &Weak<Shared>) {
+        loop {
+            thread::sleep(POLL_INTERVAL);
+            let Some(shared) = shared.upgrade() else { return };
+            self.poll(&shared, Instant::now());
+        }
+    }
+
+    pub(crate) fn poll(&mut self, shared: &Shared, now: Instant) {
+        let sources = Source::read_all(&shared.config);
+        for ((source, seen), handled) in sources.iter().zip(&self.seen).zip(&mut self.handled) {
+            if source == seen && source != handled {
+                *handled = source.clone();
+                reload(source, shared);
+            }
+        }
+        self.seen = sources;
+        shared.sessions.review(&shared.state(), now);
+    }
+}
+
+fn reload(source: &Source, shared: &Shared) {
+    let mut material = shared.state().material.clone();
+    match source.apply(&mut material).and_then(|()| State::new(material)) {
+        Ok(state) => {
+            *lock(&shared.state) = Arc::new(state);
+            shared.reloads.fetch_add(1, Ordering::Release);
+            tracing::info!(file = %source.path().display(), "reloaded TLS files");
+        }
+        Err(error) => {
+            shared.reload_failures.fetch_add(1, Ordering::Release);
+            tracing::warn!(%error, "cannot reload a TLS file; its previous contents stay in use");
+        }
+    }
+}
