@@ -51,7 +51,7 @@ class Fake:
                 self.end_headers()
                 self.wfile.write(data)
 
-            do_GET = do_PUT = do_DELETE = answer
+            do_GET = do_PUT = do_POST = do_DELETE = answer
 
             def log_message(self, format: str, *args: object) -> None:
                 pass
@@ -185,6 +185,23 @@ def test_time_runs_out_with_a_reason() -> None:
         with pytest.raises(Timeout) as read:
             d["a"]
         assert not read.value.maybe_applied
+
+
+def test_a_login_between_two_attempts_keeps_the_number() -> None:
+    old: Response = (200, {}, {"token": "old"})
+    new: Response = (200, {}, {"token": "new"})
+    with fakes([old, HANG_UP, (401, {}, {}), new, DONE]) as ([member], _):
+        with Cluster(member.endpoint, user="ann", password="secret") as cluster:
+            DistDict(cluster)["a"] = "1"
+        writes = [headers for method, _, headers in member.heard if method == "PUT"]
+        assert [write["authorization"].split()[1] for write in writes] == ["old", "old", "new"]
+        assert len({write["quorate-request"] for write in writes}) == 1
+
+
+def test_a_denial_does_not_resolve_an_earlier_attempt() -> None:
+    with fakes([HANG_UP, (403, {}, {"error": "permission denied"})]) as (_, d):
+        with pytest.raises(OutcomeUnknown, match="permission denied"):
+            d["a"] = "1"
 
 
 def test_unreachable_endpoint() -> None:

@@ -12,13 +12,17 @@ from ._queue import Delivery, Queue
 from ._watch import Change, Watch
 from .codecs import Codec
 from .errors import (
+    AccessDenied,
+    AuthenticationFailed,
     CodecError,
     Compacted,
     LockLost,
     OutcomeUnknown,
+    PermissionDenied,
     QuorateError,
     Refused,
     Timeout,
+    TlsError,
     TopicNotFound,
     Unavailable,
 )
@@ -26,6 +30,8 @@ from .errors import (
 __version__ = "0.1.0"
 
 __all__ = [
+    "AccessDenied",
+    "AuthenticationFailed",
     "Change",
     "Cluster",
     "Codec",
@@ -40,10 +46,12 @@ __all__ = [
     "Lock",
     "LockLost",
     "OutcomeUnknown",
+    "PermissionDenied",
     "Queue",
     "QuorateError",
     "Refused",
     "Timeout",
+    "TlsError",
     "TopicNotFound",
     "Unavailable",
     "Watch",

@@ -14,9 +14,19 @@ from urllib.parse import quote, urlencode
 
 import urllib3
 
-from ._endpoint import Endpoint, is_unsent
+from ._endpoint import RETRYABLE, Endpoint, is_unsent
+from ._endpoint.security import File, Login, Tls
 from ._session import INDEX, OUTCOME, REQUEST, Sessions, Ticket
-from .errors import OutcomeUnknown, QuorateError, Refused, Timeout, Unavailable
+from .errors import (
+    AccessDenied,
+    AuthenticationFailed,
+    OutcomeUnknown,
+    QuorateError,
+    Refused,
+    Timeout,
+    TlsError,
+    Unavailable,
+)
 
 #: The timeout of one attempt on one member.
 _ATTEMPT_SECONDS = 5.0
@@ -26,8 +36,6 @@ _STATUS_SECONDS = 1.0
 _LOOKUP_SECONDS = 0.5
 #: The initial and maximum backoff after all members have failed.
 _PAUSE_SECONDS = (0.05, 0.5)
-#: The HTTP statuses that are retried.
-_RETRYABLE = frozenset([408, 429, 500, 502, 503, 504])
 
 
 @dataclass(frozen=True)
@@ -82,16 +90,41 @@ class Cluster:
     This class is thread-safe. A call goes to the leader if it is known, and otherwise to any
     member, which forwards it. Failed calls are retried on other members for up to ``timeout``
     seconds. A forked child process opens its own connections.
+
+    - ``certs``: a client's folder from ``quorate certs``.
+    - ``cacert``, ``cert``, ``key``: the trusted CAs, the client's certificate and its key, in PEM.
+    - ``user`` and ``password``: the client logs in, and again whenever its token is rejected.
+    - ``token``: a fixed token instead of a user.
+
+    The defaults come from the same environment variables as for the command line.
     """
 
-    def __init__(self, endpoints: Union[str, Iterable[str]], *, timeout: float = 15.0) -> None:
+    def __init__(
+        self,
+        endpoints: Union[str, Iterable[str]],
+        *,
+        timeout: float = 15.0,
+        certs: Optional[File] = None,
+        cacert: Optional[File] = None,
+        cert: Optional[File] = None,
+        key: Optional[File] = None,
+        user: Optional[str] = None,
+        password: Optional[str] = None,
+        token: Optional[str] = None,
+    ) -> None:
         texts = endpoints.split(",") if isinstance(endpoints, str) else list(endpoints)
         if not texts:
             raise ValueError("no endpoints: pass the client addresses of the members")
         if not timeout > 0:
             raise ValueError(f"timeout {timeout}: must be a positive number of seconds")
         self.timeout = timeout
-        self._endpoints = [Endpoint(text.strip()) for text in texts]
+        tls = Tls.configured(certs, cacert, cert, key)
+        if tls is None and any("https://" in text.lower() for text in texts):
+            tls = Tls(None, None, None, None)
+        login = Login.configured(user, password, token)
+        self._endpoints = [Endpoint(text.strip(), tls, login) for text in texts]
+        if tls and not any(endpoint.tls for endpoint in self._endpoints):
+            raise ValueError("TLS is configured, but all endpoints have http://; use https://")
         self._sessions = Sessions()
         self._lock = threading.Lock()
         self._preferred: Optional[Endpoint] = None
@@ -151,6 +184,11 @@ class Cluster:
                 deadline=Deadline((self.timeout if timeout is None else timeout) + waits),
             )
             return self._answer(call)
+        except AccessDenied as error:
+            if ticket is not None and call.sent > 0:
+                text = f"the change may or may not have been applied; its retry failed: {error}"
+                raise OutcomeUnknown(text) from error
+            raise
         finally:
             if ticket is not None:
                 ticket.end()
@@ -179,6 +217,7 @@ class Cluster:
     def _answer(self, call: _Call) -> Answer:
         pause = _PAUSE_SECONDS[0]
         while True:
+            call.refusals = 0
             for endpoint in self.order(call.is_urgent):
                 if call.deadline.left() <= 0:
                     raise call.timeout_error()
@@ -194,11 +233,17 @@ class Cluster:
         sent_at = time.monotonic()
         try:
             response = call.send(endpoint)
-        except (urllib3.exceptions.HTTPError, OSError) as error:
+        except (urllib3.exceptions.HTTPError, OSError, TlsError) as error:
             call.sent -= is_unsent(error)
             call.problem = f"{endpoint.text}: {error}"
             self.fail(endpoint)
+            call.refusals += isinstance(error, TlsError)
+            if call.refusals == len(self._endpoints):
+                raise
             return None
+        except AccessDenied:
+            call.sent -= 1
+            raise
         self._sessions.learn(response.headers.get(INDEX))
         answer = Answer(response.status, response.headers, _body(response, endpoint), sent_at)
         outcome = response.headers.get(OUTCOME)
@@ -215,7 +260,7 @@ class Cluster:
             if call.sent == 1:
                 call.sent = 0
                 call.ticket.move_to_new_client()
-        elif answer.status not in _RETRYABLE:
+        elif answer.status not in RETRYABLE:
             return answer
         call.problem = f"{endpoint.text}: {answer.refusal()}"
         if answer.status >= 500:
@@ -243,6 +288,8 @@ class Cluster:
             except (urllib3.exceptions.HTTPError, OSError):
                 endpoint.fail()
                 continue
+            except AuthenticationFailed:
+                raise
             except (QuorateError, KeyError, TypeError, ValueError):
                 # The call itself will report the problem.
                 continue
@@ -273,6 +320,8 @@ class _Call:
     deadline: Deadline
     #: The attempts that may have reached a member.
     sent: int = 0
+    #: The refused TLS handshakes in the current pass over the members.
+    refusals: int = 0
     problem: str = "no member was contacted"
 
     def send(self, endpoint: Endpoint) -> urllib3.BaseHTTPResponse:
@@ -315,7 +364,7 @@ def _body(response: urllib3.BaseHTTPResponse, endpoint: Endpoint) -> Dict[str, A
         body = None
     if isinstance(body, dict):
         return body
-    if response.status in _RETRYABLE:
+    if response.status in RETRYABLE:
         # A proxy may return an error that is not JSON.
         return {"error": f"status {response.status}"}
     raise QuorateError(

@@ -13,7 +13,7 @@ from typing import Any, Callable, Generic, Iterable, Literal, Optional, TypeVar,
 
 from ._cluster import Answer, Cluster, path
 from .codecs import JSON, Codec, named
-from .errors import CodecError, TopicNotFound
+from .errors import CodecError, PermissionDenied, TopicNotFound
 
 V = TypeVar("V")
 
@@ -109,7 +109,11 @@ class Queue(Generic[V]):
         self._codec: Codec[V] = named(codec)
         # Text and JSON messages need no base64.
         self._is_json = codec in ("json", "text")
-        answer = self._cluster.call("PUT", "/topic", body={"topic": topic}, changes=True)
+        try:
+            answer = self._cluster.call("PUT", "/topic", body={"topic": topic}, changes=True)
+        except PermissionDenied:
+            # A consumer needs no permission to create the topic.
+            return
         # Status 409 means that the topic already exists.
         if answer.status not in (200, 409) or "quorate-session" in answer.headers:
             raise answer.refusal()

@@ -16,7 +16,7 @@ from . import _pairs
 from ._cluster import Answer, Cluster, target
 from ._endpoint import Endpoint
 from .codecs import Codec
-from .errors import QuorateError, Timeout, Unavailable
+from .errors import QuorateError, Timeout, TlsError, Unavailable
 
 V = TypeVar("V")
 
@@ -54,7 +54,8 @@ class Watch(Generic[V]):
 
     Iteration blocks indefinitely, whereas :meth:`poll` accepts a timeout. Both raise
     :class:`Compacted` if unread changes were compacted. They raise :class:`Unavailable` if no
-    member responds within the dictionary's ``timeout``.
+    member responds within the dictionary's ``timeout``, and :class:`AccessDenied` if the client
+    loses its access.
     """
 
     def __init__(
@@ -208,11 +209,16 @@ class _Reader(threading.Thread):
     def _read(self) -> None:
         problem = "no member was contacted"
         while not self._stopped.is_set():
-            for endpoint in self._cluster.order():
+            endpoints, refusals = self._cluster.order(), 0
+            for endpoint in endpoints:
                 if self._stopped.is_set():
                     return
                 try:
                     problem = self._read_from(endpoint)
+                except TlsError as error:
+                    problem, refusals = str(error), refusals + 1
+                    if refusals == len(endpoints):
+                        raise
                 except (urllib3.exceptions.HTTPError, OSError, ValueError) as error:
                     # ValueError: a line that is cut off, or a response that was closed.
                     problem = f"{endpoint.text}: {error}"

@@ -32,8 +32,8 @@ class Timeout(QuorateError, TimeoutError):
 class OutcomeUnknown(QuorateError):
     """The write was applied at most once, but the cluster no longer has its result.
 
-    This happens only after a lost response. Either ten thousand other clients have since displaced
-    the session, or the reply was too large to store.
+    This happens only after a lost response. Ten thousand other clients have since displaced
+    the session, the reply was too large to store, or the client has lost its access.
     """
 
 
@@ -43,6 +43,22 @@ class Refused(QuorateError, ValueError):
     def __init__(self, text: str, *, status: int) -> None:
         super().__init__(text)
         self.status = status
+
+
+class AccessDenied(QuorateError):
+    """The base class of security errors. The call changed nothing, and was not retried."""
+
+
+class TlsError(AccessDenied):
+    """The members refused the client's certificate, or the client refused theirs."""
+
+
+class AuthenticationFailed(AccessDenied):
+    """The user, the password or the token is missing or wrong."""
+
+
+class PermissionDenied(AccessDenied):
+    """No role of the user allows the request."""
 
 
 class Compacted(QuorateError):

@@ -1,0 +1,132 @@
+"""TLS settings and credentials, which all endpoints of a cluster share."""
+
+from __future__ import annotations
+
+import os
+import re
+import ssl
+from dataclasses import dataclass, field
+from typing import NoReturn, Optional, Type, Union
+
+import urllib3
+from urllib3.connection import HTTPSConnection
+
+File = Union[str, "os.PathLike[str]"]
+
+#: OpenSSL's reasons for a refused handshake. They prove that the member has read no request.
+_REFUSALS = re.compile(
+    "CERTIFICATE|UNKNOWN_CA|HANDSHAKE_FAILURE|DECRYPT_ERROR|ACCESS_DENIED|PROTOCOL_VERSION"
+)
+
+
+class Tls:
+    """Certificate files. If they have changed, the next connection reads them again."""
+
+    def __init__(
+        self, cacert: Optional[File], cert: Optional[File], key: Optional[File], crl: Optional[File]
+    ) -> None:
+        if (cert is None) != (key is None):
+            raise ValueError("only one of cert and key is set; set both")
+        self._files = [os.path.abspath(it) if it else None for it in (cacert, cert, key, crl)]
+        try:
+            self._loaded = self._version(), self._load()
+        except OSError as error:
+            names = ", ".join(filter(None, self._files))
+            raise ValueError(f"cannot load {names}: {error}") from error
+
+    @staticmethod
+    def configured(
+        certs: Optional[File], cacert: Optional[File], cert: Optional[File], key: Optional[File]
+    ) -> Optional[Tls]:
+        """Returns the settings in the arguments or, if there are none, in the environment."""
+        if not (certs or cacert or cert or key):
+            certs = _variable("CLIENT_CERTS")
+            if not certs:
+                cacert, cert, key = _variable("CACERT"), _variable("CERT"), _variable("KEY")
+        if certs:
+            return Tls(
+                cacert or os.path.join(certs, "ca.crt"),
+                cert or os.path.join(certs, "client.crt"),
+                key or os.path.join(certs, "client.key"),
+                None if cacert else os.path.join(certs, "crl.pem"),
+            )
+        return Tls(cacert, cert, key, None) if cacert or cert or key else None
+
+    def connection_class(self) -> Type[HTTPSConnection]:
+        """Returns a class whose connections use the latest files."""
+        context = self._context
+
+        class Connection(HTTPSConnection):
+            def connect(self) -> None:
+                self.ssl_context = context()
+                super().connect()
+
+        return Connection
+
+    def _context(self) -> ssl.SSLContext:
+        try:
+            if (version := self._version()) != self._loaded[0]:
+                self._loaded = version, self._load()
+        except (OSError, ValueError):
+            # During a renewal, the key may not match the certificate yet.
+            pass
+        return self._loaded[1]
+
+    def _version(self) -> object:
+        files = [os.stat(file) for file in self._files if file]
+        return [(file.st_ino, file.st_ctime_ns, file.st_size) for file in files]
+
+    def _load(self) -> ssl.SSLContext:
+        cacert, cert, key, crl = self._files
+        context = ssl.create_default_context(cafile=cacert)
+        context.minimum_version = ssl.TLSVersion.TLSv1_2
+        context.hostname_checks_common_name = False
+        if cert:
+            context.load_cert_chain(cert, key, password=_reject_encrypted_key)
+        if crl:
+            context.load_verify_locations(crl)
+            context.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
+        return context
+
+
+@dataclass
+class Login:
+    """A user and its latest token. Without a user, the token is fixed."""
+
+    user: Optional[str]
+    password: Optional[str] = field(repr=False)
+    token: Optional[str] = field(repr=False)
+
+    @staticmethod
+    def configured(user: Optional[str], password: Optional[str], token: Optional[str]) -> Login:
+        """Completes the arguments from the environment."""
+        if user is None and token is None:
+            user, token = _variable("USER"), _variable("AUTH_JWT_TOKEN")
+            if user and ":" in user and password is None and not _variable("PASSWORD"):
+                user, password = user.split(":", 1)
+        if password is None and token is None:
+            password = _variable("PASSWORD")
+        if (user is None) != (password is None):
+            raise ValueError("only one of user and password is set; set both")
+        if token is not None:
+            if user is not None:
+                raise ValueError("a token replaces a user and a password; set only one of them")
+            token = token.strip()
+            # The HTTP library would print an invalid token in its error.
+            if not (token.isascii() and token.isprintable()):
+                raise ValueError("the token contains an invalid character; copy it again")
+        return Login(user, password, token)
+
+
+def is_refusal(error: urllib3.exceptions.SSLError) -> bool:
+    """Returns whether either side refused the other's certificate or protocol."""
+    reason = str(getattr(error.args[0], "reason", ""))
+    return _REFUSALS.search(reason) is not None
+
+
+def _reject_encrypted_key() -> NoReturn:
+    raise ValueError("the private key is encrypted; provide it without a passphrase")
+
+
+def _variable(name: str) -> Optional[str]:
+    return os.environ.get(f"QUORATE_{name}") or os.environ.get(f"ETCDCTL_{name}") or None
