@@ -17,11 +17,14 @@ FROM ${RUNTIME_BASE} AS member
 RUN install -d -o 65532 -g 65532 -m 0700 /var/lib/quorate
 ENV QUORATE_DATA_DIR=/var/lib/quorate/data \
     QUORATE_LISTEN_CLIENT_URLS=http://0.0.0.0:2379 \
-    QUORATE_LISTEN_PEER_URLS=http://0.0.0.0:2380
+    QUORATE_LISTEN_PEER_URLS=http://0.0.0.0:2380 \
+    QUORATE_LISTEN_METRICS_URLS=http://127.0.0.1:2381
 USER 65532:65532
 WORKDIR /var/lib/quorate
 VOLUME /var/lib/quorate
 EXPOSE 2379 2380
+# The check uses the metrics URL, so it needs no certificate and no user.
+HEALTHCHECK --interval=5s --timeout=5s --retries=6 --start-period=10m CMD ["quorate", "probe"]
 # On this signal, the member transfers leadership and shuts down gracefully.
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["/usr/local/bin/quorate"]

@@ -15,7 +15,7 @@ x-member: &member
   stop_grace_period: 30s
   healthcheck:
     # The check is a read that a majority must confirm.
-    test: ["CMD", "quorate", "get", "health"]
+    test: ["CMD", "quorate", "probe"]
     interval: 5s
     timeout: 5s
     retries: 6
@@ -24,6 +24,8 @@ x-member: &member
 x-environment: &environment
   QUORATE_INITIAL_CLUSTER: n1=http://n1:2380,n2=http://n2:2380,n3=http://n3:2380
   QUORATE_INITIAL_CLUSTER_TOKEN: compose
+  # Probes and Prometheus need no credentials at this URL.
+  QUORATE_LISTEN_METRICS_URLS: http://0.0.0.0:2381
 
 services:
   n1:

@@ -1,4 +1,4 @@
-# Only members may use the peer port, because peers are trusted and there is no TLS yet. Clients may
+# Only members may use the peer port, because peers are trusted. Clients and Prometheus may
 # connect from anywhere in the Kubernetes cluster. Restrict this if you can.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -12,6 +12,7 @@ spec:
   ingress:
     - ports:
         - port: client
+        - port: metrics
     - ports:
         - port: peer
       from:

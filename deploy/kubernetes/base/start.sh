@@ -3,7 +3,8 @@
 # pods found the cluster. Each later pod joins after 'quorate member add'. Founding pods listed in
 # JOINED also join, because their members were removed and added again.
 set -eu
-url() { echo "http://quorate-$1.quorate-peers.$POD_NAMESPACE.svc:2380"; }
+scheme=${SCHEME:-http}
+url() { echo "$scheme://quorate-$1.quorate-peers.$POD_NAMESPACE.svc:2380"; }
 
 ordinal=${POD_NAME##*-}
 cluster=
@@ -27,5 +28,5 @@ export QUORATE_NAME="$POD_NAME"
 export QUORATE_INITIAL_CLUSTER="$cluster"
 QUORATE_INITIAL_ADVERTISE_PEER_URLS=$(url "$ordinal")
 export QUORATE_INITIAL_ADVERTISE_PEER_URLS
-export QUORATE_ADVERTISE_CLIENT_URLS="http://$POD_NAME.quorate-peers.$POD_NAMESPACE.svc:2379"
+export QUORATE_ADVERTISE_CLIENT_URLS="$scheme://$POD_NAME.quorate-peers.$POD_NAMESPACE.svc:2379"
 exec quorate serve

@@ -13,7 +13,7 @@ spec:
     metadata:
       annotations:
         prometheus.io/scrape: "true"
-        prometheus.io/port: "2379"
+        prometheus.io/port: "2381"
         prometheus.io/path: /metrics
     spec:
       automountServiceAccountToken: false
@@ -71,29 +71,34 @@ spec:
                   optional: true
             - name: QUORATE_DATA_DIR
               value: /var/lib/quorate/data
+            # Probes and Prometheus need no credentials at this URL.
+            - name: QUORATE_LISTEN_METRICS_URLS
+              value: http://0.0.0.0:2381
           ports:
             - name: client
               containerPort: 2379
             - name: peer
               containerPort: 2380
+            - name: metrics
+              containerPort: 2381
           # A member has ten minutes to recover its log at startup.
           startupProbe:
             httpGet:
               path: /livez
-              port: client
+              port: metrics
             periodSeconds: 5
             failureThreshold: 120
           livenessProbe:
             httpGet:
               path: /livez
-              port: client
+              port: metrics
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
             httpGet:
               path: /readyz
-              port: client
+              port: metrics
             periodSeconds: 3
             timeoutSeconds: 3
             failureThreshold: 3

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 /// The overlays and their member counts.
-const OVERLAYS: [(&str, usize); 3] = [("one", 1), ("three", 3), ("five", 5)];
+const OVERLAYS: [(&str, usize); 4] = [("one", 1), ("three", 3), ("five", 5), ("tls", 3)];
 
 /// The oldest and newest supported Kubernetes versions that the validator knows.
 const VERSIONS: [&str; 2] = ["1.27.0", "1.37.0"];
@@ -24,7 +24,7 @@ fn base() -> PathBuf {
 }
 
 /// Renders an overlay. If kubectl is missing or too old, prints the reason and returns `None`.
-fn rendered(overlay: &str) -> Option<String> {
+pub(crate) fn rendered(overlay: &str) -> Option<String> {
     let directory = base().join("overlays").join(overlay);
     let Ok(output) = Command::new("kubectl").arg("kustomize").arg(&directory).output() else {
         print_line("skipped: the manifests: there is no kubectl");
@@ -74,6 +74,11 @@ fn validate(manifest: &str, version: &str) -> Option<Output> {
 fn every_overlay_matches_the_schemas() {
     for (overlay, members) in OVERLAYS {
         let Some(manifest) = rendered(overlay) else { return };
+        // The validator has no schemas of cert-manager.
+        let manifest: String = manifest
+            .split_inclusive("---\n")
+            .filter(|part| !part.contains("cert-manager.io"))
+            .collect();
         let kinds = ["StatefulSet", "PodDisruptionBudget", "NetworkPolicy", "ConfigMap", "Service"];
         for kind in kinds {
             assert!(manifest.contains(&format!("\nkind: {kind}\n")), "{overlay} has no {kind}");

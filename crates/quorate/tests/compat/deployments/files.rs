@@ -3,19 +3,39 @@
 use std::fs;
 use std::os::unix::net::UnixDatagram;
 
+use quorate_tls::TlsConfig;
+use quorate_tls::pki::{Authority, LIFETIME, Subject, Usage, Validity};
 use rustix::process::Signal;
 use yaml_rust2::{Yaml, YamlLoader};
 
 use super::{DEFAULT_URLS, READY, Site};
 use crate::support::http::Request;
+use crate::support::pki;
 use crate::support::process::{Process, WAIT_MAX};
 
-fn yaml(text: &str) -> Yaml {
+pub(super) fn yaml(text: &str) -> Yaml {
     YamlLoader::load_from_str(text).unwrap().remove(0)
 }
 
-fn strings(list: &Yaml) -> Vec<&str> {
+pub(super) fn strings(list: &Yaml) -> Vec<&str> {
     list.as_vec().unwrap().iter().map(|item| item.as_str().unwrap()).collect()
+}
+
+/// Creates the certificates and keys that the fixtures name. Returns the settings of a client.
+fn create_keys(site: &Site) -> TlsConfig {
+    let (path, validity) = (|name| site.home("keys").join(name), Validity::from_now(LIFETIME));
+    let authority = Authority::new("etcd-ca", validity).unwrap();
+    fs::write(path("ca.crt"), authority.cert_pem()).unwrap();
+    let member = Subject { usage: Usage::Peer, ..Subject::server("node", &["127.0.0.1"]) };
+    for (subject, cert, key) in [
+        (&member, "server.crt", "server.key"),
+        (&member, "peer.crt", "peer.key"),
+        (&member, "unused.crt", "jwt-token.pem"),
+        (&Subject::client("kube-apiserver-etcd-client"), "client.crt", "client.key"),
+    ] {
+        authority.issue(subject, validity).unwrap().write(&path(cert), &path(key)).unwrap();
+    }
+    TlsConfig::mutual(path("ca.crt"), path("client.crt"), path("client.key"))
 }
 
 /// Waits until a member is ready, and checks that quorate logged exactly these warnings about its
@@ -68,7 +88,8 @@ fn systemd_unit() {
 fn kubeadm_static_pod() {
     let pod = yaml(include_str!("../../fixtures/etcd/kubeadm-pod.yaml"));
     let container = &pod["spec"]["containers"][0];
-    for site in Site::both() {
+    for mut site in Site::both() {
+        site.client_flags = pki::flags(&create_keys(&site));
         let member = site.start("node", &strings(&container["command"]).join(" "), &[]);
         await_ready(&site, &member, &["InitialCorruptCheck", "--snapshot-count"]);
         site.assert_one_store(&["node", "192.0.2.10"]);
@@ -110,7 +131,8 @@ fn compose_file() {
 fn helm_chart_environment() {
     let file = include_str!("../../fixtures/etcd/bitnami.env");
     let pods = ["etcd-0", "etcd-1", "etcd-2"];
-    for site in Site::both() {
+    for mut site in Site::both() {
+        create_keys(&site);
         let members = pods.map(|pod| {
             let file = file.replace("$(MY_POD_NAME)", pod);
             let variables = file.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
@@ -118,6 +140,11 @@ fn helm_chart_environment() {
         });
         for member in &members {
             await_ready(&site, member, &["ETCD_SERVICE_HOST"]);
+        }
+        // For etcd, a script in the image applies the password.
+        if site.is_quorate {
+            assert_eq!(site.http_status("etcd-0", 2379, "/kv/key"), 401);
+            site.client_flags = vec!["--user=root:example".into()];
         }
         site.assert_one_store(&pods);
         assert_eq!(site.http_status("etcd-0", 2379, "/livez"), 200);
@@ -135,6 +162,7 @@ fn sample_configuration_file() {
         "snapshot-count",
         "strict-reconfig-check",
         "tls-max-version",
+        "tls-min-version",
     ];
     for site in Site::both() {
         let mut text = include_str!("../../fixtures/etcd/etcd.conf.yml").to_owned();

@@ -51,16 +51,30 @@ fn every_flag_and_feature_gate_in_the_help_of_etcd_is_known() {
 }
 
 #[test]
-fn tls_is_refused_before_anything_is_written() {
+fn contradictory_security_settings_are_refused_before_anything_is_written() {
     let site = Site::quorate();
-    for flag in [
-        "--cert-file server.crt",
-        "--peer-client-cert-auth",
-        "--listen-metrics-urls https://127.0.0.1:1",
-        "--listen-client-http-urls https://127.0.0.1:1",
+    let peer = "--listen-peer-urls https://host:1 --peer-auto-tls";
+    for (flags, expected) in [
+        ("--cert-file a", "only one of --cert-file and --key-file"),
+        ("--peer-client-key-file a", "only one of --peer-client-cert-file and"),
+        ("--peer-client-cert-auth", "set --peer-trusted-ca-file"),
+        ("--peer-cert-allowed-cn a", "set --peer-trusted-ca-file"),
+        ("--client-crl-file a", "set --trusted-ca-file"),
+        ("--peer-trusted-ca-file a", "lack a certificate"),
+        ("--auto-tls --trusted-ca-file a", "no client URL uses TLS"),
+        ("--certs a", "no client URL uses TLS"),
+        ("--listen-metrics-urls https://host:1", "needs a certificate"),
+        ("--listen-client-http-urls https://host:1", "needs a certificate"),
+        ("--listen-client-urls https://host:1 --auto-tls", "--advertise-client-urls has http:"),
+        (peer, "--initial-cluster has http:"),
+        (&format!("{peer} --peer-trusted-ca-file a"), "no CA can verify"),
+        ("--auto-tls --self-signed-cert-validity 0", "use 1 to"),
+        ("--tls-min-version TLS1.1", "--tls-min-version: "),
+        ("--auth-token jwt", "--auth-token: "),
+        ("--root-password-file /dev/null", "is empty"),
     ] {
-        let error = refusal(&site, &format!("etcd {flag}"));
-        assert!(error.contains("TLS is not supported yet; "), "{error}");
+        let error = refusal(&site, &format!("etcd {flags}"));
+        assert!(error.contains(expected), "{flags}: {error}");
     }
     assert_eq!(fs::read_dir(site.home("host")).unwrap().count(), 0);
 }
@@ -175,9 +189,9 @@ fn a_newer_log_of_etcd_prevents_a_start_with_stale_data() {
 #[test]
 fn common_tuning_causes_only_warnings() {
     let site = Site::quorate();
-    let line = "etcd --max-request-bytes 33554432 --wal-dir wal --auth-token jwt";
+    let line = "etcd --max-request-bytes 33554432 --wal-dir wal";
     let member = site.start("host", line, &DEFAULT_URLS);
-    for text in ["lowered to 15728640", "--wal-dir is ignored", "--auth-token is ignored", READY] {
+    for text in ["lowered to 15728640", "--wal-dir is ignored", READY] {
         member.stderr.wait_for(text);
     }
 }

@@ -2,6 +2,7 @@
 
 mod files;
 mod flags;
+mod own;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -14,18 +15,24 @@ use tempfile::TempDir;
 
 use crate::servers::{find_etcd, without_settings};
 use crate::support::http::Request;
-use crate::support::process::{Outcome, PROGRAM, Process, run};
+use crate::support::process::{Outcome, PROGRAM, Process, quorate, run_command};
 
 const READY: &str = "ready to serve client requests";
 
 /// The data directories in the fixtures.
-const DATA_DIRS: [&str; 3] = ["/var/lib/etcd", "/etcd-data", "/bitnami/etcd/data"];
+const DATA_DIRS: [&str; 4] =
+    ["/var/lib/quorate", "/var/lib/etcd", "/etcd-data", "/bitnami/etcd/data"];
+
+/// The directories with keys in the fixtures. All hosts share one replacement.
+const KEY_DIRS: [&str; 2] = ["/etc/kubernetes/pki/etcd", "/opt/bitnami/etcd/certs/token"];
 
 /// The hosts of a deployment, mapped to temporary directories and free loopback ports.
 struct Site {
     directory: TempDir,
     ports: RefCell<BTreeMap<(String, u16), u16>>,
     is_quorate: bool,
+    /// The credentials of client commands.
+    client_flags: Vec<String>,
 }
 
 impl Site {
@@ -41,7 +48,12 @@ impl Site {
     fn new(program: &Path) -> Self {
         let directory = tempfile::tempdir().unwrap();
         symlink(program.canonicalize().unwrap(), directory.path().join("etcd")).unwrap();
-        Self { directory, ports: RefCell::default(), is_quorate: program == Path::new(PROGRAM) }
+        Self {
+            directory,
+            ports: RefCell::default(),
+            is_quorate: program == Path::new(PROGRAM),
+            client_flags: Vec::new(),
+        }
     }
 
     /// Returns the working directory of a host.
@@ -59,7 +71,9 @@ impl Site {
     /// Replaces the addresses and data directories in a text that `host` reads.
     fn localize(&self, host: &str, text: &str) -> String {
         let text = DATA_DIRS.iter().fold(text.to_owned(), |text, path| text.replace(path, "data"));
-        let mut parts = text.split("http://");
+        let text = KEY_DIRS.iter().fold(text, |text, path| text.replace(path, "../keys"));
+        let text = text.replace("/etc/quorate-tls", "tls");
+        let mut parts = text.split("://");
         let mut result = parts.next().unwrap().to_owned();
         for part in parts {
             let (name, tail) = part.split_once(':').unwrap();
@@ -70,7 +84,7 @@ impl Site {
                 name => name,
             };
             let port = self.port(owner, tail[..tail.len() - rest.len()].parse().unwrap());
-            result += &format!("http://127.0.0.1:{port}{rest}");
+            result += &format!("://127.0.0.1:{port}{rest}");
         }
         result
     }
@@ -96,7 +110,9 @@ impl Site {
     /// Runs a client command, which uses gRPC.
     fn client(&self, host: &str, port: u16, arguments: &[&str]) -> Outcome {
         let endpoint = format!("--endpoints=127.0.0.1:{}", self.port(host, port));
-        run(&[arguments, &[&endpoint, "--command-timeout=15s"]].concat())
+        run_command(
+            quorate(arguments).args([&endpoint, "--command-timeout=15s"]).args(&self.client_flags),
+        )
     }
 
     fn http_status(&self, host: &str, port: u16, path: &str) -> u16 {

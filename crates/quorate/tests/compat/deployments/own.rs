@@ -1,0 +1,128 @@
+//! The files in `deploy/` with mutual TLS and users, as processes. These tests need no containers.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::process::Command;
+
+use quorate_tls::TlsConfig;
+use quorate_tls::pki::{Authority, LIFETIME, Subject, Usage, Validity};
+use yaml_rust2::{Yaml, YamlLoader};
+
+use super::files::{strings, yaml};
+use super::{READY, Site};
+use crate::kubernetes::rendered;
+use crate::support::pki;
+use crate::support::process::{PROGRAM, Process, quorate, run_command};
+
+const IMAGE: &str = include_str!("../../../../../deploy/Dockerfile");
+const COMPOSE: &str = include_str!("../../../../../deploy/compose.yaml");
+const COMPOSE_TLS: &str = include_str!("../../../../../deploy/compose.tls.yaml");
+const START: &str = include_str!("../../../../../deploy/kubernetes/base/start.sh");
+
+/// Starts members with the image's variables and their own, enables users, and runs the image's
+/// health check.
+fn start(site: &Site, hosts: [&str; 3], variables: impl Fn(&str) -> String) -> [Process; 3] {
+    symlink(PROGRAM, site.directory.path().join("quorate")).unwrap();
+    let command = |host, line: &str| {
+        let text = format!("{IMAGE} {}", variables(host));
+        let variables: Vec<_> =
+            text.split_whitespace().filter(|word| word.starts_with("QUORATE_")).collect();
+        site.command(host, line, &variables)
+    };
+    let members = hosts.map(|host| Process::spawn(&mut command(host, "quorate serve")));
+    for member in &members {
+        member.stderr.wait_for(READY);
+    }
+    for line in ["user add root --no-password", "user grant-role root root", "auth enable"] {
+        let outcome = site.client(hosts[0], 2379, &line.split(' ').collect::<Vec<_>>());
+        assert_eq!(outcome.code, Some(0), "{outcome:?}");
+    }
+    site.assert_one_store(&hosts);
+    let check = yaml(IMAGE.lines().find_map(|line| line.split_once(" CMD ")).unwrap().1);
+    assert_eq!(
+        check,
+        yaml(COMPOSE)["x-member"]["healthcheck"]["test"]
+            .as_vec()
+            .map(|test| Yaml::Array(test[1..].into()))
+            .unwrap()
+    );
+    for host in hosts {
+        let outcome = run_command(&mut command(host, &strings(&check).join(" ")));
+        assert_eq!(outcome.code, Some(0), "{outcome:?}");
+        assert_eq!(site.http_status(host, 2381, "/metrics"), 200);
+        assert_eq!(site.http_status(host, 2381, "/kv/key"), 404);
+        let refused = run_command(&mut command(host, "quorate probe https://localhost:2379"));
+        assert!(refused.stderr.contains("certificate"), "{refused:?}");
+    }
+    members
+}
+
+/// Returns a line `NAME=value` for each entry of a map, including merged maps.
+fn assignments(map: &Yaml) -> String {
+    let line = |(name, value): (&Yaml, &Yaml)| match name.as_str().unwrap() {
+        "<<" => assignments(value),
+        name => format!("{name}={}\n", value.as_str().unwrap()),
+    };
+    map.as_hash().unwrap().iter().map(line).collect()
+}
+
+#[test]
+fn compose_is_healthy_under_mutual_tls() {
+    let (mut site, hosts) = (Site::quorate(), ["n1", "n2", "n3"]);
+    let home = site.home("administrator");
+    let members = hosts.map(|host| format!("{host}=127.0.0.1"));
+    run_command(quorate(&["certs", "create"]).args(members).current_dir(&home));
+    for host in hosts {
+        fs::rename(home.join("certs").join(host), site.home(host).join("tls")).unwrap();
+    }
+    site.client_flags = vec![format!("--certs={}/certs/root", home.display())];
+    start(&site, hosts, |host| {
+        [COMPOSE, COMPOSE_TLS]
+            .map(|file| assignments(&yaml(file)["services"][host]["environment"]))
+            .concat()
+    });
+}
+
+#[test]
+fn the_probes_of_the_manifests_pass_under_mutual_tls() {
+    let Some(manifest) = rendered("tls") else { return };
+    let objects = YamlLoader::load_from_str(&manifest).unwrap();
+    let set = objects.iter().find(|object| object["kind"].as_str() == Some("StatefulSet")).unwrap();
+    let container = &set["spec"]["template"]["spec"]["containers"][0];
+    let hosts = [0, 1, 2].map(|pod| format!("quorate-{pod}.quorate-peers.quorate.svc"));
+    let (mut site, hosts) = (Site::quorate(), hosts.each_ref().map(String::as_str));
+
+    let (secrets, validity) = (site.home("secrets"), Validity::from_now(LIFETIME));
+    let [clients, peers] = ["clients", "peers"].map(|name| Authority::new(name, validity).unwrap());
+    let server = || Subject::server("member", &["127.0.0.1"]);
+    let create_secret = |name, authority: &Authority, subject| {
+        fs::create_dir(secrets.join(name)).unwrap();
+        let [ca, cert, key] =
+            ["ca.crt", "tls.crt", "tls.key"].map(|file| secrets.join(name).join(file));
+        fs::write(&ca, authority.cert_pem()).unwrap();
+        authority.issue(&subject, validity).unwrap().write(&cert, &key).unwrap();
+        TlsConfig::mutual(ca, cert, key)
+    };
+    create_secret("server", &clients, server());
+    create_secret("peer", &peers, Subject { usage: Usage::Peer, ..server() });
+    site.client_flags = pki::flags(&create_secret("root", &clients, Subject::client("root")));
+    for host in hosts {
+        symlink(&secrets, site.home(host).join("tls")).unwrap();
+    }
+
+    let _members = start(&site, hosts, |host| {
+        let literals = container["env"].as_vec().unwrap().iter();
+        let literals =
+            literals.filter_map(|entry| entry["name"].as_str().zip(entry["value"].as_str()));
+        let mut script = Command::new("/bin/sh");
+        script.args(["-c", &START.replace("exec quorate serve", "env")]).env_clear().envs(literals);
+        script.env("POD_NAME", host.split('.').next().unwrap());
+        run_command(script.envs([("POD_NAMESPACE", "quorate"), ("FOUNDERS", "3")])).stdout
+    });
+    for probe in ["startupProbe", "livenessProbe", "readinessProbe"] {
+        let (get, ports) = (&container[probe]["httpGet"], container["ports"].as_vec().unwrap());
+        let port = &ports.iter().find(|port| port["name"] == get["port"]).unwrap()["containerPort"];
+        let port = port.as_i64().unwrap().try_into().unwrap();
+        assert_eq!(site.http_status(hosts[0], port, get["path"].as_str().unwrap()), 200);
+    }
+}
