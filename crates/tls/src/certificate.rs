@@ -31,7 +31,7 @@ pub struct Certificate {
     pub(crate) not_before: SystemTime,
     pub(crate) is_version_1: bool,
     pub(crate) is_ca: bool,
-    /// Whether the key may sign certificates. Version 1 has no extensions that could allow it.
+    /// True if the key may sign certificates. Version 1 has no extensions that could allow it.
     pub(crate) can_issue: bool,
     pub(crate) is_for_servers: bool,
     pub(crate) is_for_clients: bool,

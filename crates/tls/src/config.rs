@@ -25,7 +25,7 @@ pub struct TlsConfig {
     pub trusted_ca_file: Option<PathBuf>,
     /// The file with revocation lists, in PEM or DER.
     pub crl_file: Option<PathBuf>,
-    /// Whether certificates identify clients. It needs `trusted_ca_file`.
+    /// True if certificates identify clients. It needs `trusted_ca_file`.
     pub client_cert_auth: bool,
     /// The common names that the other side may have. An empty list allows all.
     pub allowed_cns: Vec<String>,
@@ -37,7 +37,7 @@ pub struct TlsConfig {
     pub max_version: Option<Version>,
     /// The cipher suites for TLS 1.2, with Go's names. An empty list allows all.
     pub cipher_suites: Vec<String>,
-    /// Whether outgoing connections accept any certificate, including an attacker's.
+    /// True if outgoing connections accept any certificate, including an attacker's.
     pub insecure_skip_verify: bool,
     /// The name that a server's certificate must have, instead of the host of its URL.
     pub server_name: Option<String>,

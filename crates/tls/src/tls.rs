@@ -75,7 +75,7 @@ impl Tls {
         expiries.into_iter().flatten().collect()
     }
 
-    /// Returns the number of applied changes. A certificate and its key count as one file.
+    /// Returns the number of applied changes. A certificate and its key are one change.
     pub fn reloads(&self) -> u64 {
         self.0.reloads.load(Ordering::Acquire)
     }

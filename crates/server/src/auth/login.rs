@@ -33,7 +33,7 @@ pub(crate) enum Credentials<'h> {
 }
 
 impl<'h> Credentials<'h> {
-    /// Returns the credentials. An unreadable header counts as an invalid token.
+    /// Returns the credentials. An unreadable header is treated as an invalid token.
     pub(crate) fn of(headers: &'h HeaderMap) -> Option<Self> {
         let value = headers.get("token").or_else(|| headers.get(AUTHORIZATION))?;
         let text = value.to_str().ok().filter(|text| text.len() <= LOGIN_BYTES_MAX).unwrap_or("");

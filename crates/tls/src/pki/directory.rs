@@ -45,7 +45,7 @@ pub struct Listing {
     pub file: PathBuf,
     /// The parsed certificate.
     pub certificate: Certificate,
-    /// Whether the certificate is revoked.
+    /// True if the certificate is revoked.
     pub is_revoked: bool,
 }
 

@@ -38,7 +38,7 @@ class Tls:
     def configured(
         certs: Optional[File], cacert: Optional[File], cert: Optional[File], key: Optional[File]
     ) -> Optional[Tls]:
-        """Returns the settings in the arguments or, if there are none, in the environment."""
+        """Returns the settings in the arguments or, without arguments, in the environment."""
         if not (certs or cacert or cert or key):
             certs = _variable("CLIENT_CERTS")
             if not certs:

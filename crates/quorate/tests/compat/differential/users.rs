@@ -24,7 +24,7 @@ use super::summary::Summary;
 use super::target::merge_chunks;
 use crate::servers::{Servers, channel, find_etcd, print_line};
 
-/// An administrator whom no random request changes, and whose token is always current.
+/// An administrator that never changes and always has a current token.
 const ADMIN: &str = "admin";
 /// A caller whose token no server has issued.
 const FORGER: &str = "forger";
@@ -182,7 +182,7 @@ fn query(random: &mut Generator) -> Request {
     }
 }
 
-/// Both clusters, and the results so far.
+/// Both clusters, and the results of the run.
 struct Pair {
     theirs: Side,
     ours: Side,

@@ -218,7 +218,7 @@ mod tests {
         assert!(!passwords.verify(guess("old", &hash("new", 4))).await.unwrap());
         passwords.threads.forget_permits(THREADS_MAX);
         assert!(passwords.verify(guess("old", &stored)).now_or_never().unwrap().unwrap());
-        // A cancelled guess keeps its place, so the cache offers no faster way to guess.
+        // A cancelled guess keeps its delay, so the cache offers no faster way to guess.
         assert!(passwords.verify(guess("wrong", &stored)).now_or_never().is_none());
         assert!(passwords.verify(guess("old", &stored)).now_or_never().is_none());
     }
