@@ -22,7 +22,7 @@ const HELD_MESSAGES_MAX: usize = 64;
 /// The part of a member that does not depend on its role. Role handlers receive it as `&mut Core`.
 ///
 /// More methods are in `election/` (timers, founding, term jumps) and `reads/lease.rs` (promises).
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct Core {
     pub(crate) config: Config,
     /// The latest time passed by the caller. Only [`Core::advance`] changes it, never backwards.
@@ -55,7 +55,7 @@ pub(crate) struct Core {
 }
 
 /// The contents of the next `Ready`, except for the write.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Outbox {
     /// Messages that are ready to send.
     pub(crate) messages: Vec<Envelope>,

@@ -24,13 +24,16 @@ use crate::{
 /// until [`Raft::has_ready`] is false. Then call [`Raft::pull`] for each peer whose connection can
 /// accept an append.
 ///
+/// `Hash` covers the whole state, except for the random generator and two counters. The exhaustive
+/// check uses it to recognize equal states (`docs/exhaustive-check.md`).
+///
 /// More methods are in:
 /// - `step.rs`: input handling, term rules and message validation
 /// - `roles/mod.rs`: role transitions
 /// - `election/vote.rs` and `election/term_jump.rs`: voting and implausible terms
 /// - `replication/snapshot.rs`: snapshots and compaction
 /// - `api/status.rs`: read-only accessors
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub struct Raft {
     pub(crate) core: Core,
     pub(crate) role: Role,

@@ -18,7 +18,7 @@ pub const NUMBER_MAX: u64 = 1 << 62;
 const ELECTION_TIMEOUT_LIMIT: Duration = Duration::from_hours(1);
 
 /// The settings of a member. [`Config::check`] validates them.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub struct Config {
     /// This member's id.
     pub id: NodeId,

@@ -6,7 +6,7 @@
 use crate::{EntryId, Index, NodeId, Term};
 
 /// A decision or state change in the core.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Event {
     /// This member became leader.
     BecameLeader {
@@ -161,7 +161,7 @@ pub enum Event {
 }
 
 /// The reason that a member started a pre-vote.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum CampaignCause {
     /// No leader is known in the current term.
     NoLeader,
@@ -178,7 +178,7 @@ pub enum CampaignCause {
 }
 
 /// The reason that a leader stepped down.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum StepDownCause {
     /// A peer has a higher term.
     HigherTerm {
@@ -192,7 +192,7 @@ pub enum StepDownCause {
 }
 
 /// The reason that a vote or pre-vote was refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Refusal {
     /// This member heard from the leader recently (thesis 4.2.3).
     LeaderAlive {
@@ -226,7 +226,7 @@ pub enum Refusal {
 }
 
 /// The reason that a leader probes a peer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ProbeCause {
     /// The peer rejected an append because it lacks the entry that precedes the new entries.
     Rejected {
@@ -240,7 +240,7 @@ pub enum ProbeCause {
 }
 
 /// The reason that a message was ignored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum IgnoreReason {
     /// The message is from an earlier term.
     LowerTerm {
@@ -261,7 +261,7 @@ pub enum IgnoreReason {
 }
 
 /// A protocol violation by a peer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Misbehaviour {
     /// The message is not for this member, or claims to come from it.
     Misrouted,

@@ -9,7 +9,7 @@ use core::time::Duration;
 use crate::{EntryId, Index, Instant, Membership, NodeId, Term};
 
 /// A message with its sender, its receiver and the sender's term.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Envelope {
     /// The sender.
     pub from: NodeId,
@@ -22,7 +22,7 @@ pub struct Envelope {
 }
 
 /// The messages of the protocol.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Message {
     /// AppendEntries (§5.3): entries for a follower's log.
     Append(Append),
@@ -123,7 +123,7 @@ impl Message {
 }
 
 /// The answer to a request for a vote.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum VoteResult {
     /// The voter supports the candidate.
     Granted,
@@ -132,7 +132,7 @@ pub enum VoteResult {
 }
 
 /// AppendEntries without payloads.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Append {
     /// The entry before the new ones (prevLogIndex and prevLogTerm in Figure 2).
     pub previous: EntryId,
@@ -166,7 +166,7 @@ impl Append {
 }
 
 /// Consecutive entries with the same term.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Run {
     /// Their term.
     pub term: Term,

@@ -12,7 +12,7 @@ use core::fmt;
 use crate::{EntryId, Envelope, Event, Index, Membership, NodeId, ReadTicket, Run, Term};
 
 /// The persistent state of Figure 2, except for the log. It is written atomically as one record.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct HardState {
     /// The latest term seen (currentTerm).
     pub term: Term,
@@ -56,7 +56,7 @@ pub struct Ready {
 }
 
 /// A request for a snapshot, because the leader has compacted entries that this member lacks (§7).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct WantedSnapshot {
     /// The leader, which has a suitable snapshot.
     pub from: NodeId,
@@ -66,7 +66,7 @@ pub struct WantedSnapshot {
 
 /// A write to persist. If the write is not atomic, persist the hard state first, then the reset,
 /// then the entries. After a crash, no entry can then have a higher term than the hard state.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub struct Write {
     /// The receipt to pass in [`Input::Persisted`].
     pub receipt: Receipt,
@@ -80,7 +80,7 @@ pub struct Write {
 }
 
 /// Entries to append, after deleting any existing entries from `first` on.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Entries {
     /// The index of the first entry.
     pub first: Index,
@@ -91,7 +91,7 @@ pub struct Entries {
 }
 
 /// The source of entries, which determines where the caller finds their payloads.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Source {
     /// From [`crate::Raft::propose`]: the caller has the payloads.
     Proposal,
@@ -108,11 +108,11 @@ pub enum Source {
 
 /// The id of a write, created by [`crate::Raft::ready`] and passed back in [`Input::Persisted`].
 /// Receipts are ordered like their writes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Receipt(pub(crate) u64);
 
 /// Reads that were confirmed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ReadReady {
     /// The highest confirmed ticket. All lower tickets are confirmed too.
     pub ticket: ReadTicket,

@@ -182,6 +182,12 @@ impl Raft {
         self.core.writes.durable_index()
     }
 
+    /// Returns the number of messages that wait for the current term to become durable.
+    #[must_use]
+    pub const fn held_count(&self) -> usize {
+        self.core.outbox.held.len()
+    }
+
     /// Returns the last compacted entry, or [`EntryId::ZERO`] if the log is complete.
     #[must_use]
     pub const fn base(&self) -> EntryId {

@@ -16,7 +16,7 @@ use crate::core::Core;
 const FAST_CANDIDACIES_MAX: u32 = 8;
 
 /// The retry policy of a member that has no leader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum ElectionBackoff {
     /// Fast elections: retry after about a heartbeat interval, with exponential backoff. This
     /// policy applies after startup and after the connection to the leader breaks.

@@ -3,10 +3,16 @@
 //! The generator is deterministic on all platforms and good enough to spread election timeouts. It
 //! is not cryptographically secure.
 
+use core::hash::{Hash, Hasher};
 use core::time::Duration;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Rng(u64);
+
+/// Hashes nothing, because the state only selects the lengths of future timeouts.
+impl Hash for Rng {
+    fn hash<H: Hasher>(&self, _: &mut H) {}
+}
 
 impl Rng {
     pub(crate) const fn new(seed: u64) -> Self {

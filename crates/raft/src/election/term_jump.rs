@@ -23,7 +23,7 @@ use crate::{Instant, Message, NodeId, Raft, Term, VoteResult};
 const TERM_JUMP_MAX: u64 = 1 << 32;
 
 /// The state of a query for the voters' terms.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct TermQuery {
     /// The high terms reported by each voter. Terms never decrease, so the replies do not expire.
     answers: BTreeMap<NodeId, Term>,

@@ -11,7 +11,7 @@ use crate::roles::leader::Leader;
 use crate::{Event, Instant, Message, NodeId, TransferError};
 
 /// A leadership transfer in progress.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Hash)]
 pub(crate) struct Transfer {
     /// The successor.
     to: NodeId,

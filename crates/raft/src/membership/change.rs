@@ -190,7 +190,7 @@ impl core::error::Error for ChangeError {}
 const CATCH_UP_MAX: u64 = 4096;
 
 /// A removed member that still receives entries, so that it learns of its removal.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Hash)]
 pub(crate) struct RemovedPeer {
     /// The entry that removed it.
     index: Index,

@@ -10,7 +10,7 @@ use crate::{Index, NodeId};
 
 /// A configuration of the cluster. Outside a change `outgoing` is empty; during one, every decision
 /// needs a majority of `incoming` *and* one of `outgoing`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Membership {
     /// The voters, or those of the new configuration during a change.
     pub incoming: BTreeSet<NodeId>,
@@ -107,7 +107,7 @@ impl Membership {
 /// Truncating the entry reverts it.
 ///
 /// The list is ordered by index and starts with the initial or restored membership.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct MembershipHistory(Vec<(Index, Membership)>);
 
 impl MembershipHistory {

@@ -29,7 +29,7 @@ use crate::roles::leader::Leader;
 use crate::{HardState, Instant, NodeId, Refusal, Term};
 
 /// The lease settings. All members of a cluster should use the same values.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct LeaseConfig {
     /// The length of a lease on the leader's clock. It starts when the leader sends heartbeats that
     /// a quorum later acknowledges.
@@ -66,7 +66,7 @@ impl LeaseConfig {
 }
 
 /// A promise not to help elect another leader. It is never shortened and ends only by expiring.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Hash)]
 pub(crate) struct Promise {
     /// The leader that received the promise, if known. This member may still vote for that leader,
     /// because a former leader that campaigns no longer uses its lease.
@@ -122,7 +122,7 @@ impl Core {
 }
 
 /// The leader's record of one peer's latest promise.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Hash)]
 pub(crate) struct Support {
     /// The send time of the newest heartbeat that the peer acknowledged.
     sent_at: Instant,
@@ -131,7 +131,7 @@ pub(crate) struct Support {
 }
 
 /// The leader's permission to use leases in its term.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum LeaseUse {
     /// The leader has a lease while the promises of a quorum last.
     Allowed,

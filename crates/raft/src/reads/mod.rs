@@ -78,7 +78,7 @@ impl Leader {
 }
 
 /// The reads that wait at this member, whatever its role. A newer ticket covers all older ones.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Hash)]
 pub(crate) struct LocalReads {
     /// The newest ticket issued.
     newest: u64,
@@ -120,7 +120,7 @@ impl LocalReads {
 
 /// The read rounds of a leader. They are dropped when the leader steps down. Local reads remain in
 /// [`LocalReads`], and other members retry with the next leader.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Rounds {
     /// The number of the newest round in this term, or 0 before the first.
     pub(crate) number: u64,
@@ -131,7 +131,7 @@ pub(crate) struct Rounds {
 }
 
 /// A round in progress.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 struct Round {
     /// The commit index at the start of the round, which is after all its reads arrived.
     index: Index,
@@ -140,7 +140,7 @@ struct Round {
 
 /// The readers waiting for a round. One ticket per member is enough, because a newer ticket covers
 /// all older ones.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Readers {
     /// The newest ticket of this member.
     pub(crate) local: Option<ReadTicket>,

@@ -15,7 +15,7 @@ use crate::{Append, EntryId, Index, Run, Term};
 /// - The first start directly follows the base, and its term is at least the base's.
 /// - The last start is at or before `last`.
 /// - `starts` is empty exactly if `last` is the base.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct LogTerms {
     /// The last compacted entry, or `EntryId::ZERO` if the log is complete.
     base: EntryId,

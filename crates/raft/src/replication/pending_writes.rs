@@ -12,6 +12,7 @@
 //!   Entries from another source seal the staged write and start a new one.
 
 use alloc::collections::VecDeque;
+use core::hash::{Hash, Hasher};
 
 use crate::replication::log_terms::LogTerms;
 use crate::{Entries, EntryId, HardState, Index, Receipt, Source, Term, Write};
@@ -40,7 +41,7 @@ pub(crate) struct PendingWrites {
 }
 
 /// Entries that wait for a write.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 struct Staged {
     first: Index,
     source: Source,
@@ -186,6 +187,28 @@ impl PendingWrites {
         let covers = entries.as_ref().map(|_| last);
         self.pending.push_back(Pending { receipt, hard_state, covers });
         self.sealed.push_back(Write { receipt, hard_state, reset, entries });
+    }
+}
+
+/// Hashes receipts relative to the newest one, so the number of completed writes has no effect.
+impl Hash for PendingWrites {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        let Self {
+            hard_state,
+            index,
+            staged_hard_state,
+            staged_reset,
+            staged_entries,
+            sealed,
+            pending,
+            issued,
+            newest,
+        } = self;
+        (hard_state, index, staged_hard_state, staged_reset, staged_entries).hash(state);
+        (sealed, newest - issued, pending.len()).hash(state);
+        for Pending { receipt, hard_state, covers } in pending {
+            (newest - receipt.0, hard_state, covers).hash(state);
+        }
     }
 }
 

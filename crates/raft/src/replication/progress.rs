@@ -15,7 +15,7 @@ use crate::reads::lease::Support;
 use crate::{Config, Index, Instant, NodeId};
 
 /// The leader's state for one peer.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct Progress {
     pub(crate) id: NodeId,
     /// The highest index known to be replicated and durable on the peer (matchIndex in Figure 2).
@@ -44,7 +44,7 @@ pub(crate) struct Progress {
 }
 
 /// A peer's [`crate::ReplicationState`], with the data of that state.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) enum PeerState {
     /// At most one append is in flight. `None` means that the next probe may be sent.
     Probing(Option<Inflight>),
@@ -58,7 +58,7 @@ pub(crate) enum PeerState {
 }
 
 /// An append in flight.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Hash)]
 pub(crate) struct Inflight {
     /// The index before the first entry of the append.
     pub(crate) previous: Index,
@@ -73,7 +73,7 @@ pub(crate) struct Inflight {
 }
 
 /// The appends in flight to a replicating peer, oldest first.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Inflights {
     appends: VecDeque<Inflight>,
     bytes: u64,
@@ -265,7 +265,7 @@ const APPENDS_PER_WINDOW: u64 = 4;
 /// The time until an acknowledgement includes the peer's disk write. A disk with high latency would
 /// look like a slow link, although it could accept larger writes. The time allowed for an
 /// acknowledgement is therefore at least twice the round-trip time of a small append.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Hash)]
 pub(crate) struct CongestionWindow {
     bytes: u64,
     /// The round-trip time of the last small append that was sent with no other bytes in flight.

@@ -1,6 +1,7 @@
 //! The two phases of an election: the pre-vote and the vote.
 
 use alloc::collections::BTreeMap;
+use core::hash::{Hash, Hasher};
 
 use crate::core::Core;
 use crate::election::deadline_after_connect;
@@ -28,7 +29,7 @@ pub(crate) struct PreCandidate {
 }
 
 /// A member that requests votes (§5.2).
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct Candidate {
     /// The members that granted their vote, by [`Core::voter_id`]. The candidate is added once its
     /// own vote is durable.
@@ -39,7 +40,7 @@ pub(crate) struct Candidate {
 }
 
 /// The trigger of an election.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum CampaignType {
     /// The candidate's election timer expired.
     Timeout,
@@ -236,4 +237,12 @@ pub(crate) fn other_voters(core: &Core) -> alloc::vec::Vec<NodeId> {
     let electorate = core.electorate();
     let voters = electorate.incoming.union(&electorate.outgoing);
     voters.copied().filter(|id| id.value() != core.id().value()).collect()
+}
+
+/// Omits `unanswered`, which has no limit and only selects the lengths of future timeouts.
+impl Hash for PreCandidate {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        let Self { granted, due, unanswered: _, following } = self;
+        (granted, due, following).hash(state);
+    }
 }

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// The state of a follower. All its methods are in this file.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct Follower {
     /// The state for the leader of the current term, once one is known.
     pub(crate) following: Option<Following>,
@@ -27,7 +27,7 @@ pub(crate) struct Follower {
 }
 
 /// The follower's state for one leader in one term.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct Following {
     pub(crate) leader: NodeId,
     /// The time of the leader's last message.
@@ -49,7 +49,7 @@ pub(crate) struct Following {
 }
 
 /// The known state of the connection to the leader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Link {
     /// No disconnect was reported since the leader's last message.
     Up,
@@ -58,7 +58,7 @@ enum Link {
 }
 
 /// A ReadIndex request in flight.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Hash)]
 struct PendingRead {
     ticket: ReadTicket,
     at: Instant,

@@ -22,7 +22,7 @@ use crate::{
 /// - `reads/mod.rs` and `reads/lease.rs`: confirming reads
 /// - `membership/change.rs`: membership changes
 /// - `election/transfer.rs`: leadership transfer
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct Leader {
     /// The other members and recently removed members, ordered by id.
     pub(crate) peers: Vec<Progress>,

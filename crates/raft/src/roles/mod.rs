@@ -12,7 +12,7 @@ use crate::roles::leader::Leader;
 use crate::{CampaignCause, Event, HardState, Instant, NodeId, Raft, Term};
 
 /// A role and its state.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) enum Role {
     Follower(Follower),
     PreCandidate(PreCandidate),
