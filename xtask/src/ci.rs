@@ -59,6 +59,8 @@ const STEPS: [Step; 8] = [
                 "quorate-ports",
                 "--exclude",
                 "quorate-fuzz",
+                "--exclude",
+                "quorate-explore",
                 "--no-verify",
                 "--allow-dirty",
                 "--quiet",

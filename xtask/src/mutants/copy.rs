@@ -12,19 +12,19 @@ use anyhow::{Context, bail};
 use super::patch::Mutant;
 
 #[derive(Debug)]
-pub(super) struct SourceCopy {
+pub(crate) struct SourceCopy {
     root: PathBuf,
 }
 
 /// An applied patch. Dropping it restores the original files.
 #[derive(Debug)]
-pub(super) struct Patched {
+pub(crate) struct Patched {
     originals: Vec<(PathBuf, Vec<u8>)>,
 }
 
 impl SourceCopy {
     /// Makes the copy equal to the sources in `root`.
-    pub(super) fn make(root: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn make(root: &Path) -> anyhow::Result<Self> {
         let copy = Self { root: root.join("target/mutants/tree") };
         let files = sources(root)?;
         for file in &files {
@@ -38,7 +38,7 @@ impl SourceCopy {
         Ok(copy)
     }
 
-    pub(super) fn root(&self) -> &Path {
+    pub(crate) fn root(&self) -> &Path {
         &self.root
     }
 
@@ -58,7 +58,7 @@ impl SourceCopy {
     }
 
     /// Patches the copy.
-    pub(super) fn apply(&self, mutant: &Mutant) -> anyhow::Result<Patched> {
+    pub(crate) fn apply(&self, mutant: &Mutant) -> anyhow::Result<Patched> {
         let advice =
             || format!("{} does not apply; adapt it to the sources, or delete it", mutant.file());
         let mut originals = Vec::new();

@@ -4,9 +4,9 @@
 //! sources in `target/mutants`. If a mutant survives, the command fails.
 
 mod arguments;
-mod copy;
+pub(crate) mod copy;
 mod hunt;
-mod patch;
+pub(crate) mod patch;
 mod report;
 
 use std::collections::BTreeSet;

@@ -43,9 +43,9 @@ pub(super) const GROUPS: [&str; 11] = [
 
 /// A planted bug.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Mutant {
+pub(crate) struct Mutant {
     /// The file name without its extension.
-    pub(super) name: String,
+    pub(crate) name: String,
     /// The rule that it breaks.
     pub(super) rule: String,
     /// The checkers that may detect it.
@@ -80,7 +80,7 @@ impl Mutant {
 }
 
 /// Returns all mutants, sorted by name, and an error for each invalid patch.
-pub(super) fn load(folder: &Path) -> anyhow::Result<(Vec<Mutant>, Vec<anyhow::Error>)> {
+pub(crate) fn load(folder: &Path) -> anyhow::Result<(Vec<Mutant>, Vec<anyhow::Error>)> {
     let entries =
         std::fs::read_dir(folder).with_context(|| format!("cannot list {}", folder.display()))?;
     let mut paths: Vec<PathBuf> = Vec::new();

@@ -5,9 +5,10 @@ use super::manifest::{Dependency, Role, dependencies, entries};
 use super::tree::Tree;
 
 /// The workspace crates that each crate may depend on; `*` allows all. Tests may use more.
-const ARROWS: [(&str, &[&str]); 18] = [
+const ARROWS: [(&str, &[&str]); 19] = [
     ("codec", &[]),
     ("raft", &[]),
+    ("explore", &["raft"]),
     ("log", &["raft"]),
     ("replica", &["raft", "log", "codec"]),
     ("store", &["proto", "codec"]),
