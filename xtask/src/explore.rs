@@ -58,7 +58,7 @@ fn hunt_all(root: &Path, arguments: &[&str]) -> anyhow::Result<()> {
     };
     let chosen = names.iter().map(find).collect::<anyhow::Result<Vec<_>>>()?;
     let copy = SourceCopy::make(root)?;
-    let mut missed = Vec::new();
+    let mut survivors = Vec::new();
     for mutant in chosen {
         let own = listed.iter().filter(|(name, _)| *name == mutant.name).map(|&(_, bound)| bound);
         let bounds = bounds.map_or_else(|| own.collect(), <[_]>::to_vec);
@@ -66,10 +66,10 @@ fn hunt_all(root: &Path, arguments: &[&str]) -> anyhow::Result<()> {
             .unwrap_or_else(|error| (false, format!("{error:#}")));
         let verdict = if is_found { "found " } else { "MISSED" };
         print(&format!("{verdict} {:<36} {text}\n", mutant.name))?;
-        missed.extend((!is_found).then_some(&*mutant.name));
+        survivors.extend((!is_found).then_some(&*mutant.name));
     }
-    if !missed.is_empty() {
-        bail!("{} of {} mutants were missed: {}", missed.len(), names.len(), missed.join(", "));
+    if !survivors.is_empty() {
+        bail!("{} of {} mutants survived: {}", survivors.len(), names.len(), survivors.join(", "));
     }
     print(&format!("all {} mutants were found\n", names.len()))
 }

@@ -40,18 +40,28 @@ pub(crate) struct Bound {
 pub(crate) type Roles = (&'static [u64], &'static [u64]);
 
 /// A slot, its action, and a filter for the messages that follow. All writes complete immediately.
+/// The messages that fail the filter stay in the network for the search.
 pub(crate) type Scene = (usize, Action, fn(&Envelope) -> bool);
 
 /// The prologue in which n1 wins term 1, and all members store and commit its log.
 pub(crate) const LEADER: &[Scene] = &[(0, Action::Timeout, |_| true)];
 
-/// The prologue that leaves two leaders: n1 with `1@1 2@1 3@1`, and n2 with `1@1 2@2`. n3 has `1@1`.
+/// The prologue that leaves the leaders n1 with `1@1 2@1 3@1` and n2 with `1@1 2@2`. n3 has `1@1`.
 const TWO_LEADERS: &[Scene] = &[
     (0, Action::Timeout, |_| true),
     (0, Action::Propose, |_| false),
     (0, Action::Propose, |_| false),
     (2, Action::Crash(0), |_| false),
     (1, Action::Expire, |it| it.to.value() != 1 && !matches!(it.message, Message::Append(_))),
+];
+
+/// The prologue in which n1 aborts a transfer to n2, whose `TimeoutNow` is still in the network.
+const ABORTED_TRANSFER: &[Scene] = &[
+    (0, Action::Timeout, |_| true),
+    (0, Action::Transfer(NodeId::new(2)), |_| false),
+    (0, Action::Pause, |_| false),
+    (0, Action::Reconnect(NodeId::new(3)), |it| it.message != Message::TimeoutNow),
+    (0, Action::Timeout, |it| it.message != Message::TimeoutNow),
 ];
 
 /// An optional part of a bound.
@@ -162,6 +172,14 @@ pub(crate) const BOUNDS: &[Bound] = {
             ..BASE
         },
         Bound {
+            name: "late-transfer",
+            summary: "a leader that has aborted a transfer, one more term, one proposal",
+            prologue: ABORTED_TRANSFER,
+            proposals_max: 1,
+            situations: &[TransferredVote, OutdatedLogRefused, CommitOfEarlierTerm],
+            ..BASE
+        },
+        Bound {
             name: "reads",
             summary: "a leader, one more term, one read",
             prologue: LEADER,
@@ -208,6 +226,17 @@ pub(crate) const BOUNDS: &[Bound] = {
                 ChangeRolledBack,
                 LeaderRemoved,
             ],
+            ..BASE
+        },
+        Bound {
+            name: "changes",
+            summary: "a leader, one proposal, two membership changes",
+            prologue: LEADER,
+            term_max: 1,
+            proposals_max: 1,
+            targets: &[(&[1, 2], &[3]), (&[1, 2], &[]), (&[1], &[])],
+            changes_max: 2,
+            situations: &[ChangeCommitted],
             ..BASE
         },
         Bound {

@@ -17,7 +17,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use bounds::{BOUNDS, Bound};
-use search::{Search, Start};
+use search::{Failure, Search, Start};
 use space::Space;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
@@ -64,7 +64,7 @@ fn main() -> io::Result<ExitCode> {
     }));
     for bound in BOUNDS {
         let is_chosen = names.is_empty() || names.iter().any(|name| name == bound.name);
-        if is_chosen && !explore(*bound, &mut stdout)? {
+        if is_chosen && !check(*bound, &mut stdout)? {
             return Ok(ExitCode::FAILURE);
         }
     }
@@ -72,28 +72,33 @@ fn main() -> io::Result<ExitCode> {
 }
 
 /// Explores one bound, prints the result, and returns whether the bound passed.
-fn explore(bound: Bound, stdout: &mut impl Write) -> io::Result<bool> {
+fn check(bound: Bound, stdout: &mut impl Write) -> io::Result<bool> {
     let (name, began) = (bound.name, Instant::now());
-    let mut space = Space::new(bound);
-    let start = Start::new(&mut space);
-    let mut search = Search::new(space, start);
-    let mut reported = began;
-    let result = search.run(|search, group| {
-        if PROGRESS_INTERVAL <= reported.elapsed() {
-            reported = Instant::now();
-            let (counts, queued, facts) =
-                (report::counts(search), search.frontier.len(), group.history.len());
-            // Progress is optional, so a closed stream does not end the search.
-            _ = writeln!(io::stderr(), "  {name}: {counts}; {queued} queued, at {facts} facts");
-        }
-    });
+    let result = explore(bound);
     match &result {
-        Ok(()) => {
-            let (counts, seconds) = (report::counts(&search), began.elapsed().as_secs_f64());
+        Ok(counts) => {
+            let seconds = began.elapsed().as_secs_f64();
             writeln!(stdout, "{name}: complete in {seconds:.1} s: {counts}")?;
             writeln!(stdout, "  reached: {:?}", bound.situations)?;
         }
         Err(failure) => writeln!(stdout, "{name}: {}", report::failure(failure))?,
     }
     Ok(result.is_ok())
+}
+
+/// Explores one bound with progress reports, and returns its counts.
+fn explore(bound: Bound) -> Result<String, Failure> {
+    let mut space = Space::new(bound);
+    let start = Start::new(&mut space)?;
+    let mut search = Search::new(space, start);
+    let mut reported = Instant::now();
+    search.run(|search, _| {
+        if PROGRESS_INTERVAL <= reported.elapsed() {
+            reported = Instant::now();
+            let (counts, queued) = (report::counts(search), search.frontier.len());
+            // Progress is optional, so a closed stream does not end the search.
+            _ = writeln!(io::stderr(), "  {}: {counts}; {queued} histories queued", bound.name);
+        }
+    })?;
+    Ok(report::counts(&search))
 }

@@ -14,12 +14,12 @@ use std::collections::VecDeque;
 use crate::bounds::{self, MEMBERS, Situation};
 use crate::frontier::{Frontier, Group};
 use crate::history::{self, Observation, Output};
-use crate::member::{Action, Member};
-use crate::space::{Id, Set, Space};
+use crate::member::{self, Action, Member};
+use crate::space::{Id, Map, Set, Space, unite};
 use crate::witness::{self, Goal, Run};
 
-/// The number of findings without a real run after which the search stops.
-const UNCONFIRMED_MAX: usize = 20;
+/// The number of histories in which one finding is searched for a real run.
+const ATTEMPTS_MAX: usize = 20;
 
 /// The limit on the steps of one scene of a prologue, which ends the loops of a broken core.
 const SCENE_STEPS_MAX: usize = 1000;
@@ -48,6 +48,7 @@ pub(crate) enum Failure {
 pub(crate) struct Start {
     pub(crate) members: [Member; MEMBERS],
     pub(crate) history: Vec<Id>,
+    pub(crate) messages: Vec<Id>,
 }
 
 #[derive(Debug)]
@@ -58,20 +59,22 @@ pub(crate) struct Search {
     pub(crate) frontier: Frontier,
     /// The situations that no real run has reached yet.
     missing: Vec<Situation>,
-    unconfirmed: Vec<String>,
+    /// The findings without a real run, each with its number of histories.
+    unconfirmed: Map<String, usize>,
 }
 
 impl Search {
     pub(crate) fn new(mut space: Space, start: Start) -> Self {
         let bound = space.bound;
-        let frontier = Frontier::new(start.history.clone(), start.states(&mut space), Vec::new());
+        let frontier =
+            Frontier::new(start.history.clone(), start.states(&mut space), start.messages.clone());
         Self {
             space,
             frontier,
             start,
             counts: Counts::default(),
             missing: bound.situations.to_vec(),
-            unconfirmed: Vec::new(),
+            unconfirmed: Map::default(),
         }
     }
 
@@ -86,45 +89,44 @@ impl Search {
             self.counts.states += sizes.iter().product::<u128>();
             self.counts.histories += 1;
             visit(self, &group);
-            if self.check(&group.history, &group.outputs)? {
-                group.outputs.retain(|&output| self.space.is_message(output));
-                self.frontier.expand(&mut self.space, &group, |space, new| {
-                    let mut new = space.facts(new).into_iter();
-                    !new.any(|fact| bound.is_mirrored(|| space.facts(&group.history), fact))
-                });
-            }
+            self.check(&group.history, &group.outputs)?;
+            group.outputs.retain(|&output| self.space.is_message(output));
+            self.frontier.expand(&mut self.space, &group, |space, new| {
+                let mut new = space.facts(new).into_iter();
+                !new.any(|fact| bound.is_mirrored(|| space.facts(&group.history), fact))
+            });
         }
         match self.unconfirmed.first() {
-            Some(reason) => Err(Failure::Unconfirmed(reason.clone())),
+            Some((reason, _)) => Err(Failure::Unconfirmed(reason.clone())),
             None if self.missing.is_empty() => Ok(()),
             None => Err(Failure::NotReached(self.missing.clone())),
         }
     }
 
-    /// Checks the invariants and records the situations. Returns false after an unconfirmed finding.
-    fn check(&mut self, history: &[Id], outputs: &[Id]) -> Result<bool, Failure> {
+    /// Checks the invariants, and records the situations.
+    fn check(&mut self, history: &[Id], outputs: &[Id]) -> Result<(), Failure> {
         let facts = self.space.facts(history);
-        let mut finding = history::check(&facts).err().map(|reason| (reason, None));
+        let mut findings =
+            Vec::from_iter(history::check(&facts).err().map(|reason| (reason, None)));
         let mut situations = Vec::new();
         for &id in outputs {
             let Output::Observation(observation) = self.space.output(id) else { continue };
-            finding = finding.or_else(|| Some((observation.check(&facts).err()?, Some(id))));
+            findings.extend(observation.check(&facts).err().map(|reason| (reason, Some(id))));
             if let Observation::Reached(situation) = observation
                 && self.missing.contains(situation)
             {
                 situations.push((*situation, id));
             }
         }
-        if let Some((reason, observation)) = finding {
+        for (reason, observation) in findings {
+            let attempts = self.unconfirmed.entry(reason.clone()).or_default();
+            *attempts += 1;
             let goal = Goal { history, observation, is_minimized: true };
-            if let Some(run) = witness::find(&mut self.space, &self.start, goal) {
+            if *attempts <= ATTEMPTS_MAX
+                && let Some(run) = witness::find(&mut self.space, &self.start, goal)
+            {
                 return Err(Failure::Violation(reason, run));
             }
-            self.unconfirmed.push(reason);
-            if UNCONFIRMED_MAX <= self.unconfirmed.len() {
-                return Err(Failure::Unconfirmed(self.unconfirmed.swap_remove(0)));
-            }
-            return Ok(false);
         }
         for (situation, id) in situations {
             let goal = Goal { history, observation: Some(id), is_minimized: false };
@@ -132,16 +134,18 @@ impl Search {
                 self.missing.retain(|&missing| missing != situation);
             }
         }
-        Ok(true)
+        Ok(())
     }
 }
 
 impl Start {
     /// Starts the members, and runs the bound's prologue.
-    pub(crate) fn new(space: &mut Space) -> Self {
+    pub(crate) fn new(space: &mut Space) -> Result<Self, Failure> {
         let bound = space.bound;
-        let mut members = std::array::from_fn(|slot| Member::new(&bound, slot));
-        let mut history = Vec::new();
+        let mut members =
+            member::catch(|| Ok(std::array::from_fn(|slot| Member::new(&bound, slot))))
+                .map_err(|reason| Failure::Violation(reason, Run::new()))?;
+        let (mut history, mut messages) = (Vec::new(), Vec::new());
         for (slot, action, is_delivered) in bound.prologue {
             let mut queue = VecDeque::from([(*slot, action.clone())]);
             for _ in 0..SCENE_STEPS_MAX {
@@ -161,13 +165,14 @@ impl Start {
                             // The bounds without a prologue report this failure.
                             queue.clear();
                         }
-                        Output::Message(_) | Output::Observation(_) => {}
+                        Output::Message(_) => unite(&mut messages, &[space.add_output(output)]),
+                        Output::Observation(_) => {}
                     }
                 }
             }
         }
         history.sort_unstable();
-        Self { members, history }
+        Ok(Self { members, history, messages })
     }
 
     /// Returns a set with the first state of each member.

@@ -19,7 +19,7 @@ fn bound(name: &str) -> Bound {
 
 fn search(bound: Bound) -> Search {
     let mut space = Space::new(bound);
-    let start = Start::new(&mut space);
+    let start = Start::new(&mut space).expect("the members start");
     Search::new(space, start)
 }
 
@@ -35,7 +35,7 @@ fn assert_covers_random_runs(bound: Bound) {
     let Search { mut space, start, .. } = search;
     let mut commits = 0;
     for seed in 0..100_u64 {
-        let Start { mut members, mut history } = start.clone();
+        let Start { mut members, mut history, .. } = start.clone();
         let mut sent: [Vec<Action>; MEMBERS] = Default::default();
         for step in 0..400_u64 {
             let random = |purpose: u8, count: usize| {
@@ -97,7 +97,7 @@ fn a_bound_that_is_too_small_for_its_situation_fails() {
 fn members_that_lose_their_disks_but_keep_their_ids_yield_a_short_counterexample() {
     let bound = Bound { prologue: crate::bounds::LEADER, situations: &[], ..bound("elections") };
     let mut space = Space::new(bound);
-    let mut start = Start::new(&mut space);
+    let mut start = Start::new(&mut space).expect("the members start");
     for slot in [1, 2] {
         start.members[slot] = Member::new(&bound, slot);
     }

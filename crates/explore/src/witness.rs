@@ -64,7 +64,7 @@ struct Position {
 /// Returns a run that reaches the goal, if one is found.
 pub(crate) fn find(space: &mut Space, start: &Start, goal: Goal<'_>) -> Option<Run> {
     let roots = start.states(space);
-    let first = Position { history: start.history.clone(), outputs: Vec::new(), roots };
+    let first = Position { history: start.history.clone(), outputs: start.messages.clone(), roots };
     let mut schedules = Vec::new();
     // No one order of the choices yields the shortest run, so a counterexample tries four.
     for is_direct in [false, true] {
@@ -90,7 +90,8 @@ pub(crate) fn find(space: &mut Space, start: &Start, goal: Goal<'_>) -> Option<R
 /// Runs the actions on new cores, without any cached step, and verifies that they reach the goal.
 fn replay(space: &mut Space, start: &Start, goal: Goal<'_>, actions: Vec<(usize, Action)>) -> Run {
     let (mut members, mut run) = (start.members.clone(), Run::new());
-    let mut seen: Vec<Output> = start.history.iter().map(|&id| space.output(id).clone()).collect();
+    let earlier = start.history.iter().chain(&start.messages);
+    let mut seen: Vec<Output> = earlier.map(|&id| space.output(id).clone()).collect();
     for (slot, action) in actions {
         if let Action::Receive(envelope) = &action {
             assert!(seen.contains(&Output::Message(envelope.clone())), "only sent messages arrive");
@@ -205,8 +206,8 @@ impl Planner<'_> {
         is_dead_end
     }
 
-    /// Removes each message that the plan does not need. Refusals are tried first, because runs that
-    /// depend on them have long detours.
+    /// Removes each message that the plan does not need. Refusals are tried first, because runs
+    /// that depend on them have long detours.
     fn minimize(&mut self, first: &Position, plan: &[Move], is_reversed: bool) -> Vec<Move> {
         let mut candidates = Vec::new();
         for (at, it) in plan.iter().enumerate() {

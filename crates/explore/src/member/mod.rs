@@ -84,6 +84,15 @@ impl Sizes for EmptyPayloads {
     }
 }
 
+/// Runs `work`, and returns a panic of the core as an error.
+pub(crate) fn catch<T>(work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
+    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
+        let text = panic.downcast_ref::<String>().map(String::as_str);
+        let text = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("a panic");
+        Err(format!("assertion: {}", text.replace('\n', ";")))
+    })
+}
+
 impl Member {
     pub(crate) fn new(bound: &Bound, slot: usize) -> Self {
         let (disk, now) = (Disk::default(), clock::START);
@@ -115,14 +124,7 @@ impl Member {
             return None;
         }
         let (mut next, mut outputs) = (self.clone(), Vec::new());
-        let result =
-            catch_unwind(AssertUnwindSafe(|| next.step(self, bound, action, &mut outputs)));
-        let result = result.unwrap_or_else(|panic| {
-            let text = panic.downcast_ref::<String>().map(String::as_str);
-            let text = text.or(panic.downcast_ref::<&str>().copied()).unwrap_or("a panic");
-            Err(format!("assertion: {}", text.replace('\n', ";")))
-        });
-        if let Err(reason) = result {
+        if let Err(reason) = catch(|| next.step(self, bound, action, &mut outputs)) {
             return Some((self.clone(), vec![Output::Observation(Observation::Failed(reason))]));
         }
         let fits = next.raft.term() <= bound.last_term()
