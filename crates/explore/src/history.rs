@@ -160,6 +160,7 @@ pub(crate) fn check(history: &[&Fact]) -> Result<(), String> {
             check_pair(fact, other)?;
             check_pair(other, fact)?;
         }
+        check_founding(history, fact)?;
         if let Fact::Committed { entry, membership, .. } = fact {
             // The core's own quorum calculation is under test, so this check does not use it.
             for half in [&membership.incoming, &membership.outgoing] {
@@ -173,6 +174,25 @@ pub(crate) fn check(history: &[&Fact]) -> Result<(), String> {
                 }
             }
         }
+    }
+    Ok(())
+}
+
+/// Checks that no entry follows a founding entry before all founders have stored that entry.
+/// A later founding may still replace both.
+fn check_founding(history: &[&Fact], fact: &Fact) -> Result<(), String> {
+    let Fact::Created { link: Link { entry, membership: Some(founders), .. }, .. } = fact else {
+        return Ok(());
+    };
+    let follows = |fact: &&Fact| {
+        matches!(fact, Fact::Created { link, .. }
+            if (link.previous, link.entry.index) == (entry.term, Index::new(2)))
+    };
+    if entry.index == Index::new(1)
+        && history.iter().any(follows)
+        && let Some(id) = founders.members().find(|&id| !was_stored(history, id, *entry))
+    {
+        return Err(format!("founding: an entry follows {entry}, which n{id} has not stored"));
     }
     Ok(())
 }
@@ -209,7 +229,14 @@ fn check_pair(one: &Fact, other: &Fact) -> Result<(), String> {
     })
 }
 
-/// Returns whether `id` has stored an entry and has not deleted it since. A lost disk still counts.
+/// Returns whether `id` has ever stored an entry.
+fn was_stored(history: &[&Fact], id: NodeId, wanted: EntryId) -> bool {
+    history.iter().any(|fact| {
+        matches!(fact, Fact::EntryStored { member, entry, .. } if (*member, *entry) == (id, wanted))
+    })
+}
+
+/// Returns whether `id` has stored an entry and has not deleted it since. Lost disks are included.
 fn is_stored(history: &[&Fact], id: NodeId, wanted: EntryId) -> bool {
     let (mut stored, mut deleted) = (None, None);
     for fact in history {
@@ -251,13 +278,8 @@ impl Observation {
                     "linearizability: n{id} reads at index {index} and misses a committed entry"
                 )
             }
-            Self::Counted { peer, entry: own }
-                if !has(&|fact| {
-                    matches!(fact, Fact::EntryStored { member, entry, .. }
-                        if (member, entry) == (peer, own))
-                }) =>
-            {
-                format!("durability: a leader counts {own} on n{peer}, which never stored it")
+            Self::Counted { peer, entry } if !was_stored(history, *peer, *entry) => {
+                format!("durability: a leader counts {entry} on n{peer}, which never stored it")
             }
             Self::Failed(reason) => reason.clone(),
             Self::Received(_)

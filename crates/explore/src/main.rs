@@ -86,7 +86,7 @@ fn check(bound: Bound, stdout: &mut impl Write) -> io::Result<bool> {
     Ok(result.is_ok())
 }
 
-/// Explores one bound with progress reports, and returns its counts.
+/// Explores one bound with progress reports, and returns the numbers of states.
 fn explore(bound: Bound) -> Result<String, Failure> {
     let mut space = Space::new(bound);
     let start = Start::new(&mut space)?;

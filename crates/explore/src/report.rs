@@ -2,14 +2,14 @@
 
 use std::fmt::Write;
 
-use quorate_raft::{Envelope, Message, NodeId};
+use quorate_raft::{Envelope, Message, NodeId, Status};
 
-use crate::history::Output;
+use crate::history::{Observation, Output};
 use crate::member::Action;
 use crate::search::{Failure, Search};
 use crate::witness::Run;
 
-/// Returns the counts of a search.
+/// Returns the numbers of states, histories and steps.
 pub(crate) fn counts(search: &Search) -> String {
     format!(
         "{} states in {} histories, from {} member states and {} steps of the core",
@@ -43,19 +43,16 @@ fn steps(run: &Run) -> String {
     let mut text = String::new();
     for (at, step) in run.iter().enumerate() {
         let raft = &step.member.raft;
-        let is_repeated = |earlier: &crate::witness::Step| earlier.action == step.action;
-        _ = writeln!(
-            text,
-            "{:>4}. {} {:<60} | {:?} in term {}, last {}, durable {}, commit {}",
-            at + 1,
-            name(raft.id()),
-            action(&step.action, run[..at].iter().any(is_repeated)),
-            raft.role(),
-            raft.term(),
-            raft.last(),
-            raft.durable_index(),
-            raft.commit_index(),
-        );
+        let is_repeated = run[..at].iter().any(|earlier| earlier.action == step.action);
+        let state = if let [Output::Observation(Observation::Failed(_))] = step.outputs[..] {
+            "fails".into()
+        } else {
+            let Status { role, term, last, durable_index: durable, commit_index: commit, .. } =
+                raft.status();
+            format!("{role:?} in term {term}, last {last}, durable {durable}, commit {commit}")
+        };
+        let (member, action) = (name(raft.id()), action(&step.action, is_repeated));
+        _ = writeln!(text, "{:>4}. {member} {action:<60} | {state}", at + 1);
         for output in &step.outputs {
             let Output::Message(envelope) = output else { continue };
             let delivery = Action::Receive(envelope.clone());

@@ -139,6 +139,13 @@ fn each_invariant_rejects_a_sample() {
         let reason = history::check(&[&valid[..], &[fact]].concat()).expect_err(name);
         assert!(reason.starts_with(name), "{reason}");
     }
+    let founding = Link { membership: Some(Membership::of_voters([n1, n2])), ..link.clone() };
+    let second = Link { entry: EntryId::new(one, index.next()), previous: one, membership: None };
+    let [founding, second] =
+        [founding, second].map(|link| Fact::Created { link, cause: Cause::Core });
+    assert_eq!(history::check(&[&founding, valid[3]]), Ok(()));
+    let reason = history::check(&[&founding, valid[3], &second]).expect_err("n2 lacks the entry");
+    assert!(reason.starts_with("founding"), "{reason}");
     let observations = [
         ("log matching", Observation::Received(Link { previous: one, ..link })),
         ("state machine safety", Observation::Learned(other)),

@@ -130,7 +130,7 @@ struct Planner<'a> {
     dead_ends: Map<Position, bool>,
 }
 
-/// The actions of one member so far, newest first, each with the number of its move.
+/// The actions of one member, newest first, each with the number of its move.
 struct Path {
     last: (usize, Id),
     earlier: Option<Rc<Self>>,

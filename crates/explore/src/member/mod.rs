@@ -65,13 +65,13 @@ pub(crate) struct Member {
     disk: Disk,
     /// The pending writes, each with the content of the disk after it.
     pending: Vec<(Receipt, Disk)>,
-    /// The number of reads so far. It seeds the next incarnation, so that tickets are not reused.
+    /// The number of started reads. It seeds the next incarnation, so that tickets are not reused.
     reads: u64,
     /// The newest read round of a leader, or 0.
     round: u64,
     /// True if this member leads and has started a transfer.
     has_transferred: bool,
-    /// The term and the number of jumps of each [`Fact::Promised`] so far, in ascending order.
+    /// The term and the number of jumps of each earlier [`Fact::Promised`], in ascending order.
     promises: Vec<(Term, u64)>,
 }
 

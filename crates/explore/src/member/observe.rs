@@ -155,6 +155,9 @@ impl Member {
         {
             return Err(format!("commit rule: a leader commits index {index} of an earlier term"));
         }
+        if old.is_blank() && !old.is_leader() && raft.is_leader() && !raft.is_blank() {
+            return Err("founding: a new founding leader has more than its founding entry".into());
+        }
         let Action::Receive(envelope) = action else { return Ok(()) };
         // A voter does not adopt the term of a pre-vote, so its reply may have a lower term.
         let is_powerless = matches!(envelope.message, Message::PreVote { .. })
