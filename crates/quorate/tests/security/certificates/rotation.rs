@@ -27,13 +27,20 @@ fn count(member: &Member, text: &str) -> u64 {
     member.process.as_ref().unwrap().stderr.text().matches(text).count() as u64
 }
 
-/// Returns whether hyper returned a request unsent, because its connection had ended gracefully.
+/// Returns whether a request met a connection that was ending gracefully, so that no server
+/// processed it (RFC 9113 §8.7). gRPC libraries resend such a request, but tonic does not.
 fn is_unsent(status: &Status) -> bool {
+    let is_refused = |error: &h2::Error| {
+        error.is_go_away() && error.is_remote() && error.reason() == Some(h2::Reason::NO_ERROR)
+    };
     let mut causes = iter::successors(status.source(), |&error| error.source());
-    causes.any(|error| error.downcast_ref().is_some_and(hyper::Error::is_canceled))
+    causes.any(|error| {
+        error.downcast_ref().is_some_and(hyper::Error::is_canceled)
+            || error.downcast_ref().is_some_and(is_refused)
+    })
 }
 
-/// Writes a key, and returns its version from a linearizable read. No request is sent twice.
+/// Writes a key, and returns its version from a linearizable read. No request is processed twice.
 async fn write_and_read(channel: &Channel, key: &str) -> Result<i64, Status> {
     let mut kv = KvClient::new(channel.clone());
     let put = PutRequest { key: key.to_owned().into(), ..PutRequest::default() };
