@@ -99,13 +99,9 @@ impl Raft {
                 self.ignore(from, IgnoreReason::Role);
             }
             Message::VoteReply { granted } => {
-                return match &mut self.role {
-                    Role::Candidate(candidate) => {
-                        candidate.on_vote_reply(&mut self.core, from, granted)
-                    }
-                    // The election is over.
-                    Role::Follower(_) | Role::PreCandidate(_) | Role::Leader(_) => Transition::Stay,
-                };
+                if let Some(candidate) = self.role.candidacy() {
+                    return candidate.on_vote_reply(&mut self.core, from, granted);
+                }
             }
             Message::ReadIndexReply { ticket, index } => match &mut self.role {
                 Role::Follower(follower) if follower.leader() == Some(from) => {

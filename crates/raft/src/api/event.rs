@@ -204,7 +204,8 @@ pub enum Refusal {
         /// The leader that received the promise. It is unknown after a restart.
         leader: Option<NodeId>,
     },
-    /// This member already voted for another candidate in this term.
+    /// This member voted for another candidate in this term. It also refuses pre-votes until its
+    /// vote is durable.
     VotedFor {
         /// The candidate that received the vote.
         candidate: NodeId,

@@ -15,6 +15,7 @@ impl Raft {
         } else {
             self.refuse_for_leader(from).or_else(|| self.refuse_for_log(from, last))
         };
+        let refusal = refusal.or_else(|| self.refuse_for_pending_vote());
         let granted = if refusal.is_none() { VoteResult::Granted } else { VoteResult::Refused };
         self.core.emit(match refusal {
             None => Event::PreVoteGranted { candidate: from },
@@ -98,6 +99,13 @@ impl Raft {
             Role::Leader(_) => self.core.id(),
         };
         (leader != from).then_some(Refusal::LeaderAlive { leader })
+    }
+
+    /// Refuses a pre-vote while this member's vote is being written. Otherwise a new term could end
+    /// each election before the votes of slow disks are sent.
+    fn refuse_for_pending_vote(&self) -> Option<Refusal> {
+        let candidate = self.core.hard_state.voted_for?;
+        (!self.core.is_hard_state_durable()).then_some(Refusal::VotedFor { candidate })
     }
 
     /// Refuses unless `voted_for` is empty or is this candidate: one vote per term (§5.2).

@@ -25,6 +25,9 @@ pub(crate) struct PreCandidate {
     unanswered: u32,
     /// The follower state of this term, kept in case the leader makes contact again.
     pub(crate) following: Option<Following>,
+    /// This member's election in the current term, if it has timed out. On slow disks, the votes
+    /// arrive later than that, and can still win it.
+    pub(crate) candidacy: Option<Candidate>,
 }
 
 /// A member that requests votes (§5.2).
@@ -51,7 +54,8 @@ impl PreCandidate {
     /// Starts the first round of pre-vote requests.
     pub(crate) fn new(core: &mut Core, following: Option<Following>) -> Self {
         let due = core.random_pre_vote_deadline(0);
-        let pre_candidate = Self { granted: BTreeMap::new(), due, unanswered: 1, following };
+        let granted = BTreeMap::new();
+        let pre_candidate = Self { granted, due, unanswered: 1, following, candidacy: None };
         pre_candidate.send_request(core);
         pre_candidate
     }

@@ -20,6 +20,17 @@ pub(crate) enum Role {
     Leader(Leader),
 }
 
+impl Role {
+    /// Returns this member's election in the current term, if it can still be won.
+    pub(crate) const fn candidacy(&mut self) -> Option<&mut Candidate> {
+        match self {
+            Self::Candidate(candidate) => Some(candidate),
+            Self::PreCandidate(pre_candidate) => pre_candidate.candidacy.as_mut(),
+            Self::Follower(_) | Self::Leader(_) => None,
+        }
+    }
+}
+
 /// The role change that a handler requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Transition {
@@ -62,7 +73,10 @@ impl Raft {
                     Role::Follower(follower) => follower.following.take(),
                     Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) => None,
                 };
-                let pre_candidate = PreCandidate::new(core, following);
+                let mut pre_candidate = PreCandidate::new(core, following);
+                if let Role::Candidate(candidate) = &self.role {
+                    pre_candidate.candidacy = Some(candidate.clone());
+                }
                 let next = pre_candidate.tally_votes(core);
                 self.role = Role::PreCandidate(pre_candidate);
                 next
@@ -83,9 +97,7 @@ impl Raft {
                 self.become_candidate(CampaignType::Transfer)
             }
             Transition::Lead => {
-                let Role::Candidate(candidate) = &self.role else {
-                    unreachable!("only a candidate is elected")
-                };
+                let candidate = self.role.candidacy().expect("only a candidate is elected");
                 assert!(core.is_hard_state_durable(), "an election is won by durable votes");
                 core.backoff = ElectionBackoff::Normal;
                 core.emit(Event::BecameLeader { term: core.term() });

@@ -177,6 +177,20 @@ fn fast_elections_back_off_with_slow_disks() {
     }
 }
 
+/// A write lasts longer than every election timeout, so each vote arrives after its candidate's
+/// timer has expired. The candidate may have a fast disk itself.
+#[test]
+fn a_majority_of_slow_disks_elects_a_leader() {
+    for (seed, size) in (0..40).zip([3, 5].into_iter().cycle()) {
+        let mut slow = Slow::new(Cluster::new(size, seed), ms(1), ms(5_000));
+        if seed % 4 < 2 {
+            slow.writes.insert(node(1), ms(1));
+        }
+        let time = slow.run_to_leader(ms(120_000));
+        assert!(time < ms(100_000), "seed {seed}: {size} members needed {time:?}");
+    }
+}
+
 /// Unanswered pre-votes back off to about one round per election timeout. Any reply or new
 /// connection resets the backoff.
 #[test]
