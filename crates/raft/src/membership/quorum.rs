@@ -39,7 +39,11 @@ fn reached_by_majority<T: Ord + Copy>(
     let enough = majority(voters.len());
     let is_reached =
         |&goal: &T| enough <= voters.iter().filter(|&&voter| goal <= value(voter)).count();
-    voters.iter().map(|&voter| value(voter)).filter(is_reached).max()
+    let values = voters.iter().map(|&voter| value(voter));
+    values.fold(
+        None,
+        |best, goal| if best < Some(goal) && is_reached(&goal) { Some(goal) } else { best },
+    )
 }
 
 #[cfg(test)]

@@ -190,10 +190,13 @@ impl Content {
     fn put(&mut self, bytes: &[u8], offset: usize) {
         let end = offset + bytes.len();
         self.extend(end);
-        if end > self.held.len() {
-            self.held.resize(end, 0);
+        self.held.resize(self.held.len().max(offset), 0);
+        let (inside, beyond) = bytes.split_at(bytes.len().min(self.held.len() - offset));
+        self.held[offset..offset + inside.len()].copy_from_slice(inside);
+        // The log writes many zeros ahead of its end.
+        if beyond.chunks(SECTOR_BYTES).any(|part| *part != [0; SECTOR_BYTES][..part.len()]) {
+            self.held.extend_from_slice(beyond);
         }
-        self.held[offset..end].copy_from_slice(bytes);
     }
 
     /// Returns a sorted `(sector, write)` pair for each sector of each unsynced write.

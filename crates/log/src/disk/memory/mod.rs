@@ -103,7 +103,7 @@ impl MemDisk {
         let mut state = self.state();
         let file = state.names.find(name).unwrap_or_else(|| state.create_file());
         state.names.set_durable(name, file);
-        state.files[file] = Content::durable(bytes);
+        state.files[file] = Arc::new(Content::durable(bytes));
         if let Some(faults) = &mut state.faults {
             faults.repair(file, 0..usize::MAX);
         }
@@ -156,7 +156,7 @@ impl MemDisk {
         let (Some(file), Ok(offset)) = (state.names.find(name), usize::try_from(offset)) else {
             return false;
         };
-        state.files[file].rot(offset, mask)
+        state.file_mut(file).rot(offset, mask)
     }
 
     /// Simulates a latent sector error: reads of the sector fail with EIO until any part of it is
@@ -301,7 +301,7 @@ impl DiskFile for MemFile {
         if state.faults.is_some() {
             return state.write(self.file, bytes, narrow(offset), begun).map_err(Fault::error);
         }
-        state.files[self.file].write(bytes, narrow(offset));
+        state.file_mut(self.file).write(bytes, narrow(offset));
         Ok(())
     }
 
@@ -320,9 +320,9 @@ impl DiskFile for MemFile {
         let mut state = lock(&self.state);
         let begun = state.begin(OperationKind::SyncData, &self.name, 0, 0);
         if begun.is_ok() {
-            state.files[self.file].make_durable();
+            state.file_mut(self.file).make_durable();
         } else if !state.has_no_power() {
-            state.files[self.file].forget_writes();
+            state.file_mut(self.file).forget_writes();
         }
         begun.map_err(Fault::error)
     }
@@ -332,7 +332,8 @@ impl DiskFile for MemFile {
 #[derive(Debug, Default)]
 struct State {
     /// The files, by number. They are never removed, because a handle may outlive the file's name.
-    files: Vec<Content>,
+    /// Copies of the disk share a file until one of them changes it.
+    files: Vec<Arc<Content>>,
     names: Names,
     is_locked: bool,
     /// The past operations, if recording is enabled.
@@ -349,14 +350,18 @@ impl State {
     /// Returns the state after a power failure.
     fn crash(&self, choices: &mut Choices) -> Self {
         let names = self.names.crash(choices);
-        let mut files: Vec<_> = self.files.iter().map(|content| content.crash(choices)).collect();
+        let crash = |content: &Arc<Content>| {
+            if content.has_unsynced() { content.crash(choices).into() } else { Arc::clone(content) }
+        };
+        let mut files: Vec<_> = self.files.iter().map(crash).collect();
+        let empty = Arc::default();
         let mut is_named = vec![false; files.len()];
         names.iter().for_each(|(_, file)| is_named[file] = true);
         for (content, is_named) in files.iter_mut().zip(is_named) {
             if !is_named {
                 // A file without a name is unreachable after a crash, so free its content. Its file
                 // number stays reserved.
-                *content = Content::default();
+                *content = Arc::clone(&empty);
             }
         }
         let operations = self.operations.is_some().then(Vec::new);
@@ -372,7 +377,7 @@ impl State {
     }
 
     fn crash_ways(&self) -> u64 {
-        let contents = self.files.iter().map(Content::crash_ways);
+        let contents = self.files.iter().map(|content| content.crash_ways());
         self.names.crash_ways().chain(contents).fold(1, u64::saturating_mul)
     }
 
@@ -384,8 +389,12 @@ impl State {
 
     /// Creates a file without a name.
     fn create_file(&mut self) -> usize {
-        self.files.push(Content::default());
+        self.files.push(Arc::default());
         self.files.len() - 1
+    }
+
+    fn file_mut(&mut self, file: usize) -> &mut Content {
+        Arc::make_mut(&mut self.files[file])
     }
 
     fn faults_mut(&mut self) -> &mut Faults {
@@ -423,7 +432,7 @@ impl State {
         offset: usize,
         begun: Result<(), Fault>,
     ) -> Result<(), Fault> {
-        let content = &mut self.files[file];
+        let content = Arc::make_mut(&mut self.files[file]);
         let faults = self.faults.get_or_insert_default();
         let wanted = match begun {
             Ok(()) => bytes.len(),
@@ -455,7 +464,7 @@ impl State {
     }
 
     fn allocate(&mut self, file: usize, length: usize) -> Result<(), Fault> {
-        let content = &mut self.files[file];
+        let content = Arc::make_mut(&mut self.files[file]);
         let held = content.length();
         let Some(faults) = &mut self.faults else {
             content.extend(length);

@@ -11,6 +11,8 @@ pub(crate) struct Names {
     durable: BTreeMap<String, usize>,
     /// The unsynced changes, in order. A crash keeps or loses each independently.
     changes: Vec<NameChange>,
+    /// True if `changes` may be incomplete.
+    has_discarded: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -41,12 +43,16 @@ impl Names {
         self.seen.insert(name.to_owned(), file);
         self.durable.insert(name.to_owned(), file);
         self.changes.retain(|change| !change.is_about(name));
+        self.has_discarded = true;
     }
 
     /// Simulates a directory sync.
     pub(crate) fn make_durable(&mut self) {
-        self.durable.clone_from(&self.seen);
-        self.changes.clear();
+        self.changes.drain(..).for_each(|change| change.apply(&mut self.durable));
+        // `set_durable` may have discarded a rename, which also affected a second name.
+        if std::mem::take(&mut self.has_discarded) {
+            self.durable.clone_from(&self.seen);
+        }
     }
 
     /// Returns true if a crash could lose a visible change.
@@ -67,7 +73,7 @@ impl Names {
                 change.apply(&mut names);
             }
         }
-        Self { seen: names.clone(), durable: names, changes: Vec::new() }
+        Self { seen: names.clone(), durable: names, ..Self::default() }
     }
 }
 
