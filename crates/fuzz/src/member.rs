@@ -52,6 +52,7 @@ pub(crate) fn setup(member: u64, voters: u64) -> Setup {
         incarnation: member,
         proposals_max: 64,
         proposal_bytes_max: 1 << 16,
+        limits: quorate_replica::Limits::default(),
     }
 }
 

@@ -136,6 +136,11 @@ impl Checks {
         }
     }
 
+    /// Returns the number of tracked checks, and its limit.
+    pub(crate) fn lengths(&self) -> (usize, usize) {
+        (self.recent.len(), RECENT_MAX)
+    }
+
     /// Records that a command was applied.
     pub(crate) fn on_command(&mut self, bytes: usize) {
         self.entries += 1;

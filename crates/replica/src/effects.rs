@@ -11,6 +11,7 @@ use crate::consistency::{CheckOutcome, CheckPolicy};
 use crate::membership::Members;
 use crate::message::PeerMessage;
 use crate::replica::apply_job::ApplyJob;
+use crate::replica::limits::Limits;
 use crate::snapshot::SnapshotPolicy;
 use crate::snapshot::job::SnapshotJob;
 use crate::state_machine::StateMachine;
@@ -47,6 +48,8 @@ pub struct Setup {
     /// The maximum payload bytes of this member's pending proposals. A leader accepts twice this
     /// amount from all members together.
     pub proposal_bytes_max: u64,
+    /// The sizes of batches and tables.
+    pub limits: Limits,
 }
 
 /// The work that a replica requests from its driver.

@@ -72,6 +72,7 @@
 //!     incarnation: 7,
 //!     proposals_max: 1024,
 //!     proposal_bytes_max: 64 << 20,
+//!     limits: quorate_replica::Limits::default(),
 //! };
 //! let now = Instant::new(Duration::ZERO);
 //! let (mut replica, _notices) = Replica::open(setup, MemDisk::new(), Bytecount(0), now)?;
@@ -130,6 +131,7 @@ pub use message::{
 pub use proposals::progress::RequestProgress;
 pub use replica::Replica;
 pub use replica::apply_job::{ApplyDone, ApplyJob};
+pub use replica::limits::Limits;
 pub use replica::pull::{AppendJob, AppendRead, Pulled};
 pub use replica::reads::BoundedRead;
 pub use snapshot::SnapshotPolicy;

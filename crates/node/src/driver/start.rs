@@ -223,6 +223,7 @@ fn setup(config: &NodeConfig, directory: u64) -> Setup {
         incarnation: random(),
         proposals_max: PROPOSALS_MAX,
         proposal_bytes_max: PROPOSAL_BYTES_MAX.min(config.buffer_bytes_max),
+        limits: quorate_replica::Limits::default(),
     }
 }
 

@@ -194,6 +194,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                 if self.admission.gap_resend.is_due_for(&through, now) =>
             {
                 self.admission.gap_resend.start_for(through, now);
+                self.own.on_gap(through);
                 self.resend_after(through);
             }
             RejectReason::Overloaded | RejectReason::Gap { .. } => {}

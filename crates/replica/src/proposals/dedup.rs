@@ -68,9 +68,6 @@ impl ForwardDedup {
     }
 }
 
-/// The maximum number of incarnations in [`AppliedProposals`].
-const INCARNATIONS_MAX: usize = 1024;
-
 /// The last applied proposal of each incarnation.
 ///
 /// A member that installs a snapshot skips entries, so it cannot see which of its own proposals
@@ -102,7 +99,11 @@ impl AppliedProposals {
     /// `index`.
     pub(crate) fn record(&mut self, incarnation: u64, sequence: u64, index: Index) {
         self.incarnations.insert(incarnation, (sequence, index));
-        if self.incarnations.len() > INCARNATIONS_MAX {
+    }
+
+    /// Evicts the least recently active incarnations until at most `count_max` remain.
+    pub(crate) fn evict(&mut self, count_max: usize) {
+        while self.incarnations.len() > count_max {
             let oldest = self.incarnations.iter().min_by_key(|(_, (_, index))| *index);
             let (&incarnation, &(_, index)) = oldest.expect("the table is not empty");
             self.incarnations.remove(&incarnation);
@@ -161,12 +162,14 @@ mod tests {
             applied_proposals.record(incarnation, 1, Index::new(incarnation + 1));
         }
         applied_proposals.record(0, 2, Index::new(2000));
+        applied_proposals.evict(1024);
         assert_eq!(
             applied_proposals.of(5000),
             ProposalOutcome::AppliedThrough(0),
             "nothing was evicted yet"
         );
         applied_proposals.record(5000, 1, Index::new(2001));
+        applied_proposals.evict(1024);
         assert_eq!(applied_proposals.of(0), ProposalOutcome::AppliedThrough(2));
         assert_eq!(applied_proposals.of(1), ProposalOutcome::Unknown);
         assert_eq!(applied_proposals.evicted_through, Index::new(2));

@@ -24,10 +24,7 @@ use quorate_log::{Block, BlockBuilder, EntryKind};
 use quorate_raft::{Index, Term};
 
 use crate::proposals::dedup::ProposalOutcome;
-
-/// A batch is closed when it reaches either of these limits.
-const BATCH_ENTRIES_MAX: u32 = 4096;
-const BATCH_BYTES_MAX: u64 = 512 * 1024;
+use crate::replica::limits::Limits;
 
 /// The queue of this member's unapplied proposals.
 #[derive(Debug)]
@@ -50,6 +47,7 @@ pub(crate) struct OwnProposals {
     bytes: u64,
     /// The sequence number up to which proposals were abandoned because a snapshot was installed.
     abandoned_through: u64,
+    limits: Limits,
 }
 
 /// The proposals for which a client of this member awaits a reply.
@@ -102,7 +100,7 @@ impl Batch {
 }
 
 impl OwnProposals {
-    pub(crate) fn new(incarnation: u64) -> Self {
+    pub(crate) fn new(incarnation: u64, limits: Limits) -> Self {
         Self {
             incarnation,
             next: 1,
@@ -112,6 +110,7 @@ impl OwnProposals {
             last_sent: (Term::ZERO, 0),
             bytes: 0,
             abandoned_through: 0,
+            limits,
         }
     }
 
@@ -135,11 +134,11 @@ impl OwnProposals {
 
     /// Queues proposals with consecutive sequence numbers, and returns the first number.
     pub(crate) fn add(&mut self, commands: impl IntoIterator<Item = Bytes>) -> u64 {
-        let first = self.next;
+        let (first, Limits { batch_entries_max, batch_bytes_max, .. }) = (self.next, self.limits);
         for command in commands {
             self.open.push(EntryKind::Command, self.incarnation, self.next, &command);
             self.next += 1;
-            if self.open.count() >= BATCH_ENTRIES_MAX || self.open.bytes_len() >= BATCH_BYTES_MAX {
+            if self.open.count() >= batch_entries_max || self.open.bytes_len() >= batch_bytes_max {
                 self.close();
             }
         }
@@ -180,6 +179,19 @@ impl OwnProposals {
             .iter()
             .take(self.sent)
             .filter(move |batch| batch.sent.term == term && batch.last() > through)
+    }
+
+    /// Handles the leader's report that it has accepted the proposals up to `through`.
+    ///
+    /// Abandoned proposals are never resent, and the leader may lack them. The batch after them
+    /// must then name the leader's last proposal as its predecessor.
+    pub(crate) fn on_gap(&mut self, through: u64) {
+        if let Some(front) = self.batches.front_mut()
+            && front.first == self.abandoned_through + 1
+            && through < front.first
+        {
+            front.sent.previous = through;
+        }
     }
 
     /// Returns the number of batches in flight.
@@ -289,7 +301,7 @@ mod tests {
     }
 
     fn proposals() -> OwnProposals {
-        OwnProposals::new(9)
+        OwnProposals::new(9, Limits::default())
     }
 
     #[test]
@@ -381,6 +393,27 @@ mod tests {
         assert!(!own.on_applied(9, 3), "an abandoned proposal may follow the snapshot");
         assert!(own.on_applied(9, 4));
         assert_eq!((own.count(), own.bytes()), (0, 0));
+    }
+
+    #[test]
+    fn abandoned_proposals_that_the_leader_lacks_do_not_block_later_ones() {
+        let (mut own, term) = (proposals(), Term::new(1));
+        let chain = |own: &OwnProposals| -> Vec<_> {
+            own.sent_after(term, 0).map(|batch| (batch.previous(), batch.last())).collect()
+        };
+        own.add(commands(3));
+        own.next_to_send(term);
+        own.on_snapshot(ProposalOutcome::Unknown, term);
+        for _ in 0..2 {
+            own.add(commands(1));
+            own.next_to_send(term);
+        }
+        assert_eq!(chain(&own), [(3, 4), (4, 5)]);
+        own.on_gap(0);
+        assert_eq!(chain(&own), [(0, 4), (4, 5)]);
+        assert!(own.on_applied(9, 4));
+        own.on_gap(0);
+        assert_eq!(chain(&own), [(4, 5)], "a late rejection changes nothing");
     }
 
     #[test]

@@ -50,6 +50,10 @@ impl Positions {
         }
     }
 
+    pub(crate) fn count(&self) -> usize {
+        self.0.len()
+    }
+
     fn sequence_at(&self, index: Index) -> u64 {
         let count = self.0.partition_point(|(last, _)| *last <= index);
         count.checked_sub(1).map_or(0, |last| self.0[last].1)

@@ -14,9 +14,6 @@ use crate::replica::Replica;
 use crate::replica::apply_job::{Applied, ApplyDone, ApplyJob, Outcome, Task};
 use crate::state_machine::StateMachine;
 
-/// The maximum payload bytes applied in one job. This limits the delay of the job's first reply.
-const APPLY_BYTES_MAX: u64 = 1024 * 1024;
-
 impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// Starts the next job if the state machine is idle. Runs the job immediately if it is short,
     /// or if `is_blocking` is set.
@@ -53,8 +50,9 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         if !self.can_apply() {
             return Ok(self.needs_maintenance.then(|| Task::Apply(Vec::new())));
         }
+        let bytes_max = self.limits.apply_bytes_max;
         let read =
-            self.log.begin_read(self.applied.index.next(), commit_index.next(), APPLY_BYTES_MAX)?;
+            self.log.begin_read(self.applied.index.next(), commit_index.next(), bytes_max)?;
         Ok(Some(if read.is_cached() { Task::Apply(read.run()?) } else { Task::Replay(read) }))
     }
 
@@ -74,6 +72,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                     self.on_block_applied(block, &mut replies, &mut digests)?;
                 }
                 assert!(replies.next().is_none(), "one reply per waiting command");
+                self.applied_proposals.evict(self.limits.incarnations_max);
             }
             Outcome::Captured(checkpoint) => self.on_captured(checkpoint),
             Outcome::Restored(result) => self.on_restored(now, result)?,

@@ -2,6 +2,7 @@
 
 mod apply;
 pub(crate) mod apply_job;
+pub(crate) mod limits;
 pub(crate) mod pull;
 pub(crate) mod reads;
 mod ready;
@@ -29,6 +30,7 @@ use crate::proposals::dedup::AppliedProposals;
 use crate::proposals::dedup::ForwardDedup;
 use crate::proposals::progress::Positions;
 use crate::proposals::slow_disk::SlowDiskDetector;
+use crate::replica::limits::Limits;
 use crate::replica::reads::{BoundedRead, StateAge};
 use crate::replica::retry::Retry;
 use crate::snapshot::Snapshots;
@@ -109,6 +111,7 @@ pub struct Replica<D: Disk, M: StateMachine> {
     pub(crate) election_timeout: Duration,
     pub(crate) proposals_max: u64,
     pub(crate) proposal_bytes_max: u64,
+    pub(crate) limits: Limits,
     pub(crate) effects: Effects<D, M, M::Reply>,
 }
 
@@ -128,6 +131,7 @@ pub(crate) struct Parts<D: Disk, M> {
     pub(crate) election_timeout: Duration,
     pub(crate) proposals_max: u64,
     pub(crate) proposal_bytes_max: u64,
+    pub(crate) limits: Limits,
 }
 
 impl<D: Disk, M: StateMachine> Replica<D, M> {
@@ -155,7 +159,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             checks: parts.checks,
             reads: VecDeque::new(),
             fresh: StateAge::default(),
-            own: OwnProposals::new(parts.incarnation),
+            own: OwnProposals::new(parts.incarnation, parts.limits),
             positions: Positions::default(),
             dedup: ForwardDedup::default(),
             resend: Retry::new(parts.election_timeout),
@@ -165,6 +169,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             election_timeout: parts.election_timeout,
             proposals_max: parts.proposals_max,
             proposal_bytes_max: parts.proposal_bytes_max,
+            limits: parts.limits,
             effects: Effects::default(),
         }
     }

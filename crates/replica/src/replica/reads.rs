@@ -51,6 +51,10 @@ pub(crate) struct StateAge {
 }
 
 impl StateAge {
+    pub(crate) fn pending_count(&self) -> usize {
+        self.pending.len()
+    }
+
     /// Records the time at which `ticket` was requested.
     pub(crate) fn on_requested(&mut self, ticket: ReadTicket, now: Instant) {
         if self.pending.len() == PENDING_MAX {

@@ -173,6 +173,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             election_timeout,
             proposals_max: setup.proposals_max,
             proposal_bytes_max: setup.proposal_bytes_max,
+            limits: setup.limits,
         };
         Ok((Self::new(parts), notices))
     }

@@ -72,6 +72,7 @@ fn setup(bootstrap: Members) -> Setup {
         incarnation: 1,
         proposals_max: 10,
         proposal_bytes_max: 1 << 20,
+        limits: crate::Limits::default(),
     }
 }
 
