@@ -13,6 +13,10 @@ use std::process::ExitCode;
 
 use quorate_sim::{Batch, Finished, Profile, Schedule, SeedFailure, UnknownProfile, run_traced};
 
+/// The allocator of `quorate sim`, which makes a run about a sixth faster.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     let Arguments { batch, is_verbose, trace } = match parse() {
         Ok(arguments) => arguments,

@@ -34,6 +34,17 @@ pub trait Workload: Clone + Debug + Sync {
     #[doc(hidden)]
     const STORE: Option<StoreAccess<Self>> = None;
 
+    /// Adapts the workload to the settings of a run. Only the built-in workloads use this.
+    #[doc(hidden)]
+    fn prepare(&mut self, _settings: &Settings) {}
+
+    /// Checks that an idle state machine has freed its garbage. Only the built-in workloads use
+    /// this.
+    #[doc(hidden)]
+    fn check_idle(&self, _machine: &Self::Machine) -> Result<(), String> {
+        Ok(())
+    }
+
     /// Returns a state machine in its initial state. Called each time a member starts.
     fn machine(&self) -> Self::Machine;
 

@@ -4,8 +4,15 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail};
 
+/// The value for a mutant whose author did not know the checkers.
+const ANY_CHECKER: &str = "any";
+
+/// The checkers that detect a cause before its consequences. They may detect any mutant first.
+const EARLY_CHECKERS: [&str; 2] = ["promise", "steady state"];
+
 /// The simulator's checkers, which a header may name.
-const CHECKERS: [&str; 18] = [
+const CHECKERS: [&str; 21] = [
+    ANY_CHECKER,
     "election safety",
     "log matching",
     "leader completeness",
@@ -13,6 +20,7 @@ const CHECKERS: [&str; 18] = [
     "durability",
     "monotonicity",
     "one vote",
+    "promise",
     "disk equals memory",
     "linearizability",
     "at most once",
@@ -23,6 +31,7 @@ const CHECKERS: [&str; 18] = [
     "liveness",
     "membership",
     "memory",
+    "steady state",
     "assertion",
 ];
 
@@ -73,6 +82,12 @@ pub(super) enum Expectation {
 }
 
 impl Mutant {
+    /// Returns whether `checker` may detect the mutant.
+    pub(super) fn allows(&self, checker: &str) -> bool {
+        EARLY_CHECKERS.contains(&checker)
+            || self.checkers.iter().any(|name| name == checker || name == ANY_CHECKER)
+    }
+
     /// Returns the path of the patch, relative to the repository root.
     pub(super) fn file(&self) -> String {
         format!("mutants/{}.patch", self.name)

@@ -59,7 +59,7 @@ impl Verdict {
     pub(super) fn of(mutant: &Mutant, found: Found) -> Self {
         match found {
             Found::Caught { seed, seeds, simulated, checker, message: _ }
-                if mutant.checkers.contains(&checker) =>
+                if mutant.allows(&checker) =>
             {
                 Self::Caught { seeds, simulated, seed, checker }
             }

@@ -10,6 +10,8 @@
 //!   test the space that the log reserves for votes.
 //! - They serve writes and converge within a minute. If the settings allow few entries per round
 //!   trip, lagging members get extra time.
+//! - They answer every read, even if no later read follows it.
+//! - If most of their disks stay slow, they get extra time for each write.
 //! - A member that lost its disk is in the membership again, with its new data directory.
 //! - Once renewals stop, all leases end. All watchers reach the last revision.
 
@@ -25,13 +27,13 @@ use crate::coordination::Coordination;
 use crate::runner::Mark;
 use crate::schedule::{Action, Fault, Random, wide};
 use crate::workload::{History, Operation, Outcome, Request, Workload};
-use crate::world::{Crash, Event, Health, Time, World, slot_of};
+use crate::world::{Crash, Event, Health, Member, Time, World, slot_of};
 
 /// The time within which the healed members must converge.
-const CONVERGENCE_MAX: Time = 60_000_000;
+pub(super) const CONVERGENCE_MAX: Time = 60_000_000;
 
-/// The approximate size of a command without its value.
-const COMMAND_BYTES: u64 = 48;
+/// The extra time for an election with slow disks, in writes.
+const ELECTION_WRITES: Time = 30;
 
 /// The time limit for electing a leader, in maximum election timeouts.
 const ELECTION_TIMEOUTS_MAX: Time = 10;
@@ -92,6 +94,7 @@ impl<W: Workload> World<W> {
         for member in &members {
             self.heal_member(*member, full.contains(member));
         }
+        self.slow_down_disks(&members);
         // Notify the members of new connections in only half of the runs. A real partition may end
         // without any reconnection, and the cluster must still recover.
         let is_announced = self.random.below(2) == 0;
@@ -109,6 +112,38 @@ impl<W: Workload> World<W> {
         }
         self.healing = Some(Healing { members, since: self.now, first_leader: None, full });
         self.queue.push(self.now, Event::CheckHealing);
+    }
+
+    /// Returns whether the disks stay slow after the healing. Client leases would not survive that.
+    pub(crate) fn has_slow_disks(&self) -> bool {
+        self.schedule.settings.slow_writes > 0 && self.coordination.is_none()
+    }
+
+    /// Returns the extra time that slow disks need to converge.
+    pub(super) fn slow_allowance(&self) -> Time {
+        if self.has_slow_disks() {
+            10 * ELECTION_WRITES * self.schedule.settings.slow_writes
+        } else {
+            0
+        }
+    }
+
+    /// Slows down the disks of all `members` except at most one, if the settings ask for that.
+    fn slow_down_disks(&mut self, members: &[usize]) {
+        if !self.has_slow_disks() {
+            return;
+        }
+        self.marks.hit(Mark::HealedSlow);
+        // Each reordered append would cost a slow write. Real connections keep the order.
+        self.network.keep_order();
+        let settings = &mut self.schedule.settings;
+        let fast = Random::new(self.schedule.seed, 15).index(2 * members.len());
+        for (_, member) in members.iter().enumerate().filter(|(position, _)| *position != fast) {
+            self.members[*member].write_delay = settings.slow_writes;
+        }
+        // Clients of a slow cluster need longer timeouts.
+        settings.retry += 8 * settings.slow_writes;
+        settings.request_timeout += 16 * settings.slow_writes;
     }
 
     /// Returns the members to heal: either all of them or a random subset. The subset contains a
@@ -192,7 +227,9 @@ impl<W: Workload> World<W> {
     }
 
     fn heal_member(&mut self, member: usize, stays_full: bool) {
-        if self.members[member].health == Health::Damaged {
+        // A member that has started without a file must repair itself.
+        let here = &self.members[member];
+        if here.health == Health::Damaged && !here.lacks_only_a_file {
             self.crash(member, Crash { steps: 0, down: 0, salt: 0 });
             self.lose_disk(member);
         }
@@ -205,6 +242,7 @@ impl<W: Workload> World<W> {
             here.disk.limit_space(Some(0));
         }
         here.fails_next = None;
+        here.crashes_starting = None;
         here.crash_in = None;
         if self.schedule.settings.lease > 0 {
             here.clock.heal_without_jump(now);
@@ -253,10 +291,9 @@ impl<W: Workload> World<W> {
         let Some(Healing { members, since, first_leader, mut full }) = self.healing.take() else {
             return;
         };
-        let current_leader = self.agreed_leader(&members);
         let first_leader = first_leader.or_else(|| {
-            let (leader, _) = current_leader.as_ref()?;
-            let catch_up = self.catch_up(*leader, &members);
+            let (leader, _) = self.agreed_leader(&members)?;
+            let catch_up = self.catch_up(leader, &members);
             Some(FirstLeader { writes: self.clients.commands_answered, catch_up })
         });
         if first_leader.is_some() {
@@ -268,10 +305,10 @@ impl<W: Workload> World<W> {
             }
         }
         let convergence_max =
-            CONVERGENCE_MAX + first_leader.map_or(0, |first_leader| first_leader.catch_up);
+            CONVERGENCE_MAX + self.slow_allowance() + first_leader.map_or(0, |it| it.catch_up);
         let elapsed = self.now - since;
         let longest = self.schedule.settings.election_timeout * 2;
-        let is_late = ELECTION_TIMEOUTS_MAX * longest < elapsed;
+        let is_late = ELECTION_TIMEOUTS_MAX * longest + self.slow_allowance() / 10 < elapsed;
         ensure!(
             first_leader.is_some() || !is_late,
             Liveness,
@@ -287,27 +324,38 @@ impl<W: Workload> World<W> {
         if first_leader.is_some() && (writes >= WRITES_MIN || !has_clients) {
             self.is_closing = true;
         }
-        let is_done = self.is_closing
-            && self.clients.outstanding() == 0
-            && current_leader.is_some_and(|(leader, here)| {
-                self.agree(leader, &here)
-                    && self.have_current_directories(leader, &members)
-                    && self.proposals_left(&here) == 0
-            });
+        let converged = self.converged(&members);
+        let is_done = converged.is_some();
         ensure!(
             is_done || elapsed <= convergence_max,
             Liveness,
             "{} s after members {} were healed, they have not converged: {writes} writes were \
-             answered since the election, {} operations and {} proposals are pending; members: {}",
+             answered since the election, {} operations and {} requests are pending; members: {}",
             elapsed / 1_000_000,
             names(&members),
             self.clients.outstanding(),
-            self.proposals_left(&members),
+            self.requests_left(&members),
             self.describe_progress(&members)
         );
-        self.is_over = is_done && self.has_coordination_finished(convergence_max < elapsed);
         self.healing = Some(Healing { members, since, first_leader, full });
+        if let Some((leader, here)) = converged.filter(|_| self.coordination.is_none()) {
+            return self.begin_steady(leader, here);
+        }
+        self.is_over = is_done && self.has_coordination_finished(convergence_max < elapsed);
         self.queue.push(self.now + 50_000, Event::CheckHealing);
+    }
+
+    /// Returns the result of `agreed_leader` if the clients have stopped, no request is pending,
+    /// and the members agree on everything.
+    pub(super) fn converged(&self, members: &[usize]) -> Option<(usize, Vec<usize>)> {
+        if !self.is_closing || self.clients.outstanding() > 0 {
+            return None;
+        }
+        self.agreed_leader(members).filter(|(leader, here)| {
+            self.requests_left(here) == 0
+                && self.agree(*leader, here)
+                && self.have_current_directories(*leader, members)
+        })
     }
 
     /// Returns whether all leases have ended and all watchers have caught up.
@@ -323,16 +371,17 @@ impl<W: Workload> World<W> {
     /// The times of the members are added up, because the leader replaces lost data directories one
     /// at a time. With the smallest flow-control limits, each entry and each snapshot part costs a
     /// round trip.
-    fn catch_up(&self, leader: usize, members: &[usize]) -> Time {
+    pub(super) fn catch_up(&self, leader: usize, members: &[usize]) -> Time {
         let settings = &self.schedule.settings;
         let last = |member: usize| {
             let replica = self.members[member].replica.as_ref();
             replica.map_or(0, |replica| replica.raft().last().index.value())
         };
         let behind = members.iter().map(|member| last(leader).saturating_sub(last(*member)));
-        let entry_bytes = wide(settings.value_bytes) + COMMAND_BYTES;
+        let entry_bytes = self.clients.command_bytes_max.max(1);
         let at_once = (settings.append_bytes / entry_bytes).clamp(1, settings.append_entries);
         let round_trip = 2 * (settings.latency + settings.jitter) + settings.disk;
+        let round_trip = round_trip + self.slow_allowance().min(settings.slow_writes);
         let here = &self.members[leader];
         let base = here.replica.as_ref().map_or(0, |replica| replica.raft().base().index.value());
         let needs_snapshot = members.iter().any(|member| last(*member) < base);
@@ -376,21 +425,30 @@ impl<W: Workload> World<W> {
         first.is_some() && members.iter().all(|member| state(*member) == first)
     }
 
-    /// Returns the number of unanswered proposals at `members`. A proposal must eventually
+    /// Returns the number of unanswered proposals and reads at `members`. Each must eventually
     /// complete, even if its client has timed out.
-    fn proposals_left(&self, members: &[usize]) -> u64 {
-        let replicas = members.iter().filter_map(|member| self.members[*member].replica.as_ref());
-        replicas.map(|replica| replica.pending_proposals()).sum()
+    fn requests_left(&self, members: &[usize]) -> u64 {
+        let left = |here: &Member<W::Machine>| {
+            let proposals = here.replica.as_ref().map_or(0, Replica::pending_proposals);
+            let reads = here.readers.len() + usize::from(here.catching_up.is_some());
+            proposals.max(wide(here.proposed.len())) + wide(reads)
+        };
+        members.iter().map(|member| left(&self.members[*member])).sum()
     }
 
-    fn describe_progress(&self, members: &[usize]) -> String {
+    pub(super) fn describe_progress(&self, members: &[usize]) -> String {
         let describe = |member: &usize| {
             self.members[*member].replica.as_ref().map_or_else(
                 || "down".to_owned(),
                 |replica| {
                     let (applied, raft) = (replica.applied(), replica.raft());
                     let since = raft.membership_index();
-                    format!("applied {applied} of {} with membership index {since}", raft.last())
+                    let reads = self.members[*member].readers.len();
+                    let (last, term) = (raft.last(), raft.term());
+                    format!(
+                        "applied {applied} of {last} in term {term} with membership index {since} \
+                         and {reads} reads"
+                    )
                 },
             )
         };

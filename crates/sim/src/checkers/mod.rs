@@ -5,20 +5,25 @@ pub mod history;
 pub(crate) mod liveness;
 pub(crate) mod membership;
 mod per_step;
+pub(crate) mod promises;
 pub(crate) mod real_time;
 pub(crate) mod reference;
 pub(crate) mod safety;
 pub(crate) mod sessions;
+pub(crate) mod steady;
 
 use std::fmt;
 
 use crate::runner::named;
 
 pub(crate) use applied_log::{Applied, AppliedLog, ApplyReport};
+pub(crate) use membership::replies::{Accepted, ChangeRequest};
 pub(crate) use membership::{Key, MembershipChecker, has_number, is_quorum, slots};
+pub(crate) use promises::{Party, Promises};
 pub(crate) use reference::Reference;
 pub(crate) use safety::{Durable, SafetyChecker};
 pub(crate) use sessions::{Model, Verdict};
+pub(crate) use steady::{SnapshotRecord, Steady};
 
 named! {
     /// A property that is checked in every run.
@@ -37,6 +42,8 @@ named! {
         Monotonicity = "monotonicity",
         /// a member votes at most once per term, even across restarts (§5.2)
         OneVote = "one vote",
+        /// every message agrees with its sender's disk and earlier promises
+        Promise = "promise",
         /// a member's disk matches its state in memory
         DiskEqualsMemory = "disk equals memory",
         /// clients receive the answers of a single state machine, in real-time order
@@ -56,8 +63,10 @@ named! {
         /// members agree on each membership, changes occur one at a time, and consecutive quorums
         /// overlap (§6)
         Membership = "membership",
-        /// a leader limits the entries that it holds in memory
+        /// a member limits its pending entries, and frees memory and files that it no longer needs
         Memory = "memory",
+        /// a healthy cluster keeps its leader, answers quickly and sends nothing twice
+        SteadyState = "steady state",
         /// the assertions in the code under test and the invariants of the core hold
         Assertion = "assertion",
     }

@@ -7,7 +7,7 @@ use quorate_raft::{
 };
 use quorate_replica::Notice;
 
-use crate::checkers::{Checker, ensure, violated};
+use crate::checkers::{Checker, Party, Promises, ensure, violated};
 use crate::runner::Mark;
 use crate::schedule::{Action, Fault, Rates, Schedule};
 use crate::workload::Workload;
@@ -23,6 +23,9 @@ const HELD_SHARES: u64 = 4;
 
 /// The allowance for a leader's own entries: membership changes and consistency checks.
 const OWN_ENTRIES: u64 = 16;
+
+/// The allowance for the size of those entries.
+const OWN_BYTES: u64 = 8 << 10;
 
 impl<W: Workload> World<W> {
     /// Runs the checkers after a member's step, and records the coverage marks.
@@ -82,12 +85,26 @@ impl<W: Workload> World<W> {
             raft.term(),
             member + 1
         );
+        let limit = self.schedule.settings.limits.proposal_bytes;
+        let share = limit + self.clients.command_bytes_max;
+        if HELD_SHARES * limit < held * self.clients.command_bytes_max {
+            let (_, bytes) = replica.log().fit(settled.next(), held, u64::MAX);
+            ensure!(
+                bytes <= HELD_SHARES * share + OWN_BYTES,
+                Memory,
+                "the leader of term {}, member {}, holds {bytes} bytes of entries in memory, \
+                 although the limit is {limit} bytes per member",
+                raft.term(),
+                member + 1
+            );
+        }
     }
 
     fn on_core_event(&mut self, member: usize, event: &CoreEvent) {
         if self.trace.is_enabled() {
             self.trace.append(format_args!(" {event:?}"));
         }
+        self.check_leadership(member, event);
         if let CoreEvent::Truncated { first, .. } = event {
             self.on_truncated(member, *first);
         }
@@ -155,6 +172,14 @@ impl<W: Workload> World<W> {
         let is_slow_link = |fault: &Fault| matches!(fault.action, Action::SlowLink { .. });
         let Schedule { rates, faults, .. } = &self.schedule;
         *rates == Rates::default() && !faults.is_empty() && faults.iter().all(is_slow_link)
+    }
+
+    /// Returns a running member for the checker of promises, together with that checker.
+    pub(crate) fn party(&mut self, slot: usize) -> Option<(&mut Promises, Party<'_>)> {
+        let here = &self.members[slot];
+        let (raft, now) = (here.replica.as_ref()?.raft(), here.clock.monotonic(self.now));
+        let (safety, settings) = (&self.safety, &self.schedule.settings);
+        Some((&mut self.promises, Party { slot, raft, now, safety, settings }))
     }
 
     pub(crate) fn on_truncated(&mut self, member: usize, first: Index) {

@@ -415,6 +415,23 @@ impl SafetyChecker {
         self.leaders.get(&term).copied()
     }
 
+    /// Returns whether exactly this entry is committed.
+    pub(crate) fn is_committed(&self, entry: EntryId) -> bool {
+        let position = usize::try_from(entry.index.value()).expect("indexes are small here");
+        position.checked_sub(1).and_then(|at| self.committed.get(at)) == Some(&entry.term)
+    }
+
+    /// Returns the term at `index` in the log of the leader of `term`, if it is known.
+    pub(crate) fn term_in_log(&self, mut term: Term, index: Index) -> Option<Term> {
+        loop {
+            let (start, before) = *self.starts.get(&term)?;
+            if start <= index {
+                return Some(term);
+            }
+            term = before;
+        }
+    }
+
     /// Returns the first index of a term, if the term has entries.
     pub(crate) fn start_of(&self, term: Term) -> Option<Index> {
         self.starts.get(&term).map(|(index, _)| *index)

@@ -36,6 +36,8 @@ pub(crate) struct Clients<W: Workload> {
     interval: Time,
     /// The number of commands that were answered.
     pub(crate) commands_answered: u64,
+    /// The size of the largest entry that was proposed.
+    pub(crate) command_bytes_max: u64,
 }
 
 pub(crate) struct Client {
@@ -108,6 +110,7 @@ impl<W: Workload> Clients<W> {
             outstanding_max: settings.outstanding,
             interval: 1_000_000 / settings.operations,
             commands_answered: 0,
+            command_bytes_max: 0,
         }
     }
 
@@ -137,18 +140,37 @@ impl<W: Workload> Clients<W> {
 
     /// Starts an operation, unless the client has too many outstanding.
     pub(crate) fn begin(&mut self, now: Time, client: usize, settings: &Settings) -> Option<usize> {
-        let here = &mut self.clients[client];
-        if here.outstanding >= self.outstanding_max {
+        if self.clients[client].outstanding >= self.outstanding_max {
             return None;
         }
-        let operation = u64::try_from(self.history.len()).expect("operations are few");
-        let turn = Turn { random: &mut here.random, client, operation, settings };
-        let request = self.workload.next(turn);
+        let request = self.next_request(client, settings);
+        let here = &mut self.clients[client];
         let ticket = match request {
             Request::Command(_) => here.sessions.begin(&mut here.random, settings),
             Request::Query(_) | Request::LocalQuery(_) => None,
         };
         Some(self.record(now, client, request, ticket))
+    }
+
+    /// Starts an operation of the first client, without a session.
+    pub(crate) fn begin_plain(&mut self, now: Time, settings: &Settings) -> usize {
+        let request = self.next_request(0, settings);
+        self.record(now, 0, request, None)
+    }
+
+    fn next_request(
+        &mut self,
+        client: usize,
+        settings: &Settings,
+    ) -> Request<W::Command, W::Query> {
+        let operation = u64::try_from(self.history.len()).expect("operations are few");
+        let random = &mut self.clients[client].random;
+        self.workload.next(Turn { random, client, operation, settings })
+    }
+
+    /// Returns the number of attempts that were sent.
+    pub(crate) fn attempts(&self) -> usize {
+        self.attempts.len()
     }
 
     /// Adds an operation to the history, and returns its number.

@@ -7,8 +7,12 @@ use quorate_replica::sessions::SessionError;
 use crate::checkers::ensure;
 use crate::clients::{Answer, AnswerStatus, Clients};
 use crate::runner::Mark;
+use crate::schedule::{Settings, wide};
 use crate::workload::{Outcome, Request, Response, Workload};
-use crate::world::{Event, Time, World, encode_command};
+use crate::world::{Event, Reader, Time, World, encode_command};
+
+/// The size of a log entry without its command.
+const ENTRY_BYTES: u64 = 21;
 
 /// The maximum time between an answer and a redundant retry.
 const LATE_MAX: Time = 20_000_000;
@@ -101,10 +105,14 @@ impl<W: Workload> World<W> {
             }
             Request::LocalQuery(_) => self.read(member, attempt),
             Request::Query(_) => {
-                let ticket = replica.read(local);
-                here.readers.push((ticket, attempt));
-                self.process_effects(member);
-                self.mark_lease_read(member, ticket);
+                let is_reading = !here.readers.is_empty() || here.catching_up.is_some();
+                let waits = is_reading && self.schedule.settings.one_read;
+                let ticket = (!waits).then(|| replica.read(local));
+                here.readers.push(Reader { attempt, ticket, committed: self.safety.commit() });
+                if let Some(ticket) = ticket {
+                    self.process_effects(member);
+                    self.mark_lease_read(member, ticket);
+                }
             }
         }
     }
@@ -120,9 +128,22 @@ impl<W: Workload> World<W> {
         let operation = self.clients.operation_of(attempt);
         let number = u64::try_from(operation).expect("operations are few");
         let bytes = encode_command(self.clients.head_of(attempt), number, body);
+        let size = wide(bytes.len()) + ENTRY_BYTES;
         match replica.enqueue(local, [bytes]) {
             Ok(sequence) => {
-                let before = here.proposed.insert(sequence, attempt);
+                let Settings { proposals, limits, .. } = self.schedule.settings;
+                let count = wide(here.proposed.len());
+                let bytes = || here.proposed.values().map(|(_, bytes)| bytes).sum::<u64>();
+                let is_small = count * self.clients.command_bytes_max < limits.proposal_bytes;
+                ensure!(
+                    count < proposals && (is_small || bytes() < limits.proposal_bytes),
+                    Memory,
+                    "member {} accepts a proposal, although {count} with {} bytes are pending",
+                    member + 1,
+                    bytes()
+                );
+                self.clients.command_bytes_max = self.clients.command_bytes_max.max(size);
+                let before = here.proposed.insert(sequence, (attempt, size));
                 ensure!(
                     before.is_none(),
                     AtMostOnce,
@@ -131,6 +152,7 @@ impl<W: Workload> World<W> {
                 );
                 let term = replica.raft().term();
                 self.clients.open[operation].first_term.get_or_insert(term);
+                self.count_command(size);
             }
             Err(rejected) => {
                 self.marks.hit(match rejected {
@@ -169,7 +191,7 @@ impl<W: Workload> World<W> {
             return;
         }
         let term = self.safety.seen[member].term;
-        let waits = here.readers.iter().any(|(waiting, _)| *waiting == ticket);
+        let waits = here.readers.iter().any(|reader| reader.ticket == Some(ticket));
         if !waits {
             here.leased = Some(term);
             self.marks.hit(Mark::ReadByLease);
@@ -190,9 +212,17 @@ impl<W: Workload> World<W> {
             attempts.append(&mut here.local_readers);
         }
         let is_leader = here.is_leader();
-        let served = here.readers.extract_if(.., |(waits, _)| *waits <= ticket);
-        let before = attempts.len();
-        attempts.extend(served.map(|(_, attempt)| attempt));
+        let (applied, before) = (self.safety.seen[member].applied, attempts.len());
+        for reader in here.readers.extract_if(.., |it| it.ticket.is_some_and(|it| it <= ticket)) {
+            ensure!(
+                reader.committed <= applied,
+                Linearizability,
+                "member {} serves a read at {applied}, but {} was committed when it arrived",
+                member + 1,
+                reader.committed
+            );
+            attempts.push(reader.attempt);
+        }
         if before < attempts.len() {
             let mark = if is_leader { Mark::ReadAtLeader } else { Mark::ReadAtFollower };
             self.marks.hit(mark);
@@ -200,6 +230,18 @@ impl<W: Workload> World<W> {
         for attempt in attempts {
             self.read(member, attempt);
         }
+        self.start_waiting_reads(member);
+    }
+
+    /// Requests one ticket for the reads that have waited for an earlier one.
+    fn start_waiting_reads(&mut self, member: usize) {
+        let local = self.local(member);
+        let here = &mut self.members[member];
+        let is_due = here.readers.first().is_some_and(|reader| reader.ticket.is_none());
+        let Some(replica) = here.replica.as_mut().filter(|_| is_due) else { return };
+        let ticket = Some(replica.read(local));
+        here.readers.iter_mut().for_each(|reader| reader.ticket = ticket);
+        self.queue.push(self.now, Event::Continue { member, incarnation: here.incarnation });
     }
 
     /// Answers a query from a member's current state.

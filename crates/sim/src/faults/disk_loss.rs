@@ -124,6 +124,7 @@ impl<W: Workload> World<W> {
             self.marks.hit(Mark::WipedAgain);
         }
         self.safety.on_lost(member);
+        self.promises.on_lost(member);
         self.members[member].replace_disk();
     }
 }

@@ -10,11 +10,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_raft::{ChangeError, EntryId, Index, MemberKind, Membership, MembershipChange, NodeId};
-use quorate_replica::{ChangeOutcome, ChangeRejected, Members};
+use quorate_raft::{Index, MemberKind, Membership, MembershipChange, NodeId};
+use quorate_replica::{CONTEXT_BYTES_MAX, Members};
 use serde::{Deserialize, Serialize};
 
-use crate::checkers::{Checker, ensure, has_number, violated};
+use crate::checkers::{ChangeRequest, ensure, has_number};
 use crate::runner::Mark;
 use crate::schedule::{Action, Random};
 use crate::workload::Workload;
@@ -328,24 +328,10 @@ impl<'a> Draft<'a> {
 /// The maximum number of steps between accepting a change and crashing.
 const STEPS_MAX: u64 = 60;
 
-/// The maximum number of committed entries that a promoted learner may lack.
-const LAG_MAX: u64 = 4096;
-
 #[derive(Debug, Default)]
 pub(crate) struct Operator {
-    /// The accepted changes. Each has the member that accepted it, that member's incarnation, and
-    /// the change's first log entry.
-    accepted: Vec<(usize, u32, EntryId)>,
     /// If set, the successor of a removed or demoted leader crashes, with this downtime.
     successor_down: Option<Time>,
-}
-
-/// A change request to one member.
-struct ChangeRequest<'a> {
-    member: usize,
-    target: &'a MembershipChange,
-    plan: &'a Plan,
-    kind: ChangeKind,
 }
 
 impl<W: Workload> World<W> {
@@ -356,7 +342,6 @@ impl<W: Workload> World<W> {
             return;
         };
         let until = fault.at + lasting;
-        self.check_outcomes();
         let mut random = Random::new(u64::from(salt), 12);
         let recipient = if of_any && random.below(2) == 0 {
             Some(random.index(self.members.len()))
@@ -385,10 +370,11 @@ impl<W: Workload> World<W> {
     ) -> bool {
         let Some(plan) = self.plan(member, kind, random) else { return true };
         self.start_new_members(member, &plan, random);
-        let (voters, learners) = (plan.voters.clone(), plan.learners.clone());
+        let Plan { voters, learners, contexts, is_first_step } = plan;
         let expected = (random.below(3) == 0).then(|| self.expected_index(random)).flatten();
         let target = MembershipChange { voters, learners, expected };
-        let request = ChangeRequest { member, target: &target, plan: &plan, kind };
+        let request = ChangeRequest { member, target, contexts };
+        self.submit_malformed(&request, &mut random.clone());
         let is_accepted = self.submit(&request);
         if is_accepted && random.below(2) == 0 {
             self.submit_second(&request);
@@ -397,7 +383,7 @@ impl<W: Workload> World<W> {
             self.plan_crash(member, kind, down, random);
         }
         self.process_effects(member);
-        kind.is_forbidden() || is_accepted && !plan.is_first_step
+        kind.is_forbidden() || is_accepted && !is_first_step
     }
 
     /// Schedules a crash of the member that accepted a change, or of its successor.
@@ -476,18 +462,14 @@ impl<W: Workload> World<W> {
     }
 
     /// Submits a request and returns whether it was accepted.
-    fn submit(&mut self, request: &ChangeRequest<'_>) -> bool {
+    fn submit(&mut self, request: &ChangeRequest) -> bool {
         let now = self.local(request.member);
-        let incarnation = self.members[request.member].incarnation;
         let Some(replica) = &mut self.members[request.member].replica else { return false };
         let state = (replica.raft().last(), replica.raft().membership_index());
         let members = replica.members().clone();
-        match replica.change_membership(now, request.target, request.plan.contexts.clone()) {
+        match replica.change_membership(now, &request.target, request.contexts.clone()) {
             Ok(entry) => {
-                let after = replica.members().clone();
-                check_accepted(request, state.1, &members, &after);
-                self.operator.accepted.push((request.member, incarnation, entry));
-                self.check_promoted(request.member, &members, &after);
+                self.on_change_accepted(request, entry, (state.1, &members));
                 self.trace.append(format_args!(" accepts {:?}", request.target));
                 true
             }
@@ -507,136 +489,51 @@ impl<W: Workload> World<W> {
         }
     }
 
-    fn on_change_rejected(&mut self, request: &ChangeRequest<'_>, rejected: ChangeRejected) {
-        let mark = match rejected {
-            ChangeRejected::WasRemoved { member } => {
-                ensure!(
-                    request.kind == ChangeKind::Former,
-                    Membership,
-                    "member {member} was never removed, but member {} rejected it as removed",
-                    request.member + 1
-                );
-                Mark::ChangeOfFormer
-            }
-            ChangeRejected::DiskFull => Mark::ChangeFull,
-            ChangeRejected::Core(error) => match error {
-                ChangeError::InProgress { .. } => Mark::ChangeInProgress,
-                ChangeError::TermNotCommitted => Mark::ChangeTooEarly,
-                ChangeError::Transferring { .. } => Mark::ChangeTransferring,
-                ChangeError::Unexpected { .. } => Mark::ChangeUnexpected,
-                ChangeError::Lagging { .. } => Mark::PromotedLagging,
-                ChangeError::Silent { .. } => Mark::PromotedSilent,
-                ChangeError::QuorumUnreachable => Mark::ChangeUnreachable,
-                ChangeError::NotALearner { .. } if request.kind == ChangeKind::NonMember => {
-                    Mark::ChangeOfNonMember
-                }
-                ChangeError::NotLeader { .. } => return,
-                ChangeError::NoVoters
-                | ChangeError::Overlap { .. }
-                | ChangeError::TooManyVoters { .. }
-                | ChangeError::TooManyMembers { .. }
-                | ChangeError::NotALearner { .. } => unexpected_rejection(request, rejected),
-            },
-            ChangeRejected::ContextTooLarge { .. } | ChangeRejected::NotAMember { .. } => {
-                unexpected_rejection(request, rejected)
-            }
-        };
-        self.marks.hit(mark);
+    /// Sometimes submits a variant of `valid` that must be rejected, and must leave no trace.
+    fn submit_malformed(&mut self, valid: &ChangeRequest, random: &mut Random) {
+        let mut request = valid.clone();
+        let Some(voter) = request.target.voters.last().copied() else { return };
+        request.contexts.insert(voter, context(voter, 99));
+        match random.below(16) {
+            0 => request.target.voters.clear(),
+            1 => _ = request.target.learners.insert(voter),
+            2 => _ = request.contexts.insert(voter, vec![0; CONTEXT_BYTES_MAX + 1].into()),
+            3 => _ = request.contexts.insert(NodeId::new(99), Bytes::new()),
+            _ => return,
+        }
+        self.submit(&request);
     }
 
-    /// Checks that a second change is rejected while the first is in progress.
-    fn submit_second(&mut self, first: &ChangeRequest<'_>) {
+    /// Checks that a second change is rejected while the first is in progress. Its contexts must
+    /// not appear in any entry.
+    fn submit_second(&mut self, first: &ChangeRequest) {
         let target = MembershipChange { expected: None, ..first.target.clone() };
+        let contexts = target.voters.iter().map(|id| (*id, context(*id, 98))).collect();
         ensure!(
-            !self.submit(&ChangeRequest { target: &target, ..*first }),
+            !self.submit(&ChangeRequest { member: first.member, target, contexts }),
             Membership,
             "member {} accepted a change while another was in progress",
             first.member + 1
         );
     }
 
-    /// Checks that each promoted voter has nearly all committed entries, including the first entry
-    /// of the leader's term.
-    fn check_promoted(&self, leader: usize, before: &Members, after: &Members) {
-        let Some(replica) = &self.members[leader].replica else { return };
-        let raft = replica.raft();
-        let start = self.safety.start_of(raft.term()).unwrap_or_default();
-        let new = after.membership.incoming.difference(&before.membership.incoming);
-        for voter in new {
-            let durable = self.safety.durable_last(*voter);
-            ensure!(
-                start <= durable.index && raft.commit_index().since(durable.index) <= LAG_MAX,
-                Membership,
-                "member {voter} is promoted with a log up to {durable}; term {} begins at {start}, \
-                 and {} is committed",
-                raft.term(),
-                raft.commit_index()
-            );
-        }
+    /// Changes the address of the leader of a healthy cluster, which must accept that.
+    pub(crate) fn request_new_address(&mut self, leader: usize) {
+        let here = &self.members[leader];
+        let Some(replica) = &here.replica else { return };
+        let Membership { incoming: voters, learners, .. } = replica.raft().membership().clone();
+        let expected = Some(replica.raft().membership_index());
+        let target = MembershipChange { voters, learners, expected };
+        let length = if self.schedule.seed.is_multiple_of(4) { CONTEXT_BYTES_MAX } else { 20 };
+        let contexts = [(here.id, vec![b'a'; length].into())].into();
+        ensure!(
+            self.submit(&ChangeRequest { member: leader, target, contexts }),
+            Liveness,
+            "member {} leads a healthy cluster, but rejects a change of its address",
+            leader + 1
+        );
+        self.process_effects(leader);
     }
-
-    /// Checks the outcomes that members report for the changes that they accepted.
-    fn check_outcomes(&mut self) {
-        let mut accepted = std::mem::take(&mut self.operator.accepted);
-        accepted.retain(|(member, incarnation, entry)| {
-            let here = &self.members[*member];
-            let Some(replica) = here.replica.as_ref().filter(|_| here.incarnation == *incarnation)
-            else {
-                return false;
-            };
-            let is_committed = self.safety.memberships.is_committed((entry.index, entry.term));
-            let outcome = replica.change_outcome(*entry);
-            let is_correct = match outcome {
-                ChangeOutcome::Done => is_committed,
-                ChangeOutcome::Lost => !is_committed,
-                ChangeOutcome::Pending | ChangeOutcome::Unknown => true,
-            };
-            ensure!(
-                is_correct,
-                Membership,
-                "member {} reports the change at {entry} as {outcome:?}; the commit index is {}",
-                member + 1,
-                self.safety.commit()
-            );
-            outcome == ChangeOutcome::Pending
-        });
-        self.operator.accepted = accepted;
-    }
-}
-
-/// Checks that an accepted change matches its request.
-fn check_accepted(request: &ChangeRequest<'_>, index: Index, before: &Members, after: &Members) {
-    let ChangeRequest { member, target, plan, kind } = request;
-    ensure!(
-        !kind.is_forbidden(),
-        Membership,
-        "member {} accepted the forbidden change {target:?} ({kind:?}) to the members {before:?}",
-        member + 1
-    );
-    ensure!(
-        target.expected.is_none_or(|expected| expected == index),
-        Membership,
-        "member {} accepted a change that expects membership index {:?}, but the index is {index}",
-        member + 1,
-        target.expected
-    );
-    let membership = &after.membership;
-    let learners = membership.learners.union(&membership.learners_next).copied().collect();
-    let is_known = plan.contexts.iter().all(|(id, known)| after.contexts.get(id) == Some(known));
-    ensure!(
-        membership.incoming == target.voters && target.learners == learners && is_known,
-        Membership,
-        "member {} received the request {plan:?}, but produced {after:?}",
-        member + 1
-    );
-}
-
-/// Fails the run because a rejection does not apply to the request.
-fn unexpected_rejection(request: &ChangeRequest<'_>, rejected: ChangeRejected) -> ! {
-    violated(
-        Checker::Membership,
-        format!("member {} rejects {:?}: {rejected}", request.member + 1, request.target),
-    )
 }
 
 #[cfg(test)]

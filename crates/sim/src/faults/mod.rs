@@ -1,6 +1,7 @@
 //! Fault injection: starts and ends the faults of the schedule.
 
 pub(crate) mod disk_loss;
+mod files;
 pub(crate) mod membership;
 pub(crate) mod triggered;
 
@@ -64,6 +65,27 @@ impl<W: Workload> World<W> {
             Action::RotSnapshot { member, down, salt } => {
                 self.crash(member - 1, Crash { steps: 0, down, salt });
                 self.rot_newest_snapshot(member - 1, salt);
+            }
+            Action::Snapshot { member } => {
+                self.request_snapshot(member - 1);
+                if self.members[member - 1].paused_until <= now {
+                    self.process_effects(member - 1);
+                }
+            }
+            Action::CrashInstalling { down, lasting } => {
+                self.triggers.installing = Some((down, now + lasting));
+            }
+            Action::CrashStarting { member, down, salt } => {
+                self.crash(member - 1, Crash { steps: 0, down, salt });
+                self.members[member - 1].crashes_starting = Some(salt);
+            }
+            Action::LoseFile { member, down, salt } => {
+                if salt.is_multiple_of(3) {
+                    self.stop(member - 1, down);
+                } else {
+                    self.crash(member - 1, Crash { steps: 0, down, salt });
+                }
+                self.lose_file(member - 1, salt);
             }
             Action::Restart { member, down } => self.stop(member - 1, down),
             Action::Transfer { to, lasting } => {
@@ -214,6 +236,10 @@ impl<W: Workload> World<W> {
             Action::CutTransfer { .. } => self.end_cut_transfer(number),
             Action::Crash { .. }
             | Action::RotSnapshot { .. }
+            | Action::Snapshot { .. }
+            | Action::CrashInstalling { .. }
+            | Action::CrashStarting { .. }
+            | Action::LoseFile { .. }
             | Action::CrashAll { .. }
             | Action::CrashElected { .. }
             | Action::CrashVoters { .. }
@@ -297,7 +323,7 @@ impl<W: Workload> World<W> {
         let may_lose = self.may_lose(member);
         let here = &mut self.members[member];
         if may_lose && here.health != Health::Removed {
-            here.health = Health::Damaged;
+            (here.health, here.lacks_only_a_file) = (Health::Damaged, false);
             here.damages += 1;
             how(&here.disk, &mut Random::new(u64::from(salt), 7));
         }

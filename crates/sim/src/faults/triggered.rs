@@ -2,14 +2,12 @@
 //!
 //! A crash at a random time seldom falls between a vote and its sync, or between an election and
 //! the leader's first commit. Some faults in this module wait for such moments. The others isolate
-//! the leader, interrupt a snapshot transfer or damage the newest snapshot.
-
-use quorate_log::Log;
+//! the leader or interrupt a snapshot transfer.
 
 use crate::runner::Mark;
 use crate::schedule::{Action, Random, Settings};
 use crate::workload::Workload;
-use crate::world::{Crash, Health, NORMAL_RATE, Time, World, intact_checkpoints, setup};
+use crate::world::{Crash, NORMAL_RATE, Time, World};
 
 /// The active triggered faults, identified by their numbers in the schedule.
 #[derive(Debug, Default)]
@@ -22,6 +20,8 @@ pub(crate) struct Triggers {
     pub(crate) cut: Vec<(usize, usize)>,
     /// The fault that interrupts snapshot transfers.
     pub(crate) transfer: Option<CutTransfer>,
+    /// The maximum downtime after a log reset or a compaction, and the end time of that fault.
+    pub(crate) installing: Option<(Time, Time)>,
 }
 
 /// The state of a fault that interrupts snapshot transfers to a member.
@@ -287,26 +287,21 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// Corrupts the newest snapshot of a stopped member, if it can recover from an older one. No
-    /// data is lost, so the member remains healthy.
-    pub(crate) fn rot_newest_snapshot(&mut self, member: usize, salt: u32) {
-        let here = &self.members[member];
-        if here.is_up() || here.health != Health::Healthy {
+    /// May crash a member soon, if such a fault is active. Its log was just reset or compacted.
+    pub(crate) fn on_log_shortened(&mut self, member: usize, is_reset: bool) {
+        let is_active = |(_, until): &(Time, Time)| self.now < *until && self.healing.is_none();
+        let Some((down, _)) = self.triggers.installing.filter(is_active) else { return };
+        let random = &mut self.job_random;
+        if random.below(if is_reset { 4 } else { 24 }) >= 3 {
             return;
         }
-        let setup = setup(&self.schedule.settings, 0, here.id, 0);
-        let Ok((log, _)) = Log::open(here.disk.fork(), setup.identity, setup.log) else { return };
-        let disk = here.disk.fork();
-        let mut usable = intact_checkpoints(&disk, setup.identity)
-            .filter(|one| log.base().index <= one.point().index);
-        if let (Some(newest), Some(older)) = (usable.next(), usable.next()) {
-            let mut random = Random::new(u64::from(salt), 12);
-            let is_shared = |name: &str| older.files().any(|file| file.name() == name);
-            let own: Vec<_> = newest.files().filter(|file| !is_shared(file.name())).collect();
-            let newest = own[random.index(own.len())];
-            let offset = random.below(newest.file_bytes());
-            here.disk.rot(newest.name(), offset, 1 << random.below(8));
-            self.members[member].needs_older_snapshot = true;
+        let steps = u32::try_from(random.magnitude(1, 64) - 1).expect("small");
+        let salt = u32::try_from(random.below(1 << 32)).expect("32 bits");
+        let here = &mut self.members[member];
+        here.crash_in.get_or_insert(Crash { steps, down: random.between(1, down.max(1)), salt });
+        here.crashes_starting = (random.below(3) == 0).then_some(salt);
+        if is_reset {
+            self.marks.hit(Mark::CrashedAfterReset);
         }
     }
 }

@@ -166,7 +166,18 @@ marks! {
     CrashedMidRestore = "a member crashed while it restored a peer's checkpoint",
     AppendReadObsolete = "entries were read for a peer, but the term or the log had changed",
     CrashedMidSnapshot = "a member crashed while it worked on a snapshot",
+    CrashedAfterReset = "a member crashed shortly after a snapshot had replaced its log",
+    CrashedRecovering = "the power failed during the recovery from a crash",
+    SnapshotOverlapped = "a member wrote its own snapshot while it installed that of a peer",
+    SpareFileLost = "a file was lost, and the others still held all data",
+    NeededFileLost = "a file with the only copy of some data was lost",
+    // Limits and errors.
+    TooManyKeys = "a transaction examined too many keys",
+    ResponseTooLarge = "a response was too large",
+    NotFound = "a put needed a missing key or lease",
+    InvalidTxn = "a transaction was too large, too deep, or wrote a key twice",
     // Members.
+    ChangeInvalid = "a malformed change was rejected",
     MemberAdded = "a member was added",
     Promoted = "a learner was promoted",
     Demoted = "a voter was demoted",
@@ -217,6 +228,9 @@ marks! {
     HealedMinority = "the healing left members out",
     HealedFull = "a leader was elected though a disk of the quorum was full",
     HealedWithoutLeader = "there was no leader when the healing began",
+    HealedSlow = "a majority of the disks stayed slow after the healing",
+    SteadyOutage = "a follower of a healthy cluster was stopped or cut off",
+    SteadyFiles = "the files of an idle member were checked after two snapshots",
     // Watchers, leases and locks. These marks must be the last ones.
     WatchEvents = "a watcher received events",
     WatchSearched = "a watcher was behind the recent events, and searched the history",

@@ -20,7 +20,7 @@ use crate::world::{Time, World};
 pub(crate) use batch::{Batch, SeedFailure, Summary};
 pub(crate) use marks::{Mark, Marks};
 pub(crate) use shrink::shrink_workload;
-pub(crate) use trace::{EventSummary, MemberSummary, Trace, named};
+pub(crate) use trace::{EventSummary, MemberSummary, MessageSummary, Trace, named};
 
 /// The outcome of a run.
 #[derive(Debug)]

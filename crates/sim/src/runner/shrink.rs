@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use crate::checkers::Checker;
 use crate::clients::{BYTES_ENOUGH, SESSIONS_ENOUGH};
 use crate::runner::{Failure, record_workload, run_workload};
-use crate::schedule::{Action, Fault, Rates, Schedule, Settings, mix};
+use crate::schedule::{Action, Fault, Limits, Rates, Schedule, Settings, mix};
 use crate::workload::Workload;
 use crate::workloads::server::ServerWorkload;
 use crate::world::Time;
@@ -286,6 +286,12 @@ const SETTINGS: &[fn(&mut Schedule)] = &[
     |schedule| schedule.settings.session_replies = plain(&schedule.settings).session_replies,
     |schedule| schedule.settings.session_bytes = plain(&schedule.settings).session_bytes,
     |schedule| schedule.settings.reply_bytes = plain(&schedule.settings).reply_bytes,
+    |schedule| schedule.settings.limits = Limits::STANDARD,
+    |schedule| schedule.settings.all_requests = false,
+    |schedule| schedule.settings.key_bytes = 0,
+    |schedule| schedule.settings.one_read = false,
+    |schedule| schedule.settings.slow_jobs = 0,
+    |schedule| schedule.settings.slow_writes = 0,
     |schedule| schedule.settings.lease = 0,
     |schedule| schedule.settings.cut_is_noticed = false,
     |schedule| schedule.settings.quiet = 0,

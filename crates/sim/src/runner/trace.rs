@@ -165,12 +165,14 @@ impl<W: Workload> fmt::Display for EventSummary<'_, W> {
             Event::Inspect { .. } => f.write_str("inspect"),
             Event::Heal => f.write_str("a quorum is healed"),
             Event::CheckHealing => f.write_str("liveness check"),
+            Event::CheckSteady => f.write_str("steady state check"),
             Event::Decommission { .. } => f.write_str("decommissioned"),
         }
     }
 }
 
-struct MessageSummary<'a>(&'a PeerMessage);
+/// A short description of a message.
+pub(crate) struct MessageSummary<'a>(pub(crate) &'a PeerMessage);
 
 impl fmt::Display for MessageSummary<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

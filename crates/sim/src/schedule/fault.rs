@@ -186,6 +186,37 @@ pub enum Action {
         /// The seed that selects the byte and the surviving writes.
         salt: u32,
     },
+    /// An operator requests a snapshot.
+    Snapshot {
+        /// The affected member.
+        member: usize,
+    },
+    /// Members crash shortly after a snapshot has replaced or compacted their log. Some crash again
+    /// during the recovery.
+    CrashInstalling {
+        /// The maximum downtime.
+        down: Time,
+        /// The duration.
+        lasting: Time,
+    },
+    /// The process crashes, and the power fails again during the recovery.
+    CrashStarting {
+        /// The affected member.
+        member: usize,
+        /// The downtime.
+        down: Time,
+        /// The seed that selects the moment of the second crash and the surviving writes.
+        salt: u32,
+    },
+    /// The process stops and loses one file. The loss is skipped if too few disks would remain.
+    LoseFile {
+        /// The affected member.
+        member: usize,
+        /// The downtime.
+        down: Time,
+        /// The seed that selects the file, and a crash or a clean shutdown.
+        salt: u32,
+    },
     /// A sector of the disk cannot be read.
     Unreadable {
         /// The affected member.
@@ -301,6 +332,7 @@ impl Action {
             | Self::CrashVoters { .. }
             | Self::CutLeader { .. }
             | Self::Change { .. }
+            | Self::CrashInstalling { .. }
             | Self::Transfer { to: 0, .. } => {}
             Self::Transfer { to, .. } => act(to),
             Self::Crash { member, .. }
@@ -311,6 +343,9 @@ impl Action {
             | Self::Late { member, .. }
             | Self::Rot { member, .. }
             | Self::RotSnapshot { member, .. }
+            | Self::Snapshot { member }
+            | Self::CrashStarting { member, .. }
+            | Self::LoseFile { member, .. }
             | Self::Unreadable { member, .. }
             | Self::Misdirect { member, .. }
             | Self::LostWrite { member, .. }
@@ -348,6 +383,9 @@ impl Action {
             | Self::CutLeader { lasting: time, .. }
             | Self::CutTransfer { lasting: time, .. }
             | Self::RotSnapshot { down: time, .. }
+            | Self::CrashInstalling { lasting: time, .. }
+            | Self::CrashStarting { down: time, .. }
+            | Self::LoseFile { down: time, .. }
             | Self::Transfer { lasting: time, .. }
             | Self::Restart { down: time, .. }
             | Self::Wipe { down: time, .. }
@@ -361,6 +399,7 @@ impl Action {
             | Self::Change { lasting: time, .. }
             | Self::ClockRate { lasting: time, .. } => Some(time),
             Self::Reset { .. }
+            | Self::Snapshot { .. }
             | Self::Rot { .. }
             | Self::Unreadable { .. }
             | Self::Misdirect { .. }
@@ -376,6 +415,7 @@ impl Action {
         match self {
             Self::CrashVoters { down, .. }
             | Self::CutTransfer { down, .. }
+            | Self::CrashInstalling { down, .. }
             | Self::Change { down, .. } => *down,
             Self::SlowDisk { factor: scale, .. } | Self::ClockRate { rate: scale, .. } => {
                 scale.saturating_mul(NUMBER_MAX / SCALE_MAX)
@@ -397,6 +437,9 @@ impl Action {
             | Self::Reset { .. }
             | Self::Rot { .. }
             | Self::RotSnapshot { .. }
+            | Self::Snapshot { .. }
+            | Self::CrashStarting { .. }
+            | Self::LoseFile { .. }
             | Self::Unreadable { .. }
             | Self::Misdirect { .. }
             | Self::LostWrite { .. }
@@ -480,6 +523,14 @@ named! {
         CutTransfer = "cut-transfer",
         /// a member crashes, and its newest snapshot is damaged while the previous one is intact
         RotSnapshot = "rot-snapshot",
+        /// an operator requests a snapshot, and snapshot jobs may outlast an election
+        Snapshot = "snapshot",
+        /// members crash just after a snapshot has replaced or compacted their log
+        CrashInstalling = "crash-installing",
+        /// a member crashes, and crashes again during its recovery
+        CrashStarting = "crash-starting",
+        /// a stopped member loses one file
+        LoseFile = "lose-file",
     }
 }
 

@@ -10,8 +10,8 @@
 use crate::clients::{BYTES_ENOUGH, SESSIONS_ENOUGH, TOKEN_BYTES_END};
 use crate::faults::ChangeKind;
 use crate::schedule::{
-    Action, Clocks, Fault, Kind, MEMBERS_MAX, MILLION, Profile, Random, Rates, Schedule, Settings,
-    VERSION, draw_lease, wide,
+    Action, Clocks, Fault, Kind, Limits, MEMBERS_MAX, MILLION, Profile, Random, Rates, Schedule,
+    Settings, VERSION, draw_lease, wide,
 };
 use crate::world::{NORMAL_RATE, SECOND, Time};
 
@@ -27,11 +27,12 @@ type Intensity = u64;
 /// Generates the schedule of `seed`.
 pub(crate) fn generate(profile: &Profile, seed: u64, duration: Option<Time>) -> Schedule {
     let mut random = Random::new(seed, 1);
-    // Membership changes, slow links and snapshot faults use separate random streams, so that they
+    // Membership changes, slow links and faults in files use separate random streams, so that they
     // do not affect the rest of the schedule.
     let mut of_members = Random::new(seed, 11);
     let mut of_links = Random::new(seed, 24);
     let mut of_snapshots = Random::new(seed, 23);
+    let mut of_files = Random::new(seed, 27);
     let intensities: Vec<Intensity> = Kind::ALL
         .iter()
         .map(|kind| {
@@ -41,6 +42,8 @@ pub(crate) fn generate(profile: &Profile, seed: u64, duration: Option<Time>) -> 
                 &mut of_links
             } else if matches!(kind, Kind::CutTransfer | Kind::RotSnapshot) {
                 &mut of_snapshots
+            } else if Kind::RotSnapshot < *kind {
+                &mut of_files
             } else {
                 &mut random
             };
@@ -69,6 +72,9 @@ pub(crate) fn generate(profile: &Profile, seed: u64, duration: Option<Time>) -> 
     draw_sessions(&mut generator.settings, &mut Random::new(seed, 21));
     let clocks = draw_lease(profile, &mut generator.settings, &mut Random::new(seed, 22));
     generator.clocks = clocks;
+    draw_limits(&mut generator.settings, &mut Random::new(seed, 28));
+    draw_requests(&mut generator.settings, &mut Random::new(seed, 29));
+    generator.draw_slow_work(&mut Random::new(seed, 30));
     let rates = generator.rates();
     for kind in Kind::ALL {
         generator.faults_of(*kind);
@@ -144,7 +150,51 @@ fn settings(profile: &Profile, random: &mut Random) -> Settings {
         clock_fastest: NORMAL_RATE,
         cut_is_noticed: false,
         coordination,
+        all_requests: false,
+        key_bytes: 0,
+        one_read: false,
+        slow_jobs: 0,
+        slow_writes: 0,
+        limits: Limits::STANDARD,
     }
+}
+
+/// Lowers each limit of the replica in a quarter of the runs.
+fn draw_limits(settings: &mut Settings, random: &mut Random) {
+    let mut draw = |first, last| (random.below(4) == 0).then(|| random.magnitude(first, last));
+    let (limits, value_bytes) = (&mut settings.limits, wide(settings.value_bytes));
+    limits.proposal_bytes = draw(value_bytes, 40 * value_bytes).unwrap_or(limits.proposal_bytes);
+    let entries = draw(1, 8).map(|count| u32::try_from(count).expect("small"));
+    limits.batch_entries = entries.unwrap_or(limits.batch_entries);
+    limits.batch_bytes = draw(1, 8 * value_bytes).unwrap_or(limits.batch_bytes);
+    limits.apply_bytes = draw(16, 40 * value_bytes).unwrap_or(limits.apply_bytes);
+    limits.incarnations = draw(1, 8).map_or(limits.incarnations, narrow);
+    settings.one_read = random.below(3) == 0;
+}
+
+/// Enables all options of the KV API in a third of the runs. The number of keys then ranges from a
+/// part of one leaf to dozens of leaves.
+fn draw_requests(settings: &mut Settings, random: &mut Random) {
+    if settings.coordination || random.below(3) > 0 {
+        return;
+    }
+    settings.all_requests = true;
+    if random.below(4) == 0 {
+        settings.key_bytes = narrow(random.magnitude(8, 4000));
+    }
+    if random.below(3) > 0 {
+        let most = (400_000 / (wide(settings.key_bytes) + 100)).max(100);
+        settings.keys = u16::try_from(random.magnitude(64, most)).expect("small");
+    }
+    let (keys, limits) = (u64::from(settings.keys), &mut settings.limits);
+    let mut draw = |first, last| (random.below(3) == 0).then(|| random.magnitude(first, last));
+    limits.txn_ops = draw(4, 64).map_or(limits.txn_ops, narrow);
+    limits.txn_keys = draw(8, 8 + 4 * keys).map_or(limits.txn_keys, narrow);
+    limits.reply_bytes = draw(100, 1000 + 50 * keys).map_or(limits.reply_bytes, narrow);
+}
+
+fn narrow(number: u64) -> usize {
+    usize::try_from(number).expect("small")
 }
 
 /// Enables snapshots in most runs. Segments are then small, because compaction removes only whole
@@ -196,6 +246,24 @@ struct Generator {
 impl Generator {
     fn intensity(&self, kind: Kind) -> Intensity {
         self.intensities[kind.position()]
+    }
+
+    /// Slows down the snapshot jobs and the healed disks in some of the runs with such faults.
+    fn draw_slow_work(&mut self, random: &mut Random) {
+        let has_snapshot_faults =
+            self.intensity(Kind::CutTransfer) + self.intensity(Kind::Snapshot);
+        if has_snapshot_faults > 0 && random.below(2) == 0 {
+            self.settings.slow_jobs = random.magnitude(5, 100);
+        }
+        // With tight limits or large values, each slow write would store only a few entries.
+        let is_tight = self.settings.inflight < 16 || 2000 < self.settings.value_bytes;
+        if self.intensity(Kind::SlowDisk) > 0 && !is_tight && random.below(2) == 0 {
+            let Settings { election_timeout: timeout, slow_writes, limits, .. } =
+                &mut self.settings;
+            *slow_writes = random.magnitude(*timeout / 4, 4 * *timeout);
+            limits.batch_entries = Limits::STANDARD.batch_entries;
+            limits.batch_bytes = Limits::STANDARD.batch_bytes;
+        }
     }
 
     fn rates(&mut self) -> Rates {
@@ -323,7 +391,22 @@ impl Generator {
                 let (stopped, late) = (random.below(2) == 0, inbound && random.below(2) == 0);
                 Action::CutLeader { inbound, outbound, late, stopped, lasting }
             }
-            Kind::CutTransfer | Kind::RotSnapshot if self.settings.snapshot_bytes == 0 => return,
+            Kind::CutTransfer | Kind::RotSnapshot | Kind::Snapshot | Kind::CrashInstalling
+                if self.settings.snapshot_bytes == 0 =>
+            {
+                return;
+            }
+            Kind::Snapshot => Action::Snapshot { member },
+            Kind::CrashInstalling => {
+                let down = random.magnitude(1000, 2 * election);
+                Action::CrashInstalling { down, lasting: 10 * SECOND + lasting }
+            }
+            Kind::CrashStarting => {
+                Action::CrashStarting { member, down: random.magnitude(1000, election), salt }
+            }
+            Kind::LoseFile => {
+                Action::LoseFile { member, down: random.magnitude(1000, 2 * election), salt }
+            }
             Kind::CutTransfer => Action::CutTransfer {
                 member,
                 times: u32::try_from(random.between(1, 5)).expect("small"),
@@ -524,7 +607,9 @@ const fn mean_interval(kind: Kind) -> Option<Time> {
         | Kind::ClockStop => 12,
         Kind::CrashElected | Kind::CrashVoters | Kind::Transfer | Kind::CutTransfer => 15,
         Kind::ClockJump | Kind::Restart | Kind::StalledDisk | Kind::SyncError | Kind::Wipe => 20,
-        Kind::RotSnapshot => 20,
+        Kind::RotSnapshot | Kind::CrashStarting => 20,
+        Kind::Snapshot => 4,
+        Kind::CrashInstalling | Kind::LoseFile => 10,
         Kind::CrashAll | Kind::CrashLoop | Kind::DiskFull => 40,
         Kind::Rot | Kind::Unreadable | Kind::Misdirect | Kind::LostWrite => 20,
     };

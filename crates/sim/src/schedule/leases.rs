@@ -74,6 +74,10 @@ pub(crate) fn intensity(kind: Kind, random: &mut Random) -> u64 {
         | Kind::Rot
         | Kind::RotSnapshot
         | Kind::CutTransfer
+        | Kind::Snapshot
+        | Kind::CrashInstalling
+        | Kind::CrashStarting
+        | Kind::LoseFile
         | Kind::Unreadable
         | Kind::Misdirect
         | Kind::LostWrite

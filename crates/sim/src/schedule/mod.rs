@@ -20,7 +20,7 @@ pub(crate) use profile::Profile;
 pub(crate) use random::{MILLION, Random, mix};
 
 /// The version of the format. Increase it if an old file would produce a different run.
-pub(crate) const VERSION: u32 = 6;
+pub(crate) const VERSION: u32 = 7;
 
 /// The maximum number of initial members.
 pub(crate) const MEMBERS_MAX: usize = 7;
@@ -141,6 +141,54 @@ pub struct Settings {
     /// If true, the clients of the server's workload use watches, leases and locks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub coordination: bool,
+    /// If true, those clients use every option of etcd's KV API, and also send invalid requests.
+    pub all_requests: bool,
+    /// The maximum padding of a key in such requests.
+    pub key_bytes: usize,
+    /// If true, a member has one linearizable read in flight, so no later read hides a lost one.
+    pub one_read: bool,
+    /// The percentage of snapshot jobs that may outlast an election.
+    pub slow_jobs: u64,
+    /// The extra duration of a log write on most disks after the healing.
+    pub slow_writes: Time,
+    /// The limits that real clusters seldom reach.
+    pub limits: Limits,
+}
+
+/// The limits of the replica and the store that real clusters seldom reach.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Limits {
+    /// The maximum size of the pending proposals from a member's own clients.
+    pub proposal_bytes: u64,
+    /// The number of proposals at which a batch is closed.
+    pub batch_entries: u32,
+    /// The size at which a batch is closed.
+    pub batch_bytes: u64,
+    /// The maximum size of the entries in one apply job.
+    pub apply_bytes: u64,
+    /// The maximum number of incarnations that a snapshot records.
+    pub incarnations: usize,
+    /// The maximum number of operations in a transaction.
+    pub txn_ops: usize,
+    /// The maximum number of keys that a transaction examines.
+    pub txn_keys: usize,
+    /// The maximum size of the pairs in a response.
+    pub reply_bytes: usize,
+}
+
+impl Limits {
+    /// The limits of a real cluster.
+    pub const STANDARD: Self = Self {
+        proposal_bytes: 1 << 24,
+        batch_entries: 4096,
+        batch_bytes: 512 << 10,
+        apply_bytes: 1 << 20,
+        incarnations: 1024,
+        txn_ops: 128,
+        txn_keys: 1 << 20,
+        reply_bytes: 64 << 20,
+    };
 }
 
 /// The probabilities of faults for each message between members, per million.
@@ -280,6 +328,14 @@ impl Schedule {
         in_range("reply_bytes", settings.reply_bytes, 0, WIDE)?;
         in_range("clock_slowest", settings.clock_slowest, 0, NORMAL_RATE)?;
         in_range("clock_fastest", settings.clock_fastest, NORMAL_RATE, 10 * NORMAL_RATE)?;
+        in_range("key_bytes", wide(settings.key_bytes), 0, 1 << 16)?;
+        in_range("slow_jobs", settings.slow_jobs, 0, 100)?;
+        in_range("slow_writes", settings.slow_writes, 0, HOUR)?;
+        let limits = &settings.limits;
+        in_range("limits.proposal_bytes", limits.proposal_bytes, 1, WIDE)?;
+        in_range("limits.batch_entries", u64::from(limits.batch_entries), 1, WIDE)?;
+        in_range("limits.apply_bytes", limits.apply_bytes, 1, WIDE)?;
+        in_range("limits.txn_ops", wide(limits.txn_ops), 1, 1 << 16)?;
         settings.check_lease()?;
         let Rates { loss, duplicate, replay, damage, delay } = self.rates;
         for rate in [loss, duplicate, replay, damage, delay] {

@@ -8,7 +8,7 @@ use crate::runner::Mark;
 use crate::workload::Workload;
 use crate::world::{Event, Machine, Time, World};
 
-/// One job in this many is slow.
+/// One job in this many is slow. With `slow_jobs`, up to three times as many are slow.
 const SLOW_ODDS: u64 = 300;
 
 impl<W: Workload> World<W> {
@@ -21,6 +21,7 @@ impl<W: Workload> World<W> {
         let here = &mut self.members[member];
         here.apply = Some(job);
         self.queue.push(at, Event::Applied { member, incarnation: here.incarnation });
+        self.count_wake(member);
     }
 
     pub(crate) fn begin_append_read(&mut self, member: usize, job: AppendJob<MemDisk>) {
@@ -34,12 +35,17 @@ impl<W: Workload> World<W> {
     fn job_duration(&mut self, is_slow: bool) -> Time {
         let settings = &self.schedule.settings;
         let has_faults = self.healing.is_none() && !self.schedule.faults.is_empty();
-        if has_faults && (is_slow || self.job_random.below(SLOW_ODDS) == 0) {
-            self.job_random
-                .magnitude(settings.election_timeout / 32 + 1, 4 * settings.election_timeout)
+        let odds = SLOW_ODDS - 2 * settings.slow_jobs;
+        if has_faults && (is_slow || self.job_random.below(odds) == 0) {
+            self.slow_duration()
         } else {
             1 + self.job_random.below(settings.disk / 4 + 1)
         }
+    }
+
+    pub(crate) fn slow_duration(&mut self) -> Time {
+        let timeout = self.schedule.settings.election_timeout;
+        self.job_random.magnitude(timeout / 32 + 1, 4 * timeout)
     }
 
     pub(crate) fn on_applied(&mut self, member: usize, incarnation: u32) {

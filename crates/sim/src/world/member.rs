@@ -1,21 +1,26 @@
 //! The state and the configuration of a simulated member.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use quorate_log::{Identity, MemDisk, Options, SyncJob};
-use quorate_raft::{Config, LeaseConfig, NodeId, ReadTicket, Term};
+use quorate_raft::{Config, EntryId, Index, LeaseConfig, NodeId, ReadTicket, Term};
 use quorate_replica::{
-    AppendJob, ApplyJob, CheckPolicy, Members, Replica, Setup, SnapshotJob, SnapshotPolicy,
+    AppendJob, ApplyJob, CheckPolicy, Limits, Members, Replica, Setup, SnapshotDone, SnapshotJob,
+    SnapshotPolicy,
 };
 
-use crate::checkers::Durable;
+use crate::checkers::{Durable, SnapshotRecord};
 use crate::faults::founders;
 use crate::schedule::{Settings, mix};
 use crate::world::{Clock, Machine, Tested, Time};
 
 /// An upper bound on the ids of data directories.
 const DIRECTORY_MAX: u64 = 1 << 20;
+
+/// The frequency of consistency checks.
+pub(crate) const CHECKS: CheckPolicy = CheckPolicy { entries: 30, bytes: 16 << 10 };
 
 /// A member's process and the state that survives its restarts.
 pub(crate) struct Member<M: Tested> {
@@ -31,11 +36,16 @@ pub(crate) struct Member<M: Tested> {
     pub(crate) health: Health,
     /// The number of faults that have damaged the disk.
     pub(crate) damages: u32,
+    /// True if the only damage is a lost file.
+    pub(crate) lacks_only_a_file: bool,
+    /// The checkpoints of which a fault has removed a segment.
+    pub(crate) broken_checkpoints: Vec<EntryId>,
     pub(crate) clock: Clock,
     /// The log write in progress.
     pub(crate) job: Option<Job>,
     /// The snapshot jobs in progress, at most one of each kind.
     pub(crate) snapshot_jobs: Vec<PendingSnapshotJob>,
+    pub(crate) snapshots: SnapshotRecord,
     /// The job that owns the state machine.
     pub(crate) apply: Option<ApplyJob<MemDisk, Machine<M>>>,
     /// The log reads for peers, oldest first.
@@ -50,11 +60,13 @@ pub(crate) struct Member<M: Tested> {
     pub(crate) disk_factor: u64,
     /// The time at which a stalled disk resumes.
     pub(crate) disk_until: Time,
+    /// The extra duration of each log write.
+    pub(crate) write_delay: Time,
     /// The client attempts that wait for their proposals to be applied, by the proposal's sequence
-    /// number.
-    pub(crate) proposed: BTreeMap<u64, usize>,
+    /// number. Each has the size of its command.
+    pub(crate) proposed: BTreeMap<u64, (usize, u64)>,
     /// The attempts that wait for a linearizable read, in ticket order.
-    pub(crate) readers: Vec<(ReadTicket, usize)>,
+    pub(crate) readers: Vec<Reader>,
     /// A linearizable read issued at startup, which completes when the member has caught up. `None`
     /// afterwards.
     pub(crate) catching_up: Option<ReadTicket>,
@@ -72,6 +84,8 @@ pub(crate) struct Member<M: Tested> {
     pub(crate) space: Option<u64>,
     /// The seed for a disk failure at the next start.
     pub(crate) fails_next: Option<u32>,
+    /// The seed for a power failure during the next start.
+    pub(crate) crashes_starting: Option<u32>,
     /// True until the first log write after a start. The disk is checked after that write, which
     /// may reveal stale data that a crash left behind.
     pub(crate) is_fresh: bool,
@@ -108,8 +122,20 @@ pub(crate) struct Job {
 /// A snapshot job in progress.
 #[derive(Debug)]
 pub(crate) struct PendingSnapshotJob {
-    pub(crate) job: SnapshotJob<MemDisk>,
+    /// The remaining work, or the result if only its delivery remains.
+    pub(crate) job: ControlFlow<SnapshotDone<MemDisk>, SnapshotJob<MemDisk>>,
+    pub(crate) is_long: bool,
     pub(crate) number: u64,
+}
+
+/// An attempt that waits for a linearizable read.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Reader {
+    pub(crate) attempt: usize,
+    /// The ticket, or `None` while the attempt waits for an earlier read.
+    pub(crate) ticket: Option<ReadTicket>,
+    /// The highest commit index of any member when the attempt arrived.
+    pub(crate) committed: Index,
 }
 
 /// A pending crash.
@@ -131,6 +157,11 @@ impl<M: Tested> Member<M> {
             disk: MemDisk::unrecorded(),
             health: Health::Healthy,
             damages: 0,
+            lacks_only_a_file: false,
+            broken_checkpoints: Vec::new(),
+            snapshots: SnapshotRecord::default(),
+            write_delay: 0,
+            crashes_starting: None,
             clock: Clock::new(),
             job: None,
             snapshot_jobs: Vec::new(),
@@ -165,6 +196,7 @@ impl<M: Tested> Member<M> {
         self.replica = None;
         self.job = None;
         self.snapshot_jobs.clear();
+        self.snapshots = SnapshotRecord::default();
         self.apply = None;
         self.append_reads.clear();
         self.timer_at = None;
@@ -192,7 +224,7 @@ impl<M: Tested> Member<M> {
         self.id = self.next_id();
         self.directories += 1;
         self.health = Health::Healthy;
-        self.damages = 0;
+        (self.damages, self.lacks_only_a_file) = (0, false);
     }
 
     /// Switches to a new, empty data directory.
@@ -206,6 +238,14 @@ impl<M: Tested> Member<M> {
     /// Returns the state machine as of the last applied entry.
     pub(crate) fn machine(&self) -> Option<&Machine<M>> {
         self.replica.as_ref()?.machine().or(self.apply.as_ref().map(ApplyJob::machine))
+    }
+
+    /// Returns whether any background work is in progress.
+    pub(crate) fn has_jobs(&self) -> bool {
+        self.job.is_some()
+            || self.apply.is_some()
+            || !self.snapshot_jobs.is_empty()
+            || !self.append_reads.is_empty()
     }
 
     pub(crate) fn is_up(&self) -> bool {
@@ -265,12 +305,18 @@ pub(crate) fn setup(settings: &Settings, seed: u64, id: NodeId, incarnation: u32
             part_bytes: usize::try_from(settings.part_bytes).expect("it is at most 2^30"),
             segments_max: 2 + usize::from(random.to_le_bytes()[0] % 5),
         },
-        checks: CheckPolicy { entries: 30, bytes: 16 << 10 },
+        checks: CHECKS,
         founders: founders(settings.members),
         bootstrap: Members::default(),
         force_new_cluster: false,
         incarnation: mix(random),
         proposals_max: settings.proposals,
-        proposal_bytes_max: 1 << 24,
+        proposal_bytes_max: settings.limits.proposal_bytes,
+        limits: Limits {
+            batch_entries_max: settings.limits.batch_entries,
+            batch_bytes_max: settings.limits.batch_bytes,
+            apply_bytes_max: settings.limits.apply_bytes,
+            incarnations_max: settings.limits.incarnations,
+        },
     }
 }

@@ -23,7 +23,9 @@ use std::rc::Rc;
 use quorate_raft::{Message, NodeId};
 use quorate_replica::{Body, PeerMessage};
 
-use crate::checkers::{AppliedLog, Checker, SafetyChecker, ensure, violated};
+use crate::checkers::{
+    Accepted, AppliedLog, Checker, Promises, SafetyChecker, Steady, ensure, violated,
+};
 use crate::clients::{Clients, limits};
 use crate::coordination::Coordination;
 use crate::faults::{Losses, Operator, Triggers, founders};
@@ -31,7 +33,9 @@ use crate::runner::{EventSummary, Mark, Marks, MemberSummary, Trace};
 use crate::schedule::{Random, Schedule};
 use crate::workload::{Reply, Workload};
 
-pub(crate) use member::{Crash, Health, Job, Member, PendingSnapshotJob, id, setup};
+pub(crate) use member::{
+    CHECKS, Crash, Health, Job, Member, PendingSnapshotJob, Reader, id, setup,
+};
 pub(crate) use network::{Delivery, Network, SendResult, slot_of};
 pub(crate) use process::{RESTART, RETRY};
 pub(crate) use snapshot_io::intact_checkpoints;
@@ -56,7 +60,7 @@ pub(crate) const INSPECT_INTERVAL: Time = 60_000_000;
 /// - `clients/requests.rs`: client requests and retries
 /// - `coordination.rs`: watchers, leases and locks
 /// - `faults/`: fault injection
-/// - `checkers/{per_step,membership,liveness}.rs`: checks and healing
+/// - `checkers/{per_step.rs,membership,liveness.rs,steady}`: checks, healing and the steady phase
 pub(crate) struct World<W: Workload> {
     pub(crate) schedule: Schedule,
     pub(crate) now: Time,
@@ -67,6 +71,8 @@ pub(crate) struct World<W: Workload> {
     pub(crate) coordination: Option<Coordination>,
     pub(crate) network: Network,
     pub(crate) safety: SafetyChecker,
+    pub(crate) promises: Promises,
+    pub(crate) accepted: Accepted,
     pub(crate) applied_log: Rc<RefCell<AppliedLog<Reply<W>>>>,
     pub(crate) marks: Marks,
     pub(crate) trace: Trace,
@@ -79,6 +85,8 @@ pub(crate) struct World<W: Workload> {
     pub(crate) is_forged: bool,
     /// The state of the healing phase, once it has begun.
     pub(crate) healing: Option<crate::checkers::liveness::Healing>,
+    /// The state of the steady phase, once it has begun.
+    pub(crate) steady: Option<Steady>,
     pub(crate) triggers: Triggers,
     pub(crate) operator: Operator,
     pub(crate) losses: Losses,
@@ -132,6 +140,8 @@ pub(crate) enum Event {
     Heal,
     /// The liveness checker tests whether the cluster has recovered.
     CheckHealing,
+    /// The steady phase may advance to its next stage.
+    CheckSteady,
     /// A removed member stops permanently.
     Decommission { member: usize },
     /// The tasks for watchers, leases and locks run.
@@ -141,7 +151,7 @@ pub(crate) enum Event {
 impl<W: Workload> World<W> {
     /// Creates the world. See [`Trace::new`] for `lines` and `every`.
     pub(crate) fn new(
-        workload: W,
+        mut workload: W,
         schedule: Schedule,
         lines: Option<Box<dyn io::Write>>,
         every: u64,
@@ -149,6 +159,7 @@ impl<W: Workload> World<W> {
         let settings = &schedule.settings;
         let (seed, all) = (schedule.seed, settings.all());
         let is_coordinated = settings.coordination && settings.clients > 0 && W::STORE.is_some();
+        workload.prepare(settings);
         let mut world = Self {
             now: 0,
             queue: Queue::new(),
@@ -157,6 +168,8 @@ impl<W: Workload> World<W> {
             coordination: is_coordinated.then(|| Coordination::new(settings, seed)),
             network: Network::new(settings, schedule.rates, seed),
             safety: SafetyChecker::new(founders(settings.members), all),
+            promises: Promises::new(all),
+            accepted: Accepted::default(),
             applied_log: Rc::new(RefCell::new(AppliedLog::new(limits(settings)))),
             marks: Marks::default(),
             trace: Trace::new(lines, every),
@@ -165,6 +178,7 @@ impl<W: Workload> World<W> {
             deliveries: Vec::new(),
             is_forged: false,
             healing: None,
+            steady: None,
             triggers: Triggers::default(),
             operator: Operator::default(),
             losses: Losses::default(),
@@ -328,6 +342,7 @@ impl<W: Workload> World<W> {
             Event::Inspect { .. } => unreachable!("inspections are handled by the caller"),
             Event::Heal => self.heal(),
             Event::CheckHealing => self.check_healing(),
+            Event::CheckSteady => self.check_steady(),
             Event::Decommission { member } => self.decommission(member),
             Event::Tick => self.on_tick(),
         }
@@ -346,14 +361,15 @@ impl<W: Workload> World<W> {
             self.maybe_forge(to, message.from);
         }
         let now = self.local(to);
-        let here = &mut self.members[to];
-        if !reaches(&message, here.id) {
+        if !reaches(&message, self.members[to].id) {
             if message.to.directory() > 0 {
                 self.marks.hit(Mark::ForFormerDirectory);
             }
             return;
         }
-        let Some(replica) = &mut here.replica else { return };
+        let Some((promises, receiver)) = self.party(to) else { return };
+        promises.on_received(receiver, &message);
+        let Some(replica) = &mut self.members[to].replica else { return };
         replica.receive(now, message);
         self.process_effects(to);
     }
@@ -367,6 +383,7 @@ impl<W: Workload> World<W> {
         let Some(replica) = &mut self.members[member].replica else { return };
         if replica.deadline() <= now {
             replica.timeout(now);
+            self.count_wake(member);
             self.process_effects(member);
         } else {
             self.set_timer(member);
@@ -448,7 +465,8 @@ impl Event {
             | Self::GiveUp { .. }
             | Self::Tick
             | Self::Heal
-            | Self::CheckHealing => None,
+            | Self::CheckHealing
+            | Self::CheckSteady => None,
         }
     }
 
@@ -478,6 +496,7 @@ impl Event {
             Self::Applied { .. } => 21,
             Self::AppendRead { .. } => 22,
             Self::Tick => 23,
+            Self::CheckSteady => 24,
         }
     }
 }

@@ -208,6 +208,21 @@ impl Network {
         }
     }
 
+    /// Makes the latencies of healed links constant, so that their messages stay in order.
+    pub(crate) fn keep_order(&mut self) {
+        self.even = true;
+    }
+
+    /// Keeps the messages between `members` in order, and cuts off all other members.
+    pub(crate) fn stabilize(&mut self, members: &[usize]) {
+        self.keep_order();
+        for (position, link) in self.links.iter_mut().enumerate() {
+            let ends = [position / self.members, position % self.members];
+            link.cuts = u32::from(!ends.iter().all(|end| members.contains(end)));
+            link.is_healed = true;
+        }
+    }
+
     /// Returns whether a link has no cuts.
     pub(crate) fn is_open(&self, from: usize, to: usize) -> bool {
         self.links[from * self.members + to].cuts == 0
@@ -231,6 +246,9 @@ impl Network {
     ) -> SendResult {
         let (from, to) = (slot_of(message.from.value()), slot_of(message.to.value()));
         let mut link = self.links[from * self.members + to].clone();
+        if link.is_healed && link.cuts > 0 {
+            return SendResult::Sent;
+        }
         if link.is_healed {
             let more = if self.even { 0 } else { self.random.below(link.latency) };
             let at = now + link.latency + more;
@@ -385,6 +403,7 @@ impl<W: Workload> World<W> {
             return;
         };
         replica.disconnected(now, peer);
+        self.promises.on_disconnected(member);
         here.connected.remove(&slot_of(peer.value()));
         self.process_effects(member);
     }

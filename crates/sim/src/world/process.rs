@@ -60,6 +60,14 @@ impl<W: Workload> World<W> {
         let next = (here.health == Health::Damaged).then(|| here.next_id().directory());
         let mut may_rejoin = |_: u64, _: &str| next;
         let disk = here.disk.clone();
+        let cut = here.crashes_starting.take().map(|salt| Random::new(u64::from(salt), 16));
+        if let Some(mut random) = cut {
+            disk.cut_power_after(random.magnitude(1, 40) - 1);
+            drop(Replica::open_or_replace(setup, disk, machine, local, &mut may_rejoin));
+            here.disk = here.disk.crash(&mut Choices::seeded(random.next()));
+            self.marks.hit(Mark::CrashedRecovering);
+            return self.start_later(member, RETRY);
+        }
         match Replica::open_or_replace(setup, disk, machine, local, &mut may_rejoin) {
             Ok((replica, notes)) => {
                 self.members[member].replica = Some(replica);
@@ -89,6 +97,7 @@ impl<W: Workload> World<W> {
     fn on_quarantined(&mut self, member: usize) {
         self.marks.hit(Mark::Quarantined);
         self.safety.on_lost(member);
+        self.promises.on_lost(member);
         self.members[member].on_quarantined();
     }
 
@@ -144,6 +153,7 @@ impl<W: Workload> World<W> {
             return;
         }
         self.safety.on_start(member, raft);
+        self.promises.on_disconnected(member);
         // Recovery syncs every entry that it keeps, so the whole recovered log is durable.
         let durable = Durable { last: raft.last(), hard_state: replica.log().hard_state() };
         self.safety.on_synced(member, durable);
@@ -244,9 +254,9 @@ impl<W: Workload> World<W> {
         // Run the pending disk jobs until the power is cut, so each completes or fails midway. The
         // member never receives their results.
         if salt.is_multiple_of(2) {
-            for job in snapshot_jobs {
+            for job in snapshot_jobs.into_iter().filter_map(|job| job.job.continue_value()) {
                 self.marks.hit(Mark::CrashedMidSnapshot);
-                drop(job.job.run());
+                drop(job.run());
             }
         }
         if let Some(Job { job, .. }) = job {

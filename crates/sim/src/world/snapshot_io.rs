@@ -4,66 +4,101 @@
 use std::io::ErrorKind;
 use std::ops::ControlFlow;
 
-use quorate_log::{Disk, Identity, SnapshotError, SnapshotFile, snapshots};
+use quorate_log::{Disk, Identity, MemDisk, SnapshotError, SnapshotFile, snapshots};
 use quorate_raft::{EntryId, Index};
 use quorate_replica::{Fetched, Notice, SnapshotDone, SnapshotJob, StoredCheckpoint};
 
 use crate::checkers::{Checker, ensure, violated};
 use crate::runner::Mark;
 use crate::workload::Workload;
-use crate::world::{Event, Health, PendingSnapshotJob, World, setup};
+use crate::world::{Event, Health, PendingSnapshotJob, Time, World, setup};
 
 /// The maximum time for one step of a checkpoint, in multiples of one log write.
 const WRITE_FACTOR: u64 = 8;
 
 impl<W: Workload> World<W> {
     /// Starts a snapshot job on a member's disk.
-    pub(crate) fn begin_snapshot_job(
-        &mut self,
-        member: usize,
-        job: SnapshotJob<quorate_log::MemDisk>,
-    ) {
-        let latency = self.schedule.settings.disk;
+    pub(crate) fn begin_snapshot_job(&mut self, member: usize, job: SnapshotJob<MemDisk>) {
+        // The steady phase waits for every checkpoint, and a large one has a thousand steps.
+        let latency =
+            self.schedule.settings.disk.div_ceil(if self.steady.is_some() { 16 } else { 1 });
         let is_long = job.is_long();
         let (long, short) = (self.random.between(1, WRITE_FACTOR), self.random.between(1, 2));
+        let delay = self.snapshot_delay(&job);
+        let is_transfer = matches!(job, SnapshotJob::Begin { .. });
+        if is_transfer && delay.is_some() {
+            self.request_snapshot(member);
+        }
         let here = &mut self.members[member];
+        if is_transfer {
+            here.snapshots.on_disturbed();
+        }
+        here.snapshots.was_served |= matches!(job, SnapshotJob::Read { .. });
         ensure!(
-            here.snapshot_jobs.iter().all(|other| other.job.is_long() != is_long),
+            here.snapshot_jobs.iter().all(|other| other.is_long != is_long),
             Assertion,
             "member {} has two snapshot jobs of the same kind",
             member + 1
         );
         here.jobs += 1;
         let number = here.jobs;
-        here.snapshot_jobs.push(PendingSnapshotJob { job, number });
+        here.snapshot_jobs.push(PendingSnapshotJob {
+            job: ControlFlow::Continue(job),
+            is_long,
+            number,
+        });
         let usual = latency * if is_long { long } else { short };
         let at = match here.disk_factor {
             0 => here.disk_until.max(self.now) + usual,
             factor => self.now + usual * factor,
         };
-        self.queue.push(at, Event::SnapshotDone { member, number });
+        self.queue.push(at + delay.unwrap_or(0), Event::SnapshotDone { member, number });
+    }
+
+    /// Returns a long delay for some steps, so that other events overtake them.
+    fn snapshot_delay(&mut self, job: &SnapshotJob<MemDisk>) -> Option<Time> {
+        let percent = self.schedule.settings.slow_jobs;
+        // A transfer has many parts, and must still finish in most runs.
+        let is_part = matches!(job, SnapshotJob::Read { .. } | SnapshotJob::WritePart { .. });
+        let is_slow = percent > 0
+            && self.healing.is_none()
+            && self.job_random.below(if is_part { 2000 } else { 200 }) < percent;
+        is_slow.then(|| self.slow_duration())
+    }
+
+    /// Requests a snapshot, which begins with the member's next step.
+    pub(crate) fn request_snapshot(&mut self, member: usize) {
+        let here = &mut self.members[member];
+        if let Some(replica) = &mut here.replica {
+            replica.take_snapshot();
+            here.snapshots.was_requested = true;
+        }
     }
 
     /// Completes one step of a snapshot job.
     pub(crate) fn on_snapshot_done(&mut self, member: usize, number: u64) {
-        let local = self.local(member);
         let here = &mut self.members[member];
         let Some(position) = here.snapshot_jobs.iter().position(|job| job.number == number) else {
             return;
         };
-        let job = here.snapshot_jobs.remove(position).job;
+        let PendingSnapshotJob { job, is_long, .. } = here.snapshot_jobs.remove(position);
+        let job = match job {
+            ControlFlow::Continue(job) => job,
+            ControlFlow::Break(done) => return self.deliver_snapshot_result(member, done),
+        };
+        let delay = self.snapshot_delay(&job);
         if matches!(&job, SnapshotJob::Write(write) if write.is_merging()) {
             self.marks.hit(Mark::SegmentsMerged);
         }
         let is_first_file = matches!(job, SnapshotJob::Finish { .. });
         let is_prune = matches!(job, SnapshotJob::Prune { .. });
-        let before = if is_prune { self.incomplete_checkpoints(member) } else { Vec::new() };
+        let before = is_prune.then(|| self.members[member].disk.fork());
         let done = match job.step() {
             ControlFlow::Break(done) => done,
             ControlFlow::Continue(_) if self.dies(member) => return,
             ControlFlow::Continue(rest) => return self.begin_snapshot_job(member, rest),
         };
-        self.check_segments(member, &done, &before);
+        self.check_segments(member, &done, before.as_ref());
         match &done {
             SnapshotDone::Read { .. } => self.marks.hit(Mark::SnapshotServed),
             SnapshotDone::Begun(Ok(part)) if part.received() > 0 => {
@@ -80,18 +115,26 @@ impl<W: Workload> World<W> {
             | SnapshotDone::Finished(_)
             | SnapshotDone::Pruned(_) => {}
         }
+        let Some(delay) = delay else { return self.deliver_snapshot_result(member, done) };
+        let job = ControlFlow::Break(done);
+        self.members[member].snapshot_jobs.push(PendingSnapshotJob { job, is_long, number });
+        self.queue.push(self.now + delay, Event::SnapshotDone { member, number });
+    }
+
+    fn deliver_snapshot_result(&mut self, member: usize, done: SnapshotDone<MemDisk>) {
+        let local = self.local(member);
         let Some(replica) = &mut self.members[member].replica else { return };
         replica.snapshot_done(local, done);
         self.process_effects(member);
     }
 
-    /// Checks that a job left no checkpoint without its segments. `before` lists the checkpoints
-    /// that were already incomplete.
+    /// Checks that a job left no checkpoint without its segments. `before` is the disk before a
+    /// job that prunes, on which some checkpoints may already be incomplete.
     fn check_segments(
         &self,
         member: usize,
-        done: &SnapshotDone<quorate_log::MemDisk>,
-        before: &[EntryId],
+        done: &SnapshotDone<MemDisk>,
+        before: Option<&MemDisk>,
     ) {
         let Some(replica) = &self.members[member].replica else { return };
         // A local checkpoint is obsolete if a newer one was installed while it was written.
@@ -102,9 +145,12 @@ impl<W: Workload> World<W> {
         } else {
             return;
         };
-        for point in self.incomplete_checkpoints(member) {
+        for point in self.incomplete_checkpoints(member, &self.members[member].disk) {
+            let was_incomplete = |disk| self.incomplete_checkpoints(member, disk).contains(&point);
             ensure!(
-                point < oldest || before.contains(&point),
+                point < oldest
+                    || before.is_some_and(was_incomplete)
+                    || self.members[member].broken_checkpoints.contains(&point),
                 Durability,
                 "member {} has removed a segment of its checkpoint at {point}",
                 member + 1
@@ -113,12 +159,12 @@ impl<W: Workload> World<W> {
     }
 
     /// Returns the checkpoints on an undamaged disk that list a missing segment.
-    fn incomplete_checkpoints(&self, member: usize) -> Vec<EntryId> {
+    pub(crate) fn incomplete_checkpoints(&self, member: usize, disk: &MemDisk) -> Vec<EntryId> {
         let here = &self.members[member];
         if here.health != Health::Healthy {
             return Vec::new();
         }
-        let (disk, identity) = (&here.disk, setup(&self.schedule.settings, 0, here.id, 0).identity);
+        let identity = setup(&self.schedule.settings, 0, here.id, 0).identity;
         let names = disk.files().into_iter().filter(|(name, _)| name.starts_with("snapshot-"));
         let incomplete = names.filter_map(|(name, _)| {
             let file = SnapshotFile::open(disk, identity, &name).ok()?;
@@ -137,7 +183,9 @@ impl<W: Workload> World<W> {
         }
         let mark = match note {
             Notice::SegmentReplaced { .. } => Mark::SegmentReplaced,
-            Notice::Taken { bytes, written, .. } => {
+            Notice::Taken { point, bytes, written } => {
+                self.on_snapshot_taken(member, *point);
+                self.on_log_shortened(member, false);
                 if written < bytes {
                     self.marks.hit(Mark::CheckpointIncremental);
                 }
@@ -145,6 +193,11 @@ impl<W: Workload> World<W> {
                 Mark::SnapshotTaken
             }
             Notice::Installed { point } => {
+                let here = &mut self.members[member];
+                here.snapshots.on_disturbed();
+                if here.snapshot_jobs.iter().any(|job| job.is_long) {
+                    self.marks.hit(Mark::SnapshotOverlapped);
+                }
                 let leader = self.leader().and_then(|at| self.members[at].replica.as_ref());
                 if leader.is_some_and(|leader| *point < leader.snapshot_point()) {
                     self.marks.hit(Mark::SnapshotSuperseded);
@@ -155,7 +208,12 @@ impl<W: Workload> World<W> {
                 Mark::SnapshotInstalled
             }
             Notice::StartedOver { .. } => Mark::TransferStartedOver,
-            Notice::NotTaken { .. } => Mark::SnapshotNotWritten,
+            Notice::NotTaken { .. } => {
+                self.members[member].snapshots.on_disturbed();
+                self.members[member].snapshots.has_failed = true;
+                Mark::SnapshotNotWritten
+            }
+            Notice::NotPruned { .. } => return self.members[member].snapshots.on_disturbed(),
             Notice::NotReceived { .. } => Mark::SnapshotNotReceived,
             Notice::SnapshotUnusable { .. } => Mark::SnapshotUnusable,
             Notice::StateMissing { .. } => {
@@ -171,7 +229,6 @@ impl<W: Workload> World<W> {
             Notice::Log(quorate_log::Note::TornTail { .. }) => Mark::TornTail,
             Notice::Replaced { .. }
             | Notice::NotServed { .. }
-            | Notice::NotPruned { .. }
             | Notice::Quarantined { .. }
             | Notice::NewClusterForced { .. }
             | Notice::NewClusterAlreadyForced => return,
@@ -197,6 +254,7 @@ impl<W: Workload> World<W> {
     pub(crate) fn on_reset(&mut self, member: usize, point: EntryId) {
         self.marks.hit(Mark::LogReset);
         self.safety.on_reset(member, point);
+        self.on_log_shortened(member, true);
         if let Some(job) = &mut self.members[member].job {
             job.covers.last = point;
         }

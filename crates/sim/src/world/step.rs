@@ -8,6 +8,7 @@ use quorate_raft::{Index, Message, VoteResult};
 use quorate_replica::{Body, Effects, Fatal, PeerMessage, Pulled, RejectReason};
 use quorate_wire::Route;
 
+use crate::checkers::promises::needs_term;
 use crate::checkers::{Checker, Durable, ensure, violated};
 use crate::clients::Answer;
 use crate::runner::Mark;
@@ -167,18 +168,7 @@ impl<W: Workload> World<W> {
 
     /// Reports an outgoing message to the checkers, the triggered faults and the coverage marks.
     fn observe_message(&mut self, member: usize, message: &PeerMessage) {
-        let promises_nothing = matches!(
-            message.body,
-            Body::Raft(Message::HigherTerm | Message::PreVoteReply { .. })
-                | Body::Proposals(_)
-                | Body::ProposalsRejected { .. }
-                | Body::SnapshotRequest { .. }
-                | Body::SnapshotChunk(_)
-                | Body::Digest { .. }
-        );
-        if !promises_nothing {
-            self.safety.on_sent(member, message.term);
-        }
+        self.count_message(member, message);
         match &message.body {
             Body::Raft(Message::Vote { by_transfer, .. }) => {
                 if *by_transfer {
@@ -220,6 +210,12 @@ impl<W: Workload> World<W> {
             | Body::SnapshotChunk(_)
             | Body::Digest { .. } => {}
         }
+        if let Some((promises, sender)) = self.party(member) {
+            promises.on_sent(sender, message);
+        }
+        if needs_term(message) {
+            self.safety.on_sent(member, message.term);
+        }
     }
 
     /// Records an acknowledgement, if it is for a founding entry.
@@ -245,7 +241,7 @@ impl<W: Workload> World<W> {
         here.jobs += 1;
         let number = here.jobs;
         here.job = Some(Job { job, number, covers });
-        let usual = if self.schedule.settings.even {
+        let usual = if self.schedule.settings.even || self.steady.is_some() {
             latency
         } else {
             latency / 2 + self.random.exponential(latency / 2)
@@ -254,7 +250,8 @@ impl<W: Workload> World<W> {
             0 => here.disk_until.max(self.now) + usual,
             factor => self.now + usual * factor,
         };
-        self.queue.push(at, Event::Synced { member, number });
+        self.queue.push(at + here.write_delay, Event::Synced { member, number });
+        self.count_wake(member);
     }
 
     /// Completes a log write.
@@ -322,7 +319,7 @@ impl<W: Workload> World<W> {
     fn reply(&mut self, member: usize, sequence: u64, response: CommandResponse) {
         let here = &mut self.members[member];
         // Removing the proposal ensures that a second reply is detected.
-        let Some(attempt) = here.proposed.remove(&sequence) else {
+        let Some((attempt, _)) = here.proposed.remove(&sequence) else {
             violated(
                 Checker::AtMostOnce,
                 format!(
@@ -372,7 +369,7 @@ impl<W: Workload> World<W> {
         let here = &mut self.members[member];
         let later = here.proposed.split_off(&(through + 1));
         let unanswered = std::mem::replace(&mut here.proposed, later);
-        for attempt in unanswered.into_values() {
+        for (attempt, _) in unanswered.into_values() {
             let at = self.now + self.network.latency();
             self.maybe_schedule_retry(self.clients.operation_of(attempt), at);
         }

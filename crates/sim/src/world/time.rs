@@ -44,6 +44,15 @@ impl<E> Queue<E> {
         self.pushed += 1;
     }
 
+    /// Removes the events that satisfy `is_unwanted`.
+    pub(crate) fn remove_where(&mut self, is_unwanted: impl Fn(Time, &E) -> bool) {
+        self.order.retain(|Reverse((time, _, slot))| {
+            let removed = self.events[*slot].take_if(|event| is_unwanted(*time, event));
+            self.free.extend(removed.as_ref().map(|_| *slot));
+            removed.is_none()
+        });
+    }
+
     /// Removes and returns the next event.
     pub(crate) fn pop(&mut self) -> Option<(Time, E)> {
         let Reverse((time, _, slot)) = self.order.pop()?;

@@ -7,6 +7,8 @@
 //!
 //! Each member's membership is compared with the leader's entry of the same index and term.
 
+pub(crate) mod replies;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_raft::{Event as CoreEvent, Index, Membership, NodeId, Raft, Term};
@@ -104,6 +106,15 @@ impl MembershipChecker {
 
     pub(crate) fn is_committed(&self, key: Key) -> bool {
         self.committed.binary_search(&key).is_ok()
+    }
+
+    /// Returns the index of the final entry of the change that begins at `key`. Returns the highest
+    /// index unless the whole change is committed.
+    fn end_of(&self, key: Key) -> Index {
+        let is_joint = |key: &&Key| self.entries[*key].members.membership.is_joint();
+        let first = self.committed.binary_search(&key).unwrap_or(self.committed.len());
+        let end = self.committed[first..].iter().find(|key| !is_joint(key));
+        end.map_or(Index::new(u64::MAX), |(index, _)| *index)
     }
 
     /// Returns the memberships that a current or future leader may use: the last committed one and
@@ -326,6 +337,7 @@ impl<W: Workload> World<W> {
                 self.on_removed(member);
             }
         }
+        self.check_outcomes(member);
         let Some(replica) = &self.members[member].replica else { return };
         let (raft, applied) = (replica.raft(), replica.applied().index);
         if raft.is_blank() {
@@ -383,6 +395,9 @@ impl<W: Workload> World<W> {
         let members = replica.members().clone();
         let step = self.safety.memberships.on_appended((index, term), before, &members, committed);
         self.safety.seen[member].membership = Some((index, term));
+        if let Some(earlier) = self.safety.memberships.get(before) {
+            self.check_cause((index, term), step, &earlier.members, &members);
+        }
         let begun_by = self.safety.memberships.get((index, term)).map(|entry| entry.before.1);
         if step == Step::Ended && begun_by != Some(term) {
             self.marks.hit(Mark::EndedByAnother);

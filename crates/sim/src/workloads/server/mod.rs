@@ -1,29 +1,33 @@
 //! The workload of `quorate sim`: the store and, in some runs, message topics.
 //!
-//! [`StoreWorkload`] generates and checks the operations on the store. [`checker`] checks the
-//! operations on topics.
+//! Either [`StoreWorkload`] or [`requests`] generates and checks the operations on the store.
+//! [`checker`] checks the operations on topics.
 
 mod checker;
 mod state_machine;
 mod topics;
 
 use bytes::Bytes;
+use quorate_store::CommandLimits;
 
 use crate::history;
 use crate::runner::Mark;
-use crate::schedule::Random;
+use crate::schedule::{Limits, Random, Settings};
 use crate::workload::{
     History, Operation, Outcome, Request, Response, StoreAccess, Turn, Workload,
 };
-use crate::workloads::store::{Change, StoreWorkload};
+use crate::workloads::requests::{self, Generator};
+use crate::workloads::store::{Change, StoreMachine, StoreWorkload};
 
 use checker::{Call, Exchange};
-use state_machine::{Reply, ServerMachine, TAG_COORDINATION};
+use state_machine::{Reply, ServerMachine, TAG_RAW};
 
 /// The server's state machine and its clients.
 #[derive(Clone, Debug, Default)]
 pub struct ServerWorkload {
     store: StoreWorkload,
+    /// The generator and the limits in a run that uses every option of the KV API.
+    requests: Option<(Generator, Limits)>,
     /// The percentage of operations on topics, chosen at the first operation.
     topics: Option<u64>,
 }
@@ -35,8 +39,8 @@ pub enum Command {
     Store(Change),
     /// A command for the topics.
     Topics(quorate_queue::Command),
-    /// A command for the store in the `coordination` profile, which has its own checkers.
-    Coordination(Box<quorate_store::Command>),
+    /// A command for the store that the history checkers cannot express.
+    Raw(Box<quorate_store::Command>),
 }
 
 /// A query to the store or the topics.
@@ -46,6 +50,8 @@ pub enum Query {
     Store(history::Request),
     /// A query to the topics.
     Topics(topics::Query),
+    /// A query to the store that the history checkers cannot express.
+    Raw(Box<requests::Query>),
 }
 
 /// The answer to a [`Query`].
@@ -55,6 +61,8 @@ pub enum Answer {
     Store(history::Response),
     /// An answer from the topics.
     Topics(topics::Answer),
+    /// The store's own answer.
+    Raw(Box<requests::Answer>),
 }
 
 impl From<Command> for Bytes {
@@ -62,9 +70,7 @@ impl From<Command> for Bytes {
         match command {
             Command::Store(change) => change.into(),
             Command::Topics(command) => command.encode(),
-            Command::Coordination(command) => {
-                [&[TAG_COORDINATION], &command.encode()[..]].concat().into()
-            }
+            Command::Raw(command) => [&[TAG_RAW], &command.encode()[..]].concat().into(),
         }
     }
 }
@@ -77,15 +83,25 @@ impl Workload for ServerWorkload {
 
     const STORE: Option<StoreAccess<Self>> = Some(StoreAccess {
         store: |machine| &mut machine.store.store,
-        command: |command| Command::Coordination(Box::new(command)),
+        command: |command| Command::Raw(Box::new(command)),
         reply: |reply| match reply {
-            Reply::Coordination(reply) => Some(reply),
+            Reply::Raw(reply) => Some(reply),
             Reply::Store(_) | Reply::Topics(_) => None,
         },
     });
 
+    fn prepare(&mut self, settings: &Settings) {
+        let is_used = settings.all_requests && !settings.coordination;
+        self.requests = is_used.then(|| (Generator::default(), settings.limits));
+    }
+
+    fn check_idle(&self, machine: &ServerMachine) -> Result<(), String> {
+        machine.store.check_idle()
+    }
+
     fn machine(&self) -> ServerMachine {
-        ServerMachine::new(self.store.machine())
+        let Limits { txn_keys: keys_max, reply_bytes: reply_bytes_max, .. } = *self.limits();
+        ServerMachine::new(StoreMachine::new(CommandLimits { keys_max, reply_bytes_max }))
     }
 
     fn next(&mut self, turn: Turn<'_>) -> Request<Command, Query> {
@@ -98,6 +114,12 @@ impl Workload for ServerWorkload {
                 Request::Command(command) => Request::Command(Command::Topics(command)),
                 Request::Query(query) => Request::Query(Query::Topics(query)),
                 Request::LocalQuery(query) => Request::LocalQuery(Query::Topics(query)),
+            }
+        } else if let Some((generator, _)) = &mut self.requests {
+            match generator.next(turn.random, settings) {
+                Request::Command(command) => Request::Command(Command::Raw(command.into())),
+                Request::Query(query) => Request::Query(Query::Raw(query.into())),
+                Request::LocalQuery(query) => Request::LocalQuery(Query::Raw(query.into())),
             }
         } else {
             match self.store.next(turn) {
@@ -112,11 +134,20 @@ impl Workload for ServerWorkload {
         match query {
             Query::Store(query) => Answer::Store(self.store.query(&machine.store, query)),
             Query::Topics(query) => Answer::Topics(machine.query(query)),
+            Query::Raw(query) => {
+                Answer::Raw(requests::answer(&machine.store.store, query, self.limits()).into())
+            }
         }
     }
 
     fn on_response(&mut self, operation: &Operation<Self>) {
-        if let Some(operation) = of_store(operation) {
+        if let Some((generator, _)) = &mut self.requests {
+            match of_requests(operation) {
+                Some(requests::Exchange::Command(_, reply)) => generator.on_reply(reply),
+                Some(requests::Exchange::Query(_, answer)) => generator.on_answer(answer),
+                None => {}
+            }
+        } else if let Some(operation) = of_store(operation) {
             self.store.on_response(&operation);
         }
     }
@@ -125,6 +156,11 @@ impl Workload for ServerWorkload {
         let History { operations, applied } = history;
         let topic_operations: Vec<_> = operations.iter().filter_map(of_topics).collect();
         checker::check(&topic_operations)?;
+        if let Some((_, limits)) = &self.requests {
+            let mut order: Vec<_> = operations.iter().filter(|it| it.index.is_some()).collect();
+            order.sort_by_key(|it| (it.index, !matches!(it.request, Request::Command(_))));
+            return requests::check(order.into_iter().filter_map(of_requests), limits);
+        }
         let operations = operations.iter().filter_map(of_store).collect();
         // `applied` contains positions in the unfiltered history, so it does not match
         // `operations`. The store's check does not use it.
@@ -137,7 +173,39 @@ impl Workload for ServerWorkload {
         request: &Request<Command, Query>,
         response: &Response<Reply, Answer>,
     ) -> Option<Mark> {
+        if let Response::Answer(Answer::Raw(answer)) = response
+            && let requests::Answer::Error(error) = **answer
+        {
+            return requests::mark_of(error);
+        }
+        if let Response::Reply(Reply::Raw(reply)) = response
+            && let quorate_store::Reply::Txn(Err(error)) = **reply
+        {
+            return requests::mark_of(error);
+        }
         self.store.mark(&request_of_store(request)?, &response_of_store(response)?)
+    }
+}
+
+impl ServerWorkload {
+    fn limits(&self) -> &Limits {
+        self.requests.as_ref().map_or(&Limits::STANDARD, |(_, limits)| limits)
+    }
+}
+
+/// Returns a raw operation with its result, if that is known.
+fn of_requests(operation: &Operation<ServerWorkload>) -> Option<requests::Exchange<'_>> {
+    match (&operation.request, &operation.outcome) {
+        (
+            Request::Command(Command::Raw(command)),
+            Outcome::Returned { response: Response::Reply(Reply::Raw(reply)), .. }
+            | Outcome::Unknown { reply: Some(Reply::Raw(reply)) },
+        ) => Some(requests::Exchange::Command(command, reply)),
+        (
+            Request::Query(Query::Raw(query)) | Request::LocalQuery(Query::Raw(query)),
+            Outcome::Returned { response: Response::Answer(Answer::Raw(answer)), .. },
+        ) => Some(requests::Exchange::Query(query, answer)),
+        _ => None,
     }
 }
 
@@ -160,7 +228,7 @@ fn of_store(operation: &Operation<ServerWorkload>) -> Option<Operation<StoreWork
         Outcome::Unknown { reply: Some(Reply::Store(reply)) } => {
             Outcome::Unknown { reply: Some(reply.clone()) }
         }
-        Outcome::Unknown { reply: Some(Reply::Topics(_) | Reply::Coordination(_)) } => return None,
+        Outcome::Unknown { reply: Some(Reply::Topics(_) | Reply::Raw(_)) } => return None,
         Outcome::Rejected => Outcome::Rejected,
     };
     let request = request_of_store(&operation.request)?;
@@ -175,9 +243,9 @@ fn request_of_store(
         Request::Command(Command::Store(change)) => Some(Request::Command(change.clone())),
         Request::Query(Query::Store(query)) => Some(Request::Query(query.clone())),
         Request::LocalQuery(Query::Store(query)) => Some(Request::LocalQuery(query.clone())),
-        Request::Command(Command::Topics(_) | Command::Coordination(_))
-        | Request::Query(Query::Topics(_))
-        | Request::LocalQuery(Query::Topics(_)) => None,
+        Request::Command(Command::Topics(_) | Command::Raw(_))
+        | Request::Query(Query::Topics(_) | Query::Raw(_))
+        | Request::LocalQuery(Query::Topics(_) | Query::Raw(_)) => None,
     }
 }
 
@@ -188,8 +256,8 @@ fn response_of_store(response: &Response<Reply, Answer>) -> Option<ResponseOfSto
     match response {
         Response::Reply(Reply::Store(reply)) => Some(Response::Reply(reply.clone())),
         Response::Answer(Answer::Store(answer)) => Some(Response::Answer(answer.clone())),
-        Response::Reply(Reply::Topics(_) | Reply::Coordination(_))
-        | Response::Answer(Answer::Topics(_)) => None,
+        Response::Reply(Reply::Topics(_) | Reply::Raw(_))
+        | Response::Answer(Answer::Topics(_) | Answer::Raw(_)) => None,
     }
 }
 
@@ -209,9 +277,9 @@ fn of_topics(operation: &Operation<ServerWorkload>) -> Option<Call> {
         Request::Query(Query::Topics(query)) | Request::LocalQuery(Query::Topics(query)) => {
             Exchange::Query(query.clone(), answer)
         }
-        Request::Command(Command::Store(_) | Command::Coordination(_))
-        | Request::Query(Query::Store(_))
-        | Request::LocalQuery(Query::Store(_)) => return None,
+        Request::Command(Command::Store(_) | Command::Raw(_))
+        | Request::Query(Query::Store(_) | Query::Raw(_))
+        | Request::LocalQuery(Query::Store(_) | Query::Raw(_)) => return None,
     };
     let (invoked, returned, index) = (operation.invoked, operation.returned(), operation.index);
     Some(Call { invoked, returned, index, exchange })

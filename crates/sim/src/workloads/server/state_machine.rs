@@ -6,10 +6,11 @@ use quorate_queue::{MAGIC, Topics, is_command, load};
 use quorate_replica::{Checkpoint, Command, ReplyMode, SegmentReader, StateMachine, WriteSnapshot};
 
 use super::topics::{Answer, Query};
+use crate::checkers::ensure;
 use crate::workloads::store::{StoreMachine, StoreReply};
 
 /// The byte before a store command whose reply is not translated for the history checkers.
-pub(super) const TAG_COORDINATION: u8 = 0x7f;
+pub(super) const TAG_RAW: u8 = 0x7f;
 
 /// The combined state machine. The first byte of a command selects the store or the topics.
 #[derive(Debug)]
@@ -25,8 +26,8 @@ pub enum Reply {
     Store(StoreReply),
     /// A reply from the topics.
     Topics(quorate_queue::Reply),
-    /// A reply from the store in the `coordination` profile.
-    Coordination(Box<quorate_store::Reply>),
+    /// The store's own reply.
+    Raw(Box<quorate_store::Reply>),
 }
 
 impl ServerMachine {
@@ -54,6 +55,18 @@ impl ServerMachine {
     }
 }
 
+/// Checks that a reply survives its encoding, as it must in a server's sessions.
+fn check_encoding(reply: &quorate_store::Reply) {
+    let mut bytes = Vec::new();
+    reply.encode(&mut bytes);
+    let decoded = quorate_store::Reply::decode(&bytes);
+    ensure!(
+        decoded.as_ref() == Some(reply) && bytes.len() == reply.encoded_len(),
+        AtMostOnce,
+        "a session would repeat the reply {reply:?} as {decoded:?}"
+    );
+}
+
 impl StateMachine for ServerMachine {
     type Reply = Reply;
 
@@ -65,10 +78,11 @@ impl StateMachine for ServerMachine {
                     ReplyMode::NoReply => quorate_queue::ReplyMode::NoReply,
                 };
                 replies.extend(self.topics.apply(&command.body, reply_mode).map(Reply::Topics));
-            } else if command.body.first() == Some(&TAG_COORDINATION) {
+            } else if command.body.first() == Some(&TAG_RAW) {
                 let reply =
                     self.store.execute(&Command { body: command.body.slice(1..), ..*command });
-                replies.extend(reply.map(Box::new).map(Reply::Coordination));
+                reply.iter().for_each(check_encoding);
+                replies.extend(reply.map(Box::new).map(Reply::Raw));
             } else {
                 let mut store_replies = Vec::new();
                 self.store.apply(std::slice::from_ref(command), &mut store_replies);

@@ -65,7 +65,7 @@ impl Workload for StoreWorkload {
     type Answer = history::Response;
 
     fn machine(&self) -> StoreMachine {
-        StoreMachine::new()
+        StoreMachine::new(quorate_store::CommandLimits::STANDARD)
     }
 
     fn next(&mut self, turn: Turn<'_>) -> Request<Change, history::Request> {

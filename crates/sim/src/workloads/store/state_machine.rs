@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use quorate_replica::{
     Checkpoint, Command, History, ReplyMode, SegmentReader, StateMachine, WriteSnapshot,
 };
-use quorate_store::{Reply, RestoreError, Store};
+use quorate_store::{CommandLimits, Reply, RestoreError, Store};
 
 use super::translate;
 use crate::checkers::{Checker, ensure, violated};
@@ -28,8 +28,8 @@ pub struct StoreReply {
 }
 
 impl StoreMachine {
-    pub(super) fn new() -> Self {
-        let store = Store::new();
+    pub(crate) fn new(limits: CommandLimits) -> Self {
+        let store = Store::with_limits(limits);
         Self { revision: store.status().revision, store }
     }
 
@@ -49,6 +49,21 @@ impl StoreMachine {
         );
         self.revision = revision;
         reply
+    }
+
+    /// Checks that the store holds the same values as a copy of its readable versions.
+    pub(crate) fn check_idle(&self) -> Result<(), String> {
+        let views = self.store.reader().open_views();
+        let (mut bytes, mut copy) = (Vec::new(), Store::new());
+        self.store.snapshot().write_to(&mut bytes).map_err(|error| error.to_string())?;
+        copy.restore(&mut &bytes[..]).map_err(|error| error.to_string())?;
+        // Tombstones may remain for the next checkpoint.
+        let sizes = |store: &Store| (store.status().keys, store.status().bytes_live, store.usage());
+        let (own, needed) = (sizes(&self.store), sizes(&copy));
+        if own == needed && views == 0 {
+            return Ok(());
+        }
+        Err(format!("its store has {views} views, and the sizes {own:?} instead of {needed:?}"))
     }
 
     fn content_hash(&self) -> [u8; 4] {

@@ -1,7 +1,5 @@
 //! Converts between simulated operations and etcd's requests and responses.
 
-use std::io::Write;
-
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::{
@@ -150,10 +148,8 @@ fn revision(header: Option<ResponseHeader>) -> Result<i64, String> {
 }
 
 fn key_bytes(key: Key) -> Bytes {
-    let mut bytes = *b"k00000";
-    let mut rest: &mut [u8] = &mut bytes[1..];
-    write!(rest, "{key:05}").expect("five digits hold every key");
-    Bytes::copy_from_slice(&bytes)
+    let digits = [10_000, 1000, 100, 10, 1].map(|unit| b'0' + (key / unit % 10).to_le_bytes()[0]);
+    [&b"k"[..], &digits].concat().into()
 }
 
 fn value_of(value: Value, length: usize) -> Bytes {
@@ -170,7 +166,7 @@ fn pair(kv: &KeyValue) -> Result<Pair, String> {
         return Err(format!("a pair that no client wrote: {kv:?}"));
     };
     let rest = &kv.value[8..];
-    if rest.iter().any(|byte| *byte != 0x5a) || kv.lease != 0 {
+    if rest.chunks(64).any(|part| *part != [0x5a; 64][..part.len()]) || kv.lease != 0 {
         return Err(format!("a pair that no client wrote: {kv:?}"));
     }
     Ok(Pair {

@@ -1,0 +1,289 @@
+//! The steady phase at the end of a run, which limits the cost of a healthy cluster.
+//!
+//! Once the healed members have converged, their links and disks have constant latencies, and all
+//! other members are cut off. The leader must then stay through these [`Stage`]s. `traffic.rs`
+//! limits the messages of each stage, and `resources.rs` the memory and the files at the end.
+
+mod resources;
+mod traffic;
+
+use quorate_raft::{Event as CoreEvent, NodeId, Term};
+
+use crate::checkers::liveness::CONVERGENCE_MAX;
+use crate::checkers::{ensure, is_quorum};
+use crate::runner::Mark;
+use crate::schedule::{Random, Settings};
+use crate::workload::{Outcome, Workload};
+use crate::world::{Crash, Event, Health, Time, World, slot_of};
+
+pub(crate) use resources::SnapshotRecord;
+use traffic::Traffic;
+
+/// The length of the stages `Settle`, `Load` and `Idle`, in shortest election timeouts. It exceeds
+/// the longest one.
+const STAGE_TIMEOUTS: Time = 3;
+
+/// The number of single requests for each member.
+const PROBES: usize = 2;
+
+/// The state of the steady phase.
+#[derive(Debug)]
+pub(crate) struct Steady {
+    stage: Stage,
+    /// The latest end of the stage.
+    deadline: Time,
+    leader: usize,
+    term: Term,
+    /// The healed members in the leader's membership.
+    members: Vec<usize>,
+    /// The follower that has an outage during `Load`.
+    absent: Option<usize>,
+    traffic: Traffic,
+    random: Random,
+}
+
+/// A stage of the steady phase, in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// The effects of earlier faults expire. No limits apply yet.
+    Settle,
+    /// The clients send requests. One follower may be down or cut off.
+    Load,
+    /// That follower catches up.
+    Drain,
+    /// A single request must complete within a few round trips, so it may wait for no timer.
+    Probe { number: usize, operation: Option<usize> },
+    /// A membership change must be accepted and completed.
+    Change,
+    /// Only heartbeats are sent.
+    Idle,
+}
+
+impl<W: Workload> World<W> {
+    /// Starts the steady phase for the converged `members`.
+    pub(crate) fn begin_steady(&mut self, leader: usize, members: Vec<usize>) {
+        self.network.stabilize(&members);
+        self.clients.restrict_to(&members);
+        // A fault may have delayed these events by many election timeouts.
+        let late = self.now + 4 * self.schedule.settings.latency;
+        self.queue.remove_where(|at, event| {
+            late < at
+                && matches!(
+                    event,
+                    Event::Arrive { .. }
+                        | Event::Connected { .. }
+                        | Event::Disconnected { .. }
+                        | Event::Request { .. }
+                )
+        });
+        self.steady = Some(Steady {
+            stage: Stage::Settle,
+            deadline: 0,
+            leader,
+            term: Term::ZERO,
+            members,
+            absent: None,
+            traffic: Traffic::default(),
+            random: Random::new(self.schedule.seed, 42),
+        });
+        self.enter(Stage::Settle, self.stage_time());
+    }
+
+    /// Advances the steady phase, and schedules the next check.
+    pub(crate) fn check_steady(&mut self) {
+        let Steady { stage, deadline, .. } = *self.steady();
+        if stage == Stage::Load {
+            self.is_closing = true;
+            self.end_outage();
+            return self.enter(Stage::Drain, 0);
+        }
+        if let Stage::Probe { number, operation: Some(operation) } = stage {
+            self.check_probe(operation);
+            return self.enter(Stage::Probe { number, operation: None }, 0);
+        }
+        if !self.is_quiet() {
+            let members = self.steady().members.clone();
+            ensure!(
+                self.now < deadline,
+                Liveness,
+                "the healthy members do not finish their work in the stage {stage:?}: {}",
+                self.describe_progress(&members)
+            );
+            let pause = self.schedule.settings.heartbeat / 4 + 1;
+            return self.queue.push(self.now + pause, Event::CheckSteady);
+        }
+        match stage {
+            Stage::Settle => self.begin_load(),
+            Stage::Load | Stage::Drain => {
+                self.check_traffic();
+                self.steady().absent = None;
+                self.reset_traffic();
+                self.begin_probe(0);
+            }
+            Stage::Probe { number, .. } => self.begin_probe(number + 1),
+            Stage::Change => {
+                self.check_traffic();
+                self.reset_traffic();
+                self.enter(Stage::Idle, self.stage_time());
+            }
+            Stage::Idle => {
+                self.check_traffic();
+                self.check_resources();
+                self.is_over = true;
+            }
+        }
+    }
+
+    /// Checks that an event of the core is no sign of an election.
+    pub(crate) fn check_leadership(&self, member: usize, event: &CoreEvent) {
+        let Some(steady) = self.steady.as_ref().filter(|steady| steady.includes(member)) else {
+            return;
+        };
+        let is_election = match event {
+            CoreEvent::BecamePreCandidate { .. } => steady.absent != Some(member),
+            other => matches!(
+                other,
+                CoreEvent::BecameCandidate { .. }
+                    | CoreEvent::SteppedDown { .. }
+                    | CoreEvent::TransferBegan { .. }
+            ),
+        };
+        ensure!(
+            !is_election,
+            SteadyState,
+            "member {} reports {event:?}, although member {} leads term {} in a healthy cluster",
+            member + 1,
+            steady.leader + 1,
+            steady.term
+        );
+    }
+
+    fn steady(&mut self) -> &mut Steady {
+        self.steady.as_mut().expect("the steady phase has begun")
+    }
+
+    fn stage_time(&self) -> Time {
+        STAGE_TIMEOUTS * self.schedule.settings.election_timeout
+    }
+
+    /// Starts a stage that lasts at least `duration`.
+    fn enter(&mut self, stage: Stage, duration: Time) {
+        let (leader, members) = (self.steady().leader, self.steady().members.clone());
+        let catch_up = if stage == Stage::Drain { self.catch_up(leader, &members) } else { 0 };
+        let end = self.now + duration;
+        let deadline = end + CONVERGENCE_MAX + self.slow_allowance() + catch_up;
+        (self.steady().stage, self.steady().deadline) = (stage, deadline);
+        self.queue.push(end, Event::CheckSteady);
+    }
+
+    /// Returns whether the members have converged, and have no background work.
+    fn is_quiet(&mut self) -> bool {
+        let members = self.steady().members.clone();
+        let Some((leader, _)) = self.converged(&members).filter(|(_, here)| *here == members)
+        else {
+            return false;
+        };
+        self.steady().leader = leader;
+        let Some(replica) = &self.members[leader].replica else { return false };
+        let raft = replica.raft();
+        members.iter().map(|member| &self.members[*member]).all(|here| {
+            !here.has_jobs() && raft.match_index(here.id).is_none_or(|at| at == raft.last().index)
+        })
+    }
+
+    fn begin_load(&mut self) {
+        let leader = self.steady().leader;
+        self.steady().term = self.safety.seen[leader].term;
+        self.reset_traffic();
+        self.begin_outage();
+        self.is_closing = false;
+        for client in 0..self.clients.count() {
+            self.queue.push(self.now + self.clients.pause(client), Event::Begin { client });
+        }
+        self.enter(Stage::Load, self.stage_time());
+    }
+
+    /// May stop a follower or cut it off, if the others are a quorum.
+    fn begin_outage(&mut self) {
+        let steady = self.steady();
+        let (leader, mut others) = (steady.leader, steady.members.clone());
+        let absent = others.swap_remove(steady.random.index(others.len()));
+        let (kind, salt) = (steady.random.below(6), steady.random.below(1 << 32));
+        let Some(replica) = &self.members[leader].replica else { return };
+        let is_present = |id: NodeId| {
+            let slot = slot_of(id.value());
+            others.contains(&slot) && self.members[slot].id == id
+        };
+        let is_spare = absent != leader && is_quorum(replica.raft().membership(), is_present);
+        if !is_spare || 3 < kind || self.members[absent].health != Health::Healthy {
+            return;
+        }
+        self.marks.hit(Mark::SteadyOutage);
+        self.steady().absent = Some(absent);
+        self.clients.restrict_to(&others);
+        match kind {
+            0 => {
+                let salt = u32::try_from(salt).expect("32 bits");
+                self.crash(absent, Crash { steps: 0, down: self.stage_time(), salt });
+            }
+            1 => self.reset(leader, absent),
+            // The follower still sends its pre-vote requests, or still receives all messages.
+            2 => others.iter().for_each(|other| self.network.cut(*other, absent)),
+            _ => others.iter().for_each(|other| self.network.cut(absent, *other)),
+        }
+    }
+
+    fn end_outage(&mut self) {
+        let members = self.steady().members.clone();
+        self.network.heal(&members);
+    }
+
+    /// Sends the single request `number`, or else starts the membership change.
+    fn begin_probe(&mut self, number: usize) {
+        let steady = self.steady();
+        let (leader, count) = (steady.leader, steady.members.len());
+        let member = steady.members[number % count];
+        // With slow disks, each request costs many heartbeats.
+        let probes = if self.has_slow_disks() { 2 } else { PROBES * count };
+        if number == probes || self.clients.count() == 0 {
+            self.request_new_address(leader);
+            // A consistency check may still be due, and its reports may be sent a second time.
+            let Settings { election_timeout, heartbeat, .. } = self.schedule.settings;
+            let rest = election_timeout + 2 * (heartbeat + self.probe_time());
+            return self.enter(Stage::Change, rest);
+        }
+        self.clients.restrict_to(&[member]);
+        let operation = self.clients.begin_plain(self.now, &self.schedule.settings);
+        self.send_first(operation);
+        self.enter(Stage::Probe { number, operation: Some(operation) }, self.probe_time());
+    }
+
+    /// Returns the time in which a single request must complete.
+    fn probe_time(&self) -> Time {
+        let Settings { latency, disk, slow_writes, .. } = self.schedule.settings;
+        // A write at a follower needs two messages to the client's member and four between
+        // members, which may be twice as slow. The leader may add entries of its own meanwhile.
+        let write = disk + if self.has_slow_disks() { slow_writes } else { 0 };
+        14 * latency + 4 * write
+    }
+
+    fn check_probe(&mut self, operation: usize) {
+        let probe = &self.clients.history()[operation];
+        ensure!(
+            matches!(probe.outcome, Outcome::Returned { .. }),
+            SteadyState,
+            "operation {operation}, {:?}, is the only request in a healthy cluster, but has the \
+             outcome {:?} after {} us",
+            probe.request,
+            probe.outcome,
+            self.probe_time()
+        );
+    }
+}
+
+impl Steady {
+    /// Returns whether the limits apply to `member` now.
+    fn includes(&self, member: usize) -> bool {
+        self.stage != Stage::Settle && self.members.contains(&member)
+    }
+}

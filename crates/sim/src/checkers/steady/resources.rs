@@ -1,0 +1,199 @@
+//! The limits on the memory and the files of an idle member, and on the frequency of snapshots.
+
+use quorate_log::{Block, Log, MemDisk};
+use quorate_raft::{EntryId, Index};
+
+use crate::checkers::{Checker, ensure, violated};
+use crate::runner::Mark;
+use crate::workload::Workload;
+use crate::world::{Health, World, intact_checkpoints, setup};
+
+/// The number of snapshot intervals by which a member may postpone a snapshot for a peer.
+const HELD_INTERVALS: u64 = 6;
+
+/// The snapshots of one incarnation.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct SnapshotRecord {
+    /// The last indexes of the two newest snapshots, if both were written without a disturbance.
+    regular: [Option<Index>; 2],
+    /// True if the last attempt failed, so that the next one waits for another interval.
+    pub(crate) has_failed: bool,
+    /// True if a peer has requested a snapshot, which postpones the next one.
+    pub(crate) was_served: bool,
+    /// True if a snapshot was requested before it was due.
+    pub(crate) was_requested: bool,
+}
+
+impl SnapshotRecord {
+    /// Records a failure or a transfer, either of which may leave files behind.
+    pub(crate) fn on_disturbed(&mut self) {
+        self.regular = [None; 2];
+    }
+}
+
+impl<W: Workload> World<W> {
+    /// Records a new snapshot, and checks that it was due.
+    pub(crate) fn on_snapshot_taken(&mut self, member: usize, point: EntryId) {
+        let here = &mut self.members[member];
+        let Some(replica) = &here.replica else { return };
+        let record = &mut here.snapshots;
+        record.has_failed = false;
+        // A leader compacts only the entries that it has stored.
+        if replica.snapshot_point() != point || replica.raft().durable_index() < point.index {
+            return record.on_disturbed();
+        }
+        let [previous, _] = record.regular;
+        record.regular = [Some(point.index), previous];
+        let Some(previous) = previous.filter(|_| !record.was_requested) else { return };
+        let bytes = bytes_between(replica.log(), previous, point.index);
+        let interval = self.schedule.settings.snapshot_bytes;
+        // The size of entries on disk is only an estimate.
+        let read = || replica.log().read(previous.next(), point.index.next(), u64::MAX);
+        let exact = |blocks: Vec<Block>| blocks.iter().map(Block::bytes_len).sum::<u64>();
+        ensure!(
+            interval / 4 * 3 <= bytes || read().map_or(interval, exact) >= interval,
+            SteadyState,
+            "member {} writes a snapshot at {point}, only {bytes} bytes after the one at \
+             {previous}; the interval is {interval} bytes",
+            member + 1
+        );
+    }
+
+    /// Checks that the idle members hold no more memory and files than they need.
+    pub(super) fn check_resources(&mut self) {
+        let steady = self.steady();
+        let members = steady.members.clone();
+        let sample = members[steady.random.index(members.len())];
+        for member in members {
+            self.check_queues(member);
+            self.check_cache(member);
+            if self.members[member].health == Health::Healthy {
+                self.check_log_size(member);
+                self.check_files(member);
+            }
+        }
+        let Some(machine) = self.members[sample].machine() else { return };
+        if let Err(reason) = self.clients.workload().check_idle(machine.inner()) {
+            violated(Checker::Memory, format!("member {} is idle, but {reason}", sample + 1));
+        }
+    }
+
+    fn check_queues(&self, member: usize) {
+        let Some(replica) = &self.members[member].replica else { return };
+        let raft = replica.raft();
+        let others = raft.membership().members().count() - 1;
+        let compacted = replica.log().base().index.since(raft.base().index);
+        let core = [
+            ("peers", raft.peers().count(), others),
+            ("compacted entries in the core", usize::try_from(compacted).unwrap_or(usize::MAX), 0),
+        ];
+        for (name, length, length_max) in replica.idle_lengths().into_iter().chain(core) {
+            ensure!(
+                length <= length_max,
+                Memory,
+                "member {} is idle, but has {length} {name} instead of at most {length_max}",
+                member + 1
+            );
+        }
+    }
+
+    fn check_cache(&self, member: usize) {
+        let Some(replica) = &self.members[member].replica else { return };
+        let (log, limit) = (replica.log(), self.schedule.settings.cache_bytes);
+        let (base, last) = (log.base().index, log.last().index);
+        let is_cached = |index: Index| {
+            log.begin_read(index, index.next(), 1).is_ok_and(|read| read.is_cached())
+        };
+        // The cache holds the end of the log, so a binary search finds its start.
+        let (mut uncached, mut cached) = (base, last.next());
+        while uncached.next() < cached {
+            let middle = uncached.plus(cached.since(uncached) / 2);
+            *(if is_cached(middle) { &mut cached } else { &mut uncached }) = middle;
+        }
+        let bytes = bytes_between(log, uncached, last);
+        ensure!(
+            bytes <= limit,
+            Memory,
+            "member {} is idle, but caches {bytes} bytes of entries; the limit is {limit}",
+            member + 1
+        );
+    }
+
+    /// Checks that no snapshot is overdue, and that the log was compacted.
+    fn check_log_size(&self, member: usize) {
+        let (here, settings) = (&self.members[member], &self.schedule.settings);
+        let Some(replica) = here.replica.as_ref().filter(|_| settings.snapshot_bytes > 0) else {
+            return;
+        };
+        let files = here.disk.files();
+        let sizes = |prefix: &'static str| {
+            files.iter().filter(move |(name, _)| name.starts_with(prefix)).map(|(_, bytes)| *bytes)
+        };
+        let (log, point) = (replica.log(), replica.snapshot_point().index);
+        let head = sizes("snapshot-").max().unwrap_or(0);
+        let mut limit = settings.snapshot_bytes.max(head / 2);
+        if here.snapshots.was_served {
+            let whole = head + sizes("segment-").sum::<u64>();
+            limit += HELD_INTERVALS * settings.snapshot_bytes.max(whole / 2);
+        }
+        let bytes = bytes_between(log, point, log.last().index);
+        ensure!(
+            bytes <= limit + limit / 4 || here.snapshots.has_failed,
+            Memory,
+            "member {} has applied {bytes} bytes since its snapshot at {point}; the next one was \
+             due after {limit}",
+            member + 1
+        );
+        let [Some(newest), Some(older)] = here.snapshots.regular else { return };
+        // Compaction removes whole segments, and the trailing bytes end at a whole block.
+        let needed = bytes_between(log, older, newest).max(settings.trailing_bytes / 4 * 5);
+        let limit = needed + 3 * sizes("log-").max().unwrap_or(0);
+        let bytes = bytes_between(log, log.base().index, newest);
+        ensure!(
+            bytes <= limit,
+            Memory,
+            "member {} keeps {bytes} bytes of entries before its snapshot at {newest}; {limit} \
+             suffice",
+            member + 1
+        );
+    }
+
+    /// Checks that obsolete snapshots and log segments were removed.
+    fn check_files(&mut self, member: usize) {
+        let here = &self.members[member];
+        let (Some(replica), [Some(_), Some(older)]) = (&here.replica, here.snapshots.regular)
+        else {
+            return;
+        };
+        self.marks.hit(Mark::SteadyFiles);
+        let (disk, setup) = (here.disk.fork(), setup(&self.schedule.settings, 0, here.id, 0));
+        let kept: Vec<_> = intact_checkpoints(&disk, setup.identity)
+            .filter(|checkpoint| older <= checkpoint.point().index)
+            .collect();
+        let is_kept = |name: &str| kept.iter().any(|one| one.files().any(|it| it.name() == name));
+        let mut files = disk.files().into_iter().filter(|(name, _)| name.ends_with(".snap"));
+        let obsolete = files.find(|(name, _)| !is_kept(name));
+        ensure!(
+            obsolete.is_none(),
+            Memory,
+            "member {} is idle, but has not removed the obsolete file {obsolete:?}",
+            member + 1
+        );
+        let base = replica.log().base().index;
+        let found = Log::open(disk.clone(), setup.identity, setup.log).map(|(log, _)| log.base());
+        ensure!(
+            found.as_ref().is_ok_and(|found| found.index == base),
+            Memory,
+            "member {} has compacted its log up to {base}, but its files begin after {found:?}",
+            member + 1
+        );
+    }
+}
+
+/// Returns the approximate size of the entries after `after`, up to `last`.
+fn bytes_between(log: &Log<MemDisk>, after: Index, last: Index) -> u64 {
+    match last.since(after) {
+        0 => 0,
+        count => log.fit(after.next(), count, u64::MAX).1,
+    }
+}

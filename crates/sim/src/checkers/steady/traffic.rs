@@ -1,0 +1,176 @@
+//! The limits on messages, entries, writes and wake-ups in the steady phase.
+
+use quorate_raft::{Index, Message};
+use quorate_replica::{Body, PeerMessage, RejectReason};
+
+use super::{Stage, Steady};
+use crate::checkers::ensure;
+use crate::runner::MessageSummary;
+use crate::schedule::wide;
+use crate::workload::Workload;
+use crate::world::{CHECKS, Time, World, slot_of};
+
+/// The allowance for messages and wake-ups at the edges of a period.
+const SLACK: u64 = 8;
+
+/// The counters since the last quiet moment.
+#[derive(Debug, Default)]
+pub(super) struct Traffic {
+    since: Time,
+    /// The leader's last index at that moment.
+    last: Index,
+    /// The number of client attempts until that moment.
+    attempts: usize,
+    /// The size of the commands that were proposed.
+    command_bytes: u64,
+    /// The counters of each link, by sender and then by receiver.
+    links: Vec<Vec<Link>>,
+    /// The number of timers that fired and jobs that began, by member.
+    wakes: Vec<u64>,
+    /// True if the leader has rejected proposals, which must then be resent.
+    was_overloaded: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Link {
+    /// The number of messages, except those of a snapshot transfer.
+    messages: u64,
+    heartbeats: u64,
+    entries: u64,
+    /// The highest index sent.
+    sent: Index,
+}
+
+impl<W: Workload> World<W> {
+    pub(super) fn reset_traffic(&mut self) {
+        let (all, leader) = (self.members.len(), self.steady().leader);
+        let last = self.safety.seen[leader].last.index;
+        self.steady().traffic = Traffic {
+            since: self.now,
+            last,
+            attempts: self.clients.attempts(),
+            links: vec![vec![Link { sent: last, ..Link::default() }; all]; all],
+            wakes: vec![0; all],
+            ..Traffic::default()
+        };
+    }
+
+    /// Counts a timer or a job of a member.
+    pub(crate) fn count_wake(&mut self, member: usize) {
+        if let Some(steady) = self.steady.as_mut().filter(|steady| steady.includes(member)) {
+            steady.traffic.wakes[member] += 1;
+        }
+    }
+
+    /// Counts the bytes of a proposed command.
+    pub(crate) fn count_command(&mut self, bytes: u64) {
+        if let Some(steady) = &mut self.steady {
+            steady.traffic.command_bytes += bytes;
+        }
+    }
+
+    /// Counts a message. On a working link, no message may repeat or repair an earlier one.
+    pub(crate) fn count_message(&mut self, from: usize, message: &PeerMessage) {
+        let is_slow = self.has_slow_disks();
+        let Some(steady) = self.steady.as_mut().filter(|steady| steady.includes(from)) else {
+            return;
+        };
+        let to = slot_of(message.to.value());
+        let is_working = steady.is_working(from, to) && self.members[to].id == message.to;
+        let link = &mut steady.traffic.links[from][to];
+        let is_repair = match &message.body {
+            Body::Append(append) => {
+                let last = append.blocks.last().map_or(append.previous, |block| block.last());
+                link.entries += last.index.since(append.previous.index);
+                let sent = link.sent;
+                link.sent = sent.max(last.index);
+                append.previous.index < sent || append.blocks.is_empty()
+            }
+            Body::Proposals(proposals) => {
+                let is_resent = (message.term, proposals.last) <= self.members[from].forwarded;
+                is_resent && !steady.traffic.was_overloaded
+            }
+            Body::ProposalsRejected { reason: RejectReason::Overloaded } => {
+                steady.traffic.was_overloaded = true;
+                false
+            }
+            Body::ProposalsRejected { .. } => !steady.traffic.was_overloaded,
+            Body::Raft(Message::Heartbeat { .. }) => {
+                link.heartbeats += 1;
+                false
+            }
+            Body::Raft(body) => matches!(body, Message::AppendRejected { .. }),
+            Body::SnapshotRequest { .. } | Body::SnapshotChunk(_) => return,
+            Body::Digest { .. } => false,
+        };
+        link.messages += 1;
+        // Timers cannot distinguish a slow disk from a lost message.
+        ensure!(
+            !is_repair || !is_working || is_slow,
+            SteadyState,
+            "member {} sends {} to member {}, although no message was lost",
+            from + 1,
+            MessageSummary(message),
+            to + 1
+        );
+    }
+
+    /// Checks the counters since the last quiet moment.
+    pub(super) fn check_traffic(&self) {
+        let Some(steady) = &self.steady else { return };
+        let Traffic { since, last, attempts, command_bytes, links, wakes, .. } = &steady.traffic;
+        let beats = (self.now - since) / self.schedule.settings.heartbeat;
+        let entries = self.safety.seen[steady.leader].last.index.since(*last);
+        let requests = wide(self.clients.attempts() - attempts);
+        let is_idle = steady.stage == Stage::Idle;
+        let limit = |count: u64, limit: u64, subject: std::fmt::Arguments<'_>| {
+            ensure!(
+                count <= limit,
+                SteadyState,
+                "{subject} is {count} until the end of the stage {:?}, but {limit} suffice for \
+                 {requests} requests, {entries} entries and {beats} heartbeat intervals",
+                steady.stage
+            );
+        };
+        // A consistency check adds one entry, and one for each voter.
+        let checks = 2 + requests / CHECKS.entries + command_bytes / CHECKS.bytes;
+        let own = if is_idle { 0 } else { 1 + checks * (wide(steady.members.len()) + 1) };
+        limit(entries, requests + own, format_args!("the number of entries"));
+        for from in steady.members.iter().copied() {
+            for (to, link) in links[from].iter().enumerate() {
+                let name = format_args!("from member {} to member {}", from + 1, to + 1);
+                let is_working = steady.is_working(from, to) && !self.has_slow_disks();
+                let needed = if is_working && from != steady.leader && to != steady.leader {
+                    0
+                } else {
+                    // A peer that does not acknowledge also receives probes.
+                    let timed = if is_working { beats } else { 3 * beats };
+                    timed + 2 * entries + 3 * requests + if is_idle { 2 } else { SLACK }
+                };
+                limit(link.messages, needed, format_args!("the number of messages {name}"));
+                let needed = 2 * entries + 2 * beats + SLACK;
+                limit(link.entries, needed, format_args!("the number of entries {name}"));
+                let is_due = is_idle && from == steady.leader && steady.is_working(from, to);
+                ensure!(
+                    !is_due || from == to || beats <= link.heartbeats + 1,
+                    SteadyState,
+                    "{} heartbeats were sent {name} in {beats} idle intervals",
+                    link.heartbeats
+                );
+            }
+            if is_idle {
+                // A leader has a timer for each peer, and may read a probe's entry for it.
+                let peers = if from == steady.leader { 3 * wide(self.members.len()) } else { 0 };
+                let subject = format_args!("the number of wake-ups of member {}", from + 1);
+                limit(wakes[from], beats * peers + SLACK, subject);
+            }
+        }
+    }
+}
+
+impl Steady {
+    /// Returns whether a link loses no message.
+    fn is_working(&self, from: usize, to: usize) -> bool {
+        [from, to].iter().all(|end| self.members.contains(end) && self.absent != Some(*end))
+    }
+}

@@ -1,0 +1,93 @@
+//! Faults in single files of a stopped member.
+//!
+//! If the remaining files still hold everything, the member stays healthy and must start. Otherwise
+//! the fault is damage, which the member must detect.
+
+use quorate_log::{Disk, Log, MemDisk};
+use quorate_raft::EntryId;
+
+use crate::runner::Mark;
+use crate::schedule::Random;
+use crate::workload::Workload;
+use crate::world::{Health, World, intact_checkpoints, setup};
+
+/// The beginnings of the names of each kind of file. Each kind is lost equally often.
+const KINDS: [&str; 5] = ["identity", "sealed", "log-", "snapshot-", "segment-"];
+
+impl<W: Workload> World<W> {
+    /// Removes one file, if the cluster can survive that.
+    pub(crate) fn lose_file(&mut self, member: usize, salt: u32) {
+        let Some(disk) = self.stopped_disk(member) else { return };
+        let mut random = Random::new(u64::from(salt), 14);
+        let files = disk.files();
+        let of_kind = |kind: &&str| -> Vec<&String> {
+            files.iter().map(|(name, _)| name).filter(|name| name.starts_with(*kind)).collect()
+        };
+        let kinds: Vec<_> = KINDS.iter().map(of_kind).filter(|names| !names.is_empty()).collect();
+        let Some(names) = kinds.get(random.index(kinds.len())) else { return };
+        // The first and the last file of a kind are special cases.
+        let name = names[[0, names.len() - 1, random.index(names.len())][random.index(3)]];
+        let is_reset_durable = self.log_of(member, &disk).is_some_and(|(_, has_all)| has_all);
+        if disk.remove(name).and_then(|()| disk.sync_dir()).is_err() {
+            return;
+        }
+        self.trace.append(format_args!(" {name}"));
+        if self.is_complete(member, &disk) {
+            self.marks.hit(Mark::SpareFileLost);
+        } else if self.may_lose(member) {
+            self.marks.hit(Mark::NeededFileLost);
+            let here = &mut self.members[member];
+            (here.health, here.lacks_only_a_file) = (Health::Damaged, true);
+            // Until a log reset is durable, the loss of its snapshot leaves no trace.
+            here.damages += if is_reset_durable { 1 } else { 2 };
+        } else {
+            return;
+        }
+        self.members[member].broken_checkpoints = self.incomplete_checkpoints(member, &disk);
+        self.members[member].disk = disk;
+    }
+
+    /// Corrupts a file that only the newest checkpoint uses, if an older one suffices.
+    pub(crate) fn rot_newest_snapshot(&mut self, member: usize, salt: u32) {
+        let Some(disk) = self.stopped_disk(member) else { return };
+        let identity = setup(&self.schedule.settings, 0, self.members[member].id, 0).identity;
+        let mut intact = intact_checkpoints(&disk, identity);
+        let (Some(newest), Some(older)) = (intact.next(), intact.next()) else { return };
+        let mut random = Random::new(u64::from(salt), 12);
+        let is_shared = |name: &str| older.files().any(|file| file.name() == name);
+        let own: Vec<_> = newest.files().filter(|file| !is_shared(file.name())).collect();
+        let file = own[random.index(own.len())];
+        disk.rot(file.name(), random.below(file.file_bytes()), 1 << random.below(8));
+        if self.is_complete(member, &disk) {
+            let here = &mut self.members[member];
+            (here.disk, here.needs_older_snapshot) = (disk.clone(), true);
+        }
+    }
+
+    /// Returns a copy of the disk of a member that is stopped and healthy.
+    fn stopped_disk(&self, member: usize) -> Option<MemDisk> {
+        let here = &self.members[member];
+        (!here.is_up() && here.health == Health::Healthy).then(|| here.disk.fork())
+    }
+
+    /// Returns the base of the log on `disk`, and whether the log has all durable entries.
+    fn log_of(&self, member: usize, disk: &MemDisk) -> Option<(EntryId, bool)> {
+        let setup = setup(&self.schedule.settings, 0, self.members[member].id, 0);
+        let (log, recovered) = Log::open(disk.fork(), setup.identity, setup.log).ok()?;
+        let durable = self.safety.seen[member].durable;
+        let is_current = durable.hard_state.term < log.hard_state().term
+            || durable.hard_state == log.hard_state();
+        let has_all = durable.last.index < log.base().index
+            || log.term_at(durable.last.index) == Some(durable.last.term);
+        (is_current && !recovered.created).then_some((log.base(), has_all))
+    }
+
+    /// Returns whether the log and the intact checkpoints on `disk` hold all durable state.
+    fn is_complete(&self, member: usize, disk: &MemDisk) -> bool {
+        let Some((base, has_all)) = self.log_of(member, disk) else { return false };
+        let identity = setup(&self.schedule.settings, 0, self.members[member].id, 0).identity;
+        let point = intact_checkpoints(disk, identity).next().map(|newest| newest.point());
+        let point = point.unwrap_or(EntryId::ZERO);
+        base.index <= point.index && (has_all || self.safety.seen[member].durable.last <= point)
+    }
+}

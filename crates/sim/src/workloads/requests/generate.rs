@@ -1,0 +1,331 @@
+//! Generates requests whose operands lie at and around the values in the store.
+
+use bytes::Bytes;
+use quorate_proto::etcdserverpb::compare::TargetUnion;
+use quorate_proto::etcdserverpb::request_op::Request as Operation;
+use quorate_proto::etcdserverpb::{
+    CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
+    PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
+use quorate_proto::mvccpb::KeyValue;
+use quorate_store::{Command, LEASE_TTL_MAX, Reply, is_read_only};
+
+use super::validate::DEPTH_MAX;
+use super::{Answer, Query, check_command};
+use crate::schedule::{Random, Settings, wide};
+use crate::workload::Request;
+
+/// The number of returned pairs that serve as operands.
+const PAIRS_MAX: usize = 16;
+
+/// The approximate size limit of a transaction that adds many keys.
+const FILL_BYTES_MAX: usize = 16 << 10;
+
+/// The clients' knowledge about the store.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Generator {
+    revision: i64,
+    /// The highest revision that a client has tried to compact.
+    compacted: i64,
+    /// Recently returned pairs.
+    pairs: Vec<KeyValue>,
+    /// The number of keys in all transactions that add many keys.
+    filled: u64,
+}
+
+/// The context for one request.
+struct Draw<'a> {
+    known: &'a mut Generator,
+    random: &'a mut Random,
+    settings: &'a Settings,
+    /// The key number near which most operations of the request lie, so that they overlap.
+    centre: u64,
+}
+
+impl Generator {
+    pub(crate) fn next(
+        &mut self,
+        random: &mut Random,
+        settings: &Settings,
+    ) -> Request<Command, Query> {
+        let centre = random.below(u64::from(settings.keys));
+        let needs_keys = 60 < settings.keys && self.filled < u64::from(settings.keys);
+        let mut draw = Draw { known: self, random, settings, centre };
+        let command = match draw.random.below(100) {
+            0..10 if needs_keys => Command::Txn(draw.fill()),
+            0..22 => Command::Put(draw.put()),
+            22..27 => Command::DeleteRange(draw.delete()),
+            27..54 => Command::Txn(draw.txn(2, true)),
+            54 => Command::Txn(draw.fill()),
+            55 if draw.one_in(4) => Command::Txn(draw.deep()),
+            55..57 => Command::Compact(draw.compact()),
+            57..59 => draw.lease_command(),
+            59..68 => Command::Txn(draw.txn(1, false)),
+            _ => {
+                let request = draw.range();
+                let is_local = request.serializable;
+                let query = Query::Range(request);
+                return if is_local { Request::LocalQuery(query) } else { Request::Query(query) };
+            }
+        };
+        match command {
+            Command::Txn(request) if is_read_only(&request) => Request::Query(Query::Txn(request)),
+            command if check_command(&command, &settings.limits).is_err() => {
+                Request::LocalQuery(Query::Invalid(command))
+            }
+            command => Request::Command(command),
+        }
+    }
+
+    pub(crate) fn on_reply(&mut self, reply: &Reply) {
+        if let Reply::Put(Ok(response)) = reply {
+            self.revision = self.revision.max(response.header.map_or(0, |it| it.revision));
+        }
+    }
+
+    pub(crate) fn on_answer(&mut self, answer: &Answer) {
+        let Answer::Range(response) = answer else { return };
+        self.revision = self.revision.max(response.header.map_or(0, |it| it.revision));
+        if let Some(pair) = response.kvs.get(response.kvs.len() / 2) {
+            self.pairs.truncate(PAIRS_MAX - 1);
+            self.pairs.insert(0, pair.clone());
+        }
+    }
+}
+
+impl Draw<'_> {
+    fn one_in(&mut self, odds: u64) -> bool {
+        self.random.below(odds) == 0
+    }
+
+    fn below(&mut self, bound: u64) -> i64 {
+        self.random.below(bound).cast_signed()
+    }
+
+    /// Returns a valid value of an enum with `count` values, or rarely an unknown one.
+    fn variant(&mut self, count: u64) -> i32 {
+        let number = if self.one_in(60) { count } else { self.random.below(count) };
+        i32::try_from(number).expect("small")
+    }
+
+    /// Returns the key with a number. Its length depends on the number.
+    fn numbered(&self, number: u64) -> Bytes {
+        let mut key = format!("k{number:05}").into_bytes();
+        let share = usize::try_from(number % 3).expect("small");
+        key.resize(key.len() + self.settings.key_bytes * share / 2, b'x');
+        key.into()
+    }
+
+    fn number(&mut self) -> u64 {
+        let keys = u64::from(self.settings.keys);
+        match self.random.below(4) {
+            0 => self.random.below(keys.min(4)),
+            1 => self.random.below(keys),
+            _ => (self.centre + self.random.below(6)) % keys,
+        }
+    }
+
+    fn key(&mut self) -> Bytes {
+        let number = self.number();
+        match self.random.below(400) {
+            0 => Bytes::new(),
+            1..4 => Bytes::from_static(b"\0"),
+            4..7 => Bytes::from_static(b"\xff\xff"),
+            // One key is a prefix of the other.
+            7..12 => self.numbered(number).slice(..5),
+            12..17 => [&self.numbered(number)[..], b"\0"].concat().into(),
+            _ => self.numbered(number),
+        }
+    }
+
+    /// Returns a key and the end of its range. One in `wide_odds` ranges may have any size.
+    fn span(&mut self, wide_odds: u64) -> (Bytes, Bytes) {
+        let (first, keys) = (self.number(), u64::from(self.settings.keys));
+        if self.one_in(wide_odds) {
+            let end = first + self.random.magnitude(1, keys);
+            return match self.random.below(6) {
+                0 => (Bytes::from_static(b"\0"), Bytes::from_static(b"\0")),
+                1 => (self.key(), Bytes::from_static(b"\0")),
+                2 => (self.key(), self.key()),
+                _ => (self.numbered(first), self.numbered(end)),
+            };
+        }
+        let end = first + self.random.below(8);
+        if self.one_in(2) {
+            (self.key(), Bytes::new())
+        } else {
+            (self.numbered(first), self.numbered(end))
+        }
+    }
+
+    /// Returns one of few values, so that comparisons and sort orders have ties.
+    fn value(&mut self) -> Bytes {
+        let length = match self.random.below(12) {
+            0 => 0,
+            1 => 600,
+            2..5 => self.settings.value_bytes,
+            _ => 1 + self.random.index(2),
+        };
+        vec![b"abc"[self.random.index(3)]; length].into()
+    }
+
+    fn lease(&mut self) -> i64 {
+        if self.one_in(6) { 1 + self.below(3) } else { 0 }
+    }
+
+    fn known_pair(&mut self) -> KeyValue {
+        let pairs = &self.known.pairs;
+        pairs.get(self.random.index(pairs.len())).cloned().unwrap_or_default()
+    }
+
+    /// Returns a revision at or near a bound of the history, or at a known change.
+    fn revision(&mut self) -> i64 {
+        let Generator { revision, compacted, .. } = *self.known;
+        match self.random.below(20) {
+            0 => -self.below(3),
+            1..4 => compacted + self.below(3) - 1,
+            4..8 => self.known_pair().mod_revision,
+            8..11 => self.known_pair().create_revision,
+            11..15 => compacted + self.below((revision - compacted).max(0).cast_unsigned()),
+            _ => revision + 3 - self.random.magnitude(1, 64).cast_signed(),
+        }
+    }
+
+    fn sometimes_revision(&mut self, odds: u64) -> i64 {
+        if self.one_in(odds) { self.revision() } else { 0 }
+    }
+
+    fn range(&mut self) -> RangeRequest {
+        let (key, range_end) = self.span(3);
+        let (sort_order, sort_target) =
+            if self.one_in(2) { (self.variant(3), self.variant(5)) } else { (0, 0) };
+        let limit = match self.random.below(8) {
+            0..3 => self.below(6) - 1,
+            3..6 => self.random.magnitude(1, u64::from(self.settings.keys)).cast_signed(),
+            _ => 0,
+        };
+        let filter_odds = if self.one_in(4) { 3 } else { u64::MAX };
+        RangeRequest {
+            key,
+            range_end,
+            limit,
+            revision: self.sometimes_revision(5),
+            sort_order,
+            sort_target,
+            serializable: self.one_in(4),
+            keys_only: self.one_in(5),
+            count_only: self.one_in(8),
+            min_mod_revision: self.sometimes_revision(filter_odds),
+            max_mod_revision: self.sometimes_revision(filter_odds),
+            min_create_revision: self.sometimes_revision(filter_odds),
+            max_create_revision: self.sometimes_revision(filter_odds),
+        }
+    }
+
+    fn put(&mut self) -> PutRequest {
+        let (ignore_value, ignore_lease) = (self.one_in(10), self.one_in(10));
+        let is_valid = !self.one_in(10);
+        PutRequest {
+            key: self.key(),
+            value: if ignore_value && is_valid { Bytes::new() } else { self.value() },
+            lease: if ignore_lease && is_valid { 0 } else { self.lease() },
+            prev_kv: self.one_in(2),
+            ignore_value,
+            ignore_lease,
+        }
+    }
+
+    fn delete(&mut self) -> DeleteRangeRequest {
+        // Large deletes are rare, so that a large store stays full.
+        let (key, range_end) = self.span(20 + u64::from(self.settings.keys) / 20);
+        DeleteRangeRequest { key, range_end, prev_kv: self.one_in(2) }
+    }
+
+    fn compact(&mut self) -> CompactionRequest {
+        let revision = self.revision();
+        self.known.compacted = self.known.compacted.max(revision.min(self.known.revision));
+        CompactionRequest { revision, physical: self.one_in(2) }
+    }
+
+    fn lease_command(&mut self) -> Command {
+        let id = 1 + self.below(3);
+        if self.one_in(4) {
+            return Command::LeaseRevoke(LeaseRevokeRequest { id });
+        }
+        let ttl = if self.one_in(4) { LEASE_TTL_MAX + self.below(2) } else { 1 + self.below(9) };
+        Command::LeaseGrant(LeaseGrantRequest { id, ttl })
+    }
+
+    fn compare(&mut self) -> Compare {
+        let pair = self.known_pair();
+        let is_known = !pair.key.is_empty() && self.one_in(2);
+        let (key, range_end) = if is_known { (pair.key, Bytes::new()) } else { self.span(12) };
+        let mut near = |number| if is_known || self.one_in(2) { number } else { self.below(3) };
+        let operands = [
+            TargetUnion::Version(near(pair.version)),
+            TargetUnion::CreateRevision(near(pair.create_revision)),
+            TargetUnion::ModRevision(near(pair.mod_revision)),
+            TargetUnion::Value(if is_known { pair.value } else { self.value() }),
+            TargetUnion::Lease(self.lease()),
+        ];
+        let target = self.variant(5);
+        let matching = usize::try_from(target).expect("small");
+        let position = if self.one_in(20) { self.random.index(6) } else { matching };
+        let target_union = operands.get(position).cloned();
+        Compare { result: self.variant(4), target, key, target_union, range_end }
+    }
+
+    fn txn(&mut self, depth: u32, writes: bool) -> TxnRequest {
+        let compare = (0..self.random.below(3)).map(|_| self.compare()).collect();
+        let (success, failure) = (self.branch(depth, writes), self.branch(depth, writes));
+        TxnRequest { compare, success, failure }
+    }
+
+    fn branch(&mut self, depth: u32, writes: bool) -> Vec<RequestOp> {
+        let count = self.random.below(4);
+        let operation = |_| match self.random.below(200) {
+            0 => None,
+            1..25 if depth > 0 => Some(Operation::RequestTxn(self.txn(depth - 1, writes))),
+            25..100 if writes => Some(Operation::RequestPut(self.put())),
+            100..135 if writes => Some(Operation::RequestDeleteRange(self.delete())),
+            _ => Some(Operation::RequestRange(self.range())),
+        };
+        (0..count).map(operation).map(|request| RequestOp { request }).collect()
+    }
+
+    /// Returns a transaction that adds many keys, in ascending, descending or scattered order. It
+    /// may end with a read that exceeds a limit, so that the store must undo the writes.
+    fn fill(&mut self) -> TxnRequest {
+        let Settings { keys, key_bytes, limits, .. } = *self.settings;
+        let (keys, most) = (u64::from(keys), limits.txn_ops.min(FILL_BYTES_MAX / (key_bytes + 32)));
+        let count = (wide(most) + 1).saturating_sub(self.random.magnitude(1, wide(most) + 1) - 1);
+        let count = count.min(keys);
+        let (first, stride) = match self.random.below(4) {
+            0 => (self.centre, keys - 1),
+            1 => (self.centre, 31),
+            _ => (self.known.filled, 1),
+        };
+        self.known.filled += if stride == 1 { count } else { 0 };
+        let lease = self.lease();
+        let put = |number| {
+            let key = self.numbered((first + number * stride) % keys);
+            Operation::RequestPut(PutRequest { key, lease, ..PutRequest::default() })
+        };
+        let mut success: Vec<_> = (0..count).map(put).collect();
+        success.extend(self.one_in(3).then(|| Operation::RequestRange(self.range())));
+        only(success)
+    }
+
+    /// Returns a put in transactions that are nested about as deeply as allowed.
+    fn deep(&mut self) -> TxnRequest {
+        let depth = DEPTH_MAX - 1 + self.random.index(3);
+        let innermost = only(vec![Operation::RequestPut(self.put())]);
+        (1..depth).fold(innermost, |inner, _| only(vec![Operation::RequestTxn(inner)]))
+    }
+}
+
+/// Returns a transaction without comparisons.
+fn only(operations: Vec<Operation>) -> TxnRequest {
+    let success = operations.into_iter().map(|it| RequestOp { request: Some(it) }).collect();
+    TxnRequest { success, ..TxnRequest::default() }
+}

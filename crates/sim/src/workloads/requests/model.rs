@@ -1,0 +1,366 @@
+//! A model of the store: the list of versions of each key. It never frees a version.
+//!
+//! It shares only the message types with the store, and follows docs/api.md.
+
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use bytes::Bytes;
+use quorate_proto::etcdserverpb::compare::TargetUnion;
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::response_op::Response;
+use quorate_proto::etcdserverpb::{
+    CompactionResponse, Compare, DeleteRangeRequest, DeleteRangeResponse, LeaseGrantResponse,
+    LeaseRevokeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader,
+    ResponseOp, TxnRequest, TxnResponse,
+};
+use quorate_proto::mvccpb::KeyValue;
+use quorate_store::{Command, Error, LEASE_TTL_MAX, Reader, Reply};
+
+use super::validate::{self, require};
+use super::{Answer, Query};
+use crate::schedule::Limits;
+
+/// The number of value bytes that cost as much as one key.
+const VALUE_BLOCK: usize = 256;
+
+#[derive(Debug)]
+pub(super) struct Model {
+    /// The versions of each key, oldest first. A tombstone has the version 0.
+    keys: BTreeMap<Bytes, Vec<KeyValue>>,
+    revision: i64,
+    compacted: i64,
+    leases: BTreeSet<i64>,
+    limits: Limits,
+    /// The key of each version that the current request has added.
+    written: Vec<Bytes>,
+    /// The keys and bytes that the current request may still use.
+    left: (usize, usize),
+    /// The error for a response that is too large.
+    too_large: Error,
+}
+
+/// The operations that the comparisons of a transaction select.
+struct Branch<'a> {
+    succeeded: bool,
+    operations: Vec<(&'a Request, Option<Self>)>,
+}
+
+impl Model {
+    pub(super) fn new(limits: Limits) -> Self {
+        let (keys, leases, written) = Default::default();
+        let (left, too_large) = ((0, 0), Error::ReplyTooLarge);
+        Self { keys, revision: 1, compacted: -1, leases, limits, written, left, too_large }
+    }
+
+    pub(super) fn apply(&mut self, command: &Command) -> Reply {
+        let Limits { txn_keys, reply_bytes, .. } = self.limits;
+        (self.left, self.too_large) = ((txn_keys, reply_bytes), Error::ReplyTooLarge);
+        match command {
+            Command::Put(request) => {
+                self.left.1 = usize::MAX;
+                // Unlike in a transaction, a missing lease has priority over a missing key.
+                let checked = self.check_lease(request).and_then(|()| self.check_put(request));
+                Reply::Put(self.atomically(|model| checked.and_then(|()| model.put(request))))
+            }
+            Command::DeleteRange(request) => {
+                Reply::DeleteRange(self.atomically(|model| model.delete(request)))
+            }
+            Command::Txn(request) => Reply::Txn(self.atomically(|model| model.txn(request))),
+            Command::Compact(request) => Reply::Compact(self.atomically(|model| {
+                require(model.compacted < request.revision, Error::Compacted)?;
+                require(request.revision <= model.revision, Error::FutureRevision)?;
+                model.compacted = request.revision;
+                Ok(CompactionResponse { header: model.header() })
+            })),
+            Command::LeaseGrant(request) => Reply::LeaseGrant(self.atomically(|model| {
+                let (id, ttl) = (request.id, request.ttl);
+                require(ttl <= LEASE_TTL_MAX, Error::LeaseTtlTooLarge)?;
+                require(model.leases.insert(id), Error::LeaseExists)?;
+                Ok(LeaseGrantResponse { header: model.header(), id, ttl, error: String::new() })
+            })),
+            Command::LeaseRevoke(request) => Reply::LeaseRevoke(self.atomically(|model| {
+                require(model.leases.remove(&request.id), Error::LeaseNotFound)?;
+                let all = model.live(&Bytes::new(), b"\0", model.revision);
+                let attached = all.filter(|pair| pair.lease == request.id);
+                let attached: Vec<Bytes> = attached.map(|pair| pair.key.clone()).collect();
+                attached.into_iter().for_each(|key| model.push(KeyValue { key, ..tombstone() }));
+                Ok(LeaseRevokeResponse { header: model.header() })
+            })),
+            Command::Expire(_) => unreachable!("no client sends an expiry"),
+        }
+    }
+
+    /// Returns the answer to a query, or `None` for a valid command that was rejected.
+    pub(super) fn answer(&mut self, query: &Query) -> Option<Answer> {
+        let Limits { txn_keys, reply_bytes, .. } = self.limits;
+        self.too_large = Error::ReadTooLarge { bytes_max: reply_bytes };
+        let answer = match query {
+            Query::Range(request) => {
+                let is_single = request.range_end.is_empty();
+                self.left = (usize::MAX, if is_single { usize::MAX } else { reply_bytes });
+                validate::range(request).and_then(|()| self.range(request)).map(Answer::Range)
+            }
+            Query::Txn(request) => {
+                self.left = (txn_keys, reply_bytes);
+                validate::txn(request, &self.limits)
+                    .and_then(|()| self.txn(request))
+                    .map(Answer::Txn)
+            }
+            Query::Invalid(command) => Err(validate::command(command, &self.limits).err()?),
+        };
+        Some(answer.unwrap_or_else(Answer::Error))
+    }
+
+    /// Commits the writes of `run` as one revision, or undoes them after an error.
+    fn atomically<T>(
+        &mut self,
+        run: impl FnOnce(&mut Self) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let result = run(self);
+        if result.is_ok() {
+            self.revision = self.visible();
+        }
+        for key in self.written.drain(..).filter(|_| result.is_err()) {
+            self.keys.entry(key).or_default().pop();
+        }
+        result
+    }
+
+    /// Returns the revision that the current request sees.
+    fn visible(&self) -> i64 {
+        self.revision + i64::from(!self.written.is_empty())
+    }
+
+    fn header(&self) -> Option<ResponseHeader> {
+        Some(ResponseHeader { revision: self.visible(), ..ResponseHeader::default() })
+    }
+
+    fn push(&mut self, pair: KeyValue) {
+        self.written.push(pair.key.clone());
+        let pair = KeyValue { mod_revision: self.revision + 1, ..pair };
+        self.keys.entry(pair.key.clone()).or_default().push(pair);
+    }
+
+    /// Returns the versions of each key in a range.
+    fn histories(&self, key: &[u8], end: &[u8]) -> impl Iterator<Item = &Vec<KeyValue>> + use<'_> {
+        let end = match end {
+            b"" => Bound::Included(key),
+            b"\0" => Bound::Unbounded,
+            _ => Bound::Excluded(end.max(key)),
+        };
+        self.keys.range::<[u8], _>((Bound::Included(key), end)).map(|(_, versions)| versions)
+    }
+
+    fn live(&self, key: &[u8], end: &[u8], at: i64) -> impl Iterator<Item = &KeyValue> + use<'_> {
+        self.histories(key, end).filter_map(move |versions| {
+            versions.iter().rfind(|pair| pair.mod_revision <= at).filter(|pair| pair.version > 0)
+        })
+    }
+
+    fn charge_keys(&mut self, count: usize) -> Result<(), Error> {
+        self.left.0 = self.left.0.checked_sub(count).ok_or(Error::TooManyKeys)?;
+        Ok(())
+    }
+
+    fn charge_pairs(&mut self, pairs: &[KeyValue]) -> Result<(), Error> {
+        let bytes = pairs.iter().map(|pair| Reader::PAIR_BYTES + pair.key.len() + pair.value.len());
+        self.left.1 = self.left.1.checked_sub(bytes.sum()).ok_or(self.too_large)?;
+        Ok(())
+    }
+
+    fn check_lease(&self, put: &PutRequest) -> Result<(), Error> {
+        require(put.lease == 0 || self.leases.contains(&put.lease), Error::LeaseNotFound)
+    }
+
+    fn check_put(&self, put: &PutRequest) -> Result<(), Error> {
+        let exists = self.live(&put.key, b"", self.revision).next().is_some();
+        require(exists || !(put.ignore_value || put.ignore_lease), Error::KeyNotFound)?;
+        self.check_lease(put)
+    }
+
+    fn put(&mut self, request: &PutRequest) -> Result<PutResponse, Error> {
+        let old = self.live(&request.key, b"", self.visible()).next().cloned();
+        let kept = |is_ignored: bool| old.as_ref().filter(|_| is_ignored);
+        self.push(KeyValue {
+            key: request.key.clone(),
+            value: kept(request.ignore_value).map_or(&request.value, |old| &old.value).clone(),
+            lease: kept(request.ignore_lease).map_or(request.lease, |old| old.lease),
+            create_revision: kept(true).map_or(self.revision + 1, |old| old.create_revision),
+            version: kept(true).map_or(0, |old| old.version) + 1,
+            mod_revision: 0,
+        });
+        let prev_kv = old.filter(|_| request.prev_kv);
+        self.charge_pairs(prev_kv.as_slice())?;
+        Ok(PutResponse { header: self.header(), prev_kv })
+    }
+
+    fn delete(&mut self, request: &DeleteRangeRequest) -> Result<DeleteRangeResponse, Error> {
+        let found = self.live(&request.key, &request.range_end, self.visible());
+        let mut prev_kvs: Vec<KeyValue> = found.cloned().collect();
+        let deleted = i64::try_from(prev_kvs.len()).expect("keys are few");
+        for pair in &prev_kvs {
+            self.push(KeyValue { key: pair.key.clone(), ..tombstone() });
+        }
+        prev_kvs.retain(|_| request.prev_kv);
+        self.charge_pairs(&prev_kvs)?;
+        Ok(DeleteRangeResponse { header: self.header(), deleted, prev_kvs })
+    }
+
+    fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, Error> {
+        let at = if request.revision > 0 { request.revision } else { self.visible() };
+        require(at <= self.visible(), Error::FutureRevision)?;
+        require(self.compacted <= at, Error::Compacted)?;
+        let mut found: Vec<&KeyValue> = self.live(&request.key, &request.range_end, at).collect();
+        let count = i64::try_from(found.len()).expect("keys are few");
+        let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
+        let modified = (request.min_mod_revision, request.max_mod_revision);
+        let created = (request.min_create_revision, request.max_create_revision);
+        // Without an order or a filter, etcd applies the limit before it sorts.
+        let is_plain = request.sort_order == 0 && (modified, created) == ((0, 0), (0, 0));
+        if let Some(limit) = limit.filter(|_| is_plain) {
+            found.truncate(limit + 1);
+        }
+        let is_within = |at: i64, (min, max)| (min == 0 || min <= at) && (max == 0 || at <= max);
+        found.retain(|pair| {
+            !request.count_only
+                && is_within(pair.mod_revision, modified)
+                && is_within(pair.create_revision, created)
+        });
+        let sorted = found.iter().filter(|_| request.sort_target == 4);
+        let blocks = sorted.map(|pair| pair.value.len() / VALUE_BLOCK).sum();
+        found.sort_by(|one, other| {
+            let order = match request.sort_target {
+                0 => one.key.cmp(&other.key),
+                1 => one.version.cmp(&other.version),
+                2 => one.create_revision.cmp(&other.create_revision),
+                3 => one.mod_revision.cmp(&other.mod_revision),
+                _ => one.value.cmp(&other.value),
+            };
+            if request.sort_order == 2 { order.reverse() } else { order }
+        });
+        let more = limit.is_some_and(|limit| limit < found.len());
+        let mut kvs: Vec<_> =
+            found.into_iter().take(limit.unwrap_or(usize::MAX)).cloned().collect();
+        kvs.iter_mut().filter(|_| request.keys_only).for_each(|pair| pair.value.clear());
+        self.charge_keys(blocks)?;
+        self.charge_pairs(&kvs)?;
+        Ok(RangeResponse { header: self.header(), kvs, more, count })
+    }
+
+    fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, Error> {
+        self.charge_keys(self.cost(request))?;
+        let branch = self.select(request);
+        let mut selected = Vec::new();
+        branch.flatten(&mut selected);
+        for operation in &selected {
+            if let Request::RequestPut(put) = operation {
+                self.check_put(put)?;
+            }
+        }
+        for operation in &selected {
+            if let Request::RequestRange(RangeRequest { revision, .. }) = operation {
+                require(*revision == 0 || self.compacted <= *revision, Error::Compacted)?;
+                require(*revision <= self.revision, Error::FutureRevision)?;
+            }
+        }
+        let response = self.execute(&branch)?;
+        Ok(TxnResponse { header: self.header(), ..response })
+    }
+
+    /// Returns the number of keys that the comparisons and both branches examine.
+    fn cost(&self, request: &TxnRequest) -> usize {
+        let cost = |key: &Bytes, end: &Bytes| {
+            let newest = self.histories(key, end).filter_map(|versions| versions.last());
+            let kept =
+                newest.filter(|pair| pair.version > 0 || self.compacted <= pair.mod_revision);
+            1 + if end.is_empty() { 0 } else { kept.count() }
+        };
+        let compares = request.compare.iter().map(|compare| {
+            let bytes = match &compare.target_union {
+                Some(TargetUnion::Value(value)) => value.len(),
+                Some(_) | None => 0,
+            };
+            cost(&compare.key, &compare.range_end) * (1 + bytes / VALUE_BLOCK)
+        });
+        let operations = request.success.iter().chain(&request.failure);
+        let operations = operations.flat_map(|it| &it.request).map(|operation| match operation {
+            Request::RequestRange(range) => cost(&range.key, &range.range_end),
+            Request::RequestDeleteRange(delete) => cost(&delete.key, &delete.range_end),
+            Request::RequestPut(_) => 1,
+            Request::RequestTxn(inner) => self.cost(inner),
+        });
+        compares.chain(operations).sum()
+    }
+
+    /// Evaluates all comparisons, including nested ones, before any write.
+    fn select<'a>(&self, request: &'a TxnRequest) -> Branch<'a> {
+        let succeeded = request.compare.iter().all(|compare| {
+            let mut pairs = self.live(&compare.key, &compare.range_end, self.revision).peekable();
+            if pairs.peek().is_none() {
+                return compare.target != 3 && holds(compare, &tombstone());
+            }
+            pairs.all(|pair| holds(compare, pair))
+        });
+        let operations = if succeeded { &request.success } else { &request.failure };
+        let operations = operations.iter().flat_map(|it| &it.request).map(|operation| {
+            let Request::RequestTxn(inner) = operation else { return (operation, None) };
+            (operation, Some(self.select(inner)))
+        });
+        Branch { succeeded, operations: operations.collect() }
+    }
+
+    fn execute(&mut self, branch: &Branch<'_>) -> Result<TxnResponse, Error> {
+        let mut responses = Vec::new();
+        for (operation, inner) in &branch.operations {
+            let response = match operation {
+                Request::RequestRange(request) => Response::ResponseRange(self.range(request)?),
+                Request::RequestPut(request) => Response::ResponsePut(self.put(request)?),
+                Request::RequestDeleteRange(it) => Response::ResponseDeleteRange(self.delete(it)?),
+                Request::RequestTxn(_) => {
+                    Response::ResponseTxn(self.execute(inner.as_ref().expect("it was selected"))?)
+                }
+            };
+            responses.push(ResponseOp { response: Some(response) });
+        }
+        let header = Some(ResponseHeader::default());
+        Ok(TxnResponse { header, succeeded: branch.succeeded, responses })
+    }
+}
+
+impl<'a> Branch<'a> {
+    fn flatten(&self, all: &mut Vec<&'a Request>) {
+        for (operation, inner) in &self.operations {
+            all.push(operation);
+            inner.iter().for_each(|inner| inner.flatten(all));
+        }
+    }
+}
+
+fn tombstone() -> KeyValue {
+    KeyValue::default()
+}
+
+/// Evaluates a comparison for one pair. An operand that does not match the target is zero.
+fn holds(compare: &Compare, pair: &KeyValue) -> bool {
+    let (target, number, value) = match &compare.target_union {
+        Some(TargetUnion::Version(number)) => (0, *number, &[][..]),
+        Some(TargetUnion::CreateRevision(number)) => (1, *number, &[][..]),
+        Some(TargetUnion::ModRevision(number)) => (2, *number, &[][..]),
+        Some(TargetUnion::Value(value)) => (3, 0, &value[..]),
+        Some(TargetUnion::Lease(number)) => (4, *number, &[][..]),
+        None => (-1, 0, &[][..]),
+    };
+    let number = if target == compare.target { number } else { 0 };
+    let order = match compare.target {
+        0 => pair.version.cmp(&number),
+        1 => pair.create_revision.cmp(&number),
+        2 => pair.mod_revision.cmp(&number),
+        3 => pair.value[..].cmp(value),
+        4 => pair.lease.cmp(&number),
+        _ => Ordering::Equal,
+    };
+    let results = [order.is_eq(), order.is_gt(), order.is_lt(), order.is_ne()];
+    usize::try_from(compare.result).ok().and_then(|at| results.get(at)).is_none_or(|it| *it)
+}

@@ -1,0 +1,111 @@
+//! The model of the checks that do not depend on the state, with etcd's order of errors.
+
+use bytes::Bytes;
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
+use quorate_store::{Command, Error};
+
+use crate::schedule::Limits;
+
+/// The documented limit on nested transactions.
+pub(super) const DEPTH_MAX: usize = 32;
+
+pub(super) fn command(command: &Command, limits: &Limits) -> Result<(), Error> {
+    match command {
+        Command::Put(request) => put(request),
+        Command::DeleteRange(request) => require(!request.key.is_empty(), Error::EmptyKey),
+        Command::Txn(request) => txn(request, limits),
+        Command::Compact(_)
+        | Command::LeaseGrant(_)
+        | Command::LeaseRevoke(_)
+        | Command::Expire(_) => Ok(()),
+    }
+}
+
+pub(super) fn range(request: &RangeRequest) -> Result<(), Error> {
+    require(!request.key.is_empty(), Error::EmptyKey)?;
+    let is_known = (0..3).contains(&request.sort_order) && (0..5).contains(&request.sort_target);
+    require(is_known, Error::InvalidSortOption)
+}
+
+pub(super) fn txn(request: &TxnRequest, limits: &Limits) -> Result<(), Error> {
+    let mut level = vec![request];
+    for _ in 0..DEPTH_MAX {
+        level =
+            level.iter().flat_map(|txn| nested(&txn.success).chain(nested(&txn.failure))).collect();
+    }
+    require(level.is_empty(), Error::TooDeep)?;
+    operations(request, &mut { limits.txn_ops })?;
+    writes(&request.success)?;
+    writes(&request.failure).map(drop)
+}
+
+pub(super) fn require(condition: bool, error: Error) -> Result<(), Error> {
+    if condition { Ok(()) } else { Err(error) }
+}
+
+fn put(request: &PutRequest) -> Result<(), Error> {
+    require(!request.key.is_empty(), Error::EmptyKey)?;
+    require(!request.ignore_value || request.value.is_empty(), Error::ValueProvided)?;
+    require(!request.ignore_lease || request.lease == 0, Error::LeaseProvided)
+}
+
+fn nested(operations: &[RequestOp]) -> impl Iterator<Item = &TxnRequest> {
+    operations.iter().filter_map(|operation| {
+        if let Some(Request::RequestTxn(txn)) = &operation.request { Some(txn) } else { None }
+    })
+}
+
+/// Checks each operation. All transactions share the `left` operations.
+fn operations(request: &TxnRequest, left: &mut usize) -> Result<(), Error> {
+    let TxnRequest { compare, success, failure } = request;
+    let longest = compare.len().max(success.len()).max(failure.len());
+    *left = left.checked_sub(longest).ok_or(Error::TooManyOps)?;
+    require(compare.iter().all(|compare| !compare.key.is_empty()), Error::EmptyKey)?;
+    success.iter().chain(failure).try_for_each(|operation| match &operation.request {
+        Some(Request::RequestRange(request)) => range(request),
+        Some(Request::RequestPut(request)) => put(request),
+        Some(Request::RequestDeleteRange(it)) => require(!it.key.is_empty(), Error::EmptyKey),
+        Some(Request::RequestTxn(request)) => operations(request, left),
+        None => Err(Error::KeyNotFound),
+    })
+}
+
+/// The keys that a branch may set, and the ranges that it may delete.
+#[derive(Default)]
+struct Writes<'a> {
+    keys: Vec<&'a Bytes>,
+    ranges: Vec<(&'a Bytes, &'a Bytes)>,
+}
+
+impl<'a> Writes<'a> {
+    fn add(&mut self, key: &'a Bytes) -> Result<(), Error> {
+        // etcd does not treat an end of `\0` as open here.
+        let is_deleted = self.ranges.iter().any(|(first, end)| {
+            if end.is_empty() { *first == key } else { (*first..*end).contains(&key) }
+        });
+        require(!is_deleted && !self.keys.contains(&key), Error::DuplicateKey)?;
+        self.keys.push(key);
+        Ok(())
+    }
+}
+
+/// Collects a branch's deletes, then its nested transactions, then its puts, as etcd does.
+fn writes(operations: &[RequestOp]) -> Result<Writes<'_>, Error> {
+    let (mut all, mut puts) = (Writes::default(), Vec::new());
+    for operation in operations {
+        if let Some(Request::RequestDeleteRange(delete)) = &operation.request {
+            all.ranges.push((&delete.key, &delete.range_end));
+        } else if let Some(Request::RequestPut(put)) = &operation.request {
+            puts.push(&put.key);
+        }
+    }
+    for txn in nested(operations) {
+        let (success, failure) = (writes(&txn.success)?, writes(&txn.failure)?);
+        let only_failure = failure.keys.iter().filter(|key| !success.keys.contains(key));
+        success.keys.iter().chain(only_failure).try_for_each(|key| all.add(key))?;
+        all.ranges.extend(success.ranges.into_iter().chain(failure.ranges));
+    }
+    puts.into_iter().try_for_each(|key| all.add(key))?;
+    Ok(all)
+}
