@@ -122,6 +122,21 @@ pub(crate) struct RecordHeader {
 }
 
 impl RecordHeader {
+    /// Returns the header of a record without a body or a position.
+    pub(crate) const fn blank(kind: RecordKind, incarnation: u32) -> Self {
+        Self {
+            kind,
+            position: Position::ZERO,
+            synced: Position::ZERO,
+            incarnation,
+            body_bytes: 0,
+            body_crc: 0,
+            count: 0,
+            first: 0,
+            term: 0,
+        }
+    }
+
     pub(crate) fn encode(&self) -> [u8; RECORD_HEADER_BYTES] {
         let mut bytes = [0; RECORD_HEADER_BYTES];
         bytes[0..4].copy_from_slice(&RECORD_MAGIC);

@@ -414,17 +414,7 @@ impl<D: Disk> Log<D> {
 
     /// Returns a header with only the kind and the incarnation set.
     pub(crate) fn blank_header(&self, kind: RecordKind) -> RecordHeader {
-        RecordHeader {
-            kind,
-            position: Position::ZERO,
-            synced: Position::ZERO,
-            incarnation: self.incarnation,
-            body_bytes: 0,
-            body_crc: 0,
-            count: 0,
-            first: 0,
-            term: 0,
-        }
+        RecordHeader::blank(kind, self.incarnation)
     }
 }
 

@@ -156,6 +156,19 @@ impl Recovery {
         disk.sync_dir().map_err(io_error(disk, ""))
     }
 
+    /// Persists the marker that ends the segment before the last one. An earlier process may have
+    /// stopped before that step, and nothing else would reveal a later loss of the last segment.
+    fn mark_finished_segment<D: Disk>(&self, disk: &D) -> Result<(), OpenError> {
+        let [.., end, _] = self.ends[..] else { return Ok(()) };
+        let position = Position::new(self.tail.segment() - 1, 0).plus(end);
+        let blank = RecordHeader::blank(RecordKind::Marker, self.next_incarnation() - 1);
+        let marker = RecordHeader { position, synced: self.tail, ..blank };
+        let name = segment_name(position.segment());
+        let file = open_segment(disk, position.segment())?;
+        let written = file.write_at(&marker.encode(), end).and_then(|()| file.sync_data());
+        written.map_err(io_error(disk, &name))
+    }
+
     /// Reads a segment header. Returns `Ok(Err(_))` if the log does not continue in this segment.
     fn read_header<D: Disk>(
         &mut self,

@@ -92,6 +92,7 @@ impl<D: Disk> Log<D> {
                 write_identity(&disk, identity)?;
             }
             recovery.rewrite_tail(&disk)?;
+            recovery.mark_finished_segment(&disk)?;
             Self::resume(identity, options, recovery, writer)
         } else {
             check_empty(&disk, &names, &segments)?;

@@ -237,8 +237,8 @@ impl<D: Disk> Writer<D> {
     }
 
     /// Writes markers after a sync: at the tail, and at the end of each finished segment. A marker
-    /// in a finished segment lets recovery detect that the next segment is missing. Markers are not
-    /// synced.
+    /// in a finished segment lets recovery detect that the next segment is missing. Only that
+    /// marker is synced, because no later job syncs its file.
     fn write_markers(&self, chunks: &[Chunk], marker: RecordHeader) -> Result<(), WriteError> {
         for position in chunks.iter().filter_map(|chunk| chunk.previous_end) {
             if position.offset() > 0 {
@@ -247,6 +247,7 @@ impl<D: Disk> Writer<D> {
                 let file = self.disk.open(&name).map_err(|error| self.fatal_error(&name, error))?;
                 let result = file.write_at(&bytes, position.offset());
                 result.map_err(|error| self.write_error(&name, error))?;
+                file.sync_data().map_err(|error| self.fatal_error(&name, error))?;
             }
         }
         self.mark(marker)

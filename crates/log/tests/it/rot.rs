@@ -179,6 +179,36 @@ fn a_lost_segment_is_noticed_after_an_unclean_shutdown() {
     }
 }
 
+/// Cuts the power at every disk operation, writes again, cuts the power again, and then removes the
+/// last segment. The segment before it must prove the loss, whichever process finished it.
+#[test]
+fn a_lost_last_segment_is_noticed_after_a_power_failure() {
+    for operations in 0..80 {
+        let disk = MemDisk::new();
+        let (mut log, _) = open(&disk).unwrap();
+        disk.cut_power_after(operations);
+        for index in 1..10 {
+            log.append(None, &[block(index, 1, 1, 500, index)]);
+            if !sync(&mut log) {
+                break;
+            }
+        }
+        drop(log);
+        let disk = disk.crash(&mut Choices::first());
+        let (mut log, _) = open(&disk).unwrap();
+        log.append(Some(state(2, 1)), &[]);
+        assert!(sync(&mut log));
+        let held = Contents::of(&log, u64::MAX);
+        drop(log);
+        let lost = disk.crash(&mut Choices::first());
+        let mut names = segments(&lost);
+        names.retain(|name| lost.content(name).unwrap().iter().any(|&byte| byte != 0));
+        let last = names.last().unwrap();
+        lost.remove(last).unwrap();
+        expect_loss_noticed(&lost, &held, &format!("cut at {operations}: {last}"), false);
+    }
+}
+
 /// Checks a log that has lost a segment. Losing the first segment looks like a compaction: the log
 /// opens, but reports a different base. Losing any other segment must prevent opening.
 pub fn expect_loss_noticed(lost: &MemDisk, held: &Contents, name: &str, is_first: bool) {

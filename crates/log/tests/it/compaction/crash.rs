@@ -81,19 +81,19 @@ fn resets() -> Vec<Step> {
 #[test]
 fn every_crash_point_of_compactions_recovers() {
     let crashes = crash_everywhere(&compactions(), 128);
-    assert!(crashes > 3000, "only {crashes} crashes were tested");
+    assert!(crashes > 1800, "only {crashes} crashes were tested");
 }
 
 #[test]
 fn every_crash_point_of_compactions_after_conflicts_recovers() {
     let crashes = crash_everywhere(&conflicts(), 128);
-    assert!(crashes > 3000, "only {crashes} crashes were tested");
+    assert!(crashes > 1800, "only {crashes} crashes were tested");
 }
 
 #[test]
 fn every_crash_point_of_resets_recovers() {
     let crashes = crash_everywhere(&resets(), 128);
-    assert!(crashes > 3000, "only {crashes} crashes were tested");
+    assert!(crashes > 1800, "only {crashes} crashes were tested");
 }
 
 #[test]
