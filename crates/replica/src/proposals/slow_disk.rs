@@ -28,17 +28,21 @@ const RETRY_TIMEOUTS: u32 = 8;
 /// The comparison of the local disk's latency with the quorum's.
 #[derive(Debug)]
 pub(crate) struct SlowDiskDetector {
+    /// The entry that is being measured.
     sample: Option<Sample>,
+    /// The last entry of the log, which is measured next. Its clock runs from the append. A later
+    /// start would hide most of the quorum's latency.
+    newest: Option<Sample>,
     retry: Retry,
 }
 
 impl SlowDiskDetector {
     pub(crate) fn new(election_timeout: Duration) -> Self {
-        Self { sample: None, retry: Retry::new(election_timeout * RETRY_TIMEOUTS) }
+        Self { sample: None, newest: None, retry: Retry::new(election_timeout * RETRY_TIMEOUTS) }
     }
 }
 
-/// The entry whose write latency is being measured.
+/// An entry whose write latency is measured from the time of its append.
 #[derive(Clone, Copy, Debug)]
 struct Sample {
     term: Term,
@@ -76,22 +80,24 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     fn find_slow_write(&mut self, now: Instant) -> Option<SlowWrite> {
         let (term, last, durable) =
             (self.raft.term(), self.raft.last().index, self.raft.durable_index());
+        let SlowDiskDetector { sample, newest, .. } = &mut self.slow_disk;
         if !self.raft.is_leader() || durable == last {
-            self.slow_disk.sample = None;
+            (*sample, *newest) = (None, None);
             return None;
         }
-        let is_open = |sample: &Sample| sample.term == term && durable < sample.index;
-        let Some(sample) = self.slow_disk.sample.as_mut().filter(|sample| is_open(sample)) else {
-            self.slow_disk.sample =
-                Some(Sample { term, index: last, since: now, quorum_latency: None });
-            return None;
-        };
-        if self.raft.commit_index() < sample.index {
-            return None;
+        if newest.is_none_or(|newest| (newest.term, newest.index) != (term, last)) {
+            *newest = Some(Sample { term, index: last, since: now, quorum_latency: None });
         }
-        let own = now.since(sample.since);
-        let others = *sample.quorum_latency.get_or_insert(own);
-        let index = sample.index;
+        if sample.is_none_or(|sample| sample.term != term || sample.index <= durable) {
+            *sample = *newest;
+        }
+        for measured in sample.iter_mut().chain(newest) {
+            if measured.index <= self.raft.commit_index() {
+                measured.quorum_latency.get_or_insert(now.since(measured.since));
+            }
+        }
+        let Sample { index, since, quorum_latency, .. } = (*sample)?;
+        let (own, others) = (now.since(since), quorum_latency?);
         // Use a shorter threshold once the entries held in memory reach half of the leader's limit
         // (`admission.rs`).
         let threshold = if self.unsettled_reaches(1) {

@@ -175,6 +175,25 @@ fn a_leader_stays_while_all_disks_are_slow_alike() {
     }
 }
 
+/// The second write waits for the first one on every disk. Its latency on the leader and on the
+/// quorum must be measured from the same moment.
+#[test]
+fn a_leader_stays_while_writes_queue_on_equally_slow_disks() {
+    for seed in 0..8 {
+        let (mut cluster, slots) = cluster(seed, PROPOSALS_MAX, 1 << 20);
+        cluster.slow_down(100);
+        let term = cluster.terms();
+        for step in 0..10_000 {
+            if step % 500 == 0 || step % 500 == 5 {
+                assert_eq!(cluster.send(slots[0], 1), Ok(()));
+            }
+            cluster.tick();
+        }
+        assert_eq!(cluster.terms(), term, "seed {seed}: the leader was replaced");
+        assert_recovers(cluster);
+    }
+}
+
 #[test]
 fn a_stalled_follower_buffers_only_the_appends_in_flight() {
     for seed in 0..8 {
