@@ -2,7 +2,7 @@
 
 use std::iter::once;
 
-use quorate_sim::{Marks, Profile, Schedule};
+use quorate_sim::{Action, Limits, Marks, Profile, Schedule};
 
 use crate::SECOND;
 use crate::membership::run_all;
@@ -28,12 +28,29 @@ fn they_survive_all_faults_together_and_clusters_of_any_size() {
     }
 }
 
+/// Returns the schedule of a seed that found a bug, without the faults and limits added since.
+fn original(seed: u64) -> Schedule {
+    let mut schedule = Schedule::generate(&Profile::Coordination, seed, None);
+    schedule.faults.retain(|fault| {
+        !matches!(
+            fault.action,
+            Action::Snapshot { .. }
+                | Action::CrashInstalling { .. }
+                | Action::CrashStarting { .. }
+                | Action::LoseFile { .. }
+        )
+    });
+    let settings = &mut schedule.settings;
+    (settings.limits, settings.one_read, settings.slow_jobs) = (Limits::STANDARD, false, 0);
+    schedule
+}
+
 #[test]
 fn a_transfer_during_the_founding_does_not_spin() {
-    run_all(once(Schedule::generate(&Profile::Coordination, 296, None)));
+    run_all(once(original(296)));
 }
 
 #[test]
 fn a_leader_that_missed_a_disk_loss_keeps_the_new_directory() {
-    run_all(once(Schedule::generate(&Profile::Coordination, 378, None)));
+    run_all(once(original(378)));
 }

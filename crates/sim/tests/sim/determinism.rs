@@ -144,9 +144,9 @@ fn a_recording_recognises_its_run_and_no_other() {
     let again = run_traced(&read, None, recording.every);
     assert_eq!(divergence(&recording, &again.hashes, again.events), None);
 
-    // Change the faults in the second half of the run. The divergence must be reported there.
+    // Change the second half of the faults. The divergence must be reported there.
     let mut other = schedule.clone();
-    let half = outcome.simulated / 2;
+    let half = 3 * SECOND / 2;
     other.faults.retain(|fault| fault.at < half);
     other.faults.push(Fault { at: half, action: Action::Reset { from: 1, to: 2 } });
     let other = run_traced(&other, None, recording.every);
