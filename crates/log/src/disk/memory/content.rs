@@ -191,11 +191,11 @@ impl Content {
         let end = offset + bytes.len();
         self.extend(end);
         self.held.resize(self.held.len().max(offset), 0);
-        let (inside, beyond) = bytes.split_at(bytes.len().min(self.held.len() - offset));
+        let (inside, past_end) = bytes.split_at(bytes.len().min(self.held.len() - offset));
         self.held[offset..offset + inside.len()].copy_from_slice(inside);
         // The log writes many zeros ahead of its end.
-        if beyond.chunks(SECTOR_BYTES).any(|part| *part != [0; SECTOR_BYTES][..part.len()]) {
-            self.held.extend_from_slice(beyond);
+        if past_end.chunks(SECTOR_BYTES).any(|part| *part != [0; SECTOR_BYTES][..part.len()]) {
+            self.held.extend_from_slice(past_end);
         }
     }
 

@@ -145,16 +145,16 @@ impl<W: Workload> World<W> {
                 return owner != member;
             }
             let key = (entry.index, entry.term);
-            let is_decided = entry.index <= raft.commit_index();
+            let has_outcome = entry.index <= raft.commit_index();
             let outcome = replica.change_outcome(entry);
             let is_correct = match outcome {
                 ChangeOutcome::Done => memberships.end_of(key) <= raft.commit_index(),
-                ChangeOutcome::Lost => is_decided && !memberships.is_committed(key),
+                ChangeOutcome::Lost => has_outcome && !memberships.is_committed(key),
                 ChangeOutcome::Unknown => entry.index < raft.base().index,
                 ChangeOutcome::Pending => {
                     let is_open = raft.commit_index() < raft.membership_index()
                         || raft.membership().is_joint();
-                    !is_decided || is_open && memberships.is_committed(key)
+                    !has_outcome || is_open && memberships.is_committed(key)
                 }
             };
             ensure!(
