@@ -139,15 +139,13 @@ impl<W: Workload> World<W> {
         let Some(steady) = self.steady.as_ref().filter(|steady| steady.includes(member)) else {
             return;
         };
-        let is_election = match event {
-            CoreEvent::BecamePreCandidate { .. } => steady.absent != Some(member),
-            other => matches!(
-                other,
-                CoreEvent::BecameCandidate { .. }
-                    | CoreEvent::SteppedDown { .. }
-                    | CoreEvent::TransferBegan { .. }
-            ),
-        };
+        let is_election = matches!(
+            event,
+            CoreEvent::BecameCandidate { .. }
+                | CoreEvent::SteppedDown { .. }
+                | CoreEvent::TransferBegan { .. }
+        ) || (matches!(event, CoreEvent::BecamePreCandidate { .. })
+            && steady.absent != Some(member));
         ensure!(
             !is_election,
             SteadyState,

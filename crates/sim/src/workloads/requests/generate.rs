@@ -73,7 +73,13 @@ impl Generator {
             command if check_command(&command, &settings.limits).is_err() => {
                 Request::LocalQuery(Query::Invalid(command))
             }
-            command => Request::Command(command),
+            Command::Put(_)
+            | Command::DeleteRange(_)
+            | Command::Txn(_)
+            | Command::Compact(_)
+            | Command::LeaseGrant(_)
+            | Command::LeaseRevoke(_)
+            | Command::Expire(_) => Request::Command(command),
         }
     }
 
