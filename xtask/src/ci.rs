@@ -58,6 +58,8 @@ const STEPS: [Step; 8] = [
                 "--exclude",
                 "quorate-ports",
                 "--exclude",
+                "quorate-faults",
+                "--exclude",
                 "quorate-fuzz",
                 "--no-verify",
                 "--allow-dirty",

@@ -1,6 +1,7 @@
-//! The project's development commands: `cargo xtask ci`, `tidy`, `fuzz` and `mutants`.
+//! The project's development commands: `cargo xtask ci`, `tidy`, `faults`, `fuzz` and `mutants`.
 
 mod ci;
+mod faults;
 mod fuzz;
 mod mutants;
 mod tidy;
@@ -16,6 +17,7 @@ Commands:
   ci       fmt, clippy, doc, tidy, simulated seeds, a part of the mutants; stops at the first
            failure
   tidy     checks crate dependencies, names, comments, folders and links
+  faults   injects faults into real members under load, and checks the history; see --help
   fuzz     searches for inputs that break a decoder; see --help
   mutants  plants known bugs in a copy and checks that each is caught; see --help
 ";
@@ -26,6 +28,7 @@ fn main() -> ExitCode {
     let result = match arguments[..] {
         ["ci"] => ci::run(&root()),
         ["tidy"] => tidy::run(&root()),
+        ["faults", ref rest @ ..] => faults::run(&root(), rest),
         ["fuzz", "help" | "--help" | "-h"] => print(fuzz::USAGE),
         ["fuzz", ref rest @ ..] => fuzz::run(&root(), rest),
         ["mutants", "help" | "--help" | "-h"] => print(mutants::USAGE),

@@ -5,7 +5,7 @@ use super::manifest::{Dependency, Role, dependencies, entries};
 use super::tree::Tree;
 
 /// The workspace crates that each crate may depend on; `*` allows all. Tests may use more.
-const ARROWS: [(&str, &[&str]); 18] = [
+const ARROWS: [(&str, &[&str]); 19] = [
     ("codec", &[]),
     ("raft", &[]),
     ("log", &["raft"]),
@@ -27,10 +27,11 @@ const ARROWS: [(&str, &[&str]); 18] = [
     ("quorate", &["*"]),
     ("fuzz", &["*"]),
     ("ports", &[]),
+    ("faults", &["sim", "proto", "ports"]),
 ];
 
 /// The crates that may depend on an asynchronous runtime.
-const ASYNCHRONOUS: [&str; 6] = ["tls", "node", "server", "client", "quorate", "fuzz"];
+const ASYNCHRONOUS: [&str; 7] = ["tls", "node", "server", "client", "quorate", "fuzz", "faults"];
 /// The asynchronous libraries. An entry also matches as a prefix, as in `hyper-util`.
 const RUNTIMES: [&str; 5] = ["tokio", "tonic", "hyper", "axum", "tower"];
 /// The path of this file, for messages.

@@ -1,0 +1,214 @@
+//! A TCP proxy in front of each peer port, which holds or delays the traffic between members.
+//!
+//! The proxy does not read the peer protocol, so it works with every version. It identifies a
+//! caller by the process that owns the socket.
+
+use std::cell::{Cell, RefCell};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::rc::Rc;
+use std::time::Duration;
+
+use anyhow::Result;
+use procfs::process::{FDTarget, Process};
+use rustix::process::Pid;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{mpsc, watch};
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::{Instant, sleep, sleep_until};
+
+/// The limits of the data that one direction of a connection holds.
+const CHUNK_BYTES_MAX: usize = 64 * 1024;
+const CHUNKS_MAX: usize = 64;
+
+/// The state of the links between the members.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Condition {
+    #[default]
+    Healthy,
+    /// All links of a member hold their data. As in TCP, the data arrives after the fault.
+    Isolated(usize),
+    /// The link between two members holds its data.
+    Cut(usize, usize),
+    /// All links of a member delay their data.
+    Slow(usize, Duration),
+}
+
+impl Condition {
+    fn holds(self, ends: [usize; 2]) -> bool {
+        match self {
+            Self::Isolated(member) => ends.contains(&member),
+            Self::Cut(one, other) => ends.contains(&one) && ends.contains(&other),
+            Self::Healthy | Self::Slow(..) => false,
+        }
+    }
+
+    fn delay(self, ends: [usize; 2]) -> Option<Duration> {
+        match self {
+            Self::Slow(member, delay) => ends.contains(&member).then_some(delay),
+            Self::Healthy | Self::Isolated(_) | Self::Cut(..) => None,
+        }
+    }
+}
+
+/// The state that all proxies share.
+#[derive(Debug)]
+pub(crate) struct Network {
+    condition: watch::Sender<Condition>,
+    /// The latest process of each member.
+    pids: RefCell<Vec<Option<Pid>>>,
+    /// The bytes that the current condition has held.
+    held_bytes: Cell<usize>,
+}
+
+impl Network {
+    pub(crate) fn new(members: usize) -> Rc<Self> {
+        let (condition, pids) = (watch::Sender::default(), RefCell::new(vec![None; members]));
+        Rc::new(Self { condition, pids, held_bytes: Cell::new(0) })
+    }
+
+    pub(crate) fn set(&self, condition: Condition) {
+        self.held_bytes.set(0);
+        self.condition.send_replace(condition);
+    }
+
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.held_bytes.get()
+    }
+
+    pub(super) fn on_started(&self, member: usize, pid: Pid) {
+        self.pids.borrow_mut()[member] = Some(pid);
+    }
+
+    /// Forwards the connections of `listener` to `member`, which listens on `port`.
+    pub(super) async fn serve(self: Rc<Self>, listener: TcpListener, member: usize, port: u16) {
+        let mut connections = JoinSet::new();
+        loop {
+            match listener.accept().await {
+                Ok((caller, _)) => {
+                    connections.spawn_local(self.clone().connect(caller, member, port));
+                }
+                Err(_) => sleep(Duration::from_millis(10)).await,
+            }
+            // A connection that fails is closed, and its caller retries.
+            while connections.try_join_next().is_some() {}
+        }
+    }
+
+    async fn connect(self: Rc<Self>, caller: TcpStream, to: usize, port: u16) -> Result<()> {
+        let callee = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
+        caller.set_nodelay(true)?;
+        callee.set_nodelay(true)?;
+        let (local, remote) = (caller.peer_addr()?, caller.local_addr()?);
+        let pids = self.pids.borrow().clone();
+        let Some(from) = spawn_blocking(move || owner(local, remote, &pids)).await? else {
+            return Ok(());
+        };
+        let (caller, callee) = (caller.into_split(), callee.into_split());
+        let ends = [from, to];
+        tokio::join!(self.copy(caller.0, callee.1, ends), self.copy(callee.0, caller.1, ends));
+        Ok(())
+    }
+
+    /// Copies one direction of a connection until either side closes it.
+    async fn copy(&self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf, ends: [usize; 2]) {
+        let (sender, mut chunks) = mpsc::channel(CHUNKS_MAX);
+        let read = async move {
+            let mut buffer = vec![0; CHUNK_BYTES_MAX];
+            while let Ok(length @ 1..) = from.read(&mut buffer).await {
+                let condition = *self.condition.borrow();
+                if condition.holds(ends) {
+                    self.held_bytes.update(|held| held + length);
+                }
+                let due = condition.delay(ends).map(|delay| Instant::now() + delay);
+                if sender.send((due, buffer[..length].to_vec())).await.is_err() {
+                    break;
+                }
+            }
+        };
+        let write = async move {
+            let mut condition = self.condition.subscribe();
+            while let Some((due, chunk)) = chunks.recv().await {
+                if let Some(due) = due {
+                    sleep_until(due).await;
+                }
+                let is_open = condition.wait_for(|now| !now.holds(ends)).await.is_ok();
+                if !is_open || to.write_all(&chunk).await.is_err() {
+                    break;
+                }
+            }
+        };
+        tokio::join!(read, write);
+    }
+}
+
+/// Returns the index of the process that owns the socket with these addresses.
+fn owner(local: SocketAddr, remote: SocketAddr, pids: &[Option<Pid>]) -> Option<usize> {
+    let mut sockets = procfs::net::tcp().ok()?.into_iter();
+    let socket = sockets.find(|it| (it.local_address, it.remote_address) == (local, remote))?;
+    let is_socket = |target| matches!(target, FDTarget::Socket(inode) if inode == socket.inode);
+    pids.iter().position(|pid| {
+        let files = pid.and_then(|pid| Process::new(pid.as_raw_pid()).ok()?.fd().ok());
+        files.into_iter().flatten().flatten().any(|file| is_socket(file.target))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::task::{LocalSet, spawn_local, yield_now};
+
+    use super::*;
+
+    /// Connects this process, as member 0, through a proxy to member 1.
+    async fn connect(network: &Rc<Network>) -> (TcpStream, TcpStream) {
+        network.on_started(0, rustix::process::getpid());
+        let bind = async || TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let (proxy, member) = (bind().await, bind().await);
+        let address = proxy.local_addr().unwrap();
+        spawn_local(network.clone().serve(proxy, 1, member.local_addr().unwrap().port()));
+        // The kernel's list of sockets can omit one while others change.
+        for _ in 0..100 {
+            let mut caller = TcpStream::connect(address).await.unwrap();
+            let (mut callee, _) = member.accept().await.unwrap();
+            if caller.write_u8(0).await.is_ok() && callee.read_u8().await.is_ok() {
+                return (caller, callee);
+            }
+        }
+        panic!("the proxy does not identify its caller");
+    }
+
+    #[tokio::test]
+    async fn a_condition_affects_only_its_links() {
+        let test = async {
+            let network = Network::new(3);
+            let (mut caller, mut callee) = connect(&network).await;
+            for condition in [Condition::Isolated(2), Condition::Cut(1, 2)] {
+                network.set(condition);
+                caller.write_u8(1).await.unwrap();
+                assert_eq!((callee.read_u8().await.unwrap(), network.held_bytes()), (1, 0));
+            }
+            for condition in [Condition::Isolated(0), Condition::Isolated(1), Condition::Cut(1, 0)]
+            {
+                network.set(condition);
+                caller.write_u8(2).await.unwrap();
+                callee.write_u8(3).await.unwrap();
+                while network.held_bytes() < 2 {
+                    yield_now().await;
+                }
+                yield_now().await;
+                assert!(caller.try_read(&mut [0]).is_err() && callee.try_read(&mut [0]).is_err());
+                network.set(Condition::Healthy);
+                assert_eq!(callee.read_u8().await.unwrap(), 2);
+                assert_eq!(caller.read_u8().await.unwrap(), 3);
+            }
+            let (begun, delay) = (Instant::now(), Duration::from_millis(50));
+            network.set(Condition::Slow(0, delay));
+            caller.write_u8(4).await.unwrap();
+            assert_eq!(callee.read_u8().await.unwrap(), 4);
+            assert!(delay <= begun.elapsed());
+        };
+        let test = tokio::time::timeout(Duration::from_secs(60), test);
+        LocalSet::new().run_until(test).await.unwrap();
+    }
+}

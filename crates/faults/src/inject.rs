@@ -1,0 +1,294 @@
+//! The faults, and the replacement of a binary.
+//!
+//! Each method applies its fault, proves that it had an effect, and removes it. It returns the
+//! proof as a text. A fault without an effect fails the run.
+
+use std::cell::Cell;
+use std::fs;
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use futures_util::future::join_all;
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::time::sleep;
+
+use crate::cluster::disk::Tracer;
+use crate::cluster::name;
+use crate::cluster::network::Condition;
+use crate::cluster::process::{Process, is_stopped};
+use crate::load::history::Ack;
+use crate::run::Run;
+use crate::schedule::{Fault, Kind};
+
+const SYNCS: &str = "fdatasync,fsync";
+const SNAPSHOTS_INSTALLED: &str = "quorate_snapshots_installed_total";
+
+/// The time for which a slow process runs between two stops.
+const RUN_INTERVAL: Duration = Duration::from_millis(20);
+
+/// A fault with its members.
+#[derive(Clone, Copy, Debug)]
+struct Active {
+    fault: Fault,
+    member: usize,
+    other: usize,
+}
+
+impl Run<'_> {
+    pub(crate) async fn inject(&mut self, fault: Fault) -> Result<String> {
+        let (leader, members) = (self.leader().await?, self.load.members());
+        let member = (leader + fault.target) % members;
+        let active = Active { fault, member, other: (member + fault.other) % members };
+        let effect = match fault.kind {
+            Kind::KillAll => return self.kill_all().await,
+            Kind::Kill => self.kill(active).await,
+            Kind::Pause => self.pause(active).await,
+            Kind::Isolate => self.isolate(active).await,
+            Kind::CutLink => self.cut_link(active).await,
+            Kind::FallBehind => self.fall_behind(active).await,
+            Kind::SlowProcess => self.slow_process(active).await,
+            Kind::SlowNetwork => self.slow_network(active).await,
+            Kind::SlowDisk => self.slow_disk(active).await,
+            Kind::FullDisk => self.full_disk(active).await,
+            Kind::FailingSync => self.failing_disk(active, SYNCS).await,
+            Kind::FailingWrite => self.failing_disk(active, "pwrite64").await,
+        };
+        Ok(format!("{} {}", name(member), effect.with_context(|| format!("at {}", name(member)))?))
+    }
+
+    /// Stops a member with SIGTERM, and starts it with another binary.
+    pub(crate) async fn replace(&mut self, member: usize, binary: usize) -> Result<String> {
+        let mut process = self.cluster.release(member);
+        process.signal(Signal::TERM)?;
+        let status = self.wait_for_exit(&mut process).await?;
+        let stopped = &mut self.cluster.members[member];
+        ensure!(status.success(), "{} ended with {status}{}", name(member), stopped.excerpt());
+        let new = self.plan.binaries[binary].clone();
+        let old = std::mem::replace(&mut stopped.binary, new.clone());
+        self.wait_for_others(member).await?;
+        self.cluster.start(member)?;
+        self.recover().await.with_context(|| {
+            format!(
+                "{} cannot replace {} in a running cluster; see CHANGELOG.md for the versions that \
+                 work together",
+                new.display(),
+                old.display()
+            )
+        })?;
+        let pid = self.cluster.process(member).pid().as_raw_pid();
+        let program = fs::read_link(format!("/proc/{pid}/exe"))?;
+        Ok(format!("{} serves with {}", name(member), program.display()))
+    }
+
+    async fn kill(&mut self, active: Active) -> Result<String> {
+        self.kill_members(&[active.member]).await?;
+        let ack = self.hold(active).await?;
+        self.cluster.start(active.member)?;
+        Ok(format!("died of SIGKILL, and the others reached revision {}", ack.revision))
+    }
+
+    async fn kill_all(&mut self) -> Result<String> {
+        let members = Vec::from_iter(0..self.load.members());
+        self.kill_members(&members).await?;
+        members.iter().try_for_each(|member| self.cluster.start(*member))?;
+        Ok(format!("all {} members died of SIGKILL", members.len()))
+    }
+
+    async fn pause(&mut self, active: Active) -> Result<String> {
+        let (member, load) = (active.member, self.load.clone());
+        let pid = self.cluster.process(member).pid();
+        self.cluster.process(member).signal(Signal::STOP)?;
+        self.wait_for("the process to stop", async |_| Ok(is_stopped(pid)?.then_some(()))).await?;
+        let ack = self.hold(active).await?;
+        ensure!(is_stopped(pid)?, "the fault had no effect: the process runs");
+        // These reads wait in the socket. A former leader must not answer them from its old state.
+        let reads = join_all((0..4).map(|_| load.read(member, false)));
+        let resume = async {
+            sleep(RUN_INTERVAL).await;
+            self.cluster.process(member).signal(Signal::CONT)
+        };
+        tokio::join!(reads, resume).1?;
+        Ok(format!("was stopped while the others reached revision {}", ack.revision))
+    }
+
+    async fn isolate(&mut self, active: Active) -> Result<String> {
+        self.cluster.network.set(Condition::Isolated(active.member));
+        let others = self.hold(active).await?.revision;
+        let read = async |run: &mut Self| Ok(run.load.read(active.member, true).await);
+        let own = self.wait_for("the isolated member to serve a serializable read", read).await?;
+        ensure!(own < others, "the fault had no effect: the member received revision {others}");
+        self.cluster.network.set(Condition::Healthy);
+        Ok(format!("stayed at revision {own} while the others reached {others}"))
+    }
+
+    async fn cut_link(&mut self, active: Active) -> Result<String> {
+        let network = self.cluster.network.clone();
+        network.set(Condition::Cut(active.member, active.other));
+        self.hold(active).await?;
+        let held = async |_: &mut Self| Ok(Some(network.held_bytes()).filter(|bytes| 0 < *bytes));
+        let bytes = self.wait_for("traffic on the cut link", held).await?;
+        network.set(Condition::Healthy);
+        Ok(format!("and {} could not exchange {bytes} bytes", name(active.other)))
+    }
+
+    async fn fall_behind(&mut self, active: Active) -> Result<String> {
+        let Active { member, other, .. } = active;
+        let count =
+            async |run: &mut Self| run.cluster.members[member].metric(SNAPSHOTS_INSTALLED).await;
+        let before = self.wait_for("the metrics", async |run| count(run).await.map(Some)).await?;
+        self.cluster.network.set(Condition::Isolated(member));
+        self.wait_for_others(member).await?;
+        let others = self.cluster.members.iter().enumerate().filter(|(index, _)| *index != member);
+        let segments = others.map(|(_, it)| it.newest_segment()).collect::<Result<Vec<_>>>()?;
+        let pad = async |run: &mut Self| {
+            run.load.pad(other).await;
+            Ok(segments.iter().all(|segment| !segment.exists()).then_some(()))
+        };
+        self.wait_for("the others to compact their logs", pad).await?;
+        self.hold(active).await?;
+        self.cluster.network.set(Condition::Healthy);
+        self.wait_for_ack(member, self.load.now()).await?;
+        let installed = async |run: &mut Self| Ok((before < count(run).await?).then_some(()));
+        self.wait_for("the member to install a snapshot", installed).await?;
+        Ok("installed a snapshot".to_owned())
+    }
+
+    async fn slow_process(&mut self, active: Active) -> Result<String> {
+        let pid = self.cluster.process(active.member).pid();
+        // Some of these stops are shorter than the election timeout, and some are longer.
+        let (stop, stops) = (active.fault.delay * 5, Cell::new(0));
+        let hold = async {
+            self.hold(active).await?;
+            self.wait_for("two stops", async |_| Ok((2 <= stops.get()).then_some(()))).await
+        };
+        tokio::select! {
+            result = hold => result?,
+            result = throttle(pid, stop, &stops) => result?,
+        }
+        self.cluster.process(active.member).signal(Signal::CONT)?;
+        Ok(format!("was stopped {} times for {} ms", stops.get(), stop.as_millis()))
+    }
+
+    async fn slow_network(&mut self, active: Active) -> Result<String> {
+        let (member, delay) = (active.member, active.fault.delay);
+        self.cluster.network.set(Condition::Slow(member, delay));
+        let since = self.load.now();
+        self.hold(active).await?;
+        let ack = self.wait_for_ack(member, since).await?;
+        // A write needs a round trip, at a leader as at a follower.
+        let latency = Duration::from_micros(ack.returned - ack.invoked);
+        ensure!(2 * delay <= latency, "the fault had no effect: a write needed {latency:?}");
+        self.cluster.network.set(Condition::Healthy);
+        Ok(format!("needed {latency:.0?} for a write, with a delay of {delay:?} each way"))
+    }
+
+    async fn slow_disk(&mut self, active: Active) -> Result<String> {
+        let delay = active.fault.delay * 5;
+        let action = format!("delay_enter={}", delay.as_micros());
+        let mut tracer = self.trace(active.member, SYNCS, &action)?;
+        let delayed = async |_: &mut Self| Ok((0 < tracer.injected()?).then_some(()));
+        self.wait_for("strace to delay a sync", delayed).await?;
+        self.hold(active).await?;
+        tracer.process.signal(Signal::TERM)?;
+        self.wait_for_exit(&mut tracer.process).await?;
+        Ok(format!("waited {delay:?} for each of {} syncs", tracer.injected()?))
+    }
+
+    async fn full_disk(&mut self, active: Active) -> Result<String> {
+        let (Active { member, other, .. }, since) = (active, self.load.now());
+        let missing = "the member has no volume";
+        // The member notices the fault only after it has used its preallocated space.
+        let fill = async |run: &mut Self| {
+            run.cluster.members[member].volume.as_ref().context(missing)?.fill()?;
+            run.load.pad(other).await;
+            Ok(run.load.history.borrow().observed[member].no_space.filter(|at| since < *at))
+        };
+        self.wait_for("the member to reject a write for lack of space", fill).await?;
+        let ack = self.hold(active).await?;
+        self.cluster.members[member].volume.as_ref().context(missing)?.free()?;
+        Ok(format!("rejected writes, and the others reached revision {}", ack.revision))
+    }
+
+    /// Fails the system calls in the list `calls`. The member must exit with an error.
+    async fn failing_disk(&mut self, active: Active, calls: &str) -> Result<String> {
+        let mut tracer = self.trace(active.member, calls, "error=EIO")?;
+        let mut process = self.cluster.release(active.member);
+        let status = self.wait_for_exit(&mut process).await?;
+        self.wait_for_exit(&mut tracer.process).await?;
+        let (failed, log) = (tracer.injected()?, self.cluster.members[active.member].excerpt());
+        ensure!(
+            0 < failed && status.code() == Some(1),
+            "the member ended with {status} after {failed} failed calls{log}"
+        );
+        self.hold(active).await?;
+        self.cluster.start(active.member)?;
+        Ok(format!("exited with status 1 after EIO in {failed} of its calls"))
+    }
+
+    /// Lets a fault continue. The other members must serve, also after one of them has restarted.
+    async fn hold(&mut self, Active { fault, member, other }: Active) -> Result<Ack> {
+        let ack = self.wait_for_others(member).await?;
+        sleep(fault.duration).await;
+        if !fault.kills_other {
+            return Ok(ack);
+        }
+        self.kill_members(&[other]).await?;
+        self.cluster.start(other)?;
+        self.wait_for_others(member).await
+    }
+
+    /// Waits until a member other than `member` acknowledges a new write.
+    async fn wait_for_others(&mut self, member: usize) -> Result<Ack> {
+        let (since, members) = (self.load.now(), self.load.members());
+        let others = (0..members).filter(|other| *other != member);
+        let ack = async |run: &mut Self| Ok(others.clone().find_map(|it| run.ack(it, since)));
+        self.wait_for("another member to acknowledge a write", ack).await
+    }
+
+    async fn kill_members(&mut self, members: &[usize]) -> Result<()> {
+        self.cluster.check_running()?;
+        let mut processes: Vec<_> = members.iter().map(|it| self.cluster.release(*it)).collect();
+        processes.iter_mut().try_for_each(|process| process.signal(Signal::KILL))?;
+        for (member, process) in members.iter().zip(&mut processes) {
+            let status = self.wait_for_exit(process).await?;
+            let is_killed = status.signal() == Some(Signal::KILL.as_raw());
+            ensure!(is_killed, "{} ended with {status} before it was killed", name(*member));
+        }
+        Ok(())
+    }
+
+    async fn wait_for_exit(&mut self, process: &mut Process) -> Result<ExitStatus> {
+        self.wait_for("the process to exit", async |_| process.exit_status()).await
+    }
+
+    fn trace(&mut self, member: usize, calls: &str, action: &str) -> Result<Tracer> {
+        let output = self.cluster.members[member].log.with_extension("strace");
+        Tracer::attach(self.cluster.process(member).pid(), calls, action, output)
+    }
+
+    /// Returns the member that leads the highest term.
+    async fn leader(&mut self) -> Result<usize> {
+        let find = async |run: &mut Self| {
+            let states = join_all((0..run.load.members()).map(|it| run.load.status(it))).await;
+            let leaders = states.into_iter().enumerate().filter_map(|(member, status)| {
+                let status = status?;
+                (status.header?.member_id == status.leader).then_some((status.raft_term, member))
+            });
+            Ok(leaders.max().map(|(_, member)| member))
+        };
+        self.wait_for("a leader", find).await
+    }
+}
+
+/// Stops and resumes a process repeatedly, and increments `stops`. It returns only after an error.
+async fn throttle(pid: Pid, stop: Duration, stops: &Cell<u32>) -> Result<()> {
+    loop {
+        kill_process(pid, Signal::STOP)?;
+        sleep(stop).await;
+        stops.set(stops.get() + u32::from(is_stopped(pid)?));
+        kill_process(pid, Signal::CONT)?;
+        sleep(RUN_INTERVAL).await;
+    }
+}

@@ -1,0 +1,204 @@
+//! The clients. They send requests at a fixed rate, so a member that does not answer still
+//! receives new ones.
+//!
+//! **Invariant:** no client compacts a revision before [`Load::resolve`] has passed it.
+
+mod api;
+pub(crate) mod history;
+mod watch;
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use fastrand::Rng;
+use futures_util::future::join_all;
+use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use quorate_proto::etcdserverpb::{StatusRequest, StatusResponse};
+use quorate_sim::history::{Key, Request, Response};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tonic::transport::Channel;
+
+use self::api::Failure;
+use self::history::History;
+use crate::check::{self, DELETED_KEYS, KEYS, Stream};
+use crate::cluster::{Cluster, url};
+
+/// The time after which a client abandons a request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The limit of unanswered requests at one member. It prevents a collapse on a slow machine.
+const PENDING_MAX: usize = 64;
+
+/// The mean number of requests that are sent to a member at once.
+const BURST: u32 = 3;
+
+/// The number of watchers that move between members.
+const ROAMING_WATCHERS: usize = 3;
+
+/// The state that all clients share.
+#[derive(Debug)]
+pub(crate) struct Load {
+    pub(crate) history: RefCell<History>,
+    channels: Vec<Channel>,
+    begun: Instant,
+    /// The revision up to which the history shows the change of every revision.
+    resolved: Cell<i64>,
+    /// The latest known revision of each key, so that many swaps succeed.
+    modified: RefCell<[i64; KEYS as usize]>,
+}
+
+impl Load {
+    pub(crate) fn new(cluster: &Cluster) -> Result<Rc<Self>> {
+        let connect = |port| Ok(Channel::from_shared(url(port))?.connect_lazy());
+        let channels = cluster.members.iter().map(|member| connect(member.client_port));
+        Ok(Rc::new(Self {
+            history: RefCell::new(History::new(cluster.members.len())),
+            channels: channels.collect::<Result<_>>()?,
+            begun: Instant::now(),
+            resolved: Cell::new(1),
+            modified: RefCell::default(),
+        }))
+    }
+
+    /// Starts `rate` requests per second. They stop when the result is dropped.
+    pub(crate) fn start_clients(self: &Rc<Self>, random: &mut Rng, rate: u32) -> JoinSet<()> {
+        let members = u32::try_from(self.members()).expect("a cluster is small");
+        let interval = Duration::from_secs(1) * members * BURST / rate;
+        let mut tasks = JoinSet::new();
+        for member in 0..self.members() {
+            tasks.spawn_local(self.clone().send_bursts(member, random.fork(), interval));
+        }
+        tasks
+    }
+
+    /// Starts the watchers. They stop when the result is dropped.
+    pub(crate) fn start_watchers(self: &Rc<Self>, random: &mut Rng) -> JoinSet<()> {
+        let mut tasks = JoinSet::new();
+        for member in 0..self.members() {
+            tasks.spawn_local(watch::stay(self.clone(), member));
+        }
+        for _ in 0..ROAMING_WATCHERS {
+            tasks.spawn_local(watch::roam(self.clone(), random.fork()));
+        }
+        tasks
+    }
+
+    pub(crate) const fn members(&self) -> usize {
+        self.channels.len()
+    }
+
+    /// Returns the microseconds since the start.
+    pub(crate) fn now(&self) -> u64 {
+        self.begun.elapsed().as_micros().try_into().unwrap_or(u64::MAX)
+    }
+
+    /// Reads all keys, and returns the member's revision.
+    pub(crate) async fn read(&self, member: usize, serializable: bool) -> Option<i64> {
+        let request = Request::Range { first: 0, end: KEYS, at: None, serializable };
+        check::revision(&self.send(member, request).await?)
+    }
+
+    /// Reads each revision that no acknowledged write created, and returns the last revision that
+    /// it covered. These reads show the checker which unknown writes were applied.
+    pub(crate) async fn resolve(&self, member: usize) -> Option<i64> {
+        self.read(member, false).await?;
+        let last = self.history.borrow().revision;
+        let is_unknown = |revision: &i64| !self.history.borrow().acknowledged.contains(revision);
+        let unknown: Vec<_> = (self.resolved.get() + 1..=last).filter(is_unknown).collect();
+        let read = |at| Request::Range { first: 0, end: KEYS, at: Some(at), serializable: false };
+        for batch in unknown.chunks(PENDING_MAX) {
+            let responses = join_all(batch.iter().map(|at| self.send(member, read(*at)))).await;
+            for (revision, response) in batch.iter().zip(responses) {
+                self.resolved.set(response.and(Some(*revision))?);
+            }
+        }
+        self.resolved.set(last);
+        Some(last)
+    }
+
+    /// Returns true if [`Self::resolve`] has covered the revisions of all responses.
+    pub(crate) fn is_resolved(&self) -> bool {
+        self.history.borrow().revision <= self.resolved.get()
+    }
+
+    pub(crate) async fn status(&self, member: usize) -> Option<StatusResponse> {
+        let mut client = MaintenanceClient::new(self.channels[member].clone());
+        let response = timeout(REQUEST_TIMEOUT, client.status(StatusRequest {})).await;
+        Some(response.ok()?.ok()?.into_inner())
+    }
+
+    /// Tries to add 1 MiB to the Raft log.
+    pub(crate) async fn pad(&self, member: usize) {
+        drop(timeout(REQUEST_TIMEOUT, api::pad(self.channels[member].clone())).await);
+    }
+
+    /// Sends a request, and records it in the history.
+    async fn send(&self, member: usize, request: Request) -> Option<Response> {
+        let index = self.history.borrow_mut().on_invoked(member, self.now(), request.clone());
+        let result = timeout(REQUEST_TIMEOUT, api::send(self.channels[member].clone(), &request));
+        let timed_out = |_| Err(Failure::Unknown("the client timed out".to_owned()));
+        let result = result.await.unwrap_or_else(timed_out);
+        let response = result.as_ref().ok().cloned();
+        self.history.borrow_mut().on_returned(index, self.now(), result);
+        if let Some(Response::Range { pairs, .. }) = &response {
+            for pair in pairs {
+                if let Some(known) = self.modified.borrow_mut().get_mut(usize::from(pair.key)) {
+                    *known = pair.modified.max(*known);
+                }
+            }
+        }
+        response
+    }
+
+    async fn send_bursts(self: Rc<Self>, member: usize, mut random: Rng, interval: Duration) {
+        let mut pending = JoinSet::new();
+        loop {
+            sleep(interval * random.u32(0..=200) / 100).await;
+            while pending.try_join_next().is_some() {}
+            for _ in 0..random.u32(1..2 * BURST) {
+                if pending.len() < PENDING_MAX {
+                    let (load, mut random) = (self.clone(), random.fork());
+                    pending.spawn_local(async move {
+                        load.send(member, load.request(&mut random)).await;
+                    });
+                }
+            }
+        }
+    }
+
+    /// Returns a random request. The caller must send it before any other request is invoked,
+    /// because its unique value is its index in the history.
+    fn request(&self, random: &mut Rng) -> Request {
+        let value = self.history.borrow().operations.len().try_into().unwrap_or(u64::MAX);
+        let key: Key = random.u16(..KEYS);
+        let end = random.u16(key + 1..=KEYS);
+        let read = |at, serializable| Request::Range { first: key, end, at, serializable };
+        let before = |last: i64, random: &mut Rng| (last - random.i64(0..300)).max(1);
+        match random.u16(..200) {
+            0 => Request::Compact { revision: before(self.resolved.get(), random) },
+            1..60 => Request::Put { key, value },
+            60..100 => {
+                let known = self.modified.borrow()[usize::from(key)];
+                let expected = if random.u8(..5) == 0 { 0 } else { known };
+                let also = Some(random.u16(..KEYS)).filter(|also| *also != key);
+                Request::Swap { key, expected, value, also }
+            }
+            100..112 => {
+                let first = key - key % DELETED_KEYS;
+                Request::Delete { first, end: first + DELETED_KEYS }
+            }
+            112..124 => read(Some(before(self.history.borrow().revision, random)), false),
+            124..136 => read(None, true),
+            136.. => read(None, false),
+        }
+    }
+
+    fn add_stream(&self, stream: Stream) -> usize {
+        let streams = &mut self.history.borrow_mut().streams;
+        streams.push(stream);
+        streams.len() - 1
+    }
+}

@@ -1,0 +1,221 @@
+//! The course of a run: the start, the recovery after each step, and the final checks.
+//!
+//! No check measures speed. A run waits for events, and fails only after a long timeout.
+
+use std::fs;
+use std::rc::Rc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, bail};
+use fastrand::Rng;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::cluster::{Cluster, name};
+use crate::load::Load;
+use crate::load::history::{Ack, History};
+use crate::report::{Completed, Report, Skipped, Verdict, progress};
+use crate::schedule::Step;
+use crate::{Plan, check};
+
+/// The time between two tests of a condition.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A cluster under load. `inject.rs` has the methods for the steps.
+#[derive(Debug)]
+pub(crate) struct Run<'a> {
+    pub(crate) plan: &'a Plan,
+    pub(crate) cluster: Cluster,
+    pub(crate) load: Rc<Load>,
+    completed: Vec<Completed>,
+    skipped: Vec<Skipped>,
+}
+
+/// Runs a plan. Only the directory of a failed run remains afterwards.
+pub(crate) async fn run(plan: &Plan) -> Result<Report> {
+    let kinds = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
+    let mut signals = kinds.map(signal).into_iter().collect::<Result<Vec<_>, _>>()?;
+    let interrupted =
+        futures_util::future::select_all(signals.iter_mut().map(|it| Box::pin(it.recv())));
+    let mut directory = tempfile::Builder::new().prefix("quorate-faults-").tempdir()?;
+    let cluster = Cluster::new(plan, directory.path()).await?;
+    let (load, skipped) = (Load::new(&cluster)?, plan.skipped.clone());
+    let mut run = Run { plan, cluster, load, completed: Vec::new(), skipped };
+    let (seed, steps) = (plan.seed, plan.steps.len());
+    progress(format_args!("seed {seed}: {steps} steps in {}", directory.path().display()));
+    let (verdict, failures) = tokio::select! {
+        failures = run.run_and_check() => {
+            (if failures.is_empty() { Verdict::Passed } else { Verdict::Failed }, failures)
+        }
+        _ = interrupted => (Verdict::Interrupted, Vec::new()),
+    };
+    let report = Report {
+        verdict,
+        seed,
+        seconds: Duration::from_micros(run.load.now()).as_secs_f64(),
+        steps: std::mem::take(&mut run.completed),
+        skipped: std::mem::take(&mut run.skipped),
+        totals: run.load.history.borrow().totals(),
+        failures: failures.iter().map(|error| format!("{error:#}")).collect(),
+        directory: (verdict == Verdict::Failed).then(|| directory.path().to_owned()),
+    };
+    if let Some(path) = &report.directory {
+        directory.disable_cleanup(true);
+        let saved = run.cluster.preserve().and_then(|()| {
+            run.load.history.borrow().save(path)?;
+            Ok(fs::write(path.join("report.json"), serde_json::to_vec_pretty(&report)?)?)
+        });
+        if let Err(error) = saved {
+            progress(format_args!("cannot save all files in {}: {error:#}", path.display()));
+        }
+    }
+    Ok(report)
+}
+
+impl Run<'_> {
+    /// Runs all steps, and returns the failures.
+    async fn run_and_check(&mut self) -> Vec<anyhow::Error> {
+        let mut failures = Vec::from_iter(self.run_steps().await.err());
+        // A wrong answer often explains why a step failed, so the history is checked in any case.
+        if self.resolve_all().await {
+            let History { operations, streams, .. } = &mut *self.load.history.borrow_mut();
+            failures.extend(check::check(operations, streams).err());
+        } else {
+            failures.push(anyhow!("the history was not checked, because no member serves reads"));
+        }
+        let malformed = self.load.history.borrow_mut().malformed.take();
+        failures.extend(malformed.map(|message| anyhow!("a response is malformed: {message}")));
+        failures
+    }
+
+    async fn run_steps(&mut self) -> Result<()> {
+        let (plan, mut random) = (self.plan, Rng::with_seed(self.plan.seed));
+        (0..self.load.members()).try_for_each(|member| self.cluster.start(member))?;
+        let mut clients = self.load.start_clients(&mut random, plan.options.rate);
+        let mut watchers = self.load.start_watchers(&mut random);
+        self.recover().await.context("the cluster did not start")?;
+        for (number, step) in (1..).zip(&plan.steps) {
+            let begun = self.load.now();
+            progress(format_args!("[{number}/{}] {step}", plan.steps.len()));
+            let effect = self.run_step(step).await;
+            let effect = effect.with_context(|| format!("step {number} ({step})"))?;
+            let microseconds = [begun, self.load.now()];
+            let seconds = Duration::from_micros(microseconds[1] - begun).as_secs_f32();
+            progress(format_args!("    {effect}; recovered after {seconds:.1} s in total"));
+            self.completed.push(Completed { step: step.to_string(), effect, microseconds });
+        }
+        clients.shutdown().await;
+        let revision = self.converge().await?;
+        self.wait_for_watchers(revision).await?;
+        watchers.shutdown().await;
+        self.cluster.check_running()
+    }
+
+    async fn run_step(&mut self, step: &Step) -> Result<String> {
+        let effect = match *step {
+            Step::Fault(fault) => self.inject(fault).await?,
+            Step::Replace { member, binary } => self.replace(member, binary).await?,
+        };
+        self.recover().await?;
+        Ok(effect)
+    }
+
+    /// Waits until each member has acknowledged a new write, and its watcher has caught up.
+    pub(crate) async fn recover(&mut self) -> Result<()> {
+        let since = self.load.now();
+        for member in 0..self.load.members() {
+            self.wait_for_ack(member, since).await?;
+        }
+        let resolve = async |run: &mut Self| Ok(run.load.resolve(0).await);
+        let revision = self.wait_for("n1 to serve historical reads", resolve).await?;
+        self.wait_for_watchers(revision).await
+    }
+
+    /// Waits until `member` acknowledges a write that was invoked after `since`.
+    pub(crate) async fn wait_for_ack(&mut self, member: usize, since: u64) -> Result<Ack> {
+        let event = format!("{} to acknowledge a write", name(member));
+        let ack = self.wait_for(&event, async |run| Ok(run.ack(member, since))).await;
+        ack.map_err(|error| match error.is::<Timeout>() {
+            true => anyhow!("{error}{}", self.cluster.members[member].excerpt()),
+            false => error,
+        })
+    }
+
+    /// Returns a write that was invoked after `since`, and that `member` has acknowledged.
+    pub(crate) fn ack(&self, member: usize, since: u64) -> Option<Ack> {
+        self.load.history.borrow().observed[member].ack.filter(|ack| since < ack.invoked)
+    }
+
+    async fn wait_for_watchers(&mut self, revision: i64) -> Result<()> {
+        for member in 0..self.load.members() {
+            let event = format!("the watcher at {} to receive revision {revision}", name(member));
+            let has_watched = |run: &Self| run.load.history.borrow().has_watched(member, revision);
+            self.wait_for(&event, async |run| Ok(has_watched(run).then_some(()))).await?;
+            if self.load.history.borrow().observed[member].lacks_watch {
+                let binary = self.cluster.members[member].binary.display();
+                let reason = format!("{binary} has no Watch service; test a newer version");
+                if self.skipped.iter().all(|skipped| skipped.reason != reason) {
+                    self.skipped.push(Skipped { name: "watches".to_owned(), reason });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until all members have the same local revision. The reads are part of the history, so
+    /// the check compares their contents.
+    async fn converge(&mut self) -> Result<i64> {
+        let compare = async |run: &mut Self| {
+            let revision = run.load.read(0, false).await;
+            for member in 0..run.load.members() {
+                if run.load.read(member, true).await != revision {
+                    return Ok(None);
+                }
+            }
+            Ok(revision)
+        };
+        self.wait_for("all members to reach the same revision", compare).await
+    }
+
+    /// Completes the history after the clients have stopped. Returns false if that is impossible.
+    async fn resolve_all(&mut self) -> bool {
+        let deadline = self.deadline();
+        for member in (0..self.load.members()).cycle() {
+            if self.load.resolve(member).await.is_some() && self.load.is_resolved() {
+                return true;
+            }
+            if deadline <= Instant::now() || !self.cluster.has_majority() {
+                break;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        false
+    }
+
+    /// Repeats `poll` until it returns a value. Fails if a member exits, or after the timeout.
+    pub(crate) async fn wait_for<T>(
+        &mut self,
+        event: &str,
+        mut poll: impl AsyncFnMut(&mut Self) -> Result<Option<T>>,
+    ) -> Result<T> {
+        let deadline = self.deadline();
+        while Instant::now() < deadline {
+            self.cluster.check_running()?;
+            let Ok(result) = timeout_at(deadline, poll(self)).await else { break };
+            if let Some(value) = result? {
+                return Ok(value);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        bail!(Timeout(format!("waited {} s in vain for {event}", self.plan.options.timeout)))
+    }
+
+    fn deadline(&self) -> Instant {
+        Instant::now() + Duration::from_secs(self.plan.options.timeout.into())
+    }
+}
+
+/// The error of a wait that ended without its event.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Timeout(String);

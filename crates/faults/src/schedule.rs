@@ -1,0 +1,167 @@
+//! The steps of a run. They depend only on the seed and the options.
+
+use std::fmt;
+use std::time::Duration;
+
+use clap::ValueEnum;
+use fastrand::Rng;
+
+use crate::cluster::name;
+
+/// A kind of fault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub(crate) enum Kind {
+    /// SIGKILL for one member
+    Kill,
+    /// SIGKILL for all members at once
+    KillAll,
+    /// SIGSTOP for one member
+    Pause,
+    /// A member reaches its clients, but no peer
+    Isolate,
+    /// Two members reach all peers except each other
+    CutLink,
+    /// A member is isolated until it needs a snapshot
+    FallBehind,
+    /// A member runs only in short intervals
+    SlowProcess,
+    /// The peer traffic of a member is delayed
+    SlowNetwork,
+    /// The syncs of a member are delayed
+    SlowDisk,
+    /// The disk of a member has no free space
+    FullDisk,
+    /// The syncs of a member fail
+    FailingSync,
+    /// The file writes of a member fail
+    FailingWrite,
+}
+
+/// A fault and its parameters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Fault {
+    pub(crate) kind: Kind,
+    /// The distance of the affected member from the leader, in the list of members.
+    pub(crate) target: usize,
+    /// The distance of a second member from the affected one. It is never 0.
+    pub(crate) other: usize,
+    /// The time for which the fault continues after the cluster has served despite it.
+    pub(crate) duration: Duration,
+    /// The delay of the slow kinds.
+    pub(crate) delay: Duration,
+    /// True if the second member is killed and restarted during the fault.
+    pub(crate) kills_other: bool,
+}
+
+/// A step of a run. The cluster must recover after each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    Fault(Fault),
+    /// Restarts a member with the binary at this index.
+    Replace {
+        member: usize,
+        binary: usize,
+    },
+}
+
+impl Step {
+    pub(crate) const fn kind(&self) -> Option<Kind> {
+        match self {
+            Self::Fault(fault) => Some(fault.kind),
+            Self::Replace { .. } => None,
+        }
+    }
+}
+
+/// Returns `count` faults. No kind repeats before all have occurred. Empty `kinds` selects all.
+pub(crate) fn faults(seed: u64, count: usize, kinds: &[Kind], members: usize) -> Vec<Step> {
+    let mut random = Rng::with_seed(seed);
+    let mut kinds = if kinds.is_empty() { Kind::value_variants() } else { kinds }.to_vec();
+    let mut steps = Vec::new();
+    while steps.len() < count {
+        random.shuffle(&mut kinds);
+        steps.extend(kinds.iter().map(|&kind| {
+            Step::Fault(Fault {
+                kind,
+                target: if random.bool() { 0 } else { random.usize(1..members) },
+                other: random.usize(1..members),
+                duration: Duration::from_millis(random.u64(0..=1000)),
+                delay: Duration::from_millis(random.u64(20..=100)),
+                kills_other: random.u8(..3) == 0 && kind != Kind::KillAll,
+            })
+        }));
+    }
+    steps.truncate(count);
+    steps
+}
+
+/// Replaces each member with the second binary, and then with the first. The faults are spread
+/// between these steps, so that they also affect mixed clusters.
+pub(crate) fn with_replacements(faults: Vec<Step>, members: usize) -> Vec<Step> {
+    let mut steps = Vec::new();
+    let boundary = |position: usize| (position * faults.len()).div_ceil(2 * members);
+    for position in 0..2 * members {
+        let (member, binary) = (position % members, usize::from(position < members));
+        steps.push(Step::Replace { member, binary });
+        steps.extend(&faults[boundary(position)..boundary(position + 1)]);
+    }
+    steps
+}
+
+impl fmt::Display for Kind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.to_possible_value().expect("no kind is hidden").get_name())
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self::Replace { member, binary } => {
+                let binary = if binary == 0 { "first" } else { "second" };
+                write!(f, "replace {} with the {binary} binary", name(member))
+            }
+            Self::Fault(Fault { kind: Kind::KillAll, .. }) => write!(f, "{}", Kind::KillAll),
+            Self::Fault(Fault { kind, target, duration, kills_other, .. }) => {
+                let target = if target == 0 { "the leader" } else { "a follower" };
+                let second = if kills_other { ", and kill another member" } else { "" };
+                write!(f, "{kind} at {target} for {} ms{second}", duration.as_millis())
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_seed_determines_the_faults() {
+        assert_eq!(faults(1, 30, &[], 3), faults(1, 30, &[], 3));
+        assert_ne!(faults(1, 30, &[], 3), faults(2, 30, &[], 3));
+        assert_eq!(faults(1, 5, &[], 3), faults(1, 30, &[], 3)[..5]);
+    }
+
+    #[test]
+    fn no_kind_repeats_before_all_have_occurred() {
+        let all = Kind::value_variants();
+        for round in faults(3, 3 * all.len(), &[], 3).chunks(all.len()) {
+            let mut kinds: Vec<_> = round.iter().filter_map(Step::kind).collect();
+            kinds.sort();
+            assert_eq!(kinds, all);
+        }
+    }
+
+    #[test]
+    fn each_member_is_replaced_and_then_replaced_back() {
+        for count in [0, 1, 13] {
+            let faults = faults(4, count, &[], 3);
+            let steps = with_replacements(faults.clone(), 3);
+            let (kept, added): (Vec<_>, Vec<_>) =
+                steps.into_iter().partition(|step| step.kind().is_some());
+            assert_eq!(kept, faults);
+            let expected = [(0, 1), (1, 1), (2, 1), (0, 0), (1, 0), (2, 0)];
+            assert_eq!(added, expected.map(|(member, binary)| Step::Replace { member, binary }));
+        }
+    }
+}

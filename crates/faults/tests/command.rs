@@ -1,0 +1,108 @@
+//! The command itself, with shell scripts as members. `.ci/run` runs it against real members.
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output, Stdio};
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
+
+/// A directory with a script, and with the temporary files of the command.
+struct Sandbox(TempDir);
+
+impl Sandbox {
+    /// Creates a member that runs `script`. The shell reads it from the file `serve`.
+    fn new(script: &str) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("serve"), script).unwrap();
+        fs::create_dir(directory.path().join("tmp")).unwrap();
+        Self(directory)
+    }
+
+    fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-faults"));
+        command.args(["--binary", "/bin/bash"]).args(arguments).current_dir(self.0.path());
+        command.env("TMPDIR", self.0.path().join("tmp"));
+        command
+    }
+
+    fn temporary_files(&self) -> Vec<PathBuf> {
+        let entries = fs::read_dir(self.0.path().join("tmp")).unwrap();
+        entries.map(|entry| entry.unwrap().path()).collect()
+    }
+
+    /// Sends a signal to a run whose members never serve. Returns after all members have ended.
+    fn interrupt(signal: Signal) -> (Self, Output) {
+        let sandbox = Self::new("echo $$ >> pids; exec sleep 600");
+        let mut command = sandbox.command(&["--kinds", "kill,full-disk"]);
+        let child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+        let pids = || fs::read_to_string(sandbox.0.path().join("pids")).unwrap_or_default();
+        wait_until(|| pids().lines().count() == 3);
+        kill_process(Pid::from_child(&child), signal).unwrap();
+        let output = child.wait_with_output().unwrap();
+        // A zombie has no executable.
+        wait_until(|| pids().lines().all(|pid| !Path::new(&format!("/proc/{pid}/exe")).exists()));
+        let mounts = fs::read_to_string("/proc/self/mounts").unwrap();
+        assert!(!mounts.contains(sandbox.0.path().to_str().unwrap()), "{mounts}");
+        (sandbox, output)
+    }
+}
+
+fn wait_until(condition: impl Fn() -> bool) {
+    let begun = Instant::now();
+    while !condition() {
+        assert!(begun.elapsed() < Duration::from_secs(60), "the condition was not met");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+#[test]
+fn a_failed_run_keeps_its_files_and_reports_skipped_faults() {
+    let sandbox = Sandbox::new("echo the disk is on fire; exit 3");
+    let output = sandbox.command(&["--json"]).env("PATH", "/nonexistent").output().unwrap();
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert_eq!(report["verdict"], "failed");
+    let failure = report["failures"][0].as_str().unwrap();
+    assert!(failure.contains("exit status: 3") && failure.contains("on fire"), "{failure}");
+    let skipped = report["skipped"].as_array().unwrap();
+    let names: Vec<_> = skipped.iter().map(|it| it["name"].as_str().unwrap()).collect();
+    assert_eq!(names, ["full-disk", "slow-disk", "failing-sync", "failing-write"]);
+    assert!(skipped[1]["reason"].as_str().unwrap().contains("install strace"));
+    let directory = Path::new(report["directory"].as_str().unwrap());
+    for file in ["n1.log", "history.txt", "watches.txt", "report.json"] {
+        assert!(directory.join(file).exists(), "{file}");
+    }
+}
+
+#[test]
+fn a_run_without_a_possible_fault_does_not_pass() {
+    let sandbox = Sandbox::new("");
+    let mut command = sandbox.command(&["--kinds", "slow-disk"]);
+    let output = command.env("PATH", "/nonexistent").output().unwrap();
+    assert_eq!(output.status.code(), Some(2), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("SKIPPED slow-disk"), "{output:?}");
+}
+
+#[test]
+fn a_cluster_that_never_serves_fails() {
+    let sandbox = Sandbox::new("exec sleep 600");
+    let output = sandbox.command(&["--kinds", "kill", "--timeout", "1"]).output().unwrap();
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    let summary = String::from_utf8_lossy(&output.stdout);
+    assert!(summary.contains("in vain for n1 to acknowledge a write"), "{summary}");
+}
+
+#[test]
+fn an_interrupted_run_leaves_nothing() {
+    let (sandbox, output) = Sandbox::interrupt(Signal::TERM);
+    assert_eq!(output.status.code(), Some(130), "{output:?}");
+    assert_eq!(sandbox.temporary_files(), Vec::<PathBuf>::new());
+}
+
+#[test]
+fn a_killed_run_leaves_no_process_and_no_mount() {
+    Sandbox::interrupt(Signal::KILL);
+}
