@@ -1,7 +1,8 @@
-//! The project's development commands: `cargo xtask ci`, `tidy`, `explore`, `fuzz` and `mutants`.
+//! The development commands: `cargo xtask ci`, `tidy`, `explore`, `faults`, `fuzz`, `mutants`.
 
 mod ci;
 mod explore;
+mod faults;
 mod fuzz;
 mod mutants;
 mod tidy;
@@ -18,6 +19,7 @@ Commands:
            failure
   tidy     checks crate dependencies, names, comments, folders and links
   explore  checks all runs of the Raft core within small bounds; see --help
+  faults   injects faults into real members under load, and checks the history; see --help
   fuzz     searches for inputs that break a decoder; see --help
   mutants  plants known bugs in a copy and checks that each is caught; see --help
 ";
@@ -28,6 +30,7 @@ fn main() -> ExitCode {
     let result = match arguments[..] {
         ["ci"] => ci::run(&root()),
         ["tidy"] => tidy::run(&root()),
+        ["faults", ref rest @ ..] => faults::run(&root(), rest),
         ["explore", ref rest @ ..] => explore::run(&root(), rest),
         ["fuzz", "help" | "--help" | "-h"] => print(fuzz::USAGE),
         ["fuzz", ref rest @ ..] => fuzz::run(&root(), rest),

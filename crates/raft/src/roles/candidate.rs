@@ -26,6 +26,9 @@ pub(crate) struct PreCandidate {
     unanswered: u32,
     /// The follower state of this term, kept in case the leader makes contact again.
     pub(crate) following: Option<Following>,
+    /// This member's election in the current term, if it has timed out. On slow disks, the votes
+    /// arrive later than that, and can still win it.
+    pub(crate) candidacy: Option<Candidate>,
 }
 
 /// A member that requests votes (§5.2).
@@ -52,7 +55,8 @@ impl PreCandidate {
     /// Starts the first round of pre-vote requests.
     pub(crate) fn new(core: &mut Core, following: Option<Following>) -> Self {
         let due = core.random_pre_vote_deadline(0);
-        let pre_candidate = Self { granted: BTreeMap::new(), due, unanswered: 1, following };
+        let granted = BTreeMap::new();
+        let pre_candidate = Self { granted, due, unanswered: 1, following, candidacy: None };
         pre_candidate.send_request(core);
         pre_candidate
     }
@@ -242,7 +246,7 @@ pub(crate) fn other_voters(core: &Core) -> alloc::vec::Vec<NodeId> {
 /// Omits `unanswered`, which has no limit and only selects the lengths of future timeouts.
 impl Hash for PreCandidate {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        let Self { granted, due, unanswered: _, following } = self;
-        (granted, due, following).hash(state);
+        let Self { granted, due, unanswered: _, following, candidacy } = self;
+        (granted, due, following, candidacy).hash(state);
     }
 }
