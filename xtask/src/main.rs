@@ -1,8 +1,9 @@
-//! The project's development commands: `cargo xtask ci`, `tidy`, `fuzz` and `mutants`.
+//! The project's development commands: `cargo xtask ci`, `tidy`, `fuzz`, `mutants` and `sweep`.
 
 mod ci;
 mod fuzz;
 mod mutants;
+mod sweep;
 mod tidy;
 
 use std::io::Write;
@@ -18,6 +19,7 @@ Commands:
   tidy     checks crate dependencies, names, comments, folders and links
   fuzz     searches for inputs that break a decoder; see --help
   mutants  plants known bugs in a copy and checks that each is caught; see --help
+  sweep    runs generated mutants against the tests and the simulator; see --help
 ";
 
 fn main() -> ExitCode {
@@ -30,6 +32,8 @@ fn main() -> ExitCode {
         ["fuzz", ref rest @ ..] => fuzz::run(&root(), rest),
         ["mutants", "help" | "--help" | "-h"] => print(mutants::USAGE),
         ["mutants", ref rest @ ..] => mutants::run(&root(), rest),
+        ["sweep", "help" | "--help" | "-h"] => print(sweep::USAGE),
+        ["sweep", ref rest @ ..] => sweep::run(&root(), rest),
         ["help" | "--help" | "-h"] => print(USAGE),
         [] | [..] => {
             drop(write!(std::io::stderr().lock(), "{USAGE}"));

@@ -2,7 +2,8 @@
 //!
 //! Only files that differ are written, so cargo rebuilds only the crates that changed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -12,20 +13,25 @@ use anyhow::{Context, bail};
 use super::patch::Mutant;
 
 #[derive(Debug)]
-pub(super) struct SourceCopy {
+pub(crate) struct SourceCopy {
     root: PathBuf,
+    /// The lock that keeps other commands from patching the same copy.
+    _lock: Option<File>,
 }
 
 /// An applied patch. Dropping it restores the original files.
 #[derive(Debug)]
-pub(super) struct Patched {
+pub(crate) struct Patched {
     originals: Vec<(PathBuf, Vec<u8>)>,
 }
 
 impl SourceCopy {
     /// Makes the copy equal to the sources in `root`.
-    pub(super) fn make(root: &Path) -> anyhow::Result<Self> {
-        let copy = Self { root: root.join("target/mutants/tree") };
+    pub(crate) fn make(root: &Path) -> anyhow::Result<Self> {
+        std::fs::create_dir_all(root.join("target/mutants"))?;
+        let lock = File::create(root.join("target/mutants/lock"))?;
+        lock.try_lock().context("another command uses target/mutants; wait until it ends")?;
+        let copy = Self { root: root.join("target/mutants/tree"), _lock: Some(lock) };
         let files = sources(root)?;
         for file in &files {
             copy.update(root, file)?;
@@ -38,7 +44,7 @@ impl SourceCopy {
         Ok(copy)
     }
 
-    pub(super) fn root(&self) -> &Path {
+    pub(crate) fn root(&self) -> &Path {
         &self.root
     }
 
@@ -73,6 +79,17 @@ impl SourceCopy {
             if std::fs::read(path)? == *original {
                 bail!("{} changes nothing in {}", mutant.file(), path.display());
             }
+        }
+        Ok(patched)
+    }
+
+    /// Replaces the text of some files.
+    pub(crate) fn replace(&self, files: &BTreeMap<String, String>) -> anyhow::Result<Patched> {
+        let mut patched = Patched { originals: Vec::new() };
+        for (file, text) in files {
+            let path = self.root.join(file);
+            patched.originals.push((path.clone(), std::fs::read(&path)?));
+            std::fs::write(path, text)?;
         }
         Ok(patched)
     }
@@ -174,7 +191,7 @@ group: read
         let root = crate::root().join("target/mutants/tests").join(name).join("tree");
         std::fs::create_dir_all(root.join("src")).expect("the folder can be made");
         std::fs::write(root.join("src/a.rs"), "fn one() -> u32 {\n    1\n}\n").expect("written");
-        SourceCopy { root }
+        SourceCopy { root, _lock: None }
     }
 
     #[test]

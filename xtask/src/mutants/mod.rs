@@ -17,12 +17,12 @@ use anyhow::{Context, bail};
 
 use crate::print;
 use arguments::{Arguments, select};
-use copy::SourceCopy;
 use hunt::{Found, Hunter};
 use patch::{Expectation, Mutant};
 use report::{Outcome, Verdict, summary, table, with_table};
 
 pub(crate) use arguments::USAGE;
+pub(crate) use copy::SourceCopy;
 
 /// The number of seeds that the unpatched sources must pass first.
 const UNPATCHED_SEEDS: u32 = 10;

@@ -163,13 +163,13 @@ mod tests {
     #[test]
     fn longer_words_strings_and_comments_pass() {
         let text = "/// A trail.\nfn replace(trailing: Dashboard) { \"room\" } // shelf";
-        assert_eq!(lines(identifiers, "a.rs", text), []);
+        assert_eq!(lines(identifiers, "a.rs", text), [0_usize; 0]);
     }
 
     #[test]
     fn a_scoped_name_is_allowed_elsewhere() {
         assert_eq!(lines(identifiers, "crates/store/a.rs", "struct Follower;"), [1]);
-        assert_eq!(lines(identifiers, "crates/raft/a.rs", "struct Follower;"), []);
+        assert_eq!(lines(identifiers, "crates/raft/a.rs", "struct Follower;"), [0_usize; 0]);
         assert_eq!(lines(identifiers, "crates/replica/a.rs", "fn drain() {\n v.drain(..) }"), [1]);
     }
 
@@ -178,7 +178,7 @@ mod tests {
         for path in ["a/snapshot_shelf.rs", "a/roster/mod.rs", "crates/sim/src/replay.rs"] {
             assert_eq!(lines(paths, path, ""), [0], "{path}");
         }
-        assert_eq!(lines(paths, "crates/server/src/replay.rs", ""), []);
+        assert_eq!(lines(paths, "crates/server/src/replay.rs", ""), [0_usize; 0]);
     }
 
     #[test]

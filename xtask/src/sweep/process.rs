@@ -1,0 +1,126 @@
+//! Child processes with time limits.
+
+use std::fmt;
+use std::fs::{self, File};
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::PathBuf;
+use std::process::{Command, ExitStatus, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+
+/// The signals with which a user stops a program: SIGHUP, SIGINT and SIGTERM.
+const STOPPING: [i32; 3] = [1, 2, 15];
+
+/// The error that ends a sweep at its time limit. The command does not fail because of it.
+#[derive(Debug)]
+pub(super) struct OutOfTime;
+
+impl fmt::Display for OutOfTime {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the time limit is reached")
+    }
+}
+
+impl std::error::Error for OutOfTime {}
+
+/// The runner of one child process at a time.
+#[derive(Debug)]
+pub(super) struct Runner {
+    /// The folder for the output of the latest process.
+    pub(super) folder: PathBuf,
+    pub(super) deadline: Option<Instant>,
+}
+
+impl Runner {
+    /// Runs a command and returns its status, or `None` if it was killed after `timeout`.
+    pub(super) fn run(
+        &self,
+        command: &mut Command,
+        timeout: Option<Duration>,
+    ) -> Result<Option<ExitStatus>> {
+        let began = Instant::now();
+        let is_late = || self.deadline.is_some_and(|deadline| deadline <= Instant::now());
+        ensure!(!is_late(), OutOfTime);
+        if self.deadline.is_some() {
+            // The deadline must also stop cargo's compilers. Without a deadline, the child stays
+            // in the terminal's process group, so that it receives Ctrl-C.
+            command.process_group(0);
+        }
+        let mut child = command
+            .stdin(Stdio::null())
+            .stdout(File::create(self.folder.join("stdout"))?)
+            .stderr(File::create(self.folder.join("stderr"))?)
+            .spawn()
+            .with_context(|| format!("cannot start {}", command.get_program().display()))?;
+        while !is_late() && timeout.is_none_or(|timeout| began.elapsed() < timeout) {
+            if let Some(status) = child.try_wait()? {
+                if status.signal().is_some_and(|signal| STOPPING.contains(&signal)) {
+                    bail!("a process was interrupted ({status}); repeat the command to resume");
+                }
+                return Ok(Some(status));
+            }
+            let pause = began.elapsed() / 8;
+            thread::sleep(pause.clamp(Duration::from_micros(500), Duration::from_millis(50)));
+        }
+        if self.deadline.is_some() {
+            Command::new("sh")
+                .arg("-c")
+                .arg(format!("kill -s KILL -- -{}", child.id()))
+                .output()?;
+        }
+        child.kill()?;
+        child.wait()?;
+        ensure!(!is_late(), OutOfTime);
+        Ok(None)
+    }
+
+    /// Runs a command that must succeed, and returns its standard output.
+    pub(super) fn output(&self, command: &mut Command) -> Result<String> {
+        if !self.run(command, None)?.is_some_and(|status| status.success()) {
+            bail!("{command:?} failed: {}", self.stderr()?.trim());
+        }
+        self.stdout()
+    }
+
+    pub(super) fn stdout(&self) -> Result<String> {
+        self.read("stdout")
+    }
+
+    pub(super) fn stderr(&self) -> Result<String> {
+        self.read("stderr")
+    }
+
+    fn read(&self, name: &str) -> Result<String> {
+        Ok(String::from_utf8_lossy(&fs::read(self.folder.join(name))?).into_owned())
+    }
+}
+
+/// Returns a command for the cargo that started this program.
+pub(super) fn cargo() -> Command {
+    Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn run(script: &str, deadline: Option<Instant>, timeout: Option<Duration>) -> Result<bool> {
+        let folder = crate::root().join("target/sweep/tests/process");
+        fs::create_dir_all(&folder)?;
+        let status =
+            Runner { folder, deadline }.run(Command::new("sh").args(["-c", script]), timeout)?;
+        Ok(status.is_some())
+    }
+
+    #[test]
+    fn only_a_timeout_counts_as_a_hang() {
+        let short = Duration::from_millis(30);
+        assert!(run("exit 3", None, None).unwrap());
+        assert!(!run("exec sleep 60", None, Some(short)).unwrap());
+        let late = run("sleep 60; exit", Some(Instant::now() + short), None).unwrap_err();
+        assert!(late.is::<OutOfTime>());
+        assert!(!run("kill -s TERM $$", None, None).unwrap_err().is::<OutOfTime>());
+    }
+}
