@@ -209,3 +209,99 @@ fn check_progress(raft: &Raft, peer: &Progress) {
         PeerState::Snapshot { .. } => {}
     }
 }
+
+#[cfg(test)]
+mod tests {
+    extern crate std;
+
+    use alloc::string::String;
+    use alloc::vec;
+    use core::time::Duration;
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+
+    use super::*;
+    use crate::{Config, Restored, Run};
+
+    /// Returns one of three members, with one entry of term 1 that founded the cluster.
+    fn founder() -> Raft {
+        let second = Duration::from_secs(1);
+        let config = Config {
+            id: NodeId::new(1),
+            election_timeout_min: second * 2,
+            election_timeout_max: second * 4,
+            heartbeat_interval: second,
+            append_bytes_max: 1,
+            append_entries_max: 1,
+            inflight_appends_max: 1,
+            inflight_bytes_max: 1,
+            lease: None,
+            seed: 1,
+        };
+        let founders = Membership::of_voters([1, 2, 3].map(NodeId::new));
+        let restored = Restored {
+            hard_state: HardState { term: Term::new(3), voted_for: Some(config.id) },
+            base: EntryId::ZERO,
+            runs: vec![Run { term: Term::new(1), count: 1 }],
+            memberships: vec![
+                (Index::ZERO, Membership::default()),
+                (Index::new(1), founders.clone()),
+            ],
+            founders,
+            commit_index: Index::ZERO,
+        };
+        Raft::new(config, restored, Instant::default()).unwrap()
+    }
+
+    /// Returns the message of the panic.
+    fn violation(check: impl FnOnce()) -> String {
+        let panic = catch_unwind(AssertUnwindSafe(check)).expect_err("the check fails");
+        let text = panic.downcast_ref::<&str>().map(|text| String::from(*text));
+        text.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap()
+    }
+
+    #[test]
+    fn a_voter_without_a_timer_is_a_violation() {
+        let mut raft = founder();
+        let Role::Follower(follower) = &mut raft.role else { panic!("a new member follows") };
+        follower.election_due = Instant::NEVER;
+        assert_eq!(violation(|| check_state(&raft)), "a voter has an election timer");
+    }
+
+    #[test]
+    fn each_damaged_part_of_a_leader_is_a_violation() {
+        type Damage = fn(&mut crate::core::Core, &mut Leader);
+        let cases: [(Damage, &str); 4] = [
+            (|core, _| core.commit_index = Index::new(9), "committed entries are in the log"),
+            (|_, leader| leader.peers[0].sent = Index::new(9), "only entries of the log were sent"),
+            (|_, leader| leader.peers.truncate(1), "every other member is a peer"),
+            (
+                |core, _| core.memberships.append(Index::new(3), core.membership().clone()),
+                "at most one change is in progress",
+            ),
+        ];
+        for (damage, expected) in cases {
+            let mut raft = founder();
+            raft.core.commit_index = Index::new(1);
+            let mut leader = Leader::new(&mut raft.core);
+            raft.role = Role::Leader(leader.clone());
+            check_state(&raft);
+            damage(&mut raft.core, &mut leader);
+            raft.role = Role::Leader(leader);
+            assert!(violation(|| check_state(&raft)).starts_with(expected), "{expected}");
+        }
+    }
+
+    #[test]
+    fn a_replaced_committed_entry_is_a_violation() {
+        for count in [1, 2] {
+            let mut raft = founder();
+            raft.core.log_terms.append(Term::new(1), 1);
+            raft.core.commit_index = Index::new(count);
+            let before = StateBefore::of(&raft);
+            check_step(&before, &raft);
+            raft.core.log_terms.truncate(Index::ZERO);
+            raft.core.log_terms.append(Term::new(2), 2);
+            assert!(violation(|| check_step(&before, &raft)).contains("keep their terms"));
+        }
+    }
+}

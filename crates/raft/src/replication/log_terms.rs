@@ -358,4 +358,19 @@ mod tests {
         let hint = hint.map(|i| EntryId::new(Term::new(term(i).unwrap()), at(i)));
         assert_eq!(log_terms.last_at_or_below(at(index), Term::new(above)), hint);
     }
+
+    #[test]
+    fn each_broken_invariant_makes_the_log_invalid() {
+        let id = |(index, term)| EntryId::new(Term::new(term), Index::new(index));
+        let is_valid = |starts: &[(u64, u64)], last| {
+            let starts = starts.iter().copied().map(id).collect();
+            LogTerms { base: id((4, 2)), starts, last: Index::new(last) }.is_valid()
+        };
+        assert!(is_valid(&[(5, 2), (6, 3)], 6));
+        assert!(!is_valid(&[(5, 2), (5, 3)], 6), "the indexes do not rise");
+        assert!(!is_valid(&[(5, 2), (6, 2)], 6), "the terms do not rise");
+        assert!(!is_valid(&[(6, 2)], 6), "a gap follows the base");
+        assert!(!is_valid(&[(5, 1)], 6), "the term is below the base's");
+        assert!(!is_valid(&[(5, 2), (7, 3)], 6), "a term starts after the last entry");
+    }
 }

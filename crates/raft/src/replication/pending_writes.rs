@@ -355,4 +355,15 @@ mod tests {
         log.writes.persisted(write.receipt);
         assert_eq!(log.writes.durable_hard_state(), hard_state(2));
     }
+
+    #[test]
+    fn a_hard_state_or_a_reset_needs_a_write() {
+        let mut log = Log::new();
+        log.writes.stage_hard_state(HardState { term: Term::new(1), voted_for: None });
+        assert!(log.writes.has_write());
+        log.take();
+        assert!(!log.writes.has_write());
+        log.writes.reset(&log.log_terms, EntryId::new(Term::new(1), at(5)));
+        assert!(log.writes.has_write());
+    }
 }

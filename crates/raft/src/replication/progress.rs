@@ -365,4 +365,18 @@ mod tests {
     fn disk_latency_does_not_shrink_the_window() {
         assert_eq!(window_after(10, |_| Duration::from_millis(900)), WINDOW_BYTES_MAX);
     }
+
+    #[test]
+    fn a_late_acknowledgement_halves_the_window_unless_it_measures_the_latency() {
+        let full = 1 << 20;
+        let after = |bytes, milliseconds| {
+            let mut window = CongestionWindow { bytes: full, latency: Duration::ZERO };
+            let (previous, last, at) = (Index::ZERO, Index::ZERO, Instant::default());
+            let sent = Inflight { previous, last, bytes, in_flight: bytes, at };
+            window.on_acknowledged(&sent, at.after(Duration::from_millis(milliseconds)), &config());
+            window.bytes()
+        };
+        assert_eq!([after(16_385, 500), after(16_385, 501)], [full, full / 2]);
+        assert_eq!(after(16_384, 501), full);
+    }
 }

@@ -1,6 +1,7 @@
 //! The integration tests of the core, in one binary. `rig` is the cluster that they share.
 
 mod change;
+mod edges;
 mod founding;
 mod lease;
 mod liveness;

@@ -1,0 +1,128 @@
+//! Followers and candidates.
+
+use quorate_raft::{Installed, Misbehaviour, RoleName};
+
+use super::*;
+use crate::rig::entry;
+
+#[test]
+fn the_accessors_describe_the_log_and_the_membership() {
+    let mut solo = Solo::new(disk(members(3, &[]), 2));
+    solo.hear(2, 3, Message::Append(append(entry(2, 1), 3, 1)));
+    let raft = &solo.raft;
+    assert_eq!([3, 4].map(|at| raft.term_at(index(at))), [Some(term(3)), None]);
+    assert_eq!(raft.term_starts(), [entry(1, 1), entry(3, 3)]);
+    assert_eq!((raft.is_blank(), raft.match_index(node(2))), (false, None));
+    assert!(raft.membership().is_quorum(|id| id != node(1)));
+    assert!(!raft.membership().is_quorum(|id| id == node(1)));
+}
+
+#[test]
+fn impossible_messages_are_reported() {
+    let mut solo = Solo::new(disk(members(3, &[]), 2));
+    let message = Message::PreVote { last: EntryId::ZERO };
+    solo.input(Input::Receive(Envelope { from: node(2), to: node(3), term: term(1), message }));
+    assert_eq!(solo.misbehaviour(), Some(Misbehaviour::Misrouted));
+    solo.hear(2, 2, Message::PreVoteReply { next_term: term(2), granted: VoteResult::Granted });
+    assert_eq!(solo.misbehaviour(), Some(Misbehaviour::GrantImpossible));
+    for (at, voters) in [(2, 3), (3, 0), (4, 3)] {
+        let memberships = vec![(index(at), members(voters, &[]))];
+        solo.hear(2, 1, Message::Append(Append { memberships, ..append(entry(2, 1), 1, 1) }));
+        assert_eq!(solo.misbehaviour(), Some(Misbehaviour::MembershipInvalid), "at {at}");
+    }
+}
+
+#[test]
+fn a_new_connection_advances_the_election_only_without_a_known_leader() {
+    for seed in 0..20 {
+        let mut solo = Solo::with_config(config(node(1), seed), disk(members(3, &[]), 0));
+        solo.input(Input::Connected(node(2)));
+        assert!((solo.now..=solo.now.after(ms(25))).contains(&solo.raft.deadline()));
+        solo.hear(2, 1, heartbeat(0));
+        let deadline = solo.raft.deadline();
+        solo.input(Input::Disconnected(node(3)));
+        assert_eq!(solo.raft.deadline(), deadline, "member 3 is not the leader");
+        solo.input(Input::Disconnected(node(2)));
+        let deadline = solo.raft.deadline();
+        solo.input(Input::Connected(node(3)));
+        assert_eq!(solo.raft.deadline(), deadline);
+    }
+}
+
+#[test]
+fn the_commit_of_the_founding_entry_starts_the_election_timer() {
+    let mut restored = disk(Membership::default(), 1);
+    restored.memberships.push((index(1), members(3, &[])));
+    let mut solo = Solo::new(restored);
+    assert_eq!(solo.raft.deadline(), Instant::NEVER);
+    solo.hear(2, 1, heartbeat(1));
+    assert!(solo.raft.deadline() < Instant::NEVER);
+}
+
+#[test]
+fn a_snapshot_promotes_and_removes_a_member() {
+    let others = Membership::of_voters([node(2), node(3)]);
+    let mut solo = Solo::new(disk(Membership { learners: [node(1)].into(), ..others.clone() }, 0));
+    for (at, membership, is_voter) in [(5, members(3, &[]), true), (9, others, false)] {
+        let (index, point) = (index(at), entry(at, 1));
+        let installed = solo.act(|raft, now| raft.install(now, point, (index, membership.clone())));
+        assert_eq!((installed, solo.raft.membership()), (Installed::Reset, &membership));
+        assert!(solo.events.contains(&Event::MembershipCommitted { index }));
+        assert_eq!(solo.events.contains(&Event::Removed { index }), !is_voter);
+        assert_eq!(solo.raft.election_timer().is_some(), is_voter);
+    }
+}
+
+#[test]
+fn compaction_keeps_only_the_membership_in_effect_at_the_base() {
+    let mut restored = Restored { commit_index: index(3), ..disk(members(3, &[]), 3) };
+    restored.memberships.push((index(2), members(3, &[4])));
+    let mut solo = Solo::new(restored);
+    solo.raft.compact(entry(2, 1));
+    assert_eq!([0, 2].map(|at| solo.raft.membership_at(index(at)).is_some()), [false, true]);
+}
+
+#[test]
+fn only_an_undisputed_leader_confirms_a_read() {
+    let mut solo = Solo::new(Restored { commit_index: index(3), ..disk(members(3, &[]), 3) });
+    solo.hear(2, 2, heartbeat(0));
+    let reply = Message::ReadIndexReply { ticket: solo.act(Raft::read), index: index(3) };
+    solo.hear(3, 2, reply.clone());
+    assert_eq!(solo.reads, []);
+    solo.hear(2, 2, Message::Append(append(EntryId::ZERO, 2, 1)));
+    solo.hear(2, 2, reply.clone());
+    assert_eq!(solo.reads, []);
+    solo.hear(2, 2, Message::Append(append(entry(3, 1), 2, 1)));
+    solo.hear(2, 2, reply);
+    assert_eq!(solo.reads.len(), 1);
+}
+
+#[test]
+fn a_pre_candidate_remembers_the_leader_of_its_term_and_still_votes() {
+    let mut solo = Solo::new(disk(members(3, &[]), 0));
+    solo.hear(2, 1, heartbeat(0));
+    solo.start_pre_vote();
+    solo.hear(3, 1, heartbeat(0));
+    assert_eq!(solo.misbehaviour(), Some(Misbehaviour::SecondLeader { leader: node(2) }));
+    solo.hear(3, 1, Message::Vote { last: EntryId::ZERO, by_transfer: false });
+    assert_eq!((solo.raft.role(), solo.receivers()), (RoleName::Follower, vec![3]));
+}
+
+#[test]
+fn an_earlier_write_does_not_make_the_vote_of_a_candidate_durable() {
+    let mut solo = Solo { writes: Some(Vec::new()), ..Solo::new(disk(members(3, &[]), 0)) };
+    solo.hear(2, 1, Message::Append(append(EntryId::ZERO, 1, 1)));
+    solo.hear(2, 1, Message::TimeoutNow);
+    let Some([entries, vote]) = solo.writes.take().and_then(|all| <[_; 2]>::try_from(all).ok())
+    else {
+        panic!("the entries and the vote have one write each");
+    };
+    solo.input(Input::Persisted(entries));
+    solo.input(Input::Connected(node(3)));
+    solo.hear(3, 2, Message::VoteReply { granted: VoteResult::Granted });
+    assert_eq!(solo.misbehaviour(), Some(Misbehaviour::GrantImpossible));
+    solo.input(Input::Persisted(vote));
+    assert_eq!(solo.receivers(), [2, 3], "each voter receives one request");
+    solo.input(Input::Connected(node(9)));
+    assert_eq!(solo.messages, [], "member 9 is not a voter");
+}
