@@ -18,6 +18,8 @@ See docs/mutation-testing.md.
   --match TEXT   only mutants whose name contains TEXT
   --seconds N    the time limit, including builds; the remaining mutants are only counted
   --sim-seeds N  the simulator's seeds for each survivor; 0 skips the simulator [default: 40]
+  --quick        skips the simulator, and tests that need more than a second of processor time
+  --recheck      also runs the explained survivors against the tests
   --fresh        deletes all saved results first
   --list         prints the mutants with their saved results, and runs nothing
   --ci           the lines of the current change, for 90 seconds; succeeds without cargo-mutants
@@ -45,6 +47,8 @@ pub(super) struct Arguments {
     pub(super) pattern: String,
     pub(super) duration: Option<Duration>,
     pub(super) sim_seeds: u64,
+    pub(super) is_quick: bool,
+    pub(super) is_recheck: bool,
     pub(super) is_fresh: bool,
     pub(super) is_list: bool,
     pub(super) is_ci: bool,
@@ -60,6 +64,8 @@ impl Arguments {
             pattern: String::new(),
             duration: None,
             sim_seeds: 40,
+            is_quick: false,
+            is_recheck: false,
             is_fresh: false,
             is_list: false,
             is_ci: false,
@@ -80,6 +86,8 @@ impl Arguments {
                     parsed.duration = Some(Duration::from_secs(number(value()?)?.into()));
                 }
                 "--sim-seeds" => parsed.sim_seeds = number(value()?)?.into(),
+                "--quick" => (parsed.is_quick, parsed.sim_seeds) = (true, 0),
+                "--recheck" => parsed.is_recheck = true,
                 "--fresh" => parsed.is_fresh = true,
                 "--list" => parsed.is_list = true,
                 "--ci" => parsed.is_ci = true,

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail, ensure};
 use serde_json::Value;
 
+use super::arguments::Arguments;
 use super::process::{Runner, cargo};
 use super::switches::{ACTIVE_VARIABLE, REACHED_VARIABLE};
 
@@ -76,7 +77,7 @@ pub(super) struct Harness<'a> {
     pub(super) judge: Judge,
     pub(super) tree: &'a Path,
     pub(super) runner: &'a Runner,
-    pub(super) sim_seeds: u64,
+    pub(super) arguments: &'a Arguments,
 }
 
 impl Harness<'_> {
@@ -119,14 +120,19 @@ impl Harness<'_> {
     /// Runs each case without a mutant, and records its duration and the switches that it reaches.
     pub(super) fn baseline(&self, programs: &[PathBuf]) -> Result<Vec<Case>> {
         let reached = self.runner.folder.join("reached");
+        let is_quick = self.arguments.is_quick;
+        let seconds = if is_quick { "1" } else { "unlimited" };
         let mut cases = Vec::new();
         for program in programs {
             for (name, arguments) in self.list_cases(program)? {
                 fs::write(&reached, "")?;
-                let mut command = self.command(program, &arguments, "unlimited")?;
+                let mut command = self.command(program, &arguments, seconds)?;
                 let began = Instant::now();
                 let status = self.runner.run(command.env(REACHED_VARIABLE, &reached), None)?;
                 let duration = began.elapsed();
+                if is_quick && status.is_some_and(|status| status.signal().is_some()) {
+                    continue;
+                }
                 if !status.is_some_and(|status| status.success()) {
                     let output = self.runner.stdout()? + &self.runner.stderr()?;
                     bail!("{name} fails without a mutant; fix it first:\n{output}");
@@ -149,7 +155,7 @@ impl Harness<'_> {
                 let names = list.lines().filter_map(|line| line.strip_suffix(": test"));
                 names.map(|name| case(name.to_owned(), format!("--exact {name}"))).collect()
             }
-            Judge::Simulator => (1..=self.sim_seeds)
+            Judge::Simulator => (1..=self.arguments.sim_seeds)
                 .zip(PROFILES.iter().cycle())
                 .map(|(seed, profile)| {
                     let arguments = format!("--profile {profile} --first {seed} --seeds 1");

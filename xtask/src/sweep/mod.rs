@@ -147,12 +147,11 @@ impl<'a> Sweep<'a> {
     }
 
     fn run(&mut self, copy: &SourceCopy, runner: &Runner) -> Result<()> {
-        let Arguments { crates, sim_seeds, .. } = self.arguments;
-        for judge in crates.iter().map(|name| Judge::Tests(name)).chain([Judge::Simulator]) {
-            self.run_judge(
-                copy,
-                &Harness { judge, tree: copy.root(), runner, sim_seeds: *sim_seeds },
-            )?;
+        let arguments = self.arguments;
+        for judge in
+            arguments.crates.iter().map(|name| Judge::Tests(name)).chain([Judge::Simulator])
+        {
+            self.run_judge(copy, &Harness { judge, tree: copy.root(), runner, arguments })?;
         }
         Ok(())
     }

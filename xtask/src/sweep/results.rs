@@ -54,12 +54,13 @@ pub(super) struct Results {
     file: File,
     /// The lines of the file, without their details.
     records: BTreeSet<String>,
-    /// The hash of each mutated crate, including its tests.
+    /// The hash of each mutated crate and its tests. `--quick` changes it.
     crates: BTreeMap<&'static str, u64>,
     /// The hash of the simulator and its number of seeds, unless it is skipped.
     simulator: Option<u64>,
     /// The names in [`SURVIVORS`].
     pub(super) explained: BTreeSet<String>,
+    is_recheck: bool,
 }
 
 impl Results {
@@ -74,7 +75,8 @@ impl Results {
         let text = String::from_utf8_lossy(&bytes);
         let records = text.lines().filter_map(|line| Some(line.rsplit_once('\t')?.0.to_owned()));
         let hash_crate = |name| hash_folder(&root.join("crates").join(name));
-        let crates = arguments.crates.iter().map(|name| Ok((*name, hash_crate(name)?)));
+        let quick = u64::from(arguments.is_quick);
+        let crates = arguments.crates.iter().map(|name| Ok((*name, hash_crate(name)? ^ quick)));
         let simulator = match arguments.sim_seeds {
             0 => None,
             seeds => Some(hash_crate(&"sim")?.wrapping_add(seeds)),
@@ -82,21 +84,29 @@ impl Results {
         let survivors = fs::read_to_string(root.join(SURVIVORS));
         let explained = parse_survivors(&survivors.context(format!("cannot read {SURVIVORS}"))?)?;
         let crates = crates.collect::<Result<_>>()?;
-        Ok(Self { file, records: records.collect(), crates, simulator, explained })
+        Ok(Self {
+            file,
+            records: records.collect(),
+            crates,
+            simulator,
+            explained,
+            is_recheck: arguments.is_recheck,
+        })
     }
 
     pub(super) fn state(&self, mutant: &Mutant) -> State {
         let has = |verdict| self.records.contains(&self.record(mutant, verdict));
         let (tests, simulator) = (Judge::Tests(mutant.crate_name), Judge::Simulator);
+        let is_explained = self.explained.contains(&mutant.name);
         if has(Verdict::Unviable) {
             State::Unviable
         } else if let Some(judge) =
             [tests, simulator].into_iter().find(|j| has(Verdict::Caught(*j)))
         {
             State::Caught(judge)
-        } else if !has(Verdict::Passed(tests)) {
+        } else if !has(Verdict::Passed(tests)) && (self.is_recheck || !is_explained) {
             State::Pending(tests)
-        } else if self.explained.contains(&mutant.name) {
+        } else if is_explained {
             State::Explained
         } else if self.simulator.is_some() && !has(Verdict::Passed(simulator)) {
             State::Pending(simulator)

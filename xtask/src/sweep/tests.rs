@@ -100,7 +100,7 @@ fn states(sweep: &Sweep<'_>) -> Vec<State> {
 #[test]
 fn each_kind_of_mutant_gets_its_verdict_and_keeps_it_after_lines_shift() {
     let root = workspace("verdicts");
-    let arguments = Arguments::parse(&["raft", "--sim-seeds", "2"]).unwrap();
+    let arguments = Arguments::parse(&["raft", "--sim-seeds", "2", "--recheck"]).unwrap();
     let (copy, listed) = (SourceCopy::make(&root).unwrap(), mutants(&root, 0));
     assert!(SourceCopy::make(&root).is_err(), "the copy is locked");
     let mut runner = Runner { folder: root.join("target/sweep"), deadline: Some(Instant::now()) };
@@ -143,7 +143,8 @@ fn a_test_that_fails_without_a_mutant_catches_nothing() {
     let mut sweep = open(&root, &arguments, &listed);
     let error = sweep.run(&SourceCopy::make(&root).unwrap(), &runner).unwrap_err();
     assert!(error.to_string().starts_with("values fails without a mutant"), "{error}");
-    assert_eq!(states(&sweep), [State::Pending(TESTS); 9]);
+    assert_eq!(states(&sweep)[..8], [State::Pending(TESTS); 8]);
+    assert_eq!(states(&sweep)[8], State::Explained, "only --recheck runs it");
 }
 
 #[test]
