@@ -608,4 +608,23 @@ mod tests {
             assert!(window.bytes(wide(length), 1).unwrap().is_empty(), "nothing is beyond the end");
         }
     }
+
+    #[test]
+    fn only_a_compacted_log_may_lack_its_opened_record() {
+        for (first, expected) in [(1, Err(FormatError::OutOfOrder)), (2, Ok(()))] {
+            let header = RecordHeader {
+                kind: RecordKind::Padding,
+                position: Position::new(first, field(SEGMENT_HEADER_BYTES)),
+                synced: Position::ZERO,
+                incarnation: 1,
+                body_bytes: 0,
+                body_crc: 0,
+                count: 0,
+                first: 0,
+                term: 0,
+            };
+            let mut recovery = Recovery { incarnation_min: 1, ..Recovery::new(first) };
+            assert_eq!(recovery.apply_record(&header, &[]), expected);
+        }
+    }
 }

@@ -283,3 +283,42 @@ fn closing_waits_for_its_job() {
     assert!(matches!(log.close(), Err(CloseError::Io { .. })));
     assert_eq!(disk.lock().map(drop).map_err(|error: io::Error| error.kind()), Ok(()));
 }
+
+/// One failed preallocation limits the space, although the next segment is available.
+#[test]
+fn an_append_in_a_new_segment_consumes_the_space_that_was_predicted() {
+    let disk = MemDisk::new();
+    let (mut log, _) = open(&disk).unwrap();
+    disk.fail(OperationKind::Allocate, 0, Fault::Full);
+    log.append(None, &[block(1, 1, 1, 1400, 1)]);
+    assert!(sync(&mut log));
+    let blocks: Vec<_> = (2..30).map(|index| block(index, 1, 1, 20, index)).collect();
+    let predicted =
+        (1..blocks.len()).take_while(|count| log.has_space_for(&blocks[..*count])).count();
+    assert!((5..20).contains(&predicted), "{predicted} entries must cross the end of the segment");
+    for (position, block) in blocks[..=predicted].iter().enumerate() {
+        assert_eq!(log.has_space_for([block]), position < predicted, "entry {}", block.first());
+        log.append(None, [block]);
+    }
+}
+
+/// Zeros make the syncs of small records cheaper, but would double the cost of large records.
+#[test]
+fn only_small_records_are_followed_by_zeros() {
+    for (length, has_zeros) in [(1 << 10, true), (8 << 10, false)] {
+        let disk = MemDisk::new();
+        let (mut log, _) = Log::open(disk.clone(), IDENTITY, Options::default()).unwrap();
+        let mut write = |indexes: std::ops::Range<u64>| {
+            for index in indexes {
+                log.append(None, &[block(index, 1, 1, length, index)]);
+                assert!(sync(&mut log));
+            }
+            disk.operations().iter().filter(|done| done.kind == OperationKind::Write).count()
+        };
+        let (before, after) = (write(1..50), write(50..350));
+        // Each sync writes a record and a marker. The zeros are written once, page by page.
+        let pages = after - before - 2 * 300;
+        assert_eq!(0 < pages, has_zeros, "records of {length} B");
+        assert!(pages < 300, "{pages} pages of zeros");
+    }
+}

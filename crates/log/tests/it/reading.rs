@@ -186,3 +186,15 @@ fn a_job_can_run_on_another_thread() {
     is_sendable(&synced);
     log.finish_sync(synced.unwrap());
 }
+
+#[test]
+fn a_read_that_starts_inside_a_stored_block_counts_only_the_rest_of_it() {
+    let disk = MemDisk::new();
+    let (mut log, _) = open(&disk).unwrap();
+    log.append(None, &[block(1, 1, 10, 100, 1), block(11, 1, 1, 100, 2)]);
+    assert!(sync(&mut log));
+    drop(log);
+    let (log, _) = open(&disk).unwrap();
+    let blocks = log.read(Index::new(10), Index::new(12), 500).unwrap();
+    assert_eq!(blocks.iter().map(|block| block.first().value()).collect::<Vec<_>>(), [10, 11]);
+}

@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use quorate_log::{Disk, Identity, Log, OpenError, Options, RealDisk, Recovered};
+use quorate_log::{Disk, DiskFile, Identity, Log, OpenError, Options, RealDisk, Recovered};
 use quorate_raft::Index;
 
 use crate::model::{Contents, IDENTITY, SMALL, append, block, state, sync, workload};
@@ -187,4 +187,22 @@ fn the_batch_after_a_large_one_begins_on_a_new_page() {
     let bytes = fs::read(directory.path().join("log-0000000000000001.seg")).unwrap();
     assert!(bytes[8192 + 64..].starts_with(blocks[1].bytes()));
     assert_eq!(open().unwrap().0.read(Index::new(1), Index::new(3), u64::MAX).unwrap(), blocks);
+}
+
+#[test]
+fn preallocation_grows_a_file_and_never_shrinks_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = RealDisk::at(directory.path()).unwrap().create("file").unwrap();
+    for (length, expected) in [(5000, 5000), (100, 5000), (9000, 9000)] {
+        file.allocate(length).unwrap();
+        assert_eq!(file.length().unwrap(), expected);
+    }
+}
+
+/// A successful sync has no visible effect, so this test uses a file system that rejects it.
+#[cfg(target_os = "linux")]
+#[test]
+fn the_sync_of_a_directory_reaches_the_kernel() {
+    let expected = fs::File::open("/proc").unwrap().sync_all().map_err(|error| error.kind());
+    assert_eq!(RealDisk::at("/proc").unwrap().sync_dir().map_err(|error| error.kind()), expected);
 }

@@ -3,10 +3,10 @@
 
 use crate::model::{Contents, IDENTITY, SMALL, block, open, run, state, sync, workload};
 use quorate_log::{
-    Choices, Disk, Fault, Identity, Log, MemDisk, Note, OpenError, OperationKind, Options,
-    ReadError,
+    Choices, Disk, Fault, FormatError, Identity, Log, MemDisk, Note, OpenError, OperationKind,
+    Options, ReadError,
 };
-use quorate_raft::{EntryId, Index};
+use quorate_raft::{EntryId, Index, NUMBER_MAX, Term};
 
 #[test]
 fn every_flipped_byte_of_a_small_log_is_noticed() {
@@ -308,6 +308,33 @@ fn expect_last_damaged(disk: &MemDisk, name: &str, check: impl FnOnce(Opened)) {
     bytes[128 + 64 + 64] ^= 1;
     disk.set_content(name, bytes);
     check(open(disk));
+}
+
+#[test]
+fn damage_in_the_header_of_a_segment_is_reported_there() {
+    let (disk, _) = closed_log();
+    let name = &segments(&disk)[1];
+    disk.rot(name, 20, 1);
+    let Err(OpenError::Damaged { file, offset, .. }) = open(&disk) else { panic!("it opens") };
+    assert_eq!((file, offset), (disk.path_of(name), 0));
+}
+
+#[test]
+fn a_base_that_no_member_writes_is_rejected() {
+    for (index, term, is_valid) in
+        [(NUMBER_MAX, 1, true), (NUMBER_MAX + 1, 1, false), (5, 0, false)]
+    {
+        let disk = MemDisk::new();
+        let (mut log, _) = open(&disk).unwrap();
+        log.reset(EntryId::new(Term::new(term), Index::new(index)));
+        assert!(sync(&mut log));
+        drop(log);
+        match open(&disk) {
+            Ok(_) => assert!(is_valid, "{index}@{term}"),
+            Err(OpenError::Damaged { what: FormatError::OutOfRange, .. }) => assert!(!is_valid),
+            Err(error) => panic!("{error}"),
+        }
+    }
 }
 
 /// Returns a cleanly closed log that has run the workload.

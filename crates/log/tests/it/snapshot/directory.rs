@@ -3,8 +3,8 @@
 use std::io;
 
 use quorate_log::{
-    Disk, Identity, Log, MemDisk, Options, SnapshotError, SnapshotWriter, prune, snapshots,
-    sweep_snapshots,
+    Disk, FileId, Identity, Log, MemDisk, Options, SnapshotError, SnapshotWriter, partial_snapshot,
+    prune, prune_segments, segments, snapshots, sweep_snapshots,
 };
 
 use crate::snapshot::{IDENTITY, Sample, at, listed, name};
@@ -126,4 +126,25 @@ fn snapshots_share_a_directory_with_the_log() {
     let (_, recovered) = open();
     assert!(!recovered.created);
     assert_eq!(listed(&disk), [sample]);
+}
+
+#[test]
+fn segments_and_partial_downloads_are_listed_separately() {
+    let disk = MemDisk::new();
+    Sample::new(4, 100).write(&disk).unwrap();
+    let segment = FileId { point: at(5, 2), after: Some(7) };
+    SnapshotWriter::create(&disk, IDENTITY, segment, &[]).unwrap().finish().unwrap();
+    disk.set_content(&format!("segment-{:016x}-{:016x}-{:016x}.part", 9, 2, 7), vec![1; 600]);
+    assert_eq!(segments(&disk).unwrap(), [segment]);
+    assert_eq!(partial_snapshot(&disk).unwrap(), None);
+    for index in [8, 6] {
+        disk.set_content(&name(at(index, 2), "part"), vec![1; 600]);
+    }
+    assert_eq!(partial_snapshot(&disk).unwrap(), Some(at(8, 2)));
+
+    let files = disk.list().unwrap().len();
+    prune_segments(&disk, |id| id != segment).unwrap();
+    assert_eq!(disk.list().unwrap().len(), files);
+    prune_segments(&disk, |_| true).unwrap();
+    assert_eq!((segments(&disk).unwrap(), disk.list().unwrap().len()), (vec![], files - 1));
 }

@@ -88,3 +88,11 @@ fn a_meta_part_that_is_too_long_is_rejected() {
     let error = SnapshotSink::create(io::sink(), 1, Sample::new(1, 0).point, &meta).unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::InvalidInput);
 }
+
+#[test]
+fn one_write_fills_the_rest_of_a_chunk() {
+    let sample = Sample::new(9, 2 * PAYLOAD);
+    let mut sink = SnapshotSink::create(io::sink(), IDENTITY.cluster, sample.point, &[]).unwrap();
+    sink.write_all(&[1; 10]).unwrap();
+    assert_eq!(sink.write(&sample.body).unwrap(), PAYLOAD - 10);
+}
