@@ -402,3 +402,21 @@ impl Stream {
 }
 
 const EXISTS: &str = "a cancelled watcher leaves the index and the queues";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Store;
+
+    #[test]
+    fn a_watcher_with_too_many_unread_events_leaves_the_index() {
+        let mut stream = Store::new().reader().watch();
+        let request = WatchCreateRequest { key: "a".into(), ..Default::default() };
+        let (id, _) = stream.create(&request).unwrap();
+        for (number, revision) in (0..=HITS_MAX).zip(2..) {
+            let (event, revisions) = (Some((number, &b"a"[..])), revision..revision + 1);
+            let leaves = stream.with(|it, _| it.on_change(id, event, revisions, &mut Vec::new()));
+            assert_eq!(leaves, number == HITS_MAX);
+        }
+    }
+}

@@ -204,3 +204,30 @@ fn long_histories_are_shown_whole() {
         assert!(events.into_iter().map(|event| event.kv.unwrap().mod_revision).eq(2..=2_001));
     }
 }
+
+#[test]
+fn automatic_ids_skip_those_of_cancelled_and_existing_watchers() {
+    let mut stream = Fixture::new().reader.watch();
+    for expected in 0..3 {
+        assert_eq!(stream.create(&watcher("a", "", 0)).unwrap().0, expected);
+        assert!(stream.cancel(expected));
+    }
+    stream.create(&WatchCreateRequest { watch_id: 3, ..watcher("a", "", 0) }).unwrap();
+    assert_eq!(stream.create(&watcher("a", "", 0)).unwrap().0, 4);
+}
+
+#[test]
+fn large_values_evict_the_recent_events_and_cause_a_replay() {
+    let mut fixture = limited(1000, 10);
+    let mut stream = open(&fixture, &[watcher("", "\0", 0)]);
+    assert!(!stream.is_replaying());
+    for key in ["a", "b"] {
+        fixture.put(key, &"x".repeat(600));
+        fixture.reader.dispatch();
+    }
+    let search = begin_search(&mut stream);
+    assert!(stream.is_replaying());
+    stream.on_searched(search.run());
+    assert_eq!(all(&fixture, &mut stream), ["0: +a2", "0: +b3"]);
+    assert!(!stream.is_replaying());
+}

@@ -4,6 +4,7 @@ mod advance;
 mod concurrent;
 mod damage;
 mod format;
+mod import;
 mod random;
 mod restore;
 mod segments;
