@@ -8,7 +8,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail};
 
-use crate::{mutants, print, tidy};
+use crate::{mutants, print, sweep, tidy};
 
 /// The command of a step.
 enum Action {
@@ -18,6 +18,8 @@ enum Action {
     Tidy,
     /// `cargo xtask mutants`, in this process. It tests a different subset each day.
     Mutants,
+    /// `cargo xtask sweep --ci`, in this process.
+    Sweep,
 }
 
 struct Step {
@@ -26,7 +28,7 @@ struct Step {
 }
 
 /// The steps, with the fastest first.
-const STEPS: [Step; 8] = [
+const STEPS: [Step; 9] = [
     Step {
         name: "fmt",
         action: Action::Cargo { arguments: &["fmt", "--all", "--", "--check"], variable: None },
@@ -111,6 +113,8 @@ const STEPS: [Step; 8] = [
         },
     },
     Step { name: "mutants", action: Action::Mutants },
+    // This step reuses the build of the previous one.
+    Step { name: "sweep", action: Action::Sweep },
 ];
 
 /// The number of subsets of the planted bugs. CI tests one subset each day.
@@ -143,6 +147,7 @@ impl Action {
         match self {
             Self::Tidy => "cargo xtask tidy".to_owned(),
             Self::Mutants => format!("cargo xtask mutants --part {}", part_of_today()),
+            Self::Sweep => "cargo xtask sweep --ci".to_owned(),
             Self::Cargo { arguments, variable } => {
                 let variable = variable.map(|(name, value)| format!("{name}='{value}' "));
                 format!("{}cargo {}", variable.unwrap_or_default(), arguments.join(" "))
@@ -154,6 +159,7 @@ impl Action {
         match self {
             Self::Tidy => tidy::run(root),
             Self::Mutants => mutants::run(root, &["--part", &part_of_today()]),
+            Self::Sweep => sweep::run(root, &["--ci"]),
             Self::Cargo { arguments, variable } => {
                 // Use the cargo that started this program, which may differ from the one on the
                 // PATH.

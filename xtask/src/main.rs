@@ -14,8 +14,8 @@ const USAGE: &str = "\
 Usage: cargo xtask <COMMAND>
 
 Commands:
-  ci       fmt, clippy, doc, tidy, simulated seeds, a part of the mutants; stops at the first
-           failure
+  ci       fmt, clippy, doc, tidy, simulated seeds, a part of the mutants, a sweep of the changed
+           lines; stops at the first failure
   tidy     checks crate dependencies, names, comments, folders and links
   fuzz     searches for inputs that break a decoder; see --help
   mutants  plants known bugs in a copy and checks that each is caught; see --help
