@@ -20,7 +20,7 @@ const MEMORY_KIB_MAX: u64 = 2 << 20;
 /// The limit on the processor time of a case, as a multiple of its duration without a mutant.
 const SLOWNESS_MAX: u32 = 5;
 
-/// The additional real time after which a case counts as deadlocked.
+/// The additional real time after which a case is treated as deadlocked.
 const DEADLOCK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The simulator's profiles. Consecutive seeds use them in turn.

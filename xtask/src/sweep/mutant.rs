@@ -154,7 +154,7 @@ fn parse_entry(entry: &Value, crate_name: &'static str, source: &Rc<str>) -> Opt
     })
 }
 
-/// Converts a line and a column, which count from 1, to the line and a byte offset.
+/// Converts a line and a column, which start at 1, to the line and a byte offset.
 fn position(source: &str, position: &Value) -> Option<(usize, usize)> {
     let number = |field| usize::try_from(position[field].as_u64()?).ok()?.checked_sub(1);
     let (line, column) = (number("line")?, number("column")?);

@@ -29,7 +29,7 @@ pub(super) fn summary(crates: &[&'static str], states: &[(&Mutant, State)]) -> S
         let [untested, unsimulated] = judges.map(|judge| count(State::Pending(judge)));
         let [unviable, explained, survived] =
             [State::Unviable, State::Explained, State::Survived].map(count);
-        // A mutant that passed the tests counts as missed until the simulator catches it.
+        // A mutant that passed the tests lowers the rate until the simulator catches it.
         let viable = tests + sim + explained + survived + unsimulated;
         let rate = match ((tests + sim) * 1000).checked_div(viable) {
             Some(permille) => format!("{}.{} %", permille / 10, permille % 10),
