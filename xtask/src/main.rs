@@ -1,10 +1,11 @@
-//! The development commands: `cargo xtask ci`, `tidy`, `explore`, `faults`, `fuzz`, `mutants`.
+//! The development commands of `cargo xtask`, which [`USAGE`] lists.
 
 mod ci;
 mod explore;
 mod faults;
 mod fuzz;
 mod mutants;
+mod sweep;
 mod tidy;
 
 use std::io::Write;
@@ -15,13 +16,14 @@ const USAGE: &str = "\
 Usage: cargo xtask <COMMAND>
 
 Commands:
-  ci       fmt, clippy, doc, tidy, simulated seeds, a part of the mutants; stops at the first
-           failure
+  ci       fmt, clippy, doc, tidy, simulated seeds, a part of the mutants, a sweep of the changed
+           lines; stops at the first failure
   tidy     checks crate dependencies, names, comments, folders and links
   explore  checks all runs of the Raft core within small bounds; see --help
   faults   injects faults into real members under load, and checks the history; see --help
   fuzz     searches for inputs that break a decoder; see --help
   mutants  plants known bugs in a copy and checks that each is caught; see --help
+  sweep    runs generated mutants against the tests and the simulator; see --help
 ";
 
 fn main() -> ExitCode {
@@ -36,6 +38,8 @@ fn main() -> ExitCode {
         ["fuzz", ref rest @ ..] => fuzz::run(&root(), rest),
         ["mutants", "help" | "--help" | "-h"] => print(mutants::USAGE),
         ["mutants", ref rest @ ..] => mutants::run(&root(), rest),
+        ["sweep", "help" | "--help" | "-h"] => print(sweep::USAGE),
+        ["sweep", ref rest @ ..] => sweep::run(&root(), rest),
         ["help" | "--help" | "-h"] => print(USAGE),
         [] | [..] => {
             drop(write!(std::io::stderr().lock(), "{USAGE}"));
