@@ -193,6 +193,16 @@ mod tests {
     }
 
     #[test]
+    fn the_contexts_of_a_request_apply_to_one_entry() {
+        let (old, new) = (named(1, "a"), named(1, "b"));
+        let mut history = MembershipHistory::new([(Index::ZERO, old.clone())]);
+        history.new_contexts = new.contexts.clone();
+        assert_eq!(history.next(&old.membership), new);
+        // The first entry is not in the history, as after its truncation.
+        assert_eq!(history.next(&old.membership), old);
+    }
+
+    #[test]
     fn truncation_reverts_and_compaction_keeps_the_current_members() {
         let at = Index::new;
         let mut membership_history =
@@ -201,7 +211,7 @@ mod tests {
         assert_eq!(membership_history.current(), &named(1, "c"));
         membership_history.truncate(at(7));
         assert_eq!(membership_history.current(), &named(1, "c"));
-        membership_history.truncate(at(5));
+        membership_history.truncate(at(6));
         assert_eq!(membership_history.current(), &named(1, "b"));
         membership_history.compact(at(5));
         assert_eq!(membership_history.by_index.len(), 1);

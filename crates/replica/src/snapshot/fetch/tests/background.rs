@@ -61,7 +61,9 @@ fn a_restored_state_is_used_even_if_the_log_has_caught_up() {
     replica.on_fetched(now, file.into());
     let restore = replica.poll(now).unwrap().apply.unwrap();
     let mut builder = BlockBuilder::new();
-    (0..12).for_each(|_| builder.push(EntryKind::NoOp, 0, 0, &[]));
+    (0..11).for_each(|_| builder.push(EntryKind::NoOp, 0, 0, &[]));
+    let later = members(&[1, 2, 3]);
+    builder.push(EntryKind::Membership, 0, 0, &later.encode());
     let (blocks, commit_index) = (vec![builder.finish(Index::new(1), point.term)], Index::new(12));
     let body = Body::Append(Append { previous: EntryId::ZERO, blocks, commit_index });
     let (from, to) = (NodeId::new(2), NodeId::new(1));
@@ -70,6 +72,7 @@ fn a_restored_state_is_used_even_if_the_log_has_caught_up() {
     assert_eq!(replica.raft.commit_index(), commit_index);
     replica.apply_done(now, restore.run()).unwrap();
     assert_eq!(replica.applied, point, "no entry of the snapshot is applied again");
+    assert_eq!(replica.members(), &later, "the log keeps its later membership");
 }
 
 #[test]
