@@ -58,6 +58,18 @@ fn a_log_without_its_first_segment_is_rejected() {
     assert!(text.contains("files are missing"), "{text}");
 }
 
+#[test]
+fn a_snapshot_that_ends_before_the_log_is_not_restored() {
+    let disk = written();
+    disk.remove("log-0000000000000001.seg").expect("the disk works");
+    let old = snapshotted(EntryId::new(Term::new(1), Index::new(1)), sole_voter());
+    for (name, _) in old.files().iter().filter(|(name, _)| name.starts_with("snapshot-")) {
+        disk.set_content(name, old.content(name).expect("the file is listed"));
+    }
+    let opened = Replica::open(setup(), disk, Stateless, Instant::default());
+    assert!(matches!(opened, Err(OpenError::MissingSnapshot { .. })), "{opened:?}");
+}
+
 /// A log with a missing segment is not quarantined, because the operator may still be able to
 /// restore that file.
 #[test]

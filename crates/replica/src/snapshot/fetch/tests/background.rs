@@ -3,8 +3,10 @@
 use quorate_log::{BlockBuilder, EntryKind, SnapshotWriter, segments};
 
 use super::*;
-use crate::snapshot::stored::Segment;
-use crate::{Append, Pulled};
+use crate::snapshot::stored::{Segment, Segments};
+use crate::snapshot::write::{CheckpointWrite, Stage};
+use crate::state_machine::{History, SegmentReader};
+use crate::{Append, Pulled, SnapshotPolicy};
 
 /// Writes an empty segment for the revisions up to 7.
 fn segment(disk: &MemDisk, index: u64) -> Segment<MemDisk> {
@@ -33,6 +35,29 @@ fn the_segments_of_unfinished_checkpoints_are_not_pruned() {
     replica.snapshots.writing = None;
     deliver(&mut replica, now, &large(10), 0);
     assert!(keeps_unlisted_segment(&mut replica), "a checkpoint is being fetched");
+}
+
+#[test]
+fn a_checkpoint_does_not_reuse_a_deleted_segment() {
+    let (disk, plain) = (MemDisk::new(), large(20));
+    let deleted = segment(&disk, 10);
+    disk.remove(deleted.file.name()).unwrap();
+    let encode = Box::new(|_, _| Ok(Box::new(io::empty()) as SegmentReader));
+    let history = History { revision: 7, bytes: 1 << 20, can_continue: true, encode };
+    let mut write = CheckpointWrite {
+        head: Box::new(|_| Ok(())),
+        disk,
+        identity: IDENTITY,
+        policy: SnapshotPolicy::default(),
+        point: plain.point(),
+        meta: Meta::decode(plain.meta()).unwrap(),
+        segments: Segments(vec![deleted]),
+        verifies: false,
+        damage: None,
+        stage: Stage::Check(0, history),
+    };
+    while write.step().unwrap() {}
+    assert!(write.finish().unwrap().damage.is_some());
 }
 
 #[test]
