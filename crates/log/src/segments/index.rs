@@ -200,3 +200,27 @@ impl Records {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn compaction_frees_the_records_before_the_base() {
+        let (mut records, term) = (Records::new(1, EntryId::ZERO), Term::new(1));
+        for segment in 1..=3 {
+            records.begin_segment(segment);
+            let (first, position) = (Index::new(segment.into()), Position::new(segment, 128));
+            records.push(Record {
+                first,
+                term,
+                count: 1,
+                count_stored: 1,
+                body_bytes: 21,
+                position,
+            });
+        }
+        records.compact(Index::new(2), 3);
+        assert_eq!((records.base().index, records.records.len()), (Index::new(2), 1));
+    }
+}

@@ -126,3 +126,26 @@ fn an_earlier_write_does_not_make_the_vote_of_a_candidate_durable() {
     solo.input(Input::Connected(node(9)));
     assert_eq!(solo.messages, [], "member 9 is not a voter");
 }
+
+#[test]
+fn a_reply_confirms_its_read_although_a_later_one_waits() {
+    let mut solo = Solo::new(Restored { commit_index: index(3), ..disk(members(3, &[]), 3) });
+    solo.hear(2, 1, heartbeat(0));
+    let ticket = solo.act(Raft::read);
+    solo.act(Raft::read);
+    solo.hear(2, 1, Message::ReadIndexReply { ticket, index: index(3) });
+    assert_eq!(solo.reads.len(), 1, "constant reads must not starve each other");
+}
+
+#[test]
+fn an_offered_entry_is_acknowledged_only_once_it_is_durable() {
+    let mut solo = Solo { writes: Some(Vec::new()), ..Solo::new(disk(members(3, &[]), 0)) };
+    solo.hear(2, 1, Message::Append(append(EntryId::ZERO, 1, 2)));
+    solo.hear(2, 1, Message::InstallSnapshot { last: entry(2, 1) });
+    let accepted = Message::AppendAccepted { match_index: index(2) };
+    let has_accepted = |solo: &Solo| solo.messages.iter().any(|sent| sent.message == accepted);
+    assert!(!has_accepted(&solo));
+    let receipt = solo.writes.take().and_then(|mut all| all.pop()).expect("the entries' write");
+    solo.input(Input::Persisted(receipt));
+    assert!(has_accepted(&solo));
+}
