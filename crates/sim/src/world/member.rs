@@ -76,6 +76,8 @@ pub(crate) struct Member<M: Tested> {
     pub(crate) leased: Option<Term>,
     /// The term and sequence number of the last proposal that this incarnation forwarded.
     pub(crate) forwarded: (Term, u64),
+    /// True if this incarnation has abandoned proposals, which the leader may lack.
+    pub(crate) has_abandoned: bool,
     /// The last term in which the member campaigned because of a leadership transfer.
     pub(crate) transfer_term: Term,
     /// True if the newest snapshot is damaged and the previous one is intact.
@@ -179,6 +181,7 @@ impl<M: Tested> Member<M> {
             local_readers: Vec::new(),
             leased: None,
             forwarded: (Term::ZERO, 0),
+            has_abandoned: false,
             transfer_term: Term::ZERO,
             needs_older_snapshot: false,
             space: None,
@@ -208,6 +211,7 @@ impl<M: Tested> Member<M> {
         self.leased = None;
         self.paused_until = 0;
         self.forwarded = (Term::ZERO, 0);
+        self.has_abandoned = false;
         self.connected.clear();
     }
 

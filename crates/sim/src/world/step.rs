@@ -17,6 +17,9 @@ use crate::world::{
     CommandResponse, Event, Health, Job, RESTART, RETRY, ReplySource, SendResult, World, slot_of,
 };
 
+/// The number of consecutive appends for one peer that no flow control allows.
+const APPENDS_MAX: usize = 100_000;
+
 impl<W: Workload> World<W> {
     /// Decrements the number of steps until a member's pending crash. Returns true if the member
     /// crashes now.
@@ -89,6 +92,7 @@ impl<W: Workload> World<W> {
             self.reply(member, sequence, reply);
         }
         if let Some(through) = unanswered {
+            self.members[member].has_abandoned = true;
             self.on_unanswered(member, through);
         }
         if let Some(ticket) = reads {
@@ -103,7 +107,7 @@ impl<W: Workload> World<W> {
 
     /// Sends a peer all appends that flow control allows. Returns false if the member crashed.
     fn replicate(&mut self, member: usize, peer: usize) -> bool {
-        loop {
+        for _ in 0..APPENDS_MAX {
             let (local, id) = (self.local(member), self.members[peer].id);
             let Some(replica) = &mut self.members[member].replica else { return false };
             if !replica.raft().is_leader() {
@@ -124,6 +128,9 @@ impl<W: Workload> World<W> {
                 }
             }
         }
+        let reason =
+            format!("member {} sends appends to member {} endlessly", member + 1, peer + 1);
+        violated(Checker::Liveness, reason)
     }
 
     pub(crate) fn send(&mut self, member: usize, message: PeerMessage) {

@@ -28,7 +28,7 @@ pub(super) struct Traffic {
     /// The number of timers that fired and jobs that began, by member.
     wakes: Vec<u64>,
     /// True if the leader has rejected proposals, which must then be resent.
-    was_overloaded: bool,
+    has_rejected: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -88,13 +88,18 @@ impl<W: Workload> World<W> {
             }
             Body::Proposals(proposals) => {
                 let is_resent = (message.term, proposals.last) <= self.members[from].forwarded;
-                is_resent && !steady.traffic.was_overloaded
+                is_resent && !steady.traffic.has_rejected
             }
             Body::ProposalsRejected { reason: RejectReason::Overloaded } => {
-                steady.traffic.was_overloaded = true;
+                steady.traffic.has_rejected = true;
                 false
             }
-            Body::ProposalsRejected { .. } => !steady.traffic.was_overloaded,
+            // The first proposal after abandoned ones may follow a gap, although none was lost now.
+            Body::ProposalsRejected { .. } if self.members[to].has_abandoned => {
+                steady.traffic.has_rejected = true;
+                false
+            }
+            Body::ProposalsRejected { .. } => !steady.traffic.has_rejected,
             Body::Raft(Message::Heartbeat { .. }) => {
                 link.heartbeats += 1;
                 false
