@@ -149,3 +149,16 @@ fn an_offered_entry_is_acknowledged_only_once_it_is_durable() {
     solo.input(Input::Persisted(receipt));
     assert!(has_accepted(&solo));
 }
+
+#[test]
+fn the_timer_of_a_candidate_restarts_when_its_vote_is_durable() {
+    let mut solo = Solo { writes: Some(Vec::new()), ..Solo::new(disk(members(3, &[]), 0)) };
+    solo.hear(2, 1, Message::Append(append(EntryId::ZERO, 1, 1)));
+    solo.hear(2, 1, Message::TimeoutNow);
+    let due = solo.raft.deadline();
+    solo.now = solo.now.after(due.since(solo.now) - ms(1));
+    let vote = solo.writes.take().and_then(|mut all| all.pop()).expect("the vote's write");
+    solo.input(Input::Persisted(vote));
+    assert_eq!(solo.raft.role(), RoleName::Candidate);
+    assert!(due < solo.raft.deadline(), "the voters need time to reply");
+}
