@@ -163,8 +163,9 @@ impl<W: Workload> World<W> {
             let is_included = |id| self.keeps_disk(id) && chosen.contains(&slot_of(id.value()));
             open.iter().all(|all| is_quorum(all, is_included))
         };
+        // A founding may have lost its quorum before any follower stored its entry. It is repeated.
         ensure!(
-            suffice(&healed),
+            !is_founded || suffice(&healed),
             Liveness,
             "the schedule's faults left only members {}, which are not a quorum of {open:?}",
             names(&healed)

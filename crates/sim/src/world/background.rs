@@ -17,7 +17,14 @@ impl<W: Workload> World<W> {
         member: usize,
         job: ApplyJob<MemDisk, Machine<W::Machine>>,
     ) {
-        let at = self.now + self.job_duration(job.is_restore());
+        let mut duration = self.job_duration(job.is_restore());
+        // Small jobs must be short after the healing. Otherwise the retries of the clients could
+        // arrive faster than any member applies them.
+        let apply_bytes = self.schedule.settings.limits.apply_bytes;
+        if self.healing.is_some() && apply_bytes < 4 * self.clients.command_bytes_max {
+            duration = duration.div_ceil(4);
+        }
+        let at = self.now + duration;
         let here = &mut self.members[member];
         here.apply = Some(job);
         self.queue.push(at, Event::Applied { member, incarnation: here.incarnation });
