@@ -7,7 +7,7 @@
 use std::fmt::Debug;
 
 use bytes::Bytes;
-use quorate_raft::Term;
+use quorate_raft::{Index, Term};
 use quorate_replica::Command;
 use quorate_replica::sessions::{Limits, SessionError};
 
@@ -141,10 +141,19 @@ impl<R: Clone + Debug + PartialEq> AppliedLog<R> {
         if evictions < self.sessions.evictions() {
             self.marks.hit(Mark::SessionExpired);
         }
+        if self.sessions.has_evicted_keys() {
+            self.marks.hit(Mark::KeyEvicted);
+        }
         if verdict == Verdict::Repeated {
             self.marks.hit(Mark::DuplicateFiltered);
         }
         verdict
+    }
+
+    /// Returns the digest of the state at `index`, unless no command precedes that index.
+    pub(crate) fn digest_at(&self, index: Index) -> Option<u64> {
+        let count = usize::try_from(index.next().value()).expect("indexes are small here");
+        self.applied.iter().take(count).flatten().next_back().map(|applied| applied.digest)
     }
 
     /// Returns the index at which an operation took effect.

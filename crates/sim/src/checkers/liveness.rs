@@ -128,6 +128,12 @@ impl<W: Workload> World<W> {
         }
     }
 
+    /// Returns the time within which healed members must elect a leader.
+    pub(super) fn election_time(&self) -> Time {
+        ELECTION_TIMEOUTS_MAX * 2 * self.schedule.settings.election_timeout
+            + self.slow_allowance() / 10
+    }
+
     /// Slows down the disks of all `members` except at most one, if the settings ask for that.
     fn slow_down_disks(&mut self, members: &[usize]) {
         if !self.has_slow_disks() {
@@ -269,7 +275,7 @@ impl<W: Workload> World<W> {
 
     /// Returns the leader among `members`, and the subset of `members` that belongs to the leader's
     /// membership. Returns `None` unless the leader is a voter and that whole subset follows it.
-    fn agreed_leader(&self, members: &[usize]) -> Option<(usize, Vec<usize>)> {
+    pub(super) fn agreed_leader(&self, members: &[usize]) -> Option<(usize, Vec<usize>)> {
         let raft = |member: usize| self.members[member].replica.as_ref().map(Replica::raft);
         let leaders = members.iter().copied().filter(|member| self.members[*member].is_leader());
         let leader = leaders.max_by_key(|member| raft(*member).map(|raft| raft.term()))?;
@@ -309,9 +315,8 @@ impl<W: Workload> World<W> {
             CONVERGENCE_MAX + self.slow_allowance() + first_leader.map_or(0, |it| it.catch_up);
         let elapsed = self.now - since;
         let longest = self.schedule.settings.election_timeout * 2;
-        let is_late = ELECTION_TIMEOUTS_MAX * longest + self.slow_allowance() / 10 < elapsed;
         ensure!(
-            first_leader.is_some() || !is_late,
+            first_leader.is_some() || elapsed <= self.election_time(),
             Liveness,
             "{}.{:03} s after members {} were healed, they have no leader; an election timeout is \
              at most {longest} us",

@@ -7,7 +7,7 @@ use quorate_raft::{
 };
 use quorate_replica::Notice;
 
-use crate::checkers::{Checker, Party, Promises, ensure, violated};
+use crate::checkers::{Checker, Party, Promises, Timers, ensure, violated};
 use crate::runner::Mark;
 use crate::schedule::{Action, Fault, Rates, Schedule};
 use crate::workload::Workload;
@@ -105,6 +105,9 @@ impl<W: Workload> World<W> {
             self.trace.append(format_args!(" {event:?}"));
         }
         self.check_leadership(member, event);
+        if let Some((_, timers, party)) = self.party(member) {
+            timers.on_event(party, event);
+        }
         if let CoreEvent::Truncated { first, .. } = event {
             self.on_truncated(member, *first);
         }
@@ -174,12 +177,12 @@ impl<W: Workload> World<W> {
         *rates == Rates::default() && !faults.is_empty() && faults.iter().all(is_slow_link)
     }
 
-    /// Returns a running member for the checker of promises, together with that checker.
-    pub(crate) fn party(&mut self, slot: usize) -> Option<(&mut Promises, Party<'_>)> {
+    /// Returns a running member, together with the checkers of its messages.
+    pub(crate) fn party(&mut self, slot: usize) -> Option<(&mut Promises, &mut Timers, Party<'_>)> {
         let here = &self.members[slot];
         let (raft, now) = (here.replica.as_ref()?.raft(), here.clock.monotonic(self.now));
         let (safety, settings) = (&self.safety, &self.schedule.settings);
-        Some((&mut self.promises, Party { slot, raft, now, safety, settings }))
+        Some((&mut self.promises, &mut self.timers, Party { slot, raft, now, safety, settings }))
     }
 
     pub(crate) fn on_truncated(&mut self, member: usize, first: Index) {
@@ -191,6 +194,7 @@ impl<W: Workload> World<W> {
         // The entry at `first` has been replaced, but its predecessor is unchanged.
         let kept = EntryId::new(replica.raft().term_at(kept).unwrap_or_default(), kept);
         self.safety.on_truncated(member, kept);
+        self.members[member].has_lost_entries = true;
         if let Some(job) = &mut self.members[member].job
             && kept.index < job.covers.last.index
         {

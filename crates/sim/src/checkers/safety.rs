@@ -92,10 +92,25 @@ impl SafetyChecker {
             && (hard_state.term < raft.term() || hard_state.voted_for == raft.status().voted_for)
     }
 
-    /// Checks that a starting member has recovered its durable state.
+    /// Checks and records the state of a starting member.
     pub(crate) fn on_start(&mut self, member: usize, raft: &Raft) {
-        let durable = self.seen[member].durable;
-        let Durable { last, hard_state } = durable;
+        self.check_durable_kept(member, raft);
+        self.check_recovered_log(member, raft);
+        let Observed { durable, sent_term, .. } = self.seen[member];
+        self.seen[member] = Observed {
+            id: raft.id(),
+            term: raft.term(),
+            last: raft.last(),
+            commit: raft.commit_index(),
+            durable,
+            sent_term,
+            ..Observed::default()
+        };
+    }
+
+    /// Checks that a starting member has recovered its durable state.
+    pub(crate) fn check_durable_kept(&self, member: usize, raft: &Raft) {
+        let Durable { last, hard_state } = self.seen[member].durable;
         let name = member + 1;
         ensure!(
             hard_state.term <= raft.term(),
@@ -127,6 +142,11 @@ impl SafetyChecker {
             "member {name} starts with a log up to {}, but {last} was synced",
             raft.last()
         );
+    }
+
+    /// Checks that the log of a starting member matches all other logs.
+    pub(crate) fn check_recovered_log(&mut self, member: usize, raft: &Raft) {
+        let name = member + 1;
         if !raft.is_blank() {
             self.check_starts(member, raft, 0);
         }
@@ -138,15 +158,6 @@ impl SafetyChecker {
             raft.commit_index(),
             self.commit()
         );
-        self.seen[member] = Observed {
-            id: raft.id(),
-            term: raft.term(),
-            last: raft.last(),
-            commit: raft.commit_index(),
-            durable,
-            sent_term,
-            ..Observed::default()
-        };
     }
 
     /// Records the loss of a member's disk.

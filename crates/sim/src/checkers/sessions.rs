@@ -36,14 +36,15 @@ pub(crate) struct Model {
     keys: Keys,
 }
 
-/// The requests with an idempotency key. The model never evicts keys, because no run reaches the
-/// limit on their number.
+/// The requests with an idempotency key.
 #[derive(Debug, Default)]
 struct Keys {
     /// The operation of each key, and the index of its reply in `replies`.
     requests: BTreeMap<u128, (u64, usize)>,
     /// The sizes of the replies in log order, or `None` for replies that are not cached.
     replies: Vec<Option<u64>>,
+    /// The number of evicted requests, which are the oldest ones.
+    evicted: usize,
 }
 
 /// The state of one session.
@@ -91,6 +92,10 @@ impl Model {
     /// Returns the number of sessions evicted.
     pub(crate) fn evictions(&self) -> u64 {
         self.evictions
+    }
+
+    pub(crate) fn has_evicted_keys(&self) -> bool {
+        self.keys.evicted > 0
     }
 
     /// Processes the next command of the log and returns its expected result.
@@ -184,7 +189,8 @@ impl Model {
 
 impl Keys {
     fn command(&mut self, limits: &Limits, key: u128, operation: u64) -> Verdict {
-        if let Some((first, reply)) = self.requests.get(&key) {
+        if let Some((first, reply)) = self.requests.get(&key).filter(|(_, at)| self.evicted <= *at)
+        {
             return match (*first == operation, self.replies[*reply]) {
                 (false, _) => Verdict::Rejected(SessionError::Reused { sequence: 1 }),
                 (true, None) => Verdict::Rejected(SessionError::ReplyTooLarge { sequence: 1 }),
@@ -194,7 +200,11 @@ impl Keys {
         let length = count(Token { operation }.saved_len());
         self.requests.insert(key, (operation, self.replies.len()));
         self.replies.push((length <= limits.reply_bytes_max).then_some(length));
-        while self.replies.iter().flatten().sum::<u64>() > limits.key_bytes_max {
+        if limits.keys_max < count(self.replies.len() - self.evicted) {
+            self.replies[self.evicted] = None;
+            self.evicted += 1;
+        }
+        while self.replies[self.evicted..].iter().flatten().sum::<u64>() > limits.key_bytes_max {
             let oldest = self.replies.iter_mut().find(|reply| reply.is_some());
             *oldest.expect("a reply is left") = None;
         }

@@ -1,5 +1,7 @@
 //! The path of a client request: sending, proposing or reading, answering, and retrying.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use quorate_raft::{ReadTicket, Term};
 use quorate_replica::sessions::SessionError;
@@ -89,6 +91,7 @@ impl<W: Workload> World<W> {
 
     /// Handles an attempt that reaches a member.
     pub(crate) fn on_request(&mut self, attempt: usize, member: usize) {
+        self.check_freshness(member);
         let local = self.local(member);
         let here = &mut self.members[member];
         let Some(replica) = &mut here.replica else {
@@ -108,13 +111,34 @@ impl<W: Workload> World<W> {
                 let is_reading = !here.readers.is_empty() || here.catching_up.is_some();
                 let waits = is_reading && self.schedule.settings.one_read;
                 let ticket = (!waits).then(|| replica.read(local));
-                here.readers.push(Reader { attempt, ticket, committed: self.safety.commit() });
+                let committed = self.safety.commit();
+                here.readers.push(Reader { attempt, ticket, committed, arrived: local });
                 if let Some(ticket) = ticket {
                     self.process_effects(member);
                     self.mark_lease_read(member, ticket);
                 }
             }
         }
+    }
+
+    /// Checks that a member which lacks a committed entry does not consider its state fresher than
+    /// that entry. Reads with bounded staleness rely on this.
+    fn check_freshness(&self, member: usize) {
+        let (here, now) = (&self.members[member], self.local(member));
+        let Some(replica) = here.replica.as_ref().filter(|_| !here.clock.was_rewound()) else {
+            return;
+        };
+        let applied = replica.applied().index;
+        let Some(reader) = here.readers.iter().find(|it| applied < it.committed) else { return };
+        let staleness = now.since(reader.arrived).checked_sub(Duration::from_nanos(1));
+        ensure!(
+            staleness.is_none_or(|staleness| !replica.is_fresh(now, staleness)),
+            Linearizability,
+            "member {} considers its state at {applied} fresh within {staleness:?}, but {} was \
+             committed earlier",
+            member + 1,
+            reader.committed
+        );
     }
 
     /// Proposes the command of an attempt at a member.
@@ -204,6 +228,9 @@ impl<W: Workload> World<W> {
     pub(crate) fn serve_reads(&mut self, member: usize, ticket: ReadTicket) {
         if let Some(coordination) = &mut self.coordination {
             coordination.cluster.servers[member].confirmed = Some(ticket);
+        }
+        if let Some(steady) = &mut self.steady {
+            steady.on_reads_released(member, ticket);
         }
         let here = &mut self.members[member];
         let mut attempts: Vec<usize> = Vec::new();

@@ -27,9 +27,7 @@ pub(crate) fn limits(settings: &Settings) -> Limits {
         client_bytes_max: settings.session_bytes / 2,
         bytes_max: settings.session_bytes,
         reply_bytes_max: settings.reply_bytes,
-        // No run may reach this limit, because a request whose key was evicted can be applied
-        // twice.
-        keys_max: Limits::STANDARD.keys_max,
+        keys_max: settings.limits.idempotency_keys,
         key_bytes_max: settings.session_bytes,
     }
 }
@@ -138,7 +136,15 @@ impl ClientSessions {
             0..100 if self.sessions.is_empty() => self.open_session(),
             _ => {}
         }
-        if random.below(12) == 0 {
+        let keys_max = settings.limits.idempotency_keys;
+        if keys_max < Limits::STANDARD.keys_max && random.below(3) > 0 {
+            // A retry could arrive after the eviction of its key, and be applied twice. Instead,
+            // different requests share a few keys, which shows the moment of each eviction.
+            let (session, key) =
+                (self.current, Some(scattered(2 << 64 | u128::from(random.below(8 * keys_max)))));
+            return Some(Ticket { session, sequence: 0, since: None, key, is_reuse: true });
+        }
+        if keys_max >= Limits::STANDARD.keys_max && random.below(12) == 0 {
             let (session, key) = (self.current, Some(self.draw_key()));
             return Some(Ticket { session, sequence: 0, since: None, key, is_reuse: false });
         }

@@ -1,10 +1,11 @@
-//! Faults in single files of a stopped member.
+//! Faults in single files.
 //!
 //! If the remaining files still hold everything, the member stays healthy and must start. Otherwise
 //! the fault is damage, which the member must detect.
 
 use quorate_log::{Disk, Log, MemDisk};
 use quorate_raft::EntryId;
+use quorate_replica::Replica;
 
 use crate::runner::Mark;
 use crate::schedule::Random;
@@ -14,21 +15,26 @@ use crate::world::{Health, World, intact_checkpoints, setup};
 /// The beginnings of the names of each kind of file. Each kind is lost equally often.
 const KINDS: [&str; 5] = ["identity", "sealed", "log-", "snapshot-", "segment-"];
 
+/// Returns the name and the length of a random file.
+pub(crate) fn choose_file(disk: &MemDisk, random: &mut Random) -> Option<(String, u64)> {
+    let files = disk.files();
+    let of_kind = |kind: &&str| -> Vec<_> {
+        files.iter().filter(|(name, _)| name.starts_with(*kind)).collect()
+    };
+    let kinds: Vec<_> = KINDS.iter().map(of_kind).filter(|files| !files.is_empty()).collect();
+    let files = kinds.get(random.index(kinds.len()))?;
+    // The first and the last file of a kind are special cases.
+    Some(files[[0, files.len() - 1, random.index(files.len())][random.index(3)]].clone())
+}
+
 impl<W: Workload> World<W> {
     /// Removes one file, if the cluster can survive that.
     pub(crate) fn lose_file(&mut self, member: usize, salt: u32) {
         let Some(disk) = self.stopped_disk(member) else { return };
         let mut random = Random::new(u64::from(salt), 14);
-        let files = disk.files();
-        let of_kind = |kind: &&str| -> Vec<&String> {
-            files.iter().map(|(name, _)| name).filter(|name| name.starts_with(*kind)).collect()
-        };
-        let kinds: Vec<_> = KINDS.iter().map(of_kind).filter(|names| !names.is_empty()).collect();
-        let Some(names) = kinds.get(random.index(kinds.len())) else { return };
-        // The first and the last file of a kind are special cases.
-        let name = names[[0, names.len() - 1, random.index(names.len())][random.index(3)]];
-        let is_reset_durable = self.log_of(member, &disk).is_some_and(|(_, has_all)| has_all);
-        if disk.remove(name).and_then(|()| disk.sync_dir()).is_err() {
+        let Some((name, _)) = choose_file(&disk, &mut random) else { return };
+        let is_reset_durable = self.is_reset_durable(member, &disk);
+        if disk.remove(&name).and_then(|()| disk.sync_dir()).is_err() {
             return;
         }
         self.trace.append(format_args!(" {name}"));
@@ -45,6 +51,26 @@ impl<W: Workload> World<W> {
         }
         self.members[member].broken_checkpoints = self.incomplete_checkpoints(member, &disk);
         self.members[member].disk = disk;
+    }
+
+    /// Removes a file of a running member's checkpoints, and requests a snapshot that repairs them.
+    pub(crate) fn lose_checkpoint_file(&mut self, member: usize, random: &mut Random) {
+        let here = &self.members[member];
+        let is_due = |it: &Replica<_, _>| it.snapshot_point().index < it.applied().index;
+        let mut files = here.disk.files();
+        files.retain(|(name, _)| name.ends_with(".snap"));
+        let Some((name, _)) = files.get(random.index(files.len())) else { return };
+        if here.health != Health::Healthy
+            || !here.replica.as_ref().is_some_and(is_due)
+            || here.disk.remove(name).is_err()
+        {
+            return;
+        }
+        self.marks.hit(Mark::RunningFileLost);
+        self.members[member].broken_checkpoints = self.incomplete_checkpoints(member, &here.disk);
+        self.members[member].snapshots.on_disturbed();
+        self.request_snapshot(member);
+        self.process_effects(member);
     }
 
     /// Corrupts a file that only the newest checkpoint uses, if an older one suffices.
@@ -82,8 +108,13 @@ impl<W: Workload> World<W> {
         (is_current && !recovered.created).then_some((log.base(), has_all))
     }
 
+    /// Returns whether the log on `disk` includes the member's last reset.
+    pub(crate) fn is_reset_durable(&self, member: usize, disk: &MemDisk) -> bool {
+        self.log_of(member, disk).is_some_and(|(_, has_all)| has_all)
+    }
+
     /// Returns whether the log and the intact checkpoints on `disk` hold all durable state.
-    fn is_complete(&self, member: usize, disk: &MemDisk) -> bool {
+    pub(crate) fn is_complete(&self, member: usize, disk: &MemDisk) -> bool {
         let Some((base, has_all)) = self.log_of(member, disk) else { return false };
         let identity = setup(&self.schedule.settings, 0, self.members[member].id, 0).identity;
         let point = intact_checkpoints(disk, identity).next().map(|newest| newest.point());

@@ -386,11 +386,16 @@ impl<W: Workload> World<W> {
         kind.is_forbidden() || is_accepted && !is_first_step
     }
 
-    /// Schedules a crash of the member that accepted a change, or of its successor.
+    /// Schedules a crash of the member that accepted a change, or of its successor. May instead
+    /// delay that member's messages until a successor has replaced the change's entry.
     fn plan_crash(&mut self, member: usize, kind: ChangeKind, down: Time, random: &mut Random) {
         if kind == ChangeKind::RemoveLeader && random.below(2) == 0 {
             self.operator.successor_down = Some(down);
             return;
+        }
+        if random.below(3) == 0 {
+            let until = self.now + 3 * self.schedule.settings.election_timeout + down;
+            return (0..self.members.len()).for_each(|to| self.network.clog(member, to, until));
         }
         let steps = u32::try_from(random.below(STEPS_MAX)).expect("small");
         let salt = u32::try_from(random.below(1 << 32)).expect("32 bits");
@@ -494,8 +499,8 @@ impl<W: Workload> World<W> {
         let mut request = valid.clone();
         let Some(voter) = request.target.voters.last().copied() else { return };
         request.contexts.insert(voter, context(voter, 99));
-        match random.below(16) {
-            0 => request.target.voters.clear(),
+        match random.below(8) {
+            0 => (request.target.voters, request.contexts) = Default::default(),
             1 => _ = request.target.learners.insert(voter),
             2 => _ = request.contexts.insert(voter, vec![0; CONTEXT_BYTES_MAX + 1].into()),
             3 => _ = request.contexts.insert(NodeId::new(99), Bytes::new()),
@@ -517,7 +522,7 @@ impl<W: Workload> World<W> {
         );
     }
 
-    /// Changes the address of the leader of a healthy cluster, which must accept that.
+    /// Changes the address of the leader of a healthy cluster.
     pub(crate) fn request_new_address(&mut self, leader: usize) {
         let here = &self.members[leader];
         let Some(replica) = &here.replica else { return };
@@ -526,13 +531,13 @@ impl<W: Workload> World<W> {
         let target = MembershipChange { voters, learners, expected };
         let length = if self.schedule.seed.is_multiple_of(4) { CONTEXT_BYTES_MAX } else { 20 };
         let contexts = [(here.id, vec![b'a'; length].into())].into();
-        ensure!(
-            self.submit(&ChangeRequest { member: leader, target, contexts }),
-            Liveness,
-            "member {} leads a healthy cluster, but rejects a change of its address",
-            leader + 1
-        );
-        self.process_effects(leader);
+        self.require(&ChangeRequest { member: leader, target, contexts });
+    }
+
+    /// Submits a valid request to the leader of a healthy cluster, which must accept it.
+    pub(crate) fn require(&mut self, request: &ChangeRequest) {
+        ensure!(self.submit(request), Liveness, "a healthy cluster rejects {request:?}");
+        self.process_effects(request.member);
     }
 }
 

@@ -16,6 +16,7 @@ use crate::workload::Workload;
 use crate::world::{Crash, Event, Health, NORMAL_RATE, Time, World, slot_of};
 
 pub(crate) use disk_loss::Losses;
+pub(crate) use files::choose_file;
 pub(crate) use membership::{ChangeKind, Operator, founders};
 pub(crate) use triggered::Triggers;
 
@@ -295,7 +296,7 @@ impl<W: Workload> World<W> {
 
     /// Starts a leadership transfer to `to`, or to any member if `to` is 0. Messages from the
     /// leader to the target are held until `held_until`.
-    fn transfer(&mut self, to: usize, held_until: Time) {
+    pub(crate) fn transfer(&mut self, to: usize, held_until: Time) {
         let Some(leader) = self.leader() else { return };
         let now = self.local(leader);
         let to = to.checked_sub(1).map(|to| self.members[to].id);

@@ -262,6 +262,22 @@ impl<W: Workload> World<W> {
         self.triggers.transfer = Some(CutTransfer { is_cut: false, ..fault });
     }
 
+    /// May transfer leadership to the member with the oldest entries, once `receiver` fetches a
+    /// snapshot. The receiver's log then catches up while it fetches or restores that snapshot.
+    pub(crate) fn maybe_overtake_transfer(&mut self, receiver: usize) {
+        let is_active = self.triggers.transfer.is_some_and(|fault| fault.member == receiver);
+        if !is_active || self.healing.is_some() || self.random.below(3) > 0 {
+            return;
+        }
+        let base =
+            |member: usize| Some((self.members[member].replica.as_ref()?.log().base(), member));
+        let oldest = (0..self.members.len()).filter(|it| *it != receiver).filter_map(base).min();
+        let is_awake = |leader: usize| self.members[leader].paused_until <= self.now;
+        if let Some((_, to)) = oldest.filter(|_| self.leader().is_some_and(is_awake)) {
+            self.transfer(to + 1, self.now);
+        }
+    }
+
     /// May interrupt a snapshot transfer. Called for each part except the first.
     pub(crate) fn on_snapshot_part(&mut self, sender: usize, receiver: usize) {
         let Some(fault) = self.triggers.transfer.filter(|fault| fault.member == receiver) else {

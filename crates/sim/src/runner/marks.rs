@@ -230,6 +230,12 @@ marks! {
     HealedWithoutLeader = "there was no leader when the healing began",
     HealedSlow = "a majority of the disks stayed slow after the healing",
     SteadyOutage = "a follower of a healthy cluster was stopped or cut off",
+    SteadyFailover = "the leader of a healthy cluster was replaced",
+    RunningFileLost = "a running member lost a file of its checkpoints",
+    SnapshotOvertaken = "a snapshot was installed after the log had caught up",
+    Rehearsed = "a recovery was rehearsed on a copy of a disk",
+    RehearsedQuarantine = "such a copy replaced its damaged log",
+    KeyEvicted = "an idempotency key was evicted",
     SteadyFiles = "the files of an idle member were checked after two snapshots",
     // Watchers, leases and locks. These marks must be the last ones.
     WatchEvents = "a watcher received events",

@@ -33,7 +33,7 @@ pub(crate) fn generate(profile: &Profile, seed: u64, duration: Option<Time>) -> 
     let mut of_links = Random::new(seed, 24);
     let mut of_snapshots = Random::new(seed, 23);
     let mut of_files = Random::new(seed, 27);
-    let intensities: Vec<Intensity> = Kind::ALL
+    let mut intensities: Vec<Intensity> = Kind::ALL
         .iter()
         .map(|kind| {
             let random = if *kind == Kind::Membership {
@@ -50,6 +50,7 @@ pub(crate) fn generate(profile: &Profile, seed: u64, duration: Option<Time>) -> 
             profile.intensity(*kind, random)
         })
         .collect();
+    profile.maybe_focus(&mut intensities, &mut Random::new(seed, 31));
     let mut generator = Generator {
         intensities,
         settings: settings(profile, &mut random),
@@ -170,6 +171,9 @@ fn draw_limits(settings: &mut Settings, random: &mut Random) {
     limits.apply_bytes = draw(16, 40 * value_bytes).unwrap_or(limits.apply_bytes);
     limits.incarnations = draw(1, 8).map_or(limits.incarnations, narrow);
     settings.one_read = random.below(3) == 0;
+    if random.below(8) == 0 && !settings.coordination {
+        limits.idempotency_keys = random.magnitude(1, 200);
+    }
 }
 
 /// Enables all options of the KV API in a third of the runs. The number of keys then ranges from a
@@ -407,12 +411,15 @@ impl Generator {
             Kind::LoseFile => {
                 Action::LoseFile { member, down: random.magnitude(1000, 2 * election), salt }
             }
-            Kind::CutTransfer => Action::CutTransfer {
-                member,
-                times: u32::try_from(random.between(1, 5)).expect("small"),
-                down: random.magnitude(1000, 4 * election),
-                lasting: 2 * election + lasting,
-            },
+            Kind::CutTransfer => {
+                self.compact_some(at, 2 * election, random);
+                Action::CutTransfer {
+                    member,
+                    times: u32::try_from(random.between(1, 5)).expect("small"),
+                    down: random.magnitude(1000, 4 * election),
+                    lasting: 4 * election + lasting,
+                }
+            }
             Kind::RotSnapshot => {
                 Action::RotSnapshot { member, down: random.magnitude(1000, election), salt }
             }
@@ -510,6 +517,17 @@ impl Generator {
         let member = 1 + random.index(self.settings.members);
         let action = Action::SlowDisk { member, factor, lasting: duration - at };
         self.faults.push(Fault { at, action });
+    }
+
+    /// May request two snapshots at each of several members, so that their logs begin later than the
+    /// other logs.
+    fn compact_some(&mut self, at: Time, within: Time, random: &mut Random) {
+        let share = random.below(4);
+        for member in (1..=self.settings.all()).filter(|_| random.below(4) < share) {
+            for at in [at + within / 2, at + within] {
+                self.faults.push(Fault { at, action: Action::Snapshot { member } });
+            }
+        }
     }
 
     /// Fills all disks at the same time.

@@ -20,7 +20,7 @@ pub(crate) use profile::Profile;
 pub(crate) use random::{MILLION, Random, mix};
 
 /// The version of the format. Increase it if an old file would produce a different run.
-pub(crate) const VERSION: u32 = 7;
+pub(crate) const VERSION: u32 = 8;
 
 /// The maximum number of initial members.
 pub(crate) const MEMBERS_MAX: usize = 7;
@@ -169,6 +169,8 @@ pub struct Limits {
     pub apply_bytes: u64,
     /// The maximum number of incarnations that a snapshot records.
     pub incarnations: usize,
+    /// The maximum number of stored idempotency keys.
+    pub idempotency_keys: u64,
     /// The maximum number of operations in a transaction.
     pub txn_ops: usize,
     /// The maximum number of keys that a transaction examines.
@@ -185,6 +187,7 @@ impl Limits {
         batch_bytes: 512 << 10,
         apply_bytes: 1 << 20,
         incarnations: 1024,
+        idempotency_keys: 1_000_000,
         txn_ops: 128,
         txn_keys: 1 << 20,
         reply_bytes: 64 << 20,

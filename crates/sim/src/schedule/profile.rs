@@ -30,6 +30,13 @@ pub enum Profile {
     Only(Kind),
 }
 
+/// Kinds of faults that find more bugs together than alone, but are seldom all frequent by chance.
+const THEMES: [&[Kind]; 3] = [
+    &[Kind::CutTransfer, Kind::Snapshot, Kind::Membership, Kind::CutLeader, Kind::CrashInstalling],
+    &[Kind::Membership, Kind::CutLeader, Kind::CrashElected, Kind::Wipe, Kind::Restart],
+    &[Kind::SlowDisk, Kind::StalledDisk, Kind::CutLeader, Kind::Reset, Kind::Transfer],
+];
+
 /// The error for an unknown profile name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("unknown profile {0:?}; the profiles are {known}", known = Profile::names().join(", "))]
@@ -93,6 +100,17 @@ impl Profile {
             Self::Leases | Self::LeaseDrift => leases::intensity(kind, random),
             Self::Only(only) if *only == kind => 100,
             Self::Only(_) => 0,
+        }
+    }
+
+    /// Focuses a third of the standard runs on a theme, and disables half of their other faults.
+    pub(crate) fn maybe_focus(&self, intensities: &mut [u64], random: &mut Random) {
+        let theme = THEMES.get(random.index(3 * THEMES.len()));
+        let Some(theme) = theme.filter(|_| matches!(self, Self::Standard | Self::Mixed)) else {
+            return;
+        };
+        for (kind, intensity) in Kind::ALL.iter().zip(intensities) {
+            *intensity = if theme.contains(kind) { 100 } else { *intensity * random.below(2) };
         }
     }
 

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use quorate_log::{Identity, MemDisk, Options, SyncJob};
-use quorate_raft::{Config, EntryId, Index, LeaseConfig, NodeId, ReadTicket, Term};
+use quorate_raft::{Config, EntryId, Index, Instant, LeaseConfig, NodeId, ReadTicket, Term};
 use quorate_replica::{
     AppendJob, ApplyJob, CheckPolicy, Limits, Members, Replica, Setup, SnapshotDone, SnapshotJob,
     SnapshotPolicy,
@@ -91,6 +91,10 @@ pub(crate) struct Member<M: Tested> {
     /// True until the first log write after a start. The disk is checked after that write, which
     /// may reveal stale data that a crash left behind.
     pub(crate) is_fresh: bool,
+    /// True from a truncation or a reset of the log until the next write begins.
+    pub(crate) has_lost_entries: bool,
+    /// True during that write.
+    pub(crate) is_rewriting: bool,
     /// True if the member has fallen far behind.
     pub(crate) is_behind: bool,
     /// The earliest time of the next start.
@@ -138,6 +142,8 @@ pub(crate) struct Reader {
     pub(crate) ticket: Option<ReadTicket>,
     /// The highest commit index of any member when the attempt arrived.
     pub(crate) committed: Index,
+    /// The time on the member's clock at that moment.
+    pub(crate) arrived: Instant,
 }
 
 /// A pending crash.
@@ -187,6 +193,8 @@ impl<M: Tested> Member<M> {
             space: None,
             fails_next: None,
             is_fresh: true,
+            has_lost_entries: false,
+            is_rewriting: false,
             is_behind: false,
             down_until: 0,
             joined: None,

@@ -20,11 +20,13 @@ use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
 
+use quorate_log::DiskSpace;
 use quorate_raft::{Message, NodeId};
-use quorate_replica::{Body, PeerMessage};
+use quorate_replica::{Body, PeerMessage, Replica};
 
 use crate::checkers::{
-    Accepted, AppliedLog, Checker, Promises, SafetyChecker, Steady, ensure, violated,
+    Accepted, AppliedLog, Checker, Promises, Rehearsals, SafetyChecker, Steady, Timers, ensure,
+    violated,
 };
 use crate::clients::{Clients, limits};
 use crate::coordination::Coordination;
@@ -47,6 +49,9 @@ pub(crate) use time::{Clock, NORMAL_RATE, Queue, SECOND, Time};
 /// The number of events at a single instant that indicates a livelock.
 const MOMENT_EVENTS_MAX: u64 = 200_000;
 
+/// The number of queued events that indicates a flood of messages.
+const QUEUED_EVENTS_MAX: usize = 500_000;
+
 /// The interval of the expensive checks, in simulated time.
 pub(crate) const INSPECT_INTERVAL: Time = 60_000_000;
 
@@ -60,7 +65,8 @@ pub(crate) const INSPECT_INTERVAL: Time = 60_000_000;
 /// - `clients/requests.rs`: client requests and retries
 /// - `coordination.rs`: watchers, leases and locks
 /// - `faults/`: fault injection
-/// - `checkers/{per_step.rs,membership,liveness.rs,steady}`: checks, healing and the steady phase
+/// - `checkers/{per_step.rs,membership,recovery.rs}`: checks during faults
+/// - `checkers/{liveness.rs,steady}`: the healing and the steady phase
 pub(crate) struct World<W: Workload> {
     pub(crate) schedule: Schedule,
     pub(crate) now: Time,
@@ -72,6 +78,8 @@ pub(crate) struct World<W: Workload> {
     pub(crate) network: Network,
     pub(crate) safety: SafetyChecker,
     pub(crate) promises: Promises,
+    pub(crate) timers: Timers,
+    pub(crate) rehearsals: Rehearsals,
     pub(crate) accepted: Accepted,
     pub(crate) applied_log: Rc<RefCell<AppliedLog<Reply<W>>>>,
     pub(crate) marks: Marks,
@@ -169,6 +177,8 @@ impl<W: Workload> World<W> {
             network: Network::new(settings, schedule.rates, seed),
             safety: SafetyChecker::new(founders(settings.members), all),
             promises: Promises::new(all),
+            timers: Timers::new(all),
+            rehearsals: Rehearsals::new(seed),
             accepted: Accepted::default(),
             applied_log: Rc::new(RefCell::new(AppliedLog::new(limits(settings)))),
             marks: Marks::default(),
@@ -253,6 +263,8 @@ impl<W: Workload> World<W> {
                 Liveness,
                 "{events} events occurred without time advancing"
             );
+            let queued = self.queue.len();
+            ensure!(queued < QUEUED_EVENTS_MAX, Liveness, "{queued} events are waiting");
             moment = at;
             self.now = at;
             self.process_event(event);
@@ -367,8 +379,15 @@ impl<W: Workload> World<W> {
             }
             return;
         }
-        let Some((promises, receiver)) = self.party(to) else { return };
+        // A member with a full disk may drop an append before its core sees it.
+        let is_full = |replica: &Replica<_, _>| replica.log().disk_space() == DiskSpace::Full;
+        let may_drop = matches!(message.body, Body::Append(_))
+            && self.members[to].replica.as_ref().is_some_and(is_full);
+        let Some((promises, timers, receiver)) = self.party(to) else { return };
         promises.on_received(receiver, &message);
+        if !may_drop {
+            timers.on_received(receiver, &message);
+        }
         let Some(replica) = &mut self.members[to].replica else { return };
         replica.receive(now, message);
         self.process_effects(to);

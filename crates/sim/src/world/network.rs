@@ -404,6 +404,7 @@ impl<W: Workload> World<W> {
         };
         replica.disconnected(now, peer);
         self.promises.on_disconnected(member);
+        self.timers.on_disconnected(member);
         here.connected.remove(&slot_of(peer.value()));
         self.process_effects(member);
     }

@@ -5,8 +5,8 @@
 use std::rc::Rc;
 
 use quorate_log::{Choices, OpenError, identity};
-use quorate_raft::Index;
-use quorate_replica::{Members, Notice, Replica};
+use quorate_raft::{Index, NodeId};
+use quorate_replica::{Members, Notice, Replica, Setup};
 
 use crate::checkers::{Durable, SafetyChecker, ensure};
 use crate::clients::limits;
@@ -37,13 +37,8 @@ impl<W: Workload> World<W> {
         }
         here.incarnation += 1;
         self.read_identity(member);
+        let setup = self.setup_of(member, self.members[member].id);
         let here = &mut self.members[member];
-        let mut setup =
-            setup(&self.schedule.settings, self.schedule.seed, here.id, here.incarnation);
-        if let Some(joined) = &here.joined {
-            setup.founders = Members::default();
-            setup.bootstrap = joined.clone();
-        }
         let (mut machine, bounds) =
             (self.clients.workload().machine(), limits(&self.schedule.settings));
         if let (Some(coordination), Some(access)) = (&mut self.coordination, W::STORE) {
@@ -80,6 +75,17 @@ impl<W: Workload> World<W> {
             ) if self.members[member].health == Health::Healthy => self.on_open_failed(member),
             Err(error) => self.on_unusable(member, &error.to_string()),
         }
+    }
+
+    /// Returns the configuration of a member's current incarnation, for the data directory in `id`.
+    pub(crate) fn setup_of(&self, member: usize, id: NodeId) -> Setup {
+        let here = &self.members[member];
+        let mut setup = setup(&self.schedule.settings, self.schedule.seed, id, here.incarnation);
+        if let Some(joined) = &here.joined {
+            setup.founders = Members::default();
+            setup.bootstrap = joined.clone();
+        }
+        setup
     }
 
     /// Reads the data directory's id from the disk. A new id shows that the previous incarnation
@@ -154,6 +160,7 @@ impl<W: Workload> World<W> {
         }
         self.safety.on_start(member, raft);
         self.promises.on_disconnected(member);
+        self.timers.on_start(member);
         // Recovery syncs every entry that it keeps, so the whole recovered log is durable.
         let durable = Durable { last: raft.last(), hard_state: replica.log().hard_state() };
         self.safety.on_synced(member, durable);

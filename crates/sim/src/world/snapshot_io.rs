@@ -8,7 +8,7 @@ use quorate_log::{Disk, Identity, MemDisk, SnapshotError, SnapshotFile, snapshot
 use quorate_raft::{EntryId, Index};
 use quorate_replica::{Fetched, Notice, SnapshotDone, SnapshotJob, StoredCheckpoint};
 
-use crate::checkers::{Checker, ensure, violated};
+use crate::checkers::{Checker, Moment, ensure, violated};
 use crate::runner::Mark;
 use crate::workload::Workload;
 use crate::world::{Event, Health, PendingSnapshotJob, Time, World, setup};
@@ -96,9 +96,23 @@ impl<W: Workload> World<W> {
         let done = match job.step() {
             ControlFlow::Break(done) => done,
             ControlFlow::Continue(_) if self.dies(member) => return,
-            ControlFlow::Continue(rest) => return self.begin_snapshot_job(member, rest),
+            ControlFlow::Continue(rest) => {
+                self.maybe_rehearse(member, Moment::Stepped);
+                return self.begin_snapshot_job(member, rest);
+            }
         };
         self.check_segments(member, &done, before.as_ref());
+        let moment = if let SnapshotDone::Finished(Ok(Fetched::Complete(_))) = done {
+            Moment::Fetched
+        } else if let SnapshotDone::Written(_) | SnapshotDone::Pruned(_) = done {
+            Moment::Checkpointed
+        } else {
+            Moment::Stepped
+        };
+        self.maybe_rehearse(member, moment);
+        if let SnapshotDone::Finished(_) = done {
+            self.maybe_overtake_transfer(member);
+        }
         match &done {
             SnapshotDone::Read { .. } => self.marks.hit(Mark::SnapshotServed),
             SnapshotDone::Begun(Ok(part)) if part.received() > 0 => {
@@ -198,6 +212,10 @@ impl<W: Workload> World<W> {
                 if here.snapshot_jobs.iter().any(|job| job.is_long) {
                     self.marks.hit(Mark::SnapshotOverlapped);
                 }
+                if here.replica.as_ref().is_some_and(|it| it.raft().base().index < point.index) {
+                    self.marks.hit(Mark::SnapshotOvertaken);
+                }
+                self.maybe_rehearse(member, Moment::Reset);
                 let leader = self.leader().and_then(|at| self.members[at].replica.as_ref());
                 if leader.is_some_and(|leader| *point < leader.snapshot_point()) {
                     self.marks.hit(Mark::SnapshotSuperseded);
@@ -255,6 +273,7 @@ impl<W: Workload> World<W> {
         self.marks.hit(Mark::LogReset);
         self.safety.on_reset(member, point);
         self.on_log_shortened(member, true);
+        self.members[member].has_lost_entries = true;
         if let Some(job) = &mut self.members[member].job {
             job.covers.last = point;
         }

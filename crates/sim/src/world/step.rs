@@ -9,7 +9,7 @@ use quorate_replica::{Body, Effects, Fatal, PeerMessage, Pulled, RejectReason};
 use quorate_wire::Route;
 
 use crate::checkers::promises::needs_term;
-use crate::checkers::{Checker, Durable, ensure, violated};
+use crate::checkers::{Checker, Durable, Moment, ensure, violated};
 use crate::clients::Answer;
 use crate::runner::Mark;
 use crate::workload::{Response, Workload};
@@ -217,8 +217,9 @@ impl<W: Workload> World<W> {
             | Body::SnapshotChunk(_)
             | Body::Digest { .. } => {}
         }
-        if let Some((promises, sender)) = self.party(member) {
+        if let Some((promises, timers, sender)) = self.party(member) {
             promises.on_sent(sender, message);
+            timers.on_sent(sender, message);
         }
         if needs_term(message) {
             self.safety.on_sent(member, message.term);
@@ -248,6 +249,7 @@ impl<W: Workload> World<W> {
         here.jobs += 1;
         let number = here.jobs;
         here.job = Some(Job { job, number, covers });
+        here.is_rewriting |= std::mem::take(&mut here.has_lost_entries);
         let usual = if self.schedule.settings.even || self.steady.is_some() {
             latency
         } else {
@@ -271,6 +273,9 @@ impl<W: Workload> World<W> {
         match job.run() {
             Ok(synced) => {
                 self.on_durable(member, covers);
+                let is_rewritten = std::mem::take(&mut self.members[member].is_rewriting);
+                let moment = if is_rewritten { Moment::Rewritten } else { Moment::Written };
+                self.maybe_rehearse(member, moment);
                 let Some(replica) = &mut self.members[member].replica else { return };
                 replica.synced(local, synced);
                 self.process_effects(member);

@@ -44,6 +44,10 @@ impl<E> Queue<E> {
         self.pushed += 1;
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.order.len()
+    }
+
     /// Removes the events that satisfy `is_unwanted`.
     pub(crate) fn remove_where(&mut self, is_unwanted: impl Fn(Time, &E) -> bool) {
         self.order.retain(|Reverse((time, _, slot))| {
@@ -100,6 +104,10 @@ impl Clock {
     /// Returns the reading of a clock that has all faults of this one, except backward jumps.
     pub(crate) fn monotonic(&self, now: Time) -> Time {
         self.show(now) + self.rewound
+    }
+
+    pub(crate) const fn was_rewound(&self) -> bool {
+        self.rewound > 0
     }
 
     /// Returns the world's time at which the clock reaches `deadline`, but not before `now`.

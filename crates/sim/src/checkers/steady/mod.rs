@@ -2,20 +2,23 @@
 //!
 //! Once the healed members have converged, their links and disks have constant latencies, and all
 //! other members are cut off. The leader must then stay through these [`Stage`]s. `traffic.rs`
-//! limits the messages of each stage, and `resources.rs` the memory and the files at the end.
+//! limits the messages of each stage, and `resources.rs` the memory and the files. Finally,
+//! `failover.rs` replaces the leader.
 
+mod failover;
 mod resources;
 mod traffic;
 
-use quorate_raft::{Event as CoreEvent, NodeId, Term};
+use quorate_raft::{Event as CoreEvent, ReadTicket, Term};
 
+use crate::checkers::ensure;
 use crate::checkers::liveness::CONVERGENCE_MAX;
-use crate::checkers::{ensure, is_quorum};
 use crate::runner::Mark;
 use crate::schedule::{Random, Settings};
 use crate::workload::{Outcome, Workload};
-use crate::world::{Crash, Event, Health, Time, World, slot_of};
+use crate::world::{Crash, Event, Health, Time, World};
 
+use failover::Failover;
 pub(crate) use resources::SnapshotRecord;
 use traffic::Traffic;
 
@@ -25,6 +28,9 @@ const STAGE_TIMEOUTS: Time = 3;
 
 /// The number of single requests for each member.
 const PROBES: usize = 2;
+
+/// The number of overlapping reads, which last longer than the time limit of each.
+const READS: usize = 24;
 
 /// The state of the steady phase.
 #[derive(Debug)]
@@ -38,6 +44,9 @@ pub(crate) struct Steady {
     members: Vec<usize>,
     /// The follower that has an outage during `Load`.
     absent: Option<usize>,
+    /// The member, the ticket and the start of each waiting read that has no client, oldest first.
+    reads: Vec<(usize, ReadTicket, Time)>,
+    failover: Option<Failover>,
     traffic: Traffic,
     random: Random,
 }
@@ -51,12 +60,16 @@ enum Stage {
     Load,
     /// That follower catches up.
     Drain,
+    /// Two members receive overlapping reads, each of which must complete within a few round trips.
+    Reads { left: usize, members: [usize; 2] },
     /// A single request must complete within a few round trips, so it may wait for no timer.
     Probe { number: usize, operation: Option<usize> },
     /// A membership change must be accepted and completed.
     Change,
-    /// Only heartbeats are sent.
+    /// Only heartbeats are sent. One member may have lost a file of its checkpoints.
     Idle,
+    /// The leader fails or resigns, and the others must replace it.
+    Failover,
 }
 
 impl<W: Workload> World<W> {
@@ -83,6 +96,8 @@ impl<W: Workload> World<W> {
             term: Term::ZERO,
             members,
             absent: None,
+            reads: Vec::new(),
+            failover: None,
             traffic: Traffic::default(),
             random: Random::new(self.schedule.seed, 42),
         });
@@ -91,7 +106,7 @@ impl<W: Workload> World<W> {
 
     /// Advances the steady phase, and schedules the next check.
     pub(crate) fn check_steady(&mut self) {
-        let Steady { stage, deadline, .. } = *self.steady();
+        let stage = self.steady().stage;
         if stage == Stage::Load {
             self.is_closing = true;
             self.end_outage();
@@ -101,16 +116,14 @@ impl<W: Workload> World<W> {
             self.check_probe(operation);
             return self.enter(Stage::Probe { number, operation: None }, 0);
         }
+        if let Stage::Reads { left, members } = stage {
+            return self.continue_reads(left, members);
+        }
+        if stage == Stage::Failover {
+            return self.check_failover();
+        }
         if !self.is_quiet() {
-            let members = self.steady().members.clone();
-            ensure!(
-                self.now < deadline,
-                Liveness,
-                "the healthy members do not finish their work in the stage {stage:?}: {}",
-                self.describe_progress(&members)
-            );
-            let pause = self.schedule.settings.heartbeat / 4 + 1;
-            return self.queue.push(self.now + pause, Event::CheckSteady);
+            return self.check_again(self.schedule.settings.heartbeat / 4 + 1);
         }
         match stage {
             Stage::Settle => self.begin_load(),
@@ -118,27 +131,90 @@ impl<W: Workload> World<W> {
                 self.check_traffic();
                 self.steady().absent = None;
                 self.reset_traffic();
-                self.begin_probe(0);
+                let members = [self.random_member(), self.random_member()];
+                self.continue_reads(READS, members);
             }
+            Stage::Reads { .. } | Stage::Failover => unreachable!("{stage:?} was handled above"),
             Stage::Probe { number, .. } => self.begin_probe(number + 1),
             Stage::Change => {
                 self.check_traffic();
                 self.reset_traffic();
                 self.enter(Stage::Idle, self.stage_time());
+                let (member, mut random) = (self.random_member(), self.steady().random.clone());
+                if random.below(3) == 0 {
+                    self.lose_checkpoint_file(member, &mut random);
+                }
             }
             Stage::Idle => {
                 self.check_traffic();
                 self.check_resources();
-                self.is_over = true;
+                self.begin_failover();
             }
         }
     }
 
+    /// Schedules the next check of an unfinished stage.
+    fn check_again(&mut self, pause: Time) {
+        let Steady { stage, deadline, .. } = *self.steady();
+        let members = self.steady().members.clone();
+        ensure!(
+            self.now < deadline,
+            Liveness,
+            "the healthy members do not finish their work in the stage {stage:?}: {}",
+            self.describe_progress(&members)
+        );
+        self.queue.push(self.now + pause, Event::CheckSteady);
+    }
+
+    fn random_member(&mut self) -> usize {
+        let steady = self.steady();
+        steady.members[steady.random.index(steady.members.len())]
+    }
+
+    /// Checks the age of the waiting reads, and starts another one at each of `members`.
+    fn continue_reads(&mut self, left: usize, members: [usize; 2]) {
+        let (now, limit) = (self.now, self.read_time());
+        let oldest = self.steady().reads.first().copied();
+        if let Some((member, _, since)) = oldest {
+            ensure!(
+                now <= since + limit,
+                SteadyState,
+                "a read at member {} of a healthy cluster has waited for more than {limit} us",
+                member + 1
+            );
+        } else if left == 0 {
+            return self.begin_probe(0);
+        }
+        members.into_iter().filter(|_| left > 0).for_each(|member| self.begin_read(member));
+        let pause = self.schedule.settings.latency * 3 / 2;
+        self.enter(Stage::Reads { left: left.saturating_sub(1), members }, pause);
+    }
+
+    /// Requests a linearizable read that has no client.
+    fn begin_read(&mut self, member: usize) {
+        let (now, local) = (self.now, self.local(member));
+        let Some(replica) = &mut self.members[member].replica else { return };
+        let ticket = replica.read(local);
+        self.steady().reads.push((member, ticket, now));
+        self.steady().traffic.reads += 1;
+        self.process_effects(member);
+    }
+
+    /// Returns the time in which a read must complete, even if it waits for earlier ones.
+    fn read_time(&self) -> Time {
+        // A follower's request may wait for its previous one. Each may wait for a round that is in
+        // progress. That makes twelve messages, which may be twice as slow as a client's.
+        26 * self.schedule.settings.latency + self.schedule.settings.disk + 1000
+    }
+
     /// Checks that an event of the core is no sign of an election.
-    pub(crate) fn check_leadership(&self, member: usize, event: &CoreEvent) {
-        let Some(steady) = self.steady.as_ref().filter(|steady| steady.includes(member)) else {
+    pub(crate) fn check_leadership(&mut self, member: usize, event: &CoreEvent) {
+        let Some(steady) = self.steady.as_mut().filter(|it| it.members.contains(&member)) else {
             return;
         };
+        if let Some(failover) = &mut steady.failover {
+            failover.on_event(self.now, event);
+        }
         let is_election = matches!(
             event,
             CoreEvent::BecameCandidate { .. }
@@ -147,7 +223,7 @@ impl<W: Workload> World<W> {
         ) || (matches!(event, CoreEvent::BecamePreCandidate { .. })
             && steady.absent != Some(member));
         ensure!(
-            !is_election,
+            !is_election || !steady.includes(member),
             SteadyState,
             "member {} reports {event:?}, although member {} leads term {} in a healthy cluster",
             member + 1,
@@ -207,12 +283,7 @@ impl<W: Workload> World<W> {
         let (leader, mut others) = (steady.leader, steady.members.clone());
         let absent = others.swap_remove(steady.random.index(others.len()));
         let (kind, salt) = (steady.random.below(6), steady.random.below(1 << 32));
-        let Some(replica) = &self.members[leader].replica else { return };
-        let is_present = |id: NodeId| {
-            let slot = slot_of(id.value());
-            others.contains(&slot) && self.members[slot].id == id
-        };
-        let is_spare = absent != leader && is_quorum(replica.raft().membership(), is_present);
+        let is_spare = absent != leader && self.is_quorum_of(leader, &others);
         if !is_spare || 3 < kind || self.members[absent].health != Health::Healthy {
             return;
         }
@@ -282,6 +353,11 @@ impl<W: Workload> World<W> {
 impl Steady {
     /// Returns whether the limits apply to `member` now.
     fn includes(&self, member: usize) -> bool {
-        self.stage != Stage::Settle && self.members.contains(&member)
+        !matches!(self.stage, Stage::Settle | Stage::Failover) && self.members.contains(&member)
+    }
+
+    /// Records that a member may serve the reads up to `ticket`.
+    pub(crate) fn on_reads_released(&mut self, member: usize, ticket: ReadTicket) {
+        self.reads.retain(|(at, waits, _)| *at != member || ticket < *waits);
     }
 }

@@ -21,6 +21,8 @@ pub(super) struct Traffic {
     last: Index,
     /// The number of client attempts until that moment.
     attempts: usize,
+    /// The number of reads that have no client.
+    pub(super) reads: u64,
     /// The size of the commands that were proposed.
     command_bytes: u64,
     /// The counters of each link, by sender and then by receiver.
@@ -123,7 +125,8 @@ impl<W: Workload> World<W> {
     /// Checks the counters since the last quiet moment.
     pub(super) fn check_traffic(&self) {
         let Some(steady) = &self.steady else { return };
-        let Traffic { since, last, attempts, command_bytes, links, wakes, .. } = &steady.traffic;
+        let Traffic { since, last, attempts, reads, command_bytes, links, wakes, .. } =
+            &steady.traffic;
         let beats = (self.now - since) / self.schedule.settings.heartbeat;
         let entries = self.safety.seen[steady.leader].last.index.since(*last);
         let requests = wide(self.clients.attempts() - attempts);
@@ -150,7 +153,7 @@ impl<W: Workload> World<W> {
                 } else {
                     // A peer that does not acknowledge also receives probes.
                     let timed = if is_working { beats } else { 3 * beats };
-                    timed + 2 * entries + 3 * requests + if is_idle { 2 } else { SLACK }
+                    timed + 2 * entries + 3 * (requests + reads) + if is_idle { 2 } else { SLACK }
                 };
                 limit(link.messages, needed, format_args!("the number of messages {name}"));
                 let needed = 2 * entries + 2 * beats + SLACK;

@@ -1,0 +1,209 @@
+//! Rehearses the recovery of a running member on a copy of its disk.
+//!
+//! A real crash seldom falls into the few steps between a snapshot and the reset of the log. The
+//! loss of one particular file at that moment is rarer still. A rehearsal does not affect the run,
+//! so it can occur at exactly such a [`Moment`], even if the cluster could not survive the fault.
+
+use std::rc::Rc;
+
+use quorate_log::{Choices, Disk, MemDisk, identity};
+use quorate_raft::{Index, NodeId};
+use quorate_replica::{Notice, OpenError, Replica, StateMachine};
+
+use crate::checkers::{SafetyChecker, ensure};
+use crate::clients::limits;
+use crate::faults::choose_file;
+use crate::runner::Mark;
+use crate::schedule::Random;
+use crate::workload::Workload;
+use crate::world::{Health, Machine, World};
+
+/// An occasion for a rehearsal.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Moment {
+    /// A log write has completed.
+    Written,
+    /// The first log write after a truncation or a reset has completed.
+    Rewritten,
+    /// A snapshot job has made a step.
+    Stepped,
+    /// A local checkpoint is complete, or older ones were removed.
+    Checkpointed,
+    /// A fetched checkpoint is complete, but not yet installed.
+    Fetched,
+    /// A snapshot has reset the log in memory.
+    Reset,
+}
+
+impl Moment {
+    const COUNT: usize = Self::Reset as usize + 1;
+
+    /// Returns the chance of a rehearsal at the first occurrence, in percent. It falls with each
+    /// further occurrence, so that long runs stay cheap.
+    const fn percent(self) -> u64 {
+        match self {
+            Self::Written | Self::Stepped => 15,
+            Self::Checkpointed => 30,
+            Self::Rewritten | Self::Fetched | Self::Reset => 150,
+        }
+    }
+}
+
+/// The state that selects the rehearsals.
+#[derive(Debug)]
+pub(crate) struct Rehearsals {
+    random: Random,
+    occurrences: [u64; Moment::COUNT],
+}
+
+impl Rehearsals {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self { random: Random::new(seed, 43), occurrences: [0; Moment::COUNT] }
+    }
+}
+
+/// A file that a rehearsal has removed or corrupted.
+struct Loss {
+    name: String,
+    /// The disk right after the loss.
+    disk: MemDisk,
+    /// True if the last reset of the log was durable. Otherwise the loss may leave no trace.
+    is_reset_durable: bool,
+}
+
+type Opened<M> = Result<(Replica<MemDisk, Machine<M>>, Vec<Notice>), OpenError>;
+
+impl<W: Workload> World<W> {
+    /// May rehearse a power failure of a member, and up to three starts after it.
+    pub(crate) fn maybe_rehearse(&mut self, member: usize, moment: Moment) {
+        let Rehearsals { random, occurrences } = &mut self.rehearsals;
+        let occurrences = &mut occurrences[moment as usize];
+        *occurrences += 1;
+        let here = &self.members[member];
+        if moment.percent() <= random.below(100 * *occurrences) || here.health != Health::Healthy {
+            return;
+        }
+        let random = &mut Random::new(random.next(), 44);
+        let mut disk = here.disk.crash(&mut Choices::seeded(random.next()));
+        let loss = if random.below(3) > 0 { self.lose_one(member, &disk, random) } else { None };
+        let may_rejoin = random.below(2) == 0;
+        self.marks.hit(Mark::Rehearsed);
+        if random.below(3) == 0 {
+            disk.cut_power_after(random.magnitude(1, 40) - 1);
+            drop(self.open_copy(member, &disk, may_rejoin));
+            disk = disk.crash(&mut Choices::seeded(random.next()));
+        }
+        // The second start reads the records that the first one has written.
+        for _ in 0..random.between(1, 2) {
+            let opened = self.open_copy(member, &disk, may_rejoin);
+            self.check_opened(member, &opened, loss.as_ref());
+            disk = disk.crash(&mut Choices::seeded(random.next()));
+        }
+    }
+
+    /// Removes a file, or corrupts a file of a checkpoint.
+    fn lose_one(&self, member: usize, disk: &MemDisk, random: &mut Random) -> Option<Loss> {
+        let (name, bytes) = choose_file(disk, random)?;
+        let is_reset_durable = self.is_reset_durable(member, disk);
+        if name.ends_with(".snap") && random.below(3) == 0 {
+            disk.rot(&name, random.magnitude(1, bytes.max(1)) - 1, 1 << random.below(8));
+        } else {
+            disk.remove(&name).and_then(|()| disk.sync_dir()).ok()?;
+        }
+        Some(Loss { name, disk: disk.fork(), is_reset_durable })
+    }
+
+    fn open_copy(&self, member: usize, disk: &MemDisk, may_rejoin: bool) -> Opened<W::Machine> {
+        let here = &self.members[member];
+        let directory = identity(disk).ok().flatten().map(|found| found.directory);
+        let id = directory.map_or(here.id, |directory| here.id.in_directory(directory));
+        let next = (may_rejoin && id == here.id).then(|| here.next_id().directory());
+        let (machine, limits) =
+            (self.clients.workload().machine(), limits(&self.schedule.settings));
+        let machine = Machine::new(member + 1, machine, limits, Rc::clone(&self.applied_log));
+        let (setup, now) = (self.setup_of(member, id), self.local(member));
+        Replica::open_or_replace(setup, disk.clone(), machine, now, &mut |_, _| next)
+    }
+
+    /// Checks that a copy has recovered everything, or has reported a loss that is real.
+    fn check_opened(&mut self, member: usize, opened: &Opened<W::Machine>, loss: Option<&Loss>) {
+        let (id, name) = (self.members[member].id, loss.map(|loss| &loss.name));
+        let is_complete = |(replica, _): &(Replica<_, _>, _)| {
+            replica.raft().id() == id && replica.log().base().index <= replica.applied().index
+        };
+        ensure!(
+            opened.as_ref().is_ok_and(is_complete)
+                || loss.is_some_and(|loss| !self.is_complete(member, &loss.disk)),
+            Durability,
+            "after a power failure and the loss of {name:?}, the files of member {id} hold \
+             everything, but it does not recover: {:?}",
+            opened.as_ref().map(|(_, notices)| notices)
+        );
+        let Ok((replica, _)) = opened else { return };
+        let (raft, seen) = (replica.raft(), &self.safety.seen[member]);
+        if raft.id() != id {
+            self.marks.hit(Mark::RehearsedQuarantine);
+            ensure!(
+                raft.status().voted_for.is_none() && raft.last() == raft.base(),
+                Durability,
+                "member {id} replaces its log after the loss of {name:?}, but keeps {:?}",
+                raft.status()
+            );
+        } else if let Some(loss) = loss {
+            // The loss of the last write looks like a torn write (docs/log-format.md).
+            let has_all =
+                [seen.durable, seen.durable_before].map(|it| SafetyChecker::has(it, raft));
+            ensure!(
+                has_all != [false; 2] || !loss.is_reset_durable,
+                Durability,
+                "member {id} does not notice the loss of {}: it recovers {:?}, but {:?} was synced",
+                loss.name,
+                raft.status(),
+                seen.durable
+            );
+        } else {
+            self.safety.check_durable_kept(member, raft);
+        }
+        self.check_recovered(member, id, replica);
+    }
+
+    /// Checks that the log, the memberships and the state of a copy belong to the cluster's history.
+    fn check_recovered(
+        &mut self,
+        member: usize,
+        id: NodeId,
+        replica: &Replica<MemDisk, Machine<W::Machine>>,
+    ) {
+        let (raft, log, applied) = (replica.raft(), replica.log(), replica.applied());
+        self.safety.check_recovered_log(member, raft);
+        let is_readable = |index: Index| log.read(index, index.next(), 1).is_ok();
+        ensure!(
+            (raft.base(), raft.last()) == (log.base(), log.last())
+                && (log.base() == log.last()
+                    || is_readable(log.base().index.next()) && is_readable(log.last().index)),
+            DiskEqualsMemory,
+            "member {id} recovers a core from {} to {}, but cannot read that from its log, which \
+             reaches from {} to {}",
+            raft.base(),
+            raft.last(),
+            log.base(),
+            log.last()
+        );
+        let memberships = &self.safety.memberships;
+        if !raft.is_blank() {
+            memberships.check_held(member, memberships.key_in(raft), raft, replica.members());
+        }
+        if applied.index == Index::ZERO {
+            return;
+        }
+        let key = memberships.key_at(applied.index);
+        memberships.check_applied(member, key, replica.members_applied());
+        let digest = self.applied_log.borrow().digest_at(applied.index);
+        ensure!(
+            self.safety.is_committed(applied)
+                && digest.is_none_or(|it| replica.machine().map(StateMachine::digest) == Some(it)),
+            StateMachineSafety,
+            "member {id} recovers a state at {applied} that no member had there"
+        );
+    }
+}
