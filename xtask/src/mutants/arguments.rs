@@ -5,9 +5,11 @@ use anyhow::{Context, bail};
 use super::patch::Mutant;
 
 pub(crate) const USAGE: &str = "\
-Usage: cargo xtask mutants [NAME]… [--seeds N] [--part I/K] [--list] [--table FILE]
+Usage: cargo xtask mutants [NAME]… [--simulated] [--seeds N] [--part I/K] [--list] [--table FILE]
 
-  NAME         only these mutants: files of mutants/, without their extension
+  NAME         only these mutants: files of mutants/, without their extension;
+               a final * selects by prefix, as in 'blind-*'
+  --simulated  only the mutants that the simulator hunts, not those that tests must detect
   --seeds N    maximum number of seeds for one mutant (default 200)
   --part I/K   only every K-th mutant, from the I-th on
   --list       list the mutants and their rules without testing them
@@ -22,6 +24,7 @@ const SEEDS: u64 = 200;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Arguments {
     pub(super) names: Vec<String>,
+    pub(super) is_simulated: bool,
     pub(super) seeds: u64,
     pub(super) part: Option<Part>,
     pub(super) list: bool,
@@ -37,8 +40,14 @@ pub(super) struct Part {
 
 impl Arguments {
     pub(super) fn parse(arguments: &[&str]) -> anyhow::Result<Self> {
-        let mut parsed =
-            Self { names: Vec::new(), seeds: SEEDS, part: None, list: false, table: None };
+        let mut parsed = Self {
+            names: Vec::new(),
+            is_simulated: false,
+            seeds: SEEDS,
+            part: None,
+            list: false,
+            table: None,
+        };
         let mut rest = arguments.iter().copied();
         while let Some(argument) = rest.next() {
             let (option, joined) = match argument.split_once('=') {
@@ -53,6 +62,7 @@ impl Arguments {
                 "--seeds" => parsed.seeds = number(value()?, option)?,
                 "--part" => parsed.part = Some(Part::parse(value()?)?),
                 "--table" => parsed.table = Some(value()?.to_owned()),
+                "--simulated" if joined.is_none() => parsed.is_simulated = true,
                 "--list" if joined.is_none() => parsed.list = true,
                 _ if option.starts_with('-') => bail!("unknown option {argument}\n\n{USAGE}"),
                 _ => parsed.names.push(argument.trim_end_matches(".patch").to_owned()),
@@ -86,14 +96,20 @@ fn number(text: &str, option: &str) -> anyhow::Result<u64> {
 
 /// Returns the mutants that the arguments select, in their original order.
 pub(super) fn select(all: &[Mutant], arguments: &Arguments) -> anyhow::Result<Vec<Mutant>> {
+    let matches = |mutant: &Mutant, name: &str| match name.strip_suffix('*') {
+        Some(prefix) => mutant.name.starts_with(prefix),
+        None => mutant.name == name,
+    };
     for name in &arguments.names {
-        if all.iter().all(|mutant| mutant.name != *name) {
+        if !all.iter().any(|mutant| matches(mutant, name)) {
             bail!("there is no mutant {name}; cargo xtask mutants --list names them");
         }
     }
-    let is_named =
-        |mutant: &Mutant| arguments.names.is_empty() || arguments.names.contains(&mutant.name);
+    let is_named = |mutant: &Mutant| {
+        arguments.names.is_empty() || arguments.names.iter().any(|name| matches(mutant, name))
+    };
     let named = all.iter().filter(|mutant| is_named(mutant)).cloned();
+    let named = named.filter(|mutant| !arguments.is_simulated || mutant.package().is_none());
     let Part { first, of } = arguments.part.unwrap_or(Part { first: 1, of: 1 });
     Ok(named.skip(first - 1).step_by(of).collect())
 }
@@ -131,6 +147,21 @@ mod tests {
         let mut all: Vec<String> = parts.collect();
         all.sort();
         assert_eq!(all, ["a", "b", "c", "d", "e"], "the parts together are all, each once");
+    }
+
+    #[test]
+    fn a_prefix_and_the_simulator_narrow_it() {
+        let mut all = mutants(&["a", "ab", "ac", "ba"]);
+        all[1].expectation = patch::Expectation::Tests("quorate-log".to_owned());
+        all[2].expectation = patch::Expectation::OneSeedIn(100);
+        let names = |arguments: &[&str]| {
+            let chosen = select(&all, &Arguments::parse(arguments).unwrap()).ok()?;
+            Some(chosen.into_iter().map(|mutant| mutant.name).collect::<Vec<_>>().join(" "))
+        };
+        assert_eq!(names(&["a"]).unwrap(), "a");
+        assert_eq!(names(&["a*"]).unwrap(), "a ab ac");
+        assert_eq!(names(&["a*", "--simulated"]).unwrap(), "a ac");
+        assert_eq!(names(&["c*"]), None);
     }
 
     #[test]

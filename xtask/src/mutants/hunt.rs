@@ -6,16 +6,19 @@
 //! - `survived: 200 seeds`, status 0;
 //! - with `--all`, `failed: 9 of 1000 seeds`, status 0 or 1.
 
-use std::fs::File;
+use std::fmt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitStatus, Output, Stdio};
+use std::process::{Command, ExitStatus};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{anyhow, bail};
 
-/// The minimum timeout for one mutant. A mutant can hang the simulator or a test.
+use super::process::{Build, MEMORY_KIB_MAX, Runner, cargo, limited};
+use super::switches::ACTIVE_VARIABLE;
+
+/// The minimum timeout for one mutant. A mutant can hang the simulator.
 const HUNT_MAX: Duration = Duration::from_secs(300);
 
 /// The timeout for one mutant, as a multiple of the duration without the mutant.
@@ -24,8 +27,11 @@ const SLOWNESS_MAX: u32 = 10;
 /// The timeout for a rarely visible mutant, for which all seeds run.
 const COUNT_MAX: Duration = Duration::from_secs(3600);
 
-/// The interval between checks for the exit of a child process.
-const PAUSE: Duration = Duration::from_millis(20);
+/// The additional address space for each thread of the simulator, in KiB.
+const THREAD_MEMORY_KIB: usize = 512 << 10;
+
+/// The switch value that selects no mutant.
+pub(super) const NO_SWITCH: usize = 0;
 
 /// The result of a search for a failing seed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,10 +46,27 @@ pub(super) enum Found {
     Survived {
         seeds: u64,
     },
-    /// The process crashed or timed out.
+    /// The process crashed.
     Died {
         how: String,
     },
+    Exceeded(Limit),
+}
+
+/// A limit on the simulator's process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Limit {
+    Time,
+    Memory,
+}
+
+impl fmt::Display for Limit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Time => "the time limit",
+            Self::Memory => "the memory limit",
+        })
+    }
 }
 
 /// The number of failed seeds, out of all seeds.
@@ -57,74 +80,69 @@ pub(super) struct Share {
 #[derive(Debug)]
 pub(super) struct Hunter {
     tree: PathBuf,
-    target: PathBuf,
-    /// The files that receive standard output and standard error.
-    output: [PathBuf; 2],
+    runner: Runner,
     /// The duration of one seed on this machine.
     pace: Duration,
 }
 
 impl Hunter {
     pub(super) fn new(tree: &Path, root: &Path) -> Self {
-        let folder = root.join("target/mutants");
-        Self {
-            tree: tree.to_owned(),
-            target: folder.join("target"),
-            output: [folder.join("hunt.out"), folder.join("hunt.err")],
-            pace: Duration::ZERO,
-        }
+        let runner = Runner { folder: root.join("target/mutants"), deadline: None };
+        Self { tree: tree.to_owned(), runner, pace: Duration::ZERO }
     }
 
-    pub(super) fn build(&self) -> anyhow::Result<()> {
-        compiled(&self.cargo(&["build", "--profile=mutants", "-pquorate-sim", "--example=hunt"])?)
-    }
-
-    pub(super) fn build_tests(&self, package: &str) -> anyhow::Result<()> {
-        compiled(&self.cargo(&["test", "--package", package, "--no-run"])?)
+    /// Builds the tests of a package, or the simulator if there is no package.
+    pub(super) fn build(&self, package: Option<&str>) -> anyhow::Result<Build> {
+        self.runner.build(&mut match package {
+            Some(package) => self.cargo(&["test", "--package", package, "--no-run"]),
+            None => self.cargo(&["build", "--profile=mutants", "-pquorate-sim", "--example=hunt"]),
+        })
     }
 
     /// Runs the tests of a package, which were built.
-    pub(super) fn tests_pass(&self, package: &str) -> anyhow::Result<bool> {
-        Ok(self.cargo(&["test", "--package", package])?.status.success())
+    pub(super) fn tests_pass(&self, package: &str, switch: usize) -> anyhow::Result<bool> {
+        let mut command = self.cargo(&["test", "--quiet", "--package", package]);
+        let status = self.runner.run(command.env(ACTIVE_VARIABLE, switch.to_string()), None)?;
+        Ok(status.is_some_and(|status| status.success()))
     }
 
-    fn cargo(&self, arguments: &[&str]) -> anyhow::Result<Output> {
-        // Use the cargo that started this program, which may differ from the one on the PATH.
-        let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-        Command::new(cargo)
-            .args(arguments)
-            .arg("--quiet")
-            .env("CARGO_PROFILE_DEV_DEBUG", "0")
-            .current_dir(&self.tree)
-            .env("CARGO_TARGET_DIR", &self.target)
-            .stdin(Stdio::null())
-            .output()
-            .context("cannot start cargo")
+    fn cargo(&self, arguments: &[&str]) -> Command {
+        let mut command = cargo();
+        command.args(arguments).current_dir(&self.tree).env("CARGO_PROFILE_DEV_DEBUG", "0");
+        command.env("CARGO_TARGET_DIR", self.runner.folder.join("target"));
+        command
+    }
+
+    /// Returns the path of the simulator's latest build.
+    pub(super) fn program(&self) -> PathBuf {
+        self.runner.folder.join("target/mutants/examples/hunt")
     }
 
     /// Runs some seeds without a mutant, to check that they pass and to measure their duration.
     pub(super) fn warm_up(&mut self, profile: &str, seeds: u32) -> anyhow::Result<Found> {
         let began = Instant::now();
-        let found = self.hunt(profile, u64::from(seeds))?;
+        let found = self.hunt(profile, u64::from(seeds), NO_SWITCH)?;
         self.pace = self.pace.max(began.elapsed() / seeds);
         Ok(found)
     }
 
     /// Runs seeds until one fails.
-    pub(super) fn hunt(&self, profile: &str, seeds: u64) -> anyhow::Result<Found> {
+    pub(super) fn hunt(&self, profile: &str, seeds: u64, switch: usize) -> anyhow::Result<Found> {
         // The timeout scales with the speed of the machine.
         let count = u32::try_from(seeds).unwrap_or(u32::MAX);
         let usual = self.pace.saturating_mul(count);
         let at_most = HUNT_MAX.max(usual.saturating_mul(SLOWNESS_MAX));
-        match self.run(profile, seeds, &[], at_most)? {
+        match self.run(&["--profile", profile], seeds, switch, at_most)? {
+            End::Exceeded(limit) => Ok(Found::Exceeded(limit)),
             End::Died(how) => Ok(Found::Died { how }),
             End::Ended { status, line } => found(status, &line),
         }
     }
 
     /// Runs all seeds and returns the number of failures.
-    pub(super) fn count(&self, profile: &str, seeds: u64) -> anyhow::Result<Share> {
-        match self.run(profile, seeds, &["--all"], COUNT_MAX)? {
+    pub(super) fn count(&self, profile: &str, seeds: u64, switch: usize) -> anyhow::Result<Share> {
+        match self.run(&["--profile", profile, "--all"], seeds, switch, COUNT_MAX)? {
+            End::Exceeded(limit) => bail!("the simulator exceeded {limit}"),
             End::Died(how) => bail!("the simulator {how}"),
             End::Ended { status: 0 | 1, line } => {
                 share(&line).ok_or_else(|| anyhow!("unexpected simulator output: {line:?}"))
@@ -137,39 +155,18 @@ impl Hunter {
 
     fn run(
         &self,
-        profile: &str,
+        arguments: &[&str],
         seeds: u64,
-        more: &[&str],
+        switch: usize,
         at_most: Duration,
     ) -> anyhow::Result<End> {
         let jobs = thread::available_parallelism().map_or(1, usize::from);
-        let create = |path: &PathBuf| {
-            File::create(path).with_context(|| format!("cannot write {}", path.display()))
-        };
-        let mut child = Command::new(self.target.join("mutants/examples/hunt"))
-            .args(["--profile", profile, "--seeds", &seeds.to_string()])
-            .args(["--jobs", &jobs.to_string()])
-            .args(more)
-            .current_dir(&self.tree)
-            .stdin(Stdio::null())
-            .stdout(create(&self.output[0])?)
-            .stderr(create(&self.output[1])?)
-            .spawn()
-            .context("cannot start the simulator")?;
-        let began = Instant::now();
-        let status = loop {
-            if let Some(status) = child.try_wait()? {
-                break status;
-            }
-            if began.elapsed() > at_most {
-                child.kill()?;
-                child.wait()?;
-                return Ok(End::Died(format!("was not done after {} s", at_most.as_secs())));
-            }
-            thread::sleep(PAUSE);
-        };
-        let [output, errors] = &self.output;
-        end(status, &last_line(output)?, &last_line(errors)?)
+        let memory_kib = MEMORY_KIB_MAX + jobs * THREAD_MEMORY_KIB;
+        let mut command = limited(&self.program(), "unlimited", memory_kib);
+        command.args(arguments).args(["--seeds", &seeds.to_string(), "--jobs", &jobs.to_string()]);
+        command.env(ACTIVE_VARIABLE, switch.to_string()).current_dir(&self.tree);
+        let status = self.runner.run(&mut command, Some(at_most))?;
+        end(status, &self.runner.stdout()?, &self.runner.stderr()?)
     }
 }
 
@@ -182,31 +179,33 @@ enum End {
         line: String,
     },
     Died(String),
+    Exceeded(Limit),
 }
 
 /// The status of a program whose main thread panicked.
 const PANICKED: i32 = 101;
 
-/// The signals with which a user stops a program: SIGHUP, SIGINT and SIGTERM.
-const STOPPING: [i32; 3] = [1, 2, 15];
+const SIGKILL: i32 = 9;
 
-fn end(status: ExitStatus, line: &str, error: &str) -> anyhow::Result<End> {
+/// Interprets the status of the simulator, which is `None` after a timeout.
+fn end(status: Option<ExitStatus>, output: &str, errors: &str) -> anyhow::Result<End> {
+    let Some(status) = status else { return Ok(End::Exceeded(Limit::Time)) };
+    let error = last_line(errors);
     Ok(match status.code() {
         Some(PANICKED) => End::Died(format!("panicked: {error}")),
-        Some(status @ (0 | 1)) => End::Ended { status, line: line.to_owned() },
-        Some(status) => End::Ended { status, line: error.to_owned() },
-        None if status.signal().is_some_and(|signal| STOPPING.contains(&signal)) => {
-            bail!("the simulator was interrupted ({status}); run this again")
+        Some(status @ (0 | 1)) => End::Ended { status, line: last_line(output) },
+        Some(status) => End::Ended { status, line: error },
+        None if errors.contains("memory allocation of") => End::Exceeded(Limit::Memory),
+        None if status.signal() == Some(SIGKILL) => {
+            bail!("the simulator was killed; check the free memory, and run this again")
         }
-        // The process overflowed its stack, ran out of memory or aborted.
+        // The process overflowed its stack or aborted.
         None => End::Died(format!("died ({status}): {error}")),
     })
 }
 
-fn last_line(path: &Path) -> anyhow::Result<String> {
-    let output = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-    let output = String::from_utf8_lossy(&output);
-    Ok(output.lines().rfind(|line| !line.trim().is_empty()).unwrap_or_default().to_owned())
+fn last_line(output: &str) -> String {
+    output.lines().rfind(|line| !line.trim().is_empty()).unwrap_or_default().to_owned()
 }
 
 fn found(status: i32, line: &str) -> anyhow::Result<Found> {
@@ -243,23 +242,6 @@ fn share(line: &str) -> Option<Share> {
     Some(Share { failed: failed.parse().ok()?, seeds: seeds.parse().ok()? })
 }
 
-fn compiled(output: &Output) -> anyhow::Result<()> {
-    if !output.status.success() {
-        bail!("{}", first_error(&String::from_utf8_lossy(&output.stderr)));
-    }
-    Ok(())
-}
-
-/// Returns the first compiler error and its location.
-fn first_error(output: &str) -> String {
-    let mut lines = output.lines().skip_while(|line| !line.starts_with("error"));
-    let Some(error) = lines.next() else { return output.trim().to_owned() };
-    match lines.next().map(str::trim).filter(|location| location.starts_with("-->")) {
-        Some(location) => format!("{error} {location}"),
-        None => error.to_owned(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -291,22 +273,15 @@ mod tests {
     }
 
     #[test]
-    fn an_interrupted_run_catches_nothing() {
-        assert!(end(ExitStatus::from_raw(15), "", "").is_err());
-        let died = end(ExitStatus::from_raw(6), "", "stack overflow").expect("it died by itself");
+    fn a_killed_run_catches_nothing() {
+        assert_eq!(end(None, "", "").ok(), Some(End::Exceeded(Limit::Time)));
+        let end = |status, output, errors| end(Some(ExitStatus::from_raw(status)), output, errors);
+        assert!(end(SIGKILL, "", "").is_err());
+        let died = end(6, "", "stack overflow").expect("it died by itself");
         assert!(matches!(died, End::Died(how) if how.ends_with("stack overflow")));
-        let panicked = end(ExitStatus::from_raw(PANICKED << 8), "", "").expect("it panicked");
+        let panicked = end(PANICKED << 8, "", "").expect("it panicked");
         assert!(matches!(panicked, End::Died(_)));
-        let ended = end(ExitStatus::from_raw(0), "survived: 1 seeds", "").expect("it ended");
+        let ended = end(0, "seed 1\nsurvived: 1 seeds\n", "").expect("it ended");
         assert_eq!(ended, End::Ended { status: 0, line: "survived: 1 seeds".to_owned() });
-    }
-
-    #[test]
-    fn the_first_compiler_error_is_shown_with_its_location() {
-        let output =
-            "warning: unused\nerror[E0308]: mismatched types\n  --> crates/a.rs:1:2\n   |\n";
-        assert_eq!(first_error(output), "error[E0308]: mismatched types --> crates/a.rs:1:2");
-        assert_eq!(first_error("error: no\n"), "error: no");
-        assert_eq!(first_error("  gone\n"), "gone");
     }
 }

@@ -2,14 +2,22 @@
 //!
 //! Each patch in `mutants/` is a bug (see its README). The patches are applied to a copy of the
 //! sources in `target/mutants`. If a mutant survives, the command fails.
+//!
+//! The patches that change only function bodies share one build of the simulator, or of a package's
+//! tests. Each other patch has its own build.
 
 mod arguments;
+mod bodies;
 pub(crate) mod copy;
 mod hunt;
 pub(crate) mod patch;
+pub(crate) mod process;
 mod report;
+pub(crate) mod switches;
+#[cfg(test)]
+mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Instant;
 
@@ -17,9 +25,12 @@ use anyhow::{Context, bail};
 
 use crate::print;
 use arguments::{Arguments, select};
-use hunt::{Found, Hunter};
+use copy::Patched;
+use hunt::{Found, Hunter, NO_SWITCH};
 use patch::{Expectation, Mutant};
+use process::Build;
 use report::{Outcome, Verdict, summary, table, with_table};
+use switches::{Blame, Switches};
 
 pub(crate) use arguments::USAGE;
 pub(crate) use copy::SourceCopy;
@@ -29,6 +40,12 @@ const UNPATCHED_SEEDS: u32 = 10;
 
 /// The number of seeds that measure the failure rate of a rarely visible mutant.
 const EXPECTED_SEEDS: u64 = 500;
+
+/// The copy of the simulator with switches, for runs by hand. A `.tsv` file beside it lists them.
+const BATCH_PROGRAM: &str = "target/mutants/hunt-batch";
+
+/// Mutants by the values of their switches.
+type Batch<'a> = BTreeMap<usize, &'a Mutant>;
 
 /// Runs the command with its arguments.
 pub(crate) fn run(root: &Path, arguments: &[&str]) -> anyhow::Result<()> {
@@ -63,15 +80,7 @@ fn hunt_all(
         // Check the file now, because the run can last hours.
         with_table(&read(root, file)?, |_| String::new()).with_context(|| file.clone())?;
     }
-    let copy = SourceCopy::make(root)?;
-    let mut hunter = Hunter::new(copy.root(), root);
-    check_unpatched(&mut hunter, chosen)?;
-    let mut results = Vec::new();
-    for mutant in chosen {
-        let result = hunt_one(&copy, &hunter, mutant, arguments.seeds);
-        print(&format!("{result}\n"))?;
-        results.push(result);
-    }
+    let results = hunt_each(root, chosen, arguments.seeds)?;
     print(&summary(&results))?;
     if let Some(file) = &arguments.table {
         let text = with_table(&read(root, file)?, |before| table(all, &results, before))?;
@@ -89,13 +98,99 @@ fn read(root: &Path, file: &str) -> anyhow::Result<String> {
     std::fs::read_to_string(root.join(file)).with_context(|| format!("cannot read {file}"))
 }
 
-/// Checks that the unpatched sources pass. Otherwise every mutant would appear to be caught.
-fn check_unpatched(hunter: &mut Hunter, chosen: &[Mutant]) -> anyhow::Result<()> {
-    hunter.build().context("the unchanged tree does not build")?;
-    let mut profiles: Vec<&str> = chosen.iter().map(|mutant| &*mutant.profile).collect();
-    profiles.sort_unstable();
-    profiles.dedup();
-    for profile in profiles {
+/// Tests the mutants and prints each result: first those that share a build, then the others.
+fn hunt_each(root: &Path, chosen: &[Mutant], seeds: u64) -> anyhow::Result<Vec<Outcome>> {
+    let copy = SourceCopy::make(root)?;
+    let mut hunter = Hunter::new(copy.root(), root);
+    let (mut results, mut separate) = (Vec::new(), Vec::new());
+    let mut report = |result: Outcome| print(&format!("{result}\n")).map(|()| results.push(result));
+    for package in chosen.iter().map(Mutant::package).collect::<BTreeSet<_>>() {
+        let mutants: Vec<&Mutant> =
+            chosen.iter().filter(|mutant| mutant.package() == package).collect();
+        let mut batch: Batch<'_> = (NO_SWITCH + 1..).zip(mutants.iter().copied()).collect();
+        let _patched = build_batch(&copy, &hunter, package, &mut batch)?;
+        if package.is_none() {
+            save_batch(root, &hunter, &batch)?;
+        }
+        check_unpatched(&mut hunter, package, &mutants)?;
+        for (switch, mutant) in &batch {
+            report(hunt_one(&copy, &hunter, mutant, *switch, seeds))?;
+        }
+        separate
+            .extend(mutants.into_iter().filter(|own| !batch.values().any(|other| other == own)));
+    }
+    // Consecutive builds change the same crate, so they rebuild little.
+    separate.sort_by_key(|mutant| (mutant.package(), &mutant.files));
+    for mutant in separate {
+        report(hunt_one(&copy, &hunter, mutant, NO_SWITCH, seeds))?;
+    }
+    Ok(results)
+}
+
+/// Builds the simulator, or the tests of `package`, with switches. Removes the mutants that need
+/// their own build from `batch`.
+fn build_batch(
+    copy: &SourceCopy,
+    hunter: &Hunter,
+    package: Option<&str>,
+    batch: &mut Batch<'_>,
+) -> anyhow::Result<Patched> {
+    let (began, total) = (Instant::now(), batch.len());
+    let judge = package.map_or("the simulator".to_owned(), |name| format!("the tests of {name}"));
+    // If a patch does not apply, its own build reports the error.
+    let changes = |(switch, mutant): (&usize, &&Mutant)| bodies::changes(copy, mutant, *switch);
+    let mut changes: Vec<_> = batch.iter().filter_map(changes).flatten().collect();
+    loop {
+        batch.retain(|switch, _| changes.iter().any(|change| change.mutant == *switch));
+        let (shared, own) = (batch.len(), total - batch.len());
+        print(&format!("building {judge} with {shared} mutants; {own} need their own build\n"))?;
+        let switches = Switches::new(copy.root(), total + 1, &changes)?;
+        let patched = copy.replace(&switches.files)?;
+        let Build::Errors(errors) = hunter.build(package)? else {
+            print(&format!("built in {:.1} s\n", began.elapsed().as_secs_f32()))?;
+            return Ok(patched);
+        };
+        for blame in switches.blame(&errors)? {
+            changes.retain(|change| match &blame {
+                Blame::Unviable(switch) => change.mutant != *switch,
+                Blame::Constant(switches) => !switches.contains(&change.mutant),
+            });
+        }
+    }
+}
+
+/// Saves the simulator and the values of its switches, because later builds overwrite it.
+fn save_batch(root: &Path, hunter: &Hunter, batch: &Batch<'_>) -> anyhow::Result<()> {
+    let program = root.join(BATCH_PROGRAM);
+    let line = |(switch, mutant): (_, &&Mutant)| {
+        format!("{switch}\t{}\t{}\n", mutant.name, mutant.profile)
+    };
+    // A running program cannot be overwritten, but a rename can replace it.
+    std::fs::copy(hunter.program(), program.with_extension("new"))
+        .and_then(|_| std::fs::rename(program.with_extension("new"), &program))
+        .and_then(|()| {
+            std::fs::write(
+                program.with_extension("tsv"),
+                batch.iter().map(line).collect::<String>(),
+            )
+        })
+        .with_context(|| format!("cannot write {BATCH_PROGRAM}"))
+}
+
+/// Checks that the build passes without an active mutant. Otherwise every mutant would appear to
+/// be caught.
+fn check_unpatched(
+    hunter: &mut Hunter,
+    package: Option<&str>,
+    mutants: &[&Mutant],
+) -> anyhow::Result<()> {
+    if let Some(package) = package {
+        if !hunter.tests_pass(package, NO_SWITCH)? {
+            bail!("the unchanged tree fails the tests of {package}");
+        }
+        return print(&format!("unchanged: the tests of {package} passed\n"));
+    }
+    for profile in mutants.iter().map(|mutant| &mutant.profile).collect::<BTreeSet<_>>() {
         match hunter.warm_up(profile, UNPATCHED_SEEDS)? {
             Found::Survived { seeds } => {
                 print(&format!("unchanged: {seeds} seeds of {profile} passed\n"))?;
@@ -104,52 +199,51 @@ fn check_unpatched(hunter: &mut Hunter, chosen: &[Mutant]) -> anyhow::Result<()>
                 bail!("the unchanged tree fails: seed {seed} of {profile}, {checker}: {message}")
             }
             Found::Died { how } => bail!("the unchanged tree fails: the simulator {how}"),
+            Found::Exceeded(limit) => bail!("the unchanged tree exceeds {limit} with {profile}"),
         }
-    }
-    let packages: BTreeSet<&String> = chosen
-        .iter()
-        .filter_map(|mutant| match &mutant.expectation {
-            Expectation::Tests(package) => Some(package),
-            Expectation::Caught | Expectation::OneSeedIn(_) => None,
-        })
-        .collect();
-    for package in packages {
-        if !hunter.tests_pass(package)? {
-            bail!("the unchanged tree fails the tests of {package}");
-        }
-        print(&format!("unchanged: the tests of {package} passed\n"))?;
     }
     Ok(())
 }
 
-/// Applies a mutant, tests it, and reverts it.
-fn hunt_one(copy: &SourceCopy, hunter: &Hunter, mutant: &Mutant, seeds: u64) -> Outcome {
+/// Tests one mutant. If it has no switch, applies its patch and builds it first.
+fn hunt_one(
+    copy: &SourceCopy,
+    hunter: &Hunter,
+    mutant: &Mutant,
+    switch: usize,
+    seeds: u64,
+) -> Outcome {
     let began = Instant::now();
-    let mut built = None;
-    let mut look = || -> anyhow::Result<Verdict> {
-        let patched = copy.apply(mutant)?;
-        let built_for = match &mutant.expectation {
-            Expectation::Tests(package) => hunter.build_tests(package),
-            Expectation::Caught | Expectation::OneSeedIn(_) => hunter.build(),
-        };
-        built_for.with_context(|| {
-            format!("{} does not compile; adapt it to the sources, or delete it", mutant.file())
-        })?;
-        built = Some(Instant::now());
-        let verdict = match &mutant.expectation {
-            Expectation::Caught => Verdict::of(mutant, hunter.hunt(&mutant.profile, seeds)?),
+    let patched = (switch == NO_SWITCH).then(|| build_separately(copy, hunter, mutant)).transpose();
+    let building = began.elapsed();
+    let verdict = patched.and_then(|_patched| {
+        Ok(match &mutant.expectation {
+            Expectation::Caught => {
+                Verdict::of(mutant, hunter.hunt(&mutant.profile, seeds, switch)?)
+            }
             Expectation::OneSeedIn(seldom) => {
                 let count = seeds.max(EXPECTED_SEEDS);
-                Verdict::of_share(*seldom, hunter.count(&mutant.profile, count)?)
+                Verdict::of_share(*seldom, hunter.count(&mutant.profile, count, switch)?)
             }
-            Expectation::Tests(package) => Verdict::of_tests(package, hunter.tests_pass(package)?),
-        };
-        drop(patched);
-        Ok(verdict)
-    };
-    let verdict = look().unwrap_or_else(|error| Verdict::Error(format!("{error:#}")));
-    let ended = Instant::now();
-    let built = built.unwrap_or(ended);
-    let (building, hunting) = (built - began, ended - built);
-    Outcome { name: mutant.name.clone(), verdict, building, hunting }
+            Expectation::Tests(package) => {
+                Verdict::of_tests(package, hunter.tests_pass(package, switch)?)
+            }
+        })
+    });
+    let verdict = verdict.unwrap_or_else(|error| Verdict::Error(format!("{error:#}")));
+    Outcome { name: mutant.name.clone(), verdict, building, hunting: began.elapsed() - building }
+}
+
+fn build_separately(
+    copy: &SourceCopy,
+    hunter: &Hunter,
+    mutant: &Mutant,
+) -> anyhow::Result<Patched> {
+    let patched = copy.apply(mutant)?;
+    let Build::Errors(errors) = hunter.build(mutant.package())? else { return Ok(patched) };
+    // The first two lines have the message and its location.
+    let first = errors.first().and_then(|error| error["rendered"].as_str()).unwrap_or_default();
+    let first: Vec<&str> = first.lines().take(2).map(str::trim).collect();
+    let (file, first) = (mutant.file(), first.join(" "));
+    bail!("{file} does not compile; adapt it to the sources, or delete it: {first}")
 }

@@ -88,6 +88,14 @@ impl Mutant {
             || self.checkers.iter().any(|name| name == checker || name == ANY_CHECKER)
     }
 
+    /// Returns the package whose tests must detect the mutant, or `None` for the simulator.
+    pub(super) fn package(&self) -> Option<&str> {
+        match &self.expectation {
+            Expectation::Tests(package) => Some(package),
+            Expectation::Caught | Expectation::OneSeedIn(_) => None,
+        }
+    }
+
     /// Returns the path of the patch, relative to the repository root.
     pub(super) fn file(&self) -> String {
         format!("mutants/{}.patch", self.name)

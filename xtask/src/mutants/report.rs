@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 
-use super::hunt::{Found, Share};
+use super::hunt::{Found, Limit, Share};
 use super::patch::{GROUPS, Mutant};
 
 const TABLE_BEGIN: &str = "<!-- mutants: begin -->";
@@ -29,10 +29,12 @@ pub(super) enum Verdict {
         seed: String,
         checker: String,
     },
-    /// The mutant crashed or hung the simulator.
+    /// The mutant crashed the simulator.
     Died {
         how: String,
     },
+    /// The simulator exceeded this limit before a checker failed.
+    Exceeded(Limit),
     /// The failure rate is as expected.
     Seldom(Share),
     /// The tests of a package detected the mutant.
@@ -68,6 +70,7 @@ impl Verdict {
             }
             Found::Survived { seeds } => Self::Survived { seeds },
             Found::Died { how } => Self::Died { how },
+            Found::Exceeded(limit) => Self::Exceeded(limit),
         }
     }
 
@@ -102,6 +105,7 @@ impl Outcome {
             | Verdict::SeenByTests { .. } => true,
             Verdict::SeenByAnother { .. }
             | Verdict::Survived { .. }
+            | Verdict::Exceeded(_)
             | Verdict::OtherShare(_)
             | Verdict::Error(_) => false,
         }
@@ -116,6 +120,7 @@ impl Outcome {
             | Verdict::SeenByTests { .. }
             | Verdict::SeenByAnother { .. }
             | Verdict::Survived { .. }
+            | Verdict::Exceeded(_)
             | Verdict::OtherShare(_)
             | Verdict::Error(_) => None,
         }
@@ -139,6 +144,7 @@ impl fmt::Display for Verdict {
                 write!(f, "{seeds} seeds, {simulated} simulated seconds: {checker} (seed {seed})")
             }
             Self::Died { how } => write!(f, "process died: it {how}"),
+            Self::Exceeded(limit) => write!(f, "exceeded {limit}"),
             Self::Seldom(Share { failed, seeds }) => write!(f, "{failed} of {seeds} seeds"),
             Self::SeenByTests { package } => write!(f, "seen by the tests of {package}"),
             Self::SeenByAnother { checker, expected, message } => {
@@ -193,6 +199,7 @@ fn seen(mutant: &Mutant, verdict: &Verdict) -> String {
         Verdict::Caught { checker, seeds, .. } => (checker.clone(), seeds.to_string()),
         Verdict::Died { .. } => ("process died".to_owned(), "1".to_owned()),
         Verdict::SeenByTests { package } => return format!("the tests of `{package}` | -"),
+        Verdict::Exceeded(limit) => return format!("**nobody** within {limit} | -"),
         Verdict::Seldom(Share { failed, seeds }) => {
             (mutant.checkers.join(", "), format!("{failed} of {seeds}"))
         }

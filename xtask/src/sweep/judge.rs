@@ -7,15 +7,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail, ensure};
-use serde_json::Value;
+use anyhow::{Result, bail};
 
 use super::arguments::Arguments;
-use super::process::{Runner, cargo};
-use super::switches::{ACTIVE_VARIABLE, REACHED_VARIABLE};
-
-/// The limit on the address space of one case, in KiB.
-const MEMORY_KIB_MAX: u64 = 2 << 20;
+use crate::mutants::process::{Build, MEMORY_KIB_MAX, Runner, cargo, limited};
+use crate::mutants::switches::{ACTIVE_VARIABLE, REACHED_VARIABLE};
 
 /// The limit on the processor time of a case, as a multiple of its duration without a mutant.
 const SLOWNESS_MAX: u32 = 5;
@@ -40,14 +36,6 @@ pub(super) enum Judge {
     /// The unit and integration tests of this crate.
     Tests(&'static str),
     Simulator,
-}
-
-/// The result of a build.
-#[derive(Debug)]
-pub(super) enum Build {
-    Programs(Vec<PathBuf>),
-    /// The compiler's diagnostics.
-    Errors(Vec<Value>),
 }
 
 /// One test, or one seed of the simulator.
@@ -97,24 +85,8 @@ impl Harness<'_> {
                 command.args(["build", "-pquorate-sim", "--example=hunt"]);
             }
         }
-        command.args(["--profile=mutants", "--quiet", "--message-format=json"]);
         command.current_dir(self.tree).env("CARGO_TARGET_DIR", self.tree.with_file_name("target"));
-        let status = self.runner.run(&mut command, None)?;
-        let (mut programs, mut errors) = (Vec::new(), Vec::new());
-        for line in self.runner.stdout()?.lines() {
-            let mut line: Value = serde_json::from_str(line)?;
-            programs.extend(line["executable"].as_str().map(PathBuf::from));
-            let message = line["message"].take();
-            if message["level"] == "error" && message["spans"][0].is_object() {
-                errors.push(message);
-            }
-        }
-        if status.is_some_and(|status| status.success()) {
-            return Ok(Build::Programs(programs));
-        }
-        // A full disk or a killed compiler does not prove that a mutant is unviable.
-        ensure!(!errors.is_empty(), "the build failed: {}", self.runner.stderr()?.trim());
-        Ok(Build::Errors(errors))
+        self.runner.build(command.arg("--profile=mutants"))
     }
 
     /// Runs each case without a mutant, and records its duration and the switches that it reaches.
@@ -202,9 +174,8 @@ impl Harness<'_> {
             fs::remove_dir_all(&temporary)?;
         }
         fs::create_dir(&temporary)?;
-        let limits = format!("ulimit -c 0; ulimit -t {seconds}; ulimit -v {MEMORY_KIB_MAX}");
-        let mut command = Command::new("sh");
-        command.args(["-c", &format!("{limits}; exec \"$@\""), "sh"]).arg(program).args(arguments);
+        let mut command = limited(program, seconds, MEMORY_KIB_MAX);
+        command.args(arguments);
         command.envs(ENVIRONMENT).env("TMPDIR", temporary).env_remove("UPDATE_TRANSCRIPTS");
         command.current_dir(match self.judge {
             Judge::Tests(name) => self.tree.join("crates").join(name),

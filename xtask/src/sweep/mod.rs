@@ -7,10 +7,8 @@ mod arguments;
 mod changes;
 mod judge;
 mod mutant;
-mod process;
 mod report;
 mod results;
-mod switches;
 #[cfg(test)]
 mod tests;
 
@@ -19,18 +17,18 @@ use std::fs;
 use std::path::Path;
 use std::time::Instant;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
 use serde_json::Value;
 
 use crate::mutants::SourceCopy;
+use crate::mutants::process::{Build, OutOfTime, Runner};
+use crate::mutants::switches::{Blame, Switches};
 use crate::print;
 use arguments::Arguments;
 use changes::Changes;
-use judge::{Active, Build, Case, Harness, Judge};
+use judge::{Active, Case, Harness, Judge};
 use mutant::Mutant;
-use process::{OutOfTime, Runner};
 use results::{Results, SURVIVORS, State, Verdict, hash};
-use switches::{Blame, Switches};
 
 pub(crate) use arguments::USAGE;
 
@@ -197,7 +195,9 @@ impl<'a> Sweep<'a> {
         harness: &Harness<'_>,
         batch: &[&'a Mutant],
     ) -> Result<Option<Vec<Case>>> {
-        let switches = Switches::new(copy.root(), batch)?;
+        let changes: Vec<_> =
+            batch.iter().zip(0..).filter_map(|(mutant, number)| mutant.change(number)).collect();
+        let switches = Switches::new(copy.root(), batch.len(), &changes)?;
         let _patched = copy.replace(&switches.files)?;
         let began = Instant::now();
         let programs = match harness.build()? {
@@ -209,20 +209,16 @@ impl<'a> Sweep<'a> {
         let mut cases = harness.baseline(&programs)?;
         for (number, mutant) in batch.iter().enumerate() {
             let began = Instant::now();
-            let active = Active { mutant: number, function: switches.function(number) };
-            let failure = harness.first_failure(&mut cases, &mutant.file, Some(active))?;
+            let active =
+                switches.function(number).map(|function| Active { mutant: number, function });
+            let failure = harness.first_failure(&mut cases, &mutant.file, active)?;
             self.save(mutant, harness.judge, failure, began)?;
         }
         Ok(Some(cases))
     }
 
     fn blame(&mut self, switches: &Switches, batch: &[&'a Mutant], errors: &[Value]) -> Result<()> {
-        let blames: Vec<Blame> = errors.iter().filter_map(|error| switches.blame(error)).collect();
-        if blames.is_empty() {
-            let first = errors.first().and_then(|error| error["rendered"].as_str());
-            bail!("the build fails, and no mutant is the cause:\n{}", first.unwrap_or_default());
-        }
-        for blame in blames {
+        for blame in switches.blame(errors)? {
             match blame {
                 Blame::Unviable(number) => {
                     self.results.save(batch[number], Verdict::Unviable, "")?

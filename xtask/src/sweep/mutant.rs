@@ -12,8 +12,9 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use serde_json::Value;
 
 use super::changes::Changes;
-use super::process::{Runner, cargo};
 use super::results::{hash, hash_folder};
+use crate::mutants::process::{Runner, cargo};
+use crate::mutants::switches::Change;
 use crate::print;
 
 /// The version of cargo-mutants. Other versions generate other mutants.
@@ -43,6 +44,13 @@ impl Mutant {
     pub(super) fn apply(&self, range: Range<usize>) -> String {
         let before = &self.source[range.start..self.span.start];
         format!("{before} {} {}", self.replacement, &self.source[self.span.end..range.end])
+    }
+
+    /// Returns the changed function, if a switch can select it under `number`.
+    pub(super) fn change(&self, number: usize) -> Option<Change> {
+        let body = self.body.clone()?;
+        let (file, offset) = (self.file.clone(), body.start);
+        Some(Change { mutant: number, file, offset, body: self.apply(body) })
     }
 
     pub(super) fn is_in(&self, changes: &Changes) -> bool {

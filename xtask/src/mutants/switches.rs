@@ -8,22 +8,20 @@ use std::fs;
 use std::ops::Range;
 use std::path::Path;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use serde_json::Value;
 
-use super::mutant::Mutant;
-
-/// The variable with the position of the active mutant in its batch.
-pub(super) const ACTIVE_VARIABLE: &str = "QUORATE_SWEEP_ACTIVE";
+/// The variable with the number of the active mutant.
+pub(crate) const ACTIVE_VARIABLE: &str = "QUORATE_MUTANT";
 
 /// The variable with the file to which a process appends the mutants whose functions it called.
-pub(super) const REACHED_VARIABLE: &str = "QUORATE_SWEEP_REACHED";
+pub(crate) const REACHED_VARIABLE: &str = "QUORATE_SWEEP_REACHED";
 
 /// The module that is appended to a mutated crate. A `const fn` can use neither atomics nor the
 /// environment, so the module sets plain statics before `main`.
 const RUNTIME: &str = r#"
 #[allow(unsafe_code)]
-mod sweep_switch {
+mod mutant_switch {
     extern crate std;
     use std::io::Write;
 
@@ -33,7 +31,9 @@ mod sweep_switch {
     #[inline(always)]
     pub(crate) const fn active(function: usize) -> usize {
         unsafe {
-            REACHED[function] = true;
+            if ACTIVE == usize::MAX {
+                REACHED[function] = true;
+            }
             ACTIVE
         }
     }
@@ -64,17 +64,31 @@ mod sweep_switch {
 }
 "#;
 
-/// The sources for a batch of mutants. A mutant's number is its position in the batch.
-#[derive(Debug, Default)]
-pub(super) struct Switches {
-    /// The new text of each changed file.
-    pub(super) files: BTreeMap<String, String>,
-    arms: BTreeMap<usize, Arm>,
+/// One function that a mutant changes. A mutant may have several.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Change {
+    /// The number that selects the mutant.
+    pub(crate) mutant: usize,
+    /// A file below `crates/NAME/src`.
+    pub(crate) file: String,
+    /// The offset of the opening brace of the original body.
+    pub(crate) offset: usize,
+    /// The changed body, including its braces.
+    pub(crate) body: String,
 }
 
-/// The location of one mutant in the new text.
+/// The sources for a batch of mutants.
+#[derive(Debug, Default)]
+pub(crate) struct Switches {
+    /// The new text of each changed file.
+    pub(crate) files: BTreeMap<String, String>,
+    arms: Vec<Arm>,
+}
+
+/// The location of one change in the new text.
 #[derive(Debug)]
 struct Arm {
+    mutant: usize,
     file: String,
     /// The number of the first mutant of the same function.
     function: usize,
@@ -86,7 +100,7 @@ struct Arm {
 
 /// The mutants that cause a compiler error.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Blame {
+pub(crate) enum Blame {
     /// A mutant that does not compile.
     Unviable(usize),
     /// The mutants of a function that a constant calls. A switch cannot run at compile time.
@@ -94,21 +108,23 @@ pub(super) enum Blame {
 }
 
 impl Switches {
-    /// Inserts the mutants that have a body into the sources below `root`.
-    pub(super) fn new(root: &Path, batch: &[&Mutant]) -> Result<Self> {
-        let mut files = BTreeMap::<&str, (&str, BTreeMap<usize, Vec<_>>)>::new();
-        for (number, mutant) in batch.iter().enumerate() {
-            let Some(body) = &mutant.body else { continue };
-            let (_, functions) =
-                files.entry(&mutant.file).or_insert((&mutant.source, BTreeMap::new()));
-            functions.entry(body.start + 1).or_default().push((number, mutant.apply(body.clone())));
+    /// Inserts the changes into the sources below `root`. All mutant numbers are less than `count`.
+    pub(crate) fn new(root: &Path, count: usize, changes: &[Change]) -> Result<Self> {
+        let mut files = BTreeMap::<&str, BTreeMap<usize, Vec<_>>>::new();
+        for change in changes {
+            files
+                .entry(&change.file)
+                .or_default()
+                .entry(change.offset + 1)
+                .or_default()
+                .push(change);
         }
-        let crates: BTreeSet<String> =
-            batch.iter().map(|mutant| format!("crates/{}/src/lib.rs", mutant.crate_name)).collect();
+        let crates: BTreeSet<String> = files.keys().filter_map(|file| crate_root(file)).collect();
         // Formatting the warnings about changed bodies would slow down the build.
         let prefix = |file: &str| if crates.contains(file) { "#![allow(warnings)]\n" } else { "" };
         let mut switches = Self::default();
-        for (file, (source, functions)) in files {
+        for (file, functions) in files {
+            let source = fs::read_to_string(root.join(file))?;
             let (mut text, mut copied) = (prefix(file).to_owned(), 0);
             for (offset, arms) in functions {
                 text += &source[copied..offset];
@@ -118,7 +134,7 @@ impl Switches {
             switches.files.insert(file.to_owned(), text + &source[copied..]);
         }
         let runtime = RUNTIME
-            .replace("$COUNT", &batch.len().to_string())
+            .replace("$COUNT", &count.to_string())
             .replace("$ACTIVE", ACTIVE_VARIABLE)
             .replace("$REACHED", REACHED_VARIABLE);
         for file in &crates {
@@ -128,43 +144,55 @@ impl Switches {
         Ok(switches)
     }
 
-    fn append_switch(&mut self, file: &str, text: &mut String, arms: &[(usize, String)]) {
+    fn append_switch(&mut self, file: &str, text: &mut String, arms: &[&Change]) {
         let mut append = |part: &str| {
             *text += part;
             text.len() - part.len()..text.len()
         };
-        let function = arms[0].0;
-        let head = append(&format!("\nmatch crate::sweep_switch::active({function}) {{\n"));
-        for (number, body) in arms {
-            let body = append(&format!("{number} => return {body},\n"));
-            let arm = Arm { file: file.to_owned(), function, head: head.clone(), body };
-            self.arms.insert(*number, arm);
+        let function = arms[0].mutant;
+        let head = append(&format!("\nmatch crate::mutant_switch::active({function}) {{\n"));
+        for Change { mutant, body, .. } in arms {
+            let body = append(&format!("{mutant} => return {body},\n"));
+            let (mutant, file, head) = (*mutant, file.to_owned(), head.clone());
+            self.arms.push(Arm { mutant, file, function, head, body });
         }
         append("_ => {}\n};");
     }
 
     /// Returns the number under which a process reports that it reached the mutant.
-    pub(super) fn function(&self, mutant: usize) -> usize {
-        self.arms[&mutant].function
+    pub(crate) fn function(&self, mutant: usize) -> Option<usize> {
+        self.arms.iter().find(|arm| arm.mutant == mutant).map(|arm| arm.function)
     }
 
-    /// Returns the cause of a compiler error, or `None` if the error is outside of all switches.
-    pub(super) fn blame(&self, error: &Value) -> Option<Blame> {
+    /// Returns the causes of compiler errors. Fails if all errors are outside of the switches.
+    pub(crate) fn blame(&self, errors: &[Value]) -> Result<Vec<Blame>> {
+        let blames: Vec<Blame> = errors.iter().filter_map(|error| self.cause(error)).collect();
+        let first = errors.first().and_then(|error| error["rendered"].as_str()).unwrap_or_default();
+        ensure!(!blames.is_empty(), "the build fails, and no mutant is the cause:\n{first}");
+        Ok(blames)
+    }
+
+    fn cause(&self, error: &Value) -> Option<Blame> {
         let mut locations = Vec::new();
         collect_locations(error, &mut locations);
         let find = |part: fn(&Arm) -> &Range<usize>| {
             locations.iter().find_map(|(file, offset)| {
                 let mut arms = self.arms.iter();
-                arms.find(|(_, arm)| file.ends_with(&arm.file) && part(arm).contains(offset))
+                arms.find(|arm| file.ends_with(&arm.file) && part(arm).contains(offset))
             })
         };
-        if let Some((number, _)) = find(|arm| &arm.body) {
-            return Some(Blame::Unviable(*number));
+        if let Some(arm) = find(|arm| &arm.body) {
+            return Some(Blame::Unviable(arm.mutant));
         }
-        let (_, found) = find(|arm| &arm.head)?;
-        let arms = self.arms.iter().filter(|(_, arm)| arm.function == found.function);
-        Some(Blame::Constant(arms.map(|(number, _)| *number).collect()))
+        let found = find(|arm| &arm.head)?;
+        let arms = self.arms.iter().filter(|arm| arm.file == found.file && arm.head == found.head);
+        Some(Blame::Constant(arms.map(|arm| arm.mutant).collect()))
     }
+}
+
+/// Returns the root of the library that contains `file`.
+pub(super) fn crate_root(file: &str) -> Option<String> {
+    file.split_once("/src/").map(|(package, _)| format!("{package}/src/lib.rs"))
 }
 
 /// Collects the files and offsets of a diagnostic: the primary ones, then those of its notes.

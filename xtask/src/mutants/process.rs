@@ -1,21 +1,25 @@
-//! Child processes with time limits.
+//! Child processes with limits on time and memory.
 
 use std::fmt;
 use std::fs::{self, File};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use serde_json::Value;
+
+/// The limit on the address space of a test or a simulation with one thread, in KiB.
+pub(crate) const MEMORY_KIB_MAX: usize = 2 << 20;
 
 /// The signals with which a user stops a program: SIGHUP, SIGINT and SIGTERM.
 const STOPPING: [i32; 3] = [1, 2, 15];
 
 /// The error that ends a sweep at its time limit. The command does not fail because of it.
 #[derive(Debug)]
-pub(super) struct OutOfTime;
+pub(crate) struct OutOfTime;
 
 impl fmt::Display for OutOfTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -25,17 +29,25 @@ impl fmt::Display for OutOfTime {
 
 impl std::error::Error for OutOfTime {}
 
+/// The result of a build.
+#[derive(Debug)]
+pub(crate) enum Build {
+    Programs(Vec<PathBuf>),
+    /// The compiler's diagnostics.
+    Errors(Vec<Value>),
+}
+
 /// The runner of one child process at a time.
 #[derive(Debug)]
-pub(super) struct Runner {
+pub(crate) struct Runner {
     /// The folder for the output of the latest process.
-    pub(super) folder: PathBuf,
-    pub(super) deadline: Option<Instant>,
+    pub(crate) folder: PathBuf,
+    pub(crate) deadline: Option<Instant>,
 }
 
 impl Runner {
     /// Runs a command and returns its status, or `None` if it was killed after `timeout`.
-    pub(super) fn run(
+    pub(crate) fn run(
         &self,
         command: &mut Command,
         timeout: Option<Duration>,
@@ -57,7 +69,7 @@ impl Runner {
         while !is_late() && timeout.is_none_or(|timeout| began.elapsed() < timeout) {
             if let Some(status) = child.try_wait()? {
                 if status.signal().is_some_and(|signal| STOPPING.contains(&signal)) {
-                    bail!("a process was interrupted ({status}); repeat the command to resume");
+                    bail!("a process was interrupted ({status}); repeat the command");
                 }
                 return Ok(Some(status));
             }
@@ -77,18 +89,38 @@ impl Runner {
     }
 
     /// Runs a command that must succeed, and returns its standard output.
-    pub(super) fn output(&self, command: &mut Command) -> Result<String> {
+    pub(crate) fn output(&self, command: &mut Command) -> Result<String> {
         if !self.run(command, None)?.is_some_and(|status| status.success()) {
             bail!("{command:?} failed: {}", self.stderr()?.trim());
         }
         self.stdout()
     }
 
-    pub(super) fn stdout(&self) -> Result<String> {
+    /// Runs a cargo command that compiles.
+    pub(crate) fn build(&self, command: &mut Command) -> Result<Build> {
+        let status = self.run(command.args(["--quiet", "--message-format=json"]), None)?;
+        let (mut programs, mut errors) = (Vec::new(), Vec::new());
+        for line in self.stdout()?.lines() {
+            let mut line: Value = serde_json::from_str(line)?;
+            programs.extend(line["executable"].as_str().map(PathBuf::from));
+            let message = line["message"].take();
+            if message["level"] == "error" && message["spans"][0].is_object() {
+                errors.push(message);
+            }
+        }
+        if status.is_some_and(|status| status.success()) {
+            return Ok(Build::Programs(programs));
+        }
+        // A full disk or a killed compiler does not prove that a mutant is unviable.
+        ensure!(!errors.is_empty(), "the build failed: {}", self.stderr()?.trim());
+        Ok(Build::Errors(errors))
+    }
+
+    pub(crate) fn stdout(&self) -> Result<String> {
         self.read("stdout")
     }
 
-    pub(super) fn stderr(&self) -> Result<String> {
+    pub(crate) fn stderr(&self) -> Result<String> {
         self.read("stderr")
     }
 
@@ -98,8 +130,16 @@ impl Runner {
 }
 
 /// Returns a command for the cargo that started this program.
-pub(super) fn cargo() -> Command {
+pub(crate) fn cargo() -> Command {
     Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+}
+
+/// Returns a command with limits on the processor time and the address space.
+pub(crate) fn limited(program: &Path, seconds: &str, memory_kib: usize) -> Command {
+    let limits = format!("ulimit -c 0; ulimit -t {seconds}; ulimit -v {memory_kib}");
+    let mut command = Command::new("sh");
+    command.args(["-c", &format!("{limits}; exec \"$@\""), "sh"]).arg(program);
+    command
 }
 
 #[cfg(test)]
