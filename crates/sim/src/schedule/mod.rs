@@ -338,6 +338,7 @@ impl Schedule {
         in_range("limits.proposal_bytes", limits.proposal_bytes, 1, WIDE)?;
         in_range("limits.batch_entries", u64::from(limits.batch_entries), 1, WIDE)?;
         in_range("limits.apply_bytes", limits.apply_bytes, 1, WIDE)?;
+        in_range("limits.idempotency_keys", limits.idempotency_keys, 1, WIDE)?;
         in_range("limits.txn_ops", wide(limits.txn_ops), 1, 1 << 16)?;
         settings.check_lease()?;
         let Rates { loss, duplicate, replay, damage, delay } = self.rates;
