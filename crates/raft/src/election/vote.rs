@@ -21,6 +21,9 @@ impl Raft {
             None => Event::PreVoteGranted { candidate: from },
             Some(reason) => Event::PreVoteRefused { candidate: from, reason },
         });
+        if let (None, Role::PreCandidate(pre_candidate)) = (refusal, &mut self.role) {
+            pre_candidate.on_rival(self.core.voter_id(from));
+        }
         let reply = Message::PreVoteReply { next_term: term.next(), granted };
         if refusal.is_none() && self.core.is_large_jump(term) {
             self.adopt_higher_term(from, term);

@@ -121,6 +121,12 @@ impl PreCandidate {
         }
     }
 
+    /// Forgets the grant of a voter that may now campaign itself. Otherwise all rivals could wait
+    /// for the same slow voter, campaign together after its grant, and split the votes each time.
+    pub(crate) fn on_rival(&mut self, voter: NodeId) {
+        self.granted.remove(&voter);
+    }
+
     /// Returns whether `id` granted a pre-vote that has not expired.
     fn is_granted(&self, core: &Core, id: NodeId) -> bool {
         let lifetime = core.config.election_timeout_min;

@@ -137,6 +137,19 @@ fn a_pre_vote_expires_after_exactly_an_election_timeout() {
 }
 
 #[test]
+fn a_pre_vote_expires_once_its_voter_becomes_a_rival() {
+    for (rival, expected) in [(2, 1), (4, 2)] {
+        let mut solo = Solo::new(disk(members(5, &[]), 0));
+        solo.start_pre_vote();
+        let grant = || Message::PreVoteReply { next_term: term(2), granted: VoteResult::Granted };
+        solo.hear(2, 1, grant());
+        solo.hear(rival, 1, Message::PreVote { last: solo.raft.last() });
+        solo.hear(3, 1, grant());
+        assert_eq!(solo.raft.term(), term(expected));
+    }
+}
+
+#[test]
 fn a_peer_that_was_silent_for_an_election_timeout_is_no_successor() {
     for (pause, expected) in [(999, Some(node(2))), (1000, None)] {
         let mut solo = Solo::new(disk(members(2, &[]), 0)).elected().replicated();
