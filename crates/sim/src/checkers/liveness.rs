@@ -85,6 +85,9 @@ impl<W: Workload> World<W> {
             self.marks.hit(Mark::HealedChanging);
         }
         self.network.heal(&members);
+        // The backlog of a slow link could keep a dead leader active for any length of time.
+        let late = self.now + 4 * self.schedule.settings.election_timeout;
+        self.queue.remove_where(|at, event| late < at && matches!(event, Event::Arrive { .. }));
         self.isolate_unhealed(&members);
         let serving: Vec<usize> =
             members.iter().copied().filter(|member| all.contains(member)).collect();

@@ -64,8 +64,11 @@ impl<W: Workload> World<W> {
         self.marks.hit(Mark::SteadyFailover);
         self.check_disk(leader);
         self.enter(Stage::Failover, 0);
-        self.steady().members.clone_from(&others);
-        self.healing.as_mut().expect("the members are healed").members.clone_from(&others);
+        // After a transfer, the former leader remains, and may even be elected again.
+        if !matches!(cause, Transfer | SlowDisk) {
+            self.steady().members.clone_from(&others);
+            self.healing.as_mut().expect("the members are healed").members.clone_from(&others);
+        }
         let campaign_due = Some(self.now + self.campaign_time(cause));
         let mut failover =
             Failover { cause, since: self.now, campaign_due, elected_at: None, operation: None };
@@ -159,7 +162,7 @@ impl<W: Workload> World<W> {
         let is_overdue = cause == Cause::Cut && timeout + self.read_time() < elapsed;
         let still_leads = is_overdue && self.members[former].is_leader();
         ensure!(!still_leads, SteadyState, "{}", late("the isolated leader has not stepped down"));
-        let has_leader = self.agreed_leader(&members).is_some();
+        let has_leader = elected_at.is_some() && self.agreed_leader(&members).is_some();
         ensure!(has_leader || elapsed <= self.election_time(), Liveness, "{}", late("none leads"));
         let is_served = !has_reads && operation.is_none_or(|it| !self.clients.is_open(it));
         let is_due =
@@ -170,7 +173,7 @@ impl<W: Workload> World<W> {
             "{}",
             late("the new leader leaves requests open")
         );
-        if is_served && self.converged(&members).is_some() {
+        if is_served && has_leader && self.converged(&members).is_some() {
             operation.into_iter().for_each(|operation| self.check_probe(operation));
             self.is_over = true;
         }
