@@ -165,3 +165,22 @@ pub struct RealLock {
 
 /// The maximum size of one write of zeros.
 const ZEROS_BYTES_MAX: u64 = 256 << 10;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Most file systems support `fallocate`, so the test calls the fallback directly.
+    #[test]
+    fn zeros_extend_a_file_to_the_exact_length() {
+        for length in [3, 10, 2 * ZEROS_BYTES_MAX + 10] {
+            let file = RealFile(tempfile::tempfile().unwrap());
+            file.write_at(b"old", 0).unwrap();
+            file.write_zeros(3, length).unwrap();
+            let mut bytes = vec![1; narrow(length) + 1];
+            assert_eq!(file.read_at(&mut bytes, 0).unwrap(), narrow(length));
+            assert!(bytes.starts_with(b"old"));
+            assert!(bytes[3..narrow(length)].iter().all(|byte| *byte == 0));
+        }
+    }
+}

@@ -619,6 +619,7 @@ mod tests {
             }
             assert_eq!(file.read.load(Ordering::Relaxed), wide(length), "records of {record}");
             assert!(window.bytes(wide(length), 1).unwrap().is_empty(), "nothing is beyond the end");
+            assert_eq!(window.bytes(8, 64).unwrap(), &file.bytes[8..72], "a window can move back");
         }
     }
 

@@ -20,8 +20,11 @@ fn entries() -> impl Strategy<Value = Vec<Plain>> {
 
 fn build(entries: &[Plain], first: u64, term: u64) -> Block {
     let mut builder = BlockBuilder::new();
+    assert!(builder.is_empty());
     for (kind, incarnation, sequence, body) in entries {
+        let before = builder.bytes_len();
         builder.push(*kind, *incarnation, *sequence, body);
+        assert_eq!((builder.is_empty(), builder.bytes_len()), (false, before + 21 + count(body)));
     }
     assert_eq!(u64::from(builder.count()), count(entries));
     builder.finish(Index::new(first), Term::new(term))
@@ -122,6 +125,7 @@ fn malformed_blocks_return_specific_errors() {
     assert_eq!(parse(u64::MAX, 1, bytes.clone()), Malformed::IndexOverflow);
     assert_eq!(parse(1, 2, bytes.clone()), Malformed::Framing { entry: 1 });
     assert_eq!(parse(1, 1, [&bytes[..], &[0]].concat()), Malformed::Framing { entry: 0 });
+    assert_eq!(parse(1, 1, bytes[..bytes.len() - 1].to_vec()), Malformed::Framing { entry: 0 });
     let mut unknown = bytes;
     unknown[4] = 4;
     assert_eq!(parse(1, 1, unknown), Malformed::UnknownKind { entry: 0, kind: 4 });
@@ -145,4 +149,17 @@ fn the_encoding_is_the_documented_one() {
         let block = build(&[(kind, 0, 0, Vec::new())], 1, 1);
         assert_eq!(usize::from(block.bytes()[4]), code, "{kind:?}");
     }
+}
+
+#[test]
+fn a_block_has_at_most_256_mib() {
+    // The parser reads only the entry's frame, so the other pages never use memory.
+    let parse = |length: u32| {
+        let mut bytes = vec![0; usize::try_from(length).unwrap()];
+        bytes[..4].copy_from_slice(&(length - 4).to_le_bytes());
+        let block = Block::parse(Index::new(1), Term::new(1), 1, bytes.into());
+        block.map(|block| count(&block.entries().next().unwrap().body))
+    };
+    assert_eq!(parse(256 << 20), Ok(Block::BODY_BYTES_MAX));
+    assert_eq!(parse((256 << 20) + 1), Err(Malformed::TooLong((256 << 20) + 1)));
 }

@@ -180,6 +180,17 @@ fn only_a_blank_log_is_removed_for_another_member() {
     assert_eq!(identity(&disk).unwrap(), Some(other));
 }
 
+#[test]
+fn a_log_of_several_segments_is_kept_without_being_read() {
+    let disk = MemDisk::new();
+    let (mut log, _) = open(&disk).unwrap();
+    log.append(None, &[block(1, 1, 1, 1500, 1), block(2, 1, 1, 1500, 2)]);
+    log.close().unwrap();
+    let before = disk.operations();
+    assert!(!remove_blank(&disk).unwrap());
+    assert_eq!(disk.operations(), before, "opening the log would write to it");
+}
+
 /// Version 0.1.0 flagged the hard state of a member that had lost its disk. The log is rejected
 /// only if its last hard state has the flag.
 #[test]

@@ -1,7 +1,7 @@
 //! Compares `read`, `fit` and `term_at` with the naive model, for several cache sizes.
 
 use proptest::prelude::*;
-use quorate_log::{Log, MemDisk, Options, ReadError};
+use quorate_log::{Block, Fault, Log, MemDisk, OperationKind, Options, ReadError};
 use quorate_raft::{EntryId, Index, Run, Term};
 
 use crate::model::{Change, Contents, IDENTITY, SMALL, append, block, open, state, sync};
@@ -123,7 +123,7 @@ fn a_read_keeps_to_its_bounds() {
     log.append(None, &[block(1, 1, 3, 9, 1), block(4, 2, 2, 100, 2)]);
     let read = |from, to, bytes_max| log.read(Index::new(from), Index::new(to), bytes_max);
     let counts = |from, to, bytes_max| -> Vec<u32> {
-        read(from, to, bytes_max).unwrap().iter().map(quorate_log::Block::count).collect()
+        read(from, to, bytes_max).unwrap().iter().map(Block::count).collect()
     };
     assert_eq!(counts(1, 6, 10_000), [3, 2]);
     assert_eq!(counts(2, 5, 10_000), [2, 1]);
@@ -167,7 +167,7 @@ fn only_one_job_runs_at_a_time() {
     let job = log.begin_sync().unwrap();
     let second = log.append(None, &[block(1, 1, 1, 8, 1)]);
     assert!(log.begin_sync().is_none(), "a job is in progress");
-    assert!(first < second);
+    assert_eq!(second.value(), first.value() + 1);
     assert_eq!(log.finish_sync(job.run().unwrap()), first, "later appends are not durable");
     let job = log.begin_sync().unwrap();
     assert_eq!(log.finish_sync(job.run().unwrap()), second);
@@ -187,14 +187,57 @@ fn a_job_can_run_on_another_thread() {
     log.finish_sync(synced.unwrap());
 }
 
-#[test]
-fn a_read_that_starts_inside_a_stored_block_counts_only_the_rest_of_it() {
+/// Returns a log in which `blocks` are durable.
+fn filled(cache_bytes: u64, blocks: &[Block]) -> (Log<MemDisk>, MemDisk) {
     let disk = MemDisk::new();
-    let (mut log, _) = open(&disk).unwrap();
-    log.append(None, &[block(1, 1, 10, 100, 1), block(11, 1, 1, 100, 2)]);
+    let (mut log, _) = Log::open(disk.clone(), IDENTITY, Options { cache_bytes, ..SMALL }).unwrap();
+    log.append(None, blocks);
     assert!(sync(&mut log));
-    drop(log);
-    let (log, _) = open(&disk).unwrap();
-    let blocks = log.read(Index::new(10), Index::new(12), 500).unwrap();
-    assert_eq!(blocks.iter().map(|block| block.first().value()).collect::<Vec<_>>(), [10, 11]);
+    (log, disk)
+}
+
+#[test]
+fn skipped_and_replaced_entries_do_not_count_towards_the_limit_of_a_read() {
+    for cache_bytes in [0, 1 << 20] {
+        // The read needs only the last or only the first entry of the large block.
+        for from in [10, 1] {
+            let blocks = [block(1, 1, 10, 100, 1), block(from + 1, 2, 1, 100, 2)];
+            let (log, _) = filled(cache_bytes, &blocks);
+            let read = log.read(Index::new(from), Index::new(from + 2), 500).unwrap();
+            let firsts = Vec::from_iter(read.iter().map(|block| block.first().value()));
+            assert_eq!(firsts, [from, from + 1], "a cache of {cache_bytes} B");
+        }
+    }
+}
+
+#[test]
+fn a_read_accesses_no_record_beyond_its_limit() {
+    let blocks = [block(1, 1, 1, 100, 1), block(2, 1, 1, 100, 2)];
+    let (log, disk) = filled(0, &blocks);
+    disk.fail(OperationKind::Read, 1, Fault::Io);
+    assert_eq!(log.read(Index::new(1), Index::new(3), 100).unwrap(), blocks[..1]);
+}
+
+#[test]
+fn fitting_on_disk_ends_at_the_first_entry_that_is_too_large() {
+    // Three entries have 121 bytes, and five have 21 bytes.
+    let (log, _) = filled(0, &[block(1, 1, 3, 100, 1), block(4, 1, 5, 0, 2)]);
+    assert_eq!(log.fit(Index::new(1), 100, 200), (1, 121));
+    assert_eq!(log.fit(Index::new(1), 100, 410), (5, 405));
+}
+
+#[test]
+fn the_cache_holds_all_pending_blocks_and_the_newest_durable_ones_that_fit() {
+    let first_cached = |log: &Log<MemDisk>| {
+        let job = |from| log.begin_read(Index::new(from), Index::new(from + 1), 0).unwrap();
+        (1..=5).find(|from| job(*from).is_cached())
+    };
+    let (mut log, _) = filled(300, &[]);
+    // Each block has 100 bytes.
+    log.append(None, &[1, 2, 3, 4, 5].map(|index| block(index, 1, 1, 79, index)));
+    assert_eq!(first_cached(&log), Some(1));
+    assert!(sync(&mut log));
+    assert_eq!(first_cached(&log), Some(3));
+    log.append(None, &[block(5, 2, 1, 79, 6)]);
+    assert_eq!(first_cached(&log), Some(3), "a replaced block frees its space");
 }

@@ -206,3 +206,38 @@ fn the_sync_of_a_directory_reaches_the_kernel() {
     let expected = fs::File::open("/proc").unwrap().sync_all().map_err(|error| error.kind());
     assert_eq!(RealDisk::at("/proc").unwrap().sync_dir().map_err(|error| error.kind()), expected);
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn the_sync_of_a_file_reaches_the_kernel() {
+    let expected = fs::File::open("/dev/null").unwrap().sync_data().map_err(|error| error.kind());
+    let file = RealDisk::at("/dev").unwrap().open("null").unwrap();
+    assert_eq!(file.sync_data().map_err(|error| error.kind()), expected);
+}
+
+/// Even the superuser cannot create a directory in `/sys`.
+#[cfg(target_os = "linux")]
+#[test]
+fn a_directory_that_cannot_be_created_reports_the_cause() {
+    let expected = fs::create_dir("/sys/quorate").unwrap_err();
+    assert_eq!(RealDisk::at("/sys/quorate").unwrap_err().kind(), expected.kind());
+}
+
+#[test]
+fn a_read_is_short_at_the_end_of_a_file_and_reports_errors() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = RealDisk::at(directory.path()).unwrap().create("file").unwrap();
+    file.write_at(b"0123456789", 0).unwrap();
+    let mut buffer = *b"-----";
+    assert_eq!((file.read_at(&mut buffer, 7).unwrap(), &buffer), (3, b"789--"));
+    file.read_at(&mut buffer, u64::MAX).expect_err("the kernel rejects the offset");
+}
+
+#[test]
+fn a_seal_that_cannot_be_opened_is_not_ignored() {
+    let directory = tempfile::tempdir().unwrap();
+    drop(open(directory.path(), IDENTITY).unwrap());
+    fs::create_dir(directory.path().join("sealed")).unwrap();
+    let error = open(directory.path(), IDENTITY).unwrap_err();
+    assert!(matches!(&error, OpenError::Io { file, .. } if file.ends_with("sealed")), "{error}");
+}

@@ -81,6 +81,32 @@ fn a_damaged_record_below_the_cache_is_never_returned() {
 }
 
 #[test]
+fn a_read_rejects_a_truncated_record_and_a_valid_one_with_other_entries() {
+    let write = |block| {
+        let disk = MemDisk::new();
+        let options = Options { cache_bytes: 0, ..SMALL };
+        let (mut log, _) = Log::open(disk.clone(), IDENTITY, options).unwrap();
+        log.append(None, [&block]);
+        assert!(sync(&mut log));
+        (log, disk)
+    };
+    let (log, disk) = write(block(1, 1, 2, 9, 1));
+    let name = segments(&disk).remove(0);
+    let segment = |block| write(block).1.content(&name).unwrap();
+    for (bytes, expected) in [
+        (disk.content(&name).unwrap()[..192 + 64 + 59].to_vec(), FormatError::Blank),
+        // These records differ only in their term, their count or their length.
+        (segment(block(1, 2, 2, 9, 1)), FormatError::Stale),
+        (segment(block(1, 1, 1, 39, 1)), FormatError::Stale),
+        (segment(block(1, 1, 2, 8, 1)), FormatError::Stale),
+    ] {
+        disk.set_content(&name, bytes);
+        let error = log.read(Index::new(1), Index::new(2), 0).unwrap_err();
+        assert!(matches!(error, ReadError::Damaged { what, .. } if what == expected), "{error}");
+    }
+}
+
+#[test]
 fn stale_and_misdirected_sectors_are_noticed() {
     const SECTOR: usize = MemDisk::SECTOR_BYTES;
     // Collect the state of the disk after each step.
@@ -270,6 +296,18 @@ fn a_lost_identity_is_not_recreated() {
 }
 
 #[test]
+fn a_truncated_or_lost_identity_is_damage_even_if_the_log_was_only_reopened() {
+    let disk = MemDisk::new();
+    for _ in 0..2 {
+        drop(open(&disk).unwrap());
+    }
+    disk.set_content("identity", disk.content("identity").unwrap()[..63].to_vec());
+    assert!(matches!(open(&disk), Err(OpenError::Damaged { what: FormatError::Checksum, .. })));
+    disk.remove("identity").unwrap();
+    assert!(matches!(open(&disk), Err(OpenError::Damaged { what: FormatError::Missing, .. })));
+}
+
+#[test]
 fn no_log_is_created_next_to_existing_snapshots() {
     let name = "snapshot-0000000000000010-0000000000000002";
     for ending in [".snap", ".part", ".tmp"] {
@@ -327,6 +365,29 @@ fn the_last_write_is_proven_as_soon_as_its_marker_is_there() {
         assert!(matches!(recovered.notes[..], [Note::TornTail { .. }]));
         assert!(recovered.notes[0].to_string().contains("at offset 192"));
     });
+}
+
+/// The second job's record, or the header of its new segment, is the only remaining proof.
+#[test]
+fn the_next_job_proves_a_write_without_any_marker() {
+    for is_new_segment in [false, true] {
+        let disk = MemDisk::new();
+        let (mut log, _) = open(&disk).unwrap();
+        for (index, length) in [(1, 3), (2, if is_new_segment { 1800 } else { 3 })] {
+            log.append(None, &[block(index, 1, 1, length, index)]);
+            assert!(sync(&mut log));
+        }
+        let disk = disk.crash(&mut Choices::first());
+        let names = segments(&disk);
+        if is_new_segment {
+            for (name, length) in names.iter().zip([192 + 88, 128]) {
+                disk.set_content(name, disk.content(name).unwrap()[..length].to_vec());
+            }
+        }
+        expect_last_damaged(&disk, &names[0], |result| {
+            assert!(matches!(result, Err(OpenError::Damaged { offset: 192, .. })), "{result:?}");
+        });
+    }
 }
 
 type Opened = Result<(Log<MemDisk>, quorate_log::Recovered), OpenError>;

@@ -363,6 +363,21 @@ fn removing_segments_restores_disk_space() {
 }
 
 #[test]
+fn a_compaction_during_a_job_is_completed_by_the_next_job() {
+    let (mut log, disk) = filled(5);
+    log.append(None, [&block(6, 1, 1, 100, 6)]);
+    let job = log.begin_sync().unwrap();
+    log.compact(Index::new(4));
+    log.finish_sync(job.run().unwrap());
+    assert!(log.has_leftovers());
+    log.append(None, [&block(7, 1, 1, 100, 7)]);
+    assert!(sync(&mut log));
+    assert!(!log.has_leftovers());
+    let last = disk.operations().pop().unwrap();
+    assert_eq!(last.kind, OperationKind::SyncDir, "the job does not write again after the removal");
+}
+
+#[test]
 fn a_failed_removal_is_retried() {
     for fault in [Fault::Io, Fault::Full] {
         let (mut log, disk) = filled(9);

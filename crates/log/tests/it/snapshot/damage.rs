@@ -265,6 +265,21 @@ fn an_invalid_layout_is_damage_despite_valid_checksums() {
     }
 }
 
+#[test]
+fn each_count_in_a_valid_footer_must_match_the_file() {
+    let sample = Sample::new(7, 100);
+    // These are the offsets of the number of chunks, the body length and the file length.
+    for field in [16, 24, 32] {
+        let mut bytes = sample.bytes();
+        let header_crc = crc32c::crc32c(&bytes[12..HEADER]);
+        let footer = bytes.last_chunk_mut::<FOOTER>().unwrap();
+        footer[field] ^= 1;
+        let crc = crc32c::crc32c_append(header_crc, &footer[12..]);
+        footer[8..12].copy_from_slice(&crc.to_le_bytes());
+        assert_eq!(expect_damage(&sample, bytes, "a wrong count"), SnapshotDamage::Length);
+    }
+}
+
 /// Builds a snapshot at index 7 and term 2, with valid checksums. Each chunk is specified by its
 /// number, length and payload.
 fn forge(meta: &[u8], chunks: &[(u64, usize, &[u8])]) -> Vec<u8> {

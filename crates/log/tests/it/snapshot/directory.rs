@@ -93,13 +93,18 @@ fn pruning_never_leaves_a_directory_without_a_snapshot_to_start_from() {
     prune(&disk, at(5, 2)).unwrap();
     let sample = Sample::new(4, 100);
     sample.write(&disk).unwrap();
+    // Neither a partial download nor a segment can replace the snapshot.
+    let segment = format!("segment-{:016x}-{:016x}-{:016x}.snap", 9, 2, 7);
+    for other in [name(at(9, 2), "part"), segment] {
+        disk.set_content(&other, vec![1; 600]);
+    }
     for keep in [at(5, 2), at(4, 3)] {
         let error = prune(&disk, keep).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::NotFound, "{error}");
     }
     assert_eq!(listed(&disk), [sample]);
     prune(&disk, at(4, 1)).unwrap();
-    assert_eq!(disk.files().len(), 1);
+    assert_eq!(disk.files().len(), 3);
 }
 
 #[test]
@@ -147,4 +152,13 @@ fn segments_and_partial_downloads_are_listed_separately() {
     assert_eq!(disk.list().unwrap().len(), files);
     prune_segments(&disk, |_| true).unwrap();
     assert_eq!((segments(&disk).unwrap(), disk.list().unwrap().len()), (vec![], files - 1));
+}
+
+#[test]
+fn pruning_skips_a_file_that_was_removed_after_the_listing() {
+    let disk = MemDisk::new();
+    let segment = FileId { point: at(5, 2), after: Some(7) };
+    let file = SnapshotWriter::create(&disk, IDENTITY, segment, &[]).unwrap().finish().unwrap();
+    prune_segments(&disk, |_| disk.remove(file.name()).is_ok()).unwrap();
+    assert_eq!(disk.files(), []);
 }

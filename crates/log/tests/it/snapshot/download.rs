@@ -3,8 +3,8 @@
 use std::{fs, slice};
 
 use quorate_log::{
-    Choices, Disk, Identity, MemDisk, RealDisk, Received, SnapshotDamage, SnapshotDownload,
-    SnapshotError, SnapshotWriter,
+    Choices, Disk, Identity, MemDisk, OperationKind, RealDisk, Received, SnapshotDamage,
+    SnapshotDownload, SnapshotError, SnapshotWriter,
 };
 
 use crate::snapshot::{
@@ -311,6 +311,23 @@ fn writing_and_receiving_do_not_disturb_each_other() {
     std::io::Write::write_all(&mut writer, &written.body).unwrap();
     writer.finish().unwrap();
     assert_eq!(listed(&disk.crash(&mut Choices::first())), [received, written]);
+}
+
+#[test]
+fn writers_and_downloads_sync_after_every_4_mib() {
+    let sample = Sample { body: vec![7; 9 << 20], ..Sample::new(7, 0) };
+    let (writer, receiver) = (MemDisk::new(), MemDisk::new());
+    sample.write(&writer).unwrap();
+    let bytes = writer.content(&sample.file()).unwrap();
+    let mut part = SnapshotDownload::begin(&receiver, sample.point, length(&bytes), LIMIT).unwrap();
+    send(&mut part, &bytes, 100_000, u64::MAX).unwrap();
+    part.finish(IDENTITY).unwrap();
+    for disk in [writer, receiver] {
+        let done = disk.operations();
+        let syncs = done.windows(2).filter(|pair| pair[1].kind == OperationKind::SyncData);
+        let written_mib = syncs.map(|pair| (pair[0].offset + pair[0].length) >> 20);
+        assert_eq!(Vec::from_iter(written_mib), [4, 8, 9]);
+    }
 }
 
 #[test]

@@ -3,7 +3,9 @@
 
 use std::io::{self, Read, Write};
 
-use quorate_log::{SNAPSHOT_META_BYTES_MAX, SnapshotError, SnapshotSink, SnapshotSource};
+use quorate_log::{
+    MemDisk, SNAPSHOT_META_BYTES_MAX, SnapshotError, SnapshotSink, SnapshotSource, SnapshotWriter,
+};
 
 use crate::snapshot::{IDENTITY, PAYLOAD, Sample};
 
@@ -83,7 +85,10 @@ fn a_later_version_is_distinguished_from_damage() {
 }
 
 #[test]
-fn a_meta_part_that_is_too_long_is_rejected() {
+fn only_a_meta_part_that_is_too_long_is_rejected() {
+    let longest = Sample { meta: vec![1; SNAPSHOT_META_BYTES_MAX], ..Sample::new(1, 9) };
+    let bytes = sink(&longest, 9);
+    assert_eq!(source(&bytes, bytes.len()).unwrap().0, longest);
     let meta = vec![0; SNAPSHOT_META_BYTES_MAX + 1];
     let error = SnapshotSink::create(io::sink(), 1, Sample::new(1, 0).point, &meta).unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::InvalidInput);
@@ -95,4 +100,28 @@ fn one_write_fills_the_rest_of_a_chunk() {
     let mut sink = SnapshotSink::create(io::sink(), IDENTITY.cluster, sample.point, &[]).unwrap();
     sink.write_all(&[1; 10]).unwrap();
     assert_eq!(sink.write(&sample.body).unwrap(), PAYLOAD - 10);
+    let mut writer = SnapshotWriter::create(&MemDisk::new(), IDENTITY, sample.point, &[]).unwrap();
+    writer.write_all(&[1; 10]).unwrap();
+    assert_eq!(writer.write(&sample.body).unwrap(), PAYLOAD - 10);
+}
+
+/// A stream that fails once and then ends.
+struct Failure(Option<io::ErrorKind>);
+
+impl Read for Failure {
+    fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+        self.0.take().map_or(Ok(0), |kind| Err(kind.into()))
+    }
+}
+
+#[test]
+fn a_source_retries_only_an_interrupted_read() {
+    let bytes = Sample::new(7, 40).bytes();
+    let open = |kind| {
+        let stream = bytes[..50].chain(Failure(Some(kind))).chain(&bytes[50..]);
+        SnapshotSource::open(stream, "a file", bytes.len().try_into().unwrap()).map(drop)
+    };
+    open(io::ErrorKind::Interrupted).unwrap();
+    let error = open(io::ErrorKind::ConnectionReset).unwrap_err();
+    assert!(matches!(error, SnapshotError::Io { offset: 50, .. }), "{error}");
 }

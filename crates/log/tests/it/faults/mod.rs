@@ -1,4 +1,7 @@
-//! Full disks, failed writes and failed syncs.
+//! Full disks, failed writes and failed syncs, and the recovery from torn or damaged writes.
+
+mod recovery;
+mod space;
 
 use std::io;
 
