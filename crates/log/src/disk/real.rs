@@ -173,14 +173,15 @@ mod tests {
     /// Most file systems support `fallocate`, so the test calls the fallback directly.
     #[test]
     fn zeros_extend_a_file_to_the_exact_length() {
-        for length in [3, 10, 2 * ZEROS_BYTES_MAX + 10] {
+        for (old, added) in [(0, 10), (3, 0), (3, 2 * ZEROS_BYTES_MAX + 10)] {
             let file = RealFile(tempfile::tempfile().unwrap());
-            file.write_at(b"old", 0).unwrap();
-            file.write_zeros(3, length).unwrap();
-            let mut bytes = vec![1; narrow(length) + 1];
-            assert_eq!(file.read_at(&mut bytes, 0).unwrap(), narrow(length));
-            assert!(bytes.starts_with(b"old"));
-            assert!(bytes[3..narrow(length)].iter().all(|byte| *byte == 0));
+            let mut expected = vec![7; old];
+            file.write_at(&expected, 0).unwrap();
+            file.write_zeros(wide(old), wide(old) + added).unwrap();
+            expected.resize(old + narrow(added), 0);
+            let mut bytes = vec![1; expected.len() + 1];
+            let read = file.read_at(&mut bytes, 0).unwrap();
+            assert!(bytes[..read] == expected, "{added} zeros after {old} bytes");
         }
     }
 }

@@ -211,7 +211,7 @@ fn skipped_and_replaced_entries_do_not_count_towards_the_limit_of_a_read() {
 }
 
 #[test]
-fn a_read_accesses_no_record_beyond_its_limit() {
+fn a_read_accesses_no_record_past_its_limit() {
     let blocks = [block(1, 1, 1, 100, 1), block(2, 1, 1, 100, 2)];
     let (log, disk) = filled(0, &blocks);
     disk.fail(OperationKind::Read, 1, Fault::Io);

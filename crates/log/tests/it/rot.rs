@@ -95,7 +95,7 @@ fn a_read_rejects_a_truncated_record_and_a_valid_one_with_other_entries() {
     let segment = |block| write(block).1.content(&name).unwrap();
     for (bytes, expected) in [
         (disk.content(&name).unwrap()[..192 + 64 + 59].to_vec(), FormatError::Blank),
-        // These records differ only in their term, their count or their length.
+        // These records differ only in their term, their number of entries or their length.
         (segment(block(1, 2, 2, 9, 1)), FormatError::Stale),
         (segment(block(1, 1, 1, 39, 1)), FormatError::Stale),
         (segment(block(1, 1, 2, 8, 1)), FormatError::Stale),

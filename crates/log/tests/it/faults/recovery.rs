@@ -197,7 +197,7 @@ fn the_first_segment_needs_a_valid_header() {
 #[test]
 fn counters_that_could_overflow_are_damage() {
     check(&[
-        (&[Opened(u32::MAX - 1)], Clean),
+        (&[Segment(SECOND), Opened(u32::MAX - 1)], Clean),
         (&[Opened(u32::MAX)], Damaged(at(1, 256), OutOfRange)),
     ]);
     let highest = 1 << 31;
