@@ -165,3 +165,23 @@ pub struct RealLock {
 
 /// The maximum size of one write of zeros.
 const ZEROS_BYTES_MAX: u64 = 256 << 10;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Most file systems support `fallocate`, so the test calls the fallback directly.
+    #[test]
+    fn zeros_extend_a_file_to_the_exact_length() {
+        for (old, added) in [(0, 10), (3, 0), (3, 2 * ZEROS_BYTES_MAX + 10)] {
+            let file = RealFile(tempfile::tempfile().unwrap());
+            let mut expected = vec![7; old];
+            file.write_at(&expected, 0).unwrap();
+            file.write_zeros(wide(old), wide(old) + added).unwrap();
+            expected.resize(old + narrow(added), 0);
+            let mut bytes = vec![1; expected.len() + 1];
+            let read = file.read_at(&mut bytes, 0).unwrap();
+            assert!(bytes[..read] == expected, "{added} zeros after {old} bytes");
+        }
+    }
+}
