@@ -161,4 +161,11 @@ mod tests {
             assert_eq!(error.code().number(), code, "{error:?}");
         }
     }
+
+    /// Members of all releases must enforce the same limits.
+    #[test]
+    fn the_errors_of_limits_state_the_standard_limits() {
+        assert!(Error::TooManyKeys.to_string().contains(" 1048576 keys"));
+        assert!(Error::ReplyTooLarge.to_string().contains(" 67108864 bytes"));
+    }
 }

@@ -239,4 +239,9 @@ mod tests {
         });
         assert_ne!(one, other);
     }
+
+    #[test]
+    fn the_short_hash_is_the_xor_of_both_halves() {
+        assert_eq!(StateHash::from_value(0x1234_5678_0f0f_ff00).short(), 0x1d3b_a978);
+    }
 }

@@ -638,3 +638,6 @@ const BYTES_MAX: usize = 1 << 16;
 
 /// The number of slots by which a full leaf grows.
 const GROWTH: usize = 8;
+
+#[cfg(test)]
+mod tests;

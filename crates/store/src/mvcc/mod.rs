@@ -366,4 +366,18 @@ mod tests {
         shared.unpin(later);
         assert_eq!(replaced(), [0; 0]);
     }
+
+    /// A reader that drops its view must not delay the writer. The poisoned lock reveals any use.
+    #[test]
+    fn a_pin_of_the_current_tree_is_released_without_the_lock() {
+        let shared = Shared::new(CommandLimits::STANDARD);
+        let pin = shared.pin(&shared.read());
+        let poison = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+            let _versions = shared.write();
+            std::panic::resume_unwind(Box::new(()))
+        }));
+        assert!(poison.is_err() && shared.versions.is_poisoned());
+        shared.unpin(pin);
+        assert_eq!(shared.open_views(), 0);
+    }
 }

@@ -344,4 +344,59 @@ mod tests {
         }
         assert_eq!((count.0, steps), (1_000, 8));
     }
+
+    fn key(number: usize) -> Vec<u8> {
+        format!("{number:05}").into_bytes()
+    }
+
+    /// Returns a tree of full leaves, whose keys were set at revision 2.
+    fn full(leaves: usize) -> Tree {
+        let mut tree = Tree::new();
+        (0..64 * leaves).for_each(|number| push(&mut tree, &key(number), 2));
+        tree
+    }
+
+    #[test]
+    fn appended_keys_leave_free_slots_in_each_leaf() {
+        let mut tree = Tree::new();
+        for key in (0..560).map(key) {
+            tree.append(&key, &mut vec![Version::tombstone(2, 0, &key)]);
+        }
+        assert_eq!((tree.leaves.len(), tree.leaf(&key(60)).0), (10, &key(56)[..]));
+    }
+
+    #[test]
+    fn an_excerpt_has_few_leaves_and_none_that_is_expensive_to_copy() {
+        let mut tree = full(40);
+        let excerpt = tree.excerpt(&key(70)).unwrap();
+        assert_eq!(excerpt.leaves.len(), EXCERPT_LEAVES);
+        let end = 64 * (1 + EXCERPT_LEAVES);
+        assert!(excerpt.reaches(&key(end - 1)) && !excerpt.reaches(&key(end)));
+        assert!(tree.excerpt(&key(end)).unwrap().reaches(b"last"));
+        (0..2_000).for_each(|_| push(&mut tree, &key(200), 3));
+        assert!(tree.excerpt(&key(192)).is_none());
+        let excerpt = tree.excerpt(&key(70)).unwrap();
+        let scan = |end| excerpt.scan(&key(190), &Span::new(b"0", &key(end)), 2, &mut Count(0));
+        assert_eq!((scan(192), scan(193)), (None, Some(key(192).into())));
+    }
+
+    #[test]
+    fn a_count_covers_the_span_in_bounded_steps() {
+        let tree = full(SCAN_STEP + 2);
+        let count = |from, end| tree.count_kept(&key(from), &Span::new(&key(from), &key(end)), 2);
+        let step = 64 * SCAN_STEP;
+        assert_eq!(count(10, 99_999), (step - 10, Some(key(step).into())));
+        assert_eq!(count(10, step), (step - 10, None));
+        assert_eq!(count(step, 99_999), (128, None));
+        assert_eq!(tree.count_kept(&key(70), &Span::new(&key(70), b""), 2), (1, None));
+    }
+
+    #[test]
+    fn a_rollback_removes_empty_leaves_in_bounded_steps() {
+        let mut tree = full(SCAN_STEP + 2);
+        let next = tree.rollback(b"", 1).unwrap();
+        assert_eq!((&next[..], tree.leaves.len()), (&key(64 * SCAN_STEP)[..], 3));
+        assert_eq!((tree.rollback(&next, 1), tree.leaves.len()), (None, 1));
+        assert!(tree.leaf(b"").1.is_empty());
+    }
 }

@@ -232,4 +232,9 @@ mod tests {
         let Ok(Command::Put(put)) = Command::decode(&bytes) else { panic!("a put") };
         assert!(bytes.as_ptr_range().contains(&put.value.as_ptr()));
     }
+
+    #[test]
+    fn only_deletes_and_transactions_had_other_tags_in_version_0_1_0() {
+        assert_eq!([1, 2, 3, 4, 5, 6, 7].map(tag_of_0_1), [1, 2, 3, 4, 2, 3, 7]);
+    }
 }

@@ -270,3 +270,53 @@ pub fn has_filter(request: &RangeRequest) -> bool {
 
 /// The minimum number of pairs that triggers an intermediate sort.
 const SORT_PAIRS_MIN: usize = 1024;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mvcc::version::Fields;
+
+    /// Visits 3,000 keys with ascending revisions. Returns the final and the highest number of pairs.
+    fn collect(request: &RangeRequest, budget: Option<&Budget>) -> (usize, usize) {
+        let mut collector = Collector::new(request, sorting(request).unwrap(), budget);
+        let mut peak = 0;
+        for revision in 2..3_002 {
+            let fields = Fields { create_revision: revision, version: 1, lease: 0, value: b"" };
+            collector.add(&Version::set(revision, 0, &revision.to_be_bytes(), fields));
+            peak = peak.max(collector.pairs.len());
+        }
+        (collector.pairs.len(), peak)
+    }
+
+    fn sorted(target: SortTarget, order: SortOrder, limit: i64) -> RangeRequest {
+        let (sort_target, sort_order) = (target.into(), order.into());
+        RangeRequest { sort_target, sort_order, limit, ..RangeRequest::default() }
+    }
+
+    #[test]
+    fn a_sort_retains_only_pairs_that_may_be_returned() {
+        let oldest = sorted(SortTarget::Mod, SortOrder::Ascend, 5);
+        assert_eq!(collect(&oldest, None), (6, SORT_PAIRS_MIN - 1));
+        let newest = |limit| sorted(SortTarget::Mod, SortOrder::Descend, limit);
+        assert_eq!(collect(&newest(5), None).1, SORT_PAIRS_MIN - 1);
+        assert_eq!(collect(&newest(999), None).1, 1_999);
+        let budget = Budget::of_range(698 * crate::Reader::PAIR_BYTES);
+        assert_eq!(collect(&newest(5_000), Some(&budget)).1, 1_399);
+    }
+
+    #[test]
+    fn a_scan_stops_at_the_first_pair_that_exceeds_the_size_limit() {
+        let fields = Fields { create_revision: 2, version: 1, lease: 0, value: b"" };
+        let version = Version::set(2, 0, b"k", fields);
+        for (request, stops) in [
+            (sorted(SortTarget::Key, SortOrder::None, 5), true),
+            (sorted(SortTarget::Mod, SortOrder::Descend, 0), true),
+            (sorted(SortTarget::Mod, SortOrder::Descend, 5), false),
+            (sorted(SortTarget::Value, SortOrder::Descend, 0), false),
+        ] {
+            let budget = Budget::of_range(1);
+            let mut collector = Collector::new(&request, sorting(&request).unwrap(), Some(&budget));
+            assert_eq!(collector.visit(&version).is_break(), stops, "{request:?}");
+        }
+    }
+}

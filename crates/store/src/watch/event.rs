@@ -177,3 +177,24 @@ fn put_number(field: u32, number: i64, out: &mut impl BufMut) {
         prost::encoding::int64::encode(field, &number, out);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mvcc::version::Fields;
+
+    #[test]
+    fn the_watchers_of_a_small_event_share_its_encoding() {
+        let version = |length| {
+            let value = &vec![7; length];
+            Version::set(2, 0, b"k", Fields { create_revision: 2, version: 1, lease: 0, value })
+        };
+        let event = |length| Event::new(&version(length), Some(&version(100)));
+        let largest = CACHED_BYTES_MAX - event(0).bytes();
+        assert!(event(largest + 1).with_cache().cached().is_none());
+        let small = event(largest).with_cache();
+        let encoding = |wants_previous| small.share(wants_previous).cached().unwrap().as_ptr();
+        assert_eq!(encoding(true), encoding(true));
+        assert_ne!(encoding(true), encoding(false));
+    }
+}

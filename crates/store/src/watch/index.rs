@@ -128,4 +128,15 @@ mod tests {
         }
         index.extract(b"a/2", |_| panic!("no watcher matches"));
     }
+
+    #[test]
+    fn a_gap_visits_all_watchers_and_keeps_those_that_stay() {
+        let mut index = Index::default();
+        for (id, (key, end)) in (0..).zip([("a", ""), ("b", ""), ("a", "b"), ("b", "c")]) {
+            index.insert(&Span::new(key.as_bytes(), end.as_bytes()), (0, id));
+        }
+        index.extract_all(|(_, id)| id < 3);
+        assert!(index.keys.is_empty());
+        assert_eq!(index.prefixes, Groups::from([(b"b"[..].into(), [(0, 3)].into())]));
+    }
 }

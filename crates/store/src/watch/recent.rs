@@ -124,3 +124,67 @@ impl Recent {
         self.events.extend(events.into_iter().map(Event::with_cache));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The size of each event in these tests.
+    fn size() -> usize {
+        event(2, 0).bytes()
+    }
+
+    fn event(revision: i64, sub: i64) -> Event {
+        Event::new(&Version::tombstone(revision, sub, b"k"), None)
+    }
+
+    fn record(journal: &mut Journal, positions: &[(i64, i64)]) {
+        for &(revision, sub) in positions {
+            journal.record(&event(revision, sub).version, None);
+        }
+    }
+
+    fn drain(journal: &mut Journal, revision: i64) -> Vec<i64> {
+        journal.drain(revision).iter().map(Event::revision).collect()
+    }
+
+    fn since(recent: &Recent, revision: i64) -> Option<Vec<i64>> {
+        Some(recent.since(revision)?.map(Event::revision).collect())
+    }
+
+    #[test]
+    fn the_journal_returns_only_published_changes() {
+        let mut journal = Journal::new(100 * size());
+        record(&mut journal, &[(2, 0), (3, 0), (3, 1), (4, 0), (4, 1)]);
+        assert_eq!(journal.bytes, 5 * size());
+        journal.rollback(3);
+        assert_eq!(journal.bytes, 3 * size());
+        assert!(drain(&mut journal, 1).is_empty());
+        assert_eq!((drain(&mut journal, 2), journal.bytes), (vec![2], 2 * size()));
+        assert_eq!((drain(&mut journal, 9), journal.bytes), (vec![3, 3], 0));
+    }
+
+    #[test]
+    fn a_full_journal_restarts_and_omits_the_incomplete_revision() {
+        let changes = [(2, 0), (3, 0), (3, 1), (4, 0)];
+        for (bytes_max, expected) in [(3 * size(), &[2, 3, 3, 4][..]), (size(), &[4]), (0, &[])] {
+            let mut journal = Journal::new(bytes_max);
+            record(&mut journal, &changes);
+            assert_eq!(drain(&mut journal, 4), expected);
+        }
+    }
+
+    #[test]
+    fn the_oldest_events_are_evicted_and_the_others_keep_their_numbers() {
+        let mut recent = Recent::new(1);
+        recent.extend(vec![event(2, 0), event(3, 0), event(3, 1), event(4, 0)], size());
+        recent.extend(Vec::new(), size());
+        assert_eq!(since(&recent, 2), Some(vec![2, 3, 3, 4]), "the last batch is never evicted");
+        assert_eq!(since(&recent, 3), Some(vec![3, 3, 4]));
+        assert_eq!((since(&recent, 1), since(&recent, 5)), (None, Some(vec![])));
+        assert_eq!(recent.number(1), 5);
+        recent.extend(vec![event(5, 0), event(6, 0)], 4 * size());
+        assert_eq!((since(&recent, 3), since(&recent, 4)), (None, Some(vec![4, 5, 6])));
+        assert_eq!((recent.get(5).revision(), recent.head(), recent.bytes), (6, 6, 4 * size()));
+    }
+}

@@ -172,3 +172,37 @@ impl PartialEq for ByPosition {
 }
 
 impl Eq for ByPosition {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mvcc::span::Span;
+    use crate::mvcc::tree::Tree;
+
+    #[test]
+    fn events_compare_by_revision_and_then_by_sub_revision() {
+        let at =
+            |revision, sub| ByPosition(Event::new(&Version::tombstone(revision, sub, b"k"), None));
+        assert!(at(2, 0) < at(2, 1) && at(2, 1) < at(3, 0));
+        assert!(at(2, 1) == at(2, 1) && at(2, 1) != at(2, 0));
+    }
+
+    #[test]
+    fn a_search_releases_the_lock_after_a_bounded_number_of_keys_and_changes() {
+        let mut tree = Tree::new();
+        for number in 0..=255 {
+            tree.push(&[number], |_| Version::tombstone(2, number.into(), &[number]));
+        }
+        let step = |revision, end: &[u8]| {
+            let (from, found) = (Position::start_of(revision), BinaryHeap::new());
+            let mut earliest =
+                EarliestChanges { from, end: Position::start_of(9), limit: 999, found };
+            let cursor = SearchCursor { key: [10].into(), position: from };
+            let next = tree.changes(&cursor, &Span::new(&[10], end), &mut earliest);
+            (next.map(|next| next.key[0]), earliest.found.len())
+        };
+        assert_eq!(step(2, &[0]), (Some(74), 64));
+        assert_eq!(step(2, &[70]), (None, 60));
+        assert_eq!(step(3, &[0]), (None, 0), "the leaves without new changes are skipped");
+    }
+}

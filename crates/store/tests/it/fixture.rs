@@ -8,9 +8,9 @@ use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetU
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{
-    CompactionRequest, Compare, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
-    RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
-    WatchCreateRequest, WatchResponse,
+    CompactionRequest, Compare, DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest,
+    LeaseGrantResponse, LeaseRevokeRequest, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    RequestOp, ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest, WatchResponse,
 };
 use quorate_proto::mvccpb::{self, KeyValue};
 use quorate_store::{
@@ -81,6 +81,23 @@ impl Fixture {
             panic!("a compaction")
         };
         result.map(|response| response.header.unwrap().revision)
+    }
+
+    pub(crate) fn grant(&mut self, id: i64, ttl: i64) -> Result<LeaseGrantResponse, Error> {
+        let command = Command::LeaseGrant(LeaseGrantRequest { id, ttl });
+        let Reply::LeaseGrant(result) = self.apply(&command) else { panic!("a grant") };
+        result
+    }
+
+    pub(crate) fn revoke(&mut self, id: i64) -> Result<i64, Error> {
+        let command = Command::LeaseRevoke(LeaseRevokeRequest { id });
+        let Reply::LeaseRevoke(result) = self.apply(&command) else { panic!("a revocation") };
+        result.map(|response| revision(&response.header))
+    }
+
+    /// Sets a key to an empty value with a lease.
+    pub(crate) fn attach(&mut self, key: &str, lease: i64) {
+        self.try_put(PutRequest { lease, ..put(key, "") }).unwrap();
     }
 
     pub(crate) fn range(&self, request: RangeRequest) -> RangeResponse {

@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
+mod accounting;
 mod concurrent;
 mod fixture;
 mod model;

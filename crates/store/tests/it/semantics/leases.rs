@@ -1,16 +1,16 @@
-//! Tests of the leader's timers. The model covers grants, revocations and attached keys.
+//! Tests of leases, their keys and the leader's timers.
 
 use std::time::Duration;
 
-use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest};
 use quorate_proto::lessor::{Expiry, TimerQuery, TimerState};
-use quorate_store::{Command, Lessor, ReplyMode};
+use quorate_store::{Command, Error, LEASE_TTL_MAX, LeaseStatus, Lessor, ReplyMode};
 
-use crate::fixture::{Fixture, put};
+use crate::fixture::Fixture;
+use crate::snapshot::{bytes, restore};
 
 fn grant(fixture: &mut Fixture, id: i64, ttl: i64) {
-    fixture.apply(&Command::LeaseGrant(LeaseGrantRequest { id, ttl }));
-    fixture.try_put(PutRequest { lease: id, ..put(&id.to_string(), "") }).unwrap();
+    fixture.grant(id, ttl).unwrap();
+    fixture.attach(&id.to_string(), id);
 }
 
 /// Starts the timers of a term, with one second of grace.
@@ -22,6 +22,13 @@ fn elect(fixture: &Fixture, term: u64, now: u64) -> Lessor {
 
 fn renew(lessor: &Lessor, term: u64, now: u64, id: i64) -> Option<TimerState> {
     lessor.answer(term, || Duration::from_secs(now), &[TimerQuery { id, renews: true }])?.pop()
+}
+
+/// Returns the granted and the remaining time to live, without a renewal.
+fn remaining(lessor: &Lessor, now: u64, id: i64) -> (i64, i64) {
+    let queries = [TimerQuery { id, renews: false }];
+    let state = lessor.answer(1, || Duration::from_secs(now), &queries).unwrap().remove(0);
+    (state.granted_ttl, state.ttl)
 }
 
 fn due(lessor: &Lessor, now: u64) -> Option<Expiry> {
@@ -78,7 +85,7 @@ fn an_expiry_spares_a_new_lease_with_the_same_id() {
     grant(&mut fixture, 1, 10);
     let lessor = elect(&fixture, 1, 0);
     let late = due(&lessor, 11).unwrap();
-    fixture.apply(&Command::LeaseRevoke(LeaseRevokeRequest { id: 1 }));
+    fixture.revoke(1).unwrap();
     grant(&mut fixture, 1, 10);
     commit(&mut fixture, 1, late);
     assert_eq!(tick(&mut fixture, &lessor, 12), [1]);
@@ -106,4 +113,104 @@ fn renewals_and_grants_after_a_tick_precede_its_expiry() {
     grant(&mut fixture, 2, 10);
     assert_eq!(renew(&lessor, 1, 20, 1).unwrap().ttl, 10);
     assert_eq!(lessor.expire(due), None);
+}
+
+#[test]
+fn a_grant_needs_a_new_id_and_a_valid_time_to_live() {
+    let mut fixture = Fixture::new();
+    for (id, ttl, expected) in [
+        (0, 5, Err(Error::Malformed)),
+        (1, 0, Err(Error::Malformed)),
+        (1, -1, Err(Error::Malformed)),
+        (1, LEASE_TTL_MAX + 1, Err(Error::LeaseTtlTooLarge)),
+        (1, LEASE_TTL_MAX, Ok((1, LEASE_TTL_MAX))),
+        (1, 5, Err(Error::LeaseExists)),
+        (-2, 1, Ok((-2, 1))),
+    ] {
+        assert_eq!(fixture.grant(id, ttl).map(|lease| (lease.id, lease.ttl)), expected);
+    }
+    assert_eq!(fixture.reader.leases(), [-2, 1]);
+    assert!(fixture.store.snapshot().leases().eq([(-2, 1), (1, LEASE_TTL_MAX)]));
+}
+
+#[test]
+fn a_revocation_deletes_the_keys_that_the_lease_still_has() {
+    let mut fixture = Fixture::new();
+    grant(&mut fixture, 1, 10);
+    grant(&mut fixture, 2, 10);
+    for (key, lease) in [("c", 1), ("a", 1), ("b", 1), ("b", 2), ("1", 0)] {
+        fixture.attach(key, lease);
+    }
+    assert_eq!(fixture.reader.lease_keys(1).unwrap(), ["a", "c"]);
+    let key_from = |from: &str| fixture.reader.lease_key_from(1, from.as_bytes());
+    assert_eq!(["a", "b", "d"].map(key_from), [Some("a".into()), Some("c".into()), None]);
+    assert_eq!((fixture.revoke(1), fixture.revoke(1)), (Ok(9), Err(Error::LeaseNotFound)));
+    assert_eq!((fixture.reader.lease_keys(1), fixture.store.status().keys), (None, 3));
+    assert_eq!(fixture.reader.lease_keys(2).unwrap(), ["2", "b"]);
+}
+
+#[test]
+fn a_query_returns_the_remaining_time_without_renewing() {
+    let mut fixture = Fixture::new();
+    grant(&mut fixture, 1, 10);
+    let lessor = elect(&fixture, 1, 100);
+    assert_eq!(remaining(&lessor, 100, 1), (10, 10), "the grace is not reported");
+    assert_eq!(remaining(&lessor, 104, 1), (10, 7));
+    assert_eq!(remaining(&lessor, 104, 2), (0, -1));
+    grant(&mut fixture, 2, 5);
+    assert_eq!(remaining(&lessor, 105, 2), (5, 5), "the timer starts at the next tick");
+    assert_eq!(due(&lessor, 106), None);
+    assert_eq!(remaining(&lessor, 108, 2), (5, 3));
+    assert_eq!(remaining(&lessor, 120, 1), (10, 0));
+}
+
+#[test]
+fn a_renewal_counts_from_its_arrival_and_never_shortens_a_lease() {
+    let mut fixture = Fixture::new();
+    grant(&mut fixture, 1, 10);
+    let lessor = elect(&fixture, 1, 0);
+    lessor.on_received(Duration::from_secs(8), &[TimerQuery { id: 1, renews: true }]);
+    renew(&lessor, 1, 5, 1).unwrap();
+    assert_eq!(tick(&mut fixture, &lessor, 17), [1]);
+    assert!(tick(&mut fixture, &lessor, 18).is_empty());
+}
+
+#[test]
+fn a_revoked_lease_leaves_no_timer() {
+    let mut fixture = Fixture::new();
+    let lessor = elect(&fixture, 1, 0);
+    grant(&mut fixture, 1, 10);
+    assert_eq!(due(&lessor, 0), None);
+    grant(&mut fixture, 2, 10);
+    fixture.revoke(1).unwrap();
+    fixture.revoke(2).unwrap();
+    assert_eq!(lessor.tick(|| Duration::from_secs(99)), None);
+}
+
+#[test]
+fn an_expiry_continues_after_a_batch_of_renewed_leases() {
+    let mut fixture = Fixture::new();
+    (1..=1_025).for_each(|id| grant(&mut fixture, id, 10));
+    let lessor = elect(&fixture, 1, 0);
+    assert!((1..=1_024).all(|id| renew(&lessor, 1, 5, id).is_some()));
+    assert!(due(&lessor, 11).unwrap().leases.is_empty());
+    assert_eq!(due(&lessor, 11).unwrap().leases[0].id, 1_025);
+}
+
+#[test]
+fn the_counters_include_only_successful_renewals_and_survive_a_restore() {
+    let mut fixture = Fixture::new();
+    (1..=5).for_each(|id| grant(&mut fixture, id, 10 * id));
+    let lessor = elect(&fixture, 1, 0);
+    fixture.revoke(5).unwrap();
+    let expiry = due(&lessor, 11).unwrap();
+    // Lease 1 is expiring, and lease 5 has ended.
+    assert!((1..=5).all(|id| renew(&lessor, 1, 11, id).is_some()));
+    remaining(&lessor, 11, 2);
+    commit(&mut fixture, 1, expiry);
+    let status = LeaseStatus { leases: 3, granted: 5, revoked: 2, expired: 1, renewed: 3 };
+    assert_eq!(fixture.reader.lease_status(), status);
+    restore(&mut fixture.store, &bytes(&Fixture::new().store)).unwrap();
+    assert_eq!(fixture.reader.lease_status(), LeaseStatus { leases: 0, ..status });
+    assert_eq!(renew(&lessor, 1, 12, 2), None, "a restore ends the timers");
 }

@@ -6,7 +6,7 @@ use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
-use quorate_store::{Command, CommandLimits, Error, Reader, Reply, ReplyMode};
+use quorate_store::{Command, CommandLimits, Error, Reader, Reply, ReplyMode, is_short};
 
 use crate::fixture::{Fixture, compare, delete, keys, op, put, range, read_events, txn, watcher};
 
@@ -245,4 +245,48 @@ fn a_reader_distinguishes_short_reads_from_long_ones() {
     };
     assert!(is_short(vec![short.clone()]));
     assert!(!is_short(vec![short.clone(); 2]) && !is_short(vec![by_value]));
+}
+
+#[test]
+fn a_nested_sort_by_value_makes_a_transaction_long() {
+    let reader = Fixture::new().reader;
+    let by_value = RangeRequest { sort_target: SortTarget::Value.into(), ..all() };
+    let nested = |read| TxnRequest { failure: vec![op(txn(vec![op(read)]))], ..txn(vec![]) };
+    assert!(reader.is_short_txn(&nested(all())) && !reader.is_short_txn(&nested(by_value)));
+}
+
+#[test]
+fn a_short_command_accesses_only_single_keys() {
+    let one = compare("a", CompareTarget::Version, CompareResult::Equal, version(0));
+    let of = |compare, success, failure| Command::Txn(TxnRequest { compare, success, failure });
+    let set = || op(put("a", ""));
+    for (command, expected) in [
+        (Command::Put(put("a", "")), true),
+        (Command::DeleteRange(delete("a", "")), true),
+        (Command::LeaseGrant(Default::default()), true),
+        (of(vec![one.clone()], vec![set()], vec![op(range("a", ""))]), true),
+        (of(vec![], vec![op(delete("a", ""))], vec![]), true),
+        (Command::DeleteRange(delete("a", "b")), false),
+        (Command::LeaseRevoke(Default::default()), false),
+        (Command::Compact(Default::default()), false),
+        (of(vec![one; 2], vec![], vec![]), false),
+        (of(vec![all_exist()], vec![], vec![]), false),
+        (of(vec![], vec![set(), set()], vec![]), false),
+        (of(vec![], vec![], vec![count()]), false),
+        (of(vec![], vec![op(delete("a", "b"))], vec![]), false),
+        (of(vec![], vec![op(txn(vec![]))], vec![]), false),
+    ] {
+        assert_eq!(is_short(&command.encode()), expected, "{command:?}");
+    }
+}
+
+#[test]
+fn a_comparison_costs_one_more_key_for_each_256_bytes_of_its_value() {
+    let reader = Fixture::with_limits(LIMITS).reader;
+    let read = |length| {
+        let value = TargetUnion::Value(vec![0; length].into());
+        let compare = vec![compare("a", CompareTarget::Value, CompareResult::Equal, value)];
+        reader.txn(&TxnRequest { compare, ..txn(vec![]) }).err()
+    };
+    assert_eq!([250 * 256 - 1, 250 * 256].map(read), [None, Some(Error::TooManyKeys)]);
 }

@@ -2,7 +2,7 @@
 
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use quorate_store::Error;
+use quorate_store::{Error, has_filter};
 
 use crate::fixture::{Fixture, keys, range};
 
@@ -121,4 +121,47 @@ fn history_can_be_read_from_the_compacted_revision_to_the_current() {
     fixture.compact(3).unwrap();
     assert_eq!(fixture.get_at("a", 2), Err(Error::Compacted));
     assert_eq!(fixture.get_at("a", 3).unwrap().unwrap().value, "2");
+}
+
+/// A long scan sorts and drops pairs in between, which must not change the result.
+#[test]
+fn a_limit_returns_the_beginning_of_a_long_sorted_range() {
+    let mut fixture = Fixture::new();
+    for number in 0..4_000 {
+        let key = number * number % 4_001;
+        fixture.put(&format!("k{key:04}"), &(number % 700).to_string());
+    }
+    fixture.put("k4000", "");
+    for target in [
+        SortTarget::Key,
+        SortTarget::Version,
+        SortTarget::Create,
+        SortTarget::Mod,
+        SortTarget::Value,
+    ] {
+        for order in [SortOrder::Ascend, SortOrder::Descend] {
+            let all = fixture.range(sorted(target, order));
+            assert_eq!(all.kvs.len(), 2_001);
+            for limit in [1, 300] {
+                let first = fixture.range(RangeRequest { limit, ..sorted(target, order) });
+                let expected = &all.kvs[..usize::try_from(limit).unwrap()];
+                assert!(first.kvs == expected && first.more, "{target:?} {order:?} {limit}");
+            }
+        }
+    }
+}
+
+#[test]
+fn any_filter_makes_the_sort_precede_the_limit() {
+    let (fixture, plain) = (letters(), sorted(SortTarget::Create, SortOrder::None));
+    assert!(!has_filter(&plain));
+    for request in [
+        RangeRequest { min_mod_revision: 1, ..plain.clone() },
+        RangeRequest { max_mod_revision: 99, ..plain.clone() },
+        RangeRequest { min_create_revision: 1, ..plain.clone() },
+        RangeRequest { max_create_revision: 99, ..plain },
+    ] {
+        assert!(has_filter(&request));
+        assert_eq!(keys(&fixture.range(RangeRequest { limit: 1, ..request })), ["e"]);
+    }
 }

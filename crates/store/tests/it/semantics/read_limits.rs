@@ -120,3 +120,13 @@ fn a_compaction_ends_a_cursor() {
     fixture.compact(revision).unwrap();
     assert_eq!(rest.unwrap().read(&fixture.reader, 1).unwrap_err(), Error::Compacted);
 }
+
+#[test]
+fn a_chunk_ends_with_the_pair_that_reaches_its_size() {
+    let fixture = Fixture::with(&[("aaa", "12345"), ("bbb", "12345"), ("ccc", ""), ("ddd", "")]);
+    let pair = 3 + 5 + Reader::PAIR_BYTES;
+    for (bytes, pairs) in [(0, 1), (pair, 1), (pair + 1, 2), (2 * pair, 2), (2 * pair + 1, 3)] {
+        let cursor = RangeCursor::new(&fixture.reader, all());
+        assert_eq!(cursor.read(&fixture.reader, bytes).unwrap().0.kvs.len(), pairs, "{bytes}");
+    }
+}

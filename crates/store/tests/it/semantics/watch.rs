@@ -3,8 +3,11 @@
 use std::task::Waker;
 
 use quorate_proto::etcdserverpb::WatchCreateRequest;
+use quorate_proto::etcdserverpb::watch_create_request::FilterType;
+use quorate_proto::mvccpb::KeyValue;
 use quorate_store::{
-    Event, Notification, Search, Store, WatchError, WatchLimits, WatchStep, WatchStream,
+    Event, Notification, Search, Store, WatchError, WatchLimits, WatchStatus, WatchStep,
+    WatchStream,
 };
 
 use crate::fixture::{Fixture, delete, next, op, put, read_events, txn, watcher};
@@ -230,4 +233,158 @@ fn large_values_evict_the_recent_events_and_cause_a_replay() {
     stream.on_searched(search.run());
     assert_eq!(all(&fixture, &mut stream), ["0: +a2", "0: +b3"]);
     assert!(!stream.is_replaying());
+}
+
+#[test]
+fn an_empty_range_and_a_negative_revision_are_rejected() {
+    let fixture = Fixture::new();
+    let mut stream = open(&fixture, &[watcher("a", "b", 0), watcher("c", "", 0)]);
+    assert_eq!(stream.create(&watcher("b", "b", 0)), Err(WatchError::EmptyRange));
+    assert_eq!(stream.create(&watcher("b", "a", 0)), Err(WatchError::EmptyRange));
+    assert_eq!(stream.create(&watcher("a", "", -1)), Err(WatchError::NegativeRevision));
+    let ranges = stream.select(|(id, key, end)| Some((id, [key, end].join(&b'-'))));
+    assert_eq!(ranges, [(0, b"a-b".to_vec()), (1, b"c-".to_vec())]);
+    assert!(fixture.store.is_watched());
+}
+
+#[test]
+fn filters_omit_puts_or_deletes() {
+    let mut fixture = Fixture::new();
+    let requests = [FilterType::Noput, FilterType::Nodelete]
+        .map(|filter| WatchCreateRequest { filters: vec![filter.into()], ..watcher("a", "", 0) });
+    let mut stream = open(&fixture, &requests);
+    fixture.put("a", "");
+    fixture.delete("a", "");
+    assert_eq!(all(&fixture, &mut stream), ["0: -a3", "1: +a2"]);
+}
+
+#[test]
+fn an_event_has_its_pair_and_on_request_the_previous_one() {
+    let mut fixture = Fixture::with(&[("a", "1")]);
+    fixture.grant(300, 10).unwrap();
+    let request = WatchCreateRequest { prev_kv: true, ..watcher("a", "", 3) };
+    let mut live = open(&fixture, std::slice::from_ref(&request));
+    let mut plain = open(&fixture, &[watcher("a", "", 3)]);
+    fixture.attach("a", 300);
+    fixture.delete("a", "");
+    fixture.put("a", &"large".repeat(1_000));
+    let mut events = read_events(&fixture.reader, &mut live);
+    let at = |revision| fixture.get_at("a", revision).unwrap();
+    let deleted = KeyValue { key: "a".into(), mod_revision: 4, ..KeyValue::default() };
+    let pairs = events.iter().map(|event| (event.r#type, event.kv.clone(), event.prev_kv.clone()));
+    assert_eq!(
+        Vec::from_iter(pairs),
+        [(0, at(3), at(2)), (1, Some(deleted), at(3)), (0, at(5), None)]
+    );
+    let without_previous = read_events(&fixture.reader, &mut plain);
+    drop((live, plain));
+    assert_eq!(read_events(&fixture.reader, &mut open(&fixture, &[request])), events);
+    events.iter_mut().for_each(|event| event.prev_kv = None);
+    assert_eq!(without_previous, events);
+}
+
+#[test]
+fn only_a_watcher_that_loses_a_previous_pair_ends_at_the_compacted_revision() {
+    let mut fixture = Fixture::with(&[("a", "1")]);
+    fixture.txn(txn(vec![op(put("a", "2")), op(put("b", "1"))])).unwrap();
+    fixture.put("b", "2");
+    let request = |key| WatchCreateRequest { prev_kv: true, ..watcher(key, "", 3) };
+    let mut stream = open(&fixture, &[request("a"), request("b")]);
+    fixture.compact(3).unwrap();
+    stream.create(&request("a")).unwrap();
+    assert_eq!(all(&fixture, &mut stream), ["0: compacted 3", "1: +b3 +b4", "2: +a3"]);
+}
+
+#[test]
+fn a_notification_has_as_many_revisions_as_fit() {
+    let size = usize::try_from(Fixture::with(&[("a", "")]).store.status().bytes).unwrap();
+    let limits = WatchLimits { batch_bytes_max: 3 * size, ..WatchLimits::STANDARD };
+    let mut fixture = Fixture::of(Store::new().with_watch_limits(limits));
+    let mut stream = open(&fixture, &[watcher("", "\0", 0)]);
+    for key in ["a", "b", "c", "d", "e"] {
+        fixture.put(key, "");
+    }
+    fixture.delete("a", "c");
+    assert_eq!(all(&fixture, &mut stream), ["0: +a2 +b3 +c4", "0: +d5 +e6", "0: -a7 -b7"]);
+}
+
+#[test]
+fn a_long_turn_ends_between_revisions() {
+    let mut fixture = Fixture::new();
+    let mut stream = open(&fixture, &[watcher("a", "", 0)]);
+    // The watcher leaves the index, so it examines the changes to other keys too.
+    for number in 0..1_400 {
+        let key = if number < 40 { "a" } else { "b" };
+        fixture.txn(txn([key, "c", "d"].map(|key| op(put(key, ""))).to_vec())).unwrap();
+    }
+    let Some(Notification::Events { revision, events, .. }) = next(&fixture.reader, &mut stream)
+    else {
+        panic!("events")
+    };
+    assert_eq!((revision, events.len()), (1 + 4_098 / 3, 40));
+}
+
+#[test]
+fn a_cancellation_discards_only_the_search_result_of_its_own_watcher() {
+    for (cancelled, expected) in [(0, &["1: +b4"][..]), (1, &["0: +a2", "0: +a3"])] {
+        let mut fixture = limited(1, 10);
+        for key in ["a", "a", "b"] {
+            fixture.put(key, "");
+        }
+        let mut stream = open(&fixture, &[watcher("a", "", 2), watcher("b", "", 2)]);
+        let result = begin_search(&mut stream).run();
+        assert!((2..=8).contains(&(result.bytes() / size_of::<Event>())));
+        stream.on_searched(result);
+        assert!(stream.cancel(cancelled));
+        assert_eq!(all(&fixture, &mut stream), expected);
+    }
+}
+
+#[test]
+fn each_progress_request_is_answered_unless_the_stream_had_no_watcher() {
+    let fixture = Fixture::new();
+    let mut stream = fixture.reader.watch();
+    stream.request_progress();
+    stream.create(&watcher("a", "", 1)).unwrap();
+    assert_eq!(all(&fixture, &mut stream), NOTHING);
+    (0..3).for_each(|_| stream.request_progress());
+    assert_eq!(all(&fixture, &mut stream), ["-1: at 1"; 3]);
+    assert!(stream.periodic_progress().is_empty(), "the watcher did not request it");
+}
+
+#[test]
+fn a_new_watcher_returns_its_events_before_a_queued_progress() {
+    let mut fixture = limited(10_000, 10);
+    let mut stream = open(&fixture, &[watcher("a", "", 0)]);
+    fixture.put("a", "");
+    stream.request_progress();
+    assert_eq!(line(next(&fixture.reader, &mut stream).unwrap()), "0: +a2");
+    stream.create(&watcher("a", "", 2)).unwrap();
+    assert_eq!(all(&fixture, &mut stream), ["1: +a2", "-1: at 2"]);
+}
+
+#[test]
+fn the_status_covers_all_streams() {
+    let mut fixture = Fixture::new();
+    let mut first = open(&fixture, &[watcher("a", "", 0), watcher("b", "", 0)]);
+    let second = open(&fixture, &[watcher("a", "", 0)]);
+    for key in ["b", "a", "a", "b"] {
+        fixture.put(key, "");
+    }
+    all(&fixture, &mut first);
+    let idle = WatchStatus { events_sent: 4, ..WatchStatus::default() };
+    let status = WatchStatus { streams: 2, watchers: 3, revisions_behind: 3, ..idle };
+    assert_eq!(fixture.reader.watch_status(), status);
+    drop((first, second));
+    assert_eq!(fixture.reader.watch_status(), idle);
+}
+
+#[test]
+fn a_watcher_is_charged_for_its_key_twice_and_for_its_range_end() {
+    let fixture = limited(1, 1);
+    let mut stream = open(&fixture, &[watcher(&"k".repeat(1_000), "", 0)]);
+    let mut create = |end| stream.create(&watcher(&"k".repeat(1_000), &"z".repeat(end), 0));
+    let end_max = 5_000 - 2 * (448 + 2_000);
+    assert_eq!(create(end_max + 1), Err(WatchError::TooManyWatchers));
+    assert_eq!(create(end_max), Ok((1, 1)));
 }

@@ -134,11 +134,13 @@ fn a_restore_does_not_affect_open_snapshots() {
 fn it_is_written_in_small_pieces() {
     struct Pieces {
         longest: usize,
+        count: usize,
     }
 
     impl Write for Pieces {
         fn write(&mut self, buffer: &[u8]) -> io::Result<usize> {
             self.longest = self.longest.max(buffer.len());
+            self.count += 1;
             Ok(buffer.len())
         }
 
@@ -153,9 +155,10 @@ fn it_is_written_in_small_pieces() {
         for number in 0..300 {
             fixture.put(&format!("{:05}", number % 150), &"v".repeat(length));
         }
-        let mut pieces = Pieces { longest: 0 };
+        let mut pieces = Pieces { longest: 0, count: 0 };
         fixture.store.snapshot().write_to(&mut pieces).unwrap();
         assert!(pieces.longest <= longest_max, "{} of {length}", pieces.longest);
+        assert!(pieces.count <= 10 + length / 100, "{} writes of {length}", pieces.count);
     }
 }
 

@@ -1,5 +1,7 @@
 //! Tests that a damaged snapshot yields an error or a valid store, but never a panic.
 
+use std::io;
+
 use quorate_proto::etcdserverpb::{CompactionRequest, TxnRequest};
 use quorate_store::{Command, ReplyMode, RestoreError, Store};
 
@@ -152,4 +154,51 @@ fn large_counters_do_not_overflow() {
     let revision = (1 << 60) - 100;
     let body: &[&[u8]] = &[&[1, 1, b'a', 4, 0], ALMOST, &[0, 0, 0], &[0, 1, 1, 1]];
     exercise(restored(&snapshot(revision, 3, body)).unwrap());
+}
+
+#[test]
+fn the_largest_version_number_has_no_successor() {
+    /// The varint for 2^60 - 1.
+    const LARGEST: &[u8] = &[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x0f];
+    let first = [&[1, b'a', 6, 0], LARGEST, &[1, 0, 0]].concat();
+    assert!(restored(&snapshot(9, 3, &[&[1], &first, &[0, 1, 1, 1]])).is_ok());
+    let error = restored(&snapshot(9, 3, &[&[2], &first, &[2, 0, 0, 0]])).unwrap_err();
+    assert!(error.to_string().ends_with("a key was set too often"), "{error}");
+}
+
+#[test]
+fn a_key_has_less_than_two_gibibytes() {
+    let error = |length: &[u8]| restored(&snapshot(9, 3, &[&[1], length])).unwrap_err();
+    assert!(matches!(error(&[0xff, 0xff, 0xff, 0xff, 7]), RestoreError::Truncated { .. }));
+    assert!(matches!(error(&[0x80, 0x80, 0x80, 0x80, 8]), RestoreError::Damaged { at: 42, .. }));
+}
+
+#[test]
+fn invalid_leases_are_rejected() {
+    let mut fixture = Fixture::new();
+    fixture.grant(1, 5).unwrap();
+    fixture.grant(2, 5).unwrap();
+    fixture.attach("a", 2);
+    // The list begins at byte 13, and each lease has 24 bytes.
+    for (at, byte, expected) in [
+        (13, 0, "a lease id is invalid or out of order"),
+        (13, 2, "a lease id is invalid or out of order"),
+        (13, 3, "a lease id is invalid or out of order"),
+        (21, 0, "a time to live is out of range"),
+        (27, 1, "a time to live is out of range"),
+        (37, 3, "the lease of a key is missing"),
+        (69, 3, "the format version is invalid"),
+    ] {
+        let mut damaged = bytes(&fixture.store);
+        damaged[at] = byte;
+        let text = restored(&damaged).unwrap_err().to_string();
+        assert!(text.ends_with(expected), "{text}, not {expected}");
+    }
+}
+
+#[test]
+fn damage_is_invalid_data_and_a_read_error_keeps_its_kind() {
+    assert_eq!(io::Error::from(RestoreError::NoSnapshot).kind(), io::ErrorKind::InvalidData);
+    let error = RestoreError::Read(io::ErrorKind::TimedOut.into());
+    assert_eq!(io::Error::from(error).kind(), io::ErrorKind::TimedOut);
 }

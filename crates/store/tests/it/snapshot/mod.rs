@@ -6,6 +6,7 @@ mod damage;
 mod format;
 mod import;
 mod random;
+mod records;
 mod restore;
 mod segments;
 

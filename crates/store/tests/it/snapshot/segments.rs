@@ -3,7 +3,7 @@
 use std::io::{Cursor, Read};
 
 use proptest::prelude::*;
-use quorate_store::{RestoreError, Snapshot, Store};
+use quorate_store::{RestoreError, Segment, Snapshot, Store};
 
 use super::{bytes, written};
 use crate::fixture::Fixture;
@@ -122,5 +122,95 @@ fn segments_of_different_histories_are_rejected() {
         checkpoint(&mut correct, &mut segments);
         let head = correct.store.snapshot().head();
         assert!(matches!(load(segments, &head), Err(RestoreError::Mismatch(_))));
+    }
+}
+
+#[test]
+fn a_merged_later_segment_keeps_its_compacted_tombstones() {
+    let (mut fixture, mut segments) = (Fixture::with(&[("gone", "1")]), Segments::new());
+    checkpoint(&mut fixture, &mut segments);
+    fixture.delete("gone", "");
+    checkpoint(&mut fixture, &mut segments);
+    let revision = fixture.put("kept", "2");
+    fixture.compact(revision).unwrap();
+    extend(&mut segments, fixture.store.snapshot(), 1);
+    assert_eq!(load(segments, &fixture.store.snapshot().head()).unwrap(), bytes(&fixture.store));
+}
+
+#[test]
+fn a_segment_has_no_version_from_before_its_first_revision() {
+    let mut segment = Vec::new();
+    let fixture = Fixture::with(&[("a", ""), ("b", ""), ("c", "")]);
+    fixture.store.snapshot().write_after(3, &mut segment).unwrap();
+    let stamp = segment.len() - 9;
+    assert_eq!(segment[stamp - 1..=stamp], [b'c', 4 << 1]);
+    segment[stamp] = 3 << 1;
+    let (_, mut batches) = Segment::open(&segment[..]).unwrap().replace(());
+    let error = batches.next().unwrap().unwrap_err();
+    assert!(error.to_string().ends_with("a version has an invalid revision"), "{error}");
+    assert!(batches.next().is_none());
+}
+
+#[test]
+fn a_segment_can_be_decoded_ahead_in_bounded_batches() {
+    let (mut fixture, mut segments) = (Fixture::new(), Segments::new());
+    for key in 0..10 {
+        fixture.put(&key.to_string(), &"v".repeat(100_000));
+    }
+    fixture.compact(5).unwrap();
+    checkpoint(&mut fixture, &mut segments);
+    let (segment, decoder) = Segment::open(&segments[0].1[..]).unwrap().replace(());
+    let batches: Vec<_> = decoder.collect();
+    assert_eq!((segment.compacted(), batches.len()), (5, 4));
+    let (segment, ()) = segment.replace(batches.into_iter());
+    let (head, mut store) = (fixture.store.snapshot().head(), Store::new());
+    store.replace(quorate_store::load(vec![segment], &mut &head[..]).unwrap());
+    assert!(bytes(&store) == bytes(&fixture.store));
+}
+
+#[test]
+fn a_store_that_was_restored_from_segments_can_continue_them() {
+    let (mut fixture, mut segments) = (Fixture::with(&[("gone", "1")]), Segments::new());
+    checkpoint(&mut fixture, &mut segments);
+    let (head, whole) = (fixture.store.snapshot().head(), bytes(&fixture.store));
+    for (earlier, last, can_continue) in [(segments, head, true), (Segments::new(), whole, false)] {
+        let mut copy = Fixture::new();
+        copy.store.restore_segments(readers(earlier), &mut &last[..]).unwrap();
+        copy.delete("gone", "");
+        let revision = copy.put("kept", "2");
+        copy.compact(revision).unwrap();
+        assert_eq!(copy.store.snapshot().can_continue(2), can_continue);
+    }
+}
+
+#[test]
+fn overlapping_segments_are_merged_unless_a_later_one_is_whole_or_less_compacted() {
+    let mut fixture = Fixture::with(&[("a", "1"), ("a", "2")]);
+    let after = |fixture: &Fixture, stored| {
+        let mut bytes = Vec::new();
+        fixture.store.snapshot().write_after(stored, &mut bytes).unwrap();
+        bytes
+    };
+    let first = vec![(3, after(&fixture, 0))];
+    fixture.put("a", "3");
+    let (later, whole) = (after(&fixture, 2), after(&fixture, 0));
+    assert_eq!(load(first.clone(), &later).unwrap(), whole);
+    assert!(matches!(load(first, &whole), Err(RestoreError::Mismatch(_))));
+    fixture.compact(3).unwrap();
+    assert!(matches!(load(vec![(4, after(&fixture, 0))], &later), Err(RestoreError::Mismatch(_))));
+}
+
+#[test]
+fn a_version_must_continue_its_key_in_the_earlier_segment() {
+    let mut deleted = Fixture::with(&[("a", "1"), ("b", "1")]);
+    deleted.delete("a", "");
+    let changed = Fixture::with(&[("a", "1"), ("b", "1"), ("a", "2")]);
+    let created = Fixture::with(&[("b", "1"), ("b", "2"), ("a", "1")]);
+    for (earlier, later) in [(["c", "b"], deleted), (["a", "a"], changed), (["a", "b"], created)] {
+        let first = bytes(&Fixture::with(&earlier.map(|key| (key, "1"))).store);
+        let mut last = Vec::new();
+        later.store.snapshot().write_after(3, &mut last).unwrap();
+        let error = load(vec![(3, first)], &last).unwrap_err();
+        assert!(error.to_string().ends_with("the history of a key has a gap"), "{error}");
     }
 }

@@ -1,0 +1,94 @@
+//! Tests of the history in revision order, which is exported to etcd and hashed like etcd's.
+
+use quorate_store::{Error, Import, Record, Store};
+
+use super::{bytes, restored, state};
+use crate::fixture::{Fixture, delete, op, put, txn};
+
+/// Formats records as `+a3.0 -b3.1`, with each key, revision and sub-revision.
+fn line(records: impl Iterator<Item = Record>) -> String {
+    let word = |Record { revision, sub, is_tombstone, pair }| {
+        format!(
+            "{}{}{revision}.{sub}",
+            if is_tombstone { '-' } else { '+' },
+            pair.key.escape_ascii()
+        )
+    };
+    records.map(word).collect::<Vec<_>>().join(" ")
+}
+
+fn hashed(fixture: &Fixture, revision: i64) -> Result<String, Error> {
+    fixture.reader.view().hashed_records(revision).map(line)
+}
+
+fn populate() -> Fixture {
+    let mut fixture = Fixture::with(&[("c", "1"), ("b", "1"), ("c", "2")]);
+    fixture.txn(txn(vec![op(put("d", "1")), op(delete("b", "")), op(put("a", "1"))])).unwrap();
+    fixture.put("c", "3");
+    fixture
+}
+
+#[test]
+fn the_records_are_the_readable_versions_in_revision_order() {
+    assert_eq!(Store::new().reader().view().records().count(), 0);
+    let mut fixture = populate();
+    let view = fixture.reader.view();
+    fixture.compact(5).unwrap();
+    assert_eq!(line(view.records()), "+c2.0 +b3.0 +c4.0 +d5.0 -b5.1 +a5.2 +c6.0");
+    assert_eq!(line(fixture.reader.view().records()), "+c4.0 +d5.0 -b5.1 +a5.2 +c6.0");
+    assert_eq!(view.records().last().map(|record| record.pair), fixture.get("c"));
+}
+
+#[test]
+fn a_long_history_is_sorted_in_several_passes() {
+    let mut fixture = Fixture::new();
+    for revision in 2..202_i64 {
+        let key = |sub: i64| ((revision * 100 + sub) * 7_919 % 3_001).to_string();
+        fixture.txn(txn((0..100).map(|sub| op(put(&key(sub), ""))).collect())).unwrap();
+    }
+    let view = fixture.reader.view();
+    assert!(view.records().map(|record| record.revision * 100 + record.sub).eq(200..20_200));
+}
+
+#[test]
+fn the_hash_covers_later_changes_and_the_compacted_versions_that_are_live() {
+    let mut fixture = populate();
+    assert_eq!(hashed(&fixture, 4).unwrap(), "+c2.0 +b3.0 +c4.0");
+    fixture.compact(5).unwrap();
+    assert_eq!(hashed(&fixture, 5).unwrap(), "+c4.0 +d5.0 +a5.2");
+    assert_eq!(hashed(&fixture, 0).unwrap(), "+d5.0 +a5.2 +c6.0");
+    assert_eq!(hashed(&fixture, 4), Err(Error::Compacted));
+    assert_eq!(hashed(&fixture, 7), Err(Error::FutureRevision));
+    fixture.delete("a", "z");
+    let without_live_keys = "+c4.0 +d5.0 +a5.2 +c6.0 -a7.0 -c7.1 -d7.2";
+    assert_eq!(hashed(&fixture, 0).unwrap(), without_live_keys);
+}
+
+#[test]
+fn the_hash_covers_a_compacted_put_that_follows_a_deletion_in_an_earlier_revision() {
+    let mut fixture = Fixture::with(&[("a", "1"), ("b", "1")]);
+    fixture.txn(txn(vec![op(delete("a", "")), op(put("a", "2"))])).unwrap();
+    fixture.put("b", "2");
+    fixture.compact(4).unwrap();
+    assert_eq!(hashed(&fixture, 0).unwrap(), "+a4.1 +b5.0");
+}
+
+#[test]
+fn an_import_of_the_records_has_the_same_history_at_any_compacted_revision() {
+    let mut fixture = populate();
+    fixture.put("b", &"large".repeat(4_000));
+    fixture.delete("c", "e");
+    fixture.put("a", "2");
+    let all: Vec<_> = fixture.reader.view().records().collect();
+    for compacted in -1..=9 {
+        assert_eq!(fixture.compact(compacted).is_ok(), compacted != -1);
+        // etcd may or may not have freed the compacted versions.
+        for records in [all.clone(), fixture.reader.view().records().collect()] {
+            let mut import = Import::new(compacted);
+            records.iter().for_each(|record| import.add(record).unwrap());
+            let (store, _) = import.finish().unwrap();
+            assert!(state(&store).2 == state(&fixture.store).2, "{compacted}");
+            assert_eq!(store.status(), restored(&bytes(&fixture.store)).unwrap().status());
+        }
+    }
+}
