@@ -276,7 +276,7 @@ mod tests {
     use super::*;
     use crate::mvcc::version::Fields;
 
-    /// Visits 3,000 keys with ascending revisions. Returns the final and the highest number of pairs.
+    /// Visits 3,000 keys with ascending revisions. Returns the final and peak number of pairs.
     fn collect(request: &RangeRequest, budget: Option<&Budget>) -> (usize, usize) {
         let mut collector = Collector::new(request, sorting(request).unwrap(), budget);
         let mut peak = 0;

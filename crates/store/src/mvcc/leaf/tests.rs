@@ -1,4 +1,4 @@
-//! Tests of a leaf's size, memory, counters and budgets. The replies of a store reveal none of them.
+//! Tests of a leaf's size, memory, counters and budgets, which no reply reveals.
 
 use super::*;
 use crate::mvcc::version::Fields;
@@ -221,5 +221,14 @@ fn the_kept_keys_of_a_span_exclude_only_compacted_deletions() {
     for (deleted, key) in (1..).zip((0..6).map(key)) {
         leaf.push(&key, |_| Version::tombstone(4, 0, &key));
         assert_eq!([3, 4, 5].map(|floor| count(&leaf, b"0", b"\0", floor)), [6, 6, 6 - deleted]);
+    }
+}
+
+#[test]
+fn a_compacted_tombstone_is_removed_once_a_segment_contains_it() {
+    for (stored, is_removed) in [(2, false), (3, true)] {
+        let mut leaf = leaf(1, &[2, -3]);
+        leaf.compact(0, Floor::new(9, stored), &mut 20, &mut Removed::default());
+        assert_eq!(leaf.is_empty(), is_removed);
     }
 }

@@ -227,6 +227,8 @@ fn commands_of_version_0_1_0_have_no_limits() {
         assert_eq!(replying.store.state_hash(), other.store.state_hash());
     }
     assert_eq!(other.store.status().keys, 0);
+    let reads = [replying, other].map(|fixture| fixture.reader.activity().ranges.value());
+    assert_eq!(reads, [3, 0], "without limits, a read runs only for a reply");
 }
 
 #[test]
