@@ -9,6 +9,7 @@ mod force_new_cluster;
 mod membership;
 mod open;
 mod overload;
+mod scripted;
 mod snapshots;
 
 use std::io::{self, Read};

@@ -1,0 +1,243 @@
+//! Tests of the schedule, the segments and the pruning of checkpoints.
+
+use std::ops::ControlFlow;
+
+use quorate_log::{Disk, Fault, OperationKind};
+use quorate_raft::EntryId;
+use quorate_replica::{Body, Notice, Setup, SnapshotJob, SnapshotPolicy};
+
+use super::{FULL, Journal, Member, internal, three};
+
+/// The bytes that a command occupies in a segment, in addition to its body.
+const OVERHEAD: u64 = 16;
+
+fn with(change: impl FnOnce(&mut SnapshotPolicy)) -> Setup {
+    let mut setup = three();
+    change(&mut setup.snapshots);
+    setup
+}
+
+/// Returns settings under which each command of [`large`] makes a snapshot due.
+fn frequent() -> Setup {
+    with(|policy| policy.log_bytes = 10_000)
+}
+
+fn large() -> String {
+    "x".repeat(10_000)
+}
+
+impl Member {
+    fn segment_count(&self) -> usize {
+        self.replica.segments().readers().len()
+    }
+
+    /// Calls `write` several times, and returns the numbers of the calls that caused a snapshot.
+    fn snapshots_during(&mut self, count: u64, write: impl Fn(&mut Self)) -> Vec<u64> {
+        let causes_snapshot = |_: &u64| {
+            let before = self.replica.snapshot_point();
+            write(self);
+            before != self.replica.snapshot_point()
+        };
+        (1..=count).filter(causes_snapshot).collect()
+    }
+
+    fn assert_restorable(&self) {
+        let restarted = self.restarted(Journal::default());
+        assert!(restarted.notices.is_empty(), "{:?}", restarted.notices);
+        assert_eq!(restarted.journal(), self.journal());
+    }
+
+    fn has_replaced_segment(&mut self) -> bool {
+        self.notices.drain(..).any(|notice| matches!(notice, Notice::SegmentReplaced { .. }))
+    }
+
+    /// Flips a bit in the middle of the oldest segment.
+    fn damage_segment(&self) {
+        let name = &self.files("segment-")[0];
+        assert!(self.disk.rot(name, self.file_bytes(name) / 2, 1));
+    }
+
+    fn file_bytes(&self, name: &str) -> u64 {
+        self.disk.content(name).expect("the file exists").len() as u64
+    }
+}
+
+#[test]
+fn a_checkpoint_writes_only_the_changes() {
+    let mut member = Member::follower(three());
+    for (body, count, total) in [("one", 1, 3 + OVERHEAD), ("three", 2, 8 + 2 * OVERHEAD)] {
+        let expected = member.checkpoint(body);
+        let segments = member.replica.segments();
+        assert_eq!((member.segment_count() as u64, segments.revision()), (count, count));
+        assert_eq!(segments.bytes(), total);
+        let head = member.file_bytes(&member.files("snapshot-").pop().unwrap());
+        let Some(Notice::Taken { point, bytes, written }) = member.notices.pop() else { panic!() };
+        let new = body.len() as u64 + OVERHEAD;
+        assert_eq!((point, bytes, written), (expected, head + total, head + new));
+        member.assert_restorable();
+    }
+    member.snapshot();
+    assert!(member.notices.is_empty(), "no entry was applied since the last snapshot");
+
+    member.append(&internal(quorate_log::EntryKind::NoOp, &[]));
+    member.snapshot();
+    let head = member.file_bytes(&member.files("snapshot-").pop().unwrap());
+    assert!(matches!(member.notices[..], [Notice::Taken { written, .. }] if written == head));
+    assert_eq!(member.segment_count(), 2, "the history has not changed");
+}
+
+#[test]
+fn small_segments_are_merged_in_steps_and_large_ones_stay() {
+    let mut member =
+        Member::follower(with(|policy| (policy.segments_max, policy.part_bytes) = (3, 10)));
+    for body in [&"x".repeat(100), "a", "b"] {
+        member.checkpoint(body);
+    }
+    let oldest = member.files("segment-").remove(0);
+    member.holds_snapshot_jobs = true;
+    member.checkpoint("c");
+    let (mut job, mut merge_steps) = (member.snapshot_jobs.pop().unwrap(), 0);
+    let done = loop {
+        assert!(job.is_long());
+        merge_steps += u32::from(matches!(&job, SnapshotJob::Write(write) if write.is_merging()));
+        match job.step() {
+            ControlFlow::Continue(rest) => job = rest,
+            ControlFlow::Break(done) => break done,
+        }
+    };
+    member.replica.snapshot_done(member.now, done);
+    member.release_snapshot_jobs();
+    assert_eq!((merge_steps, member.segment_count()), (6, 2), "51 bytes are copied, 10 at a time");
+    assert_eq!(member.files("segment-").len(), 4, "the older snapshot lists the merged segments");
+    member.checkpoint("d");
+    assert_eq!((member.files("segment-").len(), member.files("snapshot-").len()), (3, 2));
+    assert_eq!(member.files("segment-")[0], oldest);
+    member.assert_restorable();
+}
+
+#[test]
+fn the_history_is_rewritten_if_it_is_mostly_obsolete_or_cannot_be_continued() {
+    // After `clear`, the limit is twice the 21 bytes that remain, plus a quarter of `log_bytes`.
+    for (stored, body, count) in [(1042, "clear", 2), (1043, "clear", 1), (100, "forget", 1)] {
+        let mut member = Member::follower(with(|policy| policy.log_bytes = 4000));
+        member.checkpoint(&"x".repeat(stored - 16));
+        member.checkpoint(body);
+        assert_eq!(member.segment_count(), count, "{body} after {stored} bytes");
+        member.assert_restorable();
+    }
+}
+
+#[test]
+fn segments_are_verified_once_per_interval_and_replaced_if_damaged() {
+    let mut member = Member::follower(frequent());
+    member.commit(&large());
+    member.damage_segment();
+    member.replica.segments().verify().unwrap_err();
+    member.checkpoint("a");
+    assert!(!member.has_replaced_segment(), "the last verification is recent");
+    member.commit(&large());
+    assert!(member.has_replaced_segment());
+    member.replica.segments().verify().unwrap();
+    member.assert_restorable();
+}
+
+#[test]
+fn a_failed_checkpoint_causes_a_rewrite_unless_the_disk_was_full() {
+    for (fault, count) in [(Fault::Io, 1), (Fault::Full, 2)] {
+        let mut member = Member::follower(three());
+        let first = member.checkpoint("a");
+        // The new segment is written, but the snapshot file is not.
+        member.disk.fail(OperationKind::Create, 1, fault);
+        assert_eq!(member.checkpoint("b"), first);
+        assert!(matches!(member.notices.last(), Some(Notice::NotTaken { .. })));
+        assert_eq!(member.files("segment-").len(), 1, "the unlisted segment is removed");
+        member.checkpoint("c");
+        assert_eq!(member.segment_count(), count);
+        member.checkpoint("d");
+        assert_eq!(member.segment_count(), count + 1);
+    }
+}
+
+#[test]
+fn a_missing_segment_makes_a_member_start_from_the_older_checkpoint() {
+    let mut member = Member::follower(three());
+    let older = member.checkpoint("a");
+    member.checkpoint("b");
+    member.disk.remove(&member.files("segment-")[1]).unwrap();
+    let restarted = member.restarted(Journal::default());
+    assert!(matches!(restarted.notices[..], [Notice::SnapshotUnusable { .. }]));
+    assert_eq!(restarted.replica.applied(), older);
+}
+
+#[test]
+fn a_restart_removes_the_snapshots_that_a_failed_prune_left() {
+    let mut member = Member::follower(three());
+    member.disk.fail_always(OperationKind::Remove, Fault::Io);
+    for count in 1..=4 {
+        member.checkpoint("a");
+        let mut names = member.files("snapshot-");
+        assert_eq!(names.len(), count);
+        assert_eq!(matches!(member.notices.pop(), Some(Notice::NotPruned { .. })), 2 < count);
+        let kept = member.restarted(Journal::default()).files("snapshot-");
+        assert_eq!(kept, names.split_off(count.saturating_sub(2)));
+    }
+}
+
+#[test]
+fn the_interval_is_at_least_half_of_the_snapshot_file() {
+    let commit = |member: &mut Member| member.commit(&"x".repeat(3000));
+    assert_eq!(Member::follower(three()).snapshots_during(8, commit), []);
+    let mut member = Member::follower(frequent());
+    assert_eq!(member.snapshots_during(8, commit), [4, 8]);
+    member.checkpoint("pad");
+    assert_eq!(member.snapshots_during(14, commit), [7, 14]);
+}
+
+#[test]
+fn the_log_keeps_the_trailing_bytes_and_the_entries_after_the_older_snapshot() {
+    for (setup, base) in [(three(), 0), (with(|policy| policy.trailing_bytes = 0), 4)] {
+        let mut member = Member::follower(setup);
+        for _ in 0..4 {
+            // Each command fills a segment of the log.
+            member.checkpoint(&large());
+        }
+        assert_eq!(member.replica.log().base().index.value(), base);
+        assert_eq!(member.replica.raft().base(), member.replica.log().base());
+    }
+}
+
+/// The limit is six times the larger of 10,000 bytes and half of the newest checkpoint.
+#[test]
+fn snapshots_wait_for_a_lagging_peer_until_the_log_reaches_its_limit() {
+    let mut member = Member::leader(frequent());
+    assert_eq!(member.snapshots_during(3, |member| member.write(&large(), &[3, 2])), [1, 2, 3]);
+    let mut member = Member::leader(frequent());
+    assert_eq!(member.snapshots_during(21, |member| member.write(&large(), &[2])), [1, 6, 20]);
+}
+
+#[test]
+fn snapshots_do_not_wait_for_a_peer_that_is_silent_stuck_or_full() {
+    let delay = |prepare: fn(&mut Member)| {
+        let mut member = Member::leader(frequent());
+        assert_eq!(member.snapshots_during(2, |member| member.write(&large(), &[2])), [1]);
+        let first = member.replica.snapshot_point();
+        prepare(&mut member);
+        member.time_until(|member| member.replica.snapshot_point() != first)
+    };
+    assert_eq!(delay(|member| member.responsive = vec![2]), Some(100));
+    assert_eq!(delay(|_| {}), Some(3000));
+    assert_eq!(delay(|member| member.receive(3, FULL)), Some(1));
+}
+
+#[test]
+fn a_snapshot_waits_while_a_peer_fetches_the_one_that_it_would_remove() {
+    let delay = |choose: fn([EntryId; 2]) -> EntryId| {
+        let mut member = Member::follower(frequent());
+        let points = [member.checkpoint("a"), member.checkpoint("b")];
+        member.receive(3, Body::SnapshotRequest { point: choose(points), segment: 0, offset: 0 });
+        member.commit(&large());
+        member.time_until(|member| member.replica.snapshot_point() != points[1])
+    };
+    assert_eq!(delay(|[older, _]| older), Some(3000));
+    assert_eq!(delay(|[_, newest]| newest), Some(1));
+}

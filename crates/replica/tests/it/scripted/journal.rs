@@ -1,0 +1,133 @@
+//! A state machine with incremental checkpoints and deferred work.
+
+use std::collections::BTreeMap;
+use std::io::{self, Cursor, Read};
+
+use bytes::Bytes;
+use quorate_replica::{
+    Checkpoint, Command, History, ReplyMode, SegmentReader, StateMachine, WriteSnapshot,
+};
+
+/// A list of commands. Its revision, its digest and its reply are the number of applied commands.
+///
+/// Some commands have an additional effect:
+/// - `clear` makes all earlier commands obsolete.
+/// - `forget` prevents the next checkpoint from continuing the stored segments.
+/// - `pad` adds 40,000 bytes to the head of each checkpoint.
+/// - `defer` leaves work for three calls of `maintain`.
+/// - `long` is the only command that is not short.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Journal {
+    pub(super) revision: u64,
+    /// The commands that are not obsolete, by revision.
+    commands: BTreeMap<u64, Vec<u8>>,
+    has_forgotten: bool,
+    deferred: u32,
+    /// The number of restores that fail before one succeeds.
+    pub(super) failures: u32,
+}
+
+impl Journal {
+    /// Returns a journal whose first restore fails.
+    pub(super) fn failing_once() -> Self {
+        Self { failures: 1, ..Self::default() }
+    }
+
+    /// Encodes the commands after `revision`, each behind its revision and its length.
+    fn encode(&self, revision: u64) -> Vec<u8> {
+        let mut out = Vec::new();
+        for (revision, body) in self.commands.range(revision + 1..) {
+            out.extend([*revision, body.len() as u64].map(u64::to_le_bytes).as_flattened());
+            out.extend(body);
+        }
+        out
+    }
+
+    fn decode(&mut self, mut bytes: &[u8]) {
+        while let Some((header, rest)) = bytes.split_first_chunk::<16>() {
+            let [revision, length] = [0, 1].map(|at| u64::from_le_bytes(header.as_chunks().0[at]));
+            let (body, rest) = rest.split_at(length.try_into().expect("commands are small"));
+            self.insert(revision, body);
+            bytes = rest;
+        }
+    }
+
+    fn insert(&mut self, revision: u64, body: &[u8]) {
+        if body == b"clear" {
+            self.commands.clear();
+        }
+        self.commands.insert(revision, body.to_vec());
+        self.revision = revision;
+    }
+}
+
+impl StateMachine for Journal {
+    type Reply = u64;
+
+    fn apply(&mut self, commands: &[Command], replies: &mut Vec<u64>) {
+        for Command { body, reply_mode, .. } in commands {
+            self.insert(self.revision + 1, body);
+            self.has_forgotten |= body == "forget";
+            self.deferred += if body == "defer" { 3 } else { 0 };
+            replies.extend((*reply_mode == ReplyMode::Reply).then_some(self.revision));
+        }
+    }
+
+    fn snapshot(&self) -> WriteSnapshot {
+        let bytes = self.encode(0);
+        Box::new(move |out| out.write_all(&bytes))
+    }
+
+    fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
+        let mut bytes = Vec::new();
+        from.read_to_end(&mut bytes)?;
+        if 0 < self.failures {
+            self.failures -= 1;
+            return Err(io::Error::other("the test rejects this restore"));
+        }
+        *self = Self::default();
+        self.decode(&bytes);
+        Ok(())
+    }
+
+    fn digest(&self) -> u64 {
+        self.revision
+    }
+
+    fn is_short(&self, command: &Bytes) -> bool {
+        command != "long"
+    }
+
+    fn maintain(&mut self) -> bool {
+        self.deferred = self.deferred.saturating_sub(1);
+        0 < self.deferred
+    }
+
+    fn checkpoint(&mut self, _: u64) -> Checkpoint {
+        let can_continue = !std::mem::take(&mut self.has_forgotten);
+        let padding = 40_000 * self.commands.values().filter(|body| *body == b"pad").count();
+        let (frozen, bytes) = (self.clone(), self.encode(0).len() as u64);
+        let encode = Box::new(move |earlier, stored| {
+            let new: SegmentReader = Box::new(Cursor::new(frozen.encode(stored)));
+            Ok(Box::new(concatenate(earlier).chain(new)) as SegmentReader)
+        });
+        let history = Some(History { revision: self.revision, bytes, can_continue, encode });
+        Checkpoint { head: Box::new(move |out| out.write_all(&vec![0; padding])), history }
+    }
+
+    fn restore_checkpoint(
+        &mut self,
+        segments: Vec<SegmentReader>,
+        head: &mut dyn Read,
+    ) -> io::Result<()> {
+        if segments.is_empty() {
+            self.restore(head)
+        } else {
+            self.restore(&mut concatenate(segments))
+        }
+    }
+}
+
+fn concatenate(segments: Vec<SegmentReader>) -> SegmentReader {
+    segments.into_iter().fold(Box::new(io::empty()), |all, next| Box::new(all.chain(next)))
+}

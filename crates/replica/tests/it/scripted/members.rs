@@ -1,0 +1,105 @@
+//! Tests of the contexts and outcomes of membership changes, and of replaced data directories.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorate_log::EntryKind;
+use quorate_raft::{EntryId, Index, Membership, MembershipChange, NodeId, Term};
+use quorate_replica::{
+    Append, Body, CONTEXT_BYTES_MAX, ChangeOutcome, ChangeRejected, Fork, Members, Notice, Setup,
+    SnapshotPolicy,
+};
+
+use super::{Member, internal, node, three};
+
+fn target(voters: &[u64], learners: &[u64]) -> MembershipChange {
+    let [voters, learners] = [voters, learners].map(|ids| ids.iter().copied().map(node).collect());
+    MembershipChange { voters, learners, expected: None }
+}
+
+impl Member {
+    fn change(&mut self, target: &MembershipChange) -> EntryId {
+        let entry = self.replica.change_membership(self.now, target, BTreeMap::new());
+        self.settle();
+        entry.expect("the change is accepted")
+    }
+}
+
+#[test]
+fn a_context_must_be_small_and_describe_a_requested_member() {
+    let mut member = Member::leader(three());
+    let mut add_with = |id, bytes| {
+        let contexts = [(node(id), Bytes::from(vec![7; bytes]))].into();
+        member.replica.change_membership(member.now, &target(&[1, 2, 3], &[4]), contexts)
+    };
+    let bytes = CONTEXT_BYTES_MAX + 1;
+    assert_eq!(add_with(4, bytes), Err(ChangeRejected::ContextTooLarge { member: node(4), bytes }));
+    assert_eq!(add_with(5, 1), Err(ChangeRejected::NotAMember { member: node(5) }));
+    add_with(4, CONTEXT_BYTES_MAX).unwrap();
+    assert_eq!(member.replica.members().contexts[&node(4)].len(), CONTEXT_BYTES_MAX);
+    assert!(member.replica.members_applied().contexts.is_empty(), "it is not committed");
+}
+
+#[test]
+fn a_change_is_pending_until_its_final_entry_and_unknown_after_compaction() {
+    let snapshots = SnapshotPolicy { trailing_bytes: 0, ..SnapshotPolicy::default() };
+    let mut member = Member::leader(Setup { snapshots, ..three() });
+    let entry = member.change(&target(&[1, 2], &[]));
+    for expected in [ChangeOutcome::Pending, ChangeOutcome::Pending, ChangeOutcome::Done] {
+        assert_eq!(member.replica.change_outcome(entry), expected);
+        member.acknowledge(&[2, 3]);
+    }
+    for _ in 0..4 {
+        member.write(&"x".repeat(4000), &[2]);
+        member.snapshot();
+    }
+    assert_eq!(member.replica.change_outcome(entry), ChangeOutcome::Unknown);
+}
+
+#[test]
+fn a_truncated_change_is_reverted_and_stays_pending_until_its_index_is_committed() {
+    let mut member = Member::leader(three());
+    member.propose(&["a"]).unwrap();
+    let entry = member.change(&target(&[1, 2, 3], &[4]));
+    member.follow(2, 2);
+    let (previous, commit_index) = (EntryId::new(Term::new(1), Index::new(1)), Index::new(2));
+    let blocks = vec![internal(EntryKind::NoOp, &[]).at(commit_index, Term::new(2))];
+    member.receive(2, Body::Append(Append { previous, blocks, commit_index }));
+    assert_eq!(member.replica.members(), &three().bootstrap);
+    assert_eq!(member.replica.change_outcome(entry), ChangeOutcome::Pending);
+    member.commit("b");
+    assert_eq!(member.replica.change_outcome(entry), ChangeOutcome::Lost);
+}
+
+#[test]
+fn a_follower_uses_a_membership_from_its_append_and_after_a_restart() {
+    let mut member = Member::follower(three());
+    let fork = Some(Fork { index: Index::new(2), cluster: 8 });
+    let members = Members { fork, ..Membership::of_voters([1, 2].map(node)).into() };
+    member.append(&internal(EntryKind::Membership, &members.encode()));
+    let restarted = member.restarted(Default::default());
+    assert_eq!([member.replica.members(), restarted.replica.members()], [&members; 2]);
+    assert_eq!([three().bootstrap.cluster(7), members.cluster(7)], [7, 8]);
+    assert_eq!(restarted.replica.cluster(), 8);
+}
+
+/// Returns the time until a leader adds `next`, and whether it reports a lost data directory.
+fn replacement(learner: NodeId, next: NodeId) -> (Option<u64>, bool) {
+    let membership = Membership { learners: [learner].into(), ..three().bootstrap.membership };
+    let mut member = Member::leader(Setup { bootstrap: membership.into(), ..three() });
+    member.responsive = vec![2];
+    member.replica.connected(member.now, next);
+    let time = member.time_until(|member| member.replica.members().membership.is_member(next));
+    let is_about_next = |notice| matches!(notice, &Notice::Replaced { member } if member == next);
+    (time, member.notices.iter().any(is_about_next))
+}
+
+/// The leader tries a replacement every 12.5 ms.
+#[test]
+fn a_lost_data_directory_is_replaced_and_reported() {
+    let voter = replacement(node(4), node(3).in_directory(2));
+    assert_eq!(voter, (Some(104), true), "a voter must be silent for an election timeout");
+    let next = node(4).in_directory(2);
+    assert_eq!(replacement(node(4).in_directory(1), next), (Some(13), true));
+    assert_eq!(replacement(node(4), next), (Some(13), false), "a new learner has lost nothing");
+}

@@ -1,0 +1,304 @@
+//! Tests of the sender and the receiver of a checkpoint with segments.
+
+use std::collections::BTreeSet;
+
+use quorate_log::{Fault, OperationKind};
+use quorate_raft::{EntryId, Index, Message, Term};
+use quorate_replica::{Body, Fatal, Notice, Setup, SnapshotChunk, SnapshotPolicy};
+
+use super::{Journal, Member, PEER_INCARNATION, commands, millis, three};
+
+/// The snapshot, the segment number and the offset of a part.
+type Part = (EntryId, u32, u64);
+
+const PART_BYTES: usize = 50;
+
+fn small_parts() -> Setup {
+    let snapshots =
+        SnapshotPolicy { part_bytes: PART_BYTES, trailing_bytes: 0, ..Default::default() };
+    Setup { snapshots, ..three() }
+}
+
+/// Returns a follower that has written one checkpoint for each of `count` commands.
+fn with_checkpoints(count: usize) -> Member {
+    let mut member = Member::follower(small_parts());
+    for _ in 0..count {
+        member.checkpoint(&"x".repeat(200));
+    }
+    member.notices.clear();
+    member
+}
+
+fn request((point, segment, offset): Part) -> Body {
+    Body::SnapshotRequest { point, segment, offset }
+}
+
+impl Member {
+    fn chunks(&mut self) -> Vec<(u64, SnapshotChunk)> {
+        self.sent(|body| if let Body::SnapshotChunk(chunk) = body { Some(chunk) } else { None })
+    }
+
+    fn part_requests(&mut self) -> Vec<(u64, Part)> {
+        self.sent(|body| {
+            let Body::SnapshotRequest { point, segment, offset } = body else { return None };
+            Some((point, segment, offset))
+        })
+    }
+
+    /// Returns the response to a request.
+    fn serve(&mut self, part: Part) -> Option<SnapshotChunk> {
+        self.receive(3, request(part));
+        self.chunks().pop().map(|(_, chunk)| chunk)
+    }
+
+    /// Delivers the leader's message that a snapshot up to `last` is needed.
+    fn require(&mut self, last: EntryId) {
+        self.receive(2, Body::Raft(Message::InstallSnapshot { last }));
+    }
+
+    /// Responds to requests with the parts of `sender`, for as long as `pass` returns them. Returns
+    /// the numbers of the requested files.
+    fn fetch_with(
+        &mut self,
+        sender: &mut Self,
+        pass: impl Fn(SnapshotChunk) -> Option<SnapshotChunk>,
+    ) -> Vec<u32> {
+        let mut files = BTreeSet::new();
+        for _ in 0..200 {
+            for (to, part) in self.part_requests() {
+                files.insert(part.1);
+                if let Some(chunk) = sender.serve(part).and_then(&pass) {
+                    self.receive(to, Body::SnapshotChunk(chunk));
+                }
+            }
+        }
+        files.into_iter().collect()
+    }
+
+    fn fetch(&mut self, sender: &mut Self) -> Vec<u32> {
+        self.require(sender.replica.snapshot_point());
+        self.fetch_with(sender, Some)
+    }
+
+    fn assert_installed(&self, sender: &Self) {
+        let point = sender.replica.snapshot_point();
+        assert!(
+            matches!(self.notices.last(), Some(Notice::Installed { point: at }) if *at == point),
+            "{:?}",
+            self.notices
+        );
+        assert_eq!((self.replica.applied(), self.backlog()), (point, vec![]));
+        assert_eq!(self.journal(), sender.journal());
+        assert_eq!(self.restarted(Journal::default()).journal(), sender.journal());
+    }
+}
+
+#[test]
+fn a_sender_serves_its_two_snapshots_and_otherwise_offers_the_newest() {
+    let mut sender = with_checkpoints(0);
+    assert!(sender.serve((EntryId::ZERO, 0, 0)).is_none());
+    let [removed, older, newest] = ["a", "b", "c"].map(|body| sender.checkpoint(body));
+    for (part, expected) in [
+        ((older, 2, 7), Some((older, 2, 7))),
+        ((older, 3, 7), None),
+        ((newest, 3, 7), Some((newest, 3, 7))),
+        ((removed, 1, 7), Some((newest, 0, 0))),
+    ] {
+        let chunk = sender.serve(part);
+        assert!(chunk.iter().all(|chunk| chunk.bytes.len() == PART_BYTES));
+        assert_eq!(chunk.map(|chunk| (chunk.point, chunk.segment, chunk.offset)), expected);
+    }
+    let end = sender.serve((newest, 0, 0)).unwrap().file_bytes;
+    assert_eq!(sender.serve((newest, 0, end - 1)).unwrap().bytes.len(), 1);
+    assert!(sender.serve((newest, 0, end)).is_none());
+    sender.disk.fail(OperationKind::Read, 0, Fault::Io);
+    assert!(sender.serve((newest, 0, 0)).is_none());
+    assert!(matches!(sender.notices.last(), Some(Notice::NotServed { .. })));
+}
+
+#[test]
+fn a_sender_queues_at_most_eight_distinct_parts_for_each_peer() {
+    let mut sender = with_checkpoints(1);
+    let point = sender.replica.snapshot_point();
+    for peer in [2, 3] {
+        for offset in 0..24 {
+            sender.deliver(peer, Term::new(1), request((point, 0, offset / 2)));
+        }
+    }
+    sender.settle();
+    let sent = sender.chunks().into_iter().map(|(to, chunk)| (to, chunk.offset));
+    assert!(sent.eq([2, 3].into_iter().flat_map(|to| (0..8).map(move |offset| (to, offset)))));
+}
+
+#[test]
+fn a_receiver_fetches_only_the_segments_that_it_lacks() {
+    for (own, files) in [(0, &[0, 1, 2, 3][..]), (2, &[0, 3])] {
+        let (mut receiver, mut sender) = (with_checkpoints(own), with_checkpoints(3));
+        assert_eq!(receiver.fetch(&mut sender), files);
+        receiver.assert_installed(&sender);
+    }
+}
+
+#[test]
+fn a_fetched_segment_replaces_the_local_ones_that_it_contains() {
+    let (mut receiver, mut sender) = (with_checkpoints(2), with_checkpoints(2));
+    sender.checkpoint("forget");
+    assert_eq!(receiver.fetch(&mut sender), [0, 1]);
+    assert_eq!(receiver.replica.segments().bytes(), sender.replica.segments().bytes());
+    receiver.assert_installed(&sender);
+}
+
+#[test]
+fn a_damaged_local_segment_is_fetched_again() {
+    let (mut receiver, mut sender) = (with_checkpoints(2), with_checkpoints(3));
+    let name = &receiver.files("segment-")[1];
+    assert!(receiver.disk.rot(name, receiver.disk.content(name).unwrap().len() as u64 / 2, 1));
+    assert_eq!(receiver.fetch(&mut sender), [0, 2, 3]);
+    receiver.assert_installed(&sender);
+}
+
+#[test]
+fn complete_segments_survive_a_restart_of_the_receiver() {
+    let (mut receiver, mut sender) = (with_checkpoints(2), with_checkpoints(4));
+    receiver.require(sender.replica.snapshot_point());
+    receiver.fetch_with(&mut sender, |chunk| (chunk.segment < 4).then_some(chunk));
+    let mut receiver = receiver.restarted(Journal::default());
+    assert_eq!(receiver.fetch(&mut sender), [0, 4]);
+    receiver.assert_installed(&sender);
+}
+
+/// The new cluster writes another history for the same revisions.
+#[test]
+fn a_forced_cluster_discards_the_segments_after_its_log() {
+    let (mut receiver, mut sender) = (with_checkpoints(2), with_checkpoints(4));
+    let own = receiver.files("segment-");
+    receiver.require(sender.replica.snapshot_point());
+    receiver.fetch_with(&mut sender, |chunk| (chunk.segment < 4).then_some(chunk));
+    let fetched = &sender.files("segment-")[2];
+    assert!(receiver.files("segment-").contains(fetched));
+    receiver.setup.force_new_cluster = true;
+    let kept = receiver.restarted(Journal::default()).files("segment-");
+    assert!(kept.starts_with(&own) && !kept.contains(fetched), "{kept:?}");
+}
+
+#[test]
+fn a_failed_restore_is_retried_later_without_local_segments() {
+    let mut receiver = Member::follower_with(small_parts(), Journal::failing_once());
+    let mut sender = with_checkpoints(2);
+    assert_eq!(receiver.fetch(&mut sender), [0, 1, 2]);
+    assert!(matches!(receiver.notices[..], [Notice::NotRestored { .. }]));
+    receiver.wait(99);
+    assert_eq!(receiver.fetch(&mut sender), []);
+    receiver.wait(1);
+    assert_eq!(receiver.fetch(&mut sender), [0, 1, 2]);
+    receiver.assert_installed(&sender);
+}
+
+#[test]
+fn only_a_damaged_file_makes_the_receiver_change_the_sender() {
+    for (is_damaged, next) in [(true, 3), (false, 2)] {
+        let (mut receiver, mut sender) = (with_checkpoints(0), with_checkpoints(1));
+        let point = sender.replica.snapshot_point();
+        receiver.require(point);
+        if !is_damaged {
+            receiver.disk.fail(OperationKind::Rename, 0, Fault::Io);
+        }
+        receiver.fetch_with(&mut sender, |mut chunk| {
+            if is_damaged && chunk.segment == 1 {
+                chunk.bytes = vec![0; chunk.bytes.len()].into();
+            }
+            Some(chunk)
+        });
+        assert!(matches!(receiver.notices[..], [Notice::NotReceived { .. }]));
+        receiver.wait(100);
+        receiver.require(point);
+        assert_eq!(receiver.part_requests()[0].0, next);
+    }
+}
+
+#[test]
+fn silent_senders_are_tried_in_turn_with_the_leader_as_every_second() {
+    let mut receiver = Member::follower(crate::setup(1..=4));
+    receiver.follow(3, 2);
+    let last = EntryId::new(Term::new(1), Index::new(9));
+    receiver.receive(3, Body::Raft(Message::InstallSnapshot { last }));
+    assert_eq!(receiver.part_requests(), [(3, (EntryId::ZERO, 0, 0))]);
+    for (delay, peer) in [(100, 4), (200, 3), (400, 4)] {
+        receiver.wait(delay - 1);
+        assert_eq!(receiver.replica.deadline(), receiver.now.after(millis(1)));
+        assert_eq!(receiver.part_requests(), []);
+        receiver.wait(1);
+        assert_eq!(receiver.part_requests()[0].0, peer);
+    }
+}
+
+#[test]
+fn parts_from_another_peer_and_early_segments_are_ignored() {
+    let (mut receiver, mut sender) = (with_checkpoints(0), with_checkpoints(1));
+    let point = sender.replica.snapshot_point();
+    receiver.require(point);
+    receiver.messages.clear();
+    for (from, segment, requests) in [(3, 0, 0), (2, 1, 0), (2, 0, 1)] {
+        receiver.receive(from, Body::SnapshotChunk(sender.serve((point, segment, 0)).unwrap()));
+        assert_eq!(receiver.part_requests().len(), requests);
+    }
+}
+
+#[test]
+fn a_transfer_starts_over_if_the_leader_requires_a_later_snapshot() {
+    for (passed, notices) in [(0, 1), (100, 2)] {
+        let (mut receiver, mut sender) = (with_checkpoints(0), with_checkpoints(1));
+        let first = sender.replica.snapshot_point();
+        receiver.require(first);
+        receiver.fetch_with(&mut sender, |chunk| {
+            (chunk.segment == 0 || chunk.offset < passed).then_some(chunk)
+        });
+        receiver.require(sender.checkpoint("b"));
+        receiver.receive(2, Body::SnapshotChunk(sender.serve((first, 1, passed)).unwrap()));
+        receiver.wait(100);
+        receiver.fetch_with(&mut sender, Some);
+        receiver.assert_installed(&sender);
+        assert_eq!(receiver.notices.len(), notices, "only lost bytes are reported");
+    }
+}
+
+#[test]
+fn a_transfer_ends_when_the_log_has_caught_up() {
+    let mut receiver = with_checkpoints(0);
+    receiver.require(EntryId::new(Term::new(1), Index::new(3)));
+    receiver.commit("a");
+    assert_eq!(receiver.backlog(), [("snapshots being fetched", 1)]);
+    receiver.commit("b");
+    assert_eq!(receiver.backlog(), []);
+}
+
+#[test]
+fn a_member_without_its_state_fetches_it_unprompted() {
+    let (mut member, mut sender) = (with_checkpoints(0), with_checkpoints(2));
+    member.fetch(&mut sender);
+    let mut member = member.restarted(Journal::failing_once());
+    assert!(matches!(member.notices.last(), Some(Notice::StateMissing { .. })));
+    assert_eq!(member.fetch_with(&mut sender, Some), [0]);
+    member.assert_installed(&sender);
+}
+
+#[test]
+fn proposals_inside_a_snapshot_are_reported_as_unanswered() {
+    for proposed in [3, 1] {
+        let (mut receiver, mut sender) = (with_checkpoints(0), with_checkpoints(0));
+        receiver.propose(&vec!["a"; proposed]).unwrap();
+        // Sequence numbers of the receiver's incarnation are foreign to the sender.
+        sender = sender.restarted(Journal::default());
+        sender.follow(2, 1);
+        sender.append(&commands(receiver.setup.incarnation, 1, &["a"; 2]));
+        sender.append(&commands(PEER_INCARNATION, 1, &["b"]));
+        sender.snapshot();
+        receiver.fetch(&mut sender);
+        if proposed == 1 {
+            assert!(matches!(receiver.fatal, Some(Fatal::UnexpectedProposal { .. })));
+        } else {
+            receiver.append(&commands(receiver.setup.incarnation, 3, &["a"]));
+            assert_eq!((receiver.unanswered, &receiver.replies[..]), (Some(2), &[(3, 4)][..]));
+        }
+    }
+}
