@@ -258,4 +258,16 @@ mod tests {
         let large = [&[0xff; 9][..], b"\x02\x00\x00"].concat();
         assert_eq!(of(&large), Envelope::Malformed, "more than 64 bits");
     }
+
+    #[test]
+    fn a_header_cannot_acknowledge_its_own_request() {
+        assert!(header(7, 5, 4, None).is_valid() && header(7, 0, 0, None).is_valid());
+        assert!(!header(7, 5, 5, None).is_valid() && !header(7, 0, 0, Some(1)).is_valid());
+    }
+
+    #[test]
+    fn the_largest_header_has_the_maximum_size() {
+        let largest = header(7, u64::MAX, 0, Some(u64::MAX));
+        assert_eq!(largest.encode(b"").len(), RequestHeader::BYTES_MAX);
+    }
 }

@@ -303,4 +303,31 @@ mod tests {
         assert_eq!(records, [3, 4, 5]);
         assert_eq!(frozen.count, 3);
     }
+
+    #[test]
+    fn trimming_frees_the_reply_of_an_evicted_record() {
+        let mut keys = keys(100, 100);
+        for at in 1..=4 {
+            send(&mut keys, at, at).unwrap();
+        }
+        keys.trim(2 * (RECORD_BYTES + 8));
+        let has_reply = keys.blocks[0].iter().map(|record| record.reply.is_some());
+        assert_eq!(Vec::from_iter(has_reply), [false, false, true, true]);
+    }
+
+    #[test]
+    fn restored_records_must_be_distinct_hashed_and_within_the_limits() {
+        let is_valid = |hash, records: &[(u128, usize)]| {
+            let record = |&(key, length): &(u128, usize)| {
+                let reply = Some(Saved::new(&vec![7; length]));
+                Record { key: ClientId::new(key), fingerprint: 0, reply }
+            };
+            Keys::restore(keys(2, 10).limits, hash, records.iter().map(record).collect()).is_some()
+        };
+        assert!(is_valid(0, &[]) && is_valid(7, &[(1, 5), (2, 5)]));
+        assert!(!is_valid(0, &[(1, 5)]), "a used table has a hash");
+        assert!(!is_valid(7, &[(1, 5), (1, 5)]), "a key is repeated");
+        assert!(!is_valid(7, &[(1, 5), (2, 6)]), "the replies are too large");
+        assert!(!is_valid(7, &[(1, 0), (2, 0), (3, 0)]), "there are too many keys");
+    }
 }

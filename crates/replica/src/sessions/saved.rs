@@ -154,4 +154,18 @@ mod tests {
         }
         assert_eq!(size_of::<Option<Saved>>(), 24, "the enum tags need no extra space");
     }
+
+    #[test]
+    fn the_provided_replies_round_trip() {
+        fn check<R: SavedReply + PartialEq + std::fmt::Debug>(reply: R, bytes: &[u8]) {
+            let saved = Saved::of(&reply, number(bytes.len()), &mut vec![9]).expect("it fits");
+            assert_eq!(saved.bytes(), bytes);
+            assert!(reply.is_final() && R::first_byte(7) == 7);
+            assert_eq!(load(Some(&saved), 1), Ok(reply));
+        }
+        check((), &[]);
+        check(0x0102_u64, &[2, 1, 0, 0, 0, 0, 0, 0]);
+        check(Bytes::from("abc"), b"abc");
+        assert_eq!((<()>::load(&[0]), u64::load(&[0; 7])), (None, None));
+    }
 }

@@ -151,4 +151,17 @@ mod tests {
             assert_eq!(Meta::decode(&bytes[..end]), None, "cut at {end}");
         }
     }
+
+    #[test]
+    fn a_snapshot_ends_at_a_possible_entry_and_not_before_its_membership() {
+        let is_valid = |membership, term, index| {
+            let membership = (Index::new(membership), Members::default());
+            let (applied_proposals, segments) = Default::default();
+            let point = EntryId::new(Term::new(term), Index::new(index));
+            Meta { membership, applied_proposals, segments }.is_valid_at(point)
+        };
+        assert!(is_valid(1, 1, 1) && is_valid(0, NUMBER_MAX, NUMBER_MAX));
+        assert!(!is_valid(2, 1, 1) && !is_valid(0, 0, 1) && !is_valid(0, 1, 0));
+        assert!(!is_valid(0, NUMBER_MAX + 1, 1) && !is_valid(0, 1, NUMBER_MAX + 1));
+    }
 }

@@ -158,4 +158,10 @@ mod tests {
         }
         assert!(written < 5_000, "{written}");
     }
+
+    #[test]
+    fn a_merge_keeps_only_segments_that_exceed_all_later_ones_together() {
+        assert_eq!(kept(&[1, 1], 3), 2, "the limit is not reached");
+        assert_eq!([[4, 2, 1], [4, 1, 1], [3, 2, 1]].map(|sizes| kept(&sizes, 3)), [2, 1, 0]);
+    }
 }

@@ -125,6 +125,73 @@ fn other_limits_and_versions_are_rejected() {
     assert!(rejection(SMALL, b"something else").contains("not a session snapshot"));
 }
 
+/// Members of different releases compare digests, so this value must never change.
+#[test]
+fn the_digest_is_stable_across_releases() {
+    let mut rig = rich_in_keys();
+    let client = u128::MAX / 7;
+    for sequence in [u64::MAX / 3, u64::MAX / 3, u64::MAX / 3 + 1] {
+        rig.at += u64::MAX / 5;
+        rig.send(header(client, sequence, sequence - 1), &"x".repeat(30)).unwrap();
+    }
+    rig.send(header(client, 1, 0), "old").unwrap_err();
+    assert_eq!(rig.machine.digest(), 0xdbde_cf73_f731_5ff9);
+}
+
+/// A session as its client, last use, floor and replies. A reply is a sequence number and a length.
+type Session<'a> = (u128, u64, u64, &'a [(u64, usize)]);
+
+/// Returns a snapshot in the format of docs/sessions.md. Sessions were evicted up to index 5, and
+/// each client has acknowledged sequence number 1.
+fn encode(limits: Limits, sessions: &[Session<'_>]) -> Vec<u8> {
+    let put = |out: &mut Vec<u8>, numbers: &[u64]| {
+        out.extend(numbers.iter().flat_map(|number| number.to_le_bytes()));
+    };
+    let mut out = Rig::new(limits).bytes()[..8 + 4 + 5 * 8].to_vec();
+    put(&mut out, &[5, 0, sessions.len() as u64]);
+    for (client, last_used, floor, replies) in sessions {
+        out.extend(client.to_le_bytes());
+        put(&mut out, &[*last_used, 1, *floor, replies.len() as u64]);
+        for (sequence, length) in *replies {
+            put(&mut out, &[*sequence, 0]);
+            out.push(1);
+            put(&mut out, &[*length as u64]);
+            out.extend(vec![7; *length]);
+        }
+    }
+    [&out[..], b"\nsesend\n"].concat()
+}
+
+#[test]
+fn a_snapshot_that_violates_an_invariant_or_a_limit_is_rejected() {
+    let limits = Limits { client_bytes_max: 550, bytes_max: 600, ..SMALL };
+    let idle = |client: u64| (client.into(), 5 + client, 5, &[][..]);
+    let cases: [(&[Session<'_>], &str); 15] = [
+        (&[idle(1), idle(2), idle(3)], ""),
+        (&[idle(1), idle(2), idle(3), idle(4)], "too many sessions"),
+        (&[idle(2), idle(1)], "sessions are not in order"),
+        (&[idle(1), (1, 9, 0, &[])], "sessions are not in order"),
+        (&[idle(1), (2, 6, 0, &[])], "at the same index"),
+        (&[(1, 5, 0, &[])], "inconsistent with the eviction index"),
+        (&[(1, 6, 6, &[])], "inconsistent with the eviction index"),
+        (&[(1, 6, 0, &[(1, 0)])], "replies of a session are not in order"),
+        (&[(1, 6, 0, &[(3, 0), (3, 0)])], "replies of a session are not in order"),
+        (&[(1, 6, 0, &[(2, 0), (3, 0), (4, 0), (5, 0)])], "too many replies"),
+        (&[(1, 6, 0, &[(2, 41)])], "a reply is too large"),
+        // A single session may exceed the total limit.
+        (&[(1, 6, 0, &[(2, 18), (3, 40), (4, 19)])], ""),
+        (&[(1, 6, 0, &[(2, 19), (3, 40), (4, 19)])], "exceed the size limit"),
+        (&[(1, 6, 0, &[(2, 40)]), (2, 7, 0, &[(2, 40)])], ""),
+        (&[(1, 6, 0, &[(2, 0), (3, 0)]), (2, 7, 0, &[(2, 0)])], "exceed the total size limit"),
+    ];
+    for (sessions, expected) in cases {
+        let result = Rig::new(limits).machine.restore(&mut &encode(limits, sessions)[..]);
+        let error = result.err().map(|error| error.to_string()).unwrap_or_default();
+        let is_expected = error.contains(expected) && error.is_empty() == expected.is_empty();
+        assert!(is_expected, "{sessions:?}: {error:?}");
+    }
+}
+
 proptest! {
     /// A damaged snapshot is either rejected or yields a working table. It never causes a panic.
     #[test]

@@ -7,3 +7,4 @@ mod pending;
 mod rig;
 mod rules;
 mod undecodable;
+mod usage;

@@ -196,4 +196,37 @@ mod tests {
         assert_eq!(parts.take(), None);
         assert_eq!(parts.request(at(1))[..2], [15, 30]);
     }
+
+    #[test]
+    fn the_queueing_delay_determines_the_window() {
+        for (queued, window) in [(250, 5), (251, 4), (500, 4), (501, 3)] {
+            let mut parts = ReceiveWindow::new(0, 1000, 10);
+            parts.window = 3;
+            parts.request(at(0));
+            parts.on_part(at(100), 0, part(10), TIMEOUT);
+            parts.on_part(at(100 + queued), 10, part(10), TIMEOUT);
+            assert_eq!(parts.window, window, "{queued} ms");
+        }
+    }
+
+    #[test]
+    fn an_empty_part_is_requested_again_and_nothing_after_the_end() {
+        let mut parts = ReceiveWindow::new(0, 20, 10);
+        parts.window = 3;
+        assert_eq!(parts.request(at(0)), [0, 10]);
+        assert!(!parts.on_part(at(1), 0, part(0), TIMEOUT));
+        assert_eq!(parts.request(at(1)), [0]);
+    }
+
+    #[test]
+    fn only_aligned_parts_survive_a_change_of_the_part_size() {
+        let mut parts = ReceiveWindow::new(5, 100, 10);
+        parts.window = 5;
+        assert_eq!(parts.request(at(0)), [5, 15, 25, 35, 45]);
+        for offset in [5, 25, 35] {
+            parts.on_part(at(1), offset, part(20), TIMEOUT);
+        }
+        parts.take();
+        assert!(parts.arrived.keys().eq(&[25]) && parts.in_flight.keys().eq(&[45]));
+    }
 }
