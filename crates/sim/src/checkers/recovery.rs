@@ -84,6 +84,10 @@ impl<W: Workload> World<W> {
             return;
         }
         let random = &mut Random::new(random.next(), 44);
+        if here.lacks_only_a_file {
+            // The member is still repairing its checkpoints from memory.
+            return;
+        }
         let mut disk = here.disk.crash(&mut Choices::seeded(random.next()));
         let loss = if random.below(3) > 0 { self.lose_one(member, &disk, random) } else { None };
         let may_rejoin = random.below(2) == 0;

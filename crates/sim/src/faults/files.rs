@@ -68,6 +68,7 @@ impl<W: Workload> World<W> {
         }
         self.marks.hit(Mark::RunningFileLost);
         self.members[member].broken_checkpoints = self.incomplete_checkpoints(member, &here.disk);
+        self.members[member].lacks_only_a_file = true;
         self.members[member].snapshots.on_disturbed();
         self.request_snapshot(member);
         self.process_effects(member);

@@ -123,7 +123,11 @@ impl<W: Workload> World<W> {
             }
             Action::Rot { member, salt } => self.damage(member - 1, salt, rot),
             Action::Unreadable { member, salt } => self.damage(member - 1, salt, unreadable),
-            Action::Misdirect { member, salt } => self.damage(member - 1, salt, misdirect),
+            Action::Misdirect { member, salt } => {
+                self.damage(member - 1, salt, misdirect);
+                // The write is lost, and it may also overwrite any number of the last records.
+                self.members[member - 1].damages *= 2;
+            }
             Action::LostWrite { member, salt } => {
                 self.damage(member - 1, salt, |disk, random| {
                     disk.lose_write(random.magnitude(1, 20) - 1)

@@ -168,6 +168,7 @@ impl<W: Workload> World<W> {
         let local = self.local(member);
         let here = &mut self.members[member];
         here.catching_up = here.replica.as_mut().map(|replica| replica.read(local));
+        here.snapshots.start = self.safety.seen[member].commit;
         here.needs_older_snapshot = false;
         self.process_effects(member);
     }

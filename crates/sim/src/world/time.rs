@@ -48,6 +48,11 @@ impl<E> Queue<E> {
         self.order.len()
     }
 
+    /// Returns the waiting events, in no particular order.
+    pub(crate) fn events(&self) -> impl Iterator<Item = &E> {
+        self.events.iter().flatten()
+    }
+
     /// Removes the events that satisfy `is_unwanted`.
     pub(crate) fn remove_where(&mut self, is_unwanted: impl Fn(Time, &E) -> bool) {
         self.order.retain(|Reverse((time, _, slot))| {

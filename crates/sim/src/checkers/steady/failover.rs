@@ -10,7 +10,7 @@ use crate::checkers::{ChangeRequest, ensure, is_quorum};
 use crate::runner::Mark;
 use crate::schedule::Settings;
 use crate::workload::Workload;
-use crate::world::{Crash, SECOND, Time, World, slot_of};
+use crate::world::{Crash, Event, SECOND, Time, World, slot_of};
 
 /// The reason for the new election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,7 +69,7 @@ impl<W: Workload> World<W> {
             self.steady().members.clone_from(&others);
             self.healing.as_mut().expect("the members are healed").members.clone_from(&others);
         }
-        let campaign_due = Some(self.now + self.campaign_time(cause));
+        let campaign_due = Some(self.now + self.campaign_time(leader, cause));
         let mut failover =
             Failover { cause, since: self.now, campaign_due, elected_at: None, operation: None };
         // In the other runs, no write follows the first entry of the new term.
@@ -120,12 +120,15 @@ impl<W: Workload> World<W> {
     }
 
     /// Returns the time within which the first member must campaign.
-    fn campaign_time(&self, cause: Cause) -> Time {
+    fn campaign_time(&self, leader: usize, cause: Cause) -> Time {
         let Settings { election_timeout, heartbeat, lease, death_is_noticed, .. } =
             self.schedule.settings;
+        // A heartbeat in flight may arrive after the connection broke, and revive the leader.
+        let is_in_flight = |event: &Event| matches!(event, Event::Arrive { message, .. } if message.from == self.members[leader].id);
+        let is_noticed = death_is_noticed && !self.queue.events().any(is_in_flight);
         let wait = match cause {
-            Cause::Crash if death_is_noticed && lease == 0 => heartbeat,
-            Cause::Crash if death_is_noticed => election_timeout + heartbeat,
+            Cause::Crash if is_noticed && lease == 0 => heartbeat,
+            Cause::Crash if is_noticed => election_timeout + heartbeat,
             Cause::Crash | Cause::Cut => 2 * election_timeout,
             // A slow transfer may expire, and the leader then steps down.
             Cause::Removal if self.has_slow_disks() => 3 * election_timeout + self.probe_time(),

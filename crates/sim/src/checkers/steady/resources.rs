@@ -16,6 +16,8 @@ const HELD_INTERVALS: u64 = 6;
 pub(crate) struct SnapshotRecord {
     /// The last indexes of the two newest snapshots, if both were written without a disturbance.
     regular: [Option<Index>; 2],
+    /// The index of the state from which the incarnation started.
+    pub(crate) start: Index,
     /// True if the last attempt failed, so that the next one waits for another interval.
     pub(crate) has_failed: bool,
     /// True if a peer has requested a snapshot, which postpones the next one.
@@ -146,7 +148,12 @@ impl<W: Workload> World<W> {
         );
         let [Some(newest), Some(older)] = here.snapshots.regular else { return };
         // Compaction removes whole segments, and the trailing bytes end at a whole block.
-        let needed = bytes_between(log, older, newest).max(settings.trailing_bytes / 4 * 5);
+        let (trailing, start) = (settings.trailing_bytes / 4 * 5, here.snapshots.start);
+        // Only the entries that this incarnation has applied count as trailing bytes.
+        if log.base().index < start && bytes_between(log, start, newest) <= trailing {
+            return;
+        }
+        let needed = bytes_between(log, older, newest).max(trailing);
         let limit = needed + 3 * sizes("log-").max().unwrap_or(0);
         let bytes = bytes_between(log, log.base().index, newest);
         ensure!(
