@@ -86,8 +86,7 @@ impl SafetyChecker {
     /// Returns whether a starting member still has the state `durable`.
     pub(crate) fn has(durable: Durable, raft: &Raft) -> bool {
         let Durable { last, hard_state } = durable;
-        // Compacted entries are covered by a snapshot.
-        (last.index < raft.base().index || raft.term_at(last.index) == Some(last.term))
+        has_entry(raft, last)
             && hard_state.term <= raft.term()
             && (hard_state.term < raft.term() || hard_state.voted_for == raft.status().voted_for)
     }
@@ -137,7 +136,7 @@ impl SafetyChecker {
             raft.term()
         );
         ensure!(
-            last.index < raft.base().index || raft.term_at(last.index) == Some(last.term),
+            has_entry(raft, last),
             Durability,
             "member {name} starts with a log up to {}, but {last} was synced",
             raft.last()
@@ -477,6 +476,14 @@ impl SafetyChecker {
             membership.members().filter(|id| self.holds(*id, index)).collect::<Vec<_>>()
         );
     }
+}
+
+/// Returns whether a log has `entry`, or a snapshot that covers or replaces it.
+fn has_entry(raft: &Raft, entry: EntryId) -> bool {
+    let base = raft.base();
+    entry.index < base.index
+        || entry.term < base.term
+        || raft.term_at(entry.index) == Some(entry.term)
 }
 
 /// The effect of an event on the cluster.

@@ -124,9 +124,11 @@ impl<W: Workload> World<W> {
             Action::Rot { member, salt } => self.damage(member - 1, salt, rot),
             Action::Unreadable { member, salt } => self.damage(member - 1, salt, unreadable),
             Action::Misdirect { member, salt } => {
+                let before = self.members[member - 1].damages;
                 self.damage(member - 1, salt, misdirect);
                 // The write is lost, and it may also overwrite any number of the last records.
-                self.members[member - 1].damages *= 2;
+                let damages = &mut self.members[member - 1].damages;
+                *damages += *damages - before;
             }
             Action::LostWrite { member, salt } => {
                 self.damage(member - 1, salt, |disk, random| {

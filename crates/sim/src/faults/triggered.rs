@@ -234,7 +234,9 @@ impl<W: Workload> World<W> {
 
     /// Reconnects the isolated member once the leader has compacted the entries that it needs.
     pub(crate) fn maybe_reconnect_lagging(&mut self) {
-        let Some(fault) = self.triggers.transfer.filter(|fault| fault.is_cut) else { return };
+        // In the steady phase, the unhealed members must stay cut off.
+        let is_active = |fault: &CutTransfer| fault.is_cut && self.steady.is_none();
+        let Some(fault) = self.triggers.transfer.filter(is_active) else { return };
         let raft = |member: usize| self.members[member].replica.as_ref().map(|r| r.raft());
         let base = self.leader().and_then(raft).map(|leader| leader.base().index);
         let last = raft(fault.member).map(|raft| raft.last().index);
