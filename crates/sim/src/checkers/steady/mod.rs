@@ -47,6 +47,8 @@ pub(crate) struct Steady {
     /// The member, the ticket and the start of each waiting read that has no client, oldest first.
     reads: Vec<(usize, ReadTicket, Time)>,
     failover: Option<Failover>,
+    /// The time until which a member may reject proposals, because the leader was overloaded.
+    overloaded_until: Time,
     traffic: Traffic,
     random: Random,
 }
@@ -98,6 +100,7 @@ impl<W: Workload> World<W> {
             absent: None,
             reads: Vec::new(),
             failover: None,
+            overloaded_until: 0,
             traffic: Traffic::default(),
             random: Random::new(self.schedule.seed, 42),
         });
@@ -337,9 +340,12 @@ impl<W: Workload> World<W> {
     }
 
     fn check_probe(&mut self, operation: usize) {
+        let overloaded_until = self.steady().overloaded_until;
         let probe = &self.clients.history()[operation];
+        let is_overloaded = probe.invoked < overloaded_until;
         ensure!(
-            matches!(probe.outcome, Outcome::Returned { .. }),
+            matches!(probe.outcome, Outcome::Returned { .. })
+                || is_overloaded && matches!(probe.outcome, Outcome::Rejected),
             SteadyState,
             "operation {operation}, {:?}, is the only request in a healthy cluster, but has the \
              outcome {:?} after {} us",

@@ -172,6 +172,10 @@ impl<W: Workload> World<W> {
         else {
             return;
         };
+        if here.broken_checkpoints.iter().any(|broken| older <= broken.index) {
+            // Only the checkpoints before `older` are removed, even if a later one is unusable.
+            return;
+        }
         self.marks.hit(Mark::SteadyFiles);
         let (disk, setup) = (here.disk.fork(), setup(&self.schedule.settings, 0, here.id, 0));
         let kept: Vec<_> = intact_checkpoints(&disk, setup.identity)

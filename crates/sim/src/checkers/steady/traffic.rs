@@ -6,7 +6,7 @@ use quorate_replica::{Body, PeerMessage, RejectReason};
 use super::{Stage, Steady};
 use crate::checkers::ensure;
 use crate::runner::MessageSummary;
-use crate::schedule::wide;
+use crate::schedule::{Settings, wide};
 use crate::workload::Workload;
 use crate::world::{CHECKS, Time, World, slot_of};
 
@@ -93,6 +93,8 @@ impl<W: Workload> World<W> {
                 is_resent && !steady.traffic.has_rejected
             }
             Body::ProposalsRejected { reason: RejectReason::Overloaded } => {
+                let Settings { election_timeout, latency, .. } = self.schedule.settings;
+                steady.overloaded_until = self.now + election_timeout / 2 + 2 * latency;
                 steady.traffic.has_rejected = true;
                 false
             }
