@@ -306,7 +306,12 @@ impl<W: Workload> World<W> {
             let catch_up = self.catch_up(leader, &members);
             Some(FirstLeader { writes: self.clients.commands_answered, catch_up })
         });
-        if first_leader.is_some() {
+        // A leader that has removed itself needs space to commit that, before it can step down.
+        let is_leaving = |member: &usize| {
+            let raft = self.members[*member].replica.as_ref().map(Replica::raft);
+            raft.is_some_and(|raft| raft.is_leader() && !raft.membership().is_voter(raft.id()))
+        };
+        if first_leader.is_some() || members.iter().any(is_leaving) {
             if !full.is_empty() && since < self.now {
                 self.marks.hit(Mark::HealedFull);
             }
