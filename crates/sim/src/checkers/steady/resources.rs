@@ -149,7 +149,7 @@ impl<W: Workload> World<W> {
         let [Some(newest), Some(older)] = here.snapshots.regular else { return };
         // Compaction removes whole segments, and the trailing bytes end at a whole block.
         let (trailing, start) = (settings.trailing_bytes / 4 * 5, here.snapshots.start);
-        // Only the entries that this incarnation has applied count as trailing bytes.
+        // The trailing bytes include only entries that this incarnation has applied.
         if log.base().index < start && bytes_between(log, start, newest) <= trailing {
             return;
         }
