@@ -1,6 +1,6 @@
 //! Followers and candidates.
 
-use quorate_raft::{Installed, Misbehaviour, RoleName};
+use quorate_raft::{Installed, LeaseConfig, Misbehaviour, RoleName};
 
 use super::*;
 use crate::rig::entry;
@@ -161,4 +161,23 @@ fn the_timer_of_a_candidate_restarts_when_its_vote_is_durable() {
     solo.input(Input::Persisted(vote));
     assert_eq!(solo.raft.role(), RoleName::Candidate);
     assert!(due < solo.raft.deadline(), "the voters need time to reply");
+}
+
+/// The member may have promised support to a leader that it did not vote for.
+#[test]
+fn a_restarted_member_keeps_its_promise_even_if_it_has_not_voted() {
+    let lease = LeaseConfig { duration: ms(800), clock_drift_max: 100 };
+    for voted_for in [None, Some(node(2))] {
+        for (pause, is_granted) in [(879, false), (880, true)] {
+            let config = Config { lease: Some(lease), ..config(node(1), 7) };
+            let hard_state = HardState { term: term(1), voted_for };
+            let restored = Restored { hard_state, ..disk(members(3, &[]), 0) };
+            let mut solo = Solo::with_config(config, restored);
+            solo.pass(pause);
+            solo.hear(3, 2, Message::Vote { last: EntryId::ZERO, by_transfer: false });
+            let grant = Message::VoteReply { granted: VoteResult::Granted };
+            let has_granted = solo.messages.iter().any(|sent| sent.message == grant);
+            assert_eq!(has_granted, is_granted, "{voted_for:?} after {pause} ms");
+        }
+    }
 }

@@ -19,8 +19,8 @@ use bytes::Bytes;
 use quorate_log::{Block, BlockBuilder, Disk, EntryKind, MemDisk, SyncJob};
 use quorate_raft::{EntryId, Index, Instant, Message, NodeId, ReadTicket, Term, VoteResult};
 use quorate_replica::{
-    Append, Body, EnqueueError, Fatal, Notice, PeerMessage, Proposals, RejectReason, Replica,
-    Setup, SnapshotJob,
+    Append, ApplyJob, Body, EnqueueError, Fatal, Notice, PeerMessage, Proposals, RejectReason,
+    Replica, Setup, SnapshotJob,
 };
 
 use journal::Journal;
@@ -44,6 +44,9 @@ struct Member {
     /// True if snapshot jobs wait in `snapshot_jobs`.
     holds_snapshot_jobs: bool,
     snapshot_jobs: Vec<SnapshotJob<MemDisk>>,
+    /// True if the state machine's job waits in `apply_job`.
+    holds_apply_job: bool,
+    apply_job: Option<ApplyJob<MemDisk, Journal>>,
     messages: Vec<PeerMessage>,
     notices: Vec<Notice>,
     replies: Vec<(u64, u64)>,
@@ -104,6 +107,8 @@ impl Member {
             job: None,
             holds_snapshot_jobs: false,
             snapshot_jobs: Vec::new(),
+            holds_apply_job: false,
+            apply_job: None,
             messages: Vec::new(),
             notices,
             replies: Vec::new(),
@@ -174,8 +179,9 @@ impl Member {
         self.unanswered = self.unanswered.max(effects.unanswered);
         self.snapshot_jobs.extend(effects.snapshot_jobs);
         self.job = self.job.take().or(effects.job);
+        self.apply_job = self.apply_job.take().or(effects.apply);
         let mut is_busy = effects.more;
-        if let Some(job) = effects.apply {
+        if let Some(job) = self.apply_job.take_if(|_| !self.holds_apply_job) {
             self.replica.apply_done(self.now, job.run())?;
             is_busy = true;
         }
@@ -199,6 +205,11 @@ impl Member {
 
     fn release_snapshot_jobs(&mut self) {
         self.holds_snapshot_jobs = false;
+        self.settle();
+    }
+
+    fn release_apply_job(&mut self) {
+        self.holds_apply_job = false;
         self.settle();
     }
 

@@ -273,6 +273,24 @@ fn a_transfer_ends_when_the_log_has_caught_up() {
 }
 
 #[test]
+fn a_checkpoint_that_the_log_has_overtaken_does_not_block_the_next_transfer() {
+    let (mut receiver, mut sender) = (with_checkpoints(0), with_checkpoints(0));
+    sender.commit("long");
+    sender.checkpoint("a");
+    receiver.holds_apply_job = true;
+    receiver.commit("long");
+    assert_eq!(receiver.fetch(&mut sender), [0, 1]);
+    receiver.commit("a");
+    receiver.release_apply_job();
+    assert!(receiver.notices.is_empty(), "{:?}", receiver.notices);
+    assert_eq!(receiver.journal(), sender.journal());
+
+    sender.checkpoint("b");
+    receiver.fetch(&mut sender);
+    receiver.assert_installed(&sender);
+}
+
+#[test]
 fn a_member_without_its_state_fetches_it_unprompted() {
     let (mut member, mut sender) = (with_checkpoints(0), with_checkpoints(2));
     member.fetch(&mut sender);
