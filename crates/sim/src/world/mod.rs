@@ -65,7 +65,7 @@ pub(crate) const INSPECT_INTERVAL: Time = 60_000_000;
 /// - `clients/requests.rs`: client requests and retries
 /// - `coordination.rs`: watchers, leases and locks
 /// - `faults/`: fault injection
-/// - `checkers/{per_step.rs,membership,recovery.rs}`: checks during faults
+/// - `checkers/{per_step.rs,membership,safety}`: checks during faults
 /// - `checkers/{liveness.rs,steady}`: the healing and the steady phase
 pub(crate) struct World<W: Workload> {
     pub(crate) schedule: Schedule,
