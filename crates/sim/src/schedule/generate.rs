@@ -519,8 +519,8 @@ impl Generator {
         self.faults.push(Fault { at, action });
     }
 
-    /// May request two snapshots at each of several members, so that their logs begin later than the
-    /// other logs.
+    /// May request two snapshots at each of several members, so that their logs begin later than
+    /// the other logs.
     fn compact_some(&mut self, at: Time, within: Time, random: &mut Random) {
         let share = random.below(4);
         for member in (1..=self.settings.all()).filter(|_| random.below(4) < share) {

@@ -171,7 +171,7 @@ impl<W: Workload> World<W> {
         self.check_recovered(member, id, replica);
     }
 
-    /// Checks that the log, the memberships and the state of a copy belong to the cluster's history.
+    /// Checks that the log, the memberships and the state of a copy match the cluster's history.
     fn check_recovered(
         &mut self,
         member: usize,

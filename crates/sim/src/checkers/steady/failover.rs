@@ -123,8 +123,10 @@ impl<W: Workload> World<W> {
     fn campaign_time(&self, leader: usize, cause: Cause) -> Time {
         let Settings { election_timeout, heartbeat, lease, death_is_noticed, .. } =
             self.schedule.settings;
+        let id = self.members[leader].id;
         // A heartbeat in flight may arrive after the connection broke, and revive the leader.
-        let is_in_flight = |event: &Event| matches!(event, Event::Arrive { message, .. } if message.from == self.members[leader].id);
+        let is_in_flight =
+            |event: &Event| matches!(event, Event::Arrive { message, .. } if message.from == id);
         let is_noticed = death_is_noticed && !self.queue.events().any(is_in_flight);
         let wait = match cause {
             Cause::Crash if is_noticed && lease == 0 => heartbeat,
