@@ -25,7 +25,7 @@ use crate::checkers::{
 use crate::clients::limits;
 use crate::coordination::Coordination;
 use crate::runner::Mark;
-use crate::schedule::{Action, Fault, Random, wide};
+use crate::schedule::{Action, Fault, Random, Settings, wide};
 use crate::workload::{History, Operation, Outcome, Request, Workload};
 use crate::world::{Crash, Event, Health, Member, Time, World, slot_of};
 
@@ -61,6 +61,8 @@ struct FirstLeader {
     writes: u64,
     /// The time that lagging members need to catch up.
     catch_up: Time,
+    /// The time that the longest backlog of proposals since then needs.
+    backlog: Time,
 }
 
 impl<W: Workload> World<W> {
@@ -304,8 +306,11 @@ impl<W: Workload> World<W> {
         let first_leader = first_leader.or_else(|| {
             let (leader, _) = self.agreed_leader(&members)?;
             let catch_up = self.catch_up(leader, &members);
-            Some(FirstLeader { writes: self.clients.commands_answered, catch_up })
+            Some(FirstLeader { writes: self.clients.commands_answered, catch_up, backlog: 0 })
         });
+        let backlog = self.backlog_time(&members);
+        let first_leader =
+            first_leader.map(|it| FirstLeader { backlog: it.backlog.max(backlog), ..it });
         // A leader that has removed itself needs space to commit that, before it can step down.
         let is_leaving = |member: &usize| {
             let raft = self.members[*member].replica.as_ref().map(Replica::raft);
@@ -319,8 +324,9 @@ impl<W: Workload> World<W> {
                 self.members[member].disk.limit_space(None);
             }
         }
-        let convergence_max =
-            CONVERGENCE_MAX + self.slow_allowance() + first_leader.map_or(0, |it| it.catch_up);
+        let convergence_max = CONVERGENCE_MAX
+            + self.slow_allowance()
+            + first_leader.map_or(0, |it| it.catch_up + it.backlog);
         let elapsed = self.now - since;
         let longest = self.schedule.settings.election_timeout * 2;
         ensure!(
@@ -407,6 +413,16 @@ impl<W: Workload> World<W> {
         let parts = 2 * snapshot_bytes.unwrap_or(0) / settings.part_bytes;
         // Double the time, because the jitter is only a mean and the leader has other work.
         2 * round_trip * (behind.sum::<u64>() / at_once + parts)
+    }
+
+    /// Returns the time that `members` need to forward their pending proposals. If a link reorders
+    /// the batches, each may cost two round trips.
+    fn backlog_time(&self, members: &[usize]) -> Time {
+        let Settings { latency, limits, .. } = self.schedule.settings;
+        let at_once = limits.batch_bytes / self.clients.command_bytes_max.max(1);
+        let at_once = at_once.clamp(1, u64::from(limits.batch_entries));
+        // A message needs up to four times the latency.
+        16 * latency * (self.requests_left(members) / at_once)
     }
 
     /// Returns whether the leader's membership no longer lists any lost data directory of
