@@ -324,8 +324,10 @@ impl<W: Workload> World<W> {
                 self.members[member].disk.limit_space(None);
             }
         }
+        // With slow disks, the window of an append stays small, so it holds few large entries.
+        let large = self.clients.command_bytes_max / 4096;
         let convergence_max = CONVERGENCE_MAX
-            + self.slow_allowance()
+            + self.slow_allowance() * (1 + large)
             + first_leader.map_or(0, |it| it.catch_up + it.backlog);
         let elapsed = self.now - since;
         let longest = self.schedule.settings.election_timeout * 2;

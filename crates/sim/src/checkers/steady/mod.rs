@@ -116,6 +116,9 @@ impl<W: Workload> World<W> {
             return self.enter(Stage::Drain, 0);
         }
         if let Stage::Probe { number, operation: Some(operation) } = stage {
+            if self.may_be_queued(operation) {
+                return self.enter(stage, self.probe_time());
+            }
             self.check_probe(operation);
             return self.enter(Stage::Probe { number, operation: None }, 0);
         }
@@ -337,6 +340,15 @@ impl<W: Workload> World<W> {
         // members, which may be twice as slow. The leader may add entries of its own meanwhile.
         let write = disk + if self.has_slow_disks() { slow_writes } else { 0 };
         14 * latency + 4 * write
+    }
+
+    /// Returns whether an open request may still wait behind the entries of a consistency check. A
+    /// tight limit on appends costs a round trip for each of them.
+    fn may_be_queued(&self, operation: usize) -> bool {
+        let waited = self.now - self.clients.history()[operation].invoked;
+        self.clients.is_open(operation)
+            && self.schedule.settings.inflight < 4
+            && waited < 4 * self.probe_time()
     }
 
     fn check_probe(&mut self, operation: usize) {
