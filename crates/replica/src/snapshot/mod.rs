@@ -214,7 +214,11 @@ impl<D: Disk> Snapshots<D> {
             return applied;
         }
         let old = self.samples.partition_point(|(_, bytes)| *bytes <= enough);
-        self.samples.drain(..old).next_back().map_or(Index::ZERO, |(index, _)| index)
+        // Keep the result's sample. This snapshot may be unable to use it, and the next one may
+        // follow before another sample is old enough.
+        let Some(last) = old.checked_sub(1) else { return Index::ZERO };
+        self.samples.drain(..last);
+        self.samples[0].0
     }
 
     /// Makes `checkpoint` the newest snapshot.
@@ -483,6 +487,12 @@ mod tests {
         assert_eq!(cut(80), 92);
         assert_eq!(cut(500), 49, "at least the trailing bytes are kept");
         assert_eq!(cut(2000), 0, "nothing is compacted");
+    }
+
+    #[test]
+    fn a_second_snapshot_compacts_as_far_as_the_first_could() {
+        let mut snapshots = applied(500);
+        assert_eq!([100, 101].map(|at| snapshots.cut(Index::new(at)).value()), [49, 49]);
     }
 
     #[test]
