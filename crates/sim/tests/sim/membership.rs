@@ -25,7 +25,7 @@ fn ensure(marks: &Marks, wanted: &[Mark]) {
 }
 
 #[test]
-fn four_in_ten_standard_schedules_change_the_members() {
+fn half_of_the_standard_schedules_change_the_members() {
     for duration in [None, Some(10 * SECOND)] {
         let draw = |seed| Schedule::generate(&Profile::Standard, seed, duration);
         let with = (1..=1000).map(draw).filter(|schedule| changes(schedule) > 0);
@@ -36,7 +36,7 @@ fn four_in_ten_standard_schedules_change_the_members() {
             beside += usize::from(has_more || schedule.rates != Rates::default());
             assert!((2..=6).contains(&schedule.settings.spares), "{}", schedule.seed);
         }
-        assert!((350..500).contains(&count), "{count} of 1000");
+        assert!((450..600).contains(&count), "{count} of 1000");
         assert!(beside * 10 > count * 9, "{beside} of {count} have other faults as well");
     }
 }
