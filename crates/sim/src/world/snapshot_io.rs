@@ -150,7 +150,10 @@ impl<W: Workload> World<W> {
         done: &SnapshotDone<MemDisk>,
         before: Option<&MemDisk>,
     ) {
-        let Some(replica) = &self.members[member].replica else { return };
+        let here = &self.members[member];
+        let Some(replica) = here.replica.as_ref().filter(|_| here.health == Health::Healthy) else {
+            return;
+        };
         // A local checkpoint is obsolete if a newer one was installed while it was written.
         let oldest = if let SnapshotDone::Pruned(_) = done {
             EntryId::ZERO
@@ -172,12 +175,9 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// Returns the checkpoints on an undamaged disk that list a missing segment.
+    /// Returns the checkpoints that list a missing segment.
     pub(crate) fn incomplete_checkpoints(&self, member: usize, disk: &MemDisk) -> Vec<EntryId> {
         let here = &self.members[member];
-        if here.health != Health::Healthy {
-            return Vec::new();
-        }
         let identity = setup(&self.schedule.settings, 0, here.id, 0).identity;
         let names = disk.files().into_iter().filter(|(name, _)| name.starts_with("snapshot-"));
         let incomplete = names.filter_map(|(name, _)| {
