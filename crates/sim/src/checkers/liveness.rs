@@ -324,10 +324,10 @@ impl<W: Workload> World<W> {
                 self.members[member].disk.limit_space(None);
             }
         }
-        // With slow disks, the window of an append stays small, so it holds few large entries.
-        let large = self.clients.command_bytes_max / 4096;
+        // With slow disks, the congestion window stays small, so large entries need more writes.
+        let size_factor = 1 + self.clients.command_bytes_max / 4096;
         let convergence_max = CONVERGENCE_MAX
-            + self.slow_allowance() * (1 + large)
+            + self.slow_allowance() * size_factor
             + first_leader.map_or(0, |it| it.catch_up + it.backlog);
         let elapsed = self.now - since;
         let longest = self.schedule.settings.election_timeout * 2;

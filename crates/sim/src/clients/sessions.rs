@@ -136,17 +136,8 @@ impl ClientSessions {
             0..100 if self.sessions.is_empty() => self.open_session(),
             _ => {}
         }
-        let keys_max = settings.limits.idempotency_keys;
-        if keys_max < Limits::STANDARD.keys_max && random.below(3) > 0 {
-            // A retry could arrive after the eviction of its key, and be applied twice. Instead,
-            // different requests share a few keys, which shows the moment of each eviction.
-            let (session, key) =
-                (self.current, Some(scattered(2 << 64 | u128::from(random.below(8 * keys_max)))));
-            return Some(Ticket { session, sequence: 0, since: None, key, is_reuse: true });
-        }
-        if keys_max >= Limits::STANDARD.keys_max && random.below(12) == 0 {
-            let (session, key) = (self.current, Some(self.draw_key()));
-            return Some(Ticket { session, sequence: 0, since: None, key, is_reuse: false });
+        if let Some(ticket) = self.maybe_use_key(random, settings.limits.idempotency_keys) {
+            return Some(ticket);
         }
         // Without `since`, a request may be applied twice after its session is evicted. Omit
         // `since` only in runs that evict no sessions.
@@ -163,6 +154,26 @@ impl ClientSessions {
         session.open.insert(session.last);
         let (session, sequence) = (self.current, session.last);
         Some(Ticket { session, sequence, since, key: None, is_reuse: false })
+    }
+
+    /// Returns a ticket with an idempotency key for some requests.
+    fn maybe_use_key(&mut self, random: &mut Random, keys_max: u64) -> Option<Ticket> {
+        // If keys are evicted, a late retry could be applied twice. Instead of retries, different
+        // requests then share a few keys, which shows the moment of each eviction.
+        let is_reuse = keys_max < Limits::STANDARD.keys_max;
+        let key = if is_reuse {
+            (random.below(3) > 0)
+                .then(|| scattered(2 << 64 | u128::from(random.below(8 * keys_max))))
+        } else {
+            (random.below(12) == 0).then(|| self.draw_key())
+        };
+        key.is_some().then_some(Ticket {
+            session: self.current,
+            sequence: 0,
+            since: None,
+            key,
+            is_reuse,
+        })
     }
 
     /// Returns a key that differs from all other keys and session ids.

@@ -121,17 +121,12 @@ impl<W: Workload> World<W> {
                     self.reset(from - 1, to - 1);
                 }
             }
-            Action::Rot { member, salt } => self.damage(member - 1, salt, rot),
-            Action::Unreadable { member, salt } => self.damage(member - 1, salt, unreadable),
-            Action::Misdirect { member, salt } => {
-                let before = self.members[member - 1].damages;
-                self.damage(member - 1, salt, misdirect);
-                // The write is lost, and it may also overwrite any number of the last records.
-                let damages = &mut self.members[member - 1].damages;
-                *damages += *damages - before;
-            }
+            Action::Rot { member, salt } => self.damage(member - 1, 1, salt, rot),
+            Action::Unreadable { member, salt } => self.damage(member - 1, 1, salt, unreadable),
+            // The write is lost, and it may also overwrite any number of the last records.
+            Action::Misdirect { member, salt } => self.damage(member - 1, 2, salt, misdirect),
             Action::LostWrite { member, salt } => {
-                self.damage(member - 1, salt, |disk, random| {
+                self.damage(member - 1, 1, salt, |disk, random| {
                     disk.lose_write(random.magnitude(1, 20) - 1)
                 });
             }
@@ -325,13 +320,19 @@ impl<W: Workload> World<W> {
         }
     }
 
-    /// Damages a member's disk, if the cluster can survive the loss of that disk.
-    fn damage(&mut self, member: usize, salt: u32, how: impl Fn(&MemDisk, &mut Random)) {
+    /// Damages a member's disk as `count` faults would, if the cluster can survive its loss.
+    fn damage(
+        &mut self,
+        member: usize,
+        count: u32,
+        salt: u32,
+        how: impl Fn(&MemDisk, &mut Random),
+    ) {
         let may_lose = self.may_lose(member);
         let here = &mut self.members[member];
         if may_lose && here.health != Health::Removed {
             (here.health, here.lacks_only_a_file) = (Health::Damaged, false);
-            here.damages += 1;
+            here.damages += count;
             how(&here.disk, &mut Random::new(u64::from(salt), 7));
         }
     }

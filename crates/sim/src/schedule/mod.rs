@@ -187,7 +187,7 @@ impl Limits {
         batch_bytes: 512 << 10,
         apply_bytes: 1 << 20,
         incarnations: 1024,
-        idempotency_keys: 1_000_000,
+        idempotency_keys: quorate_replica::sessions::Limits::STANDARD.keys_max,
         txn_ops: 128,
         txn_keys: 1 << 20,
         reply_bytes: 64 << 20,

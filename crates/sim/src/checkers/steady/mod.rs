@@ -110,37 +110,31 @@ impl<W: Workload> World<W> {
     /// Advances the steady phase, and schedules the next check.
     pub(crate) fn check_steady(&mut self) {
         let stage = self.steady().stage;
-        if stage == Stage::Load {
-            self.is_closing = true;
-            self.end_outage();
-            return self.enter(Stage::Drain, 0);
-        }
-        if let Stage::Probe { number, operation: Some(operation) } = stage {
-            if self.may_be_queued(operation) {
-                return self.enter(stage, self.probe_time());
-            }
-            self.check_probe(operation);
-            return self.enter(Stage::Probe { number, operation: None }, 0);
-        }
-        if let Stage::Reads { left, members } = stage {
-            return self.continue_reads(left, members);
-        }
-        if stage == Stage::Failover {
-            return self.check_failover();
-        }
-        if !self.is_quiet() {
-            return self.check_again(self.schedule.settings.heartbeat / 4 + 1);
-        }
         match stage {
+            Stage::Load => {
+                self.is_closing = true;
+                self.end_outage();
+                self.enter(Stage::Drain, 0);
+            }
+            Stage::Reads { left, members } => self.continue_reads(left, members),
+            Stage::Probe { operation: Some(operation), .. } if self.may_be_queued(operation) => {
+                self.enter(stage, self.probe_time());
+            }
+            Stage::Probe { number, operation: Some(operation) } => {
+                self.check_probe(operation);
+                self.enter(Stage::Probe { number, operation: None }, 0);
+            }
+            Stage::Failover => self.check_failover(),
+            // The remaining stages end only once the cluster is quiet.
+            _ if !self.is_quiet() => self.check_again(self.schedule.settings.heartbeat / 4 + 1),
             Stage::Settle => self.begin_load(),
-            Stage::Load | Stage::Drain => {
+            Stage::Drain => {
                 self.check_traffic();
                 self.steady().absent = None;
                 self.reset_traffic();
                 let members = [self.random_member(), self.random_member()];
                 self.continue_reads(READS, members);
             }
-            Stage::Reads { .. } | Stage::Failover => unreachable!("{stage:?} was handled above"),
             Stage::Probe { number, .. } => self.begin_probe(number + 1),
             Stage::Change => {
                 self.check_traffic();
@@ -363,7 +357,7 @@ impl<W: Workload> World<W> {
              outcome {:?} after {} us",
             probe.request,
             probe.outcome,
-            self.probe_time()
+            self.now - probe.invoked
         );
     }
 }
