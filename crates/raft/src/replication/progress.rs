@@ -27,6 +27,9 @@ pub(crate) struct Progress {
     pub(crate) state: PeerState,
     /// The limit on bytes in flight on the current connection.
     pub(crate) congestion: CongestionWindow,
+    /// The appends that a probe follows because they are overdue. Their acknowledgements still
+    /// adjust `congestion`.
+    overdue: Inflights,
     /// The time of the peer's last message (thesis 6.2).
     pub(crate) heard_at: Instant,
     /// The time at which `match_index` or `state` last changed.
@@ -133,6 +136,7 @@ impl Progress {
             sent: Index::ZERO,
             state: PeerState::Probing(None),
             congestion: CongestionWindow::new(),
+            overdue: Inflights::default(),
             heard_at: now,
             advanced_at: now,
             heartbeat_at: now,
@@ -178,6 +182,9 @@ impl Progress {
             self.match_index = match_index;
             self.advanced_at = now;
         }
+        if let Some(sent) = self.overdue.free(match_index) {
+            self.congestion.on_acknowledged(&sent, now, config);
+        }
         match &mut self.state {
             PeerState::Replicating(window) => {
                 if let Some(sent) = window.free(match_index) {
@@ -214,8 +221,15 @@ impl Progress {
     /// Starts probing at `next_index`.
     pub(crate) fn probe(&mut self, next_index: Index, now: Instant) {
         assert!(self.match_index < next_index, "entries that match are never sent again");
+        let is_behind_appends = self.next_index == next_index;
         self.next_index = next_index;
-        self.state = PeerState::Probing(None);
+        let before = core::mem::replace(&mut self.state, PeerState::Probing(None));
+        self.overdue = match before {
+            PeerState::Replicating(window) if is_behind_appends && 0 < window.bytes => window,
+            PeerState::Replicating(_) | PeerState::Probing(_) | PeerState::Snapshot { .. } => {
+                Inflights::default()
+            }
+        };
         self.advanced_at = now;
     }
 
@@ -252,6 +266,10 @@ const SMALL_BYTES_MAX: u64 = 16 * 1024;
 /// of the bytes that were in flight.
 const GROWTH_MAX: u64 = 4;
 
+/// The time allowed for an acknowledgement, in round trips of a small append. An append waits for
+/// the peer's current write and then for its own, so the window grows only with a factor above two.
+const LATENCY_FACTOR: u32 = 4;
+
 /// The number of appends that fill the window. Several are needed to keep the link busy.
 const APPENDS_PER_WINDOW: u64 = 4;
 
@@ -264,7 +282,8 @@ const APPENDS_PER_WINDOW: u64 = 4;
 ///
 /// The time until an acknowledgement includes the peer's disk write. A disk with high latency would
 /// look like a slow link, although it could accept larger writes. The time allowed for an
-/// acknowledgement is therefore at least twice the round-trip time of a small append.
+/// acknowledgement is therefore at least [`LATENCY_FACTOR`] times the round-trip time of a small
+/// append.
 #[derive(Clone, Copy, Debug, Hash)]
 pub(crate) struct CongestionWindow {
     bytes: u64,
@@ -296,7 +315,7 @@ impl CongestionWindow {
         if sent.in_flight == sent.bytes && sent.bytes <= SMALL_BYTES_MAX {
             self.latency = elapsed;
         }
-        let target = (config.election_timeout_min / 2).max(self.latency * 2);
+        let target = (config.election_timeout_min / 2).max(self.latency * LATENCY_FACTOR);
         // Estimate the bytes that the peer can acknowledge in the target time. The elapsed time
         // includes latency, so the estimate is conservative.
         let measured = u128::from(sent.in_flight) * target.as_nanos() / elapsed.as_nanos();

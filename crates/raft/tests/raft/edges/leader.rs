@@ -161,3 +161,26 @@ fn a_founder_that_appends_during_a_transfer_has_no_overdue_deadline() {
     solo.input(Input::Timeout);
     assert!(solo.now < solo.raft.deadline());
 }
+
+/// The peer writes the first append alone, and then all others together. Each write outlasts the
+/// leader's patience, so the leader probes in between.
+#[test]
+fn the_window_grows_although_each_write_of_the_peer_outlasts_an_election_timeout() {
+    let (append_bytes_max, inflight_bytes_max) = (1 << 20, 1 << 20);
+    let config = Config { append_bytes_max, inflight_bytes_max, ..config(node(1), 7) };
+    let config = Config { append_entries_max: 1000, inflight_appends_max: 16, ..config };
+    let mut solo = Solo::with_config(config, disk(members(3, &[]), 0)).elected().replicated();
+    solo.propose(1000);
+    let mut round = || {
+        let sent: Vec<Append> = std::iter::from_fn(|| solo.pull(2, 8 << 10)).collect();
+        for append in [&sent[0], &sent[sent.len() - 1]] {
+            solo.pass(1500);
+            solo.reply_to_heartbeat(2, 0, Instant::default());
+            assert_eq!(solo.state_of(2), Some(Probing));
+            solo.pull(2, 8 << 10);
+            solo.accept(2, append.last().value());
+        }
+        8 * sent[sent.len() - 1].last().since(sent[0].previous.index)
+    };
+    assert_eq!([round(), round(), round(), round(), round()], [64, 128, 256, 512, 1024], "KiB");
+}
