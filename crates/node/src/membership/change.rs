@@ -232,7 +232,17 @@ impl Change {
             }
             Self::Promote { id } => {
                 let ids: Vec<_> = ids_of(now, *id).collect();
-                let [id] = ids[..] else { return Err(ChangeError::not_found(*id)) };
+                let id = match ids[..] {
+                    [] => return Err(ChangeError::not_found(*id)),
+                    [id] => id,
+                    [..] => {
+                        let text = format!(
+                            "member {:x} is replacing a lost data directory; retry later",
+                            id.value()
+                        );
+                        return Err(ChangeError::new(ChangeErrorKind::NotReady, text));
+                    }
+                };
                 if !target.learners.remove(&id) {
                     let text = format!("member {:x} is already a voter", id.value());
                     return Err(ChangeError::new(ChangeErrorKind::NotALearner, text));
@@ -407,6 +417,14 @@ mod tests {
         assert_eq!(rejection(&Change::Remove { id: three }), ChangeErrorKind::NotFound);
         let update = Change::Update { id: ONE, urls: urls("http://h:2") };
         assert_eq!(rejection(&update), ChangeErrorKind::AddressTaken);
+    }
+
+    #[test]
+    fn a_learner_is_not_promoted_while_its_data_directory_is_replaced() {
+        let mut members = members();
+        members.membership.learners.insert(TWO.in_directory(5));
+        let error = Change::Promote { id: TWO }.plan(&members).expect_err("it has two ids");
+        assert_eq!(error.kind, ChangeErrorKind::NotReady);
     }
 
     #[test]

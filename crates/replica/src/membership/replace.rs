@@ -6,6 +6,8 @@
 //!
 //! **Invariants**
 //! - A voter is replaced only after it has been silent for an election timeout.
+//! - A directory is removed only after its successor has responded in the leader's term. The leader
+//!   may have missed the loss of that successor, and a removal is permanent.
 //! - The change is rejected unless the other voters form a quorum.
 //! - One member is replaced at a time, but a stalled replacement does not block the others.
 
@@ -59,11 +61,16 @@ fn former_directories(membership: &Membership, next: NodeId) -> impl Iterator<It
 fn step(
     membership: &Membership,
     next: NodeId,
+    has_responded: bool,
     is_silent: impl Fn(NodeId) -> bool,
 ) -> Option<MembershipChange> {
     let Membership { incoming: mut voters, mut learners, .. } = membership.clone();
-    // Former directories that are only learners can always be removed.
-    learners.retain(|id| id.value() != next.value() || *id == next);
+    if membership.is_member(next) && !has_responded {
+        return None;
+    }
+    // A new learner is listed with directory id 0, which names no directory.
+    let may_be_current = |id: &NodeId| !has_responded && id.directory() != 0;
+    learners.retain(|id| id.value() != next.value() || *id == next || may_be_current(id));
     if !voters.contains(&next) {
         let former = voters.iter().find(|id| id.value() == next.value()).copied();
         match former {
@@ -87,19 +94,18 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
         self.peer_directories.retry.start(now);
         let membership = self.membership_history.current().membership.clone();
+        // An earlier leader may have begun to replace this member's own directory.
+        let own = self.raft.id();
+        self.peer_directories.on_connected(own);
         let peers = self.raft.peer_views();
         let election_timeout = self.election_timeout;
         let is_silent = |id: NodeId| {
             peers.iter().any(|peer| peer.id == id && election_timeout <= now.since(peer.heard_at))
         };
         for next in self.peer_directories.replacements(&membership) {
-            let target = step(&membership, next, is_silent);
+            let has_responded = next == own || Some(Index::ZERO) < self.raft.match_index(next);
+            let target = step(&membership, next, has_responded, is_silent);
             let Some(target) = target else { continue };
-            // This member may have missed the loss of a voter's directory. Removing its successor
-            // is permanent, so the voter must first respond in this term.
-            if membership.is_voter(next) && self.raft.match_index(next) <= Some(Index::ZERO) {
-                continue;
-            }
             // If `next` has not caught up or too few voters are reachable, the change is retried
             // later.
             if self.change_membership(now, &target, BTreeMap::new()).is_ok() {
@@ -130,11 +136,10 @@ mod tests {
         Membership { learners, ..Membership::of_voters(voters.iter().copied()) }
     }
 
-    /// Returns the membership after one step for `next`, assuming that its former directories are
-    /// silent.
+    /// Returns the membership after one step for `next`, assuming that only `next` responds.
     fn after_step(before: &Membership, next: NodeId) -> Membership {
         let MembershipChange { voters, learners, .. } =
-            step(before, next, |_| true).expect("a step");
+            step(before, next, before.is_member(next), |_| true).expect("a step");
         Membership { incoming: voters, learners, ..Membership::default() }
     }
 
@@ -142,7 +147,7 @@ mod tests {
     fn the_next_data_directory_learns_before_it_gets_the_vote() {
         let (one, former, next) = (id(1, 1), id(2, 1), id(2, 2));
         let before = members(&[one, former], &[]);
-        assert_eq!(step(&before, next, |_| false), None, "the former one still responds");
+        assert_eq!(step(&before, next, false, |_| false), None, "the former one still responds");
         let begun = after_step(&before, next);
         assert_eq!(begun, members(&[one, former], &[next]));
         assert_eq!(after_step(&begun, next), members(&[one, next], &[]));
@@ -150,9 +155,10 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_is_replaced_at_once() {
+    fn a_new_learner_gets_its_directory_at_once() {
         let before = members(&[id(1, 1)], &[id(6, 0)]);
-        let MembershipChange { learners, .. } = step(&before, id(6, 3), |_| false).expect("a step");
+        let MembershipChange { learners, .. } =
+            step(&before, id(6, 3), false, |_| false).expect("a step");
         assert_eq!(learners, [id(6, 3)].into());
     }
 
@@ -168,7 +174,7 @@ mod tests {
         }
         assert_eq!(peer_directories.replacements(&before), [next]);
         let begun = after_step(&before, next);
-        assert_eq!(begun, members(&[one, former], &[next]));
+        assert_eq!(begun, members(&[one, former], &[lost, next]));
         assert_eq!(after_step(&begun, next), members(&[one, next], &[]));
     }
 

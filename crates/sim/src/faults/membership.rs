@@ -258,20 +258,18 @@ impl<'a> Draft<'a> {
         self.contexts.retain(|id, _| is_other(id));
     }
 
-    /// Keeps or removes both data directories of a member whose directory is being replaced. An
-    /// operator names members only by number, and so cannot change just one of the two.
+    /// Keeps or removes all data directories of a member whose directory is being replaced. An
+    /// operator names members only by number, and so cannot change just one of them.
     fn preserve_replacements(&mut self) {
         let (voters, learners) = &self.before;
-        let replaced = |id: &NodeId| learners.iter().find(|next| next.value() == id.value());
-        let replaced = voters.iter().filter_map(|voter| Some((*voter, *replaced(voter)?)));
-        for (voter, next) in replaced {
-            let is_other = |id: &NodeId| id.value() != voter.value();
-            let count = self.voters.len() + self.learners.len();
-            self.voters.retain(is_other);
-            self.learners.retain(is_other);
-            if self.voters.len() + self.learners.len() < count {
-                self.voters.insert(voter);
-                self.learners.insert(next);
+        for learner in learners {
+            let is_same = |id: &&NodeId| id.value() == learner.value();
+            let is_replaced = voters.union(learners).filter(is_same).count() > 1;
+            if is_replaced && self.voters.union(&self.learners).any(|id| is_same(&id)) {
+                self.voters.retain(|id| !is_same(&id));
+                self.learners.retain(|id| !is_same(&id));
+                self.voters.extend(voters.iter().filter(is_same));
+                self.learners.extend(learners.iter().filter(is_same));
             }
         }
     }

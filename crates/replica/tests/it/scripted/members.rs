@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_log::EntryKind;
-use quorate_raft::{EntryId, Index, Membership, MembershipChange, NodeId, Term};
+use quorate_raft::{EntryId, Index, Membership, MembershipChange, Message, NodeId, Term};
 use quorate_replica::{
-    Append, Body, CONTEXT_BYTES_MAX, ChangeOutcome, ChangeRejected, Fork, Members, Notice, Setup,
-    SnapshotPolicy,
+    Append, Body, CONTEXT_BYTES_MAX, ChangeOutcome, ChangeRejected, Fork, Members, Notice,
+    PeerMessage, Setup, SnapshotPolicy,
 };
 
 use super::{Member, internal, node, three};
@@ -85,9 +85,7 @@ fn a_follower_uses_a_membership_from_its_append_and_after_a_restart() {
 
 /// Returns the time until a leader adds `next`, and whether it reports a lost data directory.
 fn replacement(learner: NodeId, next: NodeId) -> (Option<u64>, bool) {
-    let membership = Membership { learners: [learner].into(), ..three().bootstrap.membership };
-    let mut member = Member::leader(Setup { bootstrap: membership.into(), ..three() });
-    member.responsive = vec![2];
+    let mut member = leader_with(&[learner]);
     member.replica.connected(member.now, next);
     let time = member.time_until(|member| member.replica.members().membership.is_member(next));
     let is_about_next = |notice| matches!(notice, &Notice::Replaced { member } if member == next);
@@ -102,4 +100,47 @@ fn a_lost_data_directory_is_replaced_and_reported() {
     let next = node(4).in_directory(2);
     assert_eq!(replacement(node(4).in_directory(1), next), (Some(13), true));
     assert_eq!(replacement(node(4), next), (Some(13), false), "a new learner has lost nothing");
+}
+
+/// Returns a leader whose membership has these learners. Only voter 2 responds to it.
+fn leader_with(learners: &[NodeId]) -> Member {
+    let learners = learners.iter().copied().collect();
+    let membership = Membership { learners, ..three().bootstrap.membership };
+    let mut member = Member::leader(Setup { bootstrap: membership.into(), ..three() });
+    member.responsive = vec![2];
+    member
+}
+
+impl Member {
+    /// Returns the learners after `peer` and voter 2 have acknowledged all entries.
+    fn learners_after_reply(&mut self, peer: NodeId) -> Vec<NodeId> {
+        self.wait(20);
+        self.acknowledge(&[2]);
+        while self.replica.pull_blocking(self.now, peer).unwrap().is_some() {}
+        let (term, match_index) = (self.replica.raft().term(), self.replica.raft().last().index);
+        let body = Body::Raft(Message::AppendAccepted { match_index });
+        self.replica.receive(self.now, PeerMessage { from: peer, to: node(1), term, body });
+        self.wait(20);
+        self.replica.members().membership.learners.iter().copied().collect()
+    }
+}
+
+/// The leader has missed the loss of the directory that it saw last.
+#[test]
+fn a_learner_stays_until_the_directory_that_replaces_it_responds() {
+    let [lost, current] = [1, 2].map(|directory| node(4).in_directory(directory));
+    let mut member = leader_with(&[current]);
+    member.replica.connected(member.now, lost);
+    assert_eq!(member.learners_after_reply(node(2)), [lost, current]);
+    let last = member.last();
+    assert_eq!(member.learners_after_reply(node(2)), [lost, current]);
+    assert_eq!(member.last(), last, "the leader waits without further entries");
+    member.replica.connected(member.now, current);
+    assert_eq!(member.learners_after_reply(current), [current]);
+}
+
+#[test]
+fn a_leader_removes_the_learner_that_was_meant_to_replace_it() {
+    let mut member = leader_with(&[node(1).in_directory(2)]);
+    assert_eq!(member.learners_after_reply(node(2)), []);
 }
