@@ -324,12 +324,14 @@ impl<W: Workload> World<W> {
                 self.members[member].disk.limit_space(None);
             }
         }
-        // With slow disks, the congestion window stays small, so large entries need more writes.
-        let size_factor = 1 + self.clients.command_bytes_max / 4096;
         let convergence_max = CONVERGENCE_MAX
-            + self.slow_allowance() * size_factor
+            + self.slow_allowance()
             + first_leader.map_or(0, |it| it.catch_up + it.backlog);
         let elapsed = self.now - since;
+        // Replayed heartbeats of an unhealed leader could prevent an election forever.
+        if first_leader.is_none() && self.election_time() / 4 < elapsed {
+            self.network.end_replays();
+        }
         let longest = self.schedule.settings.election_timeout * 2;
         ensure!(
             first_leader.is_some() || elapsed <= self.election_time(),

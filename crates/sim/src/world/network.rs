@@ -208,6 +208,11 @@ impl Network {
         }
     }
 
+    /// Stops the replay of old messages on all links.
+    pub(crate) fn end_replays(&mut self) {
+        self.rates.replay = 0;
+    }
+
     /// Makes the latencies of healed links constant, so that their messages stay in order.
     pub(crate) fn keep_order(&mut self) {
         self.even = true;
