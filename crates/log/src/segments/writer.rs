@@ -205,7 +205,8 @@ impl<D: Disk> Writer<D> {
             self.disk.sync_dir().map_err(|error| self.fatal_error("", error))?;
             self.has_new_names = false;
         }
-        match self.write_markers(chunks, marker) {
+        self.mark_finished_segments(chunks, marker)?;
+        match self.mark(marker) {
             // A full disk may prevent the marker. That is harmless, because the next job's records
             // also prove that this batch is durable.
             Err(failure) if !failure.is_fatal => Ok(()),
@@ -236,10 +237,13 @@ impl<D: Disk> Writer<D> {
         }
     }
 
-    /// Writes markers after a sync: at the tail, and at the end of each finished segment. A marker
-    /// in a finished segment lets recovery detect that the next segment is missing. Only that
-    /// marker is synced, because no later job syncs its file.
-    fn write_markers(&self, chunks: &[Chunk], marker: RecordHeader) -> Result<(), WriteError> {
+    /// Writes a marker at the end of each finished segment, so that recovery detects the loss of
+    /// the next one. No later job writes to that file, so the marker is required and synced.
+    fn mark_finished_segments(
+        &self,
+        chunks: &[Chunk],
+        marker: RecordHeader,
+    ) -> Result<(), WriteError> {
         for position in chunks.iter().filter_map(|chunk| chunk.previous_end) {
             if position.offset() > 0 {
                 let name = segment_name(position.segment());
@@ -250,7 +254,7 @@ impl<D: Disk> Writer<D> {
                 file.sync_data().map_err(|error| self.fatal_error(&name, error))?;
             }
         }
-        self.mark(marker)
+        Ok(())
     }
 
     /// Switches to segment `number`. Returns the previous segment if it is a different one.

@@ -1,7 +1,8 @@
 //! The log's use of disk space: preallocation, the exact limits on a full disk, padding and zeros.
 
 use quorate_log::{
-    Block, Choices, DiskSpace, Fault, Log, MemDisk, Operation, OperationKind, Options, SyncFailure,
+    Block, Choices, Disk, DiskSpace, Fault, Log, MemDisk, Operation, OperationKind, Options,
+    SyncFailure,
 };
 
 use crate::model::{Contents, IDENTITY, SMALL, block, open, sync};
@@ -108,8 +109,9 @@ fn an_io_error_of_the_next_segment_stops_the_log() {
 }
 
 /// Each of the job's three segments is almost full, so a retry starts while a later one is a spare.
+/// A copy-on-write file system may reject any write, even to preallocated space.
 #[test]
-fn a_full_disk_at_any_write_repeats_the_job_unless_it_is_already_durable() {
+fn a_full_disk_at_any_write_but_the_last_marker_repeats_the_job() {
     let start = || {
         let (mut log, disk) = create(SMALL);
         let before = disk.operations().len();
@@ -120,19 +122,22 @@ fn a_full_disk_at_any_write_repeats_the_job_unless_it_is_already_durable() {
     assert!(sync(&mut log));
     let held = Contents::of(&log, u64::MAX);
     let done = disk.operations().split_off(before);
-    let first_sync = done.iter().position(|done| done.kind == OperationKind::SyncData).unwrap();
-    let unsynced = of_kind(&done[..first_sync], OperationKind::Write).count();
-    for skip in 0..of_kind(&done, OperationKind::Write).count() {
+    let writes = of_kind(&done, OperationKind::Write).count();
+    for skip in 0..writes {
         let (mut log, disk, _) = start();
         disk.fail(OperationKind::Write, skip.try_into().unwrap(), Fault::Full);
         let result = log.begin_sync().unwrap().run();
-        assert_eq!(result.is_err(), skip < unsynced, "write {skip}");
+        let is_repeated = result.is_err();
         if let Err(failure) = result {
             let SyncFailure::Full { job, .. } = failure else { panic!("{failure}") };
             log.finish_sync(job.run().unwrap());
         }
         let (log, _) = open(&disk.crash(&mut Choices::first())).unwrap();
         assert_eq!(Contents::of(&log, u64::MAX), held, "write {skip}");
+        let lost = disk.crash(&mut Choices::first());
+        lost.remove("log-0000000000000003.seg").unwrap();
+        assert!(open(&lost).is_err(), "write {skip}: the loss of the last segment is not noticed");
+        assert_eq!(is_repeated, skip + 1 < writes, "write {skip}");
     }
 }
 
