@@ -288,12 +288,14 @@ const APPENDS_PER_WINDOW: u64 = 4;
 pub(crate) struct CongestionWindow {
     bytes: u64,
     /// The round-trip time of the last small append that was sent with no other bytes in flight.
+    sample: Duration,
+    /// The shorter of the last two samples, so that a single stall does not inflate the window.
     latency: Duration,
 }
 
 impl CongestionWindow {
     pub(crate) const fn new() -> Self {
-        Self { bytes: WINDOW_BYTES_MIN, latency: Duration::ZERO }
+        Self { bytes: WINDOW_BYTES_MIN, sample: Duration::ZERO, latency: Duration::ZERO }
     }
 
     /// Returns the number of bytes that may be in flight.
@@ -313,7 +315,7 @@ impl CongestionWindow {
         }
         let elapsed = now.since(sent.at).max(Duration::from_nanos(1));
         if sent.in_flight == sent.bytes && sent.bytes <= SMALL_BYTES_MAX {
-            self.latency = elapsed;
+            (self.sample, self.latency) = (elapsed, elapsed.min(self.sample));
         }
         let target = (config.election_timeout_min / 2).max(self.latency * LATENCY_FACTOR);
         // Estimate the bytes that the peer can acknowledge in the target time. The elapsed time
@@ -386,16 +388,17 @@ mod tests {
     }
 
     #[test]
-    fn a_late_acknowledgement_halves_the_window_unless_it_measures_the_latency() {
+    fn a_late_acknowledgement_halves_the_window_unless_it_confirms_the_latency() {
         let full = 1 << 20;
-        let after = |bytes, milliseconds| {
-            let mut window = CongestionWindow { bytes: full, latency: Duration::ZERO };
+        let after = |bytes, milliseconds, sample| {
+            let sample = Duration::from_millis(sample);
+            let mut window = CongestionWindow { bytes: full, sample, latency: Duration::ZERO };
             let (previous, last, at) = (Index::ZERO, Index::ZERO, Instant::default());
             let sent = Inflight { previous, last, bytes, in_flight: bytes, at };
             window.on_acknowledged(&sent, at.after(Duration::from_millis(milliseconds)), &config());
             window.bytes()
         };
-        assert_eq!([after(16_385, 500), after(16_385, 501)], [full, full / 2]);
-        assert_eq!(after(16_384, 501), full);
+        assert_eq!([after(16_385, 500, 501), after(16_385, 501, 501)], [full, full / 2]);
+        assert_eq!([after(16_384, 501, 501), after(16_384, 501, 1)], [full, full / 2]);
     }
 }

@@ -182,5 +182,5 @@ fn the_window_grows_although_each_write_of_the_peer_outlasts_an_election_timeout
         }
         8 * sent[sent.len() - 1].last().since(sent[0].previous.index)
     };
-    assert_eq!([round(), round(), round(), round(), round()], [64, 128, 256, 512, 1024], "KiB");
+    assert_eq!([round(), round(), round(), round(), round()], [64, 64, 128, 256, 512], "KiB");
 }
