@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_log::Disk;
-use quorate_raft::{Index, Instant, Membership, MembershipChange, NodeId};
+use quorate_raft::{Instant, Membership, MembershipChange, NodeId, Term};
 
 use crate::effects::Notice;
 use crate::replica::Replica;
@@ -27,18 +27,33 @@ use crate::state_machine::StateMachine;
 pub(crate) struct PeerDirectories {
     /// The directories by member number.
     directories: BTreeMap<u64, NodeId>,
+    /// The highest term in which each directory has sent a message.
+    terms: BTreeMap<NodeId, Term>,
     /// The interval between two replacement attempts.
     retry: Retry,
 }
 
 impl PeerDirectories {
     pub(crate) fn new(election_timeout: Duration) -> Self {
-        Self { directories: BTreeMap::new(), retry: Retry::new(election_timeout / 8) }
+        let retry = Retry::new(election_timeout / 8);
+        Self { directories: BTreeMap::new(), terms: BTreeMap::new(), retry }
     }
 
     /// Records the data directory of a newly connected peer.
     pub(crate) fn on_connected(&mut self, member: NodeId) {
         self.directories.insert(member.value(), member);
+        self.terms.retain(|id, _| id.value() != member.value() || *id == member);
+    }
+
+    /// Records a message, which proves that its sender's directory existed in `term`.
+    pub(crate) fn on_message(&mut self, from: NodeId, term: Term) {
+        let highest = self.terms.entry(from).or_default();
+        *highest = term.max(*highest);
+    }
+
+    /// Returns whether a directory has sent a message in `term` or later.
+    fn has_responded(&self, id: NodeId, term: Term) -> bool {
+        self.terms.get(&id).is_some_and(|highest| term <= *highest)
     }
 
     /// Returns the connected peers that the membership lists with a different data directory. Peers
@@ -103,7 +118,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             peers.iter().any(|peer| peer.id == id && election_timeout <= now.since(peer.heard_at))
         };
         for next in self.peer_directories.replacements(&membership) {
-            let has_responded = next == own || Some(Index::ZERO) < self.raft.match_index(next);
+            let has_responded =
+                next == own || self.peer_directories.has_responded(next, self.raft.term());
             let target = step(&membership, next, has_responded, is_silent);
             let Some(target) = target else { continue };
             // If `next` has not caught up or too few voters are reachable, the change is retried
@@ -176,6 +192,19 @@ mod tests {
         let begun = after_step(&before, next);
         assert_eq!(begun, members(&[one, former], &[lost, next]));
         assert_eq!(after_step(&begun, next), members(&[one, next], &[]));
+    }
+
+    #[test]
+    fn only_the_highest_term_of_a_current_directory_is_kept() {
+        let mut directories = PeerDirectories::new(Duration::ZERO);
+        for member in [id(2, 1), id(2, 2), id(3, 1)] {
+            [5, 4].into_iter().for_each(|term| directories.on_message(member, Term::new(term)));
+        }
+        directories.on_connected(id(2, 2));
+        let responded = |term| {
+            [id(2, 1), id(2, 2), id(3, 1)].map(|id| directories.has_responded(id, Term::new(term)))
+        };
+        assert_eq!([responded(5), responded(6)], [[false, true, true], [false; 3]]);
     }
 
     /// A stalled replacement must not block the others.

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_log::EntryKind;
-use quorate_raft::{EntryId, Index, Membership, MembershipChange, Message, NodeId, Term};
+use quorate_raft::{EntryId, Index, Instant, Membership, MembershipChange, Message, NodeId, Term};
 use quorate_replica::{
     Append, Body, CONTEXT_BYTES_MAX, ChangeOutcome, ChangeRejected, Fork, Members, Notice,
     PeerMessage, Setup, SnapshotPolicy,
 };
 
-use super::{Member, internal, node, three};
+use super::{Member, internal, millis, node, three};
 
 fn target(voters: &[u64], learners: &[u64]) -> MembershipChange {
     let [voters, learners] = [voters, learners].map(|ids| ids.iter().copied().map(node).collect());
@@ -112,13 +112,12 @@ fn leader_with(learners: &[NodeId]) -> Member {
 }
 
 impl Member {
-    /// Returns the learners after `peer` and voter 2 have acknowledged all entries.
+    /// Returns the learners after voter 2 has acknowledged all entries, and `peer` a heartbeat.
     fn learners_after_reply(&mut self, peer: NodeId) -> Vec<NodeId> {
         self.wait(20);
         self.acknowledge(&[2]);
-        while self.replica.pull_blocking(self.now, peer).unwrap().is_some() {}
-        let (term, match_index) = (self.replica.raft().term(), self.replica.raft().last().index);
-        let body = Body::Raft(Message::AppendAccepted { match_index });
+        let (term, sent_at) = (self.replica.raft().term(), Instant::default());
+        let body = Body::Raft(Message::HeartbeatReply { round: 0, sent_at, support: millis(0) });
         self.replica.receive(self.now, PeerMessage { from: peer, to: node(1), term, body });
         self.wait(20);
         self.replica.members().membership.learners.iter().copied().collect()
