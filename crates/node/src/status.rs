@@ -1,12 +1,15 @@
 //! The status of a node: a summary that any thread can read, and a detailed view from the driver.
 
+use std::cmp::Reverse;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_log::{EntryKind, Log, ReadJob, RealDisk};
-use quorate_raft::{Index, Instant, MemberKind, NodeId, ReplicationState, RoleName, Status};
+use quorate_raft::{
+    Index, Instant, MemberKind, NodeId, PeerView, ReplicationState, RoleName, Status,
+};
 use quorate_replica::Replica;
 
 use crate::driver::Machine;
@@ -252,7 +255,7 @@ impl NodeDetail {
             elapsed: now.since(timer.set_at),
             limit: timer.due_at.since(timer.set_at),
         });
-        let peers = raft.peer_views().into_iter().map(|peer| PeerDetail {
+        let peers = current_peers(raft.peer_views()).into_iter().map(|peer| PeerDetail {
             id: member_number(peer.id),
             match_index: peer.match_index.value(),
             next_index: peer.next_index.value(),
@@ -307,9 +310,31 @@ fn last_entries(log: &Log<RealDisk>, entries_max: u64) -> Option<ReadJob<RealDis
     log.begin_read(Index::new(first), end, u64::MAX).ok()
 }
 
+/// Returns one peer for each member. While a data directory is replaced, its member has several
+/// ids, of which the one that responded last is the current one.
+fn current_peers(mut peers: Vec<PeerView>) -> Vec<PeerView> {
+    peers.sort_by_key(|peer| (peer.id.value(), Reverse(peer.heard_at)));
+    peers.dedup_by_key(|peer| peer.id.value());
+    peers
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_member_is_listed_once_while_its_data_directory_is_replaced() {
+        let peer = |number, directory, heard_at| PeerView {
+            id: NodeId::new(number).in_directory(directory),
+            match_index: Default::default(),
+            next_index: Default::default(),
+            state: ReplicationState::Probing,
+            heard_at: Instant::new(Duration::from_secs(heard_at)),
+            advanced_at: Instant::default(),
+        };
+        let peers = [peer(2, 1, 5), peer(2, 2, 9), peer(2, 3, 7), peer(3, 1, 8)];
+        assert_eq!(current_peers(peers.into()), [peers[1], peers[3]]);
+    }
 
     #[test]
     fn role_and_kind_codes_round_trip() {

@@ -408,7 +408,9 @@ impl<M: Machine> Driver<M> {
             reads_waiting: self.pending.reads() as u64,
         });
         for &peer in &self.peers {
-            let match_index = self.replica.raft().match_index(peer);
+            // While a data directory is replaced, its member has several ids.
+            let ids = self.peers.iter().filter(|id| id.value() == peer.value());
+            let match_index = ids.filter_map(|id| self.replica.raft().match_index(*id)).max();
             self.transport.publish_match_index(peer, match_index.map(|index| index.value()));
         }
     }
