@@ -18,6 +18,8 @@ pub(crate) struct Timers(Vec<Record>);
 struct Record {
     /// The last message of a leader.
     leader: Option<Heard>,
+    /// True if a connection broke after that message.
+    is_disconnected: bool,
     /// The last reply of each follower, by slot.
     followers: Vec<Option<Heard>>,
     /// The term of the last candidacy, and the time of its first vote request.
@@ -45,7 +47,7 @@ impl Timers {
 
     /// Records a broken connection, after which a member may use short timeouts again.
     pub(crate) fn on_disconnected(&mut self, member: usize) {
-        self.0[member].candidacies = 0;
+        (self.0[member].candidacies, self.0[member].is_disconnected) = (0, true);
     }
 
     /// Records a message before its receiver handles it.
@@ -58,7 +60,7 @@ impl Timers {
         if let Body::Append(_)
         | Body::Raft(Message::Heartbeat { .. } | Message::InstallSnapshot { .. }) = message.body
         {
-            record.leader = heard;
+            (record.leader, record.is_disconnected) = (heard, false);
         } else if let Body::Raft(
             Message::HeartbeatReply { .. }
             | Message::AppendAccepted { .. }
@@ -102,7 +104,9 @@ impl Timers {
                     is_recent(record.leader, leader, term).then_some("its leader was just active")
                 }
                 CampaignCause::NoLeader => record.reason_to_wait(member, term),
-                CampaignCause::LeaderDisconnected { .. } => None,
+                CampaignCause::LeaderDisconnected { .. } => {
+                    (!record.is_disconnected).then_some("its leader is still connected")
+                }
             }
         } else {
             None

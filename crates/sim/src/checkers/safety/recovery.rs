@@ -7,10 +7,10 @@
 use std::rc::Rc;
 
 use quorate_log::{Choices, Disk, MemDisk, identity};
-use quorate_raft::{Index, NodeId};
+use quorate_raft::{EntryId, Index, NodeId};
 use quorate_replica::{Notice, OpenError, Replica, StateMachine};
 
-use crate::checkers::{SafetyChecker, ensure};
+use crate::checkers::{Durable, SafetyChecker, ensure};
 use crate::clients::limits;
 use crate::faults::choose_file;
 use crate::runner::Mark;
@@ -67,8 +67,11 @@ struct Loss {
     name: String,
     /// The disk right after the loss.
     disk: MemDisk,
-    /// True if the last reset of the log was durable. Otherwise the loss may leave no trace.
-    is_reset_durable: bool,
+    /// True if the file held no data: it was the seal or an empty segment.
+    is_spare: bool,
+    /// True if the file belonged to a checkpoint, and the last reset of the log was not durable.
+    /// The entries of that checkpoint may then disappear without a trace.
+    is_traceless: bool,
 }
 
 type Opened<M> = Result<(Replica<MemDisk, Machine<M>>, Vec<Notice>), OpenError>;
@@ -85,7 +88,7 @@ impl<W: Workload> World<W> {
         }
         let random = &mut Random::new(random.next(), 44);
         if here.lacks_only_a_file {
-            // The member is still repairing its checkpoints from memory.
+            // The member has lost a file of its checkpoints, and may not have repaired them yet.
             return;
         }
         let mut disk = here.disk.crash(&mut Choices::seeded(random.next()));
@@ -108,13 +111,15 @@ impl<W: Workload> World<W> {
     /// Removes a file, or corrupts a file of a checkpoint.
     fn lose_one(&self, member: usize, disk: &MemDisk, random: &mut Random) -> Option<Loss> {
         let (name, bytes) = choose_file(disk, random)?;
-        let is_reset_durable = self.is_reset_durable(member, disk);
+        let is_traceless = name.ends_with(".snap") && !self.is_reset_durable(member, disk);
+        let is_empty = || disk.content(&name).is_some_and(|it| it.iter().all(|byte| *byte == 0));
+        let is_spare = name == "sealed" || name.starts_with("log-") && is_empty();
         if name.ends_with(".snap") && random.below(3) == 0 {
             disk.rot(&name, random.magnitude(1, bytes.max(1)) - 1, 1 << random.below(8));
         } else {
             disk.remove(&name).and_then(|()| disk.sync_dir()).ok()?;
         }
-        Some(Loss { name, disk: disk.fork(), is_reset_durable })
+        Some(Loss { name, disk: disk.fork(), is_spare, is_traceless })
     }
 
     fn open_copy(&self, member: usize, disk: &MemDisk, may_rejoin: bool) -> Opened<W::Machine> {
@@ -137,7 +142,7 @@ impl<W: Workload> World<W> {
         };
         ensure!(
             opened.as_ref().is_ok_and(is_complete)
-                || loss.is_some_and(|loss| !self.is_complete(member, &loss.disk)),
+                || loss.is_some_and(|loss| !loss.is_spare && !self.is_complete(member, &loss.disk)),
             Durability,
             "after a power failure and the loss of {name:?}, the files of member {id} hold \
              everything, but it does not recover: {:?}",
@@ -154,11 +159,9 @@ impl<W: Workload> World<W> {
                 raft.status()
             );
         } else if let Some(loss) = loss {
-            // The loss of the last write looks like a torn write (docs/log-format.md).
-            let has_all =
-                [seen.durable, seen.durable_before].map(|it| SafetyChecker::has(it, raft));
+            let last = if loss.is_traceless { EntryId::ZERO } else { seen.durable.last };
             ensure!(
-                has_all != [false; 2] || !loss.is_reset_durable,
+                SafetyChecker::has(Durable { last, ..seen.durable }, raft),
                 Durability,
                 "member {id} does not notice the loss of {}: it recovers {:?}, but {:?} was synced",
                 loss.name,

@@ -1,7 +1,7 @@
 //! The last stage of the steady phase, in which a healthy cluster replaces its leader.
 //!
-//! No other fault occurs, so each step has a short time limit. Only the election itself has a
-//! generous one, because votes may split any number of times.
+//! No other fault occurs, so the first campaign and the waiting requests have short time limits.
+//! The election has a generous one, because votes may split any number of times.
 
 use quorate_raft::{Event as CoreEvent, Membership, MembershipChange, NodeId};
 
@@ -41,7 +41,8 @@ impl Failover {
     /// Records an event of one of the remaining members.
     pub(super) fn on_event(&mut self, now: Time, event: &CoreEvent) {
         if let CoreEvent::BecamePreCandidate { .. } | CoreEvent::BecameCandidate { .. } = event {
-            self.campaign_due = None;
+            // A late campaign leaves the deadline in place, so that the next check fails.
+            self.campaign_due.take_if(|due| now <= *due);
         } else if let CoreEvent::BecameLeader { .. } = event {
             self.elected_at = Some(now);
         }

@@ -124,6 +124,12 @@ impl<W: Workload> World<W> {
         );
     }
 
+    /// Returns the number of data directories of `member` among the peers of `leader`.
+    fn directories_of(&self, member: usize, leader: usize) -> u64 {
+        let peers = self.members[leader].replica.iter().flat_map(|replica| replica.peers());
+        wide(peers.filter(|id| slot_of(id.value()) == member).count())
+    }
+
     /// Checks the counters since the last quiet moment.
     pub(super) fn check_traffic(&self) {
         let Some(steady) = &self.steady else { return };
@@ -157,8 +163,10 @@ impl<W: Workload> World<W> {
                     let timed = if is_working { beats } else { 3 * beats };
                     timed + 2 * entries + 3 * (requests + reads) + if is_idle { 2 } else { SLACK }
                 };
-                limit(link.messages, needed, format_args!("the number of messages {name}"));
-                let needed = 2 * entries + 2 * beats + SLACK;
+                // The leader also sends to the lost data directories that it could not replace yet.
+                let ids = self.directories_of(to, steady.leader).max(1);
+                limit(link.messages, ids * needed, format_args!("the number of messages {name}"));
+                let needed = ids * (2 * entries + 2 * beats + SLACK);
                 limit(link.entries, needed, format_args!("the number of entries {name}"));
                 let is_due = is_idle && from == steady.leader && steady.is_working(from, to);
                 ensure!(
@@ -170,7 +178,8 @@ impl<W: Workload> World<W> {
             }
             if is_idle {
                 // A leader has a timer for each peer, and may read a probe's entry for it.
-                let peers = if from == steady.leader { 3 * wide(self.members.len()) } else { 0 };
+                let ids = (0..self.members.len()).map(|to| self.directories_of(to, from).max(1));
+                let peers = if from == steady.leader { 3 * ids.sum::<u64>() } else { 0 };
                 let subject = format_args!("the number of wake-ups of member {}", from + 1);
                 limit(wakes[from], beats * peers + SLACK, subject);
             }
