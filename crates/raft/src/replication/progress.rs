@@ -218,7 +218,8 @@ impl Progress {
         ack
     }
 
-    /// Starts probing at `next_index`.
+    /// Starts probing at `next_index`. Appends in flight before that index become overdue, unless
+    /// they have no payload to measure.
     pub(crate) fn probe(&mut self, next_index: Index, now: Instant) {
         assert!(self.match_index < next_index, "entries that match are never sent again");
         let is_behind_appends = self.next_index == next_index;
@@ -380,6 +381,19 @@ mod tests {
             let window = window_after(rounds, slow);
             assert!((250_000..=320_000).contains(&window), "{window} bytes after {rounds} rounds");
         }
+    }
+
+    #[test]
+    fn only_a_probe_behind_a_payload_keeps_the_appends_in_flight() {
+        let overdue = |bytes, next_index| {
+            let (previous, last, at) = (Index::ZERO, Index::new(1), Instant::default());
+            let mut peer = Progress::new(NodeId::new(2), previous, at);
+            peer.state = PeerState::Replicating(Inflights::default());
+            peer.on_sent(Inflight { previous, last, bytes, in_flight: bytes, at });
+            peer.probe(Index::new(next_index), at);
+            peer.overdue.count()
+        };
+        assert_eq!([overdue(9, 2), overdue(9, 1), overdue(0, 2)], [1, 0, 0]);
     }
 
     #[test]
