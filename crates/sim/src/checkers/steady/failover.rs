@@ -41,7 +41,7 @@ impl Failover {
     /// Records an event of one of the remaining members.
     pub(super) fn on_event(&mut self, now: Time, event: &CoreEvent) {
         if let CoreEvent::BecamePreCandidate { .. } | CoreEvent::BecameCandidate { .. } = event {
-            // A late campaign leaves the deadline in place, so that the next check fails.
+            // After a late campaign, the deadline remains, so that the next check fails.
             self.campaign_due.take_if(|due| now <= *due);
         } else if let CoreEvent::BecameLeader { .. } = event {
             self.elected_at = Some(now);
