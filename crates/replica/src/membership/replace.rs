@@ -27,7 +27,7 @@ use crate::state_machine::StateMachine;
 pub(crate) struct PeerDirectories {
     /// The directories by member number.
     directories: BTreeMap<u64, NodeId>,
-    /// The highest term in which each directory has sent a message.
+    /// The last term in which each directory has responded.
     terms: BTreeMap<NodeId, Term>,
     /// The interval between two replacement attempts.
     retry: Retry,
@@ -45,15 +45,14 @@ impl PeerDirectories {
         self.terms.retain(|id, _| id.value() != member.value() || *id == member);
     }
 
-    /// Records a message, which proves that its sender's directory existed in `term`.
+    /// Records a message of the current term, which proves that its sender existed in that term.
     pub(crate) fn on_message(&mut self, from: NodeId, term: Term) {
-        let highest = self.terms.entry(from).or_default();
-        *highest = term.max(*highest);
+        self.terms.insert(from, term);
     }
 
-    /// Returns whether a directory has sent a message in `term` or later.
+    /// Returns whether a directory has sent a message in `term`.
     fn has_responded(&self, id: NodeId, term: Term) -> bool {
-        self.terms.get(&id).is_some_and(|highest| term <= *highest)
+        self.terms.get(&id) == Some(&term)
     }
 
     /// Returns the connected peers that the membership lists with a different data directory. Peers
@@ -195,10 +194,10 @@ mod tests {
     }
 
     #[test]
-    fn only_the_highest_term_of_a_current_directory_is_kept() {
+    fn only_the_last_term_of_a_current_directory_is_kept() {
         let mut directories = PeerDirectories::new(Duration::ZERO);
         for member in [id(2, 1), id(2, 2), id(3, 1)] {
-            [5, 4].into_iter().for_each(|term| directories.on_message(member, Term::new(term)));
+            [4, 5].into_iter().for_each(|term| directories.on_message(member, Term::new(term)));
         }
         directories.on_connected(id(2, 2));
         let responded = |term| {

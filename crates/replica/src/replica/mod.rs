@@ -205,7 +205,9 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// Handles a message from a peer.
     pub fn receive(&mut self, now: Instant, message: PeerMessage) {
         let PeerMessage { from, to, term, body } = message;
-        self.peer_directories.on_message(from, term);
+        if term == self.raft.term() {
+            self.peer_directories.on_message(from, term);
+        }
         match body {
             Body::Raft(message) => self.step(now, Envelope { from, to, term, message }),
             Body::Append(append) => {

@@ -124,12 +124,17 @@ impl Member {
     }
 }
 
-/// The leader has missed the loss of the directory that it saw last.
+/// The leader has missed the loss of the directory that it saw last. Messages of other terms prove
+/// nothing.
 #[test]
 fn a_learner_stays_until_the_directory_that_replaces_it_responds() {
     let [lost, current] = [1, 2].map(|directory| node(4).in_directory(directory));
     let mut member = leader_with(&[current]);
     member.replica.connected(member.now, lost);
+    for term in [Term::ZERO, Term::new(9)] {
+        let body = Body::Raft(Message::Vote { last: EntryId::ZERO, by_transfer: false });
+        member.replica.receive(member.now, PeerMessage { from: lost, to: node(1), term, body });
+    }
     assert_eq!(member.learners_after_reply(node(2)), [lost, current]);
     let last = member.last();
     assert_eq!(member.learners_after_reply(node(2)), [lost, current]);
