@@ -122,7 +122,7 @@ const STEPS: [Step; 9] = [
 ];
 
 /// The number of subsets of the planted bugs. CI tests one subset each day.
-const MUTANT_PARTS: u64 = 101;
+const MUTANT_PARTS: u64 = 10;
 
 /// Returns today's subset, in the form of `--part`.
 fn part_of_today() -> String {

@@ -5,7 +5,7 @@ use anyhow::{Context, bail};
 use super::patch::Mutant;
 
 pub(crate) const USAGE: &str = "\
-Usage: cargo xtask mutants [NAME]… [--simulated] [--seeds N] [--part I/K] [--list] [--table FILE]
+Usage: cargo xtask mutants [NAME]… [--simulated] [--seeds N] [--part I/K] [--list]
 
   NAME         only these mutants: files of mutants/, without their extension;
                a final * selects by prefix, as in 'blind-*'
@@ -13,9 +13,6 @@ Usage: cargo xtask mutants [NAME]… [--simulated] [--seeds N] [--part I/K] [--l
   --seeds N    maximum number of seeds for one mutant (default 200)
   --part I/K   only every K-th mutant, from the I-th on
   --list       list the mutants and their rules without testing them
-  --table FILE write which checker saw which, and after how many seeds, between the lines
-               <!-- mutants: begin --> and <!-- mutants: end --> of FILE; the rows of mutants
-               that were not hunted stay
 ";
 
 /// The default number of seeds within which a mutant must be caught.
@@ -28,7 +25,6 @@ pub(super) struct Arguments {
     pub(super) seeds: u64,
     pub(super) part: Option<Part>,
     pub(super) list: bool,
-    pub(super) table: Option<String>,
 }
 
 /// A subset of the mutants: every `of`-th one, starting at the 1-based position `first`.
@@ -40,14 +36,8 @@ pub(super) struct Part {
 
 impl Arguments {
     pub(super) fn parse(arguments: &[&str]) -> anyhow::Result<Self> {
-        let mut parsed = Self {
-            names: Vec::new(),
-            is_simulated: false,
-            seeds: SEEDS,
-            part: None,
-            list: false,
-            table: None,
-        };
+        let mut parsed =
+            Self { names: Vec::new(), is_simulated: false, seeds: SEEDS, part: None, list: false };
         let mut rest = arguments.iter().copied();
         while let Some(argument) = rest.next() {
             let (option, joined) = match argument.split_once('=') {
@@ -61,15 +51,11 @@ impl Arguments {
             match option {
                 "--seeds" => parsed.seeds = number(value()?, option)?,
                 "--part" => parsed.part = Some(Part::parse(value()?)?),
-                "--table" => parsed.table = Some(value()?.to_owned()),
                 "--simulated" if joined.is_none() => parsed.is_simulated = true,
                 "--list" if joined.is_none() => parsed.list = true,
                 _ if option.starts_with('-') => bail!("unknown option {argument}\n\n{USAGE}"),
                 _ => parsed.names.push(argument.trim_end_matches(".patch").to_owned()),
             }
-        }
-        if parsed.table.is_some() && parsed.list {
-            bail!("--list produces no results for --table; use only one of them");
         }
         Ok(parsed)
     }
@@ -175,7 +161,6 @@ mod tests {
             &["--part", "3"],
             &["--fast"],
             &["--list=yes"],
-            &["--table", "a.md", "--list"],
         ] {
             assert!(Arguments::parse(bad).is_err(), "{bad:?}");
         }

@@ -29,7 +29,7 @@ use copy::Patched;
 use hunt::{Found, Hunter, NO_SWITCH};
 use patch::{Expectation, Mutant};
 use process::Build;
-use report::{Outcome, Verdict, summary, table, with_table};
+use report::{Outcome, Verdict, summary};
 use switches::{Blame, Switches};
 
 pub(crate) use arguments::USAGE;
@@ -61,7 +61,7 @@ pub(crate) fn run(root: &Path, arguments: &[&str]) -> anyhow::Result<()> {
             print(&format!("{:<34} {:<12} {}\n", mutant.name, mutant.group, mutant.rule))?;
         }
     } else {
-        hunt_all(root, &arguments, &mutants, &chosen)?;
+        hunt_all(root, &chosen, arguments.seeds)?;
     }
     match unreadable.len() {
         0 => Ok(()),
@@ -69,33 +69,16 @@ pub(crate) fn run(root: &Path, arguments: &[&str]) -> anyhow::Result<()> {
     }
 }
 
-/// Tests the `chosen` mutants. The table also keeps the rows of `all` others.
-fn hunt_all(
-    root: &Path,
-    arguments: &Arguments,
-    all: &[Mutant],
-    chosen: &[Mutant],
-) -> anyhow::Result<()> {
-    if let Some(file) = &arguments.table {
-        // Check the file now, because the run can last hours.
-        with_table(&read(root, file)?, |_| String::new()).with_context(|| file.clone())?;
-    }
-    let results = hunt_each(root, chosen, arguments.seeds)?;
+/// Tests the `chosen` mutants, and fails unless each is caught.
+fn hunt_all(root: &Path, chosen: &[Mutant], seeds: u64) -> anyhow::Result<()> {
+    let results = hunt_each(root, chosen, seeds)?;
     print(&summary(&results))?;
-    if let Some(file) = &arguments.table {
-        let text = with_table(&read(root, file)?, |before| table(all, &results, before))?;
-        std::fs::write(root.join(file), text).with_context(|| format!("cannot write {file}"))?;
-    }
     let failed: Vec<&str> =
         results.iter().filter(|result| !result.is_good()).map(|result| &*result.name).collect();
     if !failed.is_empty() {
         bail!("{} of {} mutants: {}", failed.len(), results.len(), failed.join(", "));
     }
     Ok(())
-}
-
-fn read(root: &Path, file: &str) -> anyhow::Result<String> {
-    std::fs::read_to_string(root.join(file)).with_context(|| format!("cannot read {file}"))
 }
 
 /// Tests the mutants and prints each result: first those that share a build, then the others.

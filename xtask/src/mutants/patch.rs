@@ -35,8 +35,8 @@ const CHECKERS: [&str; 21] = [
     "assertion",
 ];
 
-/// The groups, in table order.
-pub(super) const GROUPS: [&str; 11] = [
+/// The groups that a header may name.
+const GROUPS: [&str; 11] = [
     "election",
     "replication",
     "membership",
@@ -114,19 +114,12 @@ pub(crate) fn load(folder: &Path) -> anyhow::Result<(Vec<Mutant>, Vec<anyhow::Er
         }
     }
     paths.sort();
-    let (mut mutants, mut errors) = (Vec::<Mutant>::new(), Vec::new());
+    let (mut mutants, mut errors) = (Vec::new(), Vec::new());
     for path in paths {
         let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         let text = std::fs::read_to_string(&path).context("it cannot be read");
         match text.and_then(|text| parse(&name, &text)) {
-            Ok(mutant) => {
-                // The table identifies a mutant by its rule.
-                if let Some(other) = mutants.iter().find(|other| other.rule == mutant.rule) {
-                    let files = (mutant.file(), other.file());
-                    errors.push(anyhow!("{} and {} name the same rule", files.0, files.1));
-                }
-                mutants.push(mutant);
-            }
+            Ok(mutant) => mutants.push(mutant),
             Err(error) => errors.push(error.context(format!(
                 "the header of mutants/{name}.patch is invalid; see mutants/README.md for \
                  the format"
@@ -276,7 +269,7 @@ group: election
             !git.status().expect("git is installed").success()
         };
         let stale: Vec<String> = mutants.iter().map(Mutant::file).filter(is_stale).collect();
-        assert_eq!(stale, [""; 0], "port these patches with mutants/reanchor.py");
+        assert_eq!(stale, [""; 0], "adapt these patches to the sources, or delete them");
     }
 
     #[test]

@@ -1,15 +1,10 @@
-//! The output: a line for each mutant, a summary and a table.
+//! The output: a line for each mutant, and a summary.
 
 use std::fmt;
 use std::time::Duration;
 
-use anyhow::bail;
-
 use super::hunt::{Found, Limit, Share};
-use super::patch::{GROUPS, Mutant};
-
-const TABLE_BEGIN: &str = "<!-- mutants: begin -->";
-const TABLE_END: &str = "<!-- mutants: end -->";
+use super::patch::Mutant;
 
 /// The result for one mutant.
 #[derive(Clone, Debug)]
@@ -173,65 +168,6 @@ pub(super) fn summary(results: &[Outcome]) -> String {
     text + "\n"
 }
 
-/// Returns the table of `all` mutants, by group. A mutant without a result keeps its row from
-/// `before`.
-pub(super) fn table(all: &[Mutant], results: &[Outcome], before: &str) -> String {
-    let mut text = String::from(
-        "| group | rule that the mutant breaks | seen by | seeds |\n|---|---|---|---:|\n",
-    );
-    for group in GROUPS {
-        for mutant in all.iter().filter(|mutant| mutant.group == group) {
-            let rule = mutant.rule.replace('|', "\\|");
-            let begin = format!("| {group} | {rule} | ");
-            if let Some(result) = results.iter().find(|result| result.name == mutant.name) {
-                text += &format!("{begin}{} |\n", seen(mutant, &result.verdict));
-            } else if let Some(row) = before.lines().find(|row| row.starts_with(&begin)) {
-                text += &format!("{row}\n");
-            }
-        }
-    }
-    text
-}
-
-/// Returns the table cells for the detecting checker and the number of seeds.
-fn seen(mutant: &Mutant, verdict: &Verdict) -> String {
-    let (checker, seeds) = match verdict {
-        Verdict::Caught { checker, seeds, .. } => (checker.clone(), seeds.to_string()),
-        Verdict::Died { .. } => ("process died".to_owned(), "1".to_owned()),
-        Verdict::SeenByTests { package } => return format!("the tests of `{package}` | -"),
-        Verdict::Exceeded(limit) => return format!("**nobody** within {limit} | -"),
-        Verdict::Seldom(Share { failed, seeds }) => {
-            (mutant.checkers.join(", "), format!("{failed} of {seeds}"))
-        }
-        Verdict::SeenByAnother { .. }
-        | Verdict::Survived { .. }
-        | Verdict::OtherShare(_)
-        | Verdict::Error(_) => return "**nobody** | -".to_owned(),
-    };
-    match &*mutant.profile {
-        "standard" => format!("{checker} | {seeds}"),
-        profile => format!("{checker} | {seeds} ({profile})"),
-    }
-}
-
-/// Returns `text` with the table between the marker lines replaced by `table(old_table)`.
-pub(super) fn with_table(text: &str, table: impl FnOnce(&str) -> String) -> anyhow::Result<String> {
-    let location = |marker: &str| {
-        let mut offset = 0;
-        text.split_inclusive('\n').find_map(|line| {
-            let at = offset;
-            offset += line.len();
-            (line.trim_end() == marker).then_some((at, offset))
-        })
-    };
-    match (location(TABLE_BEGIN), location(TABLE_END)) {
-        (Some((_, begin)), Some((end, _))) if begin <= end => {
-            Ok(format!("{}{}{}", &text[..begin], table(&text[begin..end]), &text[end..]))
-        }
-        _ => bail!("it needs the line {TABLE_BEGIN} and, further down, the line {TABLE_END}"),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -301,31 +237,5 @@ mod tests {
                         (b)\n";
         assert_eq!(summary(&results), expected);
         assert_eq!(summary(&[]), "0 of 0 mutants as expected\n");
-    }
-
-    #[test]
-    fn the_table_stands_between_its_marks_by_group() {
-        let mutants = [mutant("a", "store"), mutant("b", "election"), mutant("c", "election")];
-        let text = "# Doc\n<!-- mutants: begin -->\n\
-                    | election | of b | liveness | 9 |\n\
-                    | election | of c | one vote | 7 |\n\
-                    | election | of one that is gone | one vote | 8 |\n\
-                    <!-- mutants: end -->\nend\n";
-        let results = [result("a", caught(3)), result("b", caught(1))];
-        let expected = "# Doc\n<!-- mutants: begin -->\n\
-                        | group | rule that the mutant breaks | seen by | seeds |\n\
-                        |---|---|---|---:|\n\
-                        | election | of b | liveness | 1 |\n\
-                        | election | of c | one vote | 7 |\n\
-                        | store | of a | liveness | 3 |\n\
-                        <!-- mutants: end -->\nend\n";
-        let made = with_table(text, |before| table(&mutants, &results, before));
-        assert_eq!(made.ok().as_deref(), Some(expected));
-        let survived = [result("c", Verdict::Survived { seeds: 5 })];
-        assert!(table(&mutants, &survived, "").contains("| election | of c | **nobody** | - |"));
-        let swapped = "<!-- mutants: end -->\n<!-- mutants: begin -->\n";
-        for bad in ["# Doc\n", "<!-- mutants: begin -->\n", swapped] {
-            assert!(with_table(bad, |_| String::new()).is_err(), "{bad}");
-        }
     }
 }
