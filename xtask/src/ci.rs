@@ -1,14 +1,14 @@
-//! `cargo xtask ci`: the steps that every change must pass, after the tests.
+//! `cargo xtask ci`: the lints that every change must pass.
 //!
 //! Each step is one command. To add a step, extend [`STEPS`].
 
 use std::path::Path;
 use std::process::Command;
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::Instant;
 
 use anyhow::{Context, bail};
 
-use crate::{mutants, print, sweep, tidy};
+use crate::{print, tidy};
 
 /// The command of a step.
 enum Action {
@@ -16,10 +16,6 @@ enum Action {
     Cargo { arguments: &'static [&'static str], variable: Option<(&'static str, &'static str)> },
     /// `cargo xtask tidy`, in this process.
     Tidy,
-    /// `cargo xtask mutants`, in this process. It tests a different subset each day.
-    Mutants,
-    /// `cargo xtask sweep --ci`, in this process.
-    Sweep,
 }
 
 struct Step {
@@ -28,7 +24,7 @@ struct Step {
 }
 
 /// The steps, with the fastest first.
-const STEPS: [Step; 9] = [
+const STEPS: [Step; 5] = [
     Step {
         name: "fmt",
         action: Action::Cargo { arguments: &["fmt", "--all", "--", "--check"], variable: None },
@@ -72,63 +68,7 @@ const STEPS: [Step; 9] = [
             variable: None,
         },
     },
-    // This builds only the simulator. A release build of the whole program would last longer than
-    // all seeds together.
-    Step {
-        name: "sim",
-        action: Action::Cargo {
-            arguments: &[
-                "run",
-                "--profile",
-                "mutants",
-                "--package",
-                "quorate-sim",
-                "--example",
-                "hunt",
-                "--",
-                "--seeds",
-                "200",
-                "--jobs",
-                "2",
-            ],
-            variable: None,
-        },
-    },
-    Step {
-        name: "sim-coordination",
-        action: Action::Cargo {
-            arguments: &[
-                "run",
-                "--profile",
-                "mutants",
-                "--package",
-                "quorate-sim",
-                "--example",
-                "hunt",
-                "--",
-                "--seeds",
-                "50",
-                "--profile",
-                "coordination",
-                "--jobs",
-                "2",
-            ],
-            variable: None,
-        },
-    },
-    Step { name: "mutants", action: Action::Mutants },
-    // This step reuses the build of the previous one.
-    Step { name: "sweep", action: Action::Sweep },
 ];
-
-/// The number of subsets of the planted bugs. CI tests one subset each day.
-const MUTANT_PARTS: u64 = 10;
-
-/// Returns today's subset, in the form of `--part`.
-fn part_of_today() -> String {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    format!("{}/{MUTANT_PARTS}", since.as_secs() / 86_400 % MUTANT_PARTS + 1)
-}
 
 /// Runs all steps; stops at the first that fails.
 pub(crate) fn run(root: &Path) -> anyhow::Result<()> {
@@ -150,8 +90,6 @@ impl Action {
     fn line(&self) -> String {
         match self {
             Self::Tidy => "cargo xtask tidy".to_owned(),
-            Self::Mutants => format!("cargo xtask mutants --part {}", part_of_today()),
-            Self::Sweep => "cargo xtask sweep --ci".to_owned(),
             Self::Cargo { arguments, variable } => {
                 let variable = variable.map(|(name, value)| format!("{name}='{value}' "));
                 format!("{}cargo {}", variable.unwrap_or_default(), arguments.join(" "))
@@ -162,8 +100,6 @@ impl Action {
     fn run(&self, root: &Path) -> anyhow::Result<()> {
         match self {
             Self::Tidy => tidy::run(root),
-            Self::Mutants => mutants::run(root, &["--part", &part_of_today()]),
-            Self::Sweep => sweep::run(root, &["--ci"]),
             Self::Cargo { arguments, variable } => {
                 // Use the cargo that started this program, which may differ from the one on the
                 // PATH.
@@ -194,8 +130,6 @@ mod tests {
             variable: Some(("RUSTDOCFLAGS", "-D warnings")),
         };
         assert_eq!(action.line(), "RUSTDOCFLAGS='-D warnings' cargo doc --no-deps");
-        let mutants = Action::Mutants.line();
-        assert!(mutants.starts_with("cargo xtask mutants --part "), "{mutants}");
     }
 
     #[test]

@@ -16,8 +16,7 @@ const USAGE: &str = "\
 Usage: cargo xtask <COMMAND>
 
 Commands:
-  ci       fmt, clippy, doc, tidy, simulated seeds, a part of the mutants, a sweep of the changed
-           lines; stops at the first failure
+  ci       the lints: fmt, clippy, doc, tidy and package; stops at the first failure
   tidy     checks crate dependencies, names, comments, folders and links
   explore  checks all runs of the Raft core within small bounds; see --help
   faults   injects faults into real members under load, and checks the history; see --help

@@ -22,7 +22,6 @@ See docs/mutation-testing.md.
   --recheck      also runs the explained survivors against the tests
   --fresh        deletes all saved results first
   --list         prints the mutants with their saved results, and runs nothing
-  --ci           the lines of the current change, for 90 seconds; succeeds without cargo-mutants
 
 Examples:
   cargo xtask sweep raft
@@ -34,9 +33,6 @@ The exit status is 1 after an error, or if a survivor is missing from mutants/su
 
 /// The crates that are mutated, from the lowest layer upwards.
 const CRATES: [&str; 4] = ["raft", "log", "replica", "store"];
-
-/// The time limit of `--ci`.
-const CI_DURATION: Duration = Duration::from_secs(90);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Arguments {
@@ -51,7 +47,6 @@ pub(super) struct Arguments {
     pub(super) is_recheck: bool,
     pub(super) is_fresh: bool,
     pub(super) is_list: bool,
-    pub(super) is_ci: bool,
 }
 
 impl Arguments {
@@ -68,7 +63,6 @@ impl Arguments {
             is_recheck: false,
             is_fresh: false,
             is_list: false,
-            is_ci: false,
         };
         let mut named = Vec::new();
         let mut words = words.iter().copied();
@@ -90,13 +84,11 @@ impl Arguments {
                 "--recheck" => parsed.is_recheck = true,
                 "--fresh" => parsed.is_fresh = true,
                 "--list" => parsed.is_list = true,
-                "--ci" => parsed.is_ci = true,
                 _ if CRATES.contains(&word) => named.push(word),
                 _ => bail!("'{word}' is not an option or a mutated crate\n\n{USAGE}"),
             }
         }
         parsed.crates.extend(CRATES.iter().filter(|name| named.is_empty() || named.contains(name)));
-        parsed.duration = parsed.duration.or(parsed.is_ci.then_some(CI_DURATION));
         Ok(parsed)
     }
 }
@@ -106,12 +98,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn crates_run_from_the_lowest_layer_and_ci_has_a_time_limit() {
+    fn crates_run_from_the_lowest_layer_and_all_are_the_default() {
         let parsed = Arguments::parse(&["store", "--sample", "9", "raft"]).unwrap();
         assert_eq!(parsed.crates, ["raft", "store"]);
         assert_eq!((parsed.sample, parsed.duration), (Some(9), None));
-        let parsed = Arguments::parse(&["--ci"]).unwrap();
-        assert_eq!((&*parsed.crates, parsed.duration), (&CRATES[..], Some(CI_DURATION)));
+        let parsed = Arguments::parse(&["--seconds", "9"]).unwrap();
+        assert_eq!((&*parsed.crates, parsed.duration), (&CRATES[..], Some(Duration::from_secs(9))));
     }
 
     #[test]

@@ -7,21 +7,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-/// The environment variable with the commit that `--ci` compares with.
-const BASE_VARIABLE: &str = "QUORATE_SWEEP_BASE";
-
 /// The changed line numbers of each file.
 pub(super) type Changes = BTreeMap<String, Vec<Range<usize>>>;
-
-/// Returns the commit before the current change, if the checkout has one.
-pub(super) fn base(root: &Path) -> Option<String> {
-    let commit = |arguments: &[&str]| Some(git(root, arguments).ok()?.trim().to_owned());
-    let named = std::env::var(BASE_VARIABLE).ok().filter(|name| !name.is_empty());
-    let head = commit(&["rev-parse", "HEAD"])?;
-    named
-        .or_else(|| commit(&["merge-base", "HEAD", "origin/main"]).filter(|base| *base != head))
-        .or_else(|| commit(&["rev-parse", "--verify", "HEAD^"]))
-}
 
 /// Compares the sources of `crates` in the work tree with those of `commit`.
 pub(super) fn since(root: &Path, commit: &str, crates: &[&str]) -> Result<Changes> {

@@ -17,7 +17,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Instant;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::mutants::SourceCopy;
@@ -36,11 +36,8 @@ pub(crate) use arguments::USAGE;
 pub(crate) fn run(root: &Path, arguments: &[&str]) -> Result<()> {
     let arguments = Arguments::parse(arguments)?;
     let deadline = arguments.duration.map(|duration| Instant::now() + duration);
-    let base = arguments.since.clone().or_else(|| arguments.is_ci.then(|| changes::base(root))?);
-    if arguments.is_ci && base.is_none() {
-        return print("SKIPPED: the checkout has no earlier commit to compare with\n");
-    }
-    let changes = base.map(|base| changes::since(root, &base, &arguments.crates)).transpose()?;
+    let since = |base| changes::since(root, base, &arguments.crates);
+    let changes = arguments.since.as_deref().map(since).transpose()?;
     if changes.as_ref().is_some_and(Changes::is_empty) {
         return print(&format!("SKIPPED: no line of {} changed\n", arguments.crates.join(", ")));
     }
@@ -51,8 +48,7 @@ pub(crate) fn run(root: &Path, arguments: &[&str]) -> Result<()> {
     let mutants = list(root, &arguments, &lister, changes.as_ref());
     fs::remove_dir_all(&lister.folder)?;
     let mutants = match mutants {
-        Ok(Some(mutants)) => mutants,
-        Ok(None) => return Ok(()),
+        Ok(mutants) => mutants,
         Err(error) if error.is::<OutOfTime>() => {
             return print("SKIPPED: the time limit was reached before the mutants were listed\n");
         }
@@ -70,21 +66,15 @@ pub(crate) fn run(root: &Path, arguments: &[&str]) -> Result<()> {
     sweep.finish()
 }
 
-/// Lists the mutants of the changed files. Returns `None` if CI cannot install cargo-mutants.
+/// Lists the mutants of the changed files.
 fn list(
     root: &Path,
     arguments: &Arguments,
     runner: &Runner,
     changes: Option<&Changes>,
-) -> Result<Option<Vec<Mutant>>> {
-    let program = match mutant::install(root, runner) {
-        Ok(program) => program,
-        Err(error) if arguments.is_ci => {
-            print(&format!("SKIPPED: cargo-mutants cannot be installed: {error:#}\n"))?;
-            return Ok(None);
-        }
-        Err(error) => return Err(error.context("cannot install cargo-mutants; check the network")),
-    };
+) -> Result<Vec<Mutant>> {
+    let program =
+        mutant::install(root, runner).context("cannot install cargo-mutants; check the network")?;
     let mut mutants = Vec::new();
     for name in &arguments.crates {
         let files = changes.into_iter().flat_map(Changes::keys);
@@ -94,7 +84,7 @@ fn list(
             mutants.extend(mutant::list(root, runner, &program, name, &files)?);
         }
     }
-    Ok(Some(mutants))
+    Ok(mutants)
 }
 
 /// One run of the command.

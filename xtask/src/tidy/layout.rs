@@ -19,7 +19,8 @@ const FOLDER_ENTRIES_MAX: usize = 12;
 const REASON: &str = "// tidy: long file: ";
 
 /// The suffixes of handwritten files, in which trailing whitespace has no meaning.
-const CLEAN: [&str; 8] = [".rs", ".toml", ".md", ".proto", ".py", ".yml", ".yaml", ".ci/run"];
+const CLEAN: [&str; 9] =
+    [".rs", ".toml", ".md", ".proto", ".py", ".yml", ".yaml", ".ci/run", ".ci/nightly"];
 
 /// Finds long lines, tabs and trailing whitespace.
 pub(super) fn lines(tree: &Tree) -> Vec<Finding> {
