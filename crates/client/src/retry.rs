@@ -2,7 +2,7 @@
 //!
 //! **Invariant:** a write is applied at most once. A write with an unknown outcome is retried only
 //! with the same sequence number, and only at members that support sessions. Without a session, the
-//! result of the first send is final, unless the member rejected its token.
+//! result of the first send is final, unless the member rejected its token or is draining.
 
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ pub(crate) enum Kind {
 enum FailureKind {
     /// Nothing was sent: the next endpoint may be tried.
     NeverSent,
-    /// This member cannot serve the read now, but another member might.
+    /// This member has not executed the request, but another member might.
     TryNext,
     /// The server rejected the request, and that is final.
     Rejected,
@@ -62,6 +62,9 @@ const REJECTIONS: [&str; 5] = [
     "etcdserver: re-configuration failed due to not enough started members",
 ];
 
+/// The metadata with which a member that cannot serve rejects a request before it has any effect.
+const DRAINING: &str = "quorate-draining";
+
 /// Classifies a failed attempt.
 fn classify(kind: Kind, status: &Status) -> FailureKind {
     if is_connect_error(status) {
@@ -74,6 +77,7 @@ fn classify(kind: Kind, status: &Status) -> FailureKind {
         (Kind::Write, true) => FailureKind::Unknown,
         (Kind::Read, false) if status.code() == Code::Unavailable => FailureKind::TryNext,
         (Kind::Read, false) => FailureKind::Rejected,
+        (Kind::Write, false) if status.metadata().contains_key(DRAINING) => FailureKind::TryNext,
         (Kind::Write, false) if REJECTIONS.contains(&status.message()) => FailureKind::Rejected,
         (Kind::Write, false) if is_ambiguous(status.code()) => FailureKind::Unknown,
         (Kind::Write, false) => FailureKind::Rejected,

@@ -109,8 +109,8 @@ pub use quorate_raft::{
     TransferError,
 };
 pub use quorate_replica::{
-    Checkpoint, Command, EncodeSegment, EnqueueError, History, Members, OpenError, ReplyMode,
-    SegmentReader, SnapshotPolicy, StateMachine, WriteSnapshot, sessions,
+    Availability, Checkpoint, Command, EncodeSegment, EnqueueError, History, Impairment, Members,
+    OpenError, ReplyMode, SegmentReader, SnapshotPolicy, StateMachine, WriteSnapshot, sessions,
 };
 pub use quorate_tls::{Error as TlsError, Tls, TlsConfig, Version as TlsVersion};
 pub use status::{EntryDetail, Leadership, NodeDetail, NodeStatus, PeerDetail, TimerDetail};

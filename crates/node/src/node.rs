@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_log::RealDisk;
 use quorate_raft::{Membership, NodeId};
-use quorate_replica::{ConnectionClass, Segments, StateMachine};
+use quorate_replica::{Availability, ConnectionClass, Impairment, Segments, StateMachine};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::builder::NodeBuilder;
@@ -74,6 +74,7 @@ struct Inner<M: StateMachine> {
     peers: SharedPeers,
     halted: watch::Receiver<Option<Halted>>,
     leadership: watch::Receiver<Leadership>,
+    availability: watch::Receiver<Availability>,
     local: LocalIdentity,
     timeouts: Timeouts,
 }
@@ -118,11 +119,23 @@ where
             counters: counters.clone(),
             peers: peers.clone(),
             leadership: watch::Sender::default(),
+            availability: watch::Sender::default(),
         };
         let leadership = shared.leadership.subscribe();
+        let availability = shared.availability.subscribe();
         let timeouts = Timeouts { silence_max: config.timing.election_timeout_max };
         let local = driver::start(config, machine, shared, halt).await?;
-        let inner = Inner { inbox, status, counters, peers, halted, leadership, local, timeouts };
+        let inner = Inner {
+            inbox,
+            status,
+            counters,
+            peers,
+            halted,
+            leadership,
+            availability,
+            local,
+            timeouts,
+        };
         Ok(Self { inner: Arc::new(inner) })
     }
 
@@ -424,6 +437,19 @@ where
     #[must_use]
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.inner.leadership.clone()
+    }
+
+    /// Returns a channel that shows whether this member can serve clients. It closes when the node
+    /// stops. The node itself accepts requests in every state.
+    #[must_use]
+    pub fn availability(&self) -> watch::Receiver<Availability> {
+        self.inner.availability.clone()
+    }
+
+    /// Makes this member [drain](Availability::Draining) until it stops. It then avoids becoming
+    /// the leader.
+    pub fn impair(&self, impairment: Impairment) {
+        self.inner.inbox.push(Event::Impair(impairment));
     }
 
     /// Sends a request to the application on another member, and returns its reply. The request

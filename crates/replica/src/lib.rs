@@ -131,6 +131,7 @@ pub use message::{
 pub use proposals::progress::RequestProgress;
 pub use replica::Replica;
 pub use replica::apply_job::{ApplyDone, ApplyJob};
+pub use replica::availability::{Availability, Impairment};
 pub use replica::limits::Limits;
 pub use replica::pull::{AppendJob, AppendRead, Pulled};
 pub use replica::reads::BoundedRead;

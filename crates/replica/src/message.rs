@@ -1,5 +1,7 @@
 //! Messages between replicas: those of the Raft core with their payloads, and the replica's own.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use quorate_log::Block;
 use quorate_raft::{EntryId, Index, Message, NodeId, Term};
@@ -40,6 +42,7 @@ impl PeerMessage {
             Body::Append(_) | Body::Proposals(_) | Body::SnapshotChunk(_) => ConnectionClass::Data,
             Body::Raft(_)
             | Body::ProposalsRejected { .. }
+            | Body::Lag { .. }
             | Body::SnapshotRequest { .. }
             | Body::Digest { .. } => ConnectionClass::Control,
         }
@@ -60,6 +63,13 @@ pub enum Body {
     ProposalsRejected {
         /// The cause, which determines how the receiver retries.
         reason: RejectReason,
+    },
+    /// The time for which work waits at the sender. The message's term is ignored.
+    Lag {
+        /// The waiting time. It is `u64::MAX` nanoseconds if waiting cannot help.
+        lag: Duration,
+        /// True if the sender asks for the receiver's lag.
+        wants_reply: bool,
     },
     /// A request for a part of a snapshot. The message's term is ignored.
     SnapshotRequest {

@@ -9,9 +9,8 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
 use quorate_auth::Access;
-use quorate_node::{Error as NodeError, MemberInfo, Names, Node};
+use quorate_node::{Availability, Error as NodeError, MemberInfo, Names, Node};
 use quorate_proto::etcdserverpb::{
     AlarmMember, AlarmType, Member as MemberRecord, RangeRequest, RangeResponse, ResponseHeader,
     TxnRequest, TxnResponse,
@@ -23,7 +22,6 @@ use tokio::sync::{Semaphore, SetOnce, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tonic::Status;
-use tonic::metadata::MetadataMap;
 
 use crate::auth::Caller;
 use crate::auth::audit::AuditLog;
@@ -46,7 +44,7 @@ use crate::state_machine::{Attributes, Encode, Reply};
 use crate::tasks;
 
 /// The local member, shared by all request handlers. Its access checks are in `auth/mod.rs` and
-/// `auth/barrier.rs`.
+/// `auth/barrier.rs`. The ways to end its calls are in `server/availability.rs`.
 #[derive(Debug)]
 pub(crate) struct Member {
     pub(crate) node: Node<MeasuredState>,
@@ -82,8 +80,10 @@ pub(crate) struct Member {
     /// A flag that is set once the member has applied all entries committed before its latest
     /// start.
     pub(crate) caught_up: SetOnce<()>,
-    /// True if the member has had no leader for longer than an ordinary election.
-    pub(crate) is_leaderless: watch::Sender<bool>,
+    /// The ability to serve clients, which all probes, tools and listeners use.
+    pub(crate) availability: watch::Sender<Availability>,
+    /// True once a shutdown has begun. Each listener and connection holds a receiver.
+    pub(crate) is_stopping: watch::Sender<bool>,
     /// The gRPC metrics.
     pub(crate) calls: Calls,
     pub(crate) operations: Arc<Operations>,
@@ -139,10 +139,13 @@ impl Member {
         }
     }
 
-    /// Returns one alarm for each member that has a replicated alarm or a full disk.
+    /// Returns one alarm for each member that has a replicated alarm, or whose full disk stops
+    /// this member's writes. `etcdctl endpoint health` fails for every member that lists an alarm.
     pub(crate) fn alarms(&self) -> Vec<AlarmMember> {
         let mut full: BTreeSet<_> = self.quota.alarms().iter().map(|(id, _)| id).collect();
-        full.extend(self.node.members_without_space().iter().map(|id| id.value()));
+        if self.node.status().rejects_writes {
+            full.extend(self.node.members_without_space().iter().map(|id| id.value()));
+        }
         let alarm = AlarmType::Nospace.into();
         full.into_iter().map(|member_id| AlarmMember { member_id, alarm }).collect()
     }
@@ -151,31 +154,6 @@ impl Member {
     pub(crate) fn complete(&self, header: &mut Option<ResponseHeader>) {
         let revision = header.as_ref().map_or(0, |header| header.revision);
         *header = Some(self.header(revision));
-    }
-
-    /// Rejects a request with etcd's `hasleader` metadata if no leader is known.
-    pub(crate) fn check_leader(&self, metadata: &MetadataMap) -> Result<(), Status> {
-        if requires_leader(metadata) && self.node.status().leader.is_none() {
-            return Err(error::no_leader());
-        }
-        Ok(())
-    }
-
-    /// Returns a future that ends a long call with an error. It completes if the member stops. With
-    /// etcd's `hasleader` metadata, three election timeouts without a leader also complete it.
-    pub(crate) fn interruption(&self, metadata: &MetadataMap) -> BoxFuture<'static, Status> {
-        let (mut leadership, is_required) = (self.node.leadership(), requires_leader(metadata));
-        let limit = 3 * self.election_timeout;
-        Box::pin(async move {
-            while leadership.wait_for(|now| is_required && now.leader.is_none()).await.is_ok() {
-                match timeout(limit, leadership.wait_for(|now| now.leader.is_some())).await {
-                    Ok(Ok(_)) => {}
-                    Ok(Err(_)) => break,
-                    Err(_) => return error::no_leader(),
-                }
-            }
-            error::stopped()
-        })
     }
 
     /// Proposes a command for the store, like [`Self::propose`].
@@ -382,10 +360,6 @@ impl Member {
     ) -> Result<T, RequestError> {
         self.long_reads.run(self.request_timeout, read).await
     }
-}
-
-fn requires_leader(metadata: &MetadataMap) -> bool {
-    metadata.get("hasleader").is_some_and(|value| value.as_bytes() == b"true")
 }
 
 /// The maximum number of concurrent long reads. Each one needs a CPU, and memory for its response.

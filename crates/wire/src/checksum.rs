@@ -231,6 +231,9 @@ impl Checked for wire::ForwardResponse {
             }
             Some(forward_response::Body::DiskFull(flag)) => sum.numbers([5, u64::from(*flag)]),
             Some(forward_response::Body::Overloaded(flag)) => sum.numbers([7, u64::from(*flag)]),
+            Some(forward_response::Body::Lag(wire::Lag { nanoseconds, wants_reply })) => {
+                sum.numbers([8, *nanoseconds, u64::from(*wants_reply)])
+            }
             Some(forward_response::Body::Snapshot(chunk)) => {
                 let wire::SnapshotChunk {
                     point_index,

@@ -184,6 +184,9 @@ impl Incoming for wire::ForwardResponse {
                 forward_response::Body::Overloaded(_) => {
                     Body::ProposalsRejected { reason: RejectReason::Overloaded }
                 }
+                forward_response::Body::Lag(wire::Lag { nanoseconds, wants_reply }) => {
+                    Body::Lag { lag: Duration::from_nanos(nanoseconds), wants_reply }
+                }
                 forward_response::Body::Snapshot(chunk) => Body::SnapshotChunk(SnapshotChunk {
                     point: entry_id(chunk.point_term, chunk.point_index),
                     file_bytes: chunk.file_bytes,

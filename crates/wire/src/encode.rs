@@ -90,6 +90,10 @@ fn encode_body(term: u64, body: Body) -> Outgoing {
         Body::ProposalsRejected { reason: RejectReason::Overloaded } => {
             forward_reply(term, forward_response::Body::Overloaded(true))
         }
+        Body::Lag { lag, wants_reply } => forward_reply(
+            term,
+            forward_response::Body::Lag(wire::Lag { nanoseconds: nanoseconds(lag), wants_reply }),
+        ),
         Body::SnapshotRequest { point, segment, offset } => forward_request(
             term,
             forward_request::Body::Snapshot(wire::SnapshotRequest {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_log::{ReadJob, RealDisk, SyncFailure, Synced};
 use quorate_raft::{Membership, NodeId};
 use quorate_replica::{
-    AppendRead, ApplyDone, Members, PeerMessage, Segments, SnapshotDone, StateMachine,
+    AppendRead, ApplyDone, Impairment, Members, PeerMessage, Segments, SnapshotDone, StateMachine,
 };
 use tokio::sync::{Notify, oneshot};
 
@@ -66,6 +66,8 @@ pub(crate) enum Event<M: StateMachine> {
     Segments(oneshot::Sender<Segments<RealDisk>>),
     /// The application requests a snapshot.
     TakeSnapshot,
+    /// The application reports that this member cannot serve.
+    Impair(Impairment),
     /// The application requests a shutdown.
     Stop,
 }

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use quorate_log::{DiskSpace, RealDisk, SyncFailure};
 use quorate_raft::{Instant, Message, NodeId, Status};
 use quorate_replica::{
-    ApplyJob, Body, Effects, EnqueueError, PeerMessage, Pulled, Replica, StateMachine,
+    ApplyJob, Availability, Body, Effects, EnqueueError, PeerMessage, Pulled, Replica, StateMachine,
 };
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
@@ -53,6 +53,7 @@ pub(crate) struct Shared<M: Machine> {
     pub(crate) counters: Arc<Counters>,
     pub(crate) peers: SharedPeers,
     pub(crate) leadership: watch::Sender<crate::Leadership>,
+    pub(crate) availability: watch::Sender<Availability>,
 }
 
 impl<M: Machine> Drop for Shared<M> {
@@ -253,6 +254,7 @@ impl<M: Machine> Driver<M> {
             Event::Panicked(panic) => std::panic::resume_unwind(panic),
             Event::Segments(waiter) => drop(waiter.send(self.replica.segments())),
             Event::TakeSnapshot => self.replica.take_snapshot(),
+            Event::Impair(impairment) => self.replica.impair(impairment),
             Event::Stop => self.stop(),
         }
         Ok(())
@@ -364,7 +366,8 @@ impl<M: Machine> Driver<M> {
         }
         // Publish the status first, because a client may read it right after its reply.
         self.shared.status.publish(&status, applied);
-        self.publish_leadership(&status);
+        publish(&self.shared.leadership, crate::Leadership::of(&status));
+        publish(&self.shared.availability, self.replica.availability());
         self.publish_space(now);
         self.publish_metrics(&status);
         self.answer_changes();
@@ -388,13 +391,6 @@ impl<M: Machine> Driver<M> {
         if let Body::Raft(Message::HeartbeatReply { sent_at, .. }) = &message.body {
             self.transport.on_round_trip(message.from, now.since(*sent_at));
         }
-    }
-
-    fn publish_leadership(&self, status: &Status) {
-        let current = crate::Leadership::of(status);
-        self.shared
-            .leadership
-            .send_if_modified(|known| std::mem::replace(known, current) != current);
     }
 
     /// Publishes the gauges after a round.
@@ -447,6 +443,11 @@ impl<M: Machine> Driver<M> {
         }
         Ok(())
     }
+}
+
+/// Wakes the receivers of a channel only if its value changes.
+fn publish<T: Copy + PartialEq>(channel: &watch::Sender<T>, current: T) {
+    channel.send_if_modified(|known| std::mem::replace(known, current) != current);
 }
 
 fn thread_cpu_time() -> Duration {

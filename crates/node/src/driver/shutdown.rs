@@ -58,6 +58,7 @@ impl<M: Machine> Driver<M> {
                 | Event::Rejected
                 | Event::Removed(_)
                 | Event::Flush(_)
+                | Event::Impair(_)
                 | Event::Stop => {}
             }
         }

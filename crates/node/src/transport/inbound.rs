@@ -166,6 +166,7 @@ const fn needs_member(body: &Body) -> bool {
         Body::Raft(message) => matches!(message, RaftMessage::ReadIndex { .. }),
         Body::Proposals(_)
         | Body::ProposalsRejected { .. }
+        | Body::Lag { .. }
         | Body::SnapshotRequest { .. }
         | Body::SnapshotChunk(_)
         | Body::Digest { .. } => true,

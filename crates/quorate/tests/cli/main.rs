@@ -2,6 +2,7 @@
 
 #![cfg(test)]
 
+mod availability;
 mod configuration;
 mod coordination;
 mod dev;

@@ -194,7 +194,7 @@ fn probes(round: &Round) {
     assert_eq!(round.get("/livez").parts(), (200, "ok"));
     assert_eq!(round.get("/readyz").parts(), (200, "ok"));
     let verbose = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n\
-                   [+]non_learner ok\n[+]space ok\nok";
+                   [+]non_learner ok\n[+]space ok\n[+]serving ok\nok";
     assert_eq!(round.get("/readyz?verbose").parts(), (200, verbose));
 }
 

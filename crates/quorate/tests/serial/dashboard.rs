@@ -196,6 +196,27 @@ fn the_page_follows_the_death_of_a_leader() {
     writer.stop(&runtime);
 }
 
+#[test]
+fn the_page_shows_an_alarm_instead_of_healthy() {
+    let _guard = exclusive();
+    let Some(mut browser) = Browser::start() else {
+        println!("skipped: there is no Chromium; install it, or name it in QUORATE_TEST_CHROMIUM");
+        return;
+    };
+    let mut cluster = Cluster::new(1);
+    cluster.members[0].flags.push("--quota-backend-bytes=100000".to_owned());
+    cluster.start_all();
+    let member = &cluster.members[0];
+    browser.open(&format!("{}/", member.client_url()));
+    browser.wait_for(&format!("{} === 'Healthy'", text_of("health-word")));
+    let value = format!("{{\"value\":\"{}\"}}", "x".repeat(60_000));
+    for key in ["/kv/a", "/kv/b", "/kv/c"] {
+        Request::new("PUT", key).body(value.clone()).send(member.client_port).unwrap();
+    }
+    browser.wait_for(&format!("{}.includes('n1 exceeds its quota')", text_of("problems")));
+    assert_eq!(browser.text(&text_of("health-word")), "Degraded");
+}
+
 /// Grants two leases, and returns the connection of one idle watcher.
 async fn watch_and_grant_leases(member: &Member) -> TcpStream {
     let mut leases = LeaseClient::new(member.channel());

@@ -1,23 +1,36 @@
-//! If one member's disk is full, all members report its alarm until space is freed.
+//! If one member's disk is full, it sends its clients away until space is freed.
 //!
 //! That member's data directory is on a small private file system. The test is skipped, with a
 //! message, if it cannot mount one.
 
 use std::fs;
-use std::io::{self, Write};
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
-use quorate_client::{CompactOptions, DeleteOptions, PutOptions};
+use futures_util::stream::{self, StreamExt};
+use quorate_client::{Client, CompactOptions, DeleteOptions, Options, PutOptions, RangeOptions};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+use quorate_proto::etcdserverpb::kv_client::KvClient;
+use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
+use quorate_proto::etcdserverpb::watch_client::WatchClient;
+use quorate_proto::etcdserverpb::{
+    AlarmMember, AlarmRequest, AlarmType, LeaseGrantRequest, PutRequest,
+};
+use quorate_proto::v3lockpb::LockRequest;
+use quorate_proto::v3lockpb::lock_client::LockClient;
 use tokio::runtime::Builder;
+use tonic::Code;
 use tonic::transport::Endpoint;
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_client::HealthClient;
 
 use crate::support::cluster::{Cluster, Member};
-use crate::support::http::{Answer, Request};
-use crate::support::process::WAIT_MAX;
+use crate::support::http::{Answer, Request, connect};
+use crate::support::process::{WAIT_MAX, run};
 use crate::support::{exclusive, wait_for};
 
 /// A script that mounts 64 MB at `$0`, fills most of it, and runs the remaining arguments.
@@ -42,8 +55,9 @@ async fn alarms(member: &Member, action: AlarmAction) -> Vec<AlarmMember> {
 
 /// Writes one megabyte, and returns true if the cluster accepted it.
 async fn put(member: &Member) -> bool {
-    let client = member.client(WAIT_MAX);
-    client.put("key", vec![b'x'; 1_000_000], PutOptions::new()).await.is_ok()
+    let value = vec![b'x'; 1_000_000].into();
+    let put = PutRequest { key: "key".into(), value, ..PutRequest::default() };
+    KvClient::new(member.channel()).put(put).await.is_ok()
 }
 
 #[test]
@@ -54,20 +68,107 @@ fn a_full_disk_shows_until_there_is_space_again() {
 #[test]
 fn a_member_with_a_full_disk_does_not_sustain_its_quota_alarm() {
     on_small_disk(&["--quota-backend-bytes=500000"], async |full, other, _| {
+        let client = other.client(WAIT_MAX);
         // Rejected writes in a session still fill the log.
         wait_for("the disk is full", async || {
-            put(other).await;
+            client.put("key", vec![b'x'; 1_000_000], PutOptions::new()).await.ok();
             get(full, "/readyz").body.contains("[-]space failed").then_some(())
         })
         .await;
         assert!(!put(other).await);
-        let client = other.client(WAIT_MAX);
         let delete = async || client.delete("key", DeleteOptions::new()).await.ok()?.header;
         let revision = wait_for("the key is deleted", delete).await.revision;
         client.compact(revision, CompactOptions::new()).await.unwrap();
         let write = async || client.put("key", "", PutOptions::new()).await.ok();
         wait_for("the alarm is cleared", write).await;
     });
+}
+
+#[test]
+fn a_full_member_ends_its_streams_and_frees_the_locks_of_its_waiters() {
+    on_small_disk(&[], async |full, other, _| {
+        let lock = async |member: &Member, lease| {
+            let grant = LeaseGrantRequest { id: lease, ttl: 600 };
+            LeaseClient::new(member.channel()).lease_grant(grant).await.unwrap();
+            LockClient::new(member.channel()).lock(LockRequest { name: "job".into(), lease }).await
+        };
+        let client = other.client(WAIT_MAX);
+        let is_queued =
+            async || !client.get("job/2", RangeOptions::new()).await.unwrap().kvs.is_empty();
+        lock(other, 1).await.unwrap();
+        let watch = WatchClient::new(full.channel()).watch(stream::pending()).await;
+        let renewals = LeaseClient::new(full.channel()).lease_keep_alive(stream::pending()).await;
+        let mut rest_watch = connect(full.client_port, WAIT_MAX).unwrap();
+        rest_watch.write_all(&Request::new("GET", "/watch?prefix=none").bytes()).unwrap();
+        rest_watch.read_exact(&mut [0]).unwrap();
+
+        let (waiter, ()) = tokio::join!(lock(full, 2), async {
+            wait_for("the waiter is queued", async || is_queued().await.then_some(())).await;
+            fill_until_draining(full, other).await;
+        });
+        let watch = watch.unwrap().into_inner().next().await.unwrap();
+        let renewal = renewals.unwrap().into_inner().next().await.unwrap();
+        for status in [waiter.unwrap_err(), watch.unwrap_err(), renewal.unwrap_err()] {
+            assert_eq!(status.code(), Code::Unavailable, "{status}");
+            assert!(status.message().contains("its disk is full"), "{status}");
+        }
+        let mut lines = String::new();
+        rest_watch.read_to_string(&mut lines).unwrap();
+        assert!(lines.contains("its disk is full"), "{lines}");
+        wait_for("the claim is withdrawn", async || (!is_queued().await).then_some(())).await;
+    });
+}
+
+#[test]
+fn a_full_member_moves_its_clients_and_remains_visible() {
+    on_small_disk(&[], async |full, other, ballast| {
+        let mut old = open_like_etcd(full);
+        old.read_exact(&mut [0]).unwrap();
+        fill_until_draining(full, other).await;
+        old.read_to_end(&mut Vec::new()).expect("the member closes the connection");
+
+        let mut new = open_like_etcd(full);
+        let health = HealthClient::new(full.channel()).check(HealthCheckRequest::default()).await;
+        assert_eq!(health.unwrap().into_inner().status(), ServingStatus::NotServing);
+        let paths = ["/livez", "/metrics", "/", "/cluster", "/readyz/serving", "/kv/key"];
+        assert_eq!(paths.map(|path| get(full, path).status), [200, 200, 200, 200, 503, 503]);
+        assert!(get(other, "/cluster").body.contains("n1 cannot serve, because its disk is full"));
+        assert!(
+            run(&["status", "--endpoints", &full.client_url()]).stdout.contains("disk is full")
+        );
+        let refused = run(&["move-leader", "n1", "--endpoints", &other.client_url()]);
+        assert!(refused.stderr.contains("cannot serve"), "{refused:?}");
+        let urls = [full.client_url(), other.client_url()];
+        let client = Client::connect(urls, Options::new().sessions(false)).unwrap();
+        client.put("key", "", PutOptions::new()).await.expect("the client tries the next member");
+
+        new.set_nonblocking(true).unwrap();
+        assert_eq!(new.read(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
+        new.set_nonblocking(false).unwrap();
+        // The first connection could reach its time limit before the member recovers.
+        let mut waiting = open_like_etcd(full);
+        fs::remove_file(ballast).unwrap();
+        waiting.read_exact(&mut [0]).expect("the member sends its settings once it recovers");
+    });
+}
+
+/// Opens an HTTP/2 connection that sends no request before it has the server's settings.
+fn open_like_etcd(member: &Member) -> TcpStream {
+    let mut connection = connect(member.client_port, WAIT_MAX).unwrap();
+    connection.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").unwrap();
+    connection
+}
+
+async fn fill_until_draining(full: &Member, other: &Member) {
+    wait_for("the member drains", async || {
+        let status = get(full, "/status").json();
+        if !status["problems"].to_string().contains("disk is full") {
+            put(other).await;
+            return None;
+        }
+        (status["availability"] == "draining").then_some(())
+    })
+    .await;
 }
 
 /// Runs `test` with a member that has `flags` and a small disk, another member, and the ballast.
@@ -114,24 +215,15 @@ async fn fill_and_free(full: &Member, other: &Member, ballast: &Path) {
         .await;
     let member_id = full.status().await.unwrap().header.unwrap().member_id;
     let alarm = AlarmMember { member_id, alarm: AlarmType::Nospace.into() };
-    for member in [full, other] {
-        wait_for("the alarm is listed", async || {
-            (alarms(member, AlarmAction::Get).await == [alarm]).then_some(())
-        })
-        .await;
-        let errors = member.status().await.unwrap().errors;
-        assert_eq!(errors, [format!("memberID:{member_id} alarm:NOSPACE")]);
-    }
+    let errors = full.status().await.unwrap().errors;
+    let reason = "the member cannot serve, because its disk is full";
+    assert_eq!(errors, [&format!("memberID:{member_id} alarm:NOSPACE"), reason]);
+    assert_eq!(alarms(other, AlarmAction::Get).await, [], "etcdctl reports it as healthy");
     assert_eq!(alarms(full, AlarmAction::Deactivate).await, [], "it lasts as long as its cause");
     assert_eq!(alarms(full, AlarmAction::Get).await, [alarm]);
 
     fs::remove_file(ballast).unwrap();
-    for member in [full, other] {
-        wait_for("no alarm is left", async || {
-            (alarms(member, AlarmAction::Get).await.is_empty()).then_some(())
-        })
-        .await;
-    }
-    assert_eq!(get(full, "/health").status, 200);
+    wait_for("it is healthy", async || (get(full, "/health").status == 200).then_some(())).await;
+    assert_eq!(alarms(full, AlarmAction::Get).await, []);
     assert!(put(full).await, "there is space again");
 }

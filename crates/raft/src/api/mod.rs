@@ -146,6 +146,8 @@ pub enum TransferError {
     },
     /// The requested successor is not a voter of this cluster.
     NotAVoter,
+    /// The requested successor cannot serve clients. Only the core's caller can detect this.
+    Impaired,
     /// No other voter has responded recently.
     NoSuccessor,
     /// A transfer to another member is already in progress.
@@ -190,6 +192,12 @@ impl fmt::Display for TransferError {
                 write!(f, "no leader is known; retry later or on another member")
             }
             Self::NotAVoter => write!(f, "the transfer target is not a voting member"),
+            Self::Impaired => {
+                write!(
+                    f,
+                    "the transfer target cannot serve clients; check its status, or choose another"
+                )
+            }
             Self::NoSuccessor => write!(f, "no other voting member has responded recently"),
             Self::InProgress { to } => {
                 write!(f, "leadership is already being transferred to member {to}; retry later")

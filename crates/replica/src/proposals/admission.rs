@@ -223,7 +223,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     }
 
     /// Returns whether the voters that satisfy `holds` form a quorum.
-    fn is_quorum(&self, holds: impl Fn(NodeId) -> bool) -> bool {
+    pub(crate) fn is_quorum(&self, holds: impl Fn(NodeId) -> bool) -> bool {
         let is_quorum = |voters: &BTreeSet<NodeId>| {
             voters.is_empty() || voters.len() < 2 * voters.iter().filter(|id| holds(**id)).count()
         };
@@ -262,7 +262,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         self.effects.messages.extend(messages);
     }
 
-    /// Starts a leadership transfer to a reachable voter that has disk space and satisfies
+    /// Starts a leadership transfer to a reachable voter that can serve and satisfies
     /// `is_eligible`. Such voters must form a quorum without this member. Returns whether a
     /// transfer started.
     pub(crate) fn transfer_to_eligible(
@@ -272,7 +272,9 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     ) -> bool {
         let is_eligible = |peer: &PeerView| {
             let is_heard = now.since(peer.heard_at) < self.election_timeout;
-            is_heard && !self.admission.is_full(now, peer.id) && is_eligible(peer)
+            let can_serve =
+                !self.admission.is_full(now, peer.id) && !self.is_impaired(now, peer.id);
+            is_heard && can_serve && is_eligible(peer)
         };
         let eligible: Vec<_> = self.raft.peer_views().into_iter().filter(is_eligible).collect();
         if !self.is_quorum(|voter| eligible.iter().any(|peer| peer.id == voter)) {

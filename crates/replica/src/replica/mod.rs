@@ -2,6 +2,7 @@
 
 mod apply;
 pub(crate) mod apply_job;
+pub(crate) mod availability;
 pub(crate) mod limits;
 pub(crate) mod pull;
 pub(crate) mod reads;
@@ -30,6 +31,7 @@ use crate::proposals::dedup::AppliedProposals;
 use crate::proposals::dedup::ForwardDedup;
 use crate::proposals::progress::Positions;
 use crate::proposals::slow_disk::SlowDiskDetector;
+use crate::replica::availability::Monitor;
 use crate::replica::limits::Limits;
 use crate::replica::reads::{BoundedRead, StateAge};
 use crate::replica::retry::Retry;
@@ -42,7 +44,8 @@ use crate::state_machine::StateMachine;
 /// Call [`Self::poll`] after every `&mut self` method except [`Self::pull`].
 ///
 /// The methods are grouped by topic:
-/// - `replica/`: inputs, the main loop (`ready.rs`), applying entries, and appends for peers.
+/// - `replica/`: inputs, the main loop (`ready.rs`), applying entries, appends for peers, and the
+///   ability to serve clients (`availability.rs`).
 /// - `startup/`: opening and recovery.
 /// - `proposals/`: forwarding, admission control, progress and slow disk detection.
 /// - `membership/`: membership changes and replacement of lost data directories.
@@ -106,6 +109,7 @@ pub struct Replica<D: Disk, M: StateMachine> {
     pub(crate) resend: Retry<u64>,
     pub(crate) admission: Admission,
     pub(crate) slow_disk: SlowDiskDetector,
+    pub(crate) monitor: Monitor,
     /// True if the next poll should try to allocate disk space.
     pub(crate) wants_space: bool,
     pub(crate) election_timeout: Duration,
@@ -165,6 +169,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             resend: Retry::new(parts.election_timeout),
             admission: Admission::new(parts.election_timeout),
             slow_disk: SlowDiskDetector::new(parts.election_timeout),
+            monitor: Monitor::new(parts.election_timeout),
             wants_space: false,
             election_timeout: parts.election_timeout,
             proposals_max: parts.proposals_max,
@@ -189,6 +194,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             self.fetch_deadline(),
             self.check_deadline(),
             self.disk_full_deadline(),
+            self.monitor.deadline(),
         ]
         .into_iter()
         .flatten()
@@ -209,8 +215,13 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             self.peer_directories.on_message(from, term);
         }
         match body {
+            // The leader repeats this message until its transfer times out.
+            Body::Raft(Message::TimeoutNow) if !self.can_take_over(now, from) => {}
             Body::Raft(message) => self.step(now, Envelope { from, to, term, message }),
             Body::Append(append) => {
+                if (term, Some(from)) == (self.raft.term(), self.raft.leader()) {
+                    self.monitor.on_append(term, append.commit_index);
+                }
                 if !self.can_store(&append) {
                     return;
                 }
@@ -222,6 +233,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             }
             Body::Proposals(proposals) => self.on_proposals(now, from, term, proposals),
             Body::ProposalsRejected { reason } => self.on_rejected(now, from, term, reason),
+            Body::Lag { lag, wants_reply } => self.on_lag(now, from, lag, wants_reply),
             Body::SnapshotRequest { point, segment, offset } => {
                 self.on_snapshot_request(now, from, (point, segment, offset));
             }
@@ -341,9 +353,10 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// Returns the target. Proposals wait during the transfer and do not fail.
     ///
     /// # Errors
-    /// Fails if this member is not the leader or there is no eligible target.
+    /// Fails if this member is not the leader or there is no eligible target. A leader that can
+    /// serve rejects a target that cannot.
     pub fn transfer(&mut self, now: Instant, to: Option<NodeId>) -> Result<NodeId, TransferError> {
-        let to = self.raft.transfer(now, to);
+        let to = self.raft.transfer(now, self.transfer_target(now, to)?);
         self.process_ready();
         to
     }

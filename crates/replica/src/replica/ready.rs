@@ -52,6 +52,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             self.poll_machine(now, is_blocking)?;
         }
         self.release_reads();
+        self.poll_availability(now);
         self.dispatch_snapshot_jobs();
         let mut effects = std::mem::take(&mut self.effects);
         effects.job = self.log.begin_sync();

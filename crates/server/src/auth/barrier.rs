@@ -1,14 +1,12 @@
 //! The read barriers of access checks, for a member that may be unable to catch up.
 //!
-//! A member is *stalled* if its disk is full, or if it has had no leader for some time. Operators
-//! then need its status and a backup, so it accepts logins against its local state. The resulting
-//! identity has the local revision, so any newer state with another password rejects it.
-
-use std::sync::Arc;
+//! A member is *stalled* if it is draining, has a full disk, or has had no leader for some time.
+//! Operators then need its status and a backup, so it accepts logins against its local state. The
+//! resulting identity has the local revision, so any newer state with another password rejects it.
 
 use bytes::Bytes;
-use quorate_node::NodeId;
-use tokio::time::{sleep, timeout};
+use quorate_node::{Availability, Impairment};
+use tokio::time::sleep;
 
 use crate::coordination::timers::RETRY_PAUSE;
 use crate::member::{Member, RequestError};
@@ -45,15 +43,14 @@ impl Member {
     }
 
     pub(super) fn is_stalled(&self) -> bool {
-        *self.is_leaderless.borrow()
-            || self.node.members_without_space().contains(&NodeId::new(self.id))
+        is_stalled(&self.availability.borrow())
     }
 
     /// Passes the read barrier, unless this member has users and is stalled. Returns true if the
     /// local state is current.
     pub(super) async fn linearize_unless_stalled(&self) -> Result<bool, RequestError> {
         let stall = async {
-            self.is_leaderless.subscribe().wait_for(|is_leaderless| *is_leaderless).await.ok();
+            self.availability.subscribe().wait_for(is_stalled).await.ok();
         };
         if self.auth.is_enabled() && self.is_stalled() {
             return Ok(false);
@@ -65,16 +62,12 @@ impl Member {
     }
 }
 
-/// Maintains [`Member::is_leaderless`].
-pub(crate) async fn track_leader(member: Arc<Member>) {
-    let (mut leadership, limit) = (member.node.leadership(), 3 * member.election_timeout);
-    while leadership.wait_for(|now| now.leader.is_none()).await.is_ok() {
-        let is_late =
-            timeout(limit, leadership.wait_for(|now| now.leader.is_some())).await.is_err();
-        member.is_leaderless.send_replace(is_late);
-        if leadership.wait_for(|now| now.leader.is_some()).await.is_err() {
-            return;
-        }
-        member.is_leaderless.send_replace(false);
+fn is_stalled(availability: &Availability) -> bool {
+    match *availability {
+        // A short delay is no reason to use old passwords.
+        Availability::Serving
+        | Availability::Impaired(Impairment::CatchingUp | Impairment::DiskSlow)
+        | Availability::Draining(Impairment::Stopping) => false,
+        Availability::Impaired(_) | Availability::Draining(_) => true,
     }
 }

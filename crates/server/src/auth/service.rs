@@ -34,7 +34,6 @@ impl AuthService {
     }
 
     fn accept<T>(&self, request: Request<T>) -> Result<T, Status> {
-        self.0.check_leader(request.metadata())?;
         Ok(request.into_inner())
     }
 

@@ -6,7 +6,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use prost::Message;
 use quorate_auth::Access;
+use quorate_node::Leadership;
 use quorate_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::request_op::Request;
@@ -150,8 +152,34 @@ pub(crate) async fn acquire(
     Ok(held.map(|revision| (claim, revision)))
 }
 
-/// Deletes the claim of an abandoned call, unless another call may have returned it to the client.
+/// The prefix of the peer call that withdraws a claim. No protobuf message begins with a zero byte.
+pub(crate) const WITHDRAW_CALL: &[u8] = b"\0withdraw";
+
+/// Withdraws the claim of an abandoned call. A draining member asks the leader, because it may be
+/// unable to write. The claim would otherwise block the lock for as long as its lease is renewed.
 async fn withdraw(member: &Member, claim: Claim) -> Result<(), Status> {
+    let Leadership { leader, is_leader, .. } = *member.node.leadership().borrow();
+    let Some(leader) = leader.filter(|_| !is_leader && member.check_draining().is_err()) else {
+        return delete_claim(member, claim).await;
+    };
+    let Claim { key, token: create_revision, revision: mod_revision, name: value } = claim;
+    let pair = KeyValue { key, create_revision, mod_revision, value, ..KeyValue::default() };
+    let request = [WITHDRAW_CALL, &pair.encode_to_vec()].concat();
+    let reply = member.node.call_large(leader, request.into()).await;
+    reply.map(drop).map_err(|error| Status::unavailable(error.to_string()))
+}
+
+/// Answers [`WITHDRAW_CALL`], whose prefix the caller has removed.
+pub(crate) async fn withdraw_for_peer(member: &Member, request: &[u8]) -> Option<Bytes> {
+    let KeyValue { key, create_revision, mod_revision, value, .. } =
+        KeyValue::decode(request).ok()?;
+    member.linearize().await.ok()?;
+    let claim = Claim { key, token: create_revision, revision: mod_revision, name: value };
+    delete_claim(member, claim).await.ok().map(|()| Bytes::new())
+}
+
+/// Deletes a claim, unless another call may have returned it to the client.
+async fn delete_claim(member: &Member, claim: Claim) -> Result<(), Status> {
     let Claim { key, token, revision, name } = claim;
     // A later call with the same lease has changed the key.
     let mut conditions = vec![Compare {
@@ -162,7 +190,10 @@ async fn withdraw(member: &Member, claim: Claim) -> Result<(), Status> {
     }];
     // An earlier call cannot have succeeded while another claim holds the lock.
     if token < revision {
-        let (_, holder) = first(member, oldest(&name)).await?;
+        // The read needs no permission, because no client receives its result.
+        let reader = member.reader.clone();
+        let found = member.run_long(move || reader.range(&oldest(&name))).await?;
+        let holder = found.map_err(error::of_store)?.kvs.into_iter().next();
         let Some(holder) = holder.filter(|holder| holder.key != key) else { return Ok(()) };
         conditions.push(is_claimed(holder.key, holder.create_revision));
     }

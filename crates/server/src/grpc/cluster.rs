@@ -107,7 +107,6 @@ impl Cluster for ClusterService {
         &self,
         request: Request<MemberListRequest>,
     ) -> Result<Response<MemberListResponse>, Status> {
-        self.member.check_leader(request.metadata())?;
         if request.into_inner().linearizable {
             self.member.linearize().await?;
         }

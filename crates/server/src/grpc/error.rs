@@ -2,7 +2,9 @@
 
 use std::fmt::Display;
 
-use quorate_node::{ChangeError, ChangeErrorKind, Error as NodeError, LeadershipTransferError};
+use quorate_node::{
+    ChangeError, ChangeErrorKind, Error as NodeError, Impairment, LeadershipTransferError,
+};
 use quorate_raft::TransferError;
 use quorate_replica::EnqueueError;
 use tonic::metadata::MetadataValue;
@@ -56,6 +58,28 @@ pub(crate) fn stopped() -> Status {
     Status::unavailable("etcdserver: server stopped")
 }
 
+/// The metadata of a call that a draining member has not executed. Any other member may execute it.
+const DRAINING: &str = "quorate-draining";
+
+/// Returns the error for a call that a draining member ends. A write may have been applied.
+///
+/// The text must not be that of [`no_leader`], after which etcd's clients do not resume a watch.
+pub(crate) fn cannot_serve(impairment: Impairment) -> Status {
+    if impairment == Impairment::Stopping {
+        return stopped();
+    }
+    let text =
+        format!("quorate: this member cannot serve, because {impairment}; use another member");
+    Status::unavailable(text)
+}
+
+/// Returns the error for a call that a draining member does not begin.
+pub(crate) fn draining(impairment: Impairment) -> Status {
+    let mut status = cannot_serve(impairment);
+    status.metadata_mut().insert(DRAINING, MetadataValue::from_static("true"));
+    status
+}
+
 /// Converts a leadership transfer error.
 pub(crate) fn of_transfer(error: LeadershipTransferError) -> Status {
     match error {
@@ -65,6 +89,9 @@ pub(crate) fn of_transfer(error: LeadershipTransferError) -> Status {
         LeadershipTransferError::Rejected(
             TransferError::NotAVoter | TransferError::NoSuccessor,
         ) => Status::failed_precondition("etcdserver: bad leader transferee"),
+        LeadershipTransferError::Rejected(error @ TransferError::Impaired) => {
+            Status::failed_precondition(format!("quorate: {error}"))
+        }
         LeadershipTransferError::Rejected(error @ TransferError::InProgress { .. }) => {
             Status::unavailable(error.to_string())
         }

@@ -41,7 +41,6 @@ impl Kv for KvService {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<RangeResponse>, Status> {
-        self.member.check_leader(request.metadata())?;
         let staleness = staleness::of(request.metadata())?;
         let request = request.into_inner();
         check::range(&request).map_err(error::of_store)?;
@@ -60,7 +59,6 @@ impl Kv for KvService {
         &self,
         request: Request<RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        self.member.check_leader(request.metadata())?;
         let staleness = staleness::of(request.metadata())?;
         let request = request.into_inner();
         check_streamed(&request)?;
@@ -89,7 +87,6 @@ impl Kv for KvService {
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        self.member.check_leader(request.metadata())?;
         let head = session::head(request.metadata())?;
         let request = request.into_inner();
         check::put(&request).map_err(error::of_store)?;
@@ -107,7 +104,6 @@ impl Kv for KvService {
         &self,
         request: Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
-        self.member.check_leader(request.metadata())?;
         let head = session::head(request.metadata())?;
         let request = request.into_inner();
         check::delete_range(&request).map_err(error::of_store)?;
@@ -122,7 +118,6 @@ impl Kv for KvService {
     }
 
     async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        self.member.check_leader(request.metadata())?;
         let staleness = staleness::of(request.metadata())?;
         // A read-only transaction needs no session header, but an invalid one is still rejected.
         let head = session::head(request.metadata())?;
@@ -149,7 +144,6 @@ impl Kv for KvService {
         &self,
         request: Request<CompactionRequest>,
     ) -> Result<Response<CompactionResponse>, Status> {
-        self.member.check_leader(request.metadata())?;
         let head = session::head(request.metadata())?;
         let request = request.into_inner();
         check::compact(&request).map_err(error::of_store)?;

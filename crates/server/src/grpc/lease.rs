@@ -37,7 +37,6 @@ impl Lease for LeaseService {
         &self,
         request: Request<LeaseGrantRequest>,
     ) -> Result<Response<LeaseGrantResponse>, Status> {
-        self.0.check_leader(request.metadata())?;
         let head = session::head(request.metadata())?;
         leases::grant(&self.0, head.as_ref(), request.into_inner()).await.map(Response::new)
     }
@@ -46,7 +45,6 @@ impl Lease for LeaseService {
         &self,
         request: Request<LeaseRevokeRequest>,
     ) -> Result<Response<LeaseRevokeResponse>, Status> {
-        self.0.check_leader(request.metadata())?;
         let head = session::head(request.metadata())?;
         leases::revoke(&self.0, head.as_ref(), request.into_inner().id).await.map(Response::new)
     }
@@ -55,7 +53,6 @@ impl Lease for LeaseService {
         &self,
         request: Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        self.0.check_leader(request.metadata())?;
         let (member, interruption) = (self.0.clone(), self.0.interruption(request.metadata()));
         let (queued, batch, responses) = Default::default();
         let requests = Some(request.into_inner());
@@ -75,15 +72,13 @@ impl Lease for LeaseService {
         &self,
         request: Request<LeaseTimeToLiveRequest>,
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
-        self.0.check_leader(request.metadata())?;
         leases::time_to_live(&self.0, request.into_inner()).await.map(Response::new)
     }
 
     async fn lease_leases(
         &self,
-        request: Request<LeaseLeasesRequest>,
+        _: Request<LeaseLeasesRequest>,
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
-        self.0.check_leader(request.metadata())?;
         leases::list(&self.0).await.map(Response::new)
     }
 }

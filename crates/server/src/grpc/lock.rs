@@ -53,7 +53,6 @@ impl LockService {
 #[tonic::async_trait]
 impl Lock for LockService {
     async fn lock(&self, request: Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
-        self.0.check_leader(request.metadata())?;
         let (metadata, _, LockRequest { name, lease }) = request.into_parts();
         let name = detached(name);
         let lease = self.lease_or_default(lease).await?;
@@ -66,7 +65,6 @@ impl Lock for LockService {
         &self,
         request: Request<UnlockRequest>,
     ) -> Result<Response<UnlockResponse>, Status> {
-        self.0.check_leader(request.metadata())?;
         let deleted = change_if(&self.0, Vec::new(), deletion(request.into_inner().key)).await;
         Ok(Response::new(UnlockResponse { header: deleted.map_err(without_code)?.header }))
     }
@@ -80,7 +78,6 @@ impl Election for LockService {
         &self,
         request: Request<CampaignRequest>,
     ) -> Result<Response<CampaignResponse>, Status> {
-        self.0.check_leader(request.metadata())?;
         let (metadata, _, CampaignRequest { name, lease, value }) = request.into_parts();
         let name = detached(name);
         let lease = self.lease_or_default(lease).await?;
@@ -94,7 +91,6 @@ impl Election for LockService {
         &self,
         request: Request<ProclaimRequest>,
     ) -> Result<Response<ProclaimResponse>, Status> {
-        self.0.check_leader(request.metadata())?;
         let ProclaimRequest { leader, value } = request.into_inner();
         let LeaderKey { key, rev, lease, .. } = leader.ok_or_else(no_leader_key)?;
         let lease = self.lease_or_default(lease).await?;
@@ -109,7 +105,6 @@ impl Election for LockService {
         &self,
         request: Request<LeaderRequest>,
     ) -> Result<Response<LeaderResponse>, Status> {
-        self.0.check_leader(request.metadata())?;
         match locks::holder(&self.0, &request.into_inner().name).await.map_err(without_code)? {
             (_, None) => Err(Status::unknown("election: no leader")),
             (revision, kv) => {
@@ -122,7 +117,6 @@ impl Election for LockService {
         &self,
         request: Request<LeaderRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
-        self.0.check_leader(request.metadata())?;
         let (member, interruption) = (self.0.clone(), self.0.interruption(request.metadata()));
         let name = detached(request.into_inner().name);
         locks::authorize_queue(&member, &name).await.map_err(without_code)?;
@@ -141,7 +135,6 @@ impl Election for LockService {
         &self,
         request: Request<ResignRequest>,
     ) -> Result<Response<ResignResponse>, Status> {
-        self.0.check_leader(request.metadata())?;
         let LeaderKey { key, rev, .. } = request.into_inner().leader.ok_or_else(no_leader_key)?;
         let deleted = change_if(&self.0, vec![is_claimed(key.clone(), rev)], deletion(key)).await;
         Ok(Response::new(ResignResponse { header: deleted.map_err(without_code)?.header }))

@@ -96,10 +96,9 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Request<AlarmRequest>,
     ) -> Result<Response<AlarmResponse>, Status> {
-        self.member.check_leader(request.metadata())?;
         let request = request.into_inner();
         if self.member.node.members_without_space().is_empty() {
-            self.member.linearize().await?;
+            self.member.unless_draining(self.member.linearize()).await??;
         }
         let is_list = request.action == i32::from(AlarmAction::Get);
         if !is_list {
@@ -222,6 +221,7 @@ impl Maintenance for MaintenanceService {
         // This is etcd's text.
         let alarm = |alarm: AlarmMember| format!("memberID:{} alarm:NOSPACE", alarm.member_id);
         errors.extend(member.alarms().into_iter().map(alarm));
+        errors.extend(member.problem().filter(|_| node.leader.is_some()));
         // Both sizes are equal, because tools would answer a difference with a defragmentation.
         let used = member.quota.used().cast_signed();
         let mut response = Response::new(StatusResponse {

@@ -144,7 +144,7 @@ impl Queue {
                 error = self.member.revocation(Access::ReadTopic(&topic)) => {
                     return Err(error.into());
                 }
-                _ = self.member.node.stopped() => return Err(error::stopped()),
+                status = self.member.drained() => return Err(status),
             }
         }
     }
@@ -277,7 +277,6 @@ impl QueueApi for Queue {
         &self,
         request: Request<ListTopicsRequest>,
     ) -> Result<Response<ListTopicsResponse>, Status> {
-        self.member.check_leader(request.metadata())?;
         self.topics(request.into_inner()).await.map(Response::new)
     }
 
@@ -319,19 +318,16 @@ impl QueueApi for Queue {
     }
 
     async fn peek(&self, request: Request<PeekRequest>) -> Result<Response<PeekResponse>, Status> {
-        self.member.check_leader(request.metadata())?;
         Self::peek(self, request.into_inner()).await.map(Response::new)
     }
 
     async fn len(&self, request: Request<LenRequest>) -> Result<Response<LenResponse>, Status> {
-        self.member.check_leader(request.metadata())?;
         self.length(request.into_inner()).await.map(Response::new)
     }
 }
 
 impl Queue {
     fn head<T>(&self, request: &Request<T>) -> Result<Option<RequestHeader>, Status> {
-        self.member.check_leader(request.metadata())?;
         session::head(request.metadata())
     }
 }

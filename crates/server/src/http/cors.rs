@@ -77,7 +77,19 @@ const CORS_REQUEST: HeaderValue = HeaderValue::from_static(
 const CORS_RESPONSE: HeaderValue = HeaderValue::from_static("etag, quorate-index, quorate-session");
 
 pub(super) async fn guard(State(web): State<Web>, request: Request, next: Next) -> Response {
-    guarded(&web, request, |request| access::serve(&web, request, next)).await
+    let web = &web;
+    let serve = move |request: Request| async move {
+        if super::is_diagnostic(request.uri().path()) {
+            return access::serve(web, request, next).await;
+        }
+        if let Err(status) = web.member.check_draining() {
+            access::skip_body(web, request).await;
+            return ApiError::from(status).into_response();
+        }
+        let response = web.member.unless_draining(access::serve(web, request, next)).await;
+        response.unwrap_or_else(|status| ApiError::from(status).into_response())
+    };
+    guarded(web, request, serve).await
 }
 
 /// Rejects requests that may come from a disallowed page, and adds CORS headers. Also adds a

@@ -64,8 +64,14 @@ pub(super) async fn acquire(
         Some(claim) => claim,
         None => locks::enqueue(member, name, lease.0, value).await?,
     };
+    let held = async {
+        tokio::select! {
+            held = locks::wait(member, &claim) => held,
+            status = member.drained() => Err(status),
+        }
+    };
     if wait > Duration::ZERO
-        && let Ok(held) = timeout(wait, locks::wait(member, &claim)).await
+        && let Ok(held) = timeout(wait, held).await
         && held?.is_none()
     {
         let error = "the lease ended or left the queue during the wait; retry with a new lease";

@@ -117,6 +117,13 @@ pub(crate) fn is_probe(path: &str) -> bool {
     PROBES.contains(&path) || path.starts_with("/livez/") || path.starts_with("/readyz/")
 }
 
+/// Returns true for a path that shows the state of a member, and so must work while it is draining.
+fn is_diagnostic(path: &str) -> bool {
+    is_probe(path)
+        || matches!(path, "/status" | "/cluster" | "/login" | "/logout" | "/openapi.json")
+        || dashboard::is_asset(path)
+}
+
 /// Returns the error for an ordinary request on a connection that serves only probes.
 pub(crate) fn too_many_connections() -> Response {
     ApiError::too_many_requests().into_response()

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::future::Future;
 use std::net::SocketAddr;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -41,6 +41,7 @@ use crate::http::{Via, Web, WebAccess};
 use crate::member::Member;
 use crate::metrics::calls::CallMetrics;
 use crate::metrics::slow::traced;
+use crate::server::availability::Needs;
 use crate::state_machine::memory::Memory;
 
 /// The number of bytes by which a gRPC message may exceed the request size limit and still be
@@ -127,6 +128,10 @@ impl Services {
 impl Router {
     pub(super) fn web_state(&self) -> &Web {
         &self.services.web_state
+    }
+
+    pub(super) fn member(&self) -> &Member {
+        &self.services.member
     }
 
     pub(crate) fn new(
@@ -240,7 +245,8 @@ impl Router {
         }
     }
 
-    /// Calls a gRPC service as the request's caller, if the method's rule allows it.
+    /// Calls a gRPC service as the request's caller, if the member can serve the call and the
+    /// method's rule allows it.
     fn admit<B>(
         &self,
         request: Request<B>,
@@ -254,15 +260,24 @@ impl Router {
             }
             Recipient::Gateway { gate, .. } => gate.clone(),
         };
+        let needs = Needs::of(request.uri().path(), request.headers());
         // The service reads the body only once this future is polled.
         let response = respond(&self.services, request);
-        let Some(gate) = gate else { return response };
         let member = self.services.member.clone();
         Box::pin(async move {
-            Ok(gate.finish(match gate.admit(&member).await {
-                Ok(()) => gate.caller.scope(response).await?,
-                Err(status) => status.into_http(),
-            }))
+            let admitted = async {
+                let Some(gate) = &gate else { return response.await };
+                match Box::pin(gate.admit(&member)).await {
+                    Ok(()) => gate.caller.scope(response).await,
+                    Err(status) => Ok(status.into_http()),
+                }
+            };
+            let served = member.serve(needs, pin!(admitted)).await;
+            let Ok(response) = served.unwrap_or_else(|status| Ok(status.into_http()));
+            Ok(match gate {
+                Some(gate) => gate.finish(response),
+                None => response,
+            })
         })
     }
 

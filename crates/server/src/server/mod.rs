@@ -1,5 +1,6 @@
 //! The configuration, startup and shutdown of a server.
 
+pub(crate) mod availability;
 pub(crate) mod duration;
 pub(crate) mod initial_cluster;
 pub(crate) mod security;
@@ -12,8 +13,8 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use quorate_node::{
-    Error as NodeError, Halted, Joined, LeadershipTransferError, LeaseConfig, Names, Node,
-    NodeConfig, Peer, SnapshotPolicy, StartError, StoredIdentity, Timing,
+    Error as NodeError, Halted, Impairment, Joined, LeadershipTransferError, LeaseConfig, Names,
+    Node, NodeConfig, Peer, SnapshotPolicy, StartError, StoredIdentity, Timing,
 };
 use quorate_proto::etcdserverpb::Member as MemberRecord;
 use quorate_queue::Topics;
@@ -25,7 +26,6 @@ use quorate_tls::Tls;
 use tokio::sync::SetOnce;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use tonic_health::ServingStatus;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::HealthService;
 
@@ -245,7 +245,8 @@ impl Server {
             long_reads: LongReads::new(memory.long_reads()),
             budget: router::budget(config.request_bytes_max, config.range_bytes_max, memory),
             caught_up: SetOnce::new(),
-            is_leaderless: tokio::sync::watch::Sender::new(false),
+            availability: Default::default(),
+            is_stopping: Default::default(),
             calls: Calls::new(),
             operations,
             probes: Probes::default(),
@@ -275,7 +276,6 @@ impl Server {
         };
         tasks.spawn(publish_attributes(member.clone(), record, config.auth.root_password));
         tasks.spawn(marker::maintain(member.clone(), config.data_dir.clone()));
-        tasks.spawn(crate::auth::barrier::track_leader(member.clone()));
         tasks.spawn(crate::tasks::peer_calls::run(member.clone()));
         tasks.spawn(crate::tasks::redelivery::run(member.clone()));
         tasks.spawn(crate::tasks::quota::run(member.clone()));
@@ -283,16 +283,11 @@ impl Server {
         if let Some(mode) = config.auto_compaction {
             tasks.spawn(compaction::run(member.clone(), mode));
         }
-        // The gRPC health service reports `Serving` until the node stops, even without a leader.
         let (reporter, _) = tonic_health::server::health_reporter();
-        reporter.set_service_status("", ServingStatus::Serving).await;
         let health = HealthService::from_health_reporter(reporter.clone());
         let health = HealthServer::new(health).max_decoding_message_size(HEALTH_REQUEST_MAX);
-        let node = member.node.clone();
-        tasks.spawn(async move {
-            node.stopped().await;
-            reporter.set_service_status("", ServingStatus::NotServing).await;
-        });
+        tasks.spawn(availability::track(member.clone()));
+        tasks.spawn(availability::report(member.clone(), reporter));
         let router = Router::new(&member, health, access, config.enable_gateway);
         for listener in config.client_listeners {
             let tls = config.client_tls.as_ref();
@@ -305,8 +300,13 @@ impl Server {
     /// Waits until the member has a leader and has applied all previously committed entries.
     /// Returns false if the member stops first.
     pub async fn ready(&self) -> bool {
+        let ready = async {
+            self.member.caught_up.wait().await;
+            self.member.until(|now| now.impairment() != Some(Impairment::CatchingUp)).await;
+            self.member.node.linearize().await.is_ok()
+        };
         tokio::select! {
-            () = self.member.caught_up.wait() => self.member.node.linearize().await.is_ok(),
+            is_ready = ready => is_ready,
             _ = self.stopped() => false,
         }
     }
@@ -340,11 +340,12 @@ impl Server {
         async move { node.stopped().await }
     }
 
-    /// Transfers leadership if possible, then waits for pending proposals. Both steps have a
-    /// timeout. Call this before [`Self::stop`], so that the other members need not wait for an
-    /// election timeout.
+    /// Sends the clients away, transfers the leadership if possible, and finishes the active calls.
+    /// Each step has a timeout. Call this before [`Self::stop`], so that no call fails and the other
+    /// members need not wait for an election timeout.
     pub async fn prepare_stop(&self) {
         let node = &self.member.node;
+        self.member.begin_stop();
         if self.is_leader() {
             match timeout(self.stop_step_timeout, node.transfer_leadership(None)).await {
                 Ok(Ok(to)) => {
@@ -356,7 +357,11 @@ impl Server {
                 Err(_) => tracing::warn!("leadership transfer timed out"),
             }
         }
-        if timeout(self.stop_step_timeout, node.flush()).await.is_err() {
+        let finished = async {
+            self.member.is_stopping.closed().await;
+            node.flush().await;
+        };
+        if timeout(self.stop_step_timeout, finished).await.is_err() {
             tracing::warn!("stopping with pending requests; their outcome is unknown");
         }
     }

@@ -59,7 +59,7 @@ impl Security {
         [self.exposures.clone(), self.expiry_warnings()].concat()
     }
 
-    fn expiry_warnings(&self) -> Vec<String> {
+    pub(crate) fn expiry_warnings(&self) -> Vec<String> {
         let now = SystemTime::now();
         let expiries = self.ports.iter().flat_map(|(_, tls)| tls.expiries());
         let mut warnings: Vec<_> = expiries.filter_map(|expiry| expiry.warning(now)).collect();

@@ -1,4 +1,4 @@
-//! The task that answers the calls of other members about the status, users and lease timers.
+//! The task that answers the calls of other members about the status, users, locks and leases.
 
 use std::sync::Arc;
 
@@ -6,6 +6,7 @@ use bytes::Bytes;
 use quorate_node::PeerCall;
 
 use crate::auth::barrier::NO_USERS_CALL;
+use crate::coordination::locks::{self, WITHDRAW_CALL};
 use crate::http::{STATUS_CALL, own_status};
 use crate::member::Member;
 
@@ -31,6 +32,9 @@ async fn answer(member: &Member, request: Bytes) -> Option<Bytes> {
     }
     if request == NO_USERS_CALL {
         return member.confirm_no_users().await;
+    }
+    if let Some(claim) = request.strip_prefix(WITHDRAW_CALL) {
+        return locks::withdraw_for_peer(member, claim).await;
     }
     member.lease_timers.answer_peer(request).await
 }

@@ -198,6 +198,9 @@ impl fmt::Display for MessageSummary<'_> {
             Body::ProposalsRejected { reason } => {
                 write!(f, "t{} ProposalsRejected {reason:?}", message.term)
             }
+            Body::Lag { lag, wants_reply } => {
+                write!(f, "Lag {{ {lag:?}, wants a reply: {wants_reply} }}")
+            }
             Body::SnapshotRequest { point, segment, offset } => {
                 write!(f, "SnapshotRequest {{ of {point}, from {offset} of file {segment} }}")
             }

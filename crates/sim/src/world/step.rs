@@ -213,6 +213,7 @@ impl<W: Workload> World<W> {
             Body::Raft(_)
             | Body::Append(_)
             | Body::ProposalsRejected { reason: RejectReason::Overloaded }
+            | Body::Lag { .. }
             | Body::SnapshotRequest { .. }
             | Body::SnapshotChunk(_)
             | Body::Digest { .. } => {}

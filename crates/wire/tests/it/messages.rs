@@ -90,7 +90,7 @@ impl Random {
 }
 
 /// The number of message kinds.
-pub(crate) const KINDS: usize = 21;
+pub(crate) const KINDS: usize = 22;
 
 /// Returns the kind of a message, numbered from 0. A new kind also needs a case in [`sample`].
 pub(crate) fn kind(message: &PeerMessage) -> Option<usize> {
@@ -119,6 +119,7 @@ pub(crate) fn kind(message: &PeerMessage) -> Option<usize> {
         Body::SnapshotChunk(_) => Some(18),
         Body::Digest { .. } => Some(19),
         Body::ProposalsRejected { reason: RejectReason::Overloaded } => Some(20),
+        Body::Lag { .. } => Some(21),
     }
 }
 
@@ -143,6 +144,7 @@ pub(crate) fn sample(kind: usize, random: &mut Random, body_bytes_max: usize) ->
         2 => Body::ProposalsRejected { reason: RejectReason::Gap { through: random.number() } },
         3 => Body::ProposalsRejected { reason: RejectReason::DiskFull { is_full: random.flag() } },
         20 => Body::ProposalsRejected { reason: RejectReason::Overloaded },
+        21 => Body::Lag { lag: Duration::from_nanos(random.number()), wants_reply: random.flag() },
         4 => Body::Raft(Message::AppendAccepted { match_index: random.index() }),
         5 => Body::Raft(Message::AppendRejected { rejected: random.index(), hint: random.entry() }),
         6 => Body::Raft(Message::Heartbeat {

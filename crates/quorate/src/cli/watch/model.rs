@@ -2,7 +2,7 @@
 //!
 //! Times are relative to the start of the command.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::sample::{Cluster, Member, Role, Status};
@@ -57,9 +57,9 @@ pub(super) struct LastStatus {
 /// The health of the cluster, which selects the colour of the banner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Health {
-    /// There is a leader, and all members respond.
+    /// There is a leader, and all members respond without a problem.
     Healthy,
-    /// There is a leader, but some members do not respond.
+    /// There is a leader, but some members do not respond or report a problem.
     Degraded,
     /// There is no leader.
     Lost,
@@ -218,6 +218,13 @@ impl Model {
         Some(leader.last_index.saturating_sub(match_index))
     }
 
+    /// Returns the distinct problems that the members report, such as alarms and full disks.
+    pub(super) fn problems(&self) -> BTreeSet<&str> {
+        let members = self.cluster.iter().filter(|_| self.failure.is_none());
+        let statuses = members.flat_map(|cluster| &cluster.members).filter_map(Member::status);
+        statuses.flat_map(|status| &status.problems).map(String::as_str).collect()
+    }
+
     /// Returns the health of the cluster and the text of the banner.
     pub(super) fn health(&self) -> (Health, String) {
         let Some(cluster) = self.cluster.as_ref().filter(|_| self.failure.is_none()) else {
@@ -243,7 +250,7 @@ impl Model {
             return (Health::Lost, format!("No leader.{missing} {what}"));
         };
         let leads = format!("{} leads in term {}.", leader.name(), status.term);
-        match (silent.is_empty(), cluster.members.len()) {
+        match (silent.is_empty() && self.problems().is_empty(), cluster.members.len()) {
             (false, _) => (Health::Degraded, format!("Degraded: {leads}{missing}")),
             (true, 1) => (Health::Healthy, format!("Healthy: {leads}")),
             (true, all) => (Health::Healthy, format!("Healthy: {leads} All {all} members answer.")),

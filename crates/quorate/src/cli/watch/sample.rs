@@ -48,6 +48,8 @@ pub(super) struct Status {
     pub(super) watch_revisions_behind: u64,
     #[serde(default)]
     pub(super) leases: u64,
+    #[serde(default)]
+    pub(super) problems: Vec<String>,
 }
 
 /// A Raft role.

@@ -98,7 +98,10 @@ async fn a_certificate_causes_warnings_in_its_last_thirty_days() {
     for text in ["server.crt expires at", "peer.crt expires at"] {
         member.process().stderr.wait_for(text);
         assert!(status.stderr.contains(text), "{status:?}");
-        assert!(get(member, "/status").await.body.contains(text));
+        let status = get(member, "/status").await.json();
+        assert!(
+            ["warnings", "problems"].iter().all(|list| status[list].to_string().contains(text))
+        );
     }
     let page = metrics(member).await;
     assert_eq!(days_until(page.sum_where(EXPIRY, "/server.crt")), 29.0);

@@ -9,14 +9,14 @@ use quorate_replica::{Append, Body, ChangeRejected, EnqueueError, RejectReason, 
 use super::{FULL, Member, PEER_INCARNATION, batch, commands, millis, node, three};
 
 /// Returns settings that preallocate little disk space.
-fn tight() -> Setup {
+pub(super) fn tight() -> Setup {
     let log = Options { ahead_bytes: 4096, reserve_bytes: 2048, ..Options::default() };
     Setup { log, ..three() }
 }
 
 impl Member {
     /// Writes commands until the disk is full. A leader receives acknowledgements from `peers`.
-    fn fill(&mut self, peers: &[u64]) {
+    pub(super) fn fill(&mut self, peers: &[u64]) {
         self.disk.limit_space(Some(0));
         let body = "x".repeat(100);
         for _ in 0..100 {

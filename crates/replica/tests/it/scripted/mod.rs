@@ -4,6 +4,7 @@
 
 mod admission;
 mod applying;
+mod availability;
 mod checkpoints;
 mod consistency;
 mod forwarding;

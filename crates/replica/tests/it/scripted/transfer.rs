@@ -225,7 +225,7 @@ fn silent_senders_are_tried_in_turn_with_the_leader_as_every_second() {
     assert_eq!(receiver.part_requests(), [(3, (EntryId::ZERO, 0, 0))]);
     for (delay, peer) in [(100, 4), (200, 3), (400, 4)] {
         receiver.wait(delay - 1);
-        assert_eq!(receiver.replica.deadline(), receiver.now.after(millis(1)));
+        assert!(receiver.replica.deadline() <= receiver.now.after(millis(1)));
         assert_eq!(receiver.part_requests(), []);
         receiver.wait(1);
         assert_eq!(receiver.part_requests()[0].0, peer);

@@ -51,7 +51,6 @@ pub(crate) async fn open(
 ) -> Result<Response<Body>, Status> {
     let (head, body) = request.into_parts();
     let metadata = MetadataMap::from_headers(head.headers);
-    member.check_leader(&metadata)?;
     // While the log is replayed, the current revision is one that clients have already passed.
     member.catch_up().await?;
     let is_user = member.is_allowed(Access::AnyUser);

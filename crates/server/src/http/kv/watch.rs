@@ -167,21 +167,25 @@ enum End {
     Compacted,
     /// The member cannot serve the watch.
     Member(&'static str),
-    /// The caller has lost its permission.
-    Denied(tonic::Status),
+    /// The caller has lost its permission, or the member is draining.
+    Failed(tonic::Status),
 }
 
 impl Stream {
     /// Streams changes until the watch ends, then sends the reason.
     async fn run(mut self, before: i64) {
-        let Err(end) = self.stream_changes(before).await;
+        let member = self.member.clone();
+        let Err(end) = tokio::select! {
+            ended = self.stream_changes(before) => ended,
+            status = member.drained() => Err(End::Failed(status)),
+        };
         match end {
             End::Disconnected => return,
             End::Compacted => {
                 let compacted = self.member.reader.compacted();
                 self.write(&Line::Compacted { compacted, error: COMPACTED });
             }
-            End::Denied(status) => self.write(&Line::Error { error: status.message() }),
+            End::Failed(status) => self.write(&Line::Error { error: status.message() }),
             End::Member(error) => self.write(&Line::Error { error }),
         }
         // The stream ends even if this send fails.
@@ -194,12 +198,9 @@ impl Stream {
         self.send().await?;
         loop {
             tokio::select! {
-                next = self.watch.next() => self.notify(next.map_err(End::Denied)?).await?,
+                next = self.watch.next() => self.notify(next.map_err(End::Failed)?).await?,
                 () = self.chunks.closed() => return Err(End::Disconnected),
                 () = sleep(self.heartbeat) => self.request_progress(before).await?,
-                _ = self.member.node.stopped() => {
-                    return Err(End::Member("this member has stopped; try another one"));
-                }
             }
             self.send().await?;
         }

@@ -59,6 +59,10 @@ pub(crate) fn table() -> Vec<(&'static str, MethodRouter<Web>)> {
     ASSETS.iter().map(|asset| (asset.path, get(async || response(asset)))).collect()
 }
 
+pub(crate) fn is_asset(path: &str) -> bool {
+    ASSETS.iter().any(|asset| asset.path == path)
+}
+
 fn response(asset: &Asset) -> Response {
     let headers: [(HeaderName, &'static str); 5] = [
         (header::CONTENT_TYPE, asset.kind),

@@ -3,7 +3,7 @@
 use axum::extract::State;
 use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Json, Response};
-use quorate_node::{Halted, MemberKind};
+use quorate_node::{Availability, Halted, Impairment, MemberKind};
 use serde_json::json;
 
 use crate::http::Web;
@@ -37,8 +37,8 @@ pub(crate) async fn health(State(web): State<Web>, uri: Uri) -> Response {
         (code, Json(json!({ "health": health, "reason": reason }))).into_response()
     };
     let unhealthy = |reason: &str| answer(StatusCode::SERVICE_UNAVAILABLE, "false", reason);
-    if let Some(halted) = member.node.halted() {
-        return unhealthy(&halted.to_string());
+    if let Some(reason) = failure(&web, Condition::Running).await {
+        return unhealthy(&reason);
     }
     let status = member.node.status();
     if (status.rejects_writes || member.quota.has_alarm()) && !has_param(&uri, "exclude", "NOSPACE")
@@ -50,6 +50,12 @@ pub(crate) async fn health(State(web): State<Web>, uri: Uri) -> Response {
     }
     if status.leader.is_none() {
         return unhealthy("RAFT NO LEADER");
+    }
+    // The alarm above covers a full disk, unless that is excluded and the clients stay.
+    if member.availability() != Availability::Impaired(Impairment::DiskFull)
+        && let Some(reason) = member.problem()
+    {
+        return unhealthy(&reason);
     }
     if let Err(status) = member.linearize().await.map_err(tonic::Status::from) {
         return unhealthy(status.message());
@@ -74,18 +80,21 @@ enum Condition {
     Quorum,
     Voter,
     DiskSpace,
+    Serving,
 }
 
-/// The checks of `/readyz`. All except the last have etcd's names.
-const READY: [(&str, Condition); 5] = [
+/// The checks of `/readyz`. The first four have etcd's names.
+const READY: [(&str, Condition); 6] = [
     ("data_corruption", Condition::Intact),
     ("serializable_read", Condition::CaughtUp),
     ("linearizable_read", Condition::Quorum),
     ("non_learner", Condition::Voter),
     ("space", Condition::DiskSpace),
+    ("serving", Condition::Serving),
 ];
 
-/// Handles `GET /livez`, which fails only if the member has stopped and needs a restart.
+/// Handles `GET /livez`, which fails only if a restart would help: the member has stopped, or its
+/// driver thread is stuck.
 pub(crate) async fn livez(State(web): State<Web>, uri: Uri) -> Response {
     run(&web, &uri, "livez", &[("serializable_read", Condition::Running)]).await
 }
@@ -125,15 +134,19 @@ async fn failure(web: &Web, condition: Condition) -> Option<String> {
     let stopped = halted.as_ref().map(Halted::to_string);
     let fail_if = |fails: bool, reason: &str| fails.then(|| reason.to_owned());
     match condition {
-        Condition::Running => stopped,
+        Condition::Running => {
+            let is_stuck = member.availability().impairment() == Some(Impairment::Unresponsive);
+            stopped.or_else(|| member.problem().filter(|_| is_stuck))
+        }
+        Condition::Serving => member.problem(),
         // A member that detects damage or a diverged state stops, instead of raising an alarm.
         Condition::Intact => stopped.filter(|_| matches!(halted, Some(Halted::Failed(_)))),
         Condition::CaughtUp => {
             stopped.or(fail_if(member.caught_up.get().is_none(), "the log is still being applied"))
         }
         Condition::Quorum if status.leader.is_none() => Some(no_leader(web)),
-        // The read would wait until it times out, because this member cannot store new entries.
-        Condition::Quorum if status.disk_full => Some("the disk is full".to_owned()),
+        // The read would wait until it times out.
+        Condition::Quorum if member.problem().is_some() => member.problem(),
         Condition::Quorum => {
             let error = member.linearize().await.err()?;
             Some(tonic::Status::from(error).message().to_owned())

@@ -14,8 +14,8 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::response::Response;
 use quorate_node::{
-    Error as NodeError, MemberKind, NodeDetail, NodeId, PeerDetail, ReplicationState, RoleName,
-    TimerDetail,
+    Availability, Error as NodeError, MemberKind, NodeDetail, NodeId, PeerDetail, ReplicationState,
+    RoleName, TimerDetail,
 };
 use serde::Serialize;
 use tokio::time::timeout;
@@ -26,6 +26,7 @@ use super::{Web, response};
 use crate::API_VERSION;
 use crate::member::{Member, RequestError};
 use crate::server::initial_cluster::hex_id;
+use crate::state_machine::alarms::Cause;
 
 /// The number of recent log entries to show.
 const ENTRIES_MAX: u64 = 10;
@@ -63,6 +64,8 @@ pub(super) struct Body {
     auth_revision: Option<u64>,
     version: &'static str,
     etcd_version: &'static str,
+    availability: &'static str,
+    problems: Vec<String>,
     warnings: Vec<String>,
 }
 
@@ -135,8 +138,36 @@ pub(super) async fn body(member: &Member) -> Result<Body, ApiError> {
         auth_revision: member.auth_revision(),
         version: env!("CARGO_PKG_VERSION"),
         etcd_version: API_VERSION,
+        availability: match member.availability() {
+            Availability::Serving => "serving",
+            Availability::Impaired(_) => "impaired",
+            Availability::Draining(_) => "draining",
+        },
+        problems: problems(member),
         warnings: member.security.warnings(),
     })
+}
+
+/// Returns the reasons why the cluster is not healthy, as far as this member knows. Each sentence
+/// names its member, so that a dashboard can merge the lists of all members.
+fn problems(member: &Member) -> Vec<String> {
+    let (name, availability) = (&member.name, member.availability());
+    let own = availability.impairment().map(|it| format!("{name} cannot serve, because {it}."));
+    let mut problems = Vec::from_iter(own);
+    // A draining member may have missed the end of an alarm.
+    if !availability.is_draining() {
+        problems.extend(member.quota.alarms().iter().map(|(id, cause)| {
+            let name = member.names.of(NodeId::new(id));
+            match cause {
+                Cause::Quota(_) => {
+                    format!("Alarm NOSPACE: {name} exceeds its quota; delete keys and compact.")
+                }
+                Cause::Operator => format!("Alarm NOSPACE: an operator raised it for {name}."),
+            }
+        }));
+    }
+    problems.extend(member.security.expiry_warnings().iter().map(|it| format!("{name}: {it}.")));
+    problems
 }
 
 fn topics(member: &Member) -> Vec<Topic> {

@@ -4,6 +4,7 @@
 //! [`pending`] until it has completed the HTTP/2 handshake or a request, and established after
 //! that. gRPC clients connect to all members, and reconnect at once if an unused channel is closed.
 
+mod drain;
 mod handshake;
 mod pending;
 mod socket;
@@ -107,7 +108,7 @@ impl Scope {
     }
 }
 
-/// Returns a future that accepts and serves connections until it is dropped.
+/// Returns a future that accepts and serves connections until it is dropped, or the member stops.
 pub(crate) fn serve(
     ClientListener { socket, scope, is_tls }: ClientListener,
     tls: Option<&Tls>,
@@ -127,7 +128,14 @@ pub(crate) fn serve(
         .keep_alive_timeout(KEEPALIVE_TIMEOUT);
     let listener = Arc::new(Listener { router, scope, acceptor, security, http1, http2 });
     socket.set_nonblocking(true)?;
-    Ok(listener.accept_all(TcpListener::from_std(socket)?))
+    let mut is_stopping = listener.router.member().is_stopping.subscribe();
+    let accepting = listener.accept_all(TcpListener::from_std(socket)?);
+    Ok(async move {
+        tokio::select! {
+            () = accepting => {}
+            _ = is_stopping.wait_for(|is_stopping| *is_stopping) => {}
+        }
+    })
 }
 
 /// The state that the connections of one listener share.
@@ -247,13 +255,17 @@ impl Listener {
     async fn serve_http(&self, socket: &Socket, mut client: Client, slot: &Slot<'_>) {
         let opened = slot.unless_ended(self.open(socket.clone(), &mut client)).await;
         let Some(Ok(Transport { stream, is_http2, outdated })) = opened else { return };
+        let member = self.router.member();
+        let admitted = slot.unless_ended(drain::admit(member, stream, is_http2)).await;
+        let Some(Ok((stream, mut dismissal))) = admitted else { return };
+        let dismissed = dismissal.wait(member);
         let served = if is_http2 {
             let stream = AuthorityFilter::new(stream).establishing(slot.connection().clone());
             let served = pin!(self.http2.serve_connection(TokioIo::new(stream), client));
-            until_end(slot, outdated, served, |served| served.graceful_shutdown()).await
+            until_end(slot, outdated, dismissed, served, |served| served.graceful_shutdown()).await
         } else {
             let served = pin!(self.http1.serve_connection(TokioIo::new(stream), client));
-            let served = until_end(slot, outdated, served, |served| {
+            let served = until_end(slot, outdated, dismissed, served, |served| {
                 // HTTP/1 has no GOAWAY, and hyper would close the socket.
                 if !slot.connection().is_displaced() {
                     served.graceful_shutdown();
@@ -270,19 +282,21 @@ impl Listener {
     }
 }
 
-/// Serves a connection until the client closes it or the server evicts it. After an eviction,
-/// active calls may still finish.
+/// Serves a connection until the client closes it or the server evicts or dismisses it. Its
+/// active calls may then still finish.
 async fn until_end<S: Future<Output = hyper::Result<()>>>(
     slot: &Slot<'_>,
     outdated: BoxFuture<'_, ()>,
+    dismissed: impl Future<Output = ()>,
     mut served: Pin<&mut S>,
     shut_down: impl Fn(Pin<&mut S>),
 ) -> hyper::Result<()> {
-    let mut outdated = outdated.fuse();
+    let (mut outdated, mut dismissed) = (outdated.fuse(), pin!(dismissed));
     loop {
         tokio::select! {
             served = served.as_mut() => return served,
             () = &mut outdated => shut_down(served.as_mut()),
+            () = &mut dismissed => break,
             () = slot.end() => break,
         }
     }

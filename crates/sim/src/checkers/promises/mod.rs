@@ -151,7 +151,7 @@ impl Promises {
             Body::Digest { index, .. } => {
                 keeps!(message, *index <= seen.applied, "it has applied {}", seen.applied);
             }
-            Body::ProposalsRejected { .. } | Body::SnapshotRequest { .. } => {}
+            Body::ProposalsRejected { .. } | Body::Lag { .. } | Body::SnapshotRequest { .. } => {}
         }
     }
 
@@ -263,6 +263,7 @@ pub(crate) fn needs_term(message: &PeerMessage) -> bool {
         Body::Raft(Message::HigherTerm | Message::PreVoteReply { .. })
         | Body::Proposals(_)
         | Body::ProposalsRejected { .. }
+        | Body::Lag { .. }
         | Body::SnapshotRequest { .. }
         | Body::SnapshotChunk(_)
         | Body::Digest { .. } => false,

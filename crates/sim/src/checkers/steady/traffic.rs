@@ -109,7 +109,7 @@ impl<W: Workload> World<W> {
                 false
             }
             Body::Raft(body) => matches!(body, Message::AppendRejected { .. }),
-            Body::SnapshotRequest { .. } | Body::SnapshotChunk(_) => return,
+            Body::Lag { .. } | Body::SnapshotRequest { .. } | Body::SnapshotChunk(_) => return,
             Body::Digest { .. } => false,
         };
         link.messages += 1;

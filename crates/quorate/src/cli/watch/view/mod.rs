@@ -21,8 +21,10 @@ const HEIGHT_MIN: u16 = 16;
 /// The minimum width at which the events are shown beside the log.
 const WIDTH_WIDE: u16 = 100;
 
-/// The header has the title, the health and the latest event. The footer lists the keys.
-const LINES_ABOVE: u16 = 3;
+/// The maximum number of problems that the header lists.
+const PROBLEMS_MAX: usize = 4;
+
+/// The footer lists the keys.
 const LINES_BELOW: u16 = 1;
 
 /// Draws the whole screen.
@@ -33,10 +35,12 @@ pub(super) fn draw(frame: &mut Frame<'_>, model: &Model, now: Duration) {
         frame.render_widget(Paragraph::new(text), area);
         return;
     }
+    let head = head(model, now, area.width);
+    let lines_above = u16::try_from(head.len()).unwrap_or(u16::MAX);
     let rows =
-        [Constraint::Length(LINES_ABOVE), Constraint::Fill(1), Constraint::Length(LINES_BELOW)];
+        [Constraint::Length(lines_above), Constraint::Fill(1), Constraint::Length(LINES_BELOW)];
     let [above, middle, below] = Layout::vertical(rows).areas(area);
-    frame.render_widget(Paragraph::new(head(model, now, above.width)), above);
+    frame.render_widget(Paragraph::new(head), above);
     body(frame, middle, model, now);
     frame.render_widget(Paragraph::new(keys(model)), below);
 }
@@ -77,7 +81,7 @@ fn body(frame: &mut Frame<'_>, area: Rect, model: &Model, now: Duration) {
     }
 }
 
-/// Returns the header lines: the title, the health and the latest event.
+/// Returns the header lines: the title, the health, the problems and the latest event.
 fn head(model: &Model, now: Duration, width: u16) -> Vec<Line<'static>> {
     let name = Span::from(" quorate ").bold().reversed();
     let facts = match model.cluster() {
@@ -105,7 +109,13 @@ fn head(model: &Model, now: Duration, width: u16) -> Vec<Line<'static>> {
         let age = age(now.saturating_sub(at));
         Line::from(format!("   {age} ago: {text}")).style(quiet())
     });
-    vec![title, health, change]
+    let mut problems: Vec<_> = model.problems().iter().map(|it| format!("   {it}")).collect();
+    if problems.len() > PROBLEMS_MAX {
+        let hidden = problems.drain(PROBLEMS_MAX - 1..).count();
+        problems.push(format!("   {hidden} more problems; see 'quorate status --cluster'."));
+    }
+    let problems = problems.into_iter().map(|problem| Line::from(problem).fg(colour));
+    [title, health].into_iter().chain(problems).chain([change]).collect()
 }
 
 fn keys(model: &Model) -> Line<'static> {

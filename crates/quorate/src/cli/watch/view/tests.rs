@@ -140,6 +140,20 @@ fn a_new_leader_in_the_single_member_view() {
 }
 
 #[test]
+fn problems_replace_the_word_healthy() {
+    let mut sample = cluster(HEALTHY, 7, 100);
+    for status in sample.members.iter_mut().filter_map(|member| member.status.as_mut()) {
+        status.problems.push("An alarm.".to_owned());
+    }
+    let head = |sample: &_| screen(&model(std::slice::from_ref(sample)), 80, 24);
+    let expected = "▲ Degraded: n2 leads in term 7.\n   An alarm.\n   5 s ago";
+    assert!(head(&sample).contains(expected), "{}", head(&sample));
+    let problems = &mut sample.members[2].status.as_mut().unwrap().problems;
+    problems.extend(["B.", "C.", "D.", "E."].map(str::to_owned));
+    assert!(head(&sample).contains("   C.\n   2 more problems"), "{}", head(&sample));
+}
+
+#[test]
 fn before_the_first_answer_and_without_any() {
     let mut model = Model::default();
     assert!(screen(&model, 80, 24).contains("connecting…"));

@@ -121,6 +121,7 @@ function show() {
   $("health").dataset.health = health;
   setText($("health-word"), word);
   setText($("health-why"), why);
+  setText($("problems"), model.problems().join("\n"));
   document.title = `${word} · quorate`;
   if (!model.view) return;
   showFacts();

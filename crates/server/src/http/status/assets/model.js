@@ -97,6 +97,12 @@ export class Model {
     return peer && matchIndex !== undefined ? Math.max(0, leader.status.last_index - matchIndex) : null;
   }
 
+  /** Returns the distinct problems that the members report, such as alarms and full disks. */
+  problems() {
+    const members = this.answered ? this.view.members : [];
+    return [...new Set(members.flatMap((member) => member.status?.problems ?? []))];
+  }
+
   /** Returns the cluster's health: `{ health, word, why }`. */
   health() {
     if (!this.answered) {
@@ -118,7 +124,9 @@ export class Model {
       return { health: "lost", word: "No leader", why };
     }
     const leads = `${leader.name} leads in term ${leader.status.term}.`;
-    if (silent.length) return { health: "degraded", word: "Degraded", why: `${leads} ${missing}` };
+    if (silent.length || this.problems().length) {
+      return { health: "degraded", word: "Degraded", why: silent.length ? `${leads} ${missing}` : leads };
+    }
     const all = members.length === 1 ? "The only member" : `All ${members.length} members`;
     return { health: "well", word: "Healthy", why: `${leads} ${all} answer${members.length === 1 ? "s" : ""}.` };
   }

@@ -1,0 +1,87 @@
+//! The calls of clients during an election and during a shutdown.
+
+use bytes::Bytes;
+use futures_util::stream::{self, StreamExt};
+use prost::Message;
+use quorate_proto::etcdserverpb::kv_client::KvClient;
+use quorate_proto::etcdserverpb::watch_client::WatchClient;
+use quorate_proto::etcdserverpb::{PutRequest, RangeRequest};
+use rustix::process::Signal;
+use tokio::net::TcpStream;
+use tonic::codegen::http;
+use tonic::{Request, Status};
+
+use crate::support::cluster::{Cluster, Member};
+use crate::support::wait_for;
+
+/// Reads the local state, which needs a leader only because of the metadata.
+async fn read(mut kv: KvClient<tonic::transport::Channel>, has_leader: &str) -> Result<(), Status> {
+    let range = RangeRequest { key: "a".into(), serializable: true, ..RangeRequest::default() };
+    let mut request = Request::new(range);
+    request.metadata_mut().insert("hasleader", has_leader.parse().unwrap());
+    kv.range(request).await.map(drop)
+}
+
+async fn lose_leader(member: &Member) {
+    let is_lost = async || member.status().await.ok().filter(|status| status.leader == 0);
+    wait_for("the leader is lost", is_lost).await;
+}
+
+#[tokio::test]
+async fn a_call_that_requires_a_leader_waits_for_the_election() {
+    let mut cluster = Cluster::start_slow(2);
+    let leader = cluster.leader().await;
+    let kv = KvClient::new(cluster.members[1 - leader].channel());
+    cluster.members[leader].kill();
+    lose_leader(&cluster.members[1 - leader]).await;
+    let (result, ()) = tokio::join!(biased; read(kv.clone(), "true"), async {
+        // This call follows the first on the same connection.
+        read(kv.clone(), "false").await.unwrap();
+        cluster.members[leader].start();
+    });
+    result.unwrap();
+}
+
+#[tokio::test]
+async fn without_a_quorum_only_calls_that_require_a_leader_fail() {
+    let mut cluster = Cluster::start(2);
+    let kv = KvClient::new(cluster.members[0].channel());
+    cluster.members[1].kill();
+    lose_leader(&cluster.members[0]).await;
+    assert_eq!(read(kv.clone(), "true").await.unwrap_err().message(), "etcdserver: no leader");
+    read(kv, "false").await.unwrap();
+}
+
+#[tokio::test]
+async fn a_stopping_member_sends_its_clients_away_and_finishes_their_calls() {
+    for is_leader in [false, true] {
+        let mut cluster = Cluster::start_slow(3);
+        let index = (cluster.leader().await + usize::from(!is_leader)) % 3;
+        let member = &mut cluster.members[index];
+        let socket = TcpStream::connect(("127.0.0.1", member.client_port)).await.unwrap();
+        let (mut sender, connection) = h2::client::handshake(socket).await.unwrap();
+        tokio::spawn(connection);
+        let head = |method: &str| {
+            let request = http::Request::post(format!("http://n/etcdserverpb.KV/{method}"));
+            request.header("content-type", "application/grpc").body(()).unwrap()
+        };
+        let (response, mut body) = sender.send_request(head("Put"), false).unwrap();
+        // The reply to a later call proves that the member has accepted the put.
+        sender.send_request(head("None"), true).unwrap().0.await.unwrap();
+        let watch = WatchClient::new(member.channel()).watch(stream::pending()).await.unwrap();
+
+        member.process().signal(Signal::TERM);
+        let ended = watch.into_inner().next().await.unwrap().unwrap_err();
+        assert_eq!(ended.message(), "etcdserver: server stopped");
+        let is_gone = async || sender.clone().ready().await.err().filter(h2::Error::is_go_away);
+        wait_for("the client receives GOAWAY", is_gone).await;
+
+        let put = PutRequest { key: "a".into(), ..PutRequest::default() }.encode_to_vec();
+        let frame = [&[0, 0, 0, 0, u8::try_from(put.len()).unwrap()], &put[..]].concat();
+        body.send_data(Bytes::from(frame), true).unwrap();
+        let mut reply = response.await.unwrap().into_body();
+        reply.data().await.expect("the put succeeds").unwrap();
+        assert_eq!(reply.trailers().await.unwrap().unwrap()["grpc-status"], "0");
+        assert!(member.ended().success());
+    }
+}

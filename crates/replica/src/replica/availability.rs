@@ -1,0 +1,473 @@
+//! Decides whether this member can serve clients, and whether they should use another member.
+//!
+//! # Lag
+//!
+//! A member's *lag* is the time for which a log write or a committed entry has been waiting. The
+//! lag is unbounded if waiting cannot help, such as with a full disk. A member is *impaired* once
+//! its lag reaches [`IMPAIRED_TIMEOUTS`] election timeouts. It is also impaired from its start
+//! until it has caught up.
+//!
+//! # Draining
+//!
+//! A lagging member reports its lag to its peers, which reply with their own. An impaired member
+//! *drains*, that is, sends its clients away, only if other members can serve them. Those members
+//! must have been several times faster for a whole election timeout, and must be able to commit.
+//! Overload, full disks and the loss of a quorum affect the peers too, so clients then stay.
+//!
+//! A member recovers only after its lag has stayed low for some time. That time doubles if the
+//! member soon drains again.
+//!
+//! # Leadership
+//!
+//! A draining leader transfers its leadership, and a draining follower lets others campaign first.
+//! An impaired member accepts a transfer only from a leader that is impaired too. These rules only
+//! drop or delay messages, so they cannot affect safety.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use quorate_log::{Disk, DiskSpace, Sequence};
+use quorate_raft::{Index, Instant, Message, NodeId, PeerView, Term, TransferError};
+
+use crate::message::Body;
+use crate::replica::Replica;
+use crate::replica::retry::Retry;
+use crate::state_machine::StateMachine;
+
+/// The lag at which a member is impaired, in election timeouts.
+const IMPAIRED_TIMEOUTS: u32 = 2;
+
+/// The time without a leader that exceeds an ordinary election, in election timeouts.
+const LEADERLESS_TIMEOUTS: u32 = 3;
+
+/// The factor by which a peer's lag must be lower, so that it can take over clients.
+const TIMES_FASTER: u32 = 4;
+
+/// The number of reports per election timeout. Some reports may be lost.
+const REPORTS_PER_TIMEOUT: u32 = 8;
+
+/// The time after a recovery in which another fault is a relapse, in election timeouts.
+const RELAPSE_TIMEOUTS: u32 = 60;
+
+/// The minimum time between two attempts to transfer the leadership, in election timeouts.
+const TRANSFER_TIMEOUTS: u32 = 8;
+
+/// The lag of a member that cannot serve, however long a client waits.
+const UNBOUNDED: Duration = Duration::from_nanos(u64::MAX);
+
+/// A member's ability to serve clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Availability {
+    /// The member can serve.
+    Serving,
+    /// The member cannot serve all requests. Its clients stay, because no other member is known to
+    /// be better.
+    Impaired(Impairment),
+    /// The member cannot serve, and its clients should use another member.
+    Draining(Impairment),
+}
+
+impl Default for Availability {
+    /// Returns the availability of a member that has just started.
+    fn default() -> Self {
+        Self::Impaired(Impairment::CatchingUp)
+    }
+}
+
+impl Availability {
+    /// Returns the reason why the member cannot serve.
+    #[must_use]
+    pub const fn impairment(self) -> Option<Impairment> {
+        match self {
+            Self::Serving => None,
+            Self::Impaired(impairment) | Self::Draining(impairment) => Some(impairment),
+        }
+    }
+
+    /// Returns whether clients should use another member.
+    #[must_use]
+    pub const fn is_draining(self) -> bool {
+        matches!(self, Self::Draining(_))
+    }
+}
+
+/// The reason why a member cannot serve.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Impairment {
+    /// The log has no space for new entries.
+    DiskFull,
+    /// A write to the log has been waiting for a long time.
+    DiskSlow,
+    /// Committed entries are not applied yet.
+    CatchingUp,
+    /// No leader has been known for longer than an ordinary election.
+    NoLeader,
+    /// The member is shutting down.
+    Stopping,
+    /// The thread that runs the replica is stuck. Only another thread can detect this.
+    Unresponsive,
+}
+
+impl fmt::Display for Impairment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::DiskFull => "its disk is full",
+            Self::DiskSlow => "its disk is slow or hung",
+            Self::CatchingUp => "it has not caught up with the log",
+            Self::NoLeader => "it has no leader",
+            Self::Stopping => "it is stopping",
+            Self::Unresponsive => "its Raft thread does not respond",
+        })
+    }
+}
+
+/// The measurements and timers behind a member's [`Availability`].
+#[derive(Debug)]
+pub(crate) struct Monitor {
+    current: Availability,
+    /// The impairment from [`Replica::impair`].
+    imposed: Option<Impairment>,
+    /// True once the member has caught up after its start.
+    has_caught_up: bool,
+    disk: Stopwatch<Sequence>,
+    apply: Stopwatch<Index>,
+    /// The commit index of the leader's last append, which may exceed the local log.
+    leader_commit: (Term, Index),
+    leaderless_since: Option<Instant>,
+    /// The lag that this member reports.
+    lag: Duration,
+    /// The last lag of each peer, with the time of its arrival.
+    peers: BTreeMap<NodeId, (Duration, Instant)>,
+    /// The start of the current period in which other members can serve.
+    others_serve_since: Option<Instant>,
+    /// The last time at which other members could serve.
+    others_served_at: Instant,
+    /// The impairment that lasts until `recovery` is due, even if its cause has ended.
+    lingering: Option<Impairment>,
+    recovery: Retry,
+    /// The last time at which the member was draining.
+    drained_at: Option<Instant>,
+    report: Retry,
+    transfer: Retry,
+    /// The next time at which the availability may change without an input.
+    deadline: Option<Instant>,
+}
+
+impl Monitor {
+    pub(crate) fn new(election_timeout: Duration) -> Self {
+        Self {
+            current: Availability::default(),
+            imposed: None,
+            has_caught_up: false,
+            disk: Stopwatch::default(),
+            apply: Stopwatch::default(),
+            leader_commit: Default::default(),
+            leaderless_since: None,
+            lag: UNBOUNDED,
+            peers: BTreeMap::new(),
+            others_serve_since: None,
+            others_served_at: Instant::default(),
+            lingering: None,
+            recovery: Retry::new(election_timeout),
+            drained_at: None,
+            report: Retry::new(election_timeout / REPORTS_PER_TIMEOUT),
+            transfer: Retry::new(election_timeout * TRANSFER_TIMEOUTS),
+            deadline: None,
+        }
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        self.deadline
+    }
+
+    /// Records the commit index of an append.
+    pub(crate) fn on_append(&mut self, term: Term, commit_index: Index) {
+        self.leader_commit = (term, commit_index);
+    }
+}
+
+/// The waiting time in a queue, measured on one item at a time.
+#[derive(Debug, Default)]
+struct Stopwatch<T> {
+    /// The measured item, and the time at which it was the newest one.
+    sample: Option<(T, Instant)>,
+    /// The waiting time of the previous item, or zero if the queue has been empty since then.
+    previous: Duration,
+}
+
+impl<T: Copy> Stopwatch<T> {
+    /// Measures the `newest` item next, unless the measured one is still waiting.
+    fn update(&mut self, now: Instant, newest: Option<T>, is_waiting: impl Fn(T) -> bool) {
+        if let Some((_, since)) = self.sample.take_if(|(item, _)| !is_waiting(*item)) {
+            self.previous = now.since(since);
+        }
+        self.sample = self.sample.or(newest.map(|item| (item, now)));
+        if self.sample.is_none() {
+            self.previous = Duration::ZERO;
+        }
+    }
+
+    fn since(&self) -> Option<Instant> {
+        self.sample.map(|(_, since)| since)
+    }
+
+    fn lag(&self, now: Instant) -> Duration {
+        self.since().map_or(Duration::ZERO, |since| self.previous.max(now.since(since)))
+    }
+}
+
+impl<D: Disk, M: StateMachine> Replica<D, M> {
+    /// Returns whether this member can serve clients, as of the last [`Self::poll`].
+    #[must_use]
+    pub fn availability(&self) -> Availability {
+        self.monitor.current
+    }
+
+    /// Makes this member drain until it stops, for a reason that only the driver knows.
+    pub fn impair(&mut self, impairment: Impairment) {
+        self.monitor.imposed = Some(impairment);
+    }
+
+    /// Updates the availability, and acts on it.
+    pub(crate) fn poll_availability(&mut self, now: Instant) {
+        self.measure(now);
+        let timeout = self.election_timeout;
+        let (cause, lag) = self.diagnose(now);
+        self.linger(now, cause, lag);
+        let impairment = cause.or(self.monitor.lingering);
+        self.monitor.lag = impairment.map_or(lag, |_| lag.max(timeout * IMPAIRED_TIMEOUTS));
+        let is_lagging = timeout / 2 <= self.monitor.lag;
+        if is_lagging && self.can_others_serve(now) {
+            self.monitor.others_serve_since.get_or_insert(now);
+            self.monitor.others_served_at = now;
+        } else {
+            self.monitor.others_serve_since = None;
+        }
+        self.monitor.current = match impairment {
+            None => Availability::Serving,
+            Some(impairment) if self.must_drain(now, cause) => Availability::Draining(impairment),
+            Some(impairment) => Availability::Impaired(impairment),
+        };
+        if self.monitor.current.is_draining() {
+            self.monitor.drained_at = Some(now);
+            self.maybe_yield_leadership(now);
+        }
+        self.maybe_report_lag(now, is_lagging);
+        self.monitor.deadline = self.next_change(now);
+    }
+
+    fn measure(&mut self, now: Instant) {
+        let oldest = self.writes.front().map(|(sequence, _)| *sequence);
+        let newest = self.writes.back().map(|(sequence, _)| *sequence);
+        self.monitor.disk.update(now, newest, |write| oldest.is_some_and(|it| it <= write));
+
+        let (applied, committed) = (self.applied.index, self.known_commit_index());
+        let was_measuring = self.monitor.apply.since();
+        let newest = (applied < committed).then_some(committed);
+        self.monitor.apply.update(now, newest, |index| applied < index && index <= committed);
+
+        if self.raft.leader().is_none() {
+            self.monitor.leaderless_since.get_or_insert(now);
+            return;
+        }
+        self.monitor.leaderless_since = None;
+        // Under load some entry always waits, so one that was applied promptly is enough.
+        let is_prompt = was_measuring
+            .is_some_and(|since| Some(since) != self.monitor.apply.since())
+            && self.monitor.apply.lag(now) < self.election_timeout / 2;
+        if !self.monitor.has_caught_up
+            && self.applied.term == self.raft.term()
+            && (newest.is_none() || is_prompt)
+        {
+            // A start is no fault that could recur, so the member serves without a delay.
+            (self.monitor.has_caught_up, self.monitor.lingering) = (true, None);
+            self.monitor.drained_at = None;
+        }
+    }
+
+    /// Returns the highest index known to be committed, even if the local log lacks it.
+    fn known_commit_index(&self) -> Index {
+        let (term, appended) = self.monitor.leader_commit;
+        let appended = (term == self.raft.term()).then_some(appended);
+        let read = self.reads.back().map(|read| read.index);
+        let needs_snapshot = self.snapshots.fetch.is_some() || self.install.is_some();
+        let fetched = needs_snapshot.then(|| self.applied.index.next());
+        [appended, read, fetched].into_iter().flatten().fold(self.raft.commit_index(), Index::max)
+    }
+
+    /// Returns the impairment that the current measurements show, and the lag.
+    fn diagnose(&self, now: Instant) -> (Option<Impairment>, Duration) {
+        let (monitor, timeout) = (&self.monitor, self.election_timeout);
+        let is_late = |since| timeout * LEADERLESS_TIMEOUTS <= now.since(since);
+        let (disk, apply) = (monitor.disk.lag(now), monitor.apply.lag(now));
+        let lag = if monitor.has_caught_up { disk.max(apply) } else { UNBOUNDED };
+        if monitor.imposed.is_some() {
+            (monitor.imposed, UNBOUNDED)
+        } else if monitor.leaderless_since.is_some_and(is_late) {
+            (Some(Impairment::NoLeader), UNBOUNDED)
+        } else if self.log.disk_space() == DiskSpace::Full {
+            (Some(Impairment::DiskFull), UNBOUNDED)
+        } else if timeout * IMPAIRED_TIMEOUTS <= disk {
+            (Some(Impairment::DiskSlow), lag)
+        } else {
+            ((timeout * IMPAIRED_TIMEOUTS <= lag).then_some(Impairment::CatchingUp), lag)
+        }
+    }
+
+    /// Keeps an impairment until the lag has been low for some time.
+    fn linger(&mut self, now: Instant, cause: Option<Impairment>, lag: Duration) {
+        let (monitor, timeout) = (&mut self.monitor, self.election_timeout);
+        // An unbounded lag has a definite end. A delay then helps only if clients have moved.
+        if cause.is_some() && (lag < UNBOUNDED || monitor.current.is_draining()) {
+            if monitor.lingering.is_none() {
+                let is_relapse = |at| now.since(at) < timeout * RELAPSE_TIMEOUTS;
+                match monitor.recovery.deadline().filter(|_| monitor.drained_at.is_some()) {
+                    Some(recovered_at) if is_relapse(recovered_at) => {
+                        monitor.recovery.back_off(now);
+                    }
+                    Some(_) | None => monitor.recovery.reset(),
+                }
+            }
+            monitor.lingering = cause.filter(|cause| *cause != Impairment::NoLeader);
+        }
+        if monitor.lingering.is_some() && timeout <= lag {
+            monitor.recovery.start(now);
+        } else if monitor.recovery.is_due(now) {
+            monitor.lingering = None;
+        }
+    }
+
+    /// Returns the recent lag of a peer.
+    fn lag_of(&self, now: Instant, peer: NodeId) -> Option<Duration> {
+        let (lag, at) = *self.monitor.peers.get(&peer)?;
+        (now.since(at) < self.election_timeout).then_some(lag)
+    }
+
+    /// Returns whether a peer has recently reported that it cannot serve.
+    pub(crate) fn is_impaired(&self, now: Instant, peer: NodeId) -> bool {
+        self.lag_of(now, peer).is_some_and(|lag| self.election_timeout * IMPAIRED_TIMEOUTS <= lag)
+    }
+
+    fn is_faster(&self, now: Instant, peer: NodeId) -> bool {
+        let is_low = |lag: Duration| lag.saturating_mul(TIMES_FASTER) <= self.monitor.lag;
+        self.lag_of(now, peer).is_some_and(is_low) && !self.is_impaired(now, peer)
+    }
+
+    /// Returns whether some voters are much faster than this member, and can commit entries.
+    fn can_others_serve(&self, now: Instant) -> bool {
+        // A member that only applies slowly still stores entries for the others.
+        let can_store = self.log.disk_space() == DiskSpace::Enough
+            && self.monitor.disk.lag(now) < self.election_timeout / 2;
+        self.raft.membership().incoming.iter().any(|voter| self.is_faster(now, *voter))
+            && self.is_quorum(|id| self.is_faster(now, id) || (can_store && id == self.raft.id()))
+    }
+
+    /// Returns whether an impaired member sends its clients away.
+    fn must_drain(&self, now: Instant, cause: Option<Impairment>) -> bool {
+        let (monitor, timeout) = (&self.monitor, self.election_timeout);
+        if monitor.imposed.is_some() {
+            true
+        } else if cause == Some(Impairment::NoLeader) {
+            false
+        } else if monitor.current.is_draining() {
+            // Clients must not return during an election among the others.
+            now.since(monitor.others_served_at) < timeout * LEADERLESS_TIMEOUTS
+        } else {
+            cause.is_some() && monitor.others_serve_since.is_some_and(|it| timeout <= now.since(it))
+        }
+    }
+
+    /// Leaves the leadership to a faster member.
+    fn maybe_yield_leadership(&mut self, now: Instant) {
+        // The delay is limited, because this member may have the only log that can win.
+        if self.monitor.leaderless_since.is_some_and(|it| now.since(it) < self.election_timeout) {
+            let is_pre_vote = |body: &Body| matches!(body, Body::Raft(Message::PreVote { .. }));
+            self.effects.messages.retain(|message| !is_pre_vote(&message.body));
+        }
+        if self.raft.is_leader()
+            && self.monitor.others_serve_since.is_some()
+            && self.monitor.transfer.is_due(now)
+            && let Some(successor) = self.successor(now, |peer| self.is_faster(now, peer.id))
+            && self.transfer(now, Some(successor)).is_ok()
+        {
+            self.monitor.transfer.start(now);
+        }
+    }
+
+    /// Returns the most advanced voter that has responded recently and satisfies `is_eligible`.
+    fn successor(&self, now: Instant, is_eligible: impl Fn(&PeerView) -> bool) -> Option<NodeId> {
+        let is_candidate = |peer: &PeerView| {
+            self.raft.membership().incoming.contains(&peer.id)
+                && now.since(peer.heard_at) < self.election_timeout
+        };
+        let peers = self.raft.peer_views().into_iter().filter(is_candidate).filter(is_eligible);
+        peers.max_by_key(|peer| (peer.match_index, peer.heard_at)).map(|peer| peer.id)
+    }
+
+    /// Returns the target of a requested transfer. `None` leaves the choice to the core.
+    pub(crate) fn transfer_target(
+        &self,
+        now: Instant,
+        requested: Option<NodeId>,
+    ) -> Result<Option<NodeId>, TransferError> {
+        let is_serving = self.monitor.current == Availability::Serving;
+        match requested {
+            Some(to) if self.raft.is_leader() && is_serving && self.is_impaired(now, to) => {
+                Err(TransferError::Impaired)
+            }
+            Some(to) => Ok(Some(to)),
+            None => Ok((self.raft.transferring())
+                .or_else(|| self.successor(now, |peer| !self.is_impaired(now, peer.id)))),
+        }
+    }
+
+    /// Returns whether this member accepts the leadership from `leader`.
+    pub(crate) fn can_take_over(&self, now: Instant, leader: NodeId) -> bool {
+        self.monitor.current == Availability::Serving || self.is_impaired(now, leader)
+    }
+
+    /// Reports the lag to all peers while it is high, and once more when it is low again.
+    fn maybe_report_lag(&mut self, now: Instant, is_lagging: bool) {
+        let Monitor { report, lag, .. } = &mut self.monitor;
+        let body = Body::Lag { lag: *lag, wants_reply: is_lagging };
+        let is_reporting = is_lagging && self.raft.leader().is_some();
+        if is_reporting && report.is_due(now) {
+            report.start(now);
+        } else if !is_lagging && report.deadline().is_some() {
+            report.reset();
+        } else {
+            return;
+        }
+        for peer in self.raft.peers().collect::<Vec<_>>() {
+            self.send(peer, body.clone());
+        }
+    }
+
+    /// Handles [`Body::Lag`].
+    pub(crate) fn on_lag(&mut self, now: Instant, from: NodeId, lag: Duration, wants_reply: bool) {
+        if !self.raft.peers().any(|peer| peer == from) {
+            return;
+        }
+        self.monitor.peers.retain(|_, (_, at)| now.since(*at) < self.election_timeout);
+        self.monitor.peers.insert(from, (lag, now));
+        // Without a leader, this member cannot tell whether it will be able to serve.
+        if wants_reply && self.raft.leader().is_some() {
+            self.send(from, Body::Lag { lag: self.monitor.lag, wants_reply: false });
+        }
+    }
+
+    /// Returns the next time at which a threshold is reached, or a report is due.
+    fn next_change(&self, now: Instant) -> Option<Instant> {
+        let (monitor, timeout) = (&self.monitor, self.election_timeout);
+        let waiting = monitor.disk.since().into_iter().chain(monitor.apply.since());
+        let lags = waiting
+            .flat_map(|since| [since.after(timeout / 2), since.after(timeout * IMPAIRED_TIMEOUTS)]);
+        let timers = [
+            monitor.leaderless_since.map(|since| since.after(timeout * LEADERLESS_TIMEOUTS)),
+            monitor.lingering.and(monitor.recovery.deadline()),
+            monitor.report.deadline(),
+        ];
+        lags.chain(timers.into_iter().flatten()).filter(|at| now < *at).min()
+    }
+}

@@ -1,0 +1,225 @@
+//! Tests of the decision whether a member can serve, and whether its clients must move.
+
+use std::time::Duration;
+
+use quorate_log::{EntryKind, MemDisk};
+use quorate_raft::{Index, Message, RoleName, TransferError};
+use quorate_replica::Availability::{self, Draining, Impaired, Serving};
+use quorate_replica::Impairment::{CatchingUp, DiskFull, DiskSlow, NoLeader, Stopping};
+use quorate_replica::{Append, Body};
+
+use super::admission::tight;
+use super::{Journal, Member, PEER_INCARNATION, commands, internal, millis, node, three};
+
+const UNBOUNDED: Duration = Duration::from_nanos(u64::MAX);
+
+/// The lags of two peers that can serve.
+const FAST: &[(u64, Duration)] = &[(2, Duration::ZERO), (3, Duration::ZERO)];
+
+impl Member {
+    /// Waits while peers report these lags. Returns each change of the availability with its time.
+    fn changes(&mut self, time: u64, lags: &[(u64, Duration)]) -> Vec<(u64, Availability)> {
+        let (mut changes, mut before) = (Vec::new(), self.replica.availability());
+        for elapsed in 1..=time {
+            self.report(lags);
+            self.wait(1);
+            if before != self.replica.availability() {
+                before = self.replica.availability();
+                changes.push((elapsed, before));
+            }
+        }
+        changes
+    }
+
+    fn report(&mut self, lags: &[(u64, Duration)]) {
+        for &(peer, lag) in lags {
+            self.receive(peer, Body::Lag { lag, wants_reply: false });
+        }
+    }
+
+    fn hang(&mut self) {
+        self.is_stalled = true;
+        self.commit("a");
+    }
+
+    fn resume(&mut self) {
+        self.is_stalled = false;
+        self.settle();
+    }
+
+    fn lags_sent(&mut self) -> Vec<(u64, (Duration, bool))> {
+        self.sent(|body| {
+            if let Body::Lag { lag, wants_reply } = body { Some((lag, wants_reply)) } else { None }
+        })
+    }
+}
+
+/// Returns a follower that has just started, and whose state machine is busy.
+fn replaying() -> Member {
+    let mut member = Member::open(three(), MemDisk::new(), Journal::default());
+    member.holds_apply_job = true;
+    member.follow(2, 1);
+    member.append(&internal(EntryKind::NoOp, &[]));
+    member
+}
+
+#[test]
+fn a_hung_disk_drains_the_member_and_each_relapse_doubles_its_recovery() {
+    let mut member = Member::follower(three());
+    for recovery in [100, 200, 400, 800, 800] {
+        member.hang();
+        assert_eq!(member.changes(300, FAST), [(200, Draining(DiskSlow))]);
+        member.resume();
+        assert_eq!(member.changes(1000, FAST), [(recovery, Serving)]);
+    }
+    member.wait(6000);
+    member.hang();
+    member.changes(300, FAST);
+    member.resume();
+    assert_eq!(member.changes(1000, FAST), [(100, Serving)]);
+}
+
+#[test]
+fn a_disk_that_stays_slow_does_not_flap() {
+    let mut member = Member::follower(three());
+    member.hang();
+    assert_eq!(member.changes(250, FAST), [(200, Draining(DiskSlow))]);
+    for _ in 0..5 {
+        member.commit("a");
+        member.sync();
+        assert_eq!(member.changes(120, FAST), []);
+    }
+}
+
+#[test]
+fn clients_stay_if_the_others_are_overloaded_full_or_too_few() {
+    let cases: [&[_]; 4] = [
+        &[(2, millis(190)), (3, millis(190))],
+        &[(2, UNBOUNDED), (3, UNBOUNDED)],
+        &[(2, Duration::ZERO)],
+        &[(2, Duration::ZERO), (7, Duration::ZERO)],
+    ];
+    for lags in cases {
+        let mut member = Member::follower(three());
+        member.hang();
+        assert_eq!(member.changes(700, lags), [(200, Impaired(DiskSlow))], "{lags:?}");
+    }
+}
+
+#[test]
+fn clients_stay_if_the_others_finish_a_long_command_a_little_earlier() {
+    let mut member = replaying();
+    member.release_apply_job();
+    member.holds_apply_job = true;
+    member.append(&internal(EntryKind::NoOp, &[]));
+    let busy = [(2, millis(300)), (3, millis(300))];
+    assert_eq!(member.changes(300, &busy), [(200, Impaired(CatchingUp))]);
+    assert_eq!(member.changes(90, FAST), []);
+    member.release_apply_job();
+    assert_eq!(member.changes(300, FAST), [(100, Serving)]);
+}
+
+#[test]
+fn a_full_member_drains_only_while_the_others_can_serve() {
+    let mut member = Member::follower(tight());
+    member.fill(&[]);
+    assert_eq!(member.replica.availability(), Impaired(DiskFull));
+    assert_eq!(member.changes(200, FAST), [(100, Draining(DiskFull))]);
+    assert_eq!(member.changes(500, &[(3, UNBOUNDED)]), [(300, Impaired(DiskFull))]);
+}
+
+#[test]
+fn a_member_is_behind_if_the_leader_has_committed_entries_that_it_lacks() {
+    let mut member = Member::follower(three());
+    let append = member.append_of(&commands(PEER_INCARNATION, 1, &["a"]));
+    member.receive(2, Body::Append(Append { commit_index: Index::new(3), ..append }));
+    assert_eq!(member.changes(300, FAST), [(200, Draining(CatchingUp))]);
+    member.commit("b");
+    assert_eq!(member.changes(300, FAST), [(100, Serving)]);
+}
+
+#[test]
+fn a_replaying_member_drains_to_one_peer_and_serves_once_it_has_caught_up() {
+    let mut member = replaying();
+    assert_eq!(member.replica.availability(), Impaired(CatchingUp));
+    assert_eq!(member.changes(300, &FAST[..1]), [(100, Draining(CatchingUp))]);
+    member.release_apply_job();
+    assert_eq!(member.replica.availability(), Serving);
+}
+
+#[test]
+fn a_member_without_a_leader_keeps_its_clients() {
+    let mut member = Member::follower(three());
+    member.responsive.clear();
+    member.time_until(|member| member.replica.raft().leader().is_none());
+    assert_eq!(member.changes(600, FAST), [(300, Impaired(NoLeader))]);
+    member.follow(2, 1);
+    assert_eq!(member.replica.availability(), Serving);
+}
+
+#[test]
+fn only_a_lagging_member_reports_and_its_peers_reply() {
+    let mut member = Member::follower(three());
+    member.commit("a");
+    assert_eq!(member.times(300, |member| !member.lags_sent().is_empty()), []);
+    member.receive(3, Body::Lag { lag: UNBOUNDED, wants_reply: true });
+    assert_eq!(member.lags_sent(), [(3, (Duration::ZERO, false))]);
+    member.hang();
+    assert_eq!(member.replica.deadline(), member.now.after(millis(50)));
+    assert_eq!(member.times(80, |member| !member.lags_sent().is_empty()), [50, 63, 76]);
+    member.resume();
+    assert_eq!(member.lags_sent(), [2, 3].map(|peer| (peer, (Duration::ZERO, false))));
+}
+
+#[test]
+fn an_impaired_member_takes_over_only_from_an_impaired_leader() {
+    let mut member = replaying();
+    member.receive(2, Body::Raft(Message::TimeoutNow));
+    assert_eq!(member.replica.status().role, RoleName::Follower);
+    member.report(&[(2, UNBOUNDED)]);
+    member.receive(2, Body::Raft(Message::TimeoutNow));
+    assert_eq!(member.replica.status().role, RoleName::Candidate);
+}
+
+#[test]
+fn a_leader_chooses_an_impaired_successor_only_as_a_last_resort() {
+    for (impaired, successor) in [(2, 3), (3, 2)] {
+        let mut member = Member::leader(three());
+        member.write("a", &[impaired]);
+        member.report(&[(impaired, UNBOUNDED)]);
+        let requested = member.replica.transfer(member.now, Some(node(impaired)));
+        assert_eq!(requested, Err(TransferError::Impaired));
+        assert_eq!(member.replica.transfer(member.now, None), Ok(node(successor)));
+    }
+    let mut member = Member::leader(three());
+    member.report(&[(2, UNBOUNDED), (3, UNBOUNDED)]);
+    member.replica.impair(Stopping);
+    member.settle();
+    assert_eq!(member.replica.availability(), Draining(Stopping));
+    assert!(member.replica.transfer(member.now, None).is_ok());
+}
+
+#[test]
+fn a_leader_that_does_not_apply_transfers_to_a_peer_that_does() {
+    let mut member = Member::leader(three());
+    member.holds_apply_job = true;
+    member.propose(&["a"; 300]).expect("the leader accepts the commands");
+    member.acknowledge(&[2, 3]);
+    let lags = [(2, UNBOUNDED), (3, Duration::ZERO)];
+    assert_eq!(member.changes(200, &lags), [(200, Draining(CatchingUp))]);
+    assert_eq!(member.replica.raft().transferring(), Some(node(3)));
+}
+
+#[test]
+fn a_draining_member_campaigns_only_after_the_others_had_their_chance() {
+    let mut member = replaying();
+    member.changes(200, FAST);
+    member.responsive.clear();
+    member.replica.disconnected(member.now, node(2));
+    member.time_until(|member| member.replica.raft().leader().is_none());
+    let is_campaigning = |member: &mut Member| {
+        let pre_vote = |body| matches!(body, Body::Raft(Message::PreVote { .. })).then_some(());
+        !member.sent(pre_vote).is_empty()
+    };
+    assert!(member.time_until(is_campaigning).is_some_and(|delay| 100 <= delay));
+}

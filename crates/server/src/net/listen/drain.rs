@@ -1,0 +1,100 @@
+//! The connections of a draining member.
+//!
+//! etcd's clients spread their calls over all connections, and leave a member only if its
+//! connection fails. A member that begins to drain therefore closes its connections with GOAWAY.
+//!
+//! Those clients reconnect at once, but send no call before they have the server's SETTINGS. A
+//! draining member withholds that frame, so they use the other members until it recovers. Browsers
+//! and quorate's tools send a request without waiting. They are served, and can read the status.
+
+use std::io::{self, Cursor, ErrorKind};
+
+use tokio::io::AsyncReadExt;
+use tokio::sync::watch;
+
+use super::Stream;
+use crate::member::Member;
+
+/// The sizes of the HTTP/2 connection preface and of a frame header (RFC 9113, 3.4 and 4.1).
+const PREFACE_BYTES: usize = 24;
+const FRAME_HEADER_BYTES: usize = 9;
+
+/// The frame type that begins a request.
+const HEADERS: u8 = 1;
+
+/// The maximum number of bytes that are read in search of a request.
+const BYTES_MAX: usize = 1024;
+
+/// The signal that a connection must close. A shutdown waits until all of them are dropped.
+pub(super) struct Dismissal {
+    is_stopping: watch::Receiver<bool>,
+    /// True if the client connected while the member was draining, probably to see its status.
+    was_draining: bool,
+}
+
+impl Dismissal {
+    /// Waits until the member begins to drain or to stop.
+    pub(super) async fn wait(&mut self, member: &Member) {
+        let drained = async {
+            if self.was_draining {
+                member.until(|now| !now.is_draining()).await;
+            }
+            member.until(quorate_node::Availability::is_draining).await;
+        };
+        tokio::select! {
+            () = drained => {}
+            _ = self.is_stopping.wait_for(|is_stopping| *is_stopping) => {}
+        }
+    }
+}
+
+/// Waits until the server may begin to speak on a new connection.
+pub(super) async fn admit(
+    member: &Member,
+    mut stream: Box<dyn Stream>,
+    is_http2: bool,
+) -> io::Result<(Box<dyn Stream>, Dismissal)> {
+    let mut was_draining = member.availability().is_draining();
+    if was_draining && is_http2 {
+        let mut received = Vec::with_capacity(BYTES_MAX);
+        while was_draining && !has_request(&received) && received.len() < BYTES_MAX {
+            tokio::select! {
+                count = stream.read_buf(&mut received) => if count? == 0 {
+                    return Err(ErrorKind::UnexpectedEof.into());
+                },
+                () = member.until(|now| !now.is_draining()) => was_draining = false,
+            }
+        }
+        let (reader, writer) = tokio::io::split(stream);
+        stream = Box::new(tokio::io::join(Cursor::new(received).chain(reader), writer));
+    }
+    Ok((stream, Dismissal { is_stopping: member.is_stopping.subscribe(), was_draining }))
+}
+
+/// Returns true if the first bytes of an HTTP/2 connection include the start of a request.
+fn has_request(received: &[u8]) -> bool {
+    let mut offset = PREFACE_BYTES;
+    while let Some(&[high, middle, low, kind, ..]) = received.get(offset..) {
+        if kind == HEADERS {
+            return true;
+        }
+        let length = usize::from(high) << 16 | usize::from(middle) << 8 | usize::from(low);
+        offset += FRAME_HEADER_BYTES + length;
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_frame_of_headers_is_a_request() {
+        let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+        // The payload of these settings resembles the start of a request.
+        bytes.extend([0, 0, 6, 4, 0, 0, 0, 0, 0, 0, 4, 0, HEADERS, 0, 0]);
+        bytes.extend([0, 0, 40, HEADERS]);
+        assert!(has_request(&bytes));
+        assert!((0..bytes.len()).all(|length| !has_request(&bytes[..length])));
+    }
+}
