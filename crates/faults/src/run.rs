@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::cluster::{Cluster, name};
 use crate::load::Load;
 use crate::load::history::{Ack, History};
-use crate::report::{Completed, Report, Skipped, Verdict, progress};
+use crate::report::{Completed, Report, Verdict, progress};
 use crate::schedule::Step;
 use crate::{Plan, check};
 
@@ -28,7 +28,6 @@ pub(crate) struct Run<'a> {
     pub(crate) cluster: Cluster,
     pub(crate) load: Rc<Load>,
     completed: Vec<Completed>,
-    skipped: Vec<Skipped>,
 }
 
 /// Runs a plan. Only the directory of a failed run remains afterwards.
@@ -39,8 +38,8 @@ pub(crate) async fn run(plan: &Plan) -> Result<Report> {
         futures_util::future::select_all(signals.iter_mut().map(|it| Box::pin(it.recv())));
     let mut directory = tempfile::Builder::new().prefix("quorate-faults-").tempdir()?;
     let cluster = Cluster::new(plan, directory.path()).await?;
-    let (load, skipped) = (Load::new(&cluster)?, plan.skipped.clone());
-    let mut run = Run { plan, cluster, load, completed: Vec::new(), skipped };
+    let load = Load::new(&cluster)?;
+    let mut run = Run { plan, cluster, load, completed: Vec::new() };
     let (seed, steps) = (plan.seed, plan.steps.len());
     progress(format_args!("seed {seed}: {steps} steps in {}", directory.path().display()));
     let (verdict, failures) = tokio::select! {
@@ -54,7 +53,7 @@ pub(crate) async fn run(plan: &Plan) -> Result<Report> {
         seed,
         seconds: Duration::from_micros(run.load.now()).as_secs_f64(),
         steps: std::mem::take(&mut run.completed),
-        skipped: std::mem::take(&mut run.skipped),
+        skipped: plan.skipped.clone(),
         totals: run.load.history.borrow().totals(),
         failures: failures.iter().map(|error| format!("{error:#}")).collect(),
         directory: (verdict == Verdict::Failed).then(|| directory.path().to_owned()),
@@ -151,13 +150,6 @@ impl Run<'_> {
             let event = format!("the watcher at {} to receive revision {revision}", name(member));
             let has_watched = |run: &Self| run.load.history.borrow().has_watched(member, revision);
             self.wait_for(&event, async |run| Ok(has_watched(run).then_some(()))).await?;
-            if self.load.history.borrow().observed[member].lacks_watch {
-                let binary = self.cluster.members[member].binary.display();
-                let reason = format!("{binary} has no Watch service; test a newer version");
-                if self.skipped.iter().all(|skipped| skipped.reason != reason) {
-                    self.skipped.push(Skipped { name: "watches".to_owned(), reason });
-                }
-            }
         }
         Ok(())
     }

@@ -33,12 +33,11 @@ pub enum OpenError {
         /// The identity that the caller passed.
         expected: Identity,
     },
-    /// A later version wrote the file.
+    /// Another version wrote the file, in a format that this version does not read.
     #[error(
-        "{file} at offset {offset} was written by a later version ({what}); \
-         start that version or a later one"
+        "{file} at offset {offset} was written by another version ({what}); start that version"
     )]
-    Newer {
+    Incompatible {
         /// The path of the file.
         file: String,
         /// The byte offset in the file.
@@ -90,10 +89,6 @@ pub enum FormatError {
     /// A required file is missing.
     #[error("the file is missing")]
     Missing,
-    /// Version 0.1.0 wrote the hard state while the member was rejoining after the loss of its
-    /// disk.
-    #[error("the member lost its disk under version 0.1.0 and had not caught up yet")]
-    RejoinIncomplete,
     /// Valid bytes were found at the wrong position: a write or a read was misdirected.
     #[error("the record belongs at another position")]
     Misplaced,

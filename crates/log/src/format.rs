@@ -13,8 +13,8 @@ use crate::options::Identity;
 pub(crate) const VERSION: u32 = 1;
 
 /// The format version of the whole data directory, which the identity file records. It increases
-/// whenever an older program could misread any file. Version 2 added incremental checkpoints.
-pub(crate) const DIRECTORY_VERSION: u32 = 2;
+/// whenever the format of any file changes. A directory of another version is rejected.
+const DIRECTORY_VERSION: u32 = 3;
 
 /// The name of the identity file.
 pub const IDENTITY_FILE: &str = "identity";
@@ -214,11 +214,6 @@ impl RecordHeader {
         Ok(hard_state(self.term, self.count, NodeId::new(self.first).in_directory(directory)))
     }
 
-    /// Returns true if this hard state has the [`REJOINING`] flag.
-    pub(crate) const fn is_rejoining(&self) -> bool {
-        self.count & REJOINING != 0
-    }
-
     /// Returns true if `bytes` may start a header. This is a cheap filter for [`Self::decode`].
     pub(crate) fn may_begin(bytes: &[u8]) -> bool {
         bytes.starts_with(&RECORD_MAGIC)
@@ -239,8 +234,6 @@ pub(crate) struct SegmentHeader {
     pub(crate) last: EntryId,
     /// The hard state before this segment, repeated here so that earlier segments can be removed.
     pub(crate) hard_state: HardState,
-    /// True if the hard state has the [`REJOINING`] flag.
-    pub(crate) is_rejoining: bool,
 }
 
 impl SegmentHeader {
@@ -291,7 +284,6 @@ impl SegmentHeader {
             synced: Position(u64_at(bytes, 48)),
             last: EntryId::new(Term::new(u64_at(bytes, 64)), Index::new(u64_at(bytes, 56))),
             hard_state: hard_state(u64_at(bytes, 72), u32_at(bytes, 88), vote),
-            is_rejoining: u32_at(bytes, 88) & REJOINING != 0,
         })
     }
 }
@@ -309,20 +301,20 @@ pub(crate) fn encode_identity(identity: Identity) -> [u8; IDENTITY_BYTES] {
     bytes
 }
 
-/// Decodes the identity file. Also returns the directory's format version.
-pub(crate) fn decode_identity(bytes: &[u8]) -> Result<(Identity, u32), FormatError> {
+/// Decodes the identity file.
+pub(crate) fn decode_identity(bytes: &[u8]) -> Result<Identity, FormatError> {
     if bytes.len() < IDENTITY_BYTES {
         return Err(FormatError::Checksum);
     }
     let bytes = &bytes[..IDENTITY_BYTES];
-    let version = check_file_header(bytes, IDENTITY_MAGIC, DIRECTORY_VERSION)?;
+    check_file_header(bytes, IDENTITY_MAGIC, DIRECTORY_VERSION)?;
     let [cluster, member, directory] = [16, 24, 32].map(|at| u64_at(bytes, at));
-    Ok((Identity { cluster, member, directory }, version))
+    Ok(Identity { cluster, member, directory })
 }
 
 /// Checks the magic, checksum and version of a file. These three fields must have the same offsets
-/// in all format versions. Returns the version.
-fn check_file_header(bytes: &[u8], magic: [u8; 8], newest: u32) -> Result<u32, FormatError> {
+/// in all format versions.
+fn check_file_header(bytes: &[u8], magic: [u8; 8], known: u32) -> Result<(), FormatError> {
     if bytes[0..8] != magic {
         return Err(blank_or_bad(bytes));
     }
@@ -330,7 +322,7 @@ fn check_file_header(bytes: &[u8], magic: [u8; 8], newest: u32) -> Result<u32, F
         return Err(FormatError::Checksum);
     }
     match u32_at(bytes, 12) {
-        version if (1..=newest).contains(&version) => Ok(version),
+        version if version == known => Ok(()),
         version => Err(FormatError::Version(version)),
     }
 }
@@ -342,10 +334,6 @@ fn blank_or_bad(bytes: &[u8]) -> FormatError {
 
 /// The hard state flag that is set if the member has voted.
 const HAS_VOTE: u32 = 1;
-/// A hard state flag that only version 0.1.0 wrote. It means that the member had lost its disk, or
-/// that its cluster was not yet founded. Such a member may have forgotten a vote, so the log is
-/// unusable if its last hard state has this flag.
-const REJOINING: u32 = 2;
 
 fn hard_state(term: u64, flags: u32, vote: NodeId) -> HardState {
     HardState { term: Term::new(term), voted_for: (flags & HAS_VOTE != 0).then_some(vote) }

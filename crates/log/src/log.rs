@@ -355,7 +355,6 @@ impl<D: Disk> Log<D> {
             synced: Position::ZERO,
             last: self.records.last(),
             hard_state: self.hard_state,
-            is_rejoining: false,
         }));
         self.records.begin_segment(number);
         // The rest of the previous segment stays unused.

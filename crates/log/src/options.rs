@@ -9,7 +9,7 @@ pub struct Identity {
     pub cluster: u64,
     /// The member's number within the cluster.
     pub member: u64,
-    /// The id of the data directory itself, or 0 if version 0.1.0 or a restore created it.
+    /// The id of the data directory itself, or 0 if a restore created it.
     pub directory: u64,
 }
 

@@ -351,14 +351,13 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
 
 const VERSION: u8 = 1;
 const REQUEST: u8 = 0;
-const REPORT_WITHOUT_DIRECTORY: u8 = 1;
 const REPORT: u8 = 2;
 
 /// The body of a check entry (see docs/log-format.md).
 ///
 /// The encoding starts with a version byte and a kind byte. Kind 0 is a request. Kind 2 is a
 /// report, followed by four little-endian 64-bit fields: member number, data directory id, request
-/// index and digest. Version 0.1.0 wrote reports as kind 1, without the data directory id.
+/// index and digest.
 ///
 /// An entry in an unknown format is skipped and changes no state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -385,25 +384,19 @@ impl CheckEntry {
 
     /// Returns `None` if the format is unknown.
     pub(crate) fn decode(body: &[u8]) -> Option<Self> {
-        let report = |member: NodeId, index: &[u8; 8], digest: &[u8; 8]| Self::Report {
-            member,
-            index: Index::new(u64::from_le_bytes(*index)),
-            digest: u64::from_le_bytes(*digest),
-        };
-        let number = |bytes: &[u8; 8]| NodeId::new(u64::from_le_bytes(*bytes));
         match body {
             [VERSION, REQUEST] => Some(Self::Request),
-            [VERSION, kind @ (REPORT_WITHOUT_DIRECTORY | REPORT), rest @ ..] => {
-                match (*kind, rest.as_chunks::<8>()) {
-                    (REPORT_WITHOUT_DIRECTORY, ([member, index, digest], [])) => {
-                        Some(report(number(member), index, digest))
-                    }
-                    (REPORT, ([member, directory, index, digest], [])) => {
-                        let member = number(member).in_directory(u64::from_le_bytes(*directory));
-                        Some(report(member, index, digest))
-                    }
-                    _ => None,
-                }
+            [VERSION, REPORT, rest @ ..] => {
+                let (&[member, directory, index, digest], []) = rest.as_chunks() else {
+                    return None;
+                };
+                let number = u64::from_le_bytes;
+                let member = NodeId::new(number(member)).in_directory(number(directory));
+                Some(Self::Report {
+                    member,
+                    index: Index::new(number(index)),
+                    digest: number(digest),
+                })
             }
             _ => None,
         }
@@ -583,10 +576,5 @@ mod tests {
         }
         assert_eq!(CheckEntry::decode(&[2, 0]), None, "a later version");
         assert_eq!(CheckEntry::decode(&[1, 3]), None, "another kind");
-        let earlier = [&[1, 1], documented[1], documented[3], documented[4]].concat();
-        let member = NodeId::new(0x0102);
-        let (index, digest) = (Index::new(7), u64::MAX - 1);
-        let expected = Some(CheckEntry::Report { member, index, digest });
-        assert_eq!(CheckEntry::decode(&earlier), expected);
     }
 }

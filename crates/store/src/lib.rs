@@ -52,7 +52,7 @@ pub use ops::budget::CommandLimits;
 pub use ops::cursor::RangeCursor;
 pub use ops::range::has_filter;
 pub use ops::txn::is_read_only;
-pub use ops::{Command, Reply, ReplyMode, is_short, tag_of_0_1};
+pub use ops::{Command, Reply, ReplyMode, is_short};
 pub use snapshot::{
     Batch, Decoder, Import, ImportError, Loaded, RestoreError, Segment, Snapshot, load,
 };

@@ -17,7 +17,6 @@ use crate::lease::{LEASE_TTL_MAX, Lease, Lessor};
 use crate::mvcc::compact::Compactor;
 use crate::mvcc::{Shared, Status};
 use crate::ops::budget::Budget;
-use crate::ops::is_limited;
 use crate::ops::range::header;
 use crate::ops::txn;
 use crate::ops::write::{Change, check_ignore_flags, check_lease, delete_range, put, revoke};
@@ -69,16 +68,12 @@ impl Store {
         command: &Bytes,
         reply_mode: ReplyMode,
     ) -> Option<Reply> {
-        let budget = is_limited(command).then(|| Budget::of_command(self.shared.limits));
-        // A command fails if its reply exceeds the limit. Every member must therefore build the
-        // reply to reach the same result, even if no caller wants it.
-        let built = if budget.is_some() { ReplyMode::Reply } else { reply_mode };
+        // A delete or a transaction fails if its reply exceeds the limit. Every member therefore
+        // builds that reply, even if no caller wants it.
         let reply = match Command::decode(command) {
             Ok(Command::Put(request)) => Reply::Put(self.put(&request, reply_mode)),
-            Ok(Command::DeleteRange(request)) => {
-                Reply::DeleteRange(self.delete_range(&request, budget.as_ref(), built))
-            }
-            Ok(Command::Txn(request)) => Reply::Txn(self.txn(&request, budget.as_ref(), built)),
+            Ok(Command::DeleteRange(request)) => Reply::DeleteRange(self.delete_range(&request)),
+            Ok(Command::Txn(request)) => Reply::Txn(self.txn(&request)),
             Ok(Command::Compact(request)) => Reply::Compact(self.compact(request)),
             Ok(Command::LeaseGrant(request)) => Reply::LeaseGrant(self.grant(request)),
             Ok(Command::LeaseRevoke(request)) => Reply::LeaseRevoke(self.revoke(request.id)),
@@ -231,27 +226,19 @@ impl Store {
         Ok(response)
     }
 
-    fn delete_range(
-        &mut self,
-        request: &DeleteRangeRequest,
-        budget: Option<&Budget>,
-        reply_mode: ReplyMode,
-    ) -> Result<DeleteRangeResponse, Error> {
-        let mut change = Change::new(self.status(), &mut self.hash, budget);
-        let response = delete_range(&self.shared, &mut change, request, reply_mode)?;
+    fn delete_range(&mut self, request: &DeleteRangeRequest) -> Result<DeleteRangeResponse, Error> {
+        let budget = Budget::of_command(self.shared.limits);
+        let mut change = Change::new(self.status(), &mut self.hash, Some(&budget));
+        let response = delete_range(&self.shared, &mut change, request)?;
         change.publish(&mut self.shared.write());
         Ok(response)
     }
 
-    fn txn(
-        &mut self,
-        request: &TxnRequest,
-        budget: Option<&Budget>,
-        reply_mode: ReplyMode,
-    ) -> Result<TxnResponse, Error> {
+    fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, Error> {
         let before = self.hash;
-        let mut change = Change::new(self.status(), &mut self.hash, budget);
-        let response = txn::apply(&self.shared, &mut change, request, reply_mode);
+        let budget = Budget::of_command(self.shared.limits);
+        let mut change = Change::new(self.status(), &mut self.hash, Some(&budget));
+        let response = txn::apply(&self.shared, &mut change, request);
         if response.is_ok() {
             change.publish(&mut self.shared.write());
         } else if change.has_writes() {

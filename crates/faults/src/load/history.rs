@@ -38,8 +38,6 @@ pub(crate) struct Observed {
     pub(crate) no_space: Option<u64>,
     /// The current stream of the watcher that stays at this member.
     pub(super) stream: Option<usize>,
-    /// True if the member has no Watch service, as in version 0.1.0.
-    pub(crate) lacks_watch: bool,
 }
 
 /// An acknowledged write.
@@ -89,11 +87,9 @@ impl History {
         }
     }
 
-    /// Returns true if the watcher that stays at `member` has received `revision`, or if the member
-    /// has no Watch service.
+    /// Returns true if the watcher that stays at `member` has received `revision`.
     pub(crate) fn has_watched(&self, member: usize, revision: i64) -> bool {
-        let Observed { stream, lacks_watch, .. } = self.observed[member];
-        lacks_watch || stream.is_some_and(|stream| revision < self.streams[stream].next())
+        self.observed[member].stream.is_some_and(|stream| revision < self.streams[stream].next())
     }
 
     pub(crate) fn totals(&self) -> Totals {

@@ -11,7 +11,6 @@ use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, Watc
 use quorate_proto::mvccpb::{self, event::EventType};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
-use tonic::Code;
 
 use super::Load;
 use super::api::{self, Failure};
@@ -74,8 +73,6 @@ async fn try_receive(load: &Load, index: usize) -> Result<(), Failure> {
     let requests = stream::iter([create]).chain(progress).take_until(closed);
     let requests = requests.map(|request| WatchRequest { request_union: Some(request) });
     let opened = WatchClient::new(load.channels[member].clone()).watch(requests).await;
-    let lacks_watch = opened.as_ref().is_err_and(|status| status.code() == Code::Unimplemented);
-    load.history.borrow_mut().observed[member].lacks_watch = lacks_watch;
     let mut responses = opened?.into_inner();
     while let Some(response) = responses.message().await? {
         let mut history = load.history.borrow_mut();

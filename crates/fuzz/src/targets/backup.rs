@@ -3,7 +3,6 @@
 use std::io::Cursor;
 use std::path::Path;
 
-use quorate_log::{SnapshotSink, SnapshotSource};
 use quorate_raft::EntryId;
 use quorate_replica::ReplyMode;
 use quorate_server::backup::{self, Backup, BackupError, BackupInfo, Content, HashCheck};
@@ -73,16 +72,7 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
         let mut file = write(&content);
         let length = u64::from_le_bytes(*file[file.len() - 40..].first_chunk().expect("it fits"));
         file.truncate(length.try_into().expect("the file is in memory"));
-        [without_sections(&content, &file).expect("the file is valid"), file]
+        file
     });
-    seeds.concat()
-}
-
-/// Returns a backup in the format of version 0.1, in which an insertion breaks no length field.
-fn without_sections(content: &Content, file: &[u8]) -> anyhow::Result<Vec<u8>> {
-    let source = SnapshotSource::open(file, "backup", file.len() as u64)?;
-    let mut sink = SnapshotSink::create(Vec::new(), 1, source.point(), source.meta())?;
-    content.topics.write_to(&mut sink)?;
-    content.store.write_to(&mut sink)?;
-    Ok(sink.finish()?.0)
+    seeds.into()
 }

@@ -29,8 +29,6 @@ use crate::segments::index::{Record, Records};
 struct Recovery {
     records: Records,
     hard_state: HardState,
-    /// True if version 0.1.0 wrote the hard state while the member was rejoining.
-    is_rejoining: bool,
     memberships: Vec<(Index, Bytes)>,
     notes: Vec<Note>,
     /// The end of the log.
@@ -93,11 +91,6 @@ impl Recovery {
         }
         recovery.check_numbers(disk)?;
         recovery.classify_end(disk, identity, segments, &reason, next)?;
-        if recovery.is_rejoining {
-            let file = disk.path_of(&segment_name(recovery.tail.segment()));
-            let (offset, what) = (recovery.tail.offset(), FormatError::RejoinIncomplete);
-            return Err(OpenError::Damaged { file, offset, what });
-        }
         Ok(recovery)
     }
 
@@ -114,7 +107,6 @@ impl Recovery {
         Self {
             records: Records::new(first, EntryId::ZERO),
             hard_state: HardState::default(),
-            is_rejoining: false,
             memberships: Vec::new(),
             notes: Vec::new(),
             tail: Position::new(first, 0),
@@ -182,7 +174,7 @@ impl Recovery {
         let header = match SegmentHeader::decode(bytes, number) {
             Ok(header) => header,
             Err(what @ FormatError::Version(_)) => {
-                return Err(OpenError::Newer { file: disk.path_of(&name), offset: 0, what });
+                return Err(OpenError::Incompatible { file: disk.path_of(&name), offset: 0, what });
             }
             Err(what) => return Ok(Err(what)),
         };
@@ -226,7 +218,6 @@ impl Recovery {
             self.tail = end;
             self.records = Records::new(header.number, header.last);
             self.hard_state = header.hard_state;
-            self.is_rejoining = header.is_rejoining;
         }
     }
 
@@ -247,7 +238,11 @@ impl Recovery {
             let header = match header {
                 Ok(header) => header,
                 Err(what @ FormatError::Kind) => {
-                    return Err(OpenError::Newer { file: disk.path_of(&name), offset, what });
+                    return Err(OpenError::Incompatible {
+                        file: disk.path_of(&name),
+                        offset,
+                        what,
+                    });
                 }
                 Err(what) => return Ok(EndReason::End(what)),
             };
@@ -306,7 +301,6 @@ impl Recovery {
                     return Err(FormatError::OutOfOrder);
                 }
                 self.hard_state = state;
-                self.is_rejoining = header.is_rejoining();
                 Ok(())
             }
             RecordKind::Block => self.apply_block(header, body),

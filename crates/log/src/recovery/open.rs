@@ -13,8 +13,8 @@ use quorate_raft::{EntryId, HardState, Index, Run};
 use crate::disk::{Disk, DiskFile};
 use crate::error::{FormatError, OpenError};
 use crate::format::{
-    DIRECTORY_VERSION, IDENTITY_BYTES, IDENTITY_FILE, IDENTITY_FILE_NEW, Position, QUARANTINE_FILE,
-    SEAL_FILE, decode_identity, encode_identity, segment_name, segment_number,
+    IDENTITY_BYTES, IDENTITY_FILE, IDENTITY_FILE_NEW, Position, QUARANTINE_FILE, SEAL_FILE,
+    decode_identity, encode_identity, segment_name, segment_number,
 };
 use crate::log::{InitialState, Log};
 use crate::options::{Identity, Options};
@@ -85,12 +85,8 @@ impl<D: Disk> Log<D> {
         let segments: Vec<u32> = names.iter().filter_map(|name| segment_number(name)).collect();
         let writer = Writer::new(disk.clone(), lock, options);
         if names.iter().any(|name| name == IDENTITY_FILE) {
-            let version = check_identity(&disk, IDENTITY_FILE, identity)?;
+            check_identity(&disk, IDENTITY_FILE, identity)?;
             let recovery = Recovery::run(&disk, identity, &segments)?;
-            if version < DIRECTORY_VERSION {
-                // Lock out older programs before writing anything that they could misread.
-                write_identity(&disk, identity)?;
-            }
             recovery.rewrite_tail(&disk)?;
             recovery.mark_finished_segment(&disk)?;
             Self::resume(identity, options, recovery, writer)
@@ -174,12 +170,12 @@ impl<D: Disk> Log<D> {
 /// Returns the identity of the log in a directory, even if the log is quarantined.
 ///
 /// # Errors
-/// If the identity file is damaged or from a later version, or if the disk fails.
+/// If the identity file is damaged or from another version, or if the disk fails.
 pub fn identity<D: Disk>(disk: &D) -> Result<Option<Identity>, OpenError> {
     let names = disk.list().map_err(io_error(disk, ""))?;
     let exists = |file: &&str| names.iter().any(|name| name == *file);
     let name = [IDENTITY_FILE, QUARANTINE_FILE].into_iter().find(exists);
-    name.map(|name| Ok(read_identity(disk, name)?.0)).transpose()
+    name.map(|name| read_identity(disk, name)).transpose()
 }
 
 /// Removes the log if it is blank: it holds at most the cluster's initial membership entry. Another
@@ -222,30 +218,29 @@ pub(crate) fn lock<D: Disk>(disk: &D) -> Result<D::Lock, OpenError> {
     })
 }
 
-/// Checks that the identity file `name` holds `expected`. Returns the directory's format version.
+/// Checks that the identity file `name` holds `expected`.
 pub(crate) fn check_identity<D: Disk>(
     disk: &D,
     name: &str,
     expected: Identity,
-) -> Result<u32, OpenError> {
+) -> Result<(), OpenError> {
     match read_identity(disk, name)? {
-        (found, version) if found == expected => Ok(version),
-        (found, _) => Err(OpenError::Foreign { file: disk.path_of(name), found, expected }),
+        found if found == expected => Ok(()),
+        found => Err(OpenError::Foreign { file: disk.path_of(name), found, expected }),
     }
 }
 
-fn read_identity<D: Disk>(disk: &D, name: &str) -> Result<(Identity, u32), OpenError> {
+fn read_identity<D: Disk>(disk: &D, name: &str) -> Result<Identity, OpenError> {
     let file = disk.open(name).map_err(io_error(disk, name))?;
     let mut bytes = [0; IDENTITY_BYTES];
     let read = file.read_at(&mut bytes, 0).map_err(io_error(disk, name))?;
     decode_identity(&bytes[..read]).map_err(|what| {
         let (file, offset) = (disk.path_of(name), 0);
         match what {
-            FormatError::Version(_) => OpenError::Newer { file, offset, what },
+            FormatError::Version(_) => OpenError::Incompatible { file, offset, what },
             FormatError::Blank
             | FormatError::Checksum
             | FormatError::Missing
-            | FormatError::RejoinIncomplete
             | FormatError::Misplaced
             | FormatError::Stale
             | FormatError::OutOfOrder

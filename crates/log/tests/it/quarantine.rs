@@ -190,28 +190,3 @@ fn a_log_of_several_segments_is_kept_without_being_read() {
     assert!(!remove_blank(&disk).unwrap());
     assert_eq!(disk.operations(), before, "opening the log would write to it");
 }
-
-/// Version 0.1.0 flagged the hard state of a member that had lost its disk. The log is rejected
-/// only if its last hard state has the flag.
-#[test]
-fn a_log_that_may_lack_a_vote_is_rejected() {
-    for (position, is_rejected) in [(0, false), (1, true)] {
-        let disk = MemDisk::new();
-        let (mut log, _) = open(&disk).unwrap();
-        for term in [1, 2] {
-            log.append(Some(state(term, 1)), &[]);
-            assert!(sync(&mut log));
-        }
-        log.close().unwrap();
-        let segment = segments(&disk).remove(0);
-        let mut bytes = disk.content(&segment).unwrap();
-        let is_state = |at: &usize| bytes[*at..].starts_with(b"qRe\xc1") && bytes[at + 8] == 2;
-        let at = (0..bytes.len() - 64).filter(is_state).nth(position).unwrap();
-        bytes[at + 44] |= 2;
-        let crc = crc32c::crc32c(&bytes[at + 8..at + 64]);
-        bytes[at + 4..at + 8].copy_from_slice(&crc.to_le_bytes());
-        disk.set_content(&segment, bytes);
-        let opened = open(&disk);
-        assert_eq!(matches!(opened, Err(OpenError::Damaged { .. })), is_rejected, "{opened:?}");
-    }
-}

@@ -132,21 +132,23 @@ fn another_members_directory_is_rejected() {
 }
 
 #[test]
-fn a_later_format_is_rejected() {
+fn an_earlier_or_later_format_is_rejected_and_left_unchanged() {
     let directory = tempfile::tempdir().unwrap();
     drop(open(directory.path(), IDENTITY).unwrap());
     let segment = "log-0000000000000001.seg";
-    for (name, length) in [("identity", 64), (segment, 128)] {
+    let identities = [1, 2, 4].map(|version| ("identity", 64, version));
+    for (name, length, version) in identities.into_iter().chain([(segment, 128, 2)]) {
         let path = directory.path().join(name);
         let intact = fs::read(&path).unwrap();
         let mut bytes = intact.clone();
-        bytes[12] = 3;
+        bytes[12] = version;
         let crc = crc32c::crc32c(&bytes[12..length]);
         bytes[8..12].copy_from_slice(&crc.to_le_bytes());
         fs::write(&path, &bytes).unwrap();
         let error = open(directory.path(), IDENTITY).unwrap_err();
-        assert!(matches!(error, OpenError::Newer { .. }), "{error}");
-        assert!(error.to_string().contains("format version 3"), "{error}");
+        assert!(matches!(error, OpenError::Incompatible { .. }), "{error}");
+        assert!(error.to_string().contains(&format!("format version {version}")), "{error}");
+        assert_eq!(fs::read(&path).unwrap(), bytes);
         fs::write(&path, intact).unwrap();
     }
     open(directory.path(), IDENTITY).unwrap();
@@ -156,21 +158,6 @@ fn a_later_format_is_rejected() {
 fn a_missing_parent_is_an_error() {
     let directory = tempfile::tempdir().unwrap();
     assert!(RealDisk::at(directory.path().join("no/data")).is_err());
-}
-
-#[test]
-fn opening_an_older_directory_raises_its_format_version() {
-    let directory = tempfile::tempdir().unwrap();
-    drop(open(directory.path(), IDENTITY).unwrap());
-    let path = directory.path().join("identity");
-    let current = fs::read(&path).unwrap();
-    let mut older = current.clone();
-    older[12] -= 1;
-    let crc = crc32c::crc32c(&older[12..]);
-    older[8..12].copy_from_slice(&crc.to_le_bytes());
-    fs::write(&path, older).unwrap();
-    drop(open(directory.path(), IDENTITY).unwrap());
-    assert_eq!(fs::read(&path).unwrap(), current);
 }
 
 #[test]

@@ -34,13 +34,11 @@ pub enum RestoreError {
         /// A description of the damage.
         what: &'static str,
     },
-    /// A newer release wrote the snapshot.
-    #[error("topic snapshot format {found} is not supported (maximum {known}); upgrade quorate")]
-    Newer {
+    /// Another version of quorate wrote the snapshot.
+    #[error("topic snapshot format {found} is not format {VERSION}; use the version that wrote it")]
+    Incompatible {
         /// The format version of the snapshot.
         found: u32,
-        /// The newest format version that this release supports.
-        known: u32,
     },
     /// The bytes could not be read.
     #[error("cannot read the topics: {0}")]
@@ -52,9 +50,9 @@ impl From<RestoreError> for io::Error {
     fn from(error: RestoreError) -> Self {
         match error {
             RestoreError::Read(error) => error,
-            RestoreError::Truncated | RestoreError::Damaged { .. } | RestoreError::Newer { .. } => {
-                Self::new(io::ErrorKind::InvalidData, error)
-            }
+            RestoreError::Truncated
+            | RestoreError::Damaged { .. }
+            | RestoreError::Incompatible { .. } => Self::new(io::ErrorKind::InvalidData, error),
         }
     }
 }
@@ -65,11 +63,8 @@ pub const MAGIC: [u8; 8] = *b"quorqu\r\n";
 /// The end marker.
 const END: [u8; 8] = *b"\nquoend\n";
 
-/// The current format version.
-const VERSION: u32 = 2;
-
-/// The format version of a state that never used acknowledgements.
-const VERSION_WITHOUT_ACKS: u32 = 1;
+/// The format version.
+const VERSION: u32 = 3;
 
 /// The size of the fields before the unacknowledged messages: the latest delivery number and the
 /// number of messages.

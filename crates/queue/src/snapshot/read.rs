@@ -7,7 +7,7 @@ use std::io::{BufReader, ErrorKind, Read, Take};
 
 use bytes::Bytes;
 
-use super::{END, LENGTH_BYTES, NUMBER_MAX, RestoreError, VERSION, VERSION_WITHOUT_ACKS};
+use super::{END, LENGTH_BYTES, NUMBER_MAX, RestoreError, VERSION};
 use crate::check::{self, ACK_WITHIN_MS_MAX, IN_FLIGHT_MAX, MESSAGE_BYTES_MAX, TOPICS_MAX};
 use crate::deliveries::{Delivered, InFlight};
 use crate::hash::StateHash;
@@ -44,11 +44,8 @@ impl Loaded {
 /// Fails if `source` fails, or if the snapshot is truncated, damaged or in an unknown format.
 pub fn load(source: &mut dyn Read) -> Result<Loaded, RestoreError> {
     let version = u32::from_le_bytes(array(source)?);
-    if VERSION < version {
-        return Err(RestoreError::Newer { found: version, known: VERSION });
-    }
-    if version < VERSION_WITHOUT_ACKS {
-        return Err(damaged("the format version is invalid"));
+    if version != VERSION {
+        return Err(RestoreError::Incompatible { found: version });
     }
     let length = u64::from_le_bytes(array(source)?);
     let mut input = Input { source: BufReader::new(source.take(length)), buffer: Vec::new() };
@@ -68,9 +65,7 @@ pub fn load(source: &mut dyn Read) -> Result<Loaded, RestoreError> {
         last = topic.created;
         state.insert(topic);
     }
-    if version > VERSION_WITHOUT_ACKS {
-        input.unacknowledged(&mut state)?;
-    }
+    input.unacknowledged(&mut state)?;
     input.end()?;
     Ok(Loaded { state })
 }
@@ -111,9 +106,6 @@ impl Input<'_> {
     fn unacknowledged(&mut self, state: &mut State) -> Result<(), RestoreError> {
         const BAD_DELIVERY: &str = "a delivery number is out of range or out of order";
         state.last_delivery = self.number(BAD_DELIVERY)?;
-        if state.last_delivery == 0 {
-            return Err(damaged(BAD_DELIVERY));
-        }
         let (mut seen, mut previous) = (BTreeSet::new(), 0);
         for _ in 0..self.any_number()? {
             let (created, delivery) = (self.any_number()?, self.any_number()?);

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use super::{
     ACKS_HEAD_BYTES, END, HEAD_BYTES, LENGTH_BYTES, MAGIC, TOPIC_BYTES, UNACKNOWLEDGED_BYTES,
-    VERSION, VERSION_WITHOUT_ACKS,
+    VERSION,
 };
 use crate::deliveries::Delivered;
 use crate::hash::StateHash;
@@ -54,12 +54,8 @@ impl Snapshot {
         };
         let bodies = self.unacknowledged().map(|(_, message)| number(message.body.len()));
         let records: u64 = bodies.map(|body| UNACKNOWLEDGED_BYTES + LENGTH_BYTES + body).sum();
-        let acks = if self.has_acks() { ACKS_HEAD_BYTES + records } else { 0 };
+        let acks = ACKS_HEAD_BYTES + records;
         HEAD_BYTES + self.state.topics().map(topic).sum::<u64>() + acks + number(END.len())
-    }
-
-    fn has_acks(&self) -> bool {
-        self.state.last_delivery > 0
     }
 
     /// Returns each unacknowledged message with its topic's creation number, its delivery number
@@ -82,8 +78,7 @@ impl Snapshot {
     pub fn write_to(&self, out: &mut dyn Write) -> io::Result<()> {
         let mut page = Vec::with_capacity(PAGE_BYTES);
         page.extend(MAGIC);
-        let version = if self.has_acks() { VERSION } else { VERSION_WITHOUT_ACKS };
-        page.extend(version.to_le_bytes());
+        page.extend(VERSION.to_le_bytes());
         let count = number(self.state.count());
         let (hash, next) = (self.state.hash.value(), self.state.next);
         for number in [self.content_bytes(), hash, next, count] {
@@ -101,14 +96,12 @@ impl Snapshot {
                 write_body(out, &mut page, message)?;
             }
         }
-        if self.has_acks() {
-            page.extend(self.state.last_delivery.to_le_bytes());
-            page.extend(number(self.unacknowledged().count()).to_le_bytes());
-            for (numbers, message) in self.unacknowledged() {
-                page.extend(numbers.into_iter().chain([message.id]).flat_map(u64::to_le_bytes));
-                page.extend(message.count.to_le_bytes());
-                write_body(out, &mut page, &message.body)?;
-            }
+        page.extend(self.state.last_delivery.to_le_bytes());
+        page.extend(number(self.unacknowledged().count()).to_le_bytes());
+        for (numbers, message) in self.unacknowledged() {
+            page.extend(numbers.into_iter().chain([message.id]).flat_map(u64::to_le_bytes));
+            page.extend(message.count.to_le_bytes());
+            write_body(out, &mut page, &message.body)?;
         }
         page.extend(END);
         out.write_all(&page)

@@ -61,11 +61,13 @@ fn the_bytes_are_those_that_are_described() {
         [number(2), number(2), number(2), number(5)].concat(),
         b"\x05\0early".to_vec(),
         b"\0\0\0\0\x05\0\0\0three".to_vec(),
+        // No message was delivered for acknowledgement.
+        [number(0), number(0)].concat(),
         b"\nquoend\n".to_vec(),
     ]
     .concat();
     let length = u64::try_from(content.len()).unwrap().to_le_bytes();
-    let expected = [&b"quorqu\r\n"[..], &1_u32.to_le_bytes(), &length, &content].concat();
+    let expected = [&b"quorqu\r\n"[..], &3_u32.to_le_bytes(), &length, &content].concat();
     assert_eq!(bytes(&topics), expected);
 }
 
@@ -129,14 +131,13 @@ fn declared_lengths_allocate_no_memory() {
 }
 
 #[test]
-fn a_newer_format_is_distinguished_from_damage() {
-    let mut later = bytes(&small());
-    later[8] = 3;
-    let error = restored(&later).unwrap_err();
-    assert!(matches!(error, RestoreError::Newer { found: 3, known: 2 }), "{error}");
-    later[8] = 0;
-    let error = restored(&later).unwrap_err();
-    assert!(matches!(error, RestoreError::Damaged { .. }), "{error}");
+fn another_format_is_distinguished_from_damage() {
+    let mut other = bytes(&small());
+    for version in [1, 2, 4] {
+        other[8] = version;
+        let error = restored(&other).unwrap_err();
+        assert!(matches!(error, RestoreError::Incompatible { .. }), "{error}");
+    }
 }
 
 #[test]
@@ -147,7 +148,7 @@ fn inconsistent_fields_are_rejected() {
     for (at, value, part) in [
         (head + 8, 2, "topics are out of order"),
         (head + 16, 10_001, "too many topics"),
-        (head + 16, 1, "no end mark"),
+        (valid.len() - 8, 1, "no end mark"),
         (head + topic, 0, "topics are out of order"),
         (head + topic, 2, "topics are out of order"),
         (head + topic + 8, 0, "a message ID"),
@@ -183,7 +184,7 @@ fn unacknowledged_messages_follow_the_topics_and_are_validated() {
     ]
     .concat();
     let head = valid.len() - tail.len();
-    assert_eq!((valid[8], &valid[head..]), (2, &tail[..]));
+    assert_eq!((valid[8], &valid[head..]), (3, &tail[..]));
     let in_flight = head + 16 + 40;
     for (at, value, part) in [
         (head, 0, "a delivery number"),

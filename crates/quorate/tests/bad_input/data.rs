@@ -76,19 +76,18 @@ fn that_was_founded_with_other_settings() {
 }
 
 #[test]
-fn of_a_newer_version() {
+fn of_another_version() {
     let cluster = killed();
     let file = cluster.members[0].data_dir.join("identity");
     let mut bytes = fs::read(&file).unwrap();
-    bytes[12..16].copy_from_slice(&3_u32.to_le_bytes());
-    let crc = crc32c::crc32c(&bytes[12..]);
-    bytes[8..12].copy_from_slice(&crc.to_le_bytes());
-    fs::write(&file, bytes).unwrap();
-    let file = file.display().to_string();
-    rejects(
-        &cluster,
-        &[&file, "later version (format version 3)", "start that version or a later one"],
-    );
+    for version in [2, 4_u32] {
+        bytes[12..16].copy_from_slice(&version.to_le_bytes());
+        let crc = crc32c::crc32c(&bytes[12..]);
+        bytes[8..12].copy_from_slice(&crc.to_le_bytes());
+        fs::write(&file, &bytes).unwrap();
+        let reason = format!("another version (format version {version}); start that version");
+        rejects(&cluster, &[&file.display().to_string(), &reason]);
+    }
 }
 
 #[test]

@@ -17,4 +17,3 @@ mod sessions;
 mod snapshots;
 #[path = "../support/mod.rs"]
 mod support;
-mod upgrade;

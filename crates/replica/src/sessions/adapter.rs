@@ -88,7 +88,6 @@ impl<M: StateMachine<Reply: SavedReply>> Sessions<M> {
     /// Returns whether an earlier attempt of the request is known. Such a request is not applied
     /// again. This call does not change the replicated state.
     pub fn has_request(&mut self, header: RequestHeader) -> bool {
-        let header = self.stored_header(header);
         if header.is_key() {
             self.keys.contains(header.client)
         } else {
@@ -107,28 +106,11 @@ impl<M: StateMachine<Reply: SavedReply>> Sessions<M> {
         rejection: Option<M::Reply>,
     ) -> Option<Result<M::Reply, SessionError>> {
         let Some(reply) = rejection else { return self.apply_once(command, header, 0) };
-        let header = &self.stored_header(*header);
         let is_wanted = command.reply_mode == ReplyMode::Reply;
         if header.is_key() {
             self.keys.command(command.index, header, &command.body, is_wanted, || reply)
         } else {
             self.table.command(command.index, header, &command.body, is_wanted, || reply)
-        }
-    }
-
-    /// Returns the header under which an earlier attempt of the request may be stored.
-    ///
-    /// Version 0.1.0 stored each idempotency key as a session with sequence number 1. Both forms
-    /// identify the same request.
-    fn stored_header(&mut self, header: RequestHeader) -> RequestHeader {
-        let key = RequestHeader::of_key(header.client);
-        let session = RequestHeader { sequence: 1, ..key };
-        if header == key && self.table.sessions.find(header.client).is_some() {
-            session
-        } else if header == session && self.keys.contains(header.client) {
-            key
-        } else {
-            header
         }
     }
 
@@ -160,7 +142,6 @@ impl<M: StateMachine<Reply: SavedReply>> Sessions<M> {
         header: &RequestHeader,
         begin: usize,
     ) -> Option<Result<M::Reply, SessionError>> {
-        let header = &self.stored_header(*header);
         let body = command.body.slice(begin..);
         let (at, bytes) = (command.index, &command.body[begin..]);
         let is_wanted = command.reply_mode == ReplyMode::Reply;

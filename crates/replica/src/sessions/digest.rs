@@ -53,13 +53,9 @@ pub(super) fn spread(number: u128) -> u64 {
     fold(low ^ SEEDS[1], high ^ SEEDS[2])
 }
 
-/// Returns a hash that distinguishes different requests with the same sequence number. The first
-/// byte is mapped through `first` before it is hashed.
-pub(super) fn fingerprint(body: &[u8], first: impl Fn(u8) -> u8) -> u64 {
-    // `hash_bytes` XORs the first byte into the seed. XORing the difference into the seed therefore
-    // replaces that byte without copying the body.
-    let change = body.first().map_or(0, |byte| u64::from(byte ^ first(*byte)));
-    hash_bytes(SEEDS[0] ^ change, body, [0, SEEDS[1], SEEDS[2]])
+/// Returns a hash that distinguishes different requests with the same sequence number.
+pub(super) fn fingerprint(body: &[u8]) -> u64 {
+    hash_bytes(SEEDS[0], body, [0, SEEDS[1], SEEDS[2]])
 }
 
 pub(super) fn number(length: usize) -> u64 {
@@ -80,10 +76,10 @@ mod tests {
     /// Snapshots store these hashes, and members of different releases compare them.
     #[test]
     fn the_hash_is_stable_across_releases() {
-        let bytes: Vec<u8> = (1..=70).collect();
+        let bytes: Vec<u8> = [6].into_iter().chain(2..=70).collect();
         let (at, header) = (Index::new(9), RequestHeader::of_key(ClientId::new(u128::MAX / 7)));
         let start = evicted(step(EMPTY, at, &header, Step::Applied { bytes: 5 }), at);
-        let fingerprints = (0..=70).map(|length| fingerprint(&bytes[..length], |byte| byte + 5));
+        let fingerprints = (0..=70).map(|length| fingerprint(&bytes[..length]));
         let hash = fingerprints.fold(start ^ spread(header.client.value()), combine);
         assert_eq!(hash, 0x917a_ef04_75e9_a65d);
     }
@@ -93,19 +89,13 @@ mod tests {
         let mut seen = std::collections::BTreeSet::new();
         let mut body = [0x5a; 40];
         for length in 0..body.len() {
-            assert!(seen.insert(fingerprint(&body[..length], |byte| byte)));
+            assert!(seen.insert(fingerprint(&body[..length])));
         }
         for bit in 0..body.len() * 8 {
             body[bit / 8] ^= 1 << (bit % 8);
-            assert!(seen.insert(fingerprint(&body, |byte| byte)));
+            assert!(seen.insert(fingerprint(&body)));
             body[bit / 8] ^= 1 << (bit % 8);
         }
-        assert_ne!(fingerprint(b"a", |byte| byte), fingerprint(b"a\0", |byte| byte));
-        for length in [1, 16, 40] {
-            let (new, old) = ([5; 40], [&[2][..], &[5; 39]].concat());
-            let earlier = |byte| if byte == 5 { 2 } else { byte };
-            let (new, old) = (&new[..length], &old[..length]);
-            assert_eq!(fingerprint(new, earlier), fingerprint(old, |byte| byte));
-        }
+        assert_ne!(fingerprint(b"a"), fingerprint(b"a\0"));
     }
 }

@@ -17,12 +17,8 @@ use super::table::{CachedReply, Limits, Session, Table};
 /// The first bytes, in every format version.
 const MAGIC: [u8; 8] = *b"quorses\n";
 
-/// The format version that includes idempotency keys.
-const VERSION: u32 = 2;
-
-/// The format version that is written until the first idempotency key is used. Older releases can
-/// read it.
-const VERSION_WITHOUT_KEYS: u32 = 1;
+/// The format version.
+const VERSION: u32 = 3;
 
 /// The tags that distinguish a cached reply from an omitted one.
 const REPLY: u8 = 1;
@@ -53,11 +49,9 @@ impl Frozen {
     }
 
     pub(super) fn write_to(&self, keys: &FrozenKeys, out: &mut dyn Write) -> io::Result<()> {
-        let has_keys = keys.hash != 0;
-        let version = if has_keys { VERSION } else { VERSION_WITHOUT_KEYS };
         let mut header = Vec::new();
         header.extend_from_slice(&MAGIC);
-        header.extend_from_slice(&version.to_le_bytes());
+        header.extend_from_slice(&VERSION.to_le_bytes());
         for bound in bounds(&self.limits) {
             header.extend_from_slice(&bound.to_le_bytes());
         }
@@ -71,9 +65,7 @@ impl Frozen {
             save(&mut bytes, *client, session);
             out.write_all(&bytes)?;
         }
-        if has_keys {
-            save_keys(keys, &self.limits, out)?;
-        }
+        save_keys(keys, &self.limits, out)?;
         out.write_all(&END)
     }
 }
@@ -145,9 +137,9 @@ pub(super) fn read(from: &mut dyn Read, limits: Limits) -> io::Result<(Table, Ke
         return Err(damage("the data is not a session snapshot"));
     }
     let version = u32::from_le_bytes(array(from)?);
-    if !(VERSION_WITHOUT_KEYS..=VERSION).contains(&version) {
+    if version != VERSION {
         return Err(damage(format!(
-            "session format {version} is not supported (maximum {VERSION}); upgrade quorate"
+            "session format {version} is not format {VERSION}; use the version that wrote it"
         )));
     }
     for expected in bounds(&limits) {
@@ -173,10 +165,7 @@ pub(super) fn read(from: &mut dyn Read, limits: Limits) -> io::Result<(Table, Ke
     ensure(is_distinct, "two sessions were last used at the same index")?;
     let fits = table.bytes <= limits.bytes_max || count <= 1;
     ensure(fits, "the cached replies exceed the total size limit")?;
-    let keys = match version {
-        VERSION_WITHOUT_KEYS => Keys::new(limits),
-        _ => load_keys(from, limits)?,
-    };
+    let keys = load_keys(from, limits)?;
     ensure(array(from)? == END, "the end marker of the sessions is missing")?;
     for (client, session) in sessions {
         table.sessions.insert(client, session);

@@ -35,13 +35,6 @@ pub trait SavedReply: Clone + Send + Sync + 'static {
     fn is_final(&self) -> bool {
         true
     }
-
-    /// Normalizes the first byte of a command before a retry is compared with the original request.
-    /// If that byte is a type tag and a release changes it, map the new tag to the old one here.
-    /// Clients can then retry a request across the upgrade. The default returns the byte unchanged.
-    fn first_byte(command: u8) -> u8 {
-        command
-    }
 }
 
 impl SavedReply for () {
@@ -160,7 +153,7 @@ mod tests {
         fn check<R: SavedReply + PartialEq + std::fmt::Debug>(reply: R, bytes: &[u8]) {
             let saved = Saved::of(&reply, number(bytes.len()), &mut vec![9]).expect("it fits");
             assert_eq!(saved.bytes(), bytes);
-            assert!(reply.is_final() && R::first_byte(7) == 7);
+            assert!(reply.is_final());
             assert_eq!(load(Some(&saved), 1), Ok(reply));
         }
         check((), &[]);

@@ -7,7 +7,8 @@
 //! 4. The index up to which incarnations were evicted (64 bits).
 //! 5. The number of incarnations (32 bits).
 //! 6. For each incarnation: its id, its last sequence number and the log index (64 bits each).
-//! 7. In version 2, for each segment: the fields of [`SegmentInfo`] (64 bits each).
+//! 7. The number of segments (32 bits).
+//! 8. For each segment: the fields of [`SegmentInfo`] (64 bits each).
 
 use quorate_log::FileId;
 use quorate_raft::{EntryId, Index, NUMBER_MAX, Term};
@@ -15,8 +16,7 @@ use quorate_raft::{EntryId, Index, NUMBER_MAX, Term};
 use crate::membership::Members;
 use crate::proposals::dedup::AppliedProposals;
 
-const VERSION_WITHOUT_SEGMENTS: u8 = 1;
-const VERSION: u8 = 2;
+const VERSION: u8 = 3;
 
 /// A reference to a segment of a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,8 +73,7 @@ impl Meta {
         };
         let (index, members) = &self.membership;
         let body = members.encode();
-        let mut out =
-            vec![if self.segments.is_empty() { VERSION_WITHOUT_SEGMENTS } else { VERSION }];
+        let mut out = vec![VERSION];
         out.extend_from_slice(&index.value().to_le_bytes());
         out.extend_from_slice(&number(body.len()));
         out.extend_from_slice(&body);
@@ -85,6 +84,7 @@ impl Meta {
                 out.extend_from_slice(&number.to_le_bytes());
             }
         }
+        out.extend_from_slice(&number(self.segments.len()));
         for &SegmentInfo { point, after, through, file_bytes } in &self.segments {
             let numbers = [point.index.value(), point.term.value(), after, through, file_bytes];
             out.extend_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
@@ -94,7 +94,7 @@ impl Meta {
 
     /// Returns `None` if the bytes are invalid or have an unknown version.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let (version, rest) = bytes.split_first()?;
+        let rest = bytes.strip_prefix(&[VERSION])?;
         let (index, rest) = number(rest)?;
         let (length, rest) = rest.split_first_chunk::<4>()?;
         let length = usize::try_from(u32::from_le_bytes(*length)).ok()?;
@@ -108,11 +108,12 @@ impl Meta {
         };
         let length = usize::try_from(u32::from_le_bytes(*count)).ok()?.checked_mul(24)?;
         let (incarnations, rest) = rest.split_at_checked(length)?;
-        let segments = match (*version, rest.as_chunks()) {
-            (VERSION_WITHOUT_SEGMENTS, ([], [])) => Vec::new(),
-            (VERSION, (all @ [_, ..], [])) => all.iter().map(SegmentInfo::decode).collect(),
-            _ => return None,
-        };
+        let (count, rest) = rest.split_first_chunk::<4>()?;
+        let (segments, rest) = rest.as_chunks();
+        if !rest.is_empty() || u32::try_from(segments.len()) != Ok(u32::from_le_bytes(*count)) {
+            return None;
+        }
+        let segments = segments.iter().map(SegmentInfo::decode).collect();
         for incarnation in incarnations.chunks(24) {
             let (incarnation, rest) = number(incarnation)?;
             let (sequence, rest) = number(rest)?;

@@ -116,9 +116,11 @@ fn other_limits_and_versions_are_rejected() {
         machine.restore(&mut &bytes[..]).unwrap_err().to_string()
     };
     assert!(rejection(Limits::STANDARD, &bytes).contains("different limits"));
-    let mut newer = bytes.clone();
-    newer[8] = 3;
-    assert!(rejection(SMALL, &newer).contains("format 3 is not supported (maximum 2)"));
+    for version in [1, 2, 4] {
+        let mut other = bytes.clone();
+        other[8] = version;
+        assert!(rejection(SMALL, &other).contains(&format!("format {version} is not format 3")));
+    }
     let bytes = rich_in_keys().bytes();
     let other = Limits { keys_max: 5, ..SMALL };
     assert!(rejection(other, &bytes).contains("different limits"));
@@ -159,6 +161,7 @@ fn encode(limits: Limits, sessions: &[Session<'_>]) -> Vec<u8> {
             out.extend(vec![7; *length]);
         }
     }
+    put(&mut out, &[limits.keys_max, limits.key_bytes_max, 0, 0]);
     [&out[..], b"\nsesend\n"].concat()
 }
 

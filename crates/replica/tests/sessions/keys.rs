@@ -3,7 +3,7 @@
 use quorate_replica::StateMachine;
 use quorate_replica::sessions::{Limits, SessionError};
 
-use crate::rig::{Rig, SMALL, header, keyed, reply, since};
+use crate::rig::{Rig, SMALL, keyed, reply, since};
 
 #[test]
 fn a_request_with_a_key_is_applied_once() {
@@ -39,18 +39,6 @@ fn the_oldest_key_is_evicted_first() {
     assert_eq!(rig.send(keyed(1), "a"), Ok(reply(6, b"a")), "the key was evicted");
 }
 
-/// Version 0.1.0 stored each key as a session with sequence number 1. During an upgrade, attempts
-/// of one request may arrive in both forms.
-#[test]
-fn both_forms_of_a_key_are_one_request() {
-    let mut rig = Rig::new(SMALL);
-    rig.send(header(7, 1, 0), "old").unwrap();
-    assert_eq!(rig.send(keyed(7), "old"), Ok(reply(1, b"old")));
-    rig.send(keyed(8), "new").unwrap();
-    assert_eq!(rig.send(header(8, 1, 0), "new"), Ok(reply(2, b"new")));
-    assert_eq!(rig.entries(), ["old", "new"]);
-}
-
 #[test]
 fn a_restored_machine_remembers_the_same_keys() {
     let (mut old, mut new) = (Rig::new(SMALL), Rig::new(SMALL));
@@ -75,14 +63,4 @@ fn keys_are_part_of_the_digest() {
     one.send(keyed(1), "same").unwrap();
     other.send(keyed(2), "same").unwrap();
     assert_ne!(one.machine.digest(), other.machine.digest());
-}
-
-/// Releases without idempotency keys can read the snapshot as long as no key was used.
-#[test]
-fn a_snapshot_without_keys_is_that_of_version_0_1_0() {
-    let mut rig = Rig::new(SMALL);
-    rig.send(header(1, 1, 0), "a").unwrap();
-    assert_eq!(rig.bytes()[8..12], [1, 0, 0, 0]);
-    rig.send(keyed(2), "a").unwrap();
-    assert_eq!(rig.bytes()[8..12], [2, 0, 0, 0]);
 }

@@ -41,9 +41,9 @@ pub enum BackupError {
         /// The unknown part.
         what: String,
     },
-    /// A newer version of quorate wrote the file.
-    #[error("{path} was written by a later version (format {version}); use that version's quorate")]
-    Newer {
+    /// Another version of quorate wrote the file.
+    #[error("{path} was written by another version (format {version}); use that version's quorate")]
+    Incompatible {
         /// The file.
         path: PathBuf,
         /// The version of its format.
@@ -99,7 +99,9 @@ impl BackupError {
             SnapshotError::Damaged { offset, what, .. } => {
                 Self::damaged(path, offset, what.to_string())
             }
-            SnapshotError::Newer { version, .. } => Self::Newer { path: path.to_owned(), version },
+            SnapshotError::Newer { version, .. } => {
+                Self::Incompatible { path: path.to_owned(), version }
+            }
             error @ (SnapshotError::Foreign { .. }
             | SnapshotError::Mismatch { .. }
             | SnapshotError::TooLarge { .. }) => Self::content(path, error.to_string()),
@@ -115,9 +117,9 @@ impl BackupError {
             | ReadError::Store(OfStore::Read(error))
             | ReadError::Topics(OfTopics::Read(error)) => Self::of_body(path, error),
             ReadError::UnknownSection { version, .. }
-            | ReadError::Store(OfStore::Newer { found: version, .. })
-            | ReadError::Topics(OfTopics::Newer { found: version, .. }) => {
-                Self::Newer { path: path.to_owned(), version }
+            | ReadError::Store(OfStore::Incompatible { found: version })
+            | ReadError::Topics(OfTopics::Incompatible { found: version }) => {
+                Self::Incompatible { path: path.to_owned(), version }
             }
             ReadError::Store(
                 error @ (OfStore::Truncated { .. }

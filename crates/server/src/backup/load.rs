@@ -53,7 +53,7 @@ impl Backup {
     /// Reads a backup in the native format or in etcd's.
     ///
     /// # Errors
-    /// Fails if the file is unreadable, not a backup, truncated, damaged, or from a newer version.
+    /// Fails if the file is unreadable, not a backup, truncated, damaged, or from another version.
     pub fn load(path: &Path) -> Result<Self, BackupError> {
         Self::load_with(path, HashCheck::Verify)
     }

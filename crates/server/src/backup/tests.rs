@@ -140,7 +140,7 @@ fn every_damaged_byte_is_noticed() {
             BackupError::Read { .. }
             | BackupError::NoChecksum { .. }
             | BackupError::Unsupported { .. }
-            | BackupError::Newer { .. }
+            | BackupError::Incompatible { .. }
             | BackupError::Content { .. } => false,
         };
         assert!(is_right, "byte {at}: {error}");
@@ -184,7 +184,7 @@ fn a_newer_format_is_not_reported_as_damage() {
     let crc = crc32c::crc32c(&bytes[12..128]);
     bytes[8..12].copy_from_slice(&crc.to_le_bytes());
     let error = load(&bytes).unwrap_err();
-    assert!(matches!(error, BackupError::Newer { version: 9, .. }), "{error}");
+    assert!(matches!(error, BackupError::Incompatible { version: 9, .. }), "{error}");
 }
 
 fn options(directory: &TempDir, token: &str) -> RestoreOptions {

@@ -79,7 +79,7 @@ impl Content {
     }
 }
 
-/// Writes all sections. An unused feature has none, so it does not require a newer reader.
+/// Writes all sections. An unused feature has none.
 pub(super) fn write(
     out: &mut dyn Write,
     (members, alarms, auth): (&BTreeMap<u64, Member>, &Alarms, &quorate_auth::View),
@@ -149,11 +149,12 @@ pub(crate) enum Source {
     Backup,
 }
 
-/// Reads the output of [`write()`], or the format of version 0.1.0.
+/// Reads the output of [`write()`].
 pub(crate) fn read(from: &mut dyn Read, source: Source) -> Result<Loaded, ReadError> {
-    let magic = array(from)?;
-    if magic != sections::MAGIC {
-        return read_without_sections(&mut magic.chain(from), &source);
+    if array(from)? != sections::MAGIC {
+        return Err(
+            io::Error::other("the state has no sections; use the version that wrote it").into()
+        );
     }
     let mut segments = match source {
         Source::Checkpoint(segments) => segments,
@@ -190,21 +191,6 @@ pub(crate) fn read(from: &mut dyn Read, source: Source) -> Result<Loaded, ReadEr
         topics,
         store: store.ok_or(quorate_store::RestoreError::NoSnapshot)?,
     })
-}
-
-/// Reads the format of version 0.1.0: the members unless it is a backup, any topics, and the store.
-fn read_without_sections(from: &mut dyn Read, source: &Source) -> Result<Loaded, ReadError> {
-    let members = match source {
-        Source::Checkpoint(_) => read_attributes(from)?,
-        Source::Backup => BTreeMap::new(),
-    };
-    let magic = array(from)?;
-    let (topics, store) = if magic == quorate_queue::MAGIC {
-        (quorate_queue::load(from)?, load_store(Vec::new(), from)?)
-    } else {
-        (Default::default(), load_store(Vec::new(), &mut magic.chain(from))?)
-    };
-    Ok(Loaded { alarms: Alarms::default(), auth: Default::default(), members, topics, store })
 }
 
 /// Loads the store. Each segment is read, verified and decoded on its own thread.
@@ -335,17 +321,14 @@ mod tests {
     }
 
     #[test]
-    fn the_formats_with_and_without_sections_are_readable() {
+    fn the_state_is_readable_only_in_sections() {
         for topics in [Topics::new(), topics()] {
-            let mut old = Vec::new();
-            if !topics.snapshot().is_untouched() {
-                topics.snapshot().write_to(&mut old).unwrap();
-            }
-            store().snapshot().write_to(&mut old).unwrap();
-            for bytes in [old, bytes(&topics)] {
-                assert_eq!(hashes(&bytes).unwrap(), (store().state_hash(), topics.state_hash()));
-            }
+            let expected = (store().state_hash(), topics.state_hash());
+            assert_eq!(hashes(&bytes(&topics)).unwrap(), expected);
         }
+        let mut bare = Vec::new();
+        store().snapshot().write_to(&mut bare).unwrap();
+        assert!(hashes(&bare).unwrap_err().to_string().contains("sections"));
     }
 
     #[test]

@@ -257,10 +257,6 @@ impl SavedReply for Reply {
             Self::Queue(reply) => reply.is_final(),
         }
     }
-
-    fn first_byte(command: u8) -> u8 {
-        quorate_store::tag_of_0_1(command)
-    }
 }
 
 impl ServerState {

@@ -185,7 +185,7 @@ impl<W: Workload> World<W> {
             OpenError::Io { .. }
             | OpenError::Damaged { .. }
             | OpenError::Foreign { .. }
-            | OpenError::Newer { .. }
+            | OpenError::Incompatible { .. }
             | OpenError::Locked { .. } => self.on_unusable(member, &error.to_string()),
         }
     }

@@ -254,7 +254,7 @@ pub(crate) struct ReadContext<'a> {
     pub(crate) status: Status,
     /// The view's pin, or `None` for the writer.
     pub(crate) pin: Option<Pin>,
-    /// The limits on work and reply size, or `None` for a command from version 0.1.0.
+    /// The limits on work and reply size, or `None` for a scan that answers no request.
     pub(crate) budget: Option<&'a Budget>,
 }
 

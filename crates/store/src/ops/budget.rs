@@ -4,9 +4,7 @@
 //! [`CommandLimits`] are therefore part of the state machine. A member's own settings limit only
 //! the responses to reads.
 //!
-//! Version 0.1.0 had no limits. Its commands have separate tags in the log, and are still applied
-//! without limits. Any future change of a limit also needs new tags, so that old commands replay
-//! with their original result.
+//! A change of a limit needs new tags, so that logged commands replay with their original result.
 
 use std::cell::Cell;
 

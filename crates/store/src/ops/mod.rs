@@ -84,10 +84,8 @@ impl Command {
         let body = bytes.slice(1..);
         match tag {
             TAG_PUT => PutRequest::decode(body).map(Self::Put),
-            TAG_DELETE_RANGE | TAG_DELETE_RANGE_0_1 => {
-                DeleteRangeRequest::decode(body).map(Self::DeleteRange)
-            }
-            TAG_TXN | TAG_TXN_0_1 => TxnRequest::decode(body).map(Self::Txn),
+            TAG_DELETE_RANGE => DeleteRangeRequest::decode(body).map(Self::DeleteRange),
+            TAG_TXN => TxnRequest::decode(body).map(Self::Txn),
             TAG_COMPACT => CompactionRequest::decode(body).map(Self::Compact),
             TAG_LEASE_GRANT => LeaseGrantRequest::decode(body).map(Self::LeaseGrant),
             TAG_LEASE_REVOKE => LeaseRevokeRequest::decode(body).map(Self::LeaseRevoke),
@@ -143,31 +141,12 @@ pub fn is_short(command: &Bytes) -> bool {
         }
 }
 
-/// Returns whether [`CommandLimits`](crate::CommandLimits) apply to a command. Commands from
-/// version 0.1.0 are exempt, because they were first applied without limits. A member that rejected
-/// one during replay would diverge from members whose snapshot includes its effect.
-pub(crate) fn is_limited(bytes: &[u8]) -> bool {
-    matches!(bytes.first(), Some(&(TAG_DELETE_RANGE | TAG_TXN)))
-}
-
-/// Returns the tag that version 0.1.0 uses for the same command.
-#[must_use]
-pub const fn tag_of_0_1(tag: u8) -> u8 {
-    match tag {
-        TAG_DELETE_RANGE => TAG_DELETE_RANGE_0_1,
-        TAG_TXN => TAG_TXN_0_1,
-        other => other,
-    }
-}
-
 fn encode(bytes: &mut BytesMut, tag: u8, request: &impl Message) {
     bytes.put_u8(tag);
     request.encode(bytes).expect("the buffer grows as needed");
 }
 
 const TAG_PUT: u8 = 1;
-const TAG_DELETE_RANGE_0_1: u8 = 2;
-const TAG_TXN_0_1: u8 = 3;
 const TAG_COMPACT: u8 = 4;
 const TAG_DELETE_RANGE: u8 = 5;
 const TAG_TXN: u8 = 6;
@@ -209,18 +188,8 @@ mod tests {
     }
 
     #[test]
-    fn commands_of_version_0_1_0_are_known_and_have_no_limits() {
-        let delete = Command::DeleteRange(DeleteRangeRequest::default());
-        let txn = Command::Txn(TxnRequest::default());
-        for (old, command) in [(&b"\x02"[..], delete), (b"\x03", txn)] {
-            assert!(is_limited(&command.encode()) && !is_limited(old));
-            assert_eq!(Command::decode(&Bytes::from_static(old)), Ok(command));
-        }
-    }
-
-    #[test]
     fn malformed_bytes_are_rejected() {
-        for bytes in [&b""[..], b"\x00", b"\x0a", b"\x01\xff", b"\x01\x0a\x09k"] {
+        for bytes in [&b""[..], b"\x00", b"\x02", b"\x03", b"\x0a", b"\x01\xff", b"\x01\x0a\x09k"] {
             assert_eq!(Command::decode(&Bytes::from_static(bytes)), Err(Error::Malformed));
         }
     }
@@ -231,10 +200,5 @@ mod tests {
         let bytes = command.encode();
         let Ok(Command::Put(put)) = Command::decode(&bytes) else { panic!("a put") };
         assert!(bytes.as_ptr_range().contains(&put.value.as_ptr()));
-    }
-
-    #[test]
-    fn only_deletes_and_transactions_had_other_tags_in_version_0_1_0() {
-        assert_eq!([1, 2, 3, 4, 5, 6, 7].map(tag_of_0_1), [1, 2, 3, 4, 2, 3, 7]);
     }
 }

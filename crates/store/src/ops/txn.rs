@@ -115,14 +115,13 @@ pub(crate) fn apply(
     shared: &Shared,
     change: &mut Change<'_>,
     request: &TxnRequest,
-    reply_mode: ReplyMode,
 ) -> Result<TxnResponse, Error> {
     shared.activity.txns.add(1);
     let context = change.context(shared);
     charge(&context, request)?;
     let plan = Plan::new(&context, request);
     plan.check(&context)?;
-    let response = plan.apply(shared, change, reply_mode)?;
+    let response = plan.apply(shared, change)?;
     Ok(TxnResponse { header: header(change.visible_status().revision), ..response })
 }
 
@@ -199,31 +198,23 @@ impl<'r> Plan<'r> {
     }
 
     /// Executes the plan.
-    fn apply(
-        &self,
-        shared: &Shared,
-        change: &mut Change<'_>,
-        reply_mode: ReplyMode,
-    ) -> Result<TxnResponse, Error> {
+    fn apply(&self, shared: &Shared, change: &mut Change<'_>) -> Result<TxnResponse, Error> {
         self.respond(|step| match step {
-            Step::Range(_) if reply_mode == ReplyMode::NoReply => Ok(None),
             Step::Range(request) => {
                 let response = range(&change.context(shared), request)?;
                 Ok(Some(Response::ResponseRange(response)))
             }
             Step::Put(request) => {
                 shared.activity.on_put(request);
-                let response = put(&mut shared.write(), change, request, reply_mode);
+                let response = put(&mut shared.write(), change, request, ReplyMode::Reply);
                 change.charge(response.prev_kv.as_slice())?;
                 Ok(Some(Response::ResponsePut(response)))
             }
             Step::DeleteRange(request) => {
-                let response = delete_range(shared, change, request, reply_mode)?;
+                let response = delete_range(shared, change, request)?;
                 Ok(Some(Response::ResponseDeleteRange(response)))
             }
-            Step::Txn(plan) => {
-                Ok(Some(Response::ResponseTxn(plan.apply(shared, change, reply_mode)?)))
-            }
+            Step::Txn(plan) => Ok(Some(Response::ResponseTxn(plan.apply(shared, change)?))),
             Step::Nothing => Ok(None),
         })
     }

@@ -30,7 +30,7 @@ pub(crate) struct Change<'c> {
     /// The number of changes.
     made: i64,
     hash: &'c mut StateHash,
-    /// The limits on the command, if any.
+    /// The limits on the command. A put and a revocation have none.
     budget: Option<&'c Budget>,
     /// The keys that change their lease. A rollback discards them.
     attachments: Vec<Attachment>,
@@ -172,14 +172,13 @@ pub(crate) fn delete_range(
     shared: &Shared,
     change: &mut Change<'_>,
     request: &DeleteRangeRequest,
-    reply_mode: ReplyMode,
 ) -> Result<DeleteRangeResponse, Error> {
     shared.activity.deletes.add(1);
     let context = change.context(shared);
     let mut collector = DeleteCollector {
         keys: Vec::new(),
         pairs: Vec::new(),
-        wants_pairs: request.prev_kv && reply_mode == ReplyMode::Reply,
+        wants_pairs: request.prev_kv,
         budget: context.budget,
         error: None,
     };

@@ -4,12 +4,11 @@
 //! member can write to a checkpoint and load again.
 
 use std::collections::BTreeMap;
-use std::io::Read;
 
 use bytes::Bytes;
 
 use super::write::{Page, Pages};
-use super::{NUMBER_MAX, Preamble, RestoreError, Snapshot};
+use super::{NUMBER_MAX, Preamble, RestoreError};
 use crate::hash::StateHash;
 use crate::lease::Lease;
 use crate::mvcc::leaf::Revisions;
@@ -111,18 +110,18 @@ impl Import {
         }
         let revisions = Revisions { after: 0, through, compacted };
         let (mut counts, mut versions) = (counts.into_iter(), versions.into_iter());
-        let keys =
-            Pages::boxed(&Preamble { revisions, hash, checksum: None }, move |page: &mut Page| {
-                let Some((count, obsolete)) = counts.next() else { return Ok(false) };
-                let history: Vec<_> = versions.by_ref().take(count).collect();
-                if obsolete < count {
-                    page.history(history[0].key_bytes(), &history[obsolete..]);
-                }
-                Ok(true)
-            });
-        let leases = Snapshot::encode_leases(&leases.into_iter().collect::<Vec<_>>());
+        let preamble = Preamble { revisions, hash, checksum: None };
+        let leases: Vec<_> = leases.into_iter().collect();
+        let mut pages = Pages::boxed(&preamble, &leases, move |page: &mut Page| {
+            let Some((count, obsolete)) = counts.next() else { return Ok(false) };
+            let history: Vec<_> = versions.by_ref().take(count).collect();
+            if obsolete < count {
+                page.history(history[0].key_bytes(), &history[obsolete..]);
+            }
+            Ok(true)
+        });
         let mut store = Store::new();
-        store.restore(&mut leases.as_slice().chain(keys))?;
+        store.restore(&mut pages)?;
         Ok((store, detached))
     }
 

@@ -63,13 +63,11 @@ pub enum RestoreError {
     /// The segments are valid, but are not parts of one history.
     #[error("the segments of the snapshot do not match: {0}")]
     Mismatch(&'static str),
-    /// A newer release wrote the snapshot.
-    #[error("snapshot format {found} is not supported (maximum {known}); upgrade quorate")]
-    Newer {
+    /// Another version of quorate wrote the snapshot.
+    #[error("snapshot format {found} is not format {VERSION}; use the version that wrote it")]
+    Incompatible {
         /// The format version of the snapshot.
         found: u32,
-        /// The newest format version that this release supports.
-        known: u32,
     },
     /// The input does not start with the magic bytes.
     #[error("the data is not a store snapshot")]
@@ -87,7 +85,7 @@ impl From<RestoreError> for io::Error {
             RestoreError::Truncated { .. }
             | RestoreError::Damaged { .. }
             | RestoreError::Mismatch(_)
-            | RestoreError::Newer { .. }
+            | RestoreError::Incompatible { .. }
             | RestoreError::NoSnapshot => Self::new(io::ErrorKind::InvalidData, error),
         }
     }
@@ -96,14 +94,8 @@ impl From<RestoreError> for io::Error {
 /// The first bytes of a snapshot, in every format version.
 const MAGIC: [u8; 8] = *b"quorst\r\n";
 
-/// The format version of the list of leases, which precedes the last segment unless it is empty.
-const VERSION_LEASES: u32 = 3;
-
-/// The format version of a segment that begins after some revision.
-const VERSION: u32 = 2;
-
-/// The format version of a whole snapshot.
-const VERSION_WHOLE: u32 = 1;
+/// The format version.
+const VERSION: u32 = 4;
 
 /// The largest revision or counter that a snapshot may contain. No real store reaches this value,
 /// and even twice this value overflows no counter.

@@ -4,7 +4,7 @@ use std::io::Read;
 use std::ops::{Range, RangeInclusive};
 
 use super::input::Input;
-use super::{MAGIC, NUMBER_MAX, Preamble, RestoreError, VERSION, VERSION_LEASES, VERSION_WHOLE};
+use super::{MAGIC, NUMBER_MAX, Preamble, RestoreError, VERSION};
 use crate::hash::StateHash;
 use crate::lease::{LEASE_TTL_MAX, Lease};
 use crate::mvcc::leaf::Revisions;
@@ -15,7 +15,7 @@ use crate::mvcc::version::{Fields, Version};
 pub struct Segment<I> {
     pub(super) preamble: Preamble,
     pub(super) batches: I,
-    /// The leases that precede the last segment.
+    /// The leases of the store. Only the last segment lists them.
     pub(super) leases: Vec<(i64, Lease)>,
 }
 
@@ -26,22 +26,13 @@ impl<R: Read> Segment<Decoder<R>> {
     /// Fails if `source` fails or does not begin with a segment of a known format.
     pub fn open(source: R) -> Result<Self, RestoreError> {
         let mut input = Input::new(source);
-        let (mut version, mut leases) = (format_version(&mut input)?, Vec::new());
-        if version == VERSION_LEASES {
-            leases = read_leases(&mut input)?;
-            version = format_version(&mut input)?;
-        }
-        if !(VERSION_WHOLE..=VERSION).contains(&version) {
-            return Err(input.damaged("the format version is invalid"));
-        }
+        check_format(&mut input)?;
         let through = fixed(&mut input, 1..=NUMBER_MAX, "the revision is out of range")?;
         let compacted = fixed(&mut input, -1..=through, "the compacted revision is out of range")?;
         let hash = StateHash::from_value(u64::from_le_bytes(input.array()?));
-        let (mut after, mut checksum) = (0, None);
-        if version != VERSION_WHOLE {
-            after = fixed(&mut input, 1..=through, "the first revision is out of range")?;
-            checksum = Some(u32::from_le_bytes(input.array()?));
-        }
+        let after = fixed(&mut input, 0..=through, "the first revision is out of range")?;
+        let checksum = if after == 0 { None } else { Some(u32::from_le_bytes(input.array()?)) };
+        let leases = read_leases(&mut input)?;
         let revisions = Revisions { after, through, compacted };
         let batches =
             Decoder { input, revisions, key: None, keys: 0, versions: 0, live: 0, is_ended: false };
@@ -305,14 +296,14 @@ impl<R: Read> Decoder<R> {
     }
 }
 
-/// Reads the magic bytes and the format version.
-fn format_version(input: &mut Input<impl Read>) -> Result<u32, RestoreError> {
+/// Checks the magic bytes and the format version.
+fn check_format(input: &mut Input<impl Read>) -> Result<(), RestoreError> {
     if input.array()? != MAGIC {
         return Err(RestoreError::NoSnapshot);
     }
     match u32::from_le_bytes(input.array()?) {
-        version @ ..=VERSION_LEASES => Ok(version),
-        found => Err(RestoreError::Newer { found, known: VERSION_LEASES }),
+        VERSION => Ok(()),
+        found => Err(RestoreError::Incompatible { found }),
     }
 }
 

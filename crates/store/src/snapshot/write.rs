@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::merge::Merge;
-use super::{MAGIC, Preamble, Segment, VERSION, VERSION_LEASES, VERSION_WHOLE};
+use super::{MAGIC, Preamble, Segment, VERSION};
 use crate::View;
 use crate::hash::StateHash;
 use crate::lease::Lease;
@@ -80,8 +80,7 @@ impl Snapshot {
     /// Panics unless `stored` is 0 or the snapshot [can continue](Self::can_continue) there.
     pub fn write_after(&self, stored: i64, out: &mut dyn Write) -> io::Result<()> {
         let preamble = self.preamble(stored);
-        out.write_all(&Self::encode_leases(&self.leases))?;
-        let mut page = Page::new(&preamble);
+        let mut page = Page::new(&preamble, &self.leases);
         let mut walk = Walk::new(preamble.revisions);
         while self.view.context().walk(&mut walk, &mut page) {
             page.write_to(out)?;
@@ -93,26 +92,9 @@ impl Snapshot {
     /// Returns the empty segment that completes the segments up to the snapshot's revision. It has
     /// the current compacted revision, hash and leases, which can change without a new revision.
     pub fn head(&self) -> Vec<u8> {
-        let mut page = Page::new(&self.preamble(self.view.revision()));
+        let mut page = Page::new(&self.preamble(self.view.revision()), &self.leases);
         page.end();
-        let mut bytes = Self::encode_leases(&self.leases);
-        bytes.extend(page.bytes);
-        bytes
-    }
-
-    pub(super) fn encode_leases(leases: &[(i64, Lease)]) -> Vec<u8> {
-        if leases.is_empty() {
-            return Vec::new();
-        }
-        let mut bytes = MAGIC.to_vec();
-        bytes.extend(VERSION_LEASES.to_le_bytes());
-        put_number(&mut bytes, count(leases.len()));
-        for (id, lease) in leases {
-            bytes.extend(id.to_le_bytes());
-            bytes.extend(lease.ttl.to_le_bytes());
-            bytes.extend(lease.generation.to_le_bytes());
-        }
-        bytes
+        page.bytes
     }
 
     /// Returns one segment that contains the `earlier` segments and the changes after `stored`.
@@ -130,7 +112,7 @@ impl Snapshot {
     ) -> io::Result<Box<dyn Read + Send>> {
         let preamble = self.preamble(stored);
         let mut walk = Walk::new(preamble.revisions);
-        let changes = Pages::boxed(&preamble, move |page: &mut Page| {
+        let changes = Pages::boxed(&preamble, &[], move |page: &mut Page| {
             let has_more = self.view.context().walk(&mut walk, page);
             page.copy_value();
             Ok(has_more)
@@ -141,7 +123,7 @@ impl Snapshot {
         let earlier = earlier.into_iter().map(Segment::open).collect::<Result<_, _>>()?;
         let mut merge = Merge::new(earlier, Segment::open(changes)?)?;
         let preamble = merge.preamble;
-        Ok(Pages::boxed(&preamble, move |page: &mut Page| {
+        Ok(Pages::boxed(&preamble, &[], move |page: &mut Page| {
             if !merge.advance()? {
                 return Ok(false);
             }
@@ -168,8 +150,12 @@ pub(super) struct Pages<F> {
 }
 
 impl<F: FnMut(&mut Page) -> io::Result<bool> + Send + 'static> Pages<F> {
-    pub(super) fn boxed(preamble: &Preamble, fill: F) -> Box<dyn Read + Send> {
-        Box::new(Self { page: Page::new(preamble), read: 0, fill: Some(fill) })
+    pub(super) fn boxed(
+        preamble: &Preamble,
+        leases: &[(i64, Lease)],
+        fill: F,
+    ) -> Box<dyn Read + Send> {
+        Box::new(Self { page: Page::new(preamble, leases), read: 0, fill: Some(fill) })
     }
 }
 
@@ -214,16 +200,22 @@ struct Last {
 }
 
 impl Page {
-    fn new(preamble: &Preamble) -> Self {
+    fn new(preamble: &Preamble, leases: &[(i64, Lease)]) -> Self {
         let Revisions { after, through, compacted } = preamble.revisions;
         let mut bytes = MAGIC.to_vec();
-        bytes.extend(if after == 0 { VERSION_WHOLE } else { VERSION }.to_le_bytes());
+        bytes.extend(VERSION.to_le_bytes());
         bytes.extend(through.to_le_bytes());
         bytes.extend(compacted.to_le_bytes());
         bytes.extend(preamble.hash.value().to_le_bytes());
+        bytes.extend(after.to_le_bytes());
         if after != 0 {
-            bytes.extend(after.to_le_bytes());
             bytes.extend(preamble.checksum.expect("a later segment has a checksum").to_le_bytes());
+        }
+        put_number(&mut bytes, count(leases.len()));
+        for (id, lease) in leases {
+            bytes.extend(id.to_le_bytes());
+            bytes.extend(lease.ttl.to_le_bytes());
+            bytes.extend(lease.generation.to_le_bytes());
         }
         Self { bytes, ..Self::default() }
     }

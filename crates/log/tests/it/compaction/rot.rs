@@ -122,8 +122,8 @@ fn an_impossible_previous_end_is_damage() {
 }
 
 #[test]
-fn an_invalid_reset_is_damage_and_an_unknown_kind_is_a_later_version() {
-    for (what, kind, index) in [("does not continue", 5, 0), ("later version", 7, 9)] {
+fn an_invalid_reset_is_damage_and_an_unknown_kind_is_another_version() {
+    for (what, kind, index) in [("does not continue", 5, 0), ("another version", 7, 9)] {
         let disk = MemDisk::new();
         let (mut log, _) = Log::open(disk.clone(), IDENTITY, SMALL).unwrap();
         log.reset(EntryId::new(Term::new(9), Index::new(9)));

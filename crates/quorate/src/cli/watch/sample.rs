@@ -41,12 +41,8 @@ pub(super) struct Status {
     pub(super) election_timer: Option<Timer>,
     pub(super) peers: Vec<Peer>,
     pub(super) log: Vec<Entry>,
-    // Older releases do not report the following fields.
-    #[serde(default)]
     pub(super) watchers: u64,
-    #[serde(default)]
     pub(super) watch_revisions_behind: u64,
-    #[serde(default)]
     pub(super) leases: u64,
     #[serde(default)]
     pub(super) problems: Vec<String>,

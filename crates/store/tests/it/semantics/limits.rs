@@ -205,32 +205,6 @@ fn a_watcher_never_sees_reverted_changes() {
     }
 }
 
-/// Replaying old commands must reproduce their original effect. Other members may have loaded a
-/// snapshot that already includes that effect.
-#[test]
-fn commands_of_version_0_1_0_have_no_limits() {
-    let with_tag = |command: Command, tag: u8| {
-        let mut bytes = command.encode().to_vec();
-        bytes[0] = tag;
-        Bytes::from(bytes)
-    };
-    let removal = DeleteRangeRequest { prev_kv: true, ..delete("\0", "\0") };
-    let old = [
-        with_tag(Command::Txn(txn(vec![op(put("a", "1")), op(all()), op(all()), op(all())])), 3),
-        with_tag(Command::DeleteRange(removal), 2),
-    ];
-    let (mut replying, mut other) = (hundred(), hundred());
-    for command in old {
-        let reply = replying.store.apply(&command, ReplyMode::Reply);
-        assert!(matches!(reply, Some(Reply::Txn(Ok(_)) | Reply::DeleteRange(Ok(_)))), "{reply:?}");
-        other.store.apply(&command, ReplyMode::NoReply);
-        assert_eq!(replying.store.state_hash(), other.store.state_hash());
-    }
-    assert_eq!(other.store.status().keys, 0);
-    let reads = [replying, other].map(|fixture| fixture.reader.activity().ranges.value());
-    assert_eq!(reads, [3, 0], "without limits, a read runs only for a reply");
-}
-
 #[test]
 fn a_reader_distinguishes_short_reads_from_long_ones() {
     let mut fixture = Fixture::new();

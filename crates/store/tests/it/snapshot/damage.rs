@@ -97,8 +97,8 @@ fn wrong_magic_is_rejected() {
 
 /// Builds a snapshot from the revisions in its header and a raw body.
 fn snapshot(revision: i64, compacted: i64, body: &[&[u8]]) -> Vec<u8> {
-    let numbers = [revision.to_le_bytes(), compacted.to_le_bytes(), [0; 8]].concat();
-    [b"quorst\r\n\x01\0\0\0", &numbers[..], &body.concat()].concat()
+    let numbers = [revision.to_le_bytes(), compacted.to_le_bytes(), [0; 8], [0; 8]].concat();
+    [b"quorst\r\n\x04\0\0\0", &numbers[..], &[0], &body.concat()].concat()
 }
 
 #[test]
@@ -170,7 +170,7 @@ fn the_largest_version_number_has_no_successor() {
 fn a_key_has_less_than_two_gibibytes() {
     let error = |length: &[u8]| restored(&snapshot(9, 3, &[&[1], length])).unwrap_err();
     assert!(matches!(error(&[0xff, 0xff, 0xff, 0xff, 7]), RestoreError::Truncated { .. }));
-    assert!(matches!(error(&[0x80, 0x80, 0x80, 0x80, 8]), RestoreError::Damaged { at: 42, .. }));
+    assert!(matches!(error(&[0x80, 0x80, 0x80, 0x80, 8]), RestoreError::Damaged { at: 51, .. }));
 }
 
 #[test]
@@ -179,15 +179,14 @@ fn invalid_leases_are_rejected() {
     fixture.grant(1, 5).unwrap();
     fixture.grant(2, 5).unwrap();
     fixture.attach("a", 2);
-    // The list begins at byte 13, and each lease has 24 bytes.
+    // The list begins at byte 45, and each lease has 24 bytes.
     for (at, byte, expected) in [
-        (13, 0, "a lease id is invalid or out of order"),
-        (13, 2, "a lease id is invalid or out of order"),
-        (13, 3, "a lease id is invalid or out of order"),
-        (21, 0, "a time to live is out of range"),
-        (27, 1, "a time to live is out of range"),
-        (37, 3, "the lease of a key is missing"),
-        (69, 3, "the format version is invalid"),
+        (45, 0, "a lease id is invalid or out of order"),
+        (45, 2, "a lease id is invalid or out of order"),
+        (45, 3, "a lease id is invalid or out of order"),
+        (53, 0, "a time to live is out of range"),
+        (59, 1, "a time to live is out of range"),
+        (69, 3, "the lease of a key is missing"),
     ] {
         let mut damaged = bytes(&fixture.store);
         damaged[at] = byte;
