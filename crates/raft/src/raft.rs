@@ -30,7 +30,7 @@ use crate::{
 /// More methods are in:
 /// - `step.rs`: input handling, term rules and message validation
 /// - `roles/mod.rs`: role transitions
-/// - `election/vote.rs` and `election/term_jump.rs`: voting and implausible terms
+/// - `election/`: voting, implausible terms and founding
 /// - `replication/snapshot.rs`: snapshots and compaction
 /// - `api/status.rs`: read-only accessors
 #[derive(Clone, Debug, Hash)]
@@ -41,7 +41,8 @@ pub struct Raft {
 
 impl Raft {
     /// Creates a follower from its restored state. A voter starts its first pre-vote within a
-    /// heartbeat interval, or immediately if it is the only voter.
+    /// heartbeat interval, or immediately if it is the only voter. The only founder of an empty
+    /// cluster first waits a little longer than an election timeout.
     ///
     /// # Errors
     ///
@@ -71,6 +72,8 @@ impl Raft {
         let is_only_voter = core.elects(|id| id == core.voter_id(core.id()));
         let election_due = if !core.can_campaign() {
             Instant::NEVER
+        } else if core.is_empty_sole_founder() {
+            core.sole_founding_deadline()
         } else if is_only_voter {
             now
         } else {

@@ -56,8 +56,8 @@ pub struct Restored {
     pub runs: Vec<Run>,
     /// The membership in effect at `base` and all later membership entries, ordered by index.
     ///
-    /// The membership before the first entry has index 0. That membership is empty if the log
-    /// starts with a founding entry, which then lists the first members.
+    /// If the log starts with a founding entry, the first membership is empty and has the index of
+    /// `base`. The founding entry then lists the first members.
     pub memberships: Vec<(Index, Membership)>,
     /// The initial members of a new cluster, without data directory ids. They are used only while
     /// the log is blank: empty, or holding only the founding entry. The set is empty if this member
@@ -373,7 +373,7 @@ fn check_memberships(restored: &Restored, log_terms: &LogTerms) -> Result<(), Re
             return Err(RestoreError::MembershipMisplaced { at: *at });
         }
         // The initial membership is empty if the log starts with a founding entry.
-        let is_blank = *at == Index::ZERO && *membership == Membership::default();
+        let is_blank = *at == log_terms.base().index && *membership == Membership::default();
         if !is_blank && !membership.is_valid() {
             return Err(RestoreError::MembershipInvalid { at: *at });
         }

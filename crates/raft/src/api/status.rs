@@ -155,6 +155,17 @@ impl Raft {
         }
     }
 
+    /// Returns the leader if it is connected and was heard within an election timeout before `now`.
+    /// A leader returns itself, because it steps down without a quorum.
+    #[must_use]
+    pub fn active_leader(&self, now: Instant) -> Option<NodeId> {
+        match &self.role {
+            Role::Follower(follower) => follower.active_leader(&self.core, now),
+            Role::PreCandidate(_) | Role::Candidate(_) => None,
+            Role::Leader(_) => Some(self.id()),
+        }
+    }
+
     /// Returns whether this member considers itself the leader.
     #[must_use]
     pub const fn is_leader(&self) -> bool {

@@ -12,23 +12,45 @@
 //! - Once all founders have stored this entry, the leader appends the first entry of its term. From
 //!   then on, a majority is enough.
 //!
+//! A cluster may be founded on an initial state, such as a backup. The logs then start after a
+//! snapshot of that state, and the founding entry follows it. The caller must connect only founders
+//! with equal initial states.
+//!
 //! If a founder loses its data directory before the last step, the founding starts over. See
 //! *Founding and lost data directories* in `docs/raft.md` for the reasons.
 
 use crate::core::Core;
 use crate::membership::quorum;
-use crate::{Event, Index, Membership, NodeId, Source};
+use crate::{Event, Index, Instant, Membership, NodeId, Raft, Source};
 
-/// The index of the founding entry.
-const FOUNDING: Index = Index::new(1);
+impl Raft {
+    /// Reports that `peer` belongs to a founded cluster. Unless `peer` is a founder, a member with
+    /// a blank log stops founding and waits for that cluster's leader.
+    pub fn on_founded_peer(&mut self, peer: NodeId) {
+        self.core.maybe_abort_founding(peer);
+    }
+}
 
 impl Core {
     /// Returns whether the log is blank. A log is never blank if it has a committed entry, or if
     /// its cluster started without a founding entry.
     pub(crate) fn is_blank(&self) -> bool {
-        self.commit_index == Index::ZERO
-            && self.log_terms.last_index() <= FOUNDING
-            && self.memberships.is_founded_by_entry()
+        self.memberships.founding_index().is_some_and(|founding| {
+            self.commit_index < founding && self.log_terms.last_index() <= founding
+        })
+    }
+
+    /// Returns whether this member is about to found an empty cluster alone. It may instead have
+    /// lost its disk after its cluster grew, and no vote would reveal that.
+    pub(crate) fn is_empty_sole_founder(&self) -> bool {
+        self.is_blank() && self.commit_index == Index::ZERO && self.founders.incoming.len() == 1
+    }
+
+    /// Returns the time until which an empty sole founder waits for members of an existing cluster.
+    /// Those must try to reach it at least once in each election timeout.
+    pub(crate) fn sole_founding_deadline(&self) -> Instant {
+        let timeout = self.config.election_timeout_min;
+        self.now.after(timeout + timeout / 4)
     }
 
     /// Returns the members that vote in this member's elections: the founders if the log is blank,
@@ -73,15 +95,13 @@ impl Core {
     /// Replaces the log by the founding entry of a cluster with these members.
     pub(crate) fn found(&mut self, members: impl Iterator<Item = NodeId>) {
         let membership = Membership::of_voters(members);
-        self.writes.stage_entries(
-            &self.log_terms,
-            FOUNDING,
-            Source::Membership(membership.clone()),
-        );
-        self.log_terms.truncate(Index::ZERO);
-        self.memberships.truncate(Index::ZERO);
+        let base = self.log_terms.base().index;
+        let index = base.next();
+        self.writes.stage_entries(&self.log_terms, index, Source::Membership(membership.clone()));
+        self.log_terms.truncate(base);
+        self.memberships.truncate(base);
         self.log_terms.append(self.term(), 1);
-        self.memberships.append(FOUNDING, membership);
-        self.emit(Event::MembershipChanged { index: FOUNDING });
+        self.memberships.append(index, membership);
+        self.emit(Event::MembershipChanged { index });
     }
 }

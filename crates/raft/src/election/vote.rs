@@ -93,14 +93,7 @@ impl Raft {
     }
 
     fn refuse_for_active_leader(&self, from: NodeId) -> Option<Refusal> {
-        let leader = match &self.role {
-            Role::Follower(follower) => follower.active_leader(&self.core)?,
-            // This member is campaigning itself, so it has no active leader.
-            Role::PreCandidate(_) | Role::Candidate(_) => return None,
-            // A leader always treats itself as active, because check-quorum makes it step down
-            // otherwise.
-            Role::Leader(_) => self.core.id(),
-        };
+        let leader = self.active_leader(self.core.now)?;
         (leader != from).then_some(Refusal::LeaderAlive { leader })
     }
 

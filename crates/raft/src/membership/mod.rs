@@ -118,9 +118,11 @@ impl MembershipHistory {
         Self(memberships)
     }
 
-    /// Returns whether the log begins with a founding entry: the initial membership is empty.
-    pub(crate) fn is_founded_by_entry(&self) -> bool {
-        self.0.first().is_some_and(|(_, membership)| membership.incoming.is_empty())
+    /// Returns the index of the founding entry if the log begins with one. That entry follows an
+    /// empty initial membership.
+    pub(crate) fn founding_index(&self) -> Option<Index> {
+        let (index, membership) = self.0.first()?;
+        membership.incoming.is_empty().then(|| index.next())
     }
 
     /// Returns the membership in effect.

@@ -104,9 +104,9 @@ impl Follower {
 
     /// Returns the leader if it was active within the minimum election timeout and is still
     /// connected. The follower then refuses votes to other members (thesis 4.2.3).
-    pub(crate) fn active_leader(&self, core: &Core) -> Option<NodeId> {
+    pub(crate) fn active_leader(&self, core: &Core, now: Instant) -> Option<NodeId> {
         let following = self.following.as_ref()?;
-        let is_recent = core.now.since(following.heard_at) < core.config.election_timeout_min;
+        let is_recent = now.since(following.heard_at) < core.config.election_timeout_min;
         (is_recent && following.link == Link::Up).then_some(following.leader)
     }
 
@@ -298,7 +298,7 @@ impl Follower {
 
     /// Brings the election forward if no leader is known and fast elections are in effect.
     pub(crate) fn on_connected(&mut self, core: &mut Core) {
-        if self.following.is_none() && core.can_campaign() {
+        if self.following.is_none() && core.can_campaign() && !core.is_empty_sole_founder() {
             self.election_due = self.election_due.min(deadline_after_connect(core));
         }
     }

@@ -47,7 +47,7 @@ impl Leader {
     /// stored the founding entry.
     pub(crate) fn new(core: &mut Core) -> Self {
         let (now, term_start) = (core.now, core.log_terms.last_index().next());
-        let last = if core.is_blank() { Index::ZERO } else { term_start.previous() };
+        let last = if core.is_blank() { core.commit_index } else { term_start.previous() };
         let mut peers: Vec<Progress> = core
             .membership()
             .members()

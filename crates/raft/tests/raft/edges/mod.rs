@@ -1,6 +1,7 @@
 //! Exact limits and rare orders of inputs. Each test feeds one member by hand.
 
 mod follower;
+mod founding;
 mod leader;
 mod limits;
 
