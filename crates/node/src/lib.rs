@@ -97,6 +97,7 @@ struct Guide;
 pub use builder::NodeBuilder;
 pub use bytes::Bytes;
 pub use config::{ConfigError, Names, NodeConfig, Peer, Timing};
+pub use driver::new_directory_id;
 pub use driver::timeline::Stages;
 pub use error::{Error, Halted, LeadershipTransferError, StartError};
 pub use membership::change::{Change, ChangeError, ChangeErrorKind};

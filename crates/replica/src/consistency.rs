@@ -257,7 +257,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         {
             let fatal = Fatal::Diverged { index: request_index, own: check.own, majority };
             if let Err(error) = write_marker(&self.snapshots.disk, &fatal.to_string()) {
-                return Err(Fatal::Unmarked { diverged: Box::new(fatal), error });
+                return Err(Fatal::Unmarked { cause: Box::new(fatal), error });
             }
             return Err(fatal);
         }

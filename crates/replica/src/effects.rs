@@ -8,6 +8,7 @@ use quorate_log::{CloseError, Disk, Identity, Options, SnapshotError, SyncFailur
 use quorate_raft::{Config, EntryId, Event, Index, NodeId, ReadTicket, RestoreError};
 
 use crate::consistency::{CheckOutcome, CheckPolicy};
+use crate::history::{HistoryConflict, HistoryId};
 use crate::membership::Members;
 use crate::message::PeerMessage;
 use crate::replica::apply_job::ApplyJob;
@@ -129,6 +130,13 @@ pub enum Notice {
         /// The id of the new cluster.
         cluster: u64,
     },
+    /// A peer belongs to another history, so its messages are ignored.
+    OtherHistory {
+        /// The peer.
+        peer: NodeId,
+        /// Both histories.
+        conflict: HistoryConflict,
+    },
     /// [`Setup::force_new_cluster`] was ignored because it took effect at an earlier start.
     NewClusterAlreadyForced,
     /// A member lost its data directory. This leader started the membership changes that replace
@@ -228,6 +236,7 @@ impl Notice {
             | Self::StateMissing { .. }
             | Self::NewClusterForced { .. }
             | Self::NewClusterAlreadyForced
+            | Self::OtherHistory { .. }
             | Self::Replaced { .. }
             | Self::SegmentReplaced { .. }
             | Self::NotTaken { .. }
@@ -253,6 +262,14 @@ impl fmt::Display for Notice {
                 "{reason}: the log was quarantined in {directory} as *.damaged-*, and this member \
                  will catch up from its peers. Check the disk, and remove those files once the \
                  member has caught up"
+            ),
+            Self::OtherHistory { peer, conflict } => write!(
+                f,
+                "member {:x} has {}, but this member has {}, so they ignore each other. {}",
+                peer.value(),
+                conflict.peer,
+                conflict.own,
+                conflict.advice()
             ),
             Self::SnapshotUnusable { error } => write!(f, "a snapshot is unusable: {error}"),
             Self::StateMissing { base } => write!(
@@ -361,6 +378,10 @@ pub enum EnqueueError {
     DiskFull,
 }
 
+/// The two ways out for a sole founder whose cluster exists elsewhere.
+const SUPERSEDED_ADVICE: &str = "To rejoin that cluster, move the data directory away and start the \
+    member again. To keep this data as a separate cluster, start it with --force-new-cluster";
+
 /// An error that prevents a replica from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
@@ -400,6 +421,15 @@ pub enum OpenError {
          'Members whose states differ' in docs/operations.md"
     )]
     Diverged {
+        /// The marker file, which contains the details.
+        path: String,
+    },
+    /// An earlier run found that this sole founder's cluster exists elsewhere.
+    #[error(
+        "{path} records that this member founded an empty cluster while its real cluster exists \
+         elsewhere. {SUPERSEDED_ADVICE}"
+    )]
+    Superseded {
         /// The marker file, which contains the details.
         path: String,
     },
@@ -480,14 +510,30 @@ pub enum Fatal {
         /// The majority's digest.
         majority: u64,
     },
-    /// The state has diverged, and the marker file could not be written.
+    /// This member founded an empty cluster alone, but its cluster exists elsewhere. A marker file
+    /// now prevents a restart.
     #[error(
-        "{diverged}. Do not restart it with this data directory: the marker file that prevents a \
+        "this member started with an empty data directory and founded {own}, but member {:x} has \
+         {theirs} of the same cluster. It has stopped serving, so that clients do not see two \
+         stores. {SUPERSEDED_ADVICE}",
+        peer.value()
+    )]
+    Superseded {
+        /// This member's history.
+        own: HistoryId,
+        /// The peer that called.
+        peer: NodeId,
+        /// The peer's history.
+        theirs: HistoryId,
+    },
+    /// The member must not restart, but the marker file could not be written.
+    #[error(
+        "{cause}. Do not restart it with this data directory: the marker file that prevents a \
          restart could not be written ({error})"
     )]
     Unmarked {
-        /// The [`Self::Diverged`] error.
-        diverged: Box<Self>,
+        /// The reason why the member stopped.
+        cause: Box<Self>,
         /// The error from writing the marker.
         error: io::Error,
     },

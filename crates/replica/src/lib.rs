@@ -112,6 +112,7 @@
 
 mod consistency;
 mod effects;
+mod history;
 mod membership;
 mod message;
 mod proposals;
@@ -123,6 +124,7 @@ mod state_machine;
 
 pub use consistency::{CheckOutcome, CheckPolicy};
 pub use effects::{Effects, EnqueueError, Fatal, Notice, OpenError, Setup};
+pub use history::{HistoryConflict, HistoryId};
 pub use membership::history::{ChangeOutcome, ChangeRejected};
 pub use membership::{CONTEXT_BYTES_MAX, Members};
 pub use message::{

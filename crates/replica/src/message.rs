@@ -6,6 +6,8 @@ use bytes::Bytes;
 use quorate_log::Block;
 use quorate_raft::{EntryId, Index, Message, NodeId, Term};
 
+use crate::history::HistoryId;
+
 /// A message with its sender, its receiver and the sender's term.
 #[derive(Clone, Debug)]
 pub struct PeerMessage {
@@ -15,6 +17,8 @@ pub struct PeerMessage {
     pub to: NodeId,
     /// The sender's term.
     pub term: Term,
+    /// The sender's history.
+    pub history: HistoryId,
     /// The content.
     pub body: Body,
 }

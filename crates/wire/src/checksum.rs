@@ -100,6 +100,12 @@ impl Sum {
         Self(crc32c::crc32c_append(self.length(bytes).0, bytes))
     }
 
+    /// Adds the sender's history, and returns the checksum.
+    fn finish(self, history: Option<wire::History>) -> u32 {
+        let Some(wire::History { founded, expected, backup }) = history else { return self.0 };
+        self.numbers([founded, expected, backup]).0
+    }
+
     /// Adds the length of a list.
     fn length<T>(self, list: &[T]) -> Self {
         self.numbers([u64::try_from(list.len()).expect("no list has more than 2^64 elements")])
@@ -108,7 +114,7 @@ impl Sum {
 
 impl Checked for wire::AppendEntriesRequest {
     fn checksum_on(&self, route: Route) -> u32 {
-        let Self { group, term, body, checksum: _ } = self;
+        let Self { group, term, body, history, checksum: _ } = self;
         let sum = Sum::frame(Kind::Append, route, *group, *term);
         let sum = match body {
             None => sum.numbers([0]),
@@ -125,7 +131,7 @@ impl Checked for wire::AppendEntriesRequest {
                 sum.numbers([6, *last_index, *last_term])
             }
         };
-        sum.0
+        sum.finish(*history)
     }
 }
 
@@ -141,7 +147,7 @@ fn sum_append(sum: Sum, append: &wire::Append) -> Sum {
 
 impl Checked for wire::AppendEntriesResponse {
     fn checksum_on(&self, route: Route) -> u32 {
-        let Self { group, term, body, checksum: _ } = self;
+        let Self { group, term, body, history, checksum: _ } = self;
         let sum = Sum::frame(Kind::AppendReply, route, *group, *term);
         let sum = match body {
             None => sum.numbers([0]),
@@ -164,22 +170,31 @@ impl Checked for wire::AppendEntriesResponse {
                 sum.numbers([7, *index, *digest])
             }
         };
-        sum.0
+        sum.finish(*history)
     }
 }
 
 impl Checked for wire::RequestVoteRequest {
     fn checksum_on(&self, route: Route) -> u32 {
-        let Self { group, term, pre_vote, last_index, last_term, by_transfer, checksum: _ } = self;
+        let Self {
+            group,
+            term,
+            pre_vote,
+            last_index,
+            last_term,
+            by_transfer,
+            history,
+            checksum: _,
+        } = self;
         let sum = Sum::frame(Kind::Vote, route, *group, *term);
         let (pre_vote, by_transfer) = (u64::from(*pre_vote), u64::from(*by_transfer));
-        sum.numbers([pre_vote, *last_index, *last_term, by_transfer]).0
+        sum.numbers([pre_vote, *last_index, *last_term, by_transfer]).finish(*history)
     }
 }
 
 impl Checked for wire::RequestVoteResponse {
     fn checksum_on(&self, route: Route) -> u32 {
-        let Self { group, term, body, checksum: _ } = self;
+        let Self { group, term, body, history, checksum: _ } = self;
         let sum = Sum::frame(Kind::VoteReply, route, *group, *term);
         let sum = match body {
             None => sum.numbers([0]),
@@ -194,13 +209,13 @@ impl Checked for wire::RequestVoteResponse {
                 sum.numbers([5, u64::from(*flag)])
             }
         };
-        sum.0
+        sum.finish(*history)
     }
 }
 
 impl Checked for wire::ForwardRequest {
     fn checksum_on(&self, route: Route) -> u32 {
-        let Self { group, term, body, checksum: _ } = self;
+        let Self { group, term, body, history, checksum: _ } = self;
         let sum = Sum::frame(Kind::Forward, route, *group, *term);
         let sum = match body {
             None => sum.numbers([0]),
@@ -214,13 +229,13 @@ impl Checked for wire::ForwardRequest {
                 sum.numbers([5, *point_index, *point_term, *offset, u64::from(*segment)])
             }
         };
-        sum.0
+        sum.finish(*history)
     }
 }
 
 impl Checked for wire::ForwardResponse {
     fn checksum_on(&self, route: Route) -> u32 {
-        let Self { group, term, body, checksum: _ } = self;
+        let Self { group, term, body, history, checksum: _ } = self;
         let sum = Sum::frame(Kind::ForwardReply, route, *group, *term);
         let sum = match body {
             None => sum.numbers([0]),
@@ -254,7 +269,7 @@ impl Checked for wire::ForwardResponse {
                 .bytes(bytes)
             }
         };
-        sum.0
+        sum.finish(*history)
     }
 }
 
@@ -279,9 +294,11 @@ mod tests {
             last_index: 9,
             last_term: 6,
             by_transfer: false,
+            history: Some(wire::History { founded: 0, expected: 11, backup: 12 }),
             checksum: None,
         };
-        assert_eq!(vote.checksum_on(ROUTE), crc32c::crc32c(&form(&[3, 2, 1, 0, 7, 1, 9, 6, 0])));
+        let numbers = [3, 2, 1, 0, 7, 1, 9, 6, 0, 0, 11, 12];
+        assert_eq!(vote.checksum_on(ROUTE), crc32c::crc32c(&form(&numbers)));
 
         let block =
             |term, entries: &'static [u8]| wire::Block { term, count: 1, entries: entries.into() };
@@ -292,7 +309,8 @@ mod tests {
             commit_index: 4,
         };
         let body = Some(append_entries_request::Body::Append(append));
-        let append = wire::AppendEntriesRequest { group: 0, term: 6, body, checksum: None };
+        let append =
+            wire::AppendEntriesRequest { group: 0, term: 6, body, history: None, checksum: None };
         let bytes =
             [form(&[1, 2, 1, 0, 6, 3, 8, 5, 2, 5, 1, 3]), b"abc".to_vec(), form(&[6, 1, 0, 4])]
                 .concat();
@@ -302,7 +320,8 @@ mod tests {
     #[test]
     fn a_missing_or_wrong_checksum_is_rejected() {
         let body = Some(append_entries_response::Body::Accepted(3));
-        let frame = wire::AppendEntriesResponse { group: 0, term: 1, body, checksum: None };
+        let frame =
+            wire::AppendEntriesResponse { group: 0, term: 1, body, history: None, checksum: None };
         let rejected = |received, frame: &wire::AppendEntriesResponse, route| {
             verify(received, frame, route).expect_err("it is wrong").to_string()
         };

@@ -9,7 +9,9 @@ use quorate_proto::peer::{
     request_vote_response,
 };
 use quorate_raft::{EntryId, Index, Instant, Message, NUMBER_MAX, ReadTicket, Term, VoteResult};
-use quorate_replica::{Append, Body, PeerMessage, Proposals, RejectReason, SnapshotChunk};
+use quorate_replica::{
+    Append, Body, HistoryId, PeerMessage, Proposals, RejectReason, SnapshotChunk,
+};
 
 use crate::checksum::verify;
 use crate::{GROUP, Malformed, Route};
@@ -27,6 +29,7 @@ fn message(
     route: Route,
     group: u32,
     term: u64,
+    history: Option<wire::History>,
     body: Option<Result<Body, Malformed>>,
 ) -> Result<PeerMessage, Malformed> {
     if group != GROUP {
@@ -36,7 +39,9 @@ fn message(
         return Err(Malformed("term out of range"));
     }
     let body = body.ok_or(Malformed("no body, or an unknown one"))??;
-    Ok(PeerMessage { from: route.from, to: route.to, term: Term::new(term), body })
+    let wire::History { founded, expected, backup } = history.unwrap_or_default();
+    let history = HistoryId::from_numbers([founded, expected, backup]);
+    Ok(PeerMessage { from: route.from, to: route.to, term: Term::new(term), history, body })
 }
 
 impl Incoming for wire::AppendEntriesRequest {
@@ -57,7 +62,7 @@ impl Incoming for wire::AppendEntriesRequest {
                 Ok(Body::Raft(Message::InstallSnapshot { last }))
             }
         });
-        message(route, self.group, self.term, body)
+        message(route, self.group, self.term, self.history, body)
     }
 }
 
@@ -103,7 +108,7 @@ impl Incoming for wire::AppendEntriesResponse {
                 append_entries_response::Body::HigherTerm(_) => Message::HigherTerm,
             }))
         });
-        message(route, self.group, self.term, body)
+        message(route, self.group, self.term, self.history, body)
     }
 }
 
@@ -117,7 +122,7 @@ impl Incoming for wire::RequestVoteRequest {
             (true, false) => Message::PreVote { last },
             (false, _) => Message::Vote { last, by_transfer },
         };
-        message(route, self.group, self.term, Some(Ok(Body::Raft(body))))
+        message(route, self.group, self.term, self.history, Some(Ok(Body::Raft(body))))
     }
 }
 
@@ -136,7 +141,7 @@ impl Incoming for wire::RequestVoteResponse {
                 request_vote_response::Body::HigherTerm(_) => Message::HigherTerm,
             }))
         });
-        message(route, self.group, self.term, body)
+        message(route, self.group, self.term, self.history, body)
     }
 }
 
@@ -162,7 +167,7 @@ impl Incoming for wire::ForwardRequest {
                 },
             })
         });
-        message(route, self.group, self.term, body)
+        message(route, self.group, self.term, self.history, body)
     }
 }
 
@@ -196,7 +201,7 @@ impl Incoming for wire::ForwardResponse {
                 }),
             })
         });
-        message(route, self.group, self.term, body)
+        message(route, self.group, self.term, self.history, body)
     }
 }
 
@@ -228,7 +233,7 @@ mod tests {
 
     fn append(append: wire::Append) -> wire::AppendEntriesRequest {
         let body = Some(append_entries_request::Body::Append(append));
-        wire::AppendEntriesRequest { group: GROUP, term: 1, body, checksum: None }
+        wire::AppendEntriesRequest { group: GROUP, term: 1, history: None, body, checksum: None }
     }
 
     #[test]

@@ -9,7 +9,7 @@ use quorate_proto::peer::{
     request_vote_response,
 };
 use quorate_raft::{EntryId, Message, VoteResult};
-use quorate_replica::{Body, PeerMessage, RejectReason};
+use quorate_replica::{Body, HistoryId, PeerMessage, RejectReason};
 
 use crate::checksum::Checked;
 use crate::{GROUP, Route};
@@ -32,15 +32,24 @@ pub enum Outgoing {
 }
 
 impl Outgoing {
-    /// Writes the checksum into the finished frame.
-    fn seal(&mut self, route: Route) {
+    /// Writes the history and the checksum into the finished frame.
+    fn seal(&mut self, route: Route, history: HistoryId) {
+        let [founded, expected, backup] = history.to_numbers();
+        let is_empty = history == HistoryId::EMPTY;
+        // The frames have the same fields, but no common type.
+        macro_rules! seal {
+            ($frame:ident) => {{
+                $frame.history = (!is_empty).then_some(wire::History { founded, expected, backup });
+                $frame.checksum = Some($frame.checksum_on(route));
+            }};
+        }
         match self {
-            Self::Append(frame) => frame.checksum = Some(frame.checksum_on(route)),
-            Self::AppendReply(frame) => frame.checksum = Some(frame.checksum_on(route)),
-            Self::Vote(frame) => frame.checksum = Some(frame.checksum_on(route)),
-            Self::VoteReply(frame) => frame.checksum = Some(frame.checksum_on(route)),
-            Self::Forward(frame) => frame.checksum = Some(frame.checksum_on(route)),
-            Self::ForwardReply(frame) => frame.checksum = Some(frame.checksum_on(route)),
+            Self::Append(frame) => seal!(frame),
+            Self::AppendReply(frame) => seal!(frame),
+            Self::Vote(frame) => seal!(frame),
+            Self::VoteReply(frame) => seal!(frame),
+            Self::Forward(frame) => seal!(frame),
+            Self::ForwardReply(frame) => seal!(frame),
         }
     }
 }
@@ -53,9 +62,9 @@ impl Outgoing {
 /// replica must first convert it to `Body::Append`.
 #[must_use]
 pub fn encode(message: PeerMessage) -> Outgoing {
-    let PeerMessage { from, to, term, body } = message;
+    let PeerMessage { from, to, term, history, body } = message;
     let mut outgoing = encode_body(term.value(), body);
-    outgoing.seal(Route { from, to });
+    outgoing.seal(Route { from, to }, history);
     outgoing
 }
 
@@ -196,6 +205,7 @@ fn append_request(term: u64, body: append_entries_request::Body) -> Outgoing {
         group: GROUP,
         term,
         body: Some(body),
+        history: None,
         checksum: None,
     })
 }
@@ -205,6 +215,7 @@ fn append_reply(term: u64, body: append_entries_response::Body) -> Outgoing {
         group: GROUP,
         term,
         body: Some(body),
+        history: None,
         checksum: None,
     })
 }
@@ -217,6 +228,7 @@ fn vote_request(term: u64, last: EntryId, pre_vote: bool, by_transfer: bool) -> 
         last_index: last.index.value(),
         last_term: last.term.value(),
         by_transfer,
+        history: None,
         checksum: None,
     })
 }
@@ -226,12 +238,19 @@ fn vote_reply(term: u64, body: request_vote_response::Body) -> Outgoing {
         group: GROUP,
         term,
         body: Some(body),
+        history: None,
         checksum: None,
     })
 }
 
 fn forward_request(term: u64, body: forward_request::Body) -> Outgoing {
-    Outgoing::Forward(wire::ForwardRequest { group: GROUP, term, body: Some(body), checksum: None })
+    Outgoing::Forward(wire::ForwardRequest {
+        group: GROUP,
+        term,
+        body: Some(body),
+        history: None,
+        checksum: None,
+    })
 }
 
 fn forward_reply(term: u64, body: forward_response::Body) -> Outgoing {
@@ -239,6 +258,7 @@ fn forward_reply(term: u64, body: forward_response::Body) -> Outgoing {
         group: GROUP,
         term,
         body: Some(body),
+        history: None,
         checksum: None,
     })
 }

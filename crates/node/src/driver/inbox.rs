@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_log::{ReadJob, RealDisk, SyncFailure, Synced};
 use quorate_raft::{Membership, NodeId};
 use quorate_replica::{
-    AppendRead, ApplyDone, Impairment, Members, PeerMessage, Segments, SnapshotDone, StateMachine,
+    AppendRead, ApplyDone, HistoryId, Impairment, Members, PeerMessage, Segments, SnapshotDone, StateMachine,
 };
 use tokio::sync::{Notify, oneshot};
 
@@ -48,6 +48,8 @@ pub(crate) enum Event<M: StateMachine> {
     Flush(oneshot::Sender<()>),
     /// A message from a peer arrived.
     Message(PeerMessage),
+    /// An authenticated peer called, and its history differs from this member's.
+    Contacted(NodeId, HistoryId),
     /// A connection to a peer was made.
     Connected(NodeId),
     /// The connection to a peer broke.
@@ -72,13 +74,15 @@ pub(crate) enum Event<M: StateMachine> {
     Stop,
 }
 
-/// Two views of the members.
+/// Two views of the members, and their leader.
 #[derive(Clone, Debug)]
 pub(crate) struct MembersView {
     /// The membership in effect, which may be uncommitted.
     pub(crate) current: Members,
     /// The membership at the applied index.
     pub(crate) applied: Members,
+    /// The leader that this member currently hears from.
+    pub(crate) leader: Option<NodeId>,
 }
 
 /// The consistency level of a query.

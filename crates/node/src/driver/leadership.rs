@@ -109,11 +109,25 @@ impl<M: Machine> Driver<M> {
             Some(Report::Missing(_)) if !missing.is_empty() => {
                 let names = missing.iter().map(|id| self.shared.peers.name(*id));
                 let names = names.collect::<Vec<_>>().join(", ");
-                tracing::warn!(
-                    "waiting for a leader, or for {names}: a new cluster starts once all \
-                     initial members are running"
-                );
+                if self.replica.history().is_restored() {
+                    tracing::warn!(
+                        "waiting for {names}: a restored cluster starts once all its members run \
+                         with the same backup. To continue without a member, restore again with an \
+                         --initial-cluster that omits it. Alternatively, start one member with \
+                         --force-new-cluster and add the others"
+                    );
+                } else {
+                    tracing::warn!(
+                        "waiting for a leader, or for {names}: a new cluster starts once all \
+                         initial members are running"
+                    );
+                }
             }
+            Some(Report::Missing(_)) if self.is_waiting_to_rejoin() => tracing::warn!(
+                "the data directory is empty, but other members have the cluster's data; waiting \
+                 for their leader. If they cannot form a majority, see 'When a majority is lost' \
+                 in docs/backup.md"
+            ),
             Some(Report::Missing(missing)) => {
                 let own = self.replica.raft().id();
                 let is_reachable = |id| id == own || self.transport.is_connected(id);
@@ -124,6 +138,11 @@ impl<M: Machine> Driver<M> {
                 );
             }
         }
+    }
+
+    /// Returns whether this member has no data and does not try to found a cluster.
+    fn is_waiting_to_rejoin(&self) -> bool {
+        self.replica.raft().is_blank() && self.replica.raft().election_timer().is_none()
     }
 
     /// Returns the initial members that are unreachable. The list is empty once the log has data.

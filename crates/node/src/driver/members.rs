@@ -106,6 +106,7 @@ impl<M: Machine> Driver<M> {
         MembersView {
             current: self.membership.complete(self.replica.members()),
             applied: self.membership.complete(self.replica.members_applied()),
+            leader: self.replica.raft().active_leader(self.clock.now()),
         }
     }
 
@@ -244,7 +245,7 @@ impl<M: Machine> Driver<M> {
 
     /// Makes the transport admit the known members, including those whose removal is not final.
     fn admit_members(&self) {
-        let MembersView { current, applied } = self.members_view();
+        let MembersView { current, applied, .. } = self.members_view();
         let mut known = PeerUrls::new();
         if self.replica.raft().member_kind() == MemberKind::NonMember {
             known.extend(self.membership.initial.iter().map(|(id, context)| (*id, urls(context))));

@@ -34,6 +34,7 @@ use self::members::{MembershipState, voter};
 use self::pending::{PendingRequests, PendingTransfers};
 use self::replies::{Answers, Outbox, Reader, ReplyWaiter};
 use self::shutdown::Failure;
+pub use self::start::new_directory_id;
 pub(crate) use self::start::start;
 use self::timeline::{Timeline, Timelines};
 use crate::error::{Error, Halted};
@@ -226,6 +227,7 @@ impl<M: Machine> Driver<M> {
                 self.record_round_trip(now, &message);
                 self.replica.receive(now, message);
             }
+            Event::Contacted(peer, history) => _ = self.replica.contacted(now, peer, history),
             Event::Connected(peer) => self.replica.connected(now, peer),
             Event::Disconnected(peer) => self.replica.disconnected(now, peer),
             Event::Synced(Ok(synced)) => {
@@ -332,6 +334,7 @@ impl<M: Machine> Driver<M> {
         for job in snapshot_jobs {
             self.workers.snapshot(job);
         }
+        self.transport.local().publish_history(self.replica.history());
         self.sync_membership(now, &events);
         for message in messages {
             self.transport.send(message);

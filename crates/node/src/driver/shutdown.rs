@@ -40,6 +40,7 @@ impl<M: Machine> Driver<M> {
                     reason = Halted::Failed(Failure::Disk(failure).reason());
                 }
                 Event::Message(_)
+                | Event::Contacted(..)
                 | Event::Connected(_)
                 | Event::Disconnected(_)
                 | Event::Synced(_)

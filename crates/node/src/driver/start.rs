@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::thread;
 
 use quorate_log::{Identity, Options, RealDisk, identity};
-use quorate_raft::{Config, Membership, NodeId};
+use quorate_raft::{Config, Membership};
 use quorate_replica::{CheckPolicy, Members, Replica, Setup};
 use tokio::sync::{oneshot, watch};
 
@@ -87,21 +88,25 @@ impl<M: Machine> Driver<M> {
         })?;
         warn_if_exposed(&config.data_dir);
         let found = identity(&disk).map_err(|error| StartError::Open(error.into()))?;
-        let directory = found.map_or_else(new_directory, |found| found.directory);
+        let directory = found.map_or_else(new_directory_id, |found| found.directory);
         let setup = setup(&config, directory);
         let mut first = setup.founders.contexts.clone();
         first.extend(setup.bootstrap.contexts.clone());
         let others = RejoinCheck::of(&config);
         let mut may_rejoin =
-            |cluster, reason: &str| others.may_rejoin(cluster, reason).then(new_directory);
+            |cluster, reason: &str| others.may_rejoin(cluster, reason).then(new_directory_id);
         let opened = Replica::open_or_replace(setup, disk, machine, clock.now(), &mut may_rejoin);
         let (replica, notices) = opened.map_err(StartError::Open)?;
+        if replica.members_applied().is_restored() {
+            // The restore defines the founders, whatever the settings list.
+            first.clone_from(&replica.members_applied().contexts);
+        }
         notices.iter().for_each(|notice| logging::note(notice, &shared.peers));
         let disk = DiskThread::start(&shared.inbox, &shared.counters)
             .map_err(io("cannot start a thread"))?;
         let workers =
             Workers::start(&shared.inbox, &shared.counters).map_err(io("cannot start a thread"))?;
-        let local = local_identity(&config, replica.cluster(), replica.raft().id());
+        let local = local_identity(&config, &replica);
         let timeouts = Timeouts { silence_max: config.timing.election_timeout_max };
         let listeners = Listeners {
             clear: config.listeners,
@@ -148,12 +153,17 @@ impl<M: Machine> Driver<M> {
     }
 }
 
-fn local_identity(config: &NodeConfig, cluster: u64, member: NodeId) -> LocalIdentity {
+fn local_identity<M: Machine>(
+    config: &NodeConfig,
+    replica: &Replica<RealDisk, M>,
+) -> LocalIdentity {
+    let (cluster, member) = (replica.cluster(), replica.raft().id());
+    let history = Arc::new(replica.history().into());
     let urls = config.peers.iter().flat_map(|peer| &peer.urls).chain(&config.urls);
     let mut urls: Vec<_> = urls.map(String::as_str).collect();
     urls.sort_unstable();
     let (founded, founders) = (config.cluster, urls.join(",").into());
-    LocalIdentity { cluster, founded, member, founders, dialer: Dialer::of(config) }
+    LocalIdentity { cluster, founded, member, history, founders, dialer: Dialer::of(config) }
 }
 
 /// Warns if other users can access the data directory. This is no error, because container
@@ -239,8 +249,9 @@ fn configured_members(config: &NodeConfig) -> Members {
     Members { contexts, ..membership.into() }
 }
 
-/// Returns an id for a new data directory.
-fn new_directory() -> u64 {
+/// Returns a random id for a new data directory.
+#[must_use]
+pub fn new_directory_id() -> u64 {
     random().max(1)
 }
 

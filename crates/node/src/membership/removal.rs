@@ -82,7 +82,7 @@ async fn stop_reason(
     urls: &[String],
     timeouts: Timeouts,
 ) -> Option<Halted> {
-    let members = members::list_at(local, peer, urls, timeouts).await?;
+    let members = members::list_at(local, peer, urls, timeouts).await.ok()?;
     Halted::of_member(local.member, &members.membership)
 }
 
@@ -119,6 +119,7 @@ mod tests {
         let address = listener.local_addr().unwrap().to_string();
         let node = Node::builder(1, dir.path(), EmptyMachine).members([(1, address.clone())]);
         let node = node.listener(listener).start().await.unwrap();
+        node.linearize().await.unwrap();
         let (cluster, url) = (node.cluster(), format!("http://{address}"));
         let voters = |ids: &[u64]| ids.iter().copied().map(NodeId::new).collect::<BTreeSet<_>>();
         let of = |ids: &[u64]| Membership::of_voters(voters(ids));

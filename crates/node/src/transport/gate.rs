@@ -4,10 +4,13 @@
 //! member list is open to other peers, because joining and removed members need it.
 //!
 //! The local log may lack the entry that added the caller. Before the gate rejects a caller, it
-//! therefore requests the current member list from all members that it knows. If none has a leader,
-//! the caller may be the leader that this member needs, or may need its vote (thesis §4.1). The
-//! caller is then *unconfirmed*: it may only lead and campaign, until a list becomes available.
+//! therefore requests the current member list from all members that it knows. If none has another
+//! leader, the caller may be the leader that this member needs, or may need its vote (thesis §4.1).
+//! The caller is then *unconfirmed*: it may only lead and campaign, until a list becomes available.
+//!
+//! **Invariant.** A slow reply never admits a caller. Each running member must report its leader.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,11 +18,11 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use quorate_raft::NodeId;
-use quorate_replica::StateMachine;
+use quorate_replica::{HistoryId, StateMachine};
 use quorate_wire::Route;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
@@ -31,7 +34,7 @@ use super::accept::{Caller, Rejections};
 use super::certificates::{check_address, check_hosts, check_name, check_owner};
 use super::{LocalIdentity, SharedPeers, Timeouts, identity, lock, member_number, members};
 use crate::driver::Machine;
-use crate::driver::inbox::Inbox;
+use crate::driver::inbox::{Event, Inbox};
 use crate::membership::{PeerUrls, peer_urls};
 
 const PACKAGE: &str = "/quorate.peer.v1.";
@@ -39,8 +42,8 @@ const PACKAGE: &str = "/quorate.peer.v1.";
 /// The lifetime of a fetched member list. It bounds the load that unknown callers cause.
 const LIST_AGE_MAX: Duration = Duration::from_millis(250);
 
-/// The pause before a rejected read of the member list is repeated.
-const READ_PAUSE: Duration = Duration::from_millis(50);
+/// The current members, or else the leaders that the known members may have.
+type Listing = Result<PeerUrls, BTreeSet<NodeId>>;
 
 /// The result of a successful check, which the gate attaches to the request.
 #[derive(Clone)]
@@ -60,7 +63,7 @@ pub(super) struct Gate<M: StateMachine> {
     pub(super) timeouts: Timeouts,
     pub(super) checks_address: bool,
     /// The last attempt to fetch the member list. The lock is held during an attempt.
-    pub(super) fetched: Mutex<Option<(Instant, Option<PeerUrls>)>>,
+    pub(super) fetched: Mutex<Option<(Instant, Listing)>>,
     pub(super) rejections: Rejections,
 }
 
@@ -93,8 +96,20 @@ impl<M: Machine> Gate<M> {
             self.check_peer(caller, &urls).await.map_err(Status::permission_denied)?;
             return Ok(None);
         }
-        let route = identity::admit(metadata, &self.local, |id| self.states.is_removed(id))?;
+        let (own, history) = (self.local.history(), identity::history(metadata));
+        let conflict = own.conflict(history);
+        let is_removed = |id| conflict.is_none() && self.states.is_removed(id);
+        let route = identity::admit(metadata, &self.local, is_removed)?;
         let urls = identity::advertised_urls(metadata, route.from);
+        if own != history && matches!(history, HistoryId::Founded(_)) {
+            // The caller proves that the cluster exists, even if this member does not know it.
+            let checked = self.authenticate(caller, route.from, &urls).await;
+            checked.map_err(Status::permission_denied)?;
+            self.inbox.push(Event::Contacted(route.from, history));
+        }
+        if let Some(conflict) = conflict {
+            return Err(identity::other_history(route, conflict));
+        }
         let confirmed = self.confirm(caller, route.from, &urls).await;
         let is_confirmed = confirmed.map_err(Status::permission_denied)?;
         if !is_confirmed && !method.starts_with("Raft/") {
@@ -117,19 +132,34 @@ impl<M: Machine> Gate<M> {
             return Ok(true);
         }
         let known = lock(&self.states.members).clone();
-        if self.check_member(caller, from, &known).await.is_err() {
-            let Some(current) = self.current_members(&known).await else {
-                // The caller may have inherited the name or host of a member whose removal is not
-                // applied here yet, so `check_owner` could prevent every election.
-                if let Some(certificate) = &caller.certificate {
-                    check_name(certificate, from, &self.states.names)?;
+        if let Err(reason) = self.check_member(caller, from, &known).await {
+            match self.current_members(&known).await {
+                Ok(current) => self.check_member(caller, from, &current).await?,
+                // A known id proves nothing, because the certificate does not fit that member.
+                Err(leaders) if leaders.iter().any(|id| *id != from || known.contains_key(id)) => {
+                    return Err(reason);
                 }
-                return self.check_peer(caller, urls).await.map(|()| false);
-            };
-            self.check_member(caller, from, &current).await?;
+                Err(_) => return self.authenticate(caller, from, urls).await.map(|()| false),
+            }
         }
         caller.member.set(from).ok();
         Ok(true)
+    }
+
+    /// Checks the certificate of a caller that no member list has confirmed.
+    ///
+    /// The caller may have inherited the name or host of a member whose removal is not applied here
+    /// yet, so `check_owner` could prevent every election.
+    async fn authenticate(
+        &self,
+        caller: &Caller,
+        from: NodeId,
+        urls: &[String],
+    ) -> Result<(), String> {
+        match &caller.certificate {
+            Some(certificate) if check_name(certificate, from, &self.states.names)? => Ok(()),
+            Some(_) | None => self.check_peer(caller, urls).await,
+        }
     }
 
     async fn check_member(
@@ -159,7 +189,7 @@ impl<M: Machine> Gate<M> {
     }
 
     /// Returns the first member list that a quorum confirms, at this member or at a `known` one.
-    async fn current_members(&self, known: &PeerUrls) -> Option<PeerUrls> {
+    async fn current_members(&self, known: &PeerUrls) -> Listing {
         let mut fetched = self.fetched.lock().await;
         if let Some((at, members)) = &*fetched
             && at.elapsed() < LIST_AGE_MAX
@@ -168,29 +198,24 @@ impl<M: Machine> Gate<M> {
         }
         let mut requests = JoinSet::new();
         let (inbox, timeouts) = (self.inbox.clone(), self.timeouts);
-        // An overloaded member rejects reads. That must not pass for the lack of a leader.
-        requests.spawn(async move {
-            loop {
-                if let Ok(members) = members::list_locally(&inbox).await {
-                    return Some(members);
-                }
-                sleep(READ_PAUSE).await;
-            }
-        });
+        // An empty member has no leader. If it is a sole founder, it must not wait for its own.
+        if self.local.history() != HistoryId::EMPTY {
+            requests.spawn(async move { members::list_locally(&inbox, timeouts).await });
+        }
         for (&id, urls) in known.iter().filter(|(id, _)| **id != member_number(self.local.member)) {
             let (local, urls) = (self.local.clone(), urls.clone());
             requests.spawn(async move { members::list_at(&local, id, &urls, timeouts).await });
         }
-        let first = async {
-            loop {
-                if let Ok(Some(members)) = requests.join_next().await? {
-                    return Some(peer_urls(&members));
-                }
+        let mut leaders = BTreeSet::new();
+        let listing = loop {
+            match requests.join_next().await {
+                Some(Ok(Ok(members))) => break Ok(peer_urls(&members)),
+                Some(Ok(Err(failure))) => leaders.extend(members::possible_leader(&failure)),
+                Some(Err(_)) => _ = leaders.insert(NodeId::ZERO),
+                None => break Err(leaders),
             }
         };
-        // The wait outlasts an ordinary election.
-        let members = timeout(2 * timeouts.silence_max, first).await.ok().flatten();
-        fetched.insert((Instant::now(), members)).1.clone()
+        fetched.insert((Instant::now(), listing)).1.clone()
     }
 }
 

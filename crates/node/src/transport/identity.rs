@@ -2,7 +2,7 @@
 //! it.
 
 use quorate_raft::NodeId;
-use quorate_replica::ConnectionClass;
+use quorate_replica::{ConnectionClass, HistoryConflict, HistoryId};
 use quorate_wire::Route;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Request, Status};
@@ -14,6 +14,9 @@ const PROTOCOL: &str = "quorate-protocol";
 const CLUSTER: &str = "quorate-cluster";
 const FROM: &str = "quorate-from";
 const TO: &str = "quorate-to";
+
+/// The caller's history: the three numbers of [`HistoryId::to_numbers`], each omitted if it is 0.
+const HISTORY: [&str; 3] = ["quorate-history", "quorate-expected-history", "quorate-backup"];
 
 /// The sender's data directory id, in both requests and responses.
 const DIRECTORY: &str = "quorate-directory";
@@ -31,8 +34,10 @@ const URLS: &str = "quorate-urls";
 /// A flag in a rejection. It means that the caller was permanently removed from the cluster.
 const REMOVED: &str = "quorate-removed";
 
-/// The version of the peer protocol. In versions 1 and 2, data directories had no ids. Release
-/// 0.1.0 uses version 1.
+/// The number of the leader that a member heard from while it failed to list the members.
+const LEADER: &str = "quorate-leader";
+
+/// The version of the peer protocol.
 const PROTOCOL_VERSION: u64 = 7;
 
 /// Adds the identities of the caller and the receiver to a request.
@@ -44,7 +49,8 @@ pub(super) fn introduce<T>(request: &mut Request<T>, local: &LocalIdentity, to: 
         (FROM, local.member.value()),
         (TO, to.value()),
     ];
-    for (key, value) in entries {
+    let history = HISTORY.into_iter().zip(local.history().to_numbers());
+    for (key, value) in entries.into_iter().chain(history.filter(|(_, value)| *value != 0)) {
         put_number(metadata, key, value);
     }
     name_directory(metadata, local.member);
@@ -61,6 +67,30 @@ fn put_number(metadata: &mut MetadataMap, key: &'static str, value: u64) {
 fn number(metadata: &MetadataMap, key: &str) -> Option<u64> {
     let text = metadata.get(key).and_then(|value| value.to_str().ok());
     text.and_then(|text| u64::from_str_radix(text, 16).ok())
+}
+
+/// Returns the caller's history.
+pub(super) fn history(metadata: &MetadataMap) -> HistoryId {
+    HistoryId::from_numbers(HISTORY.map(|key| number(metadata, key).unwrap_or_default()))
+}
+
+/// Returns the rejection of a caller from another history.
+pub(super) fn other_history(route: Route, conflict: HistoryConflict) -> Status {
+    let (from, to) = (route.from.value(), route.to.value());
+    let (HistoryConflict { own, peer }, advice) = (conflict, conflict.advice());
+    Status::failed_precondition(format!(
+        "member {from:x} has {peer}, but member {to:x} has {own}. {advice}"
+    ))
+}
+
+/// Adds to an error the leader that this member hears from.
+pub(super) fn name_leader(status: &mut Status, leader: NodeId) {
+    put_number(status.metadata_mut(), LEADER, leader.value());
+}
+
+/// Returns the leader that an error names, without its data directory.
+pub(super) fn leader(status: &Status) -> Option<NodeId> {
+    number(status.metadata(), LEADER).map(NodeId::new)
 }
 
 /// Adds this member's data directory id.
@@ -83,8 +113,7 @@ pub(super) fn name_connection<T>(request: &mut Request<T>, class: ConnectionClas
     request.metadata_mut().insert(CONNECTION, MetadataValue::from_static(name));
 }
 
-/// Returns the connection class of a request. Earlier releases omit it, because they send
-/// everything on one connection.
+/// Returns the connection class of a request.
 pub(super) fn connection_class(metadata: &MetadataMap) -> ConnectionClass {
     match metadata.get(CONNECTION) {
         Some(name) if name == DATA => ConnectionClass::Data,
@@ -100,7 +129,7 @@ pub(super) fn advertise_urls<T>(request: &mut Request<T>, urls: &[String]) {
 }
 
 /// Returns the peer URLs that the caller advertised. The list is empty if they are invalid or
-/// missing, as in earlier releases.
+/// missing.
 pub(super) fn advertised_urls(metadata: &MetadataMap, from: NodeId) -> Vec<String> {
     let urls = metadata.get(URLS).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let urls: Vec<_> = urls.split(',').map(str::to_owned).collect();
@@ -122,13 +151,6 @@ pub(super) fn admit(
         })
     };
     let protocol = number(PROTOCOL)?;
-    if protocol < PROTOCOL_VERSION {
-        return Err(Status::failed_precondition(format!(
-            "protocol version {protocol} of the caller belongs to an earlier release, such as \
-             0.1.0; this member has version {PROTOCOL_VERSION}. Stop all members, and start \
-             them with the same release"
-        )));
-    }
     if protocol != PROTOCOL_VERSION {
         return Err(Status::failed_precondition(format!(
             "protocol version {protocol} of the caller is not this member's {PROTOCOL_VERSION}: \
@@ -268,6 +290,6 @@ mod tests {
         introduce(&mut earlier, &local(0xc, 0xc, 2), NodeId::new(1));
         put_number(earlier.metadata_mut(), PROTOCOL, 1);
         let earlier = admit(earlier.metadata(), &local(0xc, 0xa, 1), |_| false);
-        assert!(reason(earlier).contains("an earlier release, such as 0.1.0"));
+        assert!(reason(earlier).contains("run the same release on all members"));
     }
 }

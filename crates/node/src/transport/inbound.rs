@@ -47,7 +47,8 @@ const CALLS_MAX: u32 = 512;
 
 /// Serves the peers for as long as the runtime lives.
 pub(super) fn start<M: Machine>(gate: &Arc<Gate<M>>, sockets: Sockets) {
-    let members = MembersService { founded: gate.local.founded, inbox: gate.inbox.clone() };
+    let (founded, inbox, timeouts) = (gate.local.founded, gate.inbox.clone(), gate.timeouts);
+    let members = MembersService { founded, inbox, timeouts };
     let raft = RaftServer::new(Service(gate.clone()));
     let routes = Routes::new(raft.max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(ApplicationServer::new(CallService { states: gate.states.clone() }))
@@ -217,15 +218,17 @@ impl<A> Stream for Answers<A> {
 
 #[cfg(test)]
 mod tests {
+    use std::convert::Infallible;
     use std::net::SocketAddr;
 
     use quorate_proto::peer::raft_client::RaftClient;
     use quorate_raft::{EntryId, Index, Instant, Membership, Message, Term};
-    use quorate_replica::{Body, Members, PeerMessage};
+    use quorate_replica::{Body, HistoryId, Members, PeerMessage};
     use quorate_wire::{Outgoing, encode};
     use tonic::transport::Endpoint;
 
     use super::*;
+    use crate::driver::EmptyMachine;
     use crate::driver::inbox::MembersView;
     use crate::transport::tests::{start, start_with};
     use crate::transport::{LocalIdentity, Removed, Timeouts};
@@ -250,10 +253,17 @@ mod tests {
         }
     }
 
+    /// Returns the view of a member that knows only itself.
+    fn view(leader: Option<NodeId>) -> MembersView {
+        let applied: Members = Membership::of_voters([ME]).into();
+        MembersView { current: applied.clone(), applied, leader }
+    }
+
     fn heartbeat(round: u64) -> AppendEntriesRequest {
         let (commit, sent_at) = (Index::new(1), Instant::default());
         let body = Body::Raft(Message::Heartbeat { commit_index: commit, round, sent_at });
-        let message = PeerMessage { from: PEER, to: ME, term: Term::new(1), body };
+        let message =
+            PeerMessage { from: PEER, to: ME, term: Term::new(1), history: HistoryId::EMPTY, body };
         let Outgoing::Append(frame) = encode(message) else { panic!("a leader sends heartbeats") };
         frame
     }
@@ -290,7 +300,8 @@ mod tests {
         transport.admit([(ME, Vec::new())].into());
         let channel = Endpoint::from_shared(format!("http://{address}")).unwrap().connect_lazy();
         let body = Body::SnapshotRequest { point: EntryId::ZERO, segment: 0, offset: 0 };
-        let message = PeerMessage { from: PEER, to: ME, term: Term::new(1), body };
+        let message =
+            PeerMessage { from: PEER, to: ME, term: Term::new(1), history: HistoryId::EMPTY, body };
         let Outgoing::Forward(download) = encode(message) else { panic!("a follower sends it") };
         let caller = async {
             let mut forward = Request::new(Frames(vec![download].into_iter()));
@@ -314,8 +325,7 @@ mod tests {
                         assert!(matches!(message.body, Body::Raft(Message::Heartbeat { .. })));
                         has_quorum = true;
                     } else if let Event::Members(waiter) = event {
-                        let applied: Members = Membership::of_voters([ME]).into();
-                        waiter.send(MembersView { current: applied.clone(), applied }).ok();
+                        waiter.send(view(None)).ok();
                     } else if has_quorum && let Event::Read(waiter) = event {
                         waiter.send(Ok(())).ok();
                     }
@@ -330,29 +340,69 @@ mod tests {
 
     /// Opens a stream as `PEER`.
     async fn open(address: SocketAddr) -> Result<Streaming<AppendEntriesResponse>, Status> {
+        open_as(&local(PEER), address).await
+    }
+
+    async fn open_as(
+        caller: &LocalIdentity,
+        address: SocketAddr,
+    ) -> Result<Streaming<AppendEntriesResponse>, Status> {
         let mut request = Request::new(Frames(vec![heartbeat(1)].into_iter()));
-        identity::introduce(&mut request, &local(PEER), ME);
+        identity::introduce(&mut request, caller, ME);
         let channel = Endpoint::from_shared(format!("http://{address}")).unwrap().connect_lazy();
         Ok(RaftClient::new(channel).append_entries(request).await?.into_inner())
     }
 
-    #[tokio::test]
-    async fn a_rejected_read_does_not_admit_an_unknown_caller() {
-        let (transport, inbox, address) = start(ME);
-        transport.admit([(ME, Vec::new())].into());
-        let driver = async {
-            for _ in 0..3 {
-                let mut events = Vec::new();
-                while !events.iter().any(|event| matches!(event, Event::Read(_))) {
-                    inbox.wait().await;
-                    inbox.take(&mut events);
+    /// Acts as a driver that hears from `leader`, but whose reads never complete.
+    async fn apply_slowly(inbox: &Inbox<EmptyMachine>, leader: Option<NodeId>) -> Infallible {
+        let (mut events, mut reads) = (Vec::new(), Vec::new());
+        loop {
+            inbox.wait().await;
+            inbox.take(&mut events);
+            for event in events.drain(..) {
+                if let Event::Members(waiter) = event {
+                    waiter.send(view(leader)).ok();
+                } else if let Event::Read(waiter) = event {
+                    // Reject the first read, as an overloaded member does.
+                    reads.push((!reads.is_empty()).then_some(waiter));
                 }
             }
-        };
-        tokio::select! {
-            opened = open(address) => panic!("the gate did not repeat the read: {opened:?}"),
-            () = driver => {}
         }
+    }
+
+    #[tokio::test]
+    async fn a_slow_apply_admits_no_stranger_while_any_member_has_another_leader() {
+        const OTHER: NodeId = NodeId::new(3);
+        for (own, others, is_admitted) in [
+            (Some(ME), None, false),
+            (Some(OTHER), None, false),
+            (None, Some(OTHER), false),
+            (None, Some(PEER), true),
+            (None, None, true),
+        ] {
+            let timeouts = Timeouts { silence_max: Duration::from_millis(400) };
+            let (transport, inbox, address) = start_with(ME, timeouts);
+            let (_other, other_inbox, other) = start_with(OTHER, SHORT);
+            transport.admit([(ME, Vec::new()), (OTHER, vec![format!("http://{other}")])].into());
+            tokio::select! {
+                opened = open(address) => assert_eq!(opened.is_ok(), is_admitted, "{own:?} {others:?}"),
+                never = apply_slowly(&inbox, own) => match never {},
+                never = apply_slowly(&other_inbox, others) => match never {},
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_caller_of_another_history_is_rejected_and_reported() {
+        let (_transport, inbox, address) = start(ME);
+        let (caller, history) = (local(PEER), HistoryId::from_numbers([0xb, 0, 0]));
+        caller.publish_history(history);
+        let error = open_as(&caller, address).await.unwrap_err();
+        let both = "2 has history 000000000000000b, but member 1 has history 000000000000000a";
+        assert!(error.message().contains(both), "{error}");
+        let mut events = Vec::new();
+        inbox.take(&mut events);
+        assert!(matches!(events[..], [Event::Contacted(PEER, theirs)] if theirs == history));
     }
 
     #[tokio::test]

@@ -1,6 +1,7 @@
 //! The peer RPCs that list the members and forward membership changes to the leader.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use hyper_util::client::legacy::connect::HttpConnector;
 use quorate_proto::peer::members_client::MembersClient;
@@ -9,24 +10,28 @@ use quorate_proto::peer::{ChangeRequest, ChangeResponse, ListRequest, ListRespon
 use quorate_raft::NodeId;
 use quorate_replica::{Members, StateMachine};
 use tokio::sync::oneshot;
-use tokio::time::timeout;
-use tonic::{Request, Response, Status};
+use tokio::time::{Instant, sleep, timeout};
+use tonic::{Code, Request, Response, Status};
 
 use super::{Dialer, LocalIdentity, Timeouts, identity, outbound};
 use crate::driver::Machine;
-use crate::driver::inbox::{Event, Inbox};
+use crate::driver::inbox::{Event, Inbox, MembersView};
 use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeReply};
+
+/// The pause before a rejected read is repeated, and between two looks at the leader.
+const PAUSE: Duration = Duration::from_millis(50);
 
 pub(super) struct MembersService<M: StateMachine> {
     /// The id that the cluster was founded with.
     pub(super) founded: u64,
     pub(super) inbox: Arc<Inbox<M>>,
+    pub(super) timeouts: Timeouts,
 }
 
 #[tonic::async_trait]
 impl<M: Machine> MembersApi for MembersService<M> {
     async fn list(&self, _: Request<ListRequest>) -> Result<Response<ListResponse>, Status> {
-        let members = list_locally(&self.inbox).await?.encode().into();
+        let members = list_locally(&self.inbox, self.timeouts).await?.encode().into();
         Ok(Response::new(ListResponse { cluster: self.founded, members }))
     }
 
@@ -49,16 +54,49 @@ impl<M: Machine> MembersApi for MembersService<M> {
 }
 
 /// Returns the members that this member has applied, once a quorum has confirmed them.
-pub(super) async fn list_locally<M: Machine>(inbox: &Inbox<M>) -> Result<Members, Status> {
+///
+/// The wait outlasts an ordinary election. A slow apply can also exhaust it, so the error names any
+/// leader that this member heard from meanwhile.
+pub(super) async fn list_locally<M: Machine>(
+    inbox: &Inbox<M>,
+    timeouts: Timeouts,
+) -> Result<Members, Status> {
     // The read must be linearizable. A caller that has lost its disk relies on this list, and a
     // stale list might not show the caller as a voter.
-    let (waiter, confirmed) = oneshot::channel();
-    inbox.push(Event::Read(waiter));
-    let confirmed = confirmed.await.map_err(|_| stopped())?;
-    confirmed.map_err(|error| Status::unavailable(error.to_string()))?;
-    let (waiter, members) = oneshot::channel();
+    let read = async {
+        loop {
+            let (waiter, confirmed) = oneshot::channel();
+            inbox.push(Event::Read(waiter));
+            if let Ok(Ok(())) = confirmed.await {
+                return Ok(view(inbox).await?.applied);
+            }
+            sleep(PAUSE).await;
+        }
+    };
+    let watch_leader = async {
+        let (ends_at, mut leader) = (Instant::now() + 2 * timeouts.silence_max, None);
+        while Instant::now() < ends_at {
+            leader = view(inbox).await?.leader.or(leader);
+            sleep(PAUSE).await;
+        }
+        let Some(leader) = leader else {
+            let text = "no leader confirmed the member list; is a majority running?";
+            return Err(Status::unavailable(text));
+        };
+        let mut status = Status::unavailable("the member is still applying its log; try again");
+        identity::name_leader(&mut status, leader);
+        Err(status)
+    };
+    tokio::select! {
+        listed = read => listed,
+        failed = watch_leader => failed,
+    }
+}
+
+async fn view<M: Machine>(inbox: &Inbox<M>) -> Result<MembersView, Status> {
+    let (waiter, view) = oneshot::channel();
     inbox.push(Event::Members(waiter));
-    Ok(members.await.map_err(|_| stopped())?.applied)
+    view.await.map_err(|_| stopped())
 }
 
 fn stopped() -> Status {
@@ -99,23 +137,38 @@ pub(crate) async fn forward(
     Err(why)
 }
 
-/// Fetches the member list from a member of this cluster.
+/// Fetches the member list from a member of this cluster and this history.
 pub(crate) async fn list_at(
     local: &LocalIdentity,
     peer: NodeId,
     urls: &[String],
     timeouts: Timeouts,
-) -> Option<Members> {
+) -> Result<Members, Status> {
+    let mut failure = Status::unavailable("the member has no usable URL");
     for url in &local.dialer.select(urls) {
-        if let Ok((founded, members)) = list(&local.dialer, Some(peer), url, timeouts).await {
-            return (members.cluster(founded) == local.cluster).then_some(members);
+        match list(&local.dialer, Some(peer), url, timeouts).await {
+            Ok((founded, members)) => {
+                let is_own = members.cluster(founded) == local.cluster
+                    && local.history().conflict(members.history_id()).is_none();
+                let other = || Status::failed_precondition("the member belongs to another cluster");
+                return is_own.then_some(members).ok_or_else(other);
+            }
+            Err(status) if possible_leader(&status).is_some() => return Err(status),
+            Err(status) => failure = status,
         }
     }
-    None
+    Err(failure)
 }
 
-/// Fetches from a peer the member list and the id that the cluster was founded with. Without a
-/// leader, the request times out.
+/// Returns the leader that may exist although a request for the member list failed. A running
+/// member that did not answer may have any leader, which is reported as [`NodeId::ZERO`].
+pub(super) fn possible_leader(failure: &Status) -> Option<NodeId> {
+    let is_busy = matches!(failure.code(), Code::DeadlineExceeded | Code::ResourceExhausted);
+    identity::leader(failure).or(is_busy.then_some(NodeId::ZERO))
+}
+
+/// Fetches from a peer the member list and the id that the cluster was founded with. It fails
+/// like [`list_locally`], or with `DeadlineExceeded` if the peer is connected but does not reply.
 pub(crate) async fn list(
     dialer: &Dialer,
     peer: Option<NodeId>,
@@ -130,7 +183,7 @@ pub(crate) async fn list(
     identity::advertise_urls(&mut request, &dialer.own_urls);
     let listed = timeout(timeouts.list(), client.list(request)).await;
     let listed = listed.map_err(|_| {
-        Status::unavailable("no leader confirmed the member list; is a majority running?")
+        Status::deadline_exceeded("the member did not send the member list in time")
     })?;
     let listed = listed.map_err(|status| dial.explain(status))?.into_inner();
     match Members::decode(&listed.members) {
@@ -142,7 +195,6 @@ pub(crate) async fn list(
 #[cfg(test)]
 mod tests {
     use std::net::TcpListener;
-    use std::time::Duration;
 
     use super::*;
     use crate::Node;
@@ -153,11 +205,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let own = listener.local_addr().unwrap().to_string();
+        let is_alone = others == 0;
         let others = (0..others).map(|other| (2 + other, format!("127.0.0.1:{}", 1 + other)));
         let members = [(1, own.clone())].into_iter().chain(others);
         let node = Node::builder(1, dir.path(), EmptyMachine).members(members).listener(listener);
         let node = node.start().await.unwrap();
-        let timeouts = Timeouts { silence_max: Duration::from_millis(500) };
+        if is_alone {
+            node.linearize().await.unwrap();
+        }
+        let timeouts = Timeouts { silence_max: Duration::from_secs(5) };
         let result = list(&Dialer::default(), None, &format!("http://{own}"), timeouts).await;
         node.stop().await;
         result

@@ -15,8 +15,8 @@
 //! up; if one ends, both are replaced. If a stream is missing or its queue is full, the message is
 //! dropped. Raft tolerates loss, and a slow peer must not delay the others.
 //!
-//! A stream's metadata identifies the cluster, the sender, the receiver and their data directories.
-//! On a mismatch the stream is rejected, and both sides log the reason. A message is dropped if the
+//! A stream's metadata identifies the cluster, the sender's history, both members and their data
+//! directories. On a mismatch the stream is rejected, and both sides log the reason. A message is dropped if the
 //! connected peer has a different data directory than the addressee. [`quorate_wire`] encodes and
 //! validates the messages. A damaged or malformed message closes its connection and never reaches
 //! the replica.
@@ -43,7 +43,7 @@ use quorate_proto::peer::{
     RequestVoteRequest, RequestVoteResponse,
 };
 use quorate_raft::{Message as RaftMessage, NodeId};
-use quorate_replica::{Body, ConnectionClass, PeerMessage, StateMachine};
+use quorate_replica::{Body, ConnectionClass, HistoryId, PeerMessage, StateMachine};
 use quorate_wire::Outgoing;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -77,15 +77,26 @@ pub(crate) struct LocalIdentity {
     /// `--force-new-cluster`.
     pub(crate) founded: u64,
     pub(crate) member: NodeId,
+    /// The history of the data directory, as the driver last published it.
+    pub(crate) history: Arc<Mutex<HistoryId>>,
     /// The peer URLs of the configured members, for error messages.
     pub(crate) founders: Arc<str>,
     pub(crate) dialer: Dialer,
 }
 
-#[cfg(test)]
 impl LocalIdentity {
+    pub(crate) fn history(&self) -> HistoryId {
+        *lock(&self.history)
+    }
+
+    pub(crate) fn publish_history(&self, history: HistoryId) {
+        *lock(&self.history) = history;
+    }
+
+    #[cfg(test)]
     pub(crate) fn for_test(cluster: u64, member: NodeId) -> Self {
-        Self { cluster, founded: cluster, member, founders: "".into(), dialer: Dialer::default() }
+        let (history, founders, dialer) = (Arc::default(), "".into(), Dialer::default());
+        Self { cluster, founded: cluster, member, history, founders, dialer }
     }
 }
 
@@ -293,6 +304,12 @@ impl Timeouts {
     /// Returns the timeout for fetching the member list. It leaves time to elect a leader.
     fn list(self) -> Duration {
         3 * self.silence_max
+    }
+
+    /// Returns the longest pause between two attempts to connect. A sole founder that lost its disk
+    /// waits about one election timeout for its peers, so they must call it sooner.
+    fn backoff_max(self) -> Duration {
+        self.silence_max / 8
     }
 }
 

@@ -16,6 +16,7 @@ use quorate_replica::{ConnectionClass, StateMachine};
 use quorate_wire::{Incoming, Route};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, sleep_until};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status, Streaming};
 
@@ -26,12 +27,11 @@ use super::{
 use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox};
 
-/// The range of the reconnect backoff.
+/// The first reconnect backoff.
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
-const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// The backoff after a rejection. It is long because an operator must fix the configuration.
-const BACKOFF_REJECTED: Duration = Duration::from_secs(5);
+/// The backoff after this member was reported as removed. Each such report starts a removal check.
+const BACKOFF_REMOVED: Duration = Duration::from_secs(5);
 
 /// Spawns a task that keeps both connections to a peer open, and reconnects until the task is
 /// aborted.
@@ -67,6 +67,7 @@ impl<M: Machine> Link<M> {
     async fn maintain(self, timeouts: Timeouts) {
         let mut backoff = BACKOFF_MIN;
         for attempt in 0.. {
+            let began = Instant::now();
             let urls = self.local.dialer.select(&lock(&self.state.urls));
             let url = &urls[attempt % urls.len()];
             let endpoints = match endpoints(url, timeouts) {
@@ -74,7 +75,7 @@ impl<M: Machine> Link<M> {
                 Err(error) => {
                     let peer = self.state.name();
                     tracing::error!(%peer, url, %error, "the peer URL cannot be used");
-                    tokio::time::sleep(BACKOFF_REJECTED).await;
+                    sleep(timeouts.silence_max).await;
                     continue;
                 }
             };
@@ -102,17 +103,21 @@ impl<M: Machine> Link<M> {
                     self.report("cannot connect to a peer", url, &status);
                 }
                 End::Rejected(status) => {
+                    let (peer, reason) = (self.state.name(), status.message());
+                    let last = lock(&self.state.failure).replace(reason.to_owned());
+                    if last.as_deref() != Some(reason) {
+                        tracing::error!(%peer, url, reason, "a peer rejected this member");
+                    }
                     if identity::is_removal(&status) {
                         self.inbox.push(Event::Rejected);
+                        sleep(BACKOFF_REMOVED).await;
                     }
-                    let (peer, reason) = (self.state.name(), status.message());
-                    tracing::error!(%peer, url, reason, "a peer rejected this member");
-                    *lock(&self.state.failure) = Some(reason.to_owned());
-                    backoff = BACKOFF_REJECTED;
                 }
             }
-            tokio::time::sleep(backoff).await;
-            backoff = (backoff * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
+            // The backoff includes the attempt, and is shared among the peer's URLs.
+            let count = u32::try_from(urls.len()).unwrap_or(u32::MAX);
+            sleep_until((began + backoff / count).max(Instant::now() + BACKOFF_MIN)).await;
+            backoff = (backoff * 2).min(timeouts.backoff_max());
         }
     }
 

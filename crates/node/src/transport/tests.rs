@@ -29,6 +29,7 @@ pub(super) fn start_with(member: NodeId, timeouts: Timeouts) -> Started {
     let listener = StdListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let local = LocalIdentity::for_test(1, member);
+    local.publish_history(HistoryId::from_numbers([0xa, 0, 0]));
     let inbox = Arc::new(Inbox::new());
     let listeners = Listeners { clear: vec![listener], tls: Vec::new(), checks_address: true };
     let transport =
@@ -86,7 +87,13 @@ async fn a_heartbeat_does_not_wait_for_entries_on_a_slow_link() {
     let (commit, round, sent_at) = (Index::ZERO, 1, Instant::default());
     let heartbeat = RaftMessage::Heartbeat { commit_index: commit, round, sent_at };
     for body in [Body::Append(append), Body::Raft(heartbeat)] {
-        transport.send(PeerMessage { from: ME, to: PEER, term: Term::new(1), body });
+        transport.send(PeerMessage {
+            from: ME,
+            to: PEER,
+            term: Term::new(1),
+            history: HistoryId::EMPTY,
+            body,
+        });
     }
     let is_heartbeat = |event: &Event<EmptyMachine>| {
         let Event::Message(message) = event else { return false };

@@ -3,29 +3,26 @@
 //!
 //! All numbers are little-endian. Each list starts with its 32-bit length. An id consists of a
 //! member number and a data directory id, 64 bits each. The fields are:
-//! 1. The version byte, 4.
+//! 1. The version byte, 5.
 //! 2. Four sorted lists of ids: incoming voters, outgoing voters, learners and next learners.
 //! 3. The list of contexts, sorted by id. Each has an id, a 32-bit length and the bytes.
 //! 4. The list of removed ids, oldest first.
 //! 5. The index and cluster id of the [`Fork`], or two zeros without a fork.
-//!
-//! In versions 1 to 3, an id is only the member number. Version 1 ends after the next learners, and
-//! version 2 after the removed ids.
+//! 6. The id of the history and the fingerprint of its backup, each 0 if there is none.
 
 pub(crate) mod history;
 pub(crate) mod replace;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
 
 use bytes::Bytes;
 use quorate_raft::{Index, Membership, NodeId};
 
+use crate::history::{HistoryId, derive_id};
 use crate::startup::fork::Fork;
 
-const VERSION_WITHOUT_CONTEXTS: u8 = 1;
-const VERSION_WITHOUT_FORK: u8 = 2;
-const VERSION_WITHOUT_DIRECTORIES: u8 = 3;
-const VERSION: u8 = 4;
+const VERSION: u8 = 5;
 
 /// The maximum size of a member's context.
 pub const CONTEXT_BYTES_MAX: usize = 4096;
@@ -45,6 +42,10 @@ pub struct Members {
     pub removed: Vec<NodeId>,
     /// The latest change of the cluster id, if any.
     pub fork: Option<Fork>,
+    /// The random id that the founding created. After a fork, [`Self::history_id`] differs.
+    pub history: Option<NonZeroU64>,
+    /// The fingerprint of the restore that the cluster began with, if any.
+    pub backup: Option<NonZeroU64>,
 }
 
 impl From<Membership> for Members {
@@ -76,7 +77,34 @@ impl Members {
         removed.extend(self.membership.members().filter(|id| !membership.is_member(*id)));
         let forgotten = removed.len().saturating_sub(REMOVED_MAX);
         removed.drain(..forgotten);
-        Self { membership, contexts, removed, fork: self.fork }
+        Self { membership, contexts, removed, ..*self }
+    }
+
+    /// Marks these members as the founders of a cluster that begins with a restored state.
+    /// `state` must identify that state. Founders with different states or lists refuse each other.
+    #[must_use]
+    pub fn restored(self, state: impl IntoIterator<Item = u64>) -> Self {
+        let numbers = self.membership.members().map(NodeId::value).chain(state);
+        Self { backup: Some(derive_id(numbers)), ..self }
+    }
+
+    /// Returns whether these are the founders from a restore, which have no history yet.
+    #[must_use]
+    pub const fn is_restored(&self) -> bool {
+        self.backup.is_some() && self.history.is_none() && self.fork.is_none()
+    }
+
+    /// Returns whether `member` founded an empty cluster alone and never added a member.
+    pub(crate) fn is_only_founder(&self, member: NodeId) -> bool {
+        let began_empty = self.history.is_some() && self.backup.is_none() && self.fork.is_none();
+        began_empty && self.removed.is_empty() && self.membership.members().eq([member])
+    }
+
+    /// Returns the history of a committed membership. A fork's cluster id is also its history's id.
+    #[must_use]
+    pub fn history_id(&self) -> HistoryId {
+        let fork = self.fork.and_then(|fork| NonZeroU64::new(fork.cluster));
+        fork.or(self.history).map_or(HistoryId::EMPTY, HistoryId::Founded)
     }
 
     /// Returns the current id of the cluster whose original id is `founded`.
@@ -103,16 +131,15 @@ impl Members {
         put_count(&mut out, self.removed.len());
         self.removed.iter().for_each(|id| put_id(&mut out, *id));
         let (index, cluster) = self.fork.map_or((0, 0), |fork| (fork.index.value(), fork.cluster));
-        out.extend_from_slice(&index.to_le_bytes());
-        out.extend_from_slice(&cluster.to_le_bytes());
+        let [history, backup] = [self.history, self.backup].map(|id| id.map_or(0, NonZeroU64::get));
+        out.extend([index, cluster, history, backup].map(u64::to_le_bytes).as_flattened());
         out
     }
 
     /// Decodes the body of a membership entry. Returns `None` if it is invalid.
     #[must_use]
     pub fn decode(body: &[u8]) -> Option<Self> {
-        let (&version, mut rest) = body.split_first()?;
-        let take_id = if version < VERSION { take_legacy_id } else { take_id };
+        let mut rest = body.strip_prefix(&[VERSION])?;
         let take_ids = |rest: &mut &[u8]| -> Option<Vec<NodeId>> {
             (0..take_count(rest)?).map(|_| take_id(rest)).collect()
         };
@@ -123,25 +150,18 @@ impl Members {
         let [incoming, outgoing, learners, learners_next] = sets;
         let membership = Membership { incoming, outgoing, learners, learners_next };
         let mut members = Self::from(membership);
-        match version {
-            VERSION_WITHOUT_CONTEXTS => {}
-            VERSION_WITHOUT_FORK | VERSION_WITHOUT_DIRECTORIES | VERSION => {
-                for _ in 0..take_count(&mut rest)? {
-                    let id = take_id(&mut rest)?;
-                    let length = take_count(&mut rest)?;
-                    let (context, after) = rest.split_at_checked(length)?;
-                    rest = after;
-                    members.contexts.insert(id, Bytes::copy_from_slice(context));
-                }
-                members.removed = take_ids(&mut rest)?;
-                if VERSION_WITHOUT_FORK < version {
-                    let (index, cluster) = (take_number(&mut rest)?, take_number(&mut rest)?);
-                    let fork = Fork { index: Index::new(index), cluster };
-                    members.fork = (index != 0).then_some(fork);
-                }
-            }
-            _ => return None,
+        for _ in 0..take_count(&mut rest)? {
+            let id = take_id(&mut rest)?;
+            let length = take_count(&mut rest)?;
+            let (context, after) = rest.split_at_checked(length)?;
+            rest = after;
+            members.contexts.insert(id, Bytes::copy_from_slice(context));
         }
+        members.removed = take_ids(&mut rest)?;
+        let (index, cluster) = (take_number(&mut rest)?, take_number(&mut rest)?);
+        members.fork = (index != 0).then_some(Fork { index: Index::new(index), cluster });
+        members.history = NonZeroU64::new(take_number(&mut rest)?);
+        members.backup = NonZeroU64::new(take_number(&mut rest)?);
         rest.is_empty().then_some(members)
     }
 }
@@ -168,10 +188,6 @@ fn put_id(out: &mut Vec<u8>, id: NodeId) {
     out.extend_from_slice(&id.directory().to_le_bytes());
 }
 
-fn take_legacy_id(rest: &mut &[u8]) -> Option<NodeId> {
-    take_number(rest).map(NodeId::new)
-}
-
 fn take_id(rest: &mut &[u8]) -> Option<NodeId> {
     Some(NodeId::new(take_number(rest)?).in_directory(take_number(rest)?))
 }
@@ -193,13 +209,19 @@ mod tests {
         };
         let contexts = [(NodeId::new(1).in_directory(1), "a"), (NodeId::new(u64::MAX), "")];
         let contexts = contexts.map(|(id, context)| (id, Bytes::from(context))).into();
-        Members { membership, contexts, removed: vec![NodeId::new(9), NodeId::new(4)], fork: None }
+        Members {
+            membership,
+            contexts,
+            removed: vec![NodeId::new(9), NodeId::new(4)],
+            ..Members::default()
+        }
     }
 
     #[test]
     fn members_survive_their_encoding() {
         let fork = Some(Fork { index: Index::new(8), cluster: 0xabc });
-        for members in [members(), Members { fork, ..members() }] {
+        let founded = Members { history: NonZeroU64::new(5), ..members().restored([6]) };
+        for members in [members(), Members { fork, ..members() }, founded] {
             let bytes = members.encode();
             assert_eq!(Members::decode(&bytes).as_ref(), Some(&members));
             for end in 0..bytes.len() {
@@ -211,28 +233,11 @@ mod tests {
     }
 
     #[test]
-    fn earlier_versions_are_decoded() {
-        let numbers = |numbers: &[u64]| {
-            let mut bytes = u32::try_from(numbers.len()).unwrap().to_le_bytes().to_vec();
-            numbers.iter().for_each(|number| bytes.extend_from_slice(&number.to_le_bytes()));
-            bytes
-        };
-        let sets = [numbers(&[1, 2]), numbers(&[]), numbers(&[3]), numbers(&[])].concat();
-        let member = |number| NodeId::new(number);
-        let learners = [member(3)].into();
-        let expected = Membership { learners, ..Membership::of_voters([1, 2].map(member)) };
-        let expected = Members::from(expected);
-        assert_eq!(Members::decode(&[&[1], &sets[..]].concat()).as_ref(), Some(&expected));
-
-        let context = [&numbers(&[2])[..], &1_u32.to_le_bytes(), b"b"].concat();
-        let second = [&[2], &sets[..], &context, &numbers(&[9])].concat();
-        let contexts = [(member(2), Bytes::from("b"))].into();
-        let expected = Members { contexts, removed: vec![member(9)], ..expected };
-        assert_eq!(Members::decode(&second).as_ref(), Some(&expected));
-
-        let third = [&[3], &second[1..], &8_u64.to_le_bytes(), &0xabc_u64.to_le_bytes()].concat();
-        let fork = Some(Fork { index: Index::new(8), cluster: 0xabc });
-        assert_eq!(Members::decode(&third), Some(Members { fork, ..expected }));
+    fn another_version_is_rejected() {
+        let bytes = members().encode();
+        for version in [VERSION - 1, VERSION + 1] {
+            assert_eq!(Members::decode(&[&[version], &bytes[1..]].concat()), None);
+        }
     }
 
     #[test]

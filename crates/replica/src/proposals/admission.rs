@@ -45,7 +45,7 @@ use std::time::Duration;
 use quorate_log::{Block, Disk, DiskSpace};
 use quorate_raft::{Index, Instant, NodeId, PeerView, Term};
 
-use crate::message::{Append, Body, PeerMessage, RejectReason};
+use crate::message::{Append, Body, RejectReason};
 use crate::proposals::dedup::BatchOrder;
 use crate::replica::Replica;
 use crate::replica::retry::Retry;
@@ -254,12 +254,9 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
         self.admission.report.start(now);
         self.wants_space |= is_full;
-        let (from, term) = (self.raft.id(), self.raft.term());
-        let messages = self.raft.peers().map(|to| {
-            let body = Body::ProposalsRejected { reason: RejectReason::DiskFull { is_full } };
-            PeerMessage { from, to, term, body }
-        });
-        self.effects.messages.extend(messages);
+        for to in self.raft.peers().collect::<Vec<_>>() {
+            self.send(to, Body::ProposalsRejected { reason: RejectReason::DiskFull { is_full } });
+        }
     }
 
     /// Starts a leadership transfer to a reachable voter that can serve and satisfies

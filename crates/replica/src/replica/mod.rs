@@ -16,11 +16,12 @@ use bytes::Bytes;
 use quorate_log::{Block, Disk, Log, Sequence, Synced};
 use quorate_raft::{
     EntryId, Envelope, Index, Input, Instant, Message, NodeId, Raft, ReadReady, ReadTicket,
-    Receipt, Status, TransferError, WantedSnapshot,
+    Receipt, Status, Term, TransferError, WantedSnapshot,
 };
 
 use crate::consistency::Checks;
 use crate::effects::{Effects, EnqueueError};
+use crate::history::HistoryState;
 use crate::membership::Members;
 use crate::membership::history::MembershipHistory;
 use crate::membership::replace::PeerDirectories;
@@ -50,11 +51,13 @@ use crate::state_machine::StateMachine;
 /// - `proposals/`: forwarding, admission control, progress and slow disk detection.
 /// - `membership/`: membership changes and replacement of lost data directories.
 /// - `snapshot/`: writing, serving, fetching and installing snapshots.
+/// - `history.rs`: the separation of different histories.
 /// - `consistency.rs`: comparison of state digests.
 #[derive(Debug)]
 pub struct Replica<D: Disk, M: StateMachine> {
     /// The cluster id, which is constant within an incarnation.
     pub(crate) cluster: u64,
+    pub(crate) history: HistoryState,
     pub(crate) raft: Raft,
     pub(crate) log: Log<D>,
     /// The state machine, or `None` while a job or `install` owns it.
@@ -122,6 +125,7 @@ pub struct Replica<D: Disk, M: StateMachine> {
 /// The recovered state and the settings from which a replica is constructed.
 pub(crate) struct Parts<D: Disk, M> {
     pub(crate) cluster: u64,
+    pub(crate) history: HistoryState,
     pub(crate) raft: Raft,
     pub(crate) log: Log<D>,
     pub(crate) machine: M,
@@ -142,6 +146,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     pub(crate) fn new(parts: Parts<D, M>) -> Self {
         Self {
             cluster: parts.cluster,
+            history: parts.history,
             raft: parts.raft,
             log: parts.log,
             machine: Some(Box::new(parts.machine)),
@@ -210,7 +215,17 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
 
     /// Handles a message from a peer.
     pub fn receive(&mut self, now: Instant, message: PeerMessage) {
-        let PeerMessage { from, to, term, body } = message;
+        let PeerMessage { from, history, .. } = message;
+        if history == self.history() {
+            self.on_message(now, message);
+        } else if self.contacted(now, from, history) {
+            self.on_message(now, message);
+            self.maybe_follow_history(from, history);
+        }
+    }
+
+    fn on_message(&mut self, now: Instant, message: PeerMessage) {
+        let PeerMessage { from, to, term, body, .. } = message;
         if term == self.raft.term() {
             self.peer_directories.on_message(from, term);
         }
@@ -244,8 +259,12 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
 
     /// Queues a message with the current term.
     pub(crate) fn send(&mut self, to: NodeId, body: Body) {
-        let message = PeerMessage { from: self.raft.id(), to, term: self.raft.term(), body };
-        self.effects.messages.push(message);
+        self.effects.messages.push(self.message(to, self.raft.term(), body));
+    }
+
+    /// Returns a message from this member.
+    pub(crate) fn message(&self, to: NodeId, term: Term, body: Body) -> PeerMessage {
+        PeerMessage { from: self.raft.id(), to, term, history: self.history(), body }
     }
 
     fn step(&mut self, now: Instant, envelope: Envelope) {

@@ -64,11 +64,11 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         let Some(envelope) = self.raft.pull(now, peer, &LogSizes(&self.log)) else {
             return Ok(None);
         };
-        let Envelope { from, to, term, message } = envelope;
+        let Envelope { to, term, message, .. } = envelope;
         let Message::Append(append) = message else {
             // The peer needs a snapshot instead of entries.
             let body = Body::Raft(message);
-            return Ok(Some(Pulled::Message(PeerMessage { from, to, term, body })));
+            return Ok(Some(Pulled::Message(self.message(to, term, body))));
         };
         let (previous, commit_index) = (append.previous, append.commit_index);
         let read = self.log.begin_read(previous.index.next(), append.last().next(), u64::MAX)?;
@@ -109,7 +109,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             return Ok(None);
         }
         let body = Body::Append(Append { previous, blocks: read.blocks?, commit_index });
-        Ok(Some(PeerMessage { from: self.raft.id(), to, term, body }))
+        Ok(Some(self.message(to, term, body)))
     }
 }
 

@@ -6,6 +6,7 @@ use quorate_raft::{
 };
 
 use crate::effects::{Effects, Fatal};
+use crate::history::derive_id;
 use crate::membership::Members;
 use crate::message::{Append, Body, PeerMessage};
 use crate::replica::Replica;
@@ -33,6 +34,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
 
     fn poll_with(&mut self, now: Instant, is_blocking: bool) -> Result<Effects<D, M>, Fatal> {
         self.process_ready();
+        self.check_superseded()?;
         self.maybe_install(now)?;
         if let Some(wanted) = self.wanted.take() {
             self.on_snapshot_needed(now, wanted);
@@ -70,7 +72,11 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             if let Some(write) = write {
                 self.write(write);
             }
-            self.effects.messages.extend(messages.into_iter().map(without_payload));
+            let history = self.history();
+            self.effects.messages.extend(messages.into_iter().map(|envelope| {
+                let Envelope { from, to, term, message } = envelope;
+                PeerMessage { from, to, term, history, body: Body::Raft(message) }
+            }));
             self.reads.extend(reads);
             self.wanted = wanted.or(self.wanted);
             self.effects.events.extend(events);
@@ -121,7 +127,10 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             }
             Source::Membership(membership) => {
                 let run = entries.runs.first().expect("a membership is one entry");
-                let members = self.membership_history.next(membership);
+                let mut members = self.membership_history.next(membership);
+                if self.raft.is_blank() {
+                    members.history = Some(derive_id([self.own.incarnation(), run.term.value()]));
+                }
                 let mut builder = BlockBuilder::new();
                 builder.push(EntryKind::Membership, 0, 0, &members.encode());
                 self.membership_history.append(entries.first, members);
@@ -191,9 +200,4 @@ pub(crate) struct SplitAppend {
     pub(crate) blocks: Vec<Block>,
     /// The decoded membership entries.
     pub(crate) members: Vec<(Index, Members)>,
-}
-
-fn without_payload(envelope: Envelope) -> PeerMessage {
-    let Envelope { from, to, term, message } = envelope;
-    PeerMessage { from, to, term, body: Body::Raft(message) }
 }

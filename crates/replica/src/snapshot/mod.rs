@@ -430,6 +430,10 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         from: NodeId,
         (point, segment, offset): (EntryId, u32, u64),
     ) {
+        if self.history.restored == Some(self.snapshots.point()) {
+            // The peer repeats its request, and then receives a snapshot that names the history.
+            return self.take_snapshot();
+        }
         let snapshots = &mut self.snapshots;
         let (kept, (segment, offset)) = match &mut snapshots.older {
             Some(older) if older.checkpoint.point() == point => (older, (segment, offset)),

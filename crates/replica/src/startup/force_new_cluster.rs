@@ -17,15 +17,15 @@
 //!   marker.
 
 use std::collections::BTreeMap;
-use std::io;
 
-use quorate_log::{BlockBuilder, Disk, DiskFile, EntryKind, Log, Recovered};
-use quorate_raft::{EntryId, HardState, Index, Membership, NodeId, Run};
+use quorate_log::{BlockBuilder, Disk, EntryKind, Log, Recovered};
+use quorate_raft::{HardState, Index, Membership, NodeId, Run};
 
 use crate::effects::{Notice, OpenError};
+use crate::history::{SUPERSEDED, derive_id};
 use crate::membership::Members;
 use crate::startup::fork::Fork;
-use crate::startup::sync;
+use crate::startup::{marker, sync};
 
 /// The name of the marker file.
 const NAME: &str = "alone";
@@ -34,7 +34,7 @@ const NAME: &str = "alone";
 const TEXT: &str = "This member was started to go on alone, as the only one of its cluster. That \
                     was done, and is not done again until it was started once in the usual way.\n";
 
-/// Forces a new cluster if `force` is set. Its value is the current cluster id and this member's
+/// Forces a new cluster if `force` is set. Its value is a random number and this member's
 /// id. If `force` is `None`, removes the marker file of an earlier forced start.
 pub(crate) fn apply_flag<D: Disk>(
     disk: &D,
@@ -45,7 +45,7 @@ pub(crate) fn apply_flag<D: Disk>(
 ) -> Result<Option<Notice>, OpenError> {
     match force {
         Some(force) => force_new_cluster(disk, log, recovered, history, force).map(Some),
-        None => remove_marker(disk).map(|()| None),
+        None => marker::remove(disk, NAME).map(|()| None),
     }
 }
 
@@ -54,9 +54,9 @@ fn force_new_cluster<D: Disk>(
     log: &mut Log<D>,
     recovered: &mut Recovered,
     history: &mut Vec<(Index, Members)>,
-    (mut cluster, member): (u64, NodeId),
+    (random, member): (u64, NodeId),
 ) -> Result<Notice, OpenError> {
-    if is_marked(disk)? {
+    if marker::exists(disk, NAME)? {
         return Ok(Notice::NewClusterAlreadyForced);
     }
     let (_, current) = history.last().expect("there is always a membership");
@@ -66,54 +66,34 @@ fn force_new_cluster<D: Disk>(
     if current.removed.contains(&member) {
         return Err(OpenError::WasRemoved);
     }
-    let sole_voter = Membership::of_voters([member]);
-    let mut removed = Vec::new();
-    if current.membership != sole_voter {
-        removed.extend(current.membership.members().filter(|id| *id != member));
-        let term = recovered.hard_state.term.next();
-        let index = log.last().index.next();
-        let fork = Fork::new(cluster, member, EntryId::new(term, index));
-        let members = current.followed_by(sole_voter, &BTreeMap::new());
-        let members = Members { fork: Some(fork), ..members };
-        cluster = fork.cluster;
-        let mut builder = BlockBuilder::new();
-        builder.push(EntryKind::Membership, 0, 0, &members.encode());
-        // Record a vote for this member in the new term, as if it had been elected. It is the only
-        // voter of the new cluster, so no other entry there has this term and index.
-        recovered.hard_state = HardState { term, voted_for: Some(member) };
-        log.append(Some(recovered.hard_state), [&builder.finish(index, term)]);
-        sync(log)?;
-        recovered.runs.push(Run { term, count: 1 });
-        history.push((index, members));
-    }
-    mark(disk).map_err(failed(disk))?;
-    Ok(Notice::NewClusterForced { removed, last: log.last(), cluster })
-}
-
-/// Removes the marker, so that the flag takes effect the next time it is set.
-fn remove_marker<D: Disk>(disk: &D) -> Result<(), OpenError> {
-    if is_marked(disk)? {
-        disk.remove(NAME).and_then(|()| disk.sync_dir()).map_err(failed(disk))?;
-    }
-    Ok(())
-}
-
-fn is_marked<D: Disk>(disk: &D) -> Result<bool, OpenError> {
-    match disk.open(NAME) {
-        Ok(_) => Ok(true),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(failed(disk)(error)),
-    }
-}
-
-fn mark<D: Disk>(disk: &D) -> io::Result<()> {
-    let file = disk.create(NAME)?;
-    file.write_at(TEXT.as_bytes(), 0)?;
-    file.sync_data()?;
-    disk.sync_dir()
-}
-
-fn failed<D: Disk>(disk: &D) -> impl FnOnce(io::Error) -> OpenError {
-    let path = disk.path_of(NAME);
-    move |error| OpenError::Mark { path, error }
+    let removed = current.membership.members().filter(|id| *id != member).collect();
+    // If no election followed the fork, a crash interrupted this function before its last step.
+    let is_last = |fork: &Fork| log.term_at(fork.index) == Some(recovered.hard_state.term);
+    let fork = match current.fork.filter(is_last) {
+        Some(fork) => fork,
+        None => {
+            let (term, index) = (recovered.hard_state.term.next(), log.last().index.next());
+            let fork = Fork { index, cluster: derive_id([random, index.value()]).get() };
+            let members = current.followed_by(Membership::of_voters([member]), &BTreeMap::new());
+            let members = Members { fork: Some(fork), ..members };
+            let mut builder = BlockBuilder::new();
+            builder.push(EntryKind::Membership, 0, 0, &members.encode());
+            if current.is_restored() {
+                // The membership is the founding entry, and a second entry ends the founding.
+                builder.push(EntryKind::NoOp, 0, 0, &[]);
+            }
+            let block = builder.finish(index, term);
+            // Record a vote for this member in the new term, as if it had been elected. It is the
+            // only voter of the new cluster, so no other entry there has this term and index.
+            recovered.hard_state = HardState { term, voted_for: Some(member) };
+            log.append(Some(recovered.hard_state), [&block]);
+            sync(log)?;
+            recovered.runs.push(Run { term, count: block.count().into() });
+            history.push((index, members));
+            fork
+        }
+    };
+    marker::remove(disk, SUPERSEDED)?;
+    marker::write(disk, NAME, TEXT).map_err(marker::failed(disk, NAME))?;
+    Ok(Notice::NewClusterForced { removed, last: log.last(), cluster: fork.cluster })
 }

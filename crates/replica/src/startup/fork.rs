@@ -1,8 +1,8 @@
 //! The id of a cluster that began with `--force-new-cluster`.
 //!
 //! A member started with this flag (`force_new_cluster.rs`) removes the other members, but they may
-//! still be serving. The new cluster therefore gets its own id, and the two clusters reject each
-//! other. Such a change of the cluster id is called a *fork*.
+//! still be serving. The new cluster therefore gets a random id, which also identifies its history,
+//! and the two clusters reject each other. Such a change of the cluster id is called a *fork*.
 //!
 //! The membership entry that removes the other members also holds the new id. Each later membership
 //! repeats that id, in the log, in snapshots, and in the reply to a joining member. Log and
@@ -15,10 +15,12 @@
 use std::io;
 
 use quorate_log::{Disk, DiskFile};
-use quorate_raft::{EntryId, Index, NodeId};
+use quorate_raft::Index;
 
 use crate::effects::OpenError;
+use crate::history::derive_id;
 use crate::membership::Members;
+use crate::startup::marker::failed;
 
 /// The file name, and the temporary name used while writing.
 const NAME: &str = "fork";
@@ -41,37 +43,31 @@ pub struct Fork {
 }
 
 impl Fork {
-    /// Returns the fork that `member` creates from cluster `before` by appending `entry`.
-    pub(crate) fn new(before: u64, member: NodeId, entry: EntryId) -> Self {
-        let numbers = [before, member.value(), entry.index.value(), entry.term.value()];
-        Self { index: entry.index, cluster: hash(&numbers) }
-    }
-
     /// Reads the `fork` file from the data directory, if it exists.
     pub(crate) fn load<D: Disk>(disk: &D) -> Result<Option<Self>, OpenError> {
         let file = match disk.open(NAME) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(failed(disk)(error)),
+            Err(error) => return Err(failed(disk, NAME)(error)),
         };
         let mut bytes = [0; BYTES];
-        let read = file.read_at(&mut bytes, 0).map_err(failed(disk))?;
+        let read = file.read_at(&mut bytes, 0).map_err(failed(disk, NAME))?;
         let (numbers, _) = bytes[..read].as_chunks::<8>();
         match numbers {
             [index, cluster, sum] => {
                 let [index, cluster, sum] = [index, cluster, sum].map(|n| u64::from_le_bytes(*n));
-                let is_valid = sum == hash(&[index, cluster]);
+                let is_valid = sum == derive_id([index, cluster]).get();
                 is_valid.then_some(Some(Self { index: Index::new(index), cluster }))
             }
             _ => None,
         }
-        .ok_or_else(|| failed(disk)(io::Error::other(DAMAGED)))
+        .ok_or_else(|| failed(disk, NAME)(io::Error::other(DAMAGED)))
     }
 
     /// Writes the `fork` file durably.
     pub(crate) fn save<D: Disk>(self, disk: &D) -> Result<(), OpenError> {
         let (index, cluster) = (self.index.value(), self.cluster);
-        let bytes = [index, cluster, hash(&[index, cluster])].map(u64::to_le_bytes);
+        let bytes = [index, cluster, derive_id([index, cluster]).get()].map(u64::to_le_bytes);
         let write = || {
             let file = disk.create(NAME_NEW)?;
             file.write_at(bytes.as_flattened(), 0)?;
@@ -79,7 +75,7 @@ impl Fork {
             disk.rename(NAME_NEW, NAME)?;
             disk.sync_dir()
         };
-        write().map_err(failed(disk))
+        write().map_err(failed(disk, NAME))
     }
 }
 
@@ -104,7 +100,7 @@ impl ClusterIds {
     }
 
     /// Returns the latest fork, including the forks in `history`.
-    fn newest(&self, history: &[(Index, Members)]) -> Option<Fork> {
+    pub(crate) fn newest(&self, history: &[(Index, Members)]) -> Option<Fork> {
         let history = history.iter().map(|(_, members)| members.fork);
         history.chain([self.saved, self.joined]).max().flatten()
     }
@@ -130,37 +126,11 @@ impl ClusterIds {
     }
 }
 
-/// Computes 64-bit FNV-1a. Cluster ids depend on this function, so it must never change.
-fn hash(numbers: &[u64]) -> u64 {
-    let bytes = numbers.iter().flat_map(|number| number.to_le_bytes());
-    bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
-    })
-}
-
-fn failed<D: Disk>(disk: &D) -> impl FnOnce(io::Error) -> OpenError {
-    let path = disk.path_of(NAME);
-    move |error| OpenError::Mark { path, error }
-}
-
 #[cfg(test)]
 mod tests {
     use quorate_log::MemDisk;
-    use quorate_raft::Term;
 
     use super::*;
-
-    #[test]
-    fn fork_ids_are_stable_and_distinct() {
-        let entry = |term, index| EntryId::new(Term::new(term), Index::new(index));
-        let fork = Fork::new(7, NodeId::new(1), entry(4, 21));
-        assert_eq!(fork.cluster, 0x8410_22b5_60e5_c2d2, "cluster ids must not change");
-        for (before, member, entry) in
-            [(8, 1, entry(4, 21)), (7, 2, entry(4, 21)), (7, 1, entry(5, 21)), (7, 1, entry(4, 22))]
-        {
-            assert_ne!(Fork::new(before, NodeId::new(member), entry).cluster, fork.cluster);
-        }
-    }
 
     #[test]
     fn the_file_round_trips_and_damage_is_detected() {

@@ -12,6 +12,7 @@
 
 mod force_new_cluster;
 pub(crate) mod fork;
+pub(crate) mod marker;
 mod replace_log;
 
 use bytes::Bytes;
@@ -23,6 +24,7 @@ use quorate_raft::{EntryId, HardState, Index, Instant, Membership, Raft, Restore
 
 use crate::consistency::{Checks, check_marker};
 use crate::effects::{Notice, OpenError, Setup};
+use crate::history::{HistoryState, SUPERSEDED};
 use crate::membership::Members;
 use crate::membership::history::MembershipHistory;
 use crate::proposals::dedup::AppliedProposals;
@@ -94,6 +96,9 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         may_rejoin: &mut dyn FnMut(u64, &str) -> Option<u64>,
     ) -> Result<(Self, Vec<Notice>), OpenError> {
         let is_cleared = check_marker(&disk)?;
+        if !setup.force_new_cluster && marker::exists(&disk, SUPERSEDED)? {
+            return Err(OpenError::Superseded { path: disk.path_of(SUPERSEDED) });
+        }
         let mut notices = Vec::new();
         let cluster_ids = ClusterIds::load(&disk, setup.identity.cluster, setup.bootstrap.fork)?;
         let may_rejoin = &mut |reason: &str| may_rejoin(cluster_ids.cluster(&[]), reason);
@@ -109,8 +114,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             Some(start) => (EntryId::ZERO, Some(&start.meta)),
             None => (EntryId::ZERO, None),
         };
-        let membership = meta
-            .map_or_else(|| initial_membership(&setup, &recovered), |meta| meta.membership.clone());
+        let membership =
+            meta.map_or_else(|| initial_membership(&setup), |meta| meta.membership.clone());
         let applied_proposals = meta.map(|meta| meta.applied_proposals.clone()).unwrap_or_default();
         let mut history = memberships(recovered.base.index, &membership, &recovered.memberships)?;
         if applied.index < recovered.base.index {
@@ -125,7 +130,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             // An interrupted transfer may have left a history that the new cluster will not have.
             prune_segments(&disk, |id| log.last().index < id.point.index)?;
         }
-        let force = setup.force_new_cluster.then(|| (cluster_ids.cluster(&history), setup.raft.id));
+        let force = setup.force_new_cluster.then(|| (setup.incarnation, setup.raft.id));
         notices.extend(force_new_cluster::apply_flag(
             &disk,
             &mut log,
@@ -142,13 +147,15 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                 .iter()
                 .map(|(at, entry)| (*at, entry.membership.clone()))
                 .collect(),
-            founders: setup.founders.membership,
+            founders: founders(&setup, &membership.1, &history),
             commit_index: point.index,
         };
         let election_timeout = setup.raft.election_timeout_min;
         let interval = setup.raft.heartbeat_interval;
         let checks =
             Checks::new(setup.checks, interval, election_timeout, log.last().index, is_cleared);
+        let fork = cluster_ids.newest(&history).map(|fork| fork.cluster);
+        let backup = membership.1.is_restored().then_some(point);
         let raft = Raft::new(setup.raft, restored, now)?;
         let begun = partial_snapshot(&disk)?;
         let kept = start.map_or([None, None], |start| [start.restored, start.older]);
@@ -160,6 +167,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
         let parts = Parts {
             cluster,
+            history: HistoryState::new(fork, backup, election_timeout),
             raft,
             log,
             machine,
@@ -230,6 +238,10 @@ impl<D: Disk> LogOpener<'_, D> {
                 notices.push(Notice::SnapshotUnusable { error });
                 continue;
             };
+            // A restore's snapshot is useless after a quarantine, because it has no history.
+            if meta.membership.1.is_restored() && point.index != base {
+                continue;
+            }
             let opened = open(file).map_err(std::io::Error::from);
             match opened.and_then(|checkpoint| checkpoint.restore(machine).map(|()| checkpoint)) {
                 Ok(checkpoint) => {
@@ -269,20 +281,29 @@ fn reset_log<D: Disk>(
 }
 
 /// Returns the membership before the first entry of a log without a snapshot. It is empty if a
-/// founding entry follows. Clusters of version 0.1.0 have no founding entry and start with the
-/// founders.
-fn initial_membership(setup: &Setup, recovered: &Recovered) -> (Index, Members) {
-    let Setup { founders, bootstrap, .. } = setup;
-    let first = Index::new(1);
-    let is_founded = recovered.memberships.first().is_some_and(|(index, _)| *index == first);
+/// founding entry follows.
+fn initial_membership(Setup { founders, bootstrap, .. }: &Setup) -> (Index, Members) {
     let members = if founders.membership.incoming.is_empty() {
         bootstrap.clone()
-    } else if is_founded || recovered.runs.is_empty() {
-        Members { membership: Membership::default(), ..founders.clone() }
     } else {
-        founders.clone()
+        Members { membership: Membership::default(), ..founders.clone() }
     };
     (Index::ZERO, members)
+}
+
+/// Returns the members with which this member founds a cluster while its log is blank.
+fn founders(setup: &Setup, initial: &Members, history: &[(Index, Members)]) -> Membership {
+    let omits_own = |(_, members): &(Index, Members)| {
+        !members.membership.incoming.is_empty() && !members.membership.is_member(setup.raft.id)
+    };
+    if history.last().is_some_and(omits_own) {
+        // Only the leader of a founded cluster sends a founding entry to another directory.
+        Membership::default()
+    } else if initial.is_restored() {
+        initial.membership.clone()
+    } else {
+        setup.founders.membership.clone()
+    }
 }
 
 /// Persists all appended entries.
@@ -302,7 +323,12 @@ fn memberships(
     (index, members): &(Index, Members),
     entries: &[(Index, Bytes)],
 ) -> Result<Vec<(Index, Members)>, OpenError> {
-    let mut memberships = vec![((*index).min(base), members.clone())];
+    let mut memberships = vec![if members.is_restored() {
+        // The founding entry follows, as in an empty cluster.
+        (base, Members { membership: Membership::default(), ..members.clone() })
+    } else {
+        ((*index).min(base), members.clone())
+    }];
     for (index, body) in entries.iter().filter(|(index, _)| base < *index) {
         let members = Members::decode(body).ok_or(OpenError::Membership { index: *index })?;
         memberships.push((*index, members));
@@ -310,8 +336,8 @@ fn memberships(
     Ok(memberships)
 }
 
-/// Initializes a data directory with a snapshot whose state is written by `body`. All initial
-/// members of the new cluster must use the same snapshot.
+/// Initializes a data directory with a snapshot whose state is written by `body`. If `members`
+/// comes from [`Members::restored`], those members then found a new history together.
 ///
 /// # Errors
 /// Fails if the directory is not empty or an I/O error occurs.

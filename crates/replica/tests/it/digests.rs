@@ -4,7 +4,9 @@ use std::io::{self, Read};
 
 use quorate_log::{BlockBuilder, Disk, EntryKind, Log, MemDisk};
 use quorate_raft::{EntryId, HardState, Index, Instant, Message, NodeId, Term};
-use quorate_replica::{Append, Body, Command, PeerMessage, Replica, StateMachine, WriteSnapshot};
+use quorate_replica::{
+    Append, Body, Command, HistoryId, PeerMessage, Replica, StateMachine, WriteSnapshot,
+};
 
 use crate::{IDENTITY, options, setup};
 
@@ -50,7 +52,7 @@ fn reports(kinds: &[EntryKind]) -> Vec<(Index, u64)> {
     // The follower first votes for member 2, and then receives its append.
     let vote = Body::Raft(Message::Vote { last: EntryId::ZERO, by_transfer: false });
     for body in [vote, Body::Append(append)] {
-        replica.receive(now, PeerMessage { from, to, term, body });
+        replica.receive(now, PeerMessage { from, to, term, history: HistoryId::EMPTY, body });
     }
     let mut reports = Vec::new();
     loop {
@@ -106,7 +108,8 @@ fn replay(disk: &MemDisk) -> Result<Index, String> {
     let last = replica.status().last;
     let body = Body::Append(Append { previous: last, blocks: vec![], commit_index: last.index });
     let (from, to) = (NodeId::new(2), NodeId::new(1));
-    replica.receive(now, PeerMessage { from, to, term: last.term, body });
+    replica
+        .receive(now, PeerMessage { from, to, term: last.term, history: HistoryId::EMPTY, body });
     replica.poll_blocking(now).map_err(|fatal| fatal.to_string())?;
     Ok(replica.applied().index)
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_log::MemDisk;
 use quorate_raft::{EntryId, Index, Instant, Message, NodeId, Term};
-use quorate_replica::{Body, PeerMessage, Replica, SnapshotChunk, SnapshotJob};
+use quorate_replica::{Body, HistoryId, PeerMessage, Replica, SnapshotChunk, SnapshotJob};
 
 use crate::{ELECTION_TIMEOUT, Stateless, setup};
 
@@ -40,7 +40,8 @@ impl Follower {
     /// started.
     fn receive(&mut self, from: u64, term: u64, body: Body) -> (Vec<NodeId>, bool) {
         let (from, to, term) = (node(from), node(1), Term::new(term));
-        self.replica.receive(self.now, PeerMessage { from, to, term, body });
+        self.replica
+            .receive(self.now, PeerMessage { from, to, term, history: HistoryId::EMPTY, body });
         self.settle()
     }
 

@@ -9,8 +9,8 @@ use quorate_raft::{
     EntryId, HardState, Index, Instant, MemberKind, Membership, Message, NodeId, Term,
 };
 use quorate_replica::{
-    Body, Command, Members, Notice, OpenError, PeerMessage, Replica, Setup, SnapshotChunk,
-    SnapshotPolicy, StateMachine, WriteSnapshot, bootstrap,
+    Body, Command, HistoryId, Members, Notice, OpenError, PeerMessage, Replica, Setup,
+    SnapshotChunk, SnapshotPolicy, StateMachine, WriteSnapshot, bootstrap,
 };
 
 use crate::{IDENTITY, Stateless, options};
@@ -298,7 +298,8 @@ fn a_snapshot_of_an_unknown_term_is_not_installed() {
                     SnapshotChunk { segment: 0, point: new, file_bytes, offset, bytes: rest };
                 let (from, to, term) = (message.to, message.from, Term::new(1));
                 let body = Body::SnapshotChunk(chunk);
-                replica.receive(now, PeerMessage { from, to, term, body });
+                replica
+                    .receive(now, PeerMessage { from, to, term, history: HistoryId::EMPTY, body });
             }
             for job in effects.snapshot_jobs {
                 replica.snapshot_done(now, job.run());
@@ -311,7 +312,10 @@ fn a_snapshot_of_an_unknown_term_is_not_installed() {
         let (commit, sent_at) = (Index::ZERO, Instant::default());
         let body = Body::Raft(Message::Heartbeat { commit_index: commit, round: 0, sent_at });
         let (from, to) = (NodeId::new(2), NodeId::new(1));
-        replica.receive(now, PeerMessage { from, to, term: Term::new(7), body });
+        replica.receive(
+            now,
+            PeerMessage { from, to, term: Term::new(7), history: HistoryId::EMPTY, body },
+        );
     }
     assert_eq!(installed, [false, true]);
 }
@@ -352,16 +356,4 @@ fn a_founding_entry_records_the_data_directory_and_context() {
         assert_eq!(members.membership, Membership::of_voters([NEXT]));
         assert_eq!(members.contexts, [(NEXT, Bytes::from("first"))].into());
     }
-}
-
-/// Clusters of version 0.1.0 have no founding entry, so the settings define their members.
-#[test]
-fn a_log_without_a_founding_entry_begins_with_the_founders() {
-    let three = Membership::of_voters([1, 2, 3].map(NodeId::new));
-    let (founders, bootstrap) = (three.clone().into(), Members::default());
-    let setup = Setup { founders, bootstrap, ..setup() };
-    let opened = Replica::open(setup, written(), Stateless, Instant::default());
-    let (replica, _) = opened.expect("the data is intact");
-    assert_eq!(replica.raft().membership(), &three);
-    assert!(!replica.raft().is_blank());
 }

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use quorate_log::{Disk, MemDisk};
 use quorate_raft::{EntryId, Index, Instant, NodeId};
 use quorate_replica::{
-    Body, Command, Notice, OpenError, PeerMessage, Replica, ReplyMode, Setup, SnapshotPolicy,
-    StateMachine, WriteSnapshot,
+    Body, Command, HistoryId, Notice, OpenError, PeerMessage, Replica, ReplyMode, Setup,
+    SnapshotPolicy, StateMachine, WriteSnapshot,
 };
 
 use crate::{ELECTION_TIMEOUT, setup};
@@ -122,7 +122,8 @@ impl Member {
     fn request(&mut self, point: EntryId) -> EntryId {
         let (from, to, term) = (NodeId::new(2), NodeId::new(1), self.replica.raft().term());
         let body = Body::SnapshotRequest { segment: 0, point, offset: 0 };
-        self.replica.receive(self.now, PeerMessage { from, to, term, body });
+        self.replica
+            .receive(self.now, PeerMessage { from, to, term, history: HistoryId::EMPTY, body });
         let parts = self.settle();
         assert_eq!(parts.len(), 1, "each request has an answer");
         parts[0]

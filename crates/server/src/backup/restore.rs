@@ -13,10 +13,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use quorate_log::{IDENTITY_FILE, Identity, Options, RealDisk};
-use quorate_node::is_vacant;
+use quorate_node::{is_vacant, new_directory_id};
 use quorate_raft::{EntryId, Index, Membership, NodeId, Term};
 use quorate_replica::sessions::Sessions;
-use quorate_replica::{StateMachine, WriteSnapshot};
+use quorate_replica::{Members, StateMachine, WriteSnapshot};
 use quorate_store::{AdvanceError, Status};
 
 use super::Backup;
@@ -96,17 +96,13 @@ pub enum RestoreError {
 pub fn restore(
     backup: Backup,
     options: &RestoreOptions,
-    bootstrap: impl FnOnce(&RealDisk, Identity, Membership, WriteSnapshot) -> io::Result<()>,
+    bootstrap: impl FnOnce(&RealDisk, Identity, Members, WriteSnapshot) -> io::Result<()>,
 ) -> Result<Status, RestoreError> {
     let RestoreOptions { name, cluster, data_dir, revision_bump } = options;
     let member = cluster.member(name).ok_or_else(|| {
         let known: Vec<_> = cluster.members.iter().map(|member| member.name.as_str()).collect();
         RestoreError::UnknownName { name: name.clone(), known: known.join(", ") }
     })?;
-    // etcd's members cannot connect to quorate's, so a cluster may keep the id that it had in etcd.
-    if backup.source.is_some_and(|source| source.cluster == cluster.id) {
-        return Err(RestoreError::SameCluster { id: cluster.id });
-    }
     let failed = |error| RestoreError::Write { path: data_dir.clone(), error };
     if !is_free(data_dir).map_err(failed)? {
         return Err(RestoreError::NotEmpty { path: data_dir.clone() });
@@ -120,12 +116,13 @@ pub fn restore(
     auth.replace(backup.auth);
     // A member's snapshot includes the session table, which starts empty.
     let machine = ServerState::new(store, backup.topics, Attributes::default()).with_auth(auth);
+    let state = [machine.digest(), status.revision.cast_unsigned()];
     let body = Sessions::new(machine).snapshot();
-    // The other members are restored separately and cannot know an id for this data directory. Use
-    // directory id 0, so that the member id alone identifies it.
-    let identity = Identity { cluster: cluster.id, member: member.id, directory: 0 };
+    let identity =
+        Identity { cluster: cluster.id, member: member.id, directory: new_directory_id() };
     let members =
         Membership::of_voters(cluster.members.iter().map(|member| NodeId::new(member.id)));
+    let members = Members::from(members).restored(state);
     let is_new = !data_dir.exists();
     let staging = data_dir.join(STAGING);
     let made = make(&staging, data_dir, |disk| bootstrap(disk, identity, members, body));
@@ -199,7 +196,7 @@ const POINT: EntryId = EntryId::new(Term::new(1), Index::new(1));
 pub fn restore_member(backup: Backup, options: &RestoreOptions) -> Result<Status, RestoreError> {
     restore(backup, options, |disk, identity, members, body| {
         let log = Options::default();
-        quorate_replica::bootstrap(disk, identity, log, members.into(), POINT, body)
+        quorate_replica::bootstrap(disk, identity, log, members, POINT, body)
             .map_err(io::Error::other)
     })
 }

@@ -6,13 +6,16 @@
 //! **Bound.** In every membership that may still be in effect, a majority of the voters keep their
 //! disks. A damaged disk is treated as lost. All disks may be lost until a follower has stored a
 //! founding entry.
+//!
+//! A sole founder cannot tell a lost disk from its first start. Once its cluster has grown, it
+//! starts without data only if a member with data reaches it first. `histories` has the other case.
 
 use std::collections::BTreeSet;
 
 use quorate_raft::{Index, Membership, NodeId, Term};
-use quorate_replica::Replica;
+use quorate_replica::{HistoryId, Notice, Replica};
 
-use crate::checkers::{has_number, is_quorum};
+use crate::checkers::{ensure, has_number, is_quorum};
 use crate::runner::Mark;
 use crate::schedule::Settings;
 use crate::workload::Workload;
@@ -64,6 +67,32 @@ impl<W: Workload> World<W> {
             !membership.is_voter(own)
                 || is_quorum(membership, |id| id != own && self.keeps_disk(id))
         })
+    }
+
+    /// Returns the peer that calls a starting member at once, if it needs one. Returns `None` if the
+    /// member is a sole founder that may lack its data, and no member with data reaches it.
+    pub(crate) fn witness_for(&mut self, member: usize) -> Option<Option<(NodeId, HistoryId)>> {
+        let is_sole_founder = member == 0 && self.schedule.settings.members == 1;
+        let has_data = self.members[member].health == Health::Healthy
+            && self.safety.seen[member].durable.last.index > Index::ZERO;
+        let own = self.members[member].id;
+        let has_grown = self.safety.memberships.open().any(|all| all.members().any(|id| id != own));
+        if !is_sole_founder || has_data || !has_grown {
+            return Some(None);
+        }
+        let mut peers = self.members.iter().enumerate().filter_map(|(peer, here)| {
+            let history = here.replica.as_ref()?.history();
+            let is_founded = matches!(history, HistoryId::Founded(_));
+            (is_founded && self.network.is_open(peer, member)).then_some((here.id, history))
+        });
+        let witness = peers.next()?;
+        self.marks.hit(Mark::SoleFounderWiped);
+        Some(Some(witness))
+    }
+
+    /// Fails unless the other history is a founding that a lost disk has interrupted.
+    pub(crate) fn on_other_history(&self, member: usize, notice: &Notice) {
+        ensure!(self.losses.foundings > 1, History, "member {}: {notice}", member + 1);
     }
 
     /// Handles the election of a founding leader, whose founding entry replaces any earlier one.

@@ -382,7 +382,10 @@ impl<W: Workload> World<W> {
             (term, Body::Raft(Message::Vote { last, by_transfer: true }))
         };
         let before = replica.status();
-        replica.receive(now, PeerMessage { from, to: here.id, term, body });
+        replica.receive(
+            now,
+            PeerMessage { from, to: here.id, term, history: replica.history(), body },
+        );
         let after = replica.status();
         ensure!(
             before == after,

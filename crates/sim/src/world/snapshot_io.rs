@@ -250,6 +250,7 @@ impl<W: Workload> World<W> {
             | Notice::Quarantined { .. }
             | Notice::NewClusterForced { .. }
             | Notice::NewClusterAlreadyForced => return,
+            Notice::OtherHistory { .. } => return self.on_other_history(member, note),
             Notice::StatesDiffer { .. } => violated(
                 Checker::StateMachineSafety,
                 format!("the consistency check failed at member {}: {note}", member + 1),

@@ -194,7 +194,9 @@ pub(crate) fn sample(kind: usize, random: &mut Random, body_bytes_max: usize) ->
         _ => panic!("there is no kind {kind}"),
     };
     let (from, to) = (NodeId::new(random.number()), NodeId::new(random.number()));
-    PeerMessage { from, to, term: random.term(), body }
+    let mut number = || if random.below(2) == 0 { 0 } else { random.number() };
+    let history = quorate_replica::HistoryId::from_numbers([number(), number(), number()]);
+    PeerMessage { from, to, term: random.term(), history, body }
 }
 
 pub(crate) fn route(message: &PeerMessage) -> Route {

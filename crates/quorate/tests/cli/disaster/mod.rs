@@ -1,5 +1,7 @@
 //! Disaster recovery: restoring a backup, and replacing a lost or damaged data directory.
 
+mod histories;
+
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 

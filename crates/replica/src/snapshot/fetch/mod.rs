@@ -14,7 +14,7 @@ use quorate_log::{Disk, FileId, SnapshotDownload, SnapshotError, is_full};
 use quorate_raft::{EntryId, Index, Instant, NodeId, WantedSnapshot};
 
 use crate::effects::Notice;
-use crate::message::{Body, PeerMessage, SnapshotChunk};
+use crate::message::{Body, SnapshotChunk};
 use crate::replica::Replica;
 use crate::replica::retry::Retry;
 use crate::snapshot::fetch::assembly::{Assembly, Fetched};
@@ -177,11 +177,10 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             State::Busy(_) => return,
         };
         fetch.retry.start(now);
-        let (from, to, term) = (self.raft.id(), fetch.from, self.raft.term());
-        self.effects.messages.extend(offsets.into_iter().map(|offset| {
-            let body = Body::SnapshotRequest { point, segment, offset };
-            PeerMessage { from, to, term, body }
-        }));
+        let to = fetch.from;
+        for offset in offsets {
+            self.send(to, Body::SnapshotRequest { point, segment, offset });
+        }
     }
 
     /// Switches to the leader, or to the next peer if the leader is unknown or was just tried.

@@ -10,7 +10,9 @@ use quorate_log::{Identity, MemDisk, Options, SnapshotFile};
 use quorate_raft::{Config, Membership, Message, Term};
 
 use super::*;
+use crate::PeerMessage;
 use crate::effects::Setup;
+use crate::history::HistoryId;
 use crate::proposals::dedup::AppliedProposals;
 use crate::snapshot::SnapshotPolicy;
 use crate::snapshot::job::{SnapshotDone, write};
@@ -94,7 +96,10 @@ fn installing_a_snapshot_restores_its_metadata() {
     let heartbeat = Message::Heartbeat { commit_index: Index::ZERO, round: 0, sent_at: now };
     let (from, to) = (NodeId::new(2), NodeId::new(1));
     let body = Body::Raft(heartbeat);
-    replica.receive(now, PeerMessage { from, to, term: Term::new(5), body });
+    replica.receive(
+        now,
+        PeerMessage { from, to, term: Term::new(5), history: HistoryId::EMPTY, body },
+    );
     settle(&mut replica, now);
     replica.applied_proposals.record(8, 1, Index::new(1));
 
@@ -151,7 +156,7 @@ fn fetching_follower_of(all: &[u64], now: Instant) -> Replica<MemDisk, Stateless
     // The vote request moves the follower to term 5, which must be durable before the fetch starts.
     for message in [vote, install.clone(), install] {
         let body = Body::Raft(message);
-        replica.receive(now, PeerMessage { from, to, term, body });
+        replica.receive(now, PeerMessage { from, to, term, history: HistoryId::EMPTY, body });
         settle(&mut replica, now);
     }
     assert!(replica.snapshots.fetch.is_some(), "a fetch has started");

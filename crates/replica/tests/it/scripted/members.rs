@@ -6,8 +6,8 @@ use bytes::Bytes;
 use quorate_log::EntryKind;
 use quorate_raft::{EntryId, Index, Instant, Membership, MembershipChange, Message, NodeId, Term};
 use quorate_replica::{
-    Append, Body, CONTEXT_BYTES_MAX, ChangeOutcome, ChangeRejected, Fork, Members, Notice,
-    PeerMessage, Setup, SnapshotPolicy,
+    Append, Body, CONTEXT_BYTES_MAX, ChangeOutcome, ChangeRejected, Fork, HistoryId, Members,
+    Notice, PeerMessage, Setup, SnapshotPolicy,
 };
 
 use super::{Member, internal, millis, node, three};
@@ -118,7 +118,10 @@ impl Member {
         self.acknowledge(&[2]);
         let (term, sent_at) = (self.replica.raft().term(), Instant::default());
         let body = Body::Raft(Message::HeartbeatReply { round: 0, sent_at, support: millis(0) });
-        self.replica.receive(self.now, PeerMessage { from: peer, to: node(1), term, body });
+        self.replica.receive(
+            self.now,
+            PeerMessage { from: peer, to: node(1), term, history: HistoryId::EMPTY, body },
+        );
         self.wait(20);
         self.replica.members().membership.learners.iter().copied().collect()
     }
@@ -133,7 +136,10 @@ fn a_learner_stays_until_the_directory_that_replaces_it_responds() {
     member.replica.connected(member.now, lost);
     for term in [Term::ZERO, Term::new(9)] {
         let body = Body::Raft(Message::Vote { last: EntryId::ZERO, by_transfer: false });
-        member.replica.receive(member.now, PeerMessage { from: lost, to: node(1), term, body });
+        member.replica.receive(
+            member.now,
+            PeerMessage { from: lost, to: node(1), term, history: HistoryId::EMPTY, body },
+        );
     }
     assert_eq!(member.learners_after_reply(node(2)), [lost, current]);
     let last = member.last();

@@ -20,8 +20,8 @@ use bytes::Bytes;
 use quorate_log::{Block, BlockBuilder, Disk, EntryKind, MemDisk, SyncJob};
 use quorate_raft::{EntryId, Index, Instant, Message, NodeId, ReadTicket, Term, VoteResult};
 use quorate_replica::{
-    Append, ApplyJob, Body, EnqueueError, Fatal, Notice, PeerMessage, Proposals, RejectReason,
-    Replica, Setup, SnapshotJob,
+    Append, ApplyJob, Body, EnqueueError, Fatal, HistoryId, Notice, PeerMessage, Proposals,
+    RejectReason, Replica, Setup, SnapshotJob,
 };
 
 use journal::Journal;
@@ -216,7 +216,10 @@ impl Member {
 
     /// Delivers a message without polling.
     fn deliver(&mut self, from: u64, term: Term, body: Body) {
-        self.replica.receive(self.now, PeerMessage { from: node(from), to: node(1), term, body });
+        self.replica.receive(
+            self.now,
+            PeerMessage { from: node(from), to: node(1), term, history: HistoryId::EMPTY, body },
+        );
     }
 
     /// Delivers a message of the current term.

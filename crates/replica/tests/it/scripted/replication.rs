@@ -3,7 +3,8 @@
 use quorate_log::{EntryKind, Fault, MemDisk, OperationKind, Options};
 use quorate_raft::{EntryId, Index, Message, Term};
 use quorate_replica::{
-    Append, AppendJob, Body, ConnectionClass, Fatal, PeerMessage, Pulled, Setup, SnapshotPolicy,
+    Append, AppendJob, Body, ConnectionClass, Fatal, HistoryId, PeerMessage, Pulled, Setup,
+    SnapshotPolicy,
 };
 
 use super::{FULL, Member, PEER_INCARNATION, batch, commands, internal, node, three};
@@ -122,7 +123,14 @@ fn a_follower_campaigns_sooner_if_the_connection_to_its_leader_breaks() {
 #[test]
 fn only_messages_with_a_payload_use_the_data_connection() {
     let class = |body| {
-        PeerMessage { from: node(1), to: node(2), term: Term::ZERO, body }.connection_class()
+        PeerMessage {
+            from: node(1),
+            to: node(2),
+            term: Term::ZERO,
+            history: HistoryId::EMPTY,
+            body,
+        }
+        .connection_class()
     };
     assert_eq!(class(Body::Proposals(batch(0, &["a"]))), ConnectionClass::Data);
     assert_eq!(class(FULL), ConnectionClass::Control);

@@ -518,7 +518,7 @@ mod tests {
         let contexts = all.iter().map(|id| (*id, context(*id, 0))).collect();
         let gone = before.membership.members().filter(|id| !all.contains(id));
         let removed = before.removed.iter().copied().chain(gone).collect();
-        Members { membership, contexts, removed, fork: None }
+        Members { membership, contexts, removed, ..Members::default() }
     }
 
     fn joint(incoming: &[usize], outgoing: &[usize]) -> Membership {

@@ -92,7 +92,8 @@ fn a_restored_state_is_used_even_if_the_log_has_caught_up() {
     let (blocks, commit_index) = (vec![builder.finish(Index::new(1), point.term)], Index::new(12));
     let body = Body::Append(Append { previous: EntryId::ZERO, blocks, commit_index });
     let (from, to) = (NodeId::new(2), NodeId::new(1));
-    replica.receive(now, PeerMessage { from, to, term: point.term, body });
+    replica
+        .receive(now, PeerMessage { from, to, term: point.term, history: HistoryId::EMPTY, body });
     settle(&mut replica, now);
     assert_eq!(replica.raft.commit_index(), commit_index);
     replica.apply_done(now, restore.run()).unwrap();
@@ -118,7 +119,10 @@ fn entries_that_were_read_in_an_earlier_term_are_not_sent() {
     };
     let read = elect_and_read(&mut replica, now);
     let body = Body::Raft(Message::HigherTerm);
-    replica.receive(now, PeerMessage { from: learner, to: own, term: Term::new(5), body });
+    replica.receive(
+        now,
+        PeerMessage { from: learner, to: own, term: Term::new(5), history: HistoryId::EMPTY, body },
+    );
     settle(&mut replica, now);
     assert!(replica.append_read(read).unwrap().is_none());
     let read = elect_and_read(&mut replica, now.after(Duration::from_secs(1)));

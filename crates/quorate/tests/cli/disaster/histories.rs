@@ -1,0 +1,169 @@
+//! Members with equal settings but different histories never mix.
+
+use std::fs;
+
+use super::*;
+use crate::support::cluster::{ELECTION_MS, READY};
+use crate::support::directory::{content, difference};
+use crate::support::process::Process;
+
+fn write(member: &Member, value: &str) {
+    member.wait_until_ready();
+    runtime().block_on(async { put(&member.client(WAIT_MAX), "key", value).await });
+}
+
+fn read(member: &Member) -> String {
+    member.wait_until_ready();
+    runtime().block_on(all(member, "key")).1.pop().map(|known| known.1).unwrap_or_default()
+}
+
+/// Stops a member and moves its directory to a sibling with this extension.
+fn unmount(member: &mut Member, extension: &str) {
+    member.kill();
+    fs::rename(&member.data_dir, member.data_dir.with_extension(extension)).unwrap();
+}
+
+fn mount(member: &mut Member, extension: &str) {
+    fs::rename(member.data_dir.with_extension(extension), &member.data_dir).unwrap();
+    member.start();
+}
+
+fn save(member: &Member, name: &str) -> PathBuf {
+    let file = member.data_dir.with_file_name(name);
+    succeeds(&["snapshot", "save", file.to_str().unwrap(), "--endpoints", &member.client_url()]);
+    file
+}
+
+/// All volumes fail to mount once, and are then repaired one by one.
+#[test]
+fn directories_of_two_foundings_refuse_each_other() {
+    let mut cluster = Cluster::start(3);
+    write(&cluster.members[0], "first");
+    cluster.members.iter().for_each(|member| assert_eq!(read(member), "first"));
+    cluster.members.iter_mut().for_each(|member| unmount(member, "first"));
+    cluster.start_all();
+    write(&cluster.members[0], "second");
+
+    unmount(&mut cluster.members[0], "second");
+    mount(&mut cluster.members[0], "first");
+    let line = cluster.members[0].process().stderr.wait_for("a peer rejected this member");
+    assert_eq!(line.matches(" has history ").count(), 2, "{line}");
+    let before = content(&cluster.members[0].data_dir);
+    cluster.members[1].process().stderr.wait_for("different foundings or restores");
+    write(&cluster.members[1], "third");
+    assert_eq!(difference(&before, &content(&cluster.members[0].data_dir)), None);
+
+    unmount(&mut cluster.members[1], "second");
+    mount(&mut cluster.members[1], "first");
+    assert_eq!(read(&cluster.members[0]), "first");
+    unmount(&mut cluster.members[2], "second");
+    cluster.members[2].start();
+    assert_eq!(read(&cluster.members[2]), "first");
+}
+
+/// Returns three members, of which the first founded the cluster alone and still lists only itself.
+fn grown() -> Cluster {
+    let mut cluster = Cluster::new(3);
+    cluster.members[0].initial_cluster = format!("n1={}", cluster.members[0].peer_url());
+    cluster.members[0].start();
+    cluster.members[0].wait_until_ready();
+    let endpoint = cluster.members[0].client_url();
+    for new in &mut cluster.members[1..] {
+        let url = new.peer_url();
+        succeeds(&["member", "add", &new.name, "--peer-urls", &url, "--endpoints", &endpoint]);
+        new.flags = vec!["--initial-cluster-state".into(), "existing".into()];
+        new.start();
+        runtime().block_on(new.votes());
+    }
+    write(&cluster.members[0], "kept");
+    cluster.members.iter().for_each(|member| assert_eq!(read(member), "kept"));
+    cluster
+}
+
+/// Starts a member with a long election timeout, so that even busy peers call it during its wait.
+fn start_patiently(member: &mut Member) {
+    let (usual, command) = (ELECTION_MS.to_string(), member.command());
+    let arguments = command.get_args().map(|it| if *it == *usual { "5000".as_ref() } else { it });
+    member.process = Some(Process::spawn(quorate(&[]).args(arguments)));
+}
+
+#[test]
+fn a_sole_founder_that_lost_its_disk_rejoins() {
+    let mut cluster = grown();
+    unmount(&mut cluster.members[0], "lost");
+    start_patiently(&mut cluster.members[0]);
+    assert_eq!(read(&cluster.members[0]), "kept");
+    runtime().block_on(cluster.members[0].votes());
+}
+
+#[test]
+fn a_sole_founder_stops_if_its_cluster_appears_later() {
+    let mut cluster = grown();
+    cluster.members[1..].iter_mut().for_each(Member::kill);
+    unmount(&mut cluster.members[0], "lost");
+    cluster.members[0].start();
+    write(&cluster.members[0], "alone");
+
+    cluster.members[1..].iter_mut().for_each(Member::start);
+    for reason in ["It has stopped serving", "superseded records"] {
+        let output = cluster.members[0].process().stderr.clone();
+        assert!(!cluster.members[0].ended().success());
+        output.wait_for(reason);
+        cluster.members[0].start();
+    }
+    cluster.members[0].ended();
+    assert_eq!(read(&cluster.members[1]), "kept");
+
+    cluster.members[0].flags = vec!["--force-new-cluster".into()];
+    cluster.members[0].start();
+    assert_eq!(read(&cluster.members[0]), "alone");
+}
+
+/// A restored member founds only with members of the same restore, even under the old token.
+#[test]
+fn restored_members_need_the_same_backup() {
+    let mut cluster = Cluster::start(3);
+    write(&cluster.members[0], "older");
+    let older = save(&cluster.members[0], "older.snap");
+    write(&cluster.members[0], "newer");
+    let newer = save(&cluster.members[0], "newer.snap");
+    let restart_from = |member: &mut Member, file: Option<&Path>| {
+        member.kill();
+        fs::remove_dir_all(&member.data_dir).unwrap();
+        file.inspect(|file| drop(restore(file, member)));
+        member.start();
+        member.process().stderr.clone()
+    };
+
+    let first = restart_from(&mut cluster.members[0], Some(&older));
+    first.wait_for("A restored directory never joins an existing cluster");
+    restart_from(&mut cluster.members[1], Some(&older));
+    restart_from(&mut cluster.members[2], None).wait_for("has an empty data directory");
+    restart_from(&mut cluster.members[2], Some(&newer)).wait_for("from the same backup");
+    first.wait_for("To continue without a member");
+    assert!(!first.text().contains(READY), "{}", first.text());
+
+    restart_from(&mut cluster.members[2], Some(&older));
+    cluster.members.iter().for_each(|member| assert_eq!(read(member), "older"));
+    // The leader has no entries before the backup, so an empty member needs a snapshot.
+    restart_from(&mut cluster.members[2], None);
+    assert_eq!(read(&cluster.members[2]), "older");
+    runtime().block_on(cluster.members[2].votes());
+}
+
+#[test]
+fn a_restored_member_can_continue_without_the_others() {
+    let mut cluster = Cluster::start(2);
+    write(&cluster.members[0], "saved");
+    let file = save(&cluster.members[0], "backup.snap");
+    cluster.members.iter_mut().for_each(|member| unmount(member, "lost"));
+    let member = &mut cluster.members[0];
+    restore(&file, member);
+    member.flags = vec!["--force-new-cluster".into()];
+    for _ in 0..2 {
+        member.start();
+        assert_eq!(read(member), "saved");
+        member.kill();
+        member.flags.clear();
+    }
+}

@@ -1,0 +1,268 @@
+//! The identity of a history, which keeps the logs of different clusters apart.
+//!
+//! A *history* is the log that follows one founding, restore or forced new cluster. The cluster id
+//! comes from the settings, so two histories can share it. Their terms and indexes also look alike,
+//! so Raft would splice their logs. Each history therefore has a random id, which its founding entry
+//! and all later memberships contain.
+//!
+//! **Invariants**
+//! - Every message carries its sender's [`HistoryId`]. A message of another history has no effect.
+//! - Restored members found a history only with members that restored the same state.
+//! - Only a sole founder that began empty and never added a member stops because of a peer.
+
+use std::fmt;
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use quorate_log::Disk;
+use quorate_raft::{EntryId, Instant, NodeId};
+
+use crate::effects::{Fatal, Notice};
+use crate::replica::Replica;
+use crate::replica::retry::Retry;
+use crate::startup::marker;
+use crate::state_machine::StateMachine;
+
+/// The marker file that prevents the restart of a sole founder whose cluster exists elsewhere.
+pub(crate) const SUPERSEDED: &str = "superseded";
+
+/// The number of election timeouts between two notices about other histories.
+const NOTICE_TIMEOUTS: u32 = 10;
+
+/// The history that a data directory belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HistoryId {
+    /// The log is blank, so the member may still help to found a history.
+    Blank {
+        /// The id in the log's founding entry, or else that of the leader that the member follows.
+        expected: Option<NonZeroU64>,
+        /// The fingerprint of the restore that wrote the directory.
+        backup: Option<NonZeroU64>,
+    },
+    /// The log belongs to the history with this id.
+    Founded(NonZeroU64),
+}
+
+impl HistoryId {
+    /// The id of an empty data directory.
+    pub const EMPTY: Self = Self::Blank { expected: None, backup: None };
+
+    /// Returns the conflict between two members, or `None` if they may exchange messages. The order
+    /// of the members affects only the text.
+    #[must_use]
+    pub fn conflict(self, peer: Self) -> Option<HistoryConflict> {
+        let is_compatible = match (self, peer) {
+            (Self::Founded(one), Self::Founded(other)) => one == other,
+            (Self::Founded(id), blank @ Self::Blank { expected, .. })
+            | (blank @ Self::Blank { expected, .. }, Self::Founded(id)) => {
+                blank == Self::EMPTY || expected == Some(id)
+            }
+            (Self::Blank { expected, backup }, Self::Blank { expected: theirs, backup: other }) => {
+                backup == other || expected.is_some() && expected == theirs
+            }
+        };
+        (!is_compatible).then_some(HistoryConflict { own: self, peer })
+    }
+
+    /// Returns the founded id, the expected id and the backup's fingerprint, with 0 for none.
+    #[must_use]
+    pub fn to_numbers(self) -> [u64; 3] {
+        let numbers = match self {
+            Self::Founded(id) => [Some(id), None, None],
+            Self::Blank { expected, backup } => [None, expected, backup],
+        };
+        numbers.map(|number| number.map_or(0, NonZeroU64::get))
+    }
+
+    /// Reverses [`Self::to_numbers`].
+    #[must_use]
+    pub fn from_numbers(numbers: [u64; 3]) -> Self {
+        let [founded, expected, backup] = numbers.map(NonZeroU64::new);
+        founded.map_or(Self::Blank { expected, backup }, Self::Founded)
+    }
+
+    /// Returns whether the directory holds a backup on which no history is founded yet.
+    #[must_use]
+    pub const fn is_restored(self) -> bool {
+        matches!(self, Self::Blank { backup: Some(_), .. })
+    }
+}
+
+impl Default for HistoryId {
+    fn default() -> Self {
+        Self::EMPTY
+    }
+}
+
+impl fmt::Display for HistoryId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Founded(id) | Self::Blank { expected: Some(id), backup: None } => {
+                write!(f, "history {id:016x}")
+            }
+            Self::Blank { backup: Some(backup), .. } => write!(f, "restored backup {backup:016x}"),
+            Self::Blank { expected: None, backup: None } => f.write_str("an empty data directory"),
+        }
+    }
+}
+
+/// Two members whose data directories must not be combined.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HistoryConflict {
+    /// The history of the member that found the conflict.
+    pub own: HistoryId,
+    /// The history of its peer.
+    pub peer: HistoryId,
+}
+
+impl HistoryConflict {
+    /// Returns the likely cause and the fix.
+    #[must_use]
+    pub fn advice(self) -> &'static str {
+        let both = [self.own, self.peer];
+        if !both.into_iter().any(HistoryId::is_restored) {
+            "The data directories come from different foundings or restores, for example after a \
+             missing mount. Choose one history, and start the other members with their \
+             directories of that history, or with empty ones"
+        } else if both.iter().any(|history| matches!(history, HistoryId::Founded(_))) {
+            "A restored directory never joins an existing cluster. To return to the backup, stop \
+             and restore all members. To join the cluster, start the restored member with an \
+             empty directory"
+        } else {
+            "Restore all members from the same backup, with the same --bump-revision and \
+             --initial-cluster"
+        }
+    }
+}
+
+/// The knowledge about histories that the current membership does not hold.
+#[derive(Debug)]
+pub(crate) struct HistoryState {
+    /// The id of the latest forced new cluster, which earlier memberships lack.
+    fork: Option<NonZeroU64>,
+    /// The snapshot that a restore wrote. It has no history yet, so no peer may receive it.
+    pub(crate) restored: Option<EntryId>,
+    /// The id of the first leader that an empty member followed.
+    followed: Option<NonZeroU64>,
+    /// The last peer that proved the existence of a founded cluster, and that cluster's history.
+    witness: Option<(NodeId, NonZeroU64)>,
+    notice: Retry,
+}
+
+impl HistoryState {
+    pub(crate) fn new(fork: Option<u64>, restored: Option<EntryId>, timeout: Duration) -> Self {
+        let (fork, notice) =
+            (fork.and_then(NonZeroU64::new), Retry::new(timeout * NOTICE_TIMEOUTS));
+        Self { fork, restored, followed: None, witness: None, notice }
+    }
+}
+
+impl<D: Disk, M: StateMachine> Replica<D, M> {
+    /// Returns the history of this member's data directory.
+    #[must_use]
+    pub fn history(&self) -> HistoryId {
+        let members = self.members();
+        match self.history.fork.or(members.history).or(self.history.followed) {
+            Some(id) if !self.raft.is_blank() => HistoryId::Founded(id),
+            expected => HistoryId::Blank { expected, backup: members.backup },
+        }
+    }
+
+    /// Handles a call from `peer`, and returns whether the two may exchange messages. The peer must
+    /// be authenticated, but need not be a member.
+    ///
+    /// A peer of a founded cluster prevents a second founding. If this member has already founded
+    /// one alone, the next [`Self::poll`] fails.
+    pub fn contacted(&mut self, now: Instant, peer: NodeId, history: HistoryId) -> bool {
+        let conflict = self.history().conflict(history);
+        let HistoryId::Founded(id) = history else { return conflict.is_none() };
+        self.history.witness = Some((peer, id));
+        let Some(conflict) = conflict else {
+            self.raft.on_founded_peer(peer);
+            return true;
+        };
+        if self.history.notice.is_due(now) {
+            self.history.notice.start(now);
+            self.effects.notices.push(Notice::OtherHistory { peer, conflict });
+        }
+        false
+    }
+
+    /// Binds an empty member to the history of its first leader, before that leader sends any data.
+    pub(crate) fn maybe_follow_history(&mut self, from: NodeId, history: HistoryId) {
+        if let HistoryId::Founded(id) = history
+            && self.raft.leader() == Some(from)
+        {
+            self.history.followed.get_or_insert(id);
+        }
+    }
+
+    /// Fails if this member founded an empty cluster alone, although its cluster exists elsewhere.
+    pub(crate) fn check_superseded(&mut self) -> Result<(), Fatal> {
+        let Some((peer, id)) = self.history.witness else { return Ok(()) };
+        let own = self.history();
+        if self.raft.is_blank() {
+            return Ok(());
+        }
+        self.history.witness = None;
+        if own == HistoryId::Founded(id) || !self.members().is_only_founder(self.raft.id()) {
+            return Ok(());
+        }
+        let fatal = Fatal::Superseded { own, peer, theirs: HistoryId::Founded(id) };
+        Err(match marker::write(&self.snapshots.disk, SUPERSEDED, &format!("{fatal}\n")) {
+            Ok(()) => fatal,
+            Err(error) => Fatal::Unmarked { cause: Box::new(fatal), error },
+        })
+    }
+}
+
+/// Mixes numbers into an id with 64-bit FNV-1a. The id is random if one of the numbers is.
+pub(crate) fn derive_id(numbers: impl IntoIterator<Item = u64>) -> NonZeroU64 {
+    let bytes = numbers.into_iter().flat_map(u64::to_le_bytes);
+    let hash = bytes.fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| {
+        (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
+    });
+    NonZeroU64::new(hash).unwrap_or(NonZeroU64::MIN)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_these_pairs_are_compatible() {
+        let all = [
+            ("empty", [0, 0, 0]),
+            ("founding 1", [0, 1, 0]),
+            ("founding 2", [0, 2, 0]),
+            ("founded 1", [1, 0, 0]),
+            ("founded 2", [2, 0, 0]),
+            ("backup 8", [0, 0, 8]),
+            ("backup 9", [0, 0, 9]),
+            ("founding 1 on 8", [0, 1, 8]),
+        ];
+        let mut compatible = Vec::new();
+        for (position, (name, numbers)) in all.into_iter().enumerate() {
+            let one = HistoryId::from_numbers(numbers);
+            assert_eq!((one.to_numbers(), one.conflict(one)), (numbers, None));
+            for (other_name, other) in &all[position + 1..] {
+                let other = HistoryId::from_numbers(*other);
+                assert_eq!(one.conflict(other).is_none(), other.conflict(one).is_none());
+                compatible.extend(one.conflict(other).is_none().then_some((name, *other_name)));
+            }
+        }
+        let expected = [
+            ("empty", "founding 1"),
+            ("empty", "founding 2"),
+            ("empty", "founded 1"),
+            ("empty", "founded 2"),
+            ("founding 1", "founding 2"),
+            ("founding 1", "founded 1"),
+            ("founding 1", "founding 1 on 8"),
+            ("founding 2", "founded 2"),
+            ("founded 1", "founding 1 on 8"),
+            ("backup 8", "founding 1 on 8"),
+        ];
+        assert_eq!(compatible, expected);
+    }
+}

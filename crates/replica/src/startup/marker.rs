@@ -1,0 +1,37 @@
+//! Marker files. Only their existence matters; their text is an explanation for operators.
+
+use std::io;
+
+use quorate_log::{Disk, DiskFile};
+
+use crate::effects::OpenError;
+
+/// Writes a marker durably.
+pub(crate) fn write<D: Disk>(disk: &D, name: &str, text: &str) -> io::Result<()> {
+    let file = disk.create(name)?;
+    file.write_at(text.as_bytes(), 0)?;
+    file.sync_data()?;
+    disk.sync_dir()
+}
+
+pub(crate) fn exists<D: Disk>(disk: &D, name: &str) -> Result<bool, OpenError> {
+    match disk.open(name) {
+        Ok(_) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(failed(disk, name)(error)),
+    }
+}
+
+/// Removes a marker durably, if it exists.
+pub(crate) fn remove<D: Disk>(disk: &D, name: &str) -> Result<(), OpenError> {
+    if exists(disk, name)? {
+        disk.remove(name).and_then(|()| disk.sync_dir()).map_err(failed(disk, name))?;
+    }
+    Ok(())
+}
+
+/// Returns the conversion of an I/O error on the file `name`.
+pub(crate) fn failed<D: Disk>(disk: &D, name: &str) -> impl FnOnce(io::Error) -> OpenError {
+    let path = disk.path_of(name);
+    move |error| OpenError::Mark { path, error }
+}
