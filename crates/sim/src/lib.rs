@@ -9,6 +9,7 @@ mod checkers;
 mod clients;
 mod coordination;
 mod faults;
+mod histories;
 mod runner;
 mod schedule;
 mod workloads;

@@ -65,6 +65,9 @@ named! {
         /// members agree on each membership, changes occur one at a time, and consecutive quorums
         /// overlap (§6)
         Membership = "membership",
+        /// no entry crosses from one history into another, and an empty sole founder yields to its
+        /// cluster
+        History = "history",
         /// a member limits its pending entries, and frees memory and files that it no longer needs
         Memory = "memory",
         /// a healthy cluster keeps its leader, answers quickly and sends nothing twice

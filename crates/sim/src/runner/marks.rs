@@ -30,6 +30,12 @@ macro_rules! marks {
 }
 
 marks! {
+    // Histories.
+    OtherHistory = "a member of another history was refused",
+    RestoredFounded = "a restored member helped to found a history",
+    FounderSuperseded = "an empty sole founder stopped because its cluster exists elsewhere",
+    FounderRejoined = "a founder rejoined a new history after the loss of its disk",
+    SoleFounderWiped = "the only founder of a grown cluster lost its disk",
     // Elections.
     Elected = "a leader was elected",
     PreVoteNoLeader = "pre-votes were requested without a known leader",

@@ -64,6 +64,10 @@ pub(crate) fn generate(profile: &Profile, seed: u64, duration: Option<Time>) -> 
     if generator.intensity(Kind::Membership) > 0 {
         let most = of_members.between(2, 6);
         generator.settings.spares = usize::try_from(most).expect("small");
+        // Some clusters grow from one member, as kubeadm's do.
+        if *profile == Profile::Standard && Random::new(seed, 51).below(5) == 0 {
+            generator.settings.members = 1;
+        }
     }
     if generator.intensity(Kind::SlowLink) > 0 {
         // Small values would not saturate the links.
@@ -156,6 +160,7 @@ fn settings(profile: &Profile, random: &mut Random) -> Settings {
         one_read: false,
         slow_jobs: 0,
         slow_writes: 0,
+        histories: matches!(profile, Profile::Standard | Profile::Mixed),
         limits: Limits::STANDARD,
     }
 }

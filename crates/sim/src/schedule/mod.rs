@@ -20,7 +20,7 @@ pub(crate) use profile::Profile;
 pub(crate) use random::{MILLION, Random, mix};
 
 /// The version of the format. Increase it if an old file would produce a different run.
-pub(crate) const VERSION: u32 = 8;
+pub(crate) const VERSION: u32 = 9;
 
 /// The maximum number of initial members.
 pub(crate) const MEMBERS_MAX: usize = 7;
@@ -151,6 +151,8 @@ pub struct Settings {
     pub slow_jobs: u64,
     /// The extra duration of a log write on most disks after the healing.
     pub slow_writes: Time,
+    /// If true, a small simulation with directories of several histories runs first.
+    pub histories: bool,
     /// The limits that real clusters seldom reach.
     pub limits: Limits,
 }

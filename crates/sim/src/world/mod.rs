@@ -241,6 +241,10 @@ impl<W: Workload> World<W> {
 
     /// Runs to the end. Panics if a checker or an assertion in the code under test fails.
     pub(crate) fn run(&mut self) {
+        let Schedule { settings, seed, .. } = &self.schedule;
+        if settings.histories {
+            crate::histories::run(settings, *seed, &mut self.marks, &mut self.trace);
+        }
         self.run_until(Time::MAX);
         self.finish();
     }
@@ -452,7 +456,7 @@ impl<W: Workload> World<W> {
 
 /// Returns whether a message is addressed to the member and data directory in `id`. Before the
 /// cluster is founded, vote requests name no directory and match any.
-fn reaches(message: &PeerMessage, id: NodeId) -> bool {
+pub(crate) fn reaches(message: &PeerMessage, id: NodeId) -> bool {
     let is_vote_request =
         matches!(message.body, Body::Raft(Message::PreVote { .. } | Message::Vote { .. }));
     message.to == id || is_vote_request && message.to.directory() == 0

@@ -35,7 +35,10 @@ impl<W: Workload> World<W> {
             self.queue.push(until, Event::Start { member, incarnation });
             return;
         }
-        here.incarnation += 1;
+        let Some(witness) = self.witness_for(member) else {
+            return self.start_later(member, RETRY);
+        };
+        self.members[member].incarnation += 1;
         self.read_identity(member);
         let setup = self.setup_of(member, self.members[member].id);
         let here = &mut self.members[member];
@@ -64,7 +67,10 @@ impl<W: Workload> World<W> {
             return self.start_later(member, RETRY);
         }
         match Replica::open_or_replace(setup, disk, machine, local, &mut may_rejoin) {
-            Ok((replica, notes)) => {
+            Ok((mut replica, notes)) => {
+                if let Some((peer, history)) = witness {
+                    replica.contacted(local, peer, history);
+                }
                 self.members[member].replica = Some(replica);
                 self.on_started(member, &notes);
             }
