@@ -17,6 +17,16 @@ if [ "$ordinal" -ge "$FOUNDERS" ]; then
     cluster="$cluster,$POD_NAME=$(url "$ordinal")"
     JOINED="$ordinal"
 fi
+# A sole founder that lost its volume must rejoin. DNS can keep its peers from reaching it in time.
+if [ "$FOUNDERS$ordinal" = 10 ] && [ ! -e "${QUORATE_DATA_DIR:-}/identity" ]; then
+    for peer in 1 2; do
+        metrics="http://quorate-$peer.quorate-peers.$POD_NAMESPACE.svc:2381"
+        if quorate probe --live "$metrics" >/dev/null 2>&1; then
+            cluster="$cluster,quorate-$peer=$(url "$peer")"
+            JOINED=0
+        fi
+    done
+fi
 # This has no effect on a member that already has data.
 for joined in ${JOINED:-}; do
     if [ "$joined" = "$ordinal" ]; then
