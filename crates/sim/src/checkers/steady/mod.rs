@@ -10,6 +10,7 @@ mod resources;
 mod traffic;
 
 use quorate_raft::{Event as CoreEvent, ReadTicket, Term};
+use quorate_replica::Availability;
 
 use crate::checkers::ensure;
 use crate::checkers::liveness::CONVERGENCE_MAX;
@@ -250,7 +251,7 @@ impl<W: Workload> World<W> {
         self.queue.push(end, Event::CheckSteady);
     }
 
-    /// Returns whether the members have converged, and have no background work.
+    /// Returns whether the members have converged, can serve, and have no background work.
     fn is_quiet(&mut self) -> bool {
         let members = self.steady().members.clone();
         let Some((leader, _)) = self.converged(&members).filter(|(_, here)| *here == members)
@@ -261,7 +262,9 @@ impl<W: Workload> World<W> {
         let Some(replica) = &self.members[leader].replica else { return false };
         let raft = replica.raft();
         members.iter().map(|member| &self.members[*member]).all(|here| {
-            !here.has_jobs() && raft.match_index(here.id).is_none_or(|at| at == raft.last().index)
+            here.replica.as_ref().is_some_and(|it| it.availability() == Availability::Serving)
+                && !here.has_jobs()
+                && raft.match_index(here.id).is_none_or(|at| at == raft.last().index)
         })
     }
 
