@@ -451,7 +451,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
         self.monitor.peers.retain(|_, (_, at)| now.since(*at) < self.election_timeout);
         self.monitor.peers.insert(from, (lag, now));
-        // Without a leader, this member cannot tell whether it will be able to serve.
+        // Without a leader, this member may be unable to serve, however low its lag is.
         if wants_reply && self.raft.leader().is_some() {
             self.send(from, Body::Lag { lag: self.monitor.lag, wants_reply: false });
         }

@@ -8,10 +8,11 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use http::HeaderMap;
-use quorate_node::{Availability, Impairment};
+use quorate_node::{Availability, Impairment, Node, StateMachine};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
@@ -143,7 +144,7 @@ fn fault(availability: Availability) -> Option<Impairment> {
     availability.impairment().filter(|_| availability.is_draining() && availability != STOPPING)
 }
 
-/// Waits until `select` returns a value. A member that no longer exists counts as stopping.
+/// Waits until `select` returns a value. If the member is dropped, the last state is a shutdown.
 async fn first<T>(
     mut availability: watch::Receiver<Availability>,
     select: impl Fn(Availability) -> Option<T>,
@@ -162,13 +163,17 @@ async fn first<T>(
 }
 
 /// Maintains [`Member::availability`] until the node stops.
-pub(crate) async fn track(member: Arc<Member>) {
+pub(crate) async fn track<M: StateMachine<Reply: Send + 'static> + Send + 'static>(
+    node: Node<M>,
+    availability: watch::Sender<Availability>,
+    election_timeout: Duration,
+) {
     let publish = |now: Availability| {
         let replace = |known: &mut _| *known != STOPPING && std::mem::replace(known, now) != now;
-        member.availability.send_if_modified(replace);
+        availability.send_if_modified(replace);
     };
     let follow = async {
-        let mut decided = member.node.availability();
+        let mut decided = node.availability();
         while decided.changed().await.is_ok() {
             publish(*decided.borrow_and_update());
         }
@@ -176,11 +181,11 @@ pub(crate) async fn track(member: Arc<Member>) {
     let watch_driver = async {
         let mut voters = 0;
         loop {
-            let mut response = pin!(member.node.membership());
+            let mut response = pin!(node.membership());
             // The timeouts are counted, so that a pause of the whole process is only one of them.
             let mut timeouts = 0_u32;
             let membership = loop {
-                match timeout(member.election_timeout, &mut response).await {
+                match timeout(election_timeout, &mut response).await {
                     Ok(membership) => break membership,
                     Err(_) => timeouts = timeouts.saturating_add(1),
                 }
@@ -193,9 +198,9 @@ pub(crate) async fn track(member: Arc<Member>) {
             };
             let Ok(membership) = membership else { return };
             voters = membership.incoming.len();
-            let decided = *member.node.availability().borrow();
+            let decided = *node.availability().borrow();
             publish(decided);
-            sleep(member.election_timeout).await;
+            sleep(election_timeout).await;
         }
     };
     tokio::select! {
@@ -207,7 +212,7 @@ pub(crate) async fn track(member: Arc<Member>) {
 
 /// Reports each change of the availability to the log and to the gRPC health service.
 ///
-/// That service tells clients where to connect, so it fails only while the member drains.
+/// Clients choose their member by that service, so it fails only while the member drains.
 pub(crate) async fn report(member: Arc<Member>, health: HealthReporter) {
     let mut changes = member.availability.subscribe();
     let (mut before, mut has_warned) = (Availability::default(), false);
@@ -238,5 +243,58 @@ pub(crate) async fn report(member: Arc<Member>, health: HealthReporter) {
         if changes.changed().await.is_err() {
             return;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{self, Read};
+    use std::net::TcpListener;
+    use std::sync::mpsc;
+
+    use quorate_node::{Command, WriteSnapshot};
+
+    use super::*;
+
+    struct Empty;
+
+    impl StateMachine for Empty {
+        type Reply = ();
+
+        fn apply(&mut self, _: &[Command], _: &mut Vec<()>) {}
+
+        fn snapshot(&self) -> WriteSnapshot {
+            Box::new(|_| Ok(()))
+        }
+
+        fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[tokio::test]
+    async fn a_stuck_driver_is_detected_until_it_resumes() {
+        let (directory, listener) = (tempfile::tempdir(), TcpListener::bind("127.0.0.1:0"));
+        let (directory, listener) = (directory.unwrap(), listener.unwrap());
+        let members = [(1, listener.local_addr().unwrap().to_string())];
+        let builder = Node::builder(1, directory.path(), Empty).members(members);
+        let node = builder.listener(listener).start().await.unwrap();
+        let (sender, changes) = watch::channel(Availability::default());
+        tokio::spawn(track(node.clone(), sender, Duration::from_millis(10)));
+        let reaches = async |wanted| {
+            let reached = first(changes.clone(), |now| (now == wanted).then_some(()));
+            timeout(Duration::from_mins(1), reached).await.unwrap();
+        };
+        reaches(Availability::Serving).await;
+
+        // A query runs on the driver thread.
+        let (resume, resumed) = mpsc::channel::<()>();
+        let (_, ()) = tokio::join!(node.stale_read(move |_| resumed.recv()), async {
+            reaches(Availability::Impaired(Impairment::Unresponsive)).await;
+            drop(resume);
+        });
+        reaches(Availability::Serving).await;
+        node.stop().await;
+        reaches(STOPPING).await;
     }
 }

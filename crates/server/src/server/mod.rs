@@ -286,7 +286,8 @@ impl Server {
         let (reporter, _) = tonic_health::server::health_reporter();
         let health = HealthService::from_health_reporter(reporter.clone());
         let health = HealthServer::new(health).max_decoding_message_size(HEALTH_REQUEST_MAX);
-        tasks.spawn(availability::track(member.clone()));
+        let (node, published) = (member.node.clone(), member.availability.clone());
+        tasks.spawn(availability::track(node, published, member.election_timeout));
         tasks.spawn(availability::report(member.clone(), reporter));
         let router = Router::new(&member, health, access, config.enable_gateway);
         for listener in config.client_listeners {
