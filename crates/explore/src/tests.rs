@@ -104,7 +104,7 @@ fn members_that_lose_their_disks_but_keep_their_ids_yield_a_short_counterexample
     let failure = Search::new(space, start).run(|_, _| {}).expect_err("votes are forgotten");
     let text = report::failure(&failure);
     assert!(matches!(&failure, Failure::Violation(_, run) if run.len() <= 4), "{text}");
-    assert!(text.contains("1. n1 times out") && text.contains("CommitPastLogEnd"), "{text}");
+    assert!(text.contains("1. n1 times out") && text.contains("is missing"), "{text}");
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Result, bail};
 use clap::Args;
-use quorate_node::Halted;
+use quorate_node::{Halted, has_lost_entries};
 use quorate_server::{API_VERSION, Server};
 
 use crate::settings::etcd::Compatibility;
@@ -92,6 +92,7 @@ impl Serve {
         warn_of_unspecified(&config.advertise_client_urls);
         let name = config.name.clone();
         let urls = config.advertise_client_urls.join(",");
+        let data_dir = config.data_dir.clone();
         let server = Server::start(config).await?;
         let (id, cluster) = (format!("{:x}", server.id()), format!("{:x}", server.cluster()));
         tracing::info!(name, id, cluster, "member started");
@@ -110,7 +111,14 @@ impl Serve {
         };
         tokio::select! {
             () = ready => {}
-            halted = server.stopped() => return ended(&halted, was_ready.get()),
+            halted = server.stopped() => {
+                if has_lost_entries(&data_dir) {
+                    tracing::warn!("restarting to rejoin the cluster");
+                    let error = supervisor::restart();
+                    tracing::error!(%error, "cannot restart; start this member again");
+                }
+                return ended(&halted, was_ready.get());
+            }
             signal = supervisor::shutdown_signal() => tracing::info!(signal = signal?, "stopping"),
         }
         supervisor::notify("STOPPING=1");

@@ -6,6 +6,8 @@ use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::os::unix::process::CommandExt;
+use std::process::Command;
 
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -27,6 +29,18 @@ fn send(socket: &OsStr, state: &str) -> io::Result<()> {
         None => SocketAddr::from_pathname(socket)?,
     };
     UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address).map(drop)
+}
+
+/// Runs this program again with the same arguments. The process keeps its id, so a supervisor sees
+/// no exit. Returns only after a failure.
+pub(crate) fn restart() -> io::Error {
+    let mut arguments = env::args_os();
+    // The program's name selects etcd's defaults.
+    let name = arguments.next().unwrap_or_default();
+    match env::current_exe() {
+        Ok(program) => Command::new(program).arg0(name).args(arguments).exec(),
+        Err(error) => error,
+    }
 }
 
 /// Waits for SIGINT or SIGTERM, and returns the name of the signal.

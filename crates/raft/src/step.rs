@@ -86,10 +86,12 @@ impl Raft {
                     follower.acknowledge(&mut self.core, held);
                 }
             }
-            Message::Heartbeat { commit_index, round, sent_at } => {
+            Message::Heartbeat { commit_index, acknowledged, round, sent_at } => {
                 let follower = Self::follower_of(&mut self.role, &mut self.core, from);
                 follower.on_leader_heard(&mut self.core);
-                follower.on_heartbeat(&mut self.core, commit_index, round, sent_at);
+                if follower.check_acknowledged(&mut self.core, acknowledged) {
+                    follower.on_heartbeat(&mut self.core, commit_index, round, sent_at);
+                }
             }
             Message::TimeoutNow => {
                 Self::follower_of(&mut self.role, &mut self.core, from);

@@ -256,7 +256,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             && is_enforced
         {
             let fatal = Fatal::Diverged { index: request_index, own: check.own, majority };
-            if let Err(error) = write_marker(&self.snapshots.disk, &fatal.to_string()) {
+            if let Err(error) = write_marker(&self.snapshots.disk, MARKER, fatal.to_string().as_bytes()) {
                 return Err(Fatal::Unmarked { cause: Box::new(fatal), error });
             }
             return Err(fatal);
@@ -416,10 +416,10 @@ const MARKER: &str = "diverged";
 /// does not enforce checks that were in its log at startup.
 const MARKER_CLEARED: &str = "diverged-cleared";
 
-/// Writes the marker durably.
-pub(crate) fn write_marker<D: Disk>(disk: &D, text: &str) -> io::Result<()> {
-    let file = disk.create(MARKER)?;
-    file.write_at(text.as_bytes(), 0)?;
+/// Writes a marker file durably.
+pub(crate) fn write_marker<D: Disk>(disk: &D, name: &str, content: &[u8]) -> io::Result<()> {
+    let file = disk.create(name)?;
+    file.write_at(content, 0)?;
     file.sync_data()?;
     disk.sync_dir()
 }
@@ -432,7 +432,7 @@ pub(crate) fn check_marker<D: Disk>(disk: &D) -> Result<bool, OpenError> {
     exists(disk, MARKER_CLEARED)
 }
 
-fn exists<D: Disk>(disk: &D, name: &str) -> Result<bool, OpenError> {
+pub(crate) fn exists<D: Disk>(disk: &D, name: &str) -> Result<bool, OpenError> {
     match disk.open(name) {
         Ok(_) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),

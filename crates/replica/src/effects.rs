@@ -433,6 +433,17 @@ pub enum OpenError {
         /// The marker file, which contains the details.
         path: String,
     },
+    /// The log has lost acknowledged entries, and no quorum of the other members allows a rejoin.
+    #[error(
+        "{path} records that the log has lost acknowledged entries. This member rejoins only while \
+         the other members serve without it and still list it. Start them, and then start this \
+         member again. If they are lost permanently, see 'A log that lost entries' in \
+         docs/operations.md"
+    )]
+    EntriesLost {
+        /// The marker file.
+        path: String,
+    },
     /// A marker file cannot be read, written or removed.
     #[error("{path} cannot be used: {error}; check the disk")]
     Mark {
@@ -525,6 +536,17 @@ pub enum Fatal {
         peer: NodeId,
         /// The peer's history.
         theirs: HistoryId,
+    },
+    /// The log lacks an entry that this member has acknowledged. A marker file now makes each start
+    /// treat the log as damaged.
+    #[error(
+        "this member has acknowledged entry {index}, but its log lacks it: the data directory is \
+         an old copy, or the disk has lost synced writes. At its next start, the member \
+         quarantines its log and catches up from its peers"
+    )]
+    EntriesLost {
+        /// The index of the entry.
+        index: Index,
     },
     /// The member must not restart, but the marker file could not be written.
     #[error(

@@ -151,9 +151,11 @@ fn encode_raft(term: u64, message: Message) -> Outgoing {
                 last_term: last.term.value(),
             }),
         ),
-        Message::Heartbeat { commit_index: commit, round, sent_at } => append_request(
+        Message::Heartbeat { commit_index: commit, acknowledged, round, sent_at } => append_request(
             term,
             append_entries_request::Body::Heartbeat(wire::Heartbeat {
+                acknowledged_index: acknowledged.index.value(),
+                acknowledged_term: acknowledged.term.value(),
                 commit_index: commit.value(),
                 round,
                 sent_at: nanoseconds(sent_at.since_epoch()),

@@ -23,6 +23,9 @@ pub(super) fn event(event: &Event, bound: &Bound, outputs: &mut Vec<Output>) -> 
     {
         return Err(format!("valid messages: a message from n{peer} is rejected as {what:?}"));
     }
+    if let Event::AcknowledgedEntryMissing { entry, .. } = event {
+        return Err(format!("valid messages: the acknowledged entry {entry} is missing"));
+    }
     let situation = if let Event::VoteRefused { reason, .. } = event {
         match reason {
             Refusal::VotedFor { .. } => Situation::SecondVoteRefused,

@@ -3,6 +3,7 @@
 //! **Invariant.** A new member starts with an empty log and a copy of the committed membership,
 //! without itself. It learns of its own addition from the log.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::thread;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_log::{IDENTITY_FILE, QUARANTINE_FILE, RealDisk, identity, remove_blank};
 use quorate_raft::{Membership, NodeId};
-use quorate_replica::Members;
+use quorate_replica::{Members, members_before_loss};
 use quorate_tls::Tls;
 use tokio::time::{Instant, sleep};
 
@@ -62,6 +63,17 @@ impl StoredIdentity {
 #[must_use]
 pub fn is_vacant(data_dir: &Path) -> bool {
     ![IDENTITY_FILE, QUARANTINE_FILE].iter().any(|name| data_dir.join(name).exists())
+}
+
+/// Returns whether the member in a directory has stopped because its log lost acknowledged entries.
+/// If the other members serve, it rejoins them at its next start.
+#[must_use]
+pub fn has_lost_entries(data_dir: &Path) -> bool {
+    last_members(data_dir).is_some()
+}
+
+fn last_members(data_dir: &Path) -> Option<Members> {
+    if is_vacant(data_dir) { None } else { members_before_loss(&RealDisk::at(data_dir).ok()?) }
 }
 
 /// The initial state of a member that joins a running cluster.
@@ -172,11 +184,16 @@ pub(crate) struct RejoinCheck {
 }
 
 impl RejoinCheck {
-    /// Creates a check that contacts the configured peers.
+    /// Creates a check that contacts the configured peers. If the log has lost entries, it also
+    /// contacts the members in that log, because the settings may list no other member.
     pub(crate) fn of(config: &NodeConfig) -> Self {
         let dialer = Dialer::of(config);
-        let urls = config.peers.iter().flat_map(|peer| dialer.select(&peer.urls));
-        let urls = urls.filter(|url| !config.urls.contains(url)).collect();
+        let known = last_members(&config.data_dir).unwrap_or_default().contexts.into_values();
+        let known = known.map(|context| MemberMetadata::decode(&context).unwrap_or_default().urls);
+        let peers = config.peers.iter().map(|peer| peer.urls.clone()).chain(known);
+        let mut urls: Vec<_> = peers.flat_map(|urls| dialer.select(&urls)).collect();
+        let mut seen = BTreeSet::from_iter(config.urls.clone());
+        urls.retain(|url| seen.insert(url.clone()));
         Self { member: config.member, urls, dialer, timing: config.timing }
     }
 

@@ -114,6 +114,15 @@ pub enum Event {
         /// The last entry at which the logs may match.
         hint: EntryId,
     },
+    /// A heartbeat was not answered, because the log lacks an entry that this member has
+    /// acknowledged. The disk may have lost durable writes, or may be an old copy.
+    AcknowledgedEntryMissing {
+        /// The entry. Its term is zero if the leader has compacted it.
+        entry: EntryId,
+        /// True if several heartbeats agree. The caller must then stop this member without sending
+        /// further messages, and never start it under the same id again.
+        is_proven: bool,
+    },
     /// This member needs a snapshot, because the leader has compacted entries that it lacks.
     SnapshotWanted {
         /// The leader.

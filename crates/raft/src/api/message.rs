@@ -51,6 +51,9 @@ pub enum Message {
     Heartbeat {
         /// The leader's commit index, capped at the follower's match index.
         commit_index: Index,
+        /// The entry at the follower's match index. Its term is zero if the leader has compacted
+        /// it. A follower that lacks this entry has lost durable data.
+        acknowledged: EntryId,
         /// The number of the newest read round (thesis 6.4).
         round: u64,
         /// The send time on the leader's clock. The follower only echoes it.

@@ -10,8 +10,12 @@ use crate::election::{ElectionBackoff, deadline_after_connect};
 use crate::roles::Transition;
 use crate::{
     Append, CampaignCause, EntryId, Event, IgnoreReason, Index, Instant, Message, Misbehaviour,
-    NodeId, ReadTicket, Source, VoteResult, WantedSnapshot,
+    NodeId, ReadTicket, Source, Term, VoteResult, WantedSnapshot,
 };
+
+/// The number of heartbeat intervals for which heartbeats must name a missing entry to prove its
+/// loss. If one such message is forged, a real heartbeat refutes it within one interval.
+const PROOF_INTERVALS: u32 = 2;
 
 /// The state of a follower. All its methods are in this file.
 #[derive(Clone, Debug, Hash)]
@@ -46,6 +50,8 @@ pub(crate) struct Following {
     /// ReadIndex replies are then ignored. The flag is cleared once a later message shows that the
     /// logs match up to this member's commit index.
     pub(crate) is_disputed: bool,
+    /// The time since which the leader's heartbeats name an acknowledged entry that the log lacks.
+    missing_since: Option<Instant>,
 }
 
 /// The known state of the connection to the leader.
@@ -75,6 +81,7 @@ impl Follower {
             acked: Index::ZERO,
             pending_read: None,
             is_disputed: false,
+            missing_since: None,
         });
         Self { following, election_due, pending_vote: None, cause: CampaignCause::NoLeader }
     }
@@ -158,6 +165,25 @@ impl Follower {
         self.maybe_request_read_index(core);
     }
 
+    /// Returns whether the log has the entry that a heartbeat names as acknowledged.
+    ///
+    /// A heartbeat may be late, but it cannot be early: the entry was durable before the leader
+    /// named it, and the log keeps it for the whole term. Appends prove nothing of this kind.
+    pub(crate) fn check_acknowledged(&mut self, core: &mut Core, entry: EntryId) -> bool {
+        let following = self.following_mut();
+        let is_same = |term| entry.term == term || entry.term == Term::ZERO;
+        if entry.index < core.log_terms.base().index
+            || core.log_terms.term_at(entry.index).is_some_and(is_same)
+        {
+            following.missing_since = None;
+            return true;
+        }
+        let since = *following.missing_since.get_or_insert(core.now);
+        let is_proven = core.config.heartbeat_interval * PROOF_INTERVALS <= core.now.since(since);
+        core.emit(Event::AcknowledgedEntryMissing { entry, is_proven });
+        false
+    }
+
     /// Advances the commit index and replies to the heartbeat.
     pub(crate) fn on_heartbeat(
         &mut self,
@@ -229,6 +255,8 @@ impl Follower {
     pub(crate) fn acknowledge(&mut self, core: &mut Core, last: Index) {
         let following = self.following_mut();
         following.verified = following.verified.max(last);
+        // Appends postpone heartbeats, so they too must refute a forged one.
+        following.missing_since = None;
         if last <= core.writes.durable_index() && core.is_term_durable() {
             following.acked = following.acked.max(last);
             core.send(following.leader, Message::AppendAccepted { match_index: last });

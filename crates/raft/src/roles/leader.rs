@@ -12,7 +12,7 @@ use crate::reads::lease::LeaseUse;
 use crate::replication::progress::Progress;
 use crate::roles::Transition;
 use crate::{
-    Event, IgnoreReason, Index, Instant, Message, Misbehaviour, NodeId, Source, StepDownCause,
+    EntryId, Event, IgnoreReason, Index, Instant, Message, Misbehaviour, NodeId, Source, StepDownCause,
 };
 
 /// The state of a leader.
@@ -215,10 +215,14 @@ impl Leader {
     pub(crate) fn send_heartbeat(&mut self, core: &mut Core, slot: usize) {
         let round = self.rounds.number;
         let peer = &mut self.peers[slot];
-        let commit_index = core.commit_index.min(peer.match_index);
+        let term = core.log_terms.term_at(peer.match_index);
+        let acknowledged = EntryId::new(term.unwrap_or_default(), peer.match_index);
+        // Without the term, the peer cannot verify that it still has the entries to commit.
+        let commit_index = term.map_or(Index::ZERO, |_| core.commit_index.min(peer.match_index));
         peer.heartbeat_at = core.now;
         peer.sent_commit = peer.sent_commit.max(commit_index);
-        core.send(peer.id, Message::Heartbeat { commit_index, round, sent_at: core.now });
+        let sent_at = core.now;
+        core.send(peer.id, Message::Heartbeat { commit_index, acknowledged, round, sent_at });
     }
 
     /// Returns the time at which a peer needs its next heartbeat.

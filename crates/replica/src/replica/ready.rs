@@ -19,7 +19,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// Processes the inputs since the last call and returns the work for the driver.
     ///
     /// # Errors
-    /// Fails if the log cannot be read or the state has diverged. The member must then stop.
+    /// Fails if the log cannot be read or has lost entries, or if the state has diverged. The
+    /// member must then stop.
     pub fn poll(&mut self, now: Instant) -> Result<Effects<D, M>, Fatal> {
         self.poll_with(now, false)
     }
@@ -35,6 +36,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     fn poll_with(&mut self, now: Instant, is_blocking: bool) -> Result<Effects<D, M>, Fatal> {
         self.process_ready();
         self.check_superseded()?;
+        self.check_lost_entries()?;
         self.maybe_install(now)?;
         if let Some(wanted) = self.wanted.take() {
             self.on_snapshot_needed(now, wanted);

@@ -12,6 +12,7 @@
 
 mod force_new_cluster;
 pub(crate) mod fork;
+pub(crate) mod lost_entries;
 pub(crate) mod marker;
 mod replace_log;
 

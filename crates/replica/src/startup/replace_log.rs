@@ -9,7 +9,9 @@
 use quorate_log::{Disk, FoundSnapshot, Log, OpenError as LogError, Recovered, SnapshotError};
 use quorate_raft::{EntryId, Index};
 
+use crate::consistency::exists;
 use crate::effects::{Notice, OpenError, Setup};
+use crate::startup::lost_entries::marker;
 
 /// The context for opening or replacing a log.
 pub(crate) struct LogOpener<'a, D> {
@@ -22,7 +24,7 @@ pub(crate) struct LogOpener<'a, D> {
 }
 
 impl<D: Disk> LogOpener<'_, D> {
-    /// Opens the log, or replaces it if it is damaged.
+    /// Opens the log, or replaces it if it is damaged or has lost acknowledged entries.
     pub(crate) fn open(&mut self) -> Result<(Log<D>, Recovered), OpenError> {
         let opened = Log::open(self.disk.clone(), self.setup.identity, self.setup.log);
         if let Err(LogError::Damaged { file, offset, what }) = &opened {
@@ -31,7 +33,17 @@ impl<D: Disk> LogOpener<'_, D> {
                 return self.quarantine(reason, next);
             }
         }
-        Ok(opened?)
+        let (opened, marker) = (opened?, marker(self.setup.identity));
+        if !exists(self.disk, &marker)? {
+            return Ok(opened);
+        }
+        let reason = "the log has lost acknowledged entries".to_owned();
+        let Some(next) = self.next_directory(&reason) else {
+            return Err(OpenError::EntriesLost { path: self.disk.path_of(&marker) });
+        };
+        // The open log holds the directory lock.
+        drop(opened);
+        self.quarantine(reason, next)
     }
 
     /// Replaces a log whose compacted entries up to `base` are in no usable snapshot. Fails unless
@@ -63,6 +75,8 @@ impl<D: Disk> LogOpener<'_, D> {
     ) -> Result<(Log<D>, Recovered), OpenError> {
         let Setup { identity, log, .. } = *self.setup;
         let begun = Log::quarantine_and_recreate(self.disk.clone(), identity, directory, log)?;
+        // A marker that remains is harmless, because it names the former directory id.
+        drop(self.disk.remove(&marker(identity)));
         self.setup.identity.directory = directory;
         self.setup.raft.id = self.setup.identity.node();
         self.notices.push(Notice::Quarantined { reason, directory: self.disk.path_of("") });

@@ -122,6 +122,13 @@ impl<W: Workload> World<W> {
             "member {} received an invalid message: {event:?}",
             member + 1
         );
+        // Old copies of a directory run apart from the cluster (`old_copy.rs`).
+        ensure!(
+            !matches!(event, CoreEvent::AcknowledgedEntryMissing { .. }),
+            Durability,
+            "member {} reports {event:?}, although it has lost nothing",
+            member + 1
+        );
         if let CoreEvent::SteppedDown { cause: StepDownCause::QuorumLost, .. }
         | CoreEvent::BecamePreCandidate { cause: CampaignCause::LeaderSilent { .. }, .. } = event
         {
@@ -328,6 +335,7 @@ fn mark_of(event: &CoreEvent) -> Option<Mark> {
         | CoreEvent::Removed { .. }
         | CoreEvent::SnapshotInstalled { .. }
         | CoreEvent::BecameFollower { .. }
+        | CoreEvent::AcknowledgedEntryMissing { .. }
         | CoreEvent::PeerMisbehaved { .. } => return None,
     })
 }

@@ -148,6 +148,7 @@ pub(crate) fn sample(kind: usize, random: &mut Random, body_bytes_max: usize) ->
         4 => Body::Raft(Message::AppendAccepted { match_index: random.index() }),
         5 => Body::Raft(Message::AppendRejected { rejected: random.index(), hint: random.entry() }),
         6 => Body::Raft(Message::Heartbeat {
+            acknowledged: random.entry(),
             commit_index: random.index(),
             round: random.number(),
             sent_at: Instant::new(Duration::from_nanos(random.number())),

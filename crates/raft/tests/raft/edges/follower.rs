@@ -181,3 +181,55 @@ fn a_restarted_member_keeps_its_promise_even_if_it_has_not_voted() {
         }
     }
 }
+
+fn heartbeat_after(acknowledged: EntryId) -> Message {
+    let (commit_index, sent_at) = (acknowledged.index.min(index(2)), Instant::default());
+    Message::Heartbeat { commit_index, acknowledged, round: 0, sent_at }
+}
+
+impl Solo {
+    /// Delivers a heartbeat of term 3 after a heartbeat interval. If it names a missing entry,
+    /// returns whether the loss is proven.
+    fn is_loss_proven(&mut self, acknowledged: EntryId) -> Option<bool> {
+        self.now = self.now.after(config(node(1), 7).heartbeat_interval);
+        self.hear(2, 3, heartbeat_after(acknowledged));
+        self.events.iter().find_map(|event| {
+            let Event::AcknowledgedEntryMissing { is_proven, .. } = event else { return None };
+            assert_eq!(self.messages, [], "a reply would count towards the leader's quorum");
+            Some(*is_proven)
+        })
+    }
+}
+
+/// The entry may be uncommitted or compacted, and the log may have another entry in its place.
+#[test]
+fn repeated_heartbeats_prove_that_an_acknowledged_entry_is_lost() {
+    for lost in [entry(3, 1), entry(3, 0), entry(2, 3), entry(1, 2)] {
+        for membership in [members(3, &[]), Membership { incoming: [node(2)].into(), ..members(0, &[1]) }] {
+            let mut solo = Solo::new(disk(membership, 2));
+            assert_eq!([lost; 3].map(|it| solo.is_loss_proven(it)), [false, false, true].map(Some));
+            assert_eq!(solo.raft.commit_index(), Index::ZERO, "the log may have other entries");
+        }
+    }
+}
+
+#[test]
+fn forged_duplicated_and_late_heartbeats_prove_no_loss() {
+    let (mut solo, forged) = (Solo::new(disk(members(3, &[]), 2)), entry(9, 3));
+    for kept in [entry(2, 1), entry(2, 0), entry(1, 1), EntryId::ZERO] {
+        assert_eq!([forged, kept].map(|it| solo.is_loss_proven(it)), [Some(false), None]);
+        assert_eq!(solo.receivers(), [2]);
+    }
+    for _ in 0..3 {
+        assert_eq!(solo.is_loss_proven(forged), Some(false));
+        solo.hear(2, 3, heartbeat_after(forged));
+        let repeated = Event::AcknowledgedEntryMissing { entry: forged, is_proven: false };
+        assert_eq!(solo.events, [repeated]);
+        solo.hear(2, 3, Message::Append(append(entry(2, 1), 3, 1)));
+    }
+    for _ in 0..3 {
+        solo.pass(1000);
+        solo.hear(3, 2, heartbeat_after(forged));
+        assert!(matches!(solo.events[..], [Event::MessageIgnored { .. }]), "an earlier term");
+    }
+}

@@ -36,7 +36,7 @@ fn message(message: &Message) -> String {
         Message::AppendRejected { rejected, hint } => format!("rejected {rejected}, hint {hint}"),
         Message::InstallSnapshot { last } => format!("install a snapshot up to {last}"),
         // Only the leader interprets the send time, so it is omitted.
-        Message::Heartbeat { commit_index, round, sent_at: _ } => {
+        Message::Heartbeat { commit_index, round, .. } => {
             format!("heartbeat, commit {commit_index}, round {round}")
         }
         Message::HeartbeatReply { round, sent_at: _, support: Duration::ZERO } => {
@@ -157,6 +157,9 @@ pub fn event(event: &Event) -> String {
         Event::Removed { index } => format!("is removed by entry {index}"),
         Event::AppendRejected { previous, hint } => {
             format!("has no entry {previous}; may agree up to {hint}")
+        }
+        Event::AcknowledgedEntryMissing { entry, is_proven } => {
+            format!("lacks the acknowledged entry {entry}; proven: {is_proven}")
         }
         Event::SnapshotWanted { from, last } => {
             format!("needs a snapshot up to {last} from {from}")
