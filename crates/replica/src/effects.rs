@@ -195,10 +195,16 @@ pub enum Notice {
         /// The state machine's error.
         error: io::Error,
     },
-    /// A snapshot could not be read for another member.
-    NotServed {
-        /// The cause.
-        error: io::Error,
+    /// A file of this member's checkpoints is damaged, missing or unreadable. If the newest
+    /// checkpoint uses the file, the state is written again from memory.
+    SnapshotDamaged {
+        /// The damage.
+        error: SnapshotError,
+    },
+    /// A peer cannot send its snapshot, because its files are damaged.
+    SenderDamaged {
+        /// The peer.
+        sender: NodeId,
     },
     /// Snapshots that are no longer needed could not be removed.
     NotPruned {
@@ -244,7 +250,8 @@ impl Notice {
             | Self::StartedOver { .. }
             | Self::NotUnderstood { .. }
             | Self::NotRestored { .. }
-            | Self::NotServed { .. }
+            | Self::SnapshotDamaged { .. }
+            | Self::SenderDamaged { .. }
             | Self::NotPruned { .. }
             | Self::SlowDisk { .. }
             | Self::StatesDiffer { .. } => true,
@@ -317,6 +324,11 @@ impl fmt::Display for Notice {
             Self::Installed { point } => {
                 write!(f, "installed a peer's snapshot of all entries up to {point}")
             }
+            Self::NotReceived { error: error @ SnapshotError::Damaged { .. } } => write!(
+                f,
+                "failed to receive a peer's snapshot: {error}. The peer has verified its copy, so \
+                 check this member's disk if this repeats"
+            ),
             Self::NotReceived { error } => {
                 write!(f, "failed to receive a peer's snapshot and will retry: {error}")
             }
@@ -335,9 +347,20 @@ impl fmt::Display for Notice {
             Self::NotRestored { point, error } => {
                 write!(f, "cannot restore a peer's snapshot of the entries up to {point}: {error}")
             }
-            Self::NotServed { error } => {
-                write!(f, "cannot read a snapshot that a peer requested: {error}")
+            Self::SnapshotDamaged { error } => {
+                if let SnapshotError::Damaged { file, offset, what, .. } = error {
+                    write!(f, "{file} is damaged at offset {offset} ({what}); check the disk")?;
+                } else {
+                    write!(f, "{error}")?;
+                }
+                f.write_str(". If this member still needs the file, it rewrites it from memory")
             }
+            Self::SenderDamaged { sender } => write!(
+                f,
+                "member {:x} cannot send its snapshot, because a file is damaged; check the disk \
+                 of that member. The transfer will be retried",
+                sender.value()
+            ),
             Self::NotPruned { error } => {
                 write!(f, "cannot remove old snapshots, which still use disk space: {error}")
             }

@@ -98,20 +98,26 @@ pub enum Body {
     },
 }
 
-/// A part of a snapshot file, exactly as stored on the sender's disk. The receiver verifies the
-/// complete file.
+/// A part of a snapshot file, exactly as stored on the sender's disk. The sender verifies the part,
+/// and the receiver verifies the complete file.
 #[derive(Clone, Debug)]
 pub struct SnapshotChunk {
     /// The last entry included in the snapshot.
     pub point: EntryId,
     /// The number of one of the snapshot's segments, from 1, or 0 for the snapshot file.
     pub segment: u32,
-    /// The size of the complete file.
+    /// The size of the complete file, or 0 in [`Self::DAMAGED`].
     pub file_bytes: u64,
     /// The offset of this part in the file.
     pub offset: u64,
     /// The part.
     pub bytes: Bytes,
+}
+
+impl SnapshotChunk {
+    /// The response of a sender whose copy of the requested snapshot is damaged.
+    pub const DAMAGED: Self =
+        Self { point: EntryId::ZERO, segment: 0, file_bytes: 0, offset: 0, bytes: Bytes::new() };
 }
 
 /// AppendEntries with its payload.

@@ -159,13 +159,18 @@ pub(crate) fn seal_chunk(chunk: &mut [u8], number: u64, previous: u32) -> u32 {
 pub(crate) fn check_chunk(chunk: &[u8], number: u64, previous: u32) -> Result<u32, SnapshotDamage> {
     let crc = chunk_checksum(chunk, previous);
     let payload = wide(chunk.len() - CHUNK_HEADER_BYTES);
-    if u32_at(chunk, 12) != crc
+    if stored_checksum(chunk) != crc
         || u64_at(chunk, 0) != number
         || u64::from(u32_at(chunk, 8)) != payload
     {
         return Err(SnapshotDamage::Chunk { number });
     }
     Ok(crc)
+}
+
+/// Returns the checksum in the header of `chunk`.
+pub(crate) fn stored_checksum(chunk: &[u8]) -> u32 {
+    u32_at(chunk, 12)
 }
 
 fn chunk_checksum(chunk: &[u8], previous: u32) -> u32 {
@@ -248,6 +253,11 @@ impl Layout {
     pub(crate) fn chunk(&self, number: u64) -> (u64, u64) {
         let start = self.body_start + number * CHUNK_BYTES;
         (start, CHUNK_BYTES.min(self.footer_start - start))
+    }
+
+    /// Returns the number of chunks that begin before `offset`.
+    pub(crate) fn chunks_before(&self, offset: u64) -> u64 {
+        offset.saturating_sub(self.body_start).div_ceil(CHUNK_BYTES).min(self.chunks)
     }
 
     /// Returns the total payload size.

@@ -16,7 +16,7 @@ use crate::options::Identity;
 use crate::snapshot::error::{SnapshotDamage, SnapshotError};
 use crate::snapshot::format::{
     CHUNK_HEADER_BYTES, FOOTER_BYTES, FileId, Footer, HEADER_BYTES, Header, HeaderError, Layout,
-    NameKind, SNAPSHOT_META_BYTES_MAX, check_chunk, file_name, parse_name,
+    NameKind, SNAPSHOT_META_BYTES_MAX, check_chunk, file_name, parse_name, stored_checksum,
 };
 
 /// A complete snapshot. It stays readable after its file is removed from the directory.
@@ -135,19 +135,38 @@ impl<D: Disk> SnapshotFile<D> {
         Ok(())
     }
 
+    /// Verifies the header, the chunks and the footer that begin within the `bytes` bytes at
+    /// `offset`. Consecutive calls thus verify the whole file, and each piece only once.
+    ///
+    /// # Errors
+    /// If one of these pieces is unreadable or damaged.
+    pub fn verify_part(&self, offset: u64, bytes: u64) -> Result<(), SnapshotError> {
+        let (file, path, part) = (&*self.file, &self.path, offset..offset.saturating_add(bytes));
+        if part.contains(&0) && Head::read(file, path)?.crc != self.head.crc {
+            return Err(SnapshotError::damaged(path, 0, SnapshotDamage::Checksum));
+        }
+        let mut chunks = Chunks::new(path, self.layout, self.head.crc);
+        chunks.skip_to(file, offset)?;
+        while chunks.next_start() < part.end && chunks.advance(file)? {}
+        if part.contains(&self.layout.footer_start) {
+            chunks.check_end(&self.head.footer(file, path, &self.layout)?)?;
+        }
+        Ok(())
+    }
+
     /// Reads raw bytes for transfer to a peer, which must verify them. Returns the number of bytes
     /// read. Reads are short only at the end of the file.
     ///
     /// # Errors
     /// If the disk fails.
-    pub fn read_raw(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+    pub fn read_raw(&self, offset: u64, buffer: &mut [u8]) -> Result<usize, SnapshotError> {
         let left = self.file_bytes().saturating_sub(offset);
         let wanted = narrow(left.min(wide(buffer.len())));
         if wanted == 0 {
             return Ok(0);
         }
         let read = self.file.read_at(&mut buffer[..wanted], offset);
-        Ok(read.map_err(|error| SnapshotError::io(&self.path, offset, error))?)
+        read.map_err(|error| SnapshotError::io(&self.path, offset, error))
     }
 }
 
@@ -289,6 +308,17 @@ impl Chunks {
         self.verified += 1;
         self.chunk = chunk;
         Ok(true)
+    }
+
+    /// Skips the chunks that begin before `offset`, without verifying them.
+    fn skip_to(&mut self, file: &impl DiskFile, offset: u64) -> Result<(), SnapshotError> {
+        self.verified = self.layout.chunks_before(offset);
+        if let Some(previous) = self.verified.checked_sub(1) {
+            let mut header = [0; CHUNK_HEADER_BYTES];
+            read_all(file, &self.path, &mut header, self.layout.chunk(previous).0)?;
+            self.crc = stored_checksum(&header);
+        }
+        Ok(())
     }
 
     /// Returns the current chunk with its header. It is empty at the start and after an error.

@@ -17,6 +17,8 @@ pub(super) fn note(note: &Notice, peers: &Peers) {
             "a member lost its data directory and restarted with a new one; it will receive the \
              log again"
         );
+    } else if let Notice::SenderDamaged { sender } = note {
+        tracing::warn!(peer = %peers.name(*sender), "{note}");
     } else if note.is_warning() {
         tracing::warn!("{note}");
     } else {

@@ -197,6 +197,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         [
             self.resend.deadline(),
             self.fetch_deadline(),
+            self.snapshots.verification.deadline(),
             self.check_deadline(),
             self.disk_full_deadline(),
             self.monitor.deadline(),

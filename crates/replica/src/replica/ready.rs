@@ -52,6 +52,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         // again.
         self.send_proposals(now);
         self.maybe_take_snapshot(now);
+        self.poll_verification(now);
         if self.snapshots.is_requested {
             self.poll_machine(now, is_blocking)?;
         }

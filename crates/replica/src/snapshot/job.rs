@@ -13,6 +13,7 @@ use quorate_raft::{EntryId, Index, NodeId};
 use crate::message::SnapshotChunk;
 use crate::snapshot::fetch::assembly::{Assembly, Fetched};
 use crate::snapshot::stored::prune_checkpoints;
+use crate::snapshot::verify::STEP_BYTES;
 use crate::snapshot::write::{CheckpointWrite, Written};
 use crate::state_machine::WriteSnapshot;
 
@@ -64,7 +65,7 @@ pub enum SnapshotJob<D: Disk> {
         /// The checkpoint.
         assembly: Box<Assembly<D>>,
     },
-    /// Reads a part for a peer.
+    /// Verifies and reads a part for a peer.
     Read {
         /// The file to read.
         file: Arc<SnapshotFile<D>>,
@@ -74,6 +75,17 @@ pub enum SnapshotJob<D: Disk> {
         chunk: SnapshotChunk,
         /// The maximum size of the part.
         bytes_max: usize,
+    },
+    /// Verifies a part of one of this member's files.
+    Verify {
+        /// The data directory.
+        disk: D,
+        /// The cluster and member that own the file.
+        identity: Identity,
+        /// The file.
+        file: Arc<SnapshotFile<D>>,
+        /// The offset of the part.
+        offset: u64,
     },
     /// Removes snapshots that are no longer needed.
     Prune {
@@ -105,8 +117,17 @@ pub enum SnapshotDone<D: Disk> {
     Read {
         /// The requesting peer.
         to: NodeId,
+        /// The file that was read.
+        file: Arc<SnapshotFile<D>>,
         /// The part.
-        chunk: io::Result<SnapshotChunk>,
+        chunk: Result<SnapshotChunk, SnapshotError>,
+    },
+    /// The result of [`SnapshotJob::Verify`].
+    Verified {
+        /// The file that was read.
+        file: Arc<SnapshotFile<D>>,
+        /// The damage, if any.
+        result: Result<(), SnapshotError>,
     },
     /// The result of [`SnapshotJob::Prune`].
     Pruned(io::Result<()>),
@@ -123,6 +144,7 @@ impl<D: Disk> SnapshotJob<D> {
             | Self::Finish { .. }
             | Self::FinishSegment { .. }
             | Self::Read { .. }
+            | Self::Verify { .. }
             | Self::Prune { .. } => false,
         }
     }
@@ -159,11 +181,18 @@ impl<D: Disk> SnapshotJob<D> {
             Self::FinishSegment { part, assembly } => SnapshotDone::Finished(assembly.add(part)),
             Self::Read { file, to, chunk, bytes_max } => {
                 let mut buffer = vec![0; bytes_max];
-                let chunk = file.read_raw(chunk.offset, &mut buffer).map(|count| {
+                let chunk = file.read_raw(chunk.offset, &mut buffer).and_then(|count| {
+                    file.verify_part(chunk.offset, bytes_max as u64)?;
                     buffer.truncate(count);
-                    SnapshotChunk { bytes: Bytes::from(buffer), ..chunk }
+                    Ok(SnapshotChunk { bytes: Bytes::from(buffer), ..chunk })
                 });
-                SnapshotDone::Read { to, chunk }
+                SnapshotDone::Read { to, file, chunk }
+            }
+            Self::Verify { disk, identity, file, offset } => {
+                // Open the file again, because the open file would hide that it was deleted.
+                let opened = SnapshotFile::open(&disk, identity, file.name());
+                let result = opened.and_then(|opened| opened.verify_part(offset, STEP_BYTES));
+                SnapshotDone::Verified { file, result }
             }
             Self::Prune { disk, keep, identity, before, in_use } => {
                 SnapshotDone::Pruned(prune_checkpoints(&disk, identity, keep, before, in_use))

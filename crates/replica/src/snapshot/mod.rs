@@ -10,6 +10,7 @@ pub(crate) mod install;
 pub(crate) mod job;
 pub(crate) mod meta;
 pub(crate) mod stored;
+pub(crate) mod verify;
 pub(crate) mod write;
 
 use std::collections::VecDeque;
@@ -30,6 +31,7 @@ use crate::snapshot::fetch::window::WINDOW_MAX;
 use crate::snapshot::job::{SnapshotDone, SnapshotJob};
 use crate::snapshot::meta::Meta;
 use crate::snapshot::stored::{Segments, StoredCheckpoint};
+use crate::snapshot::verify::Verification;
 use crate::snapshot::write::{CheckpointWrite, Stage, Written};
 use crate::state_machine::{Checkpoint, StateMachine};
 
@@ -57,6 +59,9 @@ pub struct SnapshotPolicy {
     pub part_bytes: usize,
     /// The number of segments at which the next checkpoint merges some. The default is 32.
     pub segments_max: usize,
+    /// The pause between two verifications of the newest checkpoint. The default is one hour. A
+    /// verification reads at most 8 MiB per election timeout.
+    pub verify_interval: Duration,
 }
 
 impl Default for SnapshotPolicy {
@@ -66,6 +71,7 @@ impl Default for SnapshotPolicy {
             trailing_bytes: 16 << 20,
             part_bytes: 512 << 10,
             segments_max: 32,
+            verify_interval: Duration::from_hours(1),
         }
     }
 }
@@ -105,6 +111,7 @@ pub(crate) struct Snapshots<D: Disk> {
     /// The value of `applied_bytes` when the segments were last verified. It is `None` after a
     /// failed checkpoint, which may have found damage without repairing it.
     verified_bytes: Option<u64>,
+    pub(crate) verification: Verification<D>,
     /// False after a failure that a local segment may have caused. The next checkpoint or transfer
     /// then uses no existing segment.
     reuses: bool,
@@ -147,6 +154,7 @@ impl<D: Disk> Snapshots<D> {
             taken_bytes: 0,
             samples: VecDeque::new(),
             verified_bytes: Some(0),
+            verification: Verification::new(election_timeout),
             is_pruning: false,
             reuses: true,
             is_requested: false,
@@ -264,7 +272,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
         let applied = self.applied;
         let snapshots = &mut self.snapshots;
-        if snapshots.writing.is_some() || applied.index <= snapshots.point().index {
+        let is_current = applied.index <= snapshots.point().index && !snapshots.needs_repair();
+        if snapshots.writing.is_some() || is_current {
             return None;
         }
         snapshots.writing = Some(snapshots.cut(applied.index));
@@ -274,7 +283,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
 
     /// Starts to write a captured state.
     pub(crate) fn on_captured(&mut self, Checkpoint { head, history }: Checkpoint) {
-        let reuses = self.snapshots.reuses && history.is_some();
+        let reuses = self.snapshots.reuses && !self.snapshots.needs_repair() && history.is_some();
         let segments = if reuses { self.segments() } else { Segments(Vec::new()) };
         let snapshots = &mut self.snapshots;
         // Segments can stay for a long time, and only the state in memory can repair them.
@@ -369,10 +378,11 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             SnapshotDone::Begun(part) => self.on_begun(now, part),
             SnapshotDone::PartWritten(part) => self.on_part_written(now, part),
             SnapshotDone::Finished(file) => self.on_received(now, file),
-            SnapshotDone::Read { to, chunk } => match chunk {
-                Ok(chunk) => self.send(to, Body::SnapshotChunk(chunk)),
-                Err(error) => self.effects.notices.push(Notice::NotServed { error }),
-            },
+            SnapshotDone::Read { to, file, chunk } => {
+                let chunk = chunk.map_err(|error| self.on_damage(&file, error));
+                self.send(to, Body::SnapshotChunk(chunk.unwrap_or(SnapshotChunk::DAMAGED)));
+            }
+            SnapshotDone::Verified { file, result } => self.on_verified(now, &file, result),
             SnapshotDone::Pruned(result) => {
                 self.snapshots.is_pruning = false;
                 self.effects.notices.extend(result.err().map(|error| Notice::NotPruned { error }));
@@ -400,7 +410,12 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         let new = checkpoint.segments.0.last().filter(|segment| segment.info.point == point);
         let written = checkpoint.file.file_bytes() + new.map_or(0, |new| new.file.body_bytes());
         self.effects.notices.push(Notice::Taken { point, bytes, written });
-        if point.index <= self.snapshots.point().index {
+        if point == self.snapshots.point() {
+            // This repair has replaced the snapshot file, so the older snapshot and the log stay.
+            self.snapshots.newest = Some(Retained::new(checkpoint, self.snapshots.taken_bytes));
+            return self.snapshots.prune();
+        }
+        if point.index < self.snapshots.point().index {
             // A newer snapshot was installed in the meantime.
             return;
         }
@@ -443,6 +458,9 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                 (newest, if is_same { (segment, offset) } else { (0, 0) })
             }
         };
+        if snapshots.verification.is_damaged(&kept.checkpoint) {
+            return self.send(from, Body::SnapshotChunk(SnapshotChunk::DAMAGED));
+        }
         kept.requested_at = Some(now);
         let Some(file) = kept.checkpoint.numbered_file(segment).cloned() else { return };
         let (point, file_bytes) = (kept.checkpoint.point(), file.file_bytes());

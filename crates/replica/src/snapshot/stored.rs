@@ -1,10 +1,11 @@
 //! Checkpoints on disk: a snapshot file, and the segments that it lists (docs/checkpoints.md).
 //!
 //! **Invariants.** A segment is immutable, and is durable before any snapshot file lists it. It is
-//! removed only after the last snapshot file that lists it.
+//! removed only after the last snapshot file that lists it. A repair may replace it atomically with
+//! a segment of the same revisions.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use quorate_log::{
     Disk, FileId, Identity, SnapshotDamage, SnapshotError, SnapshotFile, prune, prune_segments,
@@ -52,6 +53,11 @@ impl<D: Disk> StoredCheckpoint<D> {
     /// Returns the snapshot file, followed by the segments.
     pub fn files(&self) -> impl Iterator<Item = &Arc<SnapshotFile<D>>> {
         [&self.file].into_iter().chain(self.segments.0.iter().map(|segment| &segment.file))
+    }
+
+    /// Returns whether `file` is one of this checkpoint's open files.
+    pub(crate) fn has_file(&self, file: &Weak<SnapshotFile<D>>) -> bool {
+        self.files().any(|own| Arc::as_ptr(own) == file.as_ptr())
     }
 
     /// Returns the size of all files.

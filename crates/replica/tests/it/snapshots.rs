@@ -64,6 +64,7 @@ fn only_member() -> Setup {
         trailing_bytes: 0,
         part_bytes: 1000,
         segments_max: 4,
+        ..SnapshotPolicy::default()
     };
     Setup { snapshots, incarnation: INCARNATIONS.fetch_add(1, Ordering::Relaxed), ..setup([1]) }
 }

@@ -158,6 +158,7 @@ marks! {
     LogReset = "another member's snapshot replaced a log",
     StartedFromSnapshot = "a member started from a snapshot",
     SnapshotNotWritten = "a snapshot could not be written",
+    SnapshotDamageFound = "a running member found an unusable file in its checkpoints",
     SnapshotNotReceived = "a snapshot was not received",
     SnapshotUnusable = "a damaged snapshot was found at a start",
     SnapshotOlder = "a member started from the snapshot before a damaged one",

@@ -316,6 +316,7 @@ pub(crate) fn setup(settings: &Settings, seed: u64, id: NodeId, incarnation: u32
             trailing_bytes: settings.trailing_bytes,
             part_bytes: usize::try_from(settings.part_bytes).expect("it is at most 2^30"),
             segments_max: 2 + usize::from(random.to_le_bytes()[0] % 5),
+            verify_interval: Duration::from_secs(1 << (random.to_le_bytes()[1] % 8)),
         },
         checks: CHECKS,
         founders: founders(settings.members),

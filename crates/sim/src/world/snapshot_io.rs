@@ -127,6 +127,7 @@ impl<W: Workload> World<W> {
             | SnapshotDone::Begun(_)
             | SnapshotDone::PartWritten(_)
             | SnapshotDone::Finished(_)
+            | SnapshotDone::Verified { .. }
             | SnapshotDone::Pruned(_) => {}
         }
         let Some(delay) = delay else { return self.deliver_snapshot_result(member, done) };
@@ -232,7 +233,12 @@ impl<W: Workload> World<W> {
                 Mark::SnapshotNotWritten
             }
             Notice::NotPruned { .. } => return self.members[member].snapshots.on_disturbed(),
-            Notice::NotReceived { .. } => Mark::SnapshotNotReceived,
+            Notice::SnapshotDamaged { .. } => {
+                self.members[member].snapshots.on_disturbed();
+                self.members[member].snapshots.was_requested = true;
+                Mark::SnapshotDamageFound
+            }
+            Notice::NotReceived { .. } | Notice::SenderDamaged { .. } => Mark::SnapshotNotReceived,
             Notice::SnapshotUnusable { .. } => Mark::SnapshotUnusable,
             Notice::StateMissing { .. } => {
                 ensure!(
@@ -246,7 +252,6 @@ impl<W: Workload> World<W> {
             Notice::SlowDisk { .. } => Mark::TransferForSpeed,
             Notice::Log(quorate_log::Note::TornTail { .. }) => Mark::TornTail,
             Notice::Replaced { .. }
-            | Notice::NotServed { .. }
             | Notice::Quarantined { .. }
             | Notice::NewClusterForced { .. }
             | Notice::NewClusterAlreadyForced => return,

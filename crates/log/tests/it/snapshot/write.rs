@@ -101,6 +101,25 @@ fn raw_bytes_are_those_of_the_file() {
 }
 
 #[test]
+fn exactly_the_parts_around_a_damaged_byte_fail_their_verification() {
+    let (disk, sample) = (MemDisk::new(), Sample::new(9, 2 * PAYLOAD + 5));
+    let file = sample.write(&disk).unwrap();
+    let length = file.file_bytes();
+    for part in [61, 50_000, 1 << 20] {
+        let failed = || -> Vec<u64> {
+            let offsets = (0..length).step_by(part);
+            offsets.filter(|offset| file.verify_part(*offset, part as u64).is_err()).collect()
+        };
+        assert_eq!(failed(), []);
+        for at in [0, HEADER as u64, 1000, 100_000, length - FOOTER as u64 - 1, length - 1] {
+            assert!(disk.rot(file.name(), at, 1));
+            assert!(matches!(failed()[..], [offset] if offset <= at), "byte {at}, parts of {part}");
+            assert!(disk.rot(file.name(), at, 1));
+        }
+    }
+}
+
+#[test]
 fn a_snapshot_of_the_same_entry_is_replaced() {
     let disk = MemDisk::new();
     let old = Sample::new(5, 100);

@@ -205,6 +205,13 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         };
         match &mut fetch.state {
             State::Busy(_) => {}
+            State::Requesting | State::Receiving(_) if file_bytes == 0 => {
+                // Try another peer, and then this one again, which repairs its files meanwhile.
+                self.snapshots.fetch = None;
+                (self.snapshots.failed, self.snapshots.begun) = (Some(from), None);
+                self.snapshots.fetch_retry.start(now);
+                self.effects.notices.push(Notice::SenderDamaged { sender: from });
+            }
             State::Receiving(transfer)
                 if (transfer.point, transfer.segment, transfer.file_bytes)
                     == (point, segment, file_bytes) =>

@@ -6,7 +6,7 @@ use quorate_log::{Disk, Fault, OperationKind};
 use quorate_raft::EntryId;
 use quorate_replica::{Body, Notice, Setup, SnapshotJob, SnapshotPolicy};
 
-use super::{FULL, Journal, Member, internal, three};
+use super::{FULL, Journal, Member, internal, millis, three};
 
 /// The bytes that a command occupies in a segment, in addition to its body.
 const OVERHEAD: u64 = 16;
@@ -49,6 +49,12 @@ impl Member {
 
     fn has_replaced_segment(&mut self) -> bool {
         self.notices.drain(..).any(|notice| matches!(notice, Notice::SegmentReplaced { .. }))
+    }
+
+    /// Removes all notices, and returns the number of those about damaged files.
+    pub(super) fn damage_notices(&mut self) -> usize {
+        let is_damage = |notice: &Notice| matches!(notice, Notice::SnapshotDamaged { .. });
+        self.notices.drain(..).filter(is_damage).count()
     }
 
     /// Flips a bit in the middle of the oldest segment.
@@ -139,6 +145,43 @@ fn segments_are_verified_once_per_interval_and_replaced_if_damaged() {
     assert!(member.has_replaced_segment());
     member.replica.segments().verify().unwrap();
     member.assert_restorable();
+}
+
+/// A pass has one step for each of the three files, newest segment first.
+#[test]
+fn an_idle_member_verifies_and_repairs_its_checkpoint_on_a_timer() {
+    let faults: [(fn(&Member), u64); 4] = [
+        (|member| member.disk.remove(&member.files("segment-")[1]).unwrap(), 1000),
+        (Member::damage_segment, 1100),
+        (|member| assert!(member.disk.rot(&member.files("snapshot-")[1], 130, 1)), 1200),
+        (|member| member.disk.remove(&member.files("snapshot-")[1]).unwrap(), 1200),
+    ];
+    for (damage, expected) in faults {
+        let mut member = Member::follower(with(|policy| policy.verify_interval = millis(1000)));
+        member.checkpoint(&large());
+        let point = member.checkpoint("a");
+        assert_eq!(member.times(1200, |member| 0 < member.damage_notices()), []);
+        damage(&member);
+        assert_eq!(member.times(3000, |member| 0 < member.damage_notices()), [expected]);
+        assert_eq!((member.replica.snapshot_point(), member.segment_count()), (point, 1));
+        member.assert_restorable();
+    }
+}
+
+#[test]
+fn a_sole_member_wakes_up_to_verify_a_large_segment_in_steps() {
+    let mut member = Member::leader(crate::setup([1]));
+    for _ in 0..18 {
+        member.write(&"x".repeat(1 << 20), &[]);
+    }
+    member.snapshot();
+    member.damage_segment();
+    for (time, notices) in [(3_600_000, 0), (100, 1)] {
+        let before = member.now;
+        member.expire();
+        assert_eq!((member.now.since(before), member.damage_notices()), (millis(time), notices));
+    }
+    member.replica.segments().verify().unwrap();
 }
 
 #[test]

@@ -112,8 +112,50 @@ fn a_sender_serves_its_two_snapshots_and_otherwise_offers_the_newest() {
     assert_eq!(sender.serve((newest, 0, end - 1)).unwrap().bytes.len(), 1);
     assert!(sender.serve((newest, 0, end)).is_none());
     sender.disk.fail(OperationKind::Read, 0, Fault::Io);
-    assert!(sender.serve((newest, 0, 0)).is_none());
-    assert!(matches!(sender.notices.last(), Some(Notice::NotServed { .. })));
+    assert_eq!(sender.serve((newest, 0, 0)).unwrap().file_bytes, 0);
+    assert_eq!(sender.damage_notices(), 1);
+}
+
+/// No entry is committed after the damage, and only the sender is running.
+#[test]
+fn a_sender_repairs_a_damaged_file_and_the_receiver_names_the_sender() {
+    for (prefix, position, has_later_entry) in [
+        ("segment-", 0, false),
+        ("segment-", 0, true),
+        ("segment-", 2, false),
+        ("snapshot-", 1, false),
+    ] {
+        let (mut receiver, mut sender) = (with_checkpoints(0), with_checkpoints(3));
+        if has_later_entry {
+            sender.commit("later");
+        }
+        let (point, name) = (sender.replica.snapshot_point(), &sender.files(prefix)[position]);
+        assert!(sender.disk.rot(name, 130, 1));
+        receiver.fetch(&mut sender);
+        let notices = &receiver.notices[..];
+        assert!(matches!(notices, [Notice::SenderDamaged { sender }] if sender.value() == 2));
+        assert_eq!(sender.damage_notices(), 1);
+        assert_eq!(sender.restarted(Journal::default()).journal(), sender.journal());
+
+        receiver.wait(100);
+        receiver.require(point);
+        assert_eq!(receiver.part_requests()[0].0, 3, "another peer is tried first");
+        receiver.wait(100);
+        receiver.fetch_with(&mut sender, Some);
+        receiver.assert_installed(&sender);
+    }
+}
+
+#[test]
+fn a_damaged_snapshot_is_not_sent_while_its_repair_fails() {
+    let mut sender = with_checkpoints(1);
+    let point = sender.replica.snapshot_point();
+    assert!(sender.disk.rot(&sender.files("segment-")[0], 200, 1));
+    sender.disk.fail(OperationKind::Create, 0, Fault::Full);
+    assert_eq!(sender.serve((point, 1, 100)).unwrap().file_bytes, 0);
+    let is_served = |sender: &mut Member| sender.serve((point, 0, 0)).unwrap().file_bytes != 0;
+    assert_eq!(sender.time_until(is_served), Some(1000));
+    sender.replica.segments().verify().unwrap();
 }
 
 #[test]

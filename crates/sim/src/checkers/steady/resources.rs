@@ -45,6 +45,10 @@ impl<W: Workload> World<W> {
             return record.on_disturbed();
         }
         let [previous, _] = record.regular;
+        if previous == Some(point.index) {
+            // A repair has written the same snapshot again.
+            return record.on_disturbed();
+        }
         record.regular = [Some(point.index), previous];
         let Some(previous) = previous.filter(|_| !record.was_requested) else { return };
         let bytes = bytes_between(replica.log(), previous, point.index);

@@ -8,7 +8,7 @@ use crate::checkers::ensure;
 use crate::runner::MessageSummary;
 use crate::schedule::{Settings, wide};
 use crate::workload::Workload;
-use crate::world::{CHECKS, Time, World, slot_of};
+use crate::world::{CHECKS, SECOND, Time, World, slot_of};
 
 /// The allowance for messages and wake-ups at the edges of a period.
 const SLACK: u64 = 8;
@@ -181,7 +181,10 @@ impl<W: Workload> World<W> {
                 let ids = (0..self.members.len()).map(|to| self.directories_of(to, from).max(1));
                 let peers = if from == steady.leader { 3 * ids.sum::<u64>() } else { 0 };
                 let subject = format_args!("the number of wake-ups of member {}", from + 1);
-                limit(wakes[from], beats * peers + SLACK, subject);
+                // The verification of checkpoints makes a step after each pause.
+                let pause = self.schedule.settings.election_timeout.min(SECOND);
+                let steps = 1 + (self.now - since) / pause;
+                limit(wakes[from], beats * peers + steps + SLACK, subject);
             }
         }
     }
