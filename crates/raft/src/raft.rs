@@ -188,6 +188,24 @@ impl Raft {
         }
     }
 
+    /// Checks that [`Raft::change_membership`] would succeed at `now`.
+    ///
+    /// # Errors
+    /// Returns the error that [`Raft::change_membership`] would return.
+    pub fn can_change_membership(
+        &mut self,
+        now: Instant,
+        target: &MembershipChange,
+    ) -> Result<(), ChangeError> {
+        self.core.advance(now);
+        match &self.role {
+            Role::Leader(leader) => leader.check_change(&self.core, target).map(drop),
+            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => {
+                Err(ChangeError::NotLeader { leader: self.leader() })
+            }
+        }
+    }
+
     /// Starts a leadership transfer to `to`, or to the most up-to-date voter (thesis 3.10), and
     /// returns the successor. A transfer to this member itself has no effect.
     ///

@@ -2,9 +2,10 @@
 //! from the majority stops.
 //!
 //! **Protocol**
-//! 1. After the amount of commands set by [`CheckPolicy`], the leader appends a check request.
+//! 1. After the amount of commands set by [`CheckPolicy`], the leader appends a check request. It
+//!    also does so if a member has started with data, and before a learner gets a vote.
 //! 2. Each member records the digest of its state when it applies the request.
-//! 3. Each voter reports its digest to the leader, which appends the report to the log. All members
+//! 3. Each member reports its digest to the leader, which appends the report to the log. All members
 //!    therefore see the same reports in the same order.
 //! 4. A digest reported by a majority of the voters is correct. Joint consensus requires a majority
 //!    in both halves.
@@ -16,14 +17,16 @@
 //! between two checks.
 //!
 //! **Invariants**
+//! - A learner gets a vote only after it has reported the majority's digest. The check must have
+//!   begun after the promotion was requested.
 //! - A report is resent until it appears in the log. If it appears twice, the first one is used.
 //!   Reports therefore need no sequence numbers for deduplication, and the numbers of client
 //!   proposals stay consecutive.
-//! - A member reports only for the latest request, and only while its outcome is open.
+//! - A member reports only for the latest request. A voter does so only while the outcome is open.
 //! - A member never reports for a request that was in its log at startup. While replaying the log,
 //!   it only compares the logged reports with the digests that it recomputes.
 //! - Installing a snapshot discards the recorded digests, because they describe the previous state.
-//! - Only client commands trigger checks, so the log of an idle cluster does not grow.
+//! - Only client commands, starts and promotions trigger checks, so an idle log does not grow.
 //! - The state of this module is derived from the log and is not stored in snapshots.
 //! - A client cannot forge a report, because a leader accepts only commands as proposals.
 //! - A process that connects to the leader cannot forge a report either. Reports arrive only on the
@@ -45,6 +48,7 @@ use quorate_log::{BlockBuilder, Disk, DiskFile, EntryKind};
 use quorate_raft::{Index, Instant, Membership, NodeId, Term};
 
 use crate::effects::{Fatal, Notice, OpenError};
+use crate::membership::history::ChangeRejected;
 use crate::message::Body;
 use crate::replica::Replica;
 use crate::replica::retry::Retry;
@@ -52,6 +56,13 @@ use crate::state_machine::StateMachine;
 
 /// The maximum number of checks that are tracked.
 const RECENT_MAX: usize = 8;
+
+/// The number of election timeouts after which a promotion's check is overdue. A lost report is
+/// resent after one.
+const COMPARISON_TIMEOUTS: u32 = 3;
+
+/// The number of election timeouts without an attempt after which a promotion needs a new check.
+const PROMOTION_TIMEOUTS: u32 = 10;
 
 /// The frequency of consistency checks. A check starts when either limit is reached, but at most
 /// once per heartbeat interval. Set both limits to `u64::MAX` to disable checks.
@@ -89,6 +100,25 @@ pub(crate) struct Checks {
     recent: BTreeMap<Index, Check>,
     /// The timer for resending a report, keyed by request index and leader term.
     report_retry: Retry<(Index, Term)>,
+    /// True if this incarnation started with data, and has applied no later request.
+    needs_start_check: bool,
+    /// The timer for asking the leader of a term for that check.
+    start_retry: Retry<Term>,
+    /// The term in which this member, as leader, must append a request regardless of the policy.
+    wanted_in: Option<Term>,
+    promotion: Option<Promotion>,
+}
+
+/// The attempts of a leader to give a vote to learners whose states are not confirmed yet.
+#[derive(Clone, Copy, Debug)]
+struct Promotion {
+    term: Term,
+    /// The last log index at the first attempt. Only later checks can confirm a state.
+    after: Index,
+    first_at: Instant,
+    last_at: Instant,
+    /// The timer for another check. A member that installs a snapshot skips the earlier ones.
+    retry: Retry,
 }
 
 /// One consistency check.
@@ -133,6 +163,10 @@ impl Checks {
             request_timer: Retry::new(interval),
             recent: BTreeMap::new(),
             report_retry: Retry::new(election_timeout),
+            needs_start_check: Index::ZERO < startup_index,
+            start_retry: Retry::new(election_timeout),
+            wanted_in: None,
+            promotion: None,
         }
     }
 
@@ -153,8 +187,33 @@ impl Checks {
         self.report_retry.reset();
     }
 
-    fn is_due(&self) -> bool {
-        self.policy.entries <= self.entries || self.policy.bytes <= self.bytes
+    fn is_enabled(&self) -> bool {
+        self.policy != CheckPolicy { entries: u64::MAX, bytes: u64::MAX }
+    }
+
+    fn is_due(&self, term: Term) -> bool {
+        self.policy.entries <= self.entries
+            || self.policy.bytes <= self.bytes
+            || (self.wanted_in == Some(term) && self.is_enabled())
+    }
+
+    /// Makes a request due, unless the leader of `term` has appended one after `index`.
+    fn want_after(&mut self, term: Term, index: Index) {
+        if self.last_request.is_none_or(|last| last <= (term, index)) {
+            self.wanted_in = Some(term);
+        }
+    }
+
+    /// Returns whether the latest decided check after `index` confirms the state of `learner`.
+    fn confirms(&self, learner: NodeId, index: Index) -> bool {
+        let verdict = |(_, check): (_, &Check)| match check.outcome {
+            // This state has no digest, so nothing can be compared.
+            CheckOutcome::Open if check.own == 0 => Some(true),
+            CheckOutcome::Open => None,
+            CheckOutcome::Agreed(digest) => Some(*check.reports.get(&learner)? == digest),
+            CheckOutcome::NoMajority => Some(false),
+        };
+        self.recent.range(index.next()..).rev().find_map(verdict).unwrap_or(false)
     }
 
     fn reset_counters(&mut self) {
@@ -163,6 +222,7 @@ impl Checks {
 
     fn on_request(&mut self, index: Index, own: u64) {
         self.reset_counters();
+        self.needs_start_check &= index <= self.startup_index;
         let (reports, appended) = (BTreeMap::new(), BTreeMap::new());
         self.recent.insert(index, Check { own, reports, appended, outcome: CheckOutcome::Open });
         if self.recent.len() > RECENT_MAX {
@@ -178,7 +238,7 @@ impl Checks {
         membership: &Membership,
     ) -> Option<&Check> {
         let check = self.recent.get_mut(&index)?;
-        if !membership.is_voter(member) || check.reports.contains_key(&member) {
+        if !membership.is_member(member) || check.reports.contains_key(&member) {
             return None;
         }
         check.reports.insert(member, digest);
@@ -196,11 +256,12 @@ impl Checks {
     }
 
     /// Returns the request index and digest that member `own` has yet to report.
-    fn pending_report(&self, own: NodeId) -> Option<(Index, u64)> {
+    fn pending_report(&self, own: NodeId, membership: &Membership) -> Option<(Index, u64)> {
         let (index, check) = self.recent.last_key_value()?;
         let is_pending = self.startup_index < *index
             && check.own != 0
-            && check.outcome == CheckOutcome::Open
+            && membership.is_member(own)
+            && (check.outcome == CheckOutcome::Open || !membership.is_voter(own))
             && !check.reports.contains_key(&own);
         is_pending.then_some((*index, check.own))
     }
@@ -274,14 +335,15 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// Requests a check if this member is the leader and a check is due. Also sends any pending
     /// report.
     pub(crate) fn poll_checks(&mut self, now: Instant) {
-        if self.checks.is_due() && self.may_append_check(now) {
+        if self.checks.needs_start_check {
+            self.maybe_ask_for_check(now);
+        }
+        if self.checks.is_due(self.raft.term()) && self.may_append_check(now) {
             self.maybe_request_check(now);
         }
         let own = self.raft.id();
-        if !self.membership.1.membership.is_voter(own) {
-            return;
-        }
-        let Some((index, digest)) = self.checks.pending_report(own) else { return };
+        let pending = self.checks.pending_report(own, &self.membership.1.membership);
+        let Some((index, digest)) = pending else { return };
         let Some(leader) = self.raft.leader() else { return };
         if leader == own {
             self.append_report(now, own, index, digest);
@@ -294,18 +356,74 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
     }
 
+    /// Asks the leader for the check after this member's start, once the member has caught up.
+    fn maybe_ask_for_check(&mut self, now: Instant) {
+        let (term, index) = (self.raft.term(), self.applied.index);
+        let Some(leader) = self.raft.leader() else { return };
+        let has_caught_up = self.applied.term == term && index == self.raft.last().index;
+        let is_possible = self.has_digest && self.checks.is_enabled();
+        if !has_caught_up || !is_possible || !self.checks.start_retry.is_due_for(&term, now) {
+            return;
+        }
+        self.checks.start_retry.start_for(term, now);
+        if leader == self.raft.id() {
+            self.checks.want_after(term, index);
+        } else {
+            self.send(leader, Body::Digest { index, digest: 0 });
+        }
+    }
+
+    /// Fails unless a check has confirmed the state of each learner in `voters`. Starts that check
+    /// if necessary. This member must be the leader.
+    pub(crate) fn check_new_voters(
+        &mut self,
+        now: Instant,
+        voters: &BTreeSet<NodeId>,
+    ) -> Result<(), ChangeRejected> {
+        let (term, timeout) = (self.raft.term(), self.election_timeout);
+        let mut new = voters.difference(&self.raft.membership().incoming).copied().peekable();
+        // A leader that has not applied its log cannot know whether the state has a digest.
+        let lacks_digest = !self.has_digest && self.applied.term == term;
+        if new.peek().is_none() || lacks_digest || !self.checks.is_enabled() {
+            return Ok(());
+        }
+        let is_current = |promotion: &Promotion| {
+            promotion.term == term && now.since(promotion.last_at) < timeout * PROMOTION_TIMEOUTS
+        };
+        let (after, retry) = (self.raft.last().index, Retry::new(timeout));
+        let first = Promotion { term, after, first_at: now, last_at: now, retry };
+        let mut promotion = self.checks.promotion.take().filter(is_current).unwrap_or(first);
+        let Some(member) = new.find(|id| !self.checks.confirms(*id, promotion.after)) else {
+            return Ok(());
+        };
+        if promotion.retry.is_due(now) {
+            promotion.retry.back_off(now);
+            self.checks.wanted_in = Some(term);
+        }
+        self.checks.promotion = Some(Promotion { last_at: now, ..promotion });
+        Err(if now.since(promotion.first_at) < timeout * COMPARISON_TIMEOUTS {
+            ChangeRejected::Comparing { member }
+        } else {
+            ChangeRejected::Unconfirmed { member }
+        })
+    }
+
     /// Returns the time at which the pending report is resent.
     pub(crate) fn check_deadline(&self) -> Option<Instant> {
         let own = self.raft.id();
         self.raft.leader().filter(|leader| *leader != own)?;
-        let (index, _) = self.checks.pending_report(own)?;
-        let deadline = self.checks.report_retry.deadline_for(&(index, self.raft.term()));
-        deadline.filter(|_| self.membership.1.membership.is_voter(own))
+        let (index, _) = self.checks.pending_report(own, &self.membership.1.membership)?;
+        self.checks.report_retry.deadline_for(&(index, self.raft.term()))
     }
 
-    /// Handles a digest reported by a peer.
+    /// Handles a digest reported by a peer, or its demand for a check.
     pub(crate) fn on_digest(&mut self, now: Instant, from: NodeId, index: Index, digest: u64) {
-        if digest != 0 && self.membership.1.membership.is_voter(from) {
+        if !self.membership.1.membership.is_member(from) || !self.raft.is_leader() {
+            return;
+        }
+        if digest == 0 {
+            self.checks.want_after(self.raft.term(), index);
+        } else {
             self.append_report(now, from, index, digest);
         }
     }
@@ -323,6 +441,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         if is_in_flight || !self.checks.request_timer.is_due(now) {
             return;
         }
+        self.checks.wanted_in = None;
         if self.membership.1.membership.members().nth(1).is_none() || !self.has_digest {
             // A check requires a second member and a digest.
             self.checks.reset_counters();
@@ -505,7 +624,7 @@ mod tests {
         checks.on_request(at, 7);
         assert!(checks.on_report((node(1), at, 7), &three).is_none(), "no outcome yet");
         assert!(checks.on_report((node(1), at, 8), &three).is_none(), "a duplicate report");
-        assert!(checks.on_report((node(9), at, 7), &three).is_none(), "not a voter");
+        assert!(checks.on_report((node(9), at, 7), &three).is_none(), "not a member");
         assert!(checks.on_report((node(2), Index::new(9), 7), &three).is_none(), "no request");
         let check = checks.on_report((node(2), at, 7), &three).expect("a majority");
         assert_eq!(check.outcome, CheckOutcome::Agreed(7));
@@ -518,18 +637,18 @@ mod tests {
         let three = Membership::of_voters(voters(&[1, 2, 3]));
         let mut checks = checks(10);
         checks.on_request(Index::new(10), 7);
-        assert_eq!(checks.pending_report(node(1)), None, "it was in the log");
+        assert_eq!(checks.pending_report(node(1), &three), None, "it was in the log");
         checks.on_request(Index::new(20), 8);
-        assert_eq!(checks.pending_report(node(1)), Some((Index::new(20), 8)));
+        assert_eq!(checks.pending_report(node(1), &three), Some((Index::new(20), 8)));
         checks.on_report((node(1), Index::new(20), 8), &three);
-        assert_eq!(checks.pending_report(node(1)), None, "already reported");
+        assert_eq!(checks.pending_report(node(1), &three), None, "already reported");
         checks.on_report((node(2), Index::new(20), 8), &three);
-        assert_eq!(checks.pending_report(node(3)), None, "the check is complete");
+        assert_eq!(checks.pending_report(node(3), &three), None, "the check is complete");
         checks.on_request(Index::new(30), 0);
-        assert_eq!(checks.pending_report(node(1)), None, "there is no digest");
+        assert_eq!(checks.pending_report(node(1), &three), None, "there is no digest");
         checks.on_request(Index::new(40), 9);
         checks.on_snapshot();
-        assert_eq!(checks.pending_report(node(1)), None, "the state was replaced");
+        assert_eq!(checks.pending_report(node(1), &three), None, "the state was replaced");
         for index in 50..100 {
             checks.on_request(Index::new(index), 1);
         }

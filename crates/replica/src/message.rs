@@ -93,7 +93,8 @@ pub enum Body {
     Digest {
         /// The index of the check request.
         index: Index,
-        /// The digest of the state just before that entry.
+        /// The digest of the state just before that entry. With 0, a member that has started asks
+        /// for a check after `index`.
         digest: u64,
     },
 }

@@ -122,7 +122,8 @@ impl<M: Machine> Driver<M> {
         match self.begin_change(now, change, &members) {
             Ok(entry) => self.membership.waiters.push((entry, waiter)),
             Err(error) => {
-                if let Change::Promote { .. } = change {
+                // The caller retries by itself until the leader is ready.
+                if matches!(change, Change::Promote { .. }) && error.kind != ChangeErrorKind::NotLeader {
                     self.shared.counters.on_promotion_rejected(error.kind);
                 }
                 waiter.send(ChangeReply::Failed(error)).ok();

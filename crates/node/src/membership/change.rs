@@ -179,6 +179,9 @@ impl From<ChangeRejected> for ChangeError {
             ChangeRejected::ContextTooLarge { .. } | ChangeRejected::NotAMember { .. } => {
                 ChangeErrorKind::Invalid
             }
+            // `Node::change` retries errors of this kind.
+            ChangeRejected::Comparing { .. } => ChangeErrorKind::NotLeader,
+            ChangeRejected::Unconfirmed { .. } => ChangeErrorKind::NotReady,
             ChangeRejected::DiskFull => ChangeErrorKind::DiskFull,
         };
         Self::new(kind, rejected.to_string())

@@ -205,11 +205,21 @@ impl Leader {
         core: &mut Core,
         target: &MembershipChange,
     ) -> Result<Proposed, ChangeError> {
+        let next = self.check_change(core, target)?;
+        Ok(Proposed { first: self.append_membership(core, next) })
+    }
+
+    /// Validates a change and returns its first membership.
+    pub(crate) fn check_change(
+        &self,
+        core: &Core,
+        target: &MembershipChange,
+    ) -> Result<Membership, ChangeError> {
         target.check()?;
         self.check_may_start(core, target)?;
         let next = core.membership().begin_change(&target.voters, &target.learners);
         self.check_new_voters(core, &next)?;
-        Ok(Proposed { first: self.append_membership(core, next) })
+        Ok(next)
     }
 
     /// Checks that the leader may start a change now.

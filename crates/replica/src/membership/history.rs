@@ -97,6 +97,22 @@ pub enum ChangeRejected {
         /// The node that the context describes.
         member: NodeId,
     },
+    /// A consistency check must first confirm the state of a new voter, and has been started.
+    #[error("the state of learner {:x} is being compared with the voters'; retry", member.value())]
+    Comparing {
+        /// The new voter.
+        member: NodeId,
+    },
+    /// No consistency check has confirmed the state of a new voter in time.
+    #[error(
+        "learner {:x} has not shown the same state as a majority of the voters; retry later, and \
+         check the members' logs if this repeats",
+        member.value()
+    )]
+    Unconfirmed {
+        /// The new voter.
+        member: NodeId,
+    },
     /// The disk is full on this member or on a majority of the voters.
     #[error("the disk is full; free space on the members' disks")]
     DiskFull,
@@ -118,6 +134,9 @@ pub enum ChangeOutcome {
 impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// Starts a membership change on the leader. `contexts` holds the metadata of new members and
     /// of members whose metadata changes.
+    ///
+    /// A new voter must first pass a consistency check. The first call starts that check and
+    /// returns [`ChangeRejected::Comparing`], so repeat the call.
     ///
     /// The new membership takes effect immediately, and the change completes automatically. Use
     /// [`Self::change_outcome`] to track it. See [`quorate_raft::Raft::change_membership`].
@@ -148,6 +167,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             self.wants_space = true;
             return Err(ChangeRejected::DiskFull);
         }
+        self.raft.can_change_membership(now, target)?;
+        self.check_new_voters(now, &target.voters)?;
         let proposed = self.raft.change_membership(now, target)?;
         self.membership_history.new_contexts = contexts;
         self.process_ready();

@@ -202,6 +202,7 @@ marks! {
     ChangeUnexpected = "a change was rejected because it was meant for other members",
     ChangeOfFormer = "a change was rejected because a removed member would come back",
     ChangeOfNonMember = "the promotion of a non-learner was rejected",
+    PromotedUnconfirmed = "a promotion waited for a consistency check",
     PromotedLagging = "the promotion of a lagging learner was rejected",
     PromotedSilent = "the promotion of a silent learner was rejected",
     ChangeUnreachable = "a change was rejected because too few of the new voters were heard",

@@ -1,8 +1,8 @@
 //! Tests of the requests, reports and outcomes of consistency checks.
 
 use quorate_log::{EntryKind, Fault, OperationKind};
-use quorate_raft::{Index, Membership};
-use quorate_replica::{Body, CheckOutcome, CheckPolicy, Fatal, Notice, Setup};
+use quorate_raft::{Index, Membership, MembershipChange, Message, NodeId};
+use quorate_replica::{Body, ChangeRejected, CheckOutcome, CheckPolicy, Fatal, Notice, PeerMessage, Setup};
 
 use super::{FULL, Member, internal, millis, node, three};
 
@@ -116,11 +116,15 @@ fn a_report_is_resent_until_it_is_in_the_log() {
 }
 
 #[test]
-fn a_learner_does_not_report_but_stops_if_it_differs() {
+fn a_learner_reports_even_after_the_outcome_and_stops_if_it_differs() {
     let learners = [node(1)].into();
     let membership = Membership { learners, ..Membership::of_voters([node(2)]) };
-    let mut member = checked(Setup { bootstrap: membership.into(), ..three() });
-    assert_eq!(member.digests(), []);
+    let setup = Setup { bootstrap: membership.into(), ..three() };
+    let mut member = checked(setup.clone());
+    member.commit_report(2, 1);
+    member.wait(100);
+    assert_eq!(member.digests(), [(2, (3, 1)); 2]);
+    let mut member = checked(setup);
     member.commit_report(2, 7);
     assert!(matches!(member.fatal, Some(Fatal::Diverged { own: 1, majority: 7, .. })));
 }
@@ -182,5 +186,103 @@ fn only_the_last_eight_checks_are_tracked() {
         member.append(&internal(EntryKind::Check, REQUEST));
         let expected = ("consistency checks", count.min(8), 8);
         assert!(member.replica.idle_lengths().contains(&expected), "{expected:?}");
+    }
+}
+
+#[test]
+fn a_member_asks_for_a_check_after_its_start_until_one_follows() {
+    let mut member = checked(three()).restarted(Default::default());
+    member.follow(2, 1);
+    assert_eq!(member.digests(), [], "it has not caught up");
+    member.commit("b");
+    assert_eq!(member.digests(), [(2, (4, 0))]);
+    assert_eq!(member.times(250, |member| !member.digests().is_empty()), [100, 200]);
+    member.append(&internal(EntryKind::Check, REQUEST));
+    member.wait(150);
+    assert_eq!(member.digests(), [(2, (5, 2)); 2]);
+}
+
+#[test]
+fn a_leader_appends_one_request_for_a_member_that_has_started() {
+    let mut member = Member::leader(three());
+    member.write("a", &[2, 3]);
+    for (from, index, requests) in [(7, 2, &[][..]), (2, 2, &[3]), (3, 2, &[3]), (3, 4, &[3, 5])] {
+        member.receive(from, Body::Digest { index: Index::new(index), digest: 0 });
+        member.acknowledge(&[2, 3]);
+        member.wait(30);
+        assert_eq!(member.requests(), requests);
+    }
+}
+
+impl Member {
+    fn receive_from(&mut self, from: NodeId, body: Body) {
+        let term = self.replica.raft().term();
+        self.replica.receive(self.now, PeerMessage { from, to: node(1), term, body });
+        self.settle();
+    }
+
+    /// Lets time pass while voter 2 and `learner` store all entries.
+    fn replicate_with(&mut self, learner: NodeId, milliseconds: u64) {
+        for _ in 0..milliseconds {
+            self.acknowledge(&[2]);
+            while self.replica.pull_blocking(self.now, learner).unwrap().is_some() {}
+            let match_index = self.replica.raft().last().index;
+            self.receive_from(learner, Body::Raft(Message::AppendAccepted { match_index }));
+            self.wait(1);
+        }
+    }
+
+    /// Delivers and commits the digests of voter 2 and of `learner` for the latest request.
+    fn report_with(&mut self, learner: NodeId, digests: [u64; 2]) {
+        let index = Index::new(self.requests().pop().expect("a check has begun"));
+        for (from, digest) in [node(2), learner].into_iter().zip(digests) {
+            self.receive_from(from, Body::Digest { index, digest });
+        }
+        self.replicate_with(learner, 30);
+    }
+}
+
+/// Returns a leader whose digest is 1, and whose learner has caught up. Voter 3 is silent.
+fn leader_with(learner: NodeId, setup: Setup) -> Member {
+    let membership = Membership { learners: [learner].into(), ..three().bootstrap.membership };
+    let mut member = Member::leader(Setup { bootstrap: membership.into(), ..setup });
+    member.responsive = vec![2];
+    member.write("a", &[2]);
+    member.replicate_with(learner, 30);
+    member
+}
+
+#[test]
+fn a_promotion_needs_a_new_check_in_which_the_learner_agrees_with_a_majority() {
+    let learner = node(4);
+    let target = MembershipChange { voters: (1..=4).map(node).collect(), ..Default::default() };
+    let promote = |it: &mut Member| it.replica.change_membership(it.now, &target, [].into());
+    for digests in [[1, 1], [1, 7], [7, 1], [7, 7]] {
+        let mut member = leader_with(learner, every(1));
+        member.report_with(learner, [1, 1]);
+        assert_eq!(promote(&mut member), Err(ChangeRejected::Comparing { member: learner }));
+        member.replicate_with(learner, 30);
+        member.report_with(learner, digests);
+        assert_eq!(member.requests().len(), 2);
+        assert_eq!(promote(&mut member).is_ok(), digests == [1, 1], "{digests:?}");
+        if digests != [1, 1] {
+            member.replicate_with(learner, 300);
+            assert_eq!(promote(&mut member), Err(ChangeRejected::Unconfirmed { member: learner }));
+            member.replicate_with(learner, 30);
+            assert_eq!(member.requests().len(), 3, "a member may have skipped the check");
+        }
+    }
+}
+
+#[test]
+fn a_new_data_directory_gets_the_vote_only_if_its_state_is_equal() {
+    let next = node(3).in_directory(2);
+    for (digest, is_voter) in [(1, true), (7, false)] {
+        let mut member = leader_with(next, three());
+        member.replica.connected(member.now, next);
+        member.replicate_with(next, 120);
+        assert!(!member.replica.raft().membership().is_voter(next));
+        member.report_with(next, [1, digest]);
+        assert_eq!(member.replica.raft().membership().is_voter(next), is_voter);
     }
 }

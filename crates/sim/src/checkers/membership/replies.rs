@@ -91,6 +91,9 @@ impl<W: Workload> World<W> {
             ChangeRejected::ContextTooLarge { .. } | ChangeRejected::NotAMember { .. } => {
                 (has_flaw, Some(Mark::ChangeInvalid))
             }
+            ChangeRejected::Comparing { member } | ChangeRejected::Unconfirmed { member } => {
+                (raft.is_leader() && is_promoted(member), Some(Mark::PromotedUnconfirmed))
+            }
             ChangeRejected::DiskFull => (raft.is_leader(), Some(Mark::ChangeFull)),
             ChangeRejected::Core(error) => match error {
                 ChangeError::NotLeader { leader } if raft.is_leader() => {

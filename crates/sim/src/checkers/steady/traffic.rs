@@ -148,8 +148,8 @@ impl<W: Workload> World<W> {
                 steady.stage
             );
         };
-        // A consistency check adds one entry, and one for each voter.
-        let checks = 2 + requests / CHECKS.entries + command_bytes / CHECKS.bytes;
+        // A consistency check adds one entry, and one for each member. A restart causes a check.
+        let checks = 3 + requests / CHECKS.entries + command_bytes / CHECKS.bytes;
         let own = if is_idle { 0 } else { 1 + checks * (wide(steady.members.len()) + 1) };
         limit(entries, requests + own, format_args!("the number of entries"));
         for from in steady.members.iter().copied() {
