@@ -3,6 +3,7 @@
 pub(crate) mod disk_loss;
 mod files;
 pub(crate) mod membership;
+mod old_copy;
 pub(crate) mod triggered;
 
 use quorate_log::{Fault as DiskFault, MemDisk, OperationKind};
@@ -18,6 +19,7 @@ use crate::world::{Crash, Event, Health, NORMAL_RATE, Time, World, slot_of};
 pub(crate) use disk_loss::Losses;
 pub(crate) use files::choose_file;
 pub(crate) use membership::{ChangeKind, Operator, founders};
+pub(crate) use old_copy::OldCopies;
 pub(crate) use triggered::Triggers;
 
 /// One day, in microseconds. Larger clock jumps have their own coverage mark.
@@ -97,6 +99,10 @@ impl<W: Workload> World<W> {
             }
             Action::Pause { member, lasting } => self.pause(member - 1, lasting),
             Action::Wipe { member, down } => self.on_wipe(number, member - 1, down),
+            Action::OldCopy { member, lasting, salt } => {
+                self.copy_directory(number, member - 1, salt);
+                self.ends(number, lasting);
+            }
             Action::Late { member, down } => {
                 let here = &mut self.members[member - 1];
                 if here.incarnation == 0 {
@@ -235,6 +241,7 @@ impl<W: Workload> World<W> {
             }
             // The change was rejected, so retry it.
             Action::Change { .. } => self.run_operator(number),
+            Action::OldCopy { member, salt, .. } => self.start_old_copy(number, member - 1, salt),
             Action::CutTransfer { .. } => self.end_cut_transfer(number),
             Action::Crash { .. }
             | Action::RotSnapshot { .. }

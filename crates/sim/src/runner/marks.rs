@@ -134,6 +134,7 @@ marks! {
     WipedEarly = "a member lost its disk before the cluster was founded",
     WipedAgain = "a member lost its disk again before it had its vote back",
     Quarantined = "a damaged log was quarantined",
+    OldCopyStopped = "an old copy of a data directory learned that it had lost entries",
     DirectoryReplaced = "the next data directory of a member got the vote of the lost one",
     ForFormerDirectory = "a message for a lost data directory arrived, and was not delivered",
     // Disks.

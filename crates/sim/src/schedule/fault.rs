@@ -135,6 +135,16 @@ pub enum Action {
         /// The downtime.
         down: Time,
     },
+    /// The data directory is copied. Later the process crashes, and starts from that copy. The
+    /// fault is only a crash unless a leader with proof reaches the copy during the downtime.
+    OldCopy {
+        /// The affected member.
+        member: usize,
+        /// The age of the copy at the crash.
+        lasting: Time,
+        /// The seed for the unsynced writes in the copy, and for the crash.
+        salt: u32,
+    },
     /// Links drop all messages.
     Cut {
         /// The links, as pairs of sender and receiver.
@@ -340,6 +350,7 @@ impl Action {
             | Self::Restart { member, .. }
             | Self::Pause { member, .. }
             | Self::Wipe { member, .. }
+            | Self::OldCopy { member, .. }
             | Self::Late { member, .. }
             | Self::Rot { member, .. }
             | Self::RotSnapshot { member, .. }
@@ -389,6 +400,7 @@ impl Action {
             | Self::Transfer { lasting: time, .. }
             | Self::Restart { down: time, .. }
             | Self::Wipe { down: time, .. }
+            | Self::OldCopy { lasting: time, .. }
             | Self::Late { down: time, .. }
             | Self::Pause { lasting: time, .. }
             | Self::Cut { lasting: time, .. }
@@ -433,6 +445,7 @@ impl Action {
             | Self::Clog { .. }
             | Self::DiskFull { .. }
             | Self::Wipe { .. }
+            | Self::OldCopy { .. }
             | Self::Late { .. }
             | Self::Reset { .. }
             | Self::Rot { .. }
@@ -493,6 +506,8 @@ named! {
         Pause = "pause",
         /// a member loses its disk and restarts with a new data directory
         Wipe = "wipe",
+        /// a member restarts from an old copy of its data directory
+        OldCopy = "old-copy",
         /// the first start of some members is delayed by seconds or hours
         Late = "late",
         /// a byte on a disk changes

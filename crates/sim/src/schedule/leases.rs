@@ -71,6 +71,7 @@ pub(crate) fn intensity(kind: Kind, random: &mut Random) -> u64 {
         | Kind::CrashElected
         | Kind::CrashVoters
         | Kind::Late
+        | Kind::OldCopy
         | Kind::Rot
         | Kind::RotSnapshot
         | Kind::CutTransfer

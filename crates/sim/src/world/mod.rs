@@ -30,7 +30,7 @@ use crate::checkers::{
 };
 use crate::clients::{Clients, limits};
 use crate::coordination::Coordination;
-use crate::faults::{Losses, Operator, Triggers, founders};
+use crate::faults::{Losses, OldCopies, Operator, Triggers, founders};
 use crate::runner::{EventSummary, Mark, Marks, MemberSummary, Trace};
 use crate::schedule::{Random, Schedule};
 use crate::workload::{Reply, Workload};
@@ -98,6 +98,7 @@ pub(crate) struct World<W: Workload> {
     pub(crate) triggers: Triggers,
     pub(crate) operator: Operator,
     pub(crate) losses: Losses,
+    pub(crate) old_copies: OldCopies<W::Machine>,
     pub(crate) is_over: bool,
     /// True once clients start no more operations.
     pub(crate) is_closing: bool,
@@ -192,6 +193,7 @@ impl<W: Workload> World<W> {
             triggers: Triggers::default(),
             operator: Operator::default(),
             losses: Losses::default(),
+            old_copies: OldCopies::new(),
             is_over: false,
             is_closing: false,
             schedule,
@@ -383,6 +385,7 @@ impl<W: Workload> World<W> {
             }
             return;
         }
+        self.reach_old_copy(to, &message);
         // A member with a full disk may drop an append before its core sees it.
         let is_full = |replica: &Replica<_, _>| replica.log().disk_space() == DiskSpace::Full;
         let may_drop = matches!(message.body, Body::Append(_))

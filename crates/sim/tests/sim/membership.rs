@@ -104,6 +104,15 @@ fn damaged_logs_are_quarantined_and_replaced() {
     assert!(5 < marks.count(Mark::Quarantined), "{} logs", marks.count(Mark::Quarantined));
 }
 
+#[test]
+fn old_copies_are_quarantined_and_replaced() {
+    let copy = |member| vec![Action::OldCopy { member, lasting: SECOND / 2, salt: 1 }];
+    let marks = run_all((1..=4).map(|seed| one_after_the_other(seed, copy)));
+    let stopped = marks.count(Mark::OldCopyStopped);
+    assert!(3 < stopped && marks.count(Mark::Quarantined) == stopped, "{stopped} copies stopped");
+    ensure(&marks, &[Mark::DirectoryReplaced]);
+}
+
 /// Four founders lose their disks while they wait for the fifth to start. The cluster must still be
 /// founded.
 #[test]
