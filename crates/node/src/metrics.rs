@@ -257,7 +257,10 @@ impl Counters {
             count(&self.snapshots_taken);
         } else if let Notice::Installed { .. } = note {
             count(&self.snapshots_installed);
-        } else if let Notice::StartedOver { .. } | Notice::NotReceived { .. } | Notice::SenderDamaged { .. } = note {
+        } else if let Notice::StartedOver { .. }
+        | Notice::NotReceived { .. }
+        | Notice::SenderDamaged { .. } = note
+        {
             count(&self.snapshot_transfers_restarted);
         } else if let Notice::NotTaken { .. } = note {
             count(&self.snapshots_failed);

@@ -317,7 +317,9 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             && is_enforced
         {
             let fatal = Fatal::Diverged { index: request_index, own: check.own, majority };
-            if let Err(error) = write_marker(&self.snapshots.disk, MARKER, fatal.to_string().as_bytes()) {
+            if let Err(error) =
+                write_marker(&self.snapshots.disk, MARKER, fatal.to_string().as_bytes())
+            {
                 return Err(Fatal::Unmarked { cause: Box::new(fatal), error });
             }
             return Err(fatal);
@@ -442,7 +444,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             return;
         }
         self.checks.wanted_in = None;
-        if self.membership.1.membership.members().nth(1).is_none() || !self.has_digest {
+        if self.raft.membership().members().nth(1).is_none() || !self.has_digest {
             // A check requires a second member and a digest.
             self.checks.reset_counters();
             return;

@@ -120,8 +120,21 @@ impl Checked for wire::AppendEntriesRequest {
             None => sum.numbers([0]),
             Some(append_entries_request::Body::Append(append)) => sum_append(sum, append),
             Some(append_entries_request::Body::Heartbeat(heartbeat)) => {
-                let wire::Heartbeat { commit_index, round, sent_at, acknowledged_index, acknowledged_term } = *heartbeat;
-                sum.numbers([4, commit_index, round, sent_at, acknowledged_index, acknowledged_term])
+                let wire::Heartbeat {
+                    commit_index,
+                    round,
+                    sent_at,
+                    acknowledged_index,
+                    acknowledged_term,
+                } = *heartbeat;
+                sum.numbers([
+                    4,
+                    commit_index,
+                    round,
+                    sent_at,
+                    acknowledged_index,
+                    acknowledged_term,
+                ])
             }
             Some(append_entries_request::Body::TimeoutNow(flag)) => {
                 sum.numbers([5, u64::from(*flag)])

@@ -52,7 +52,10 @@ impl Incoming for wire::AppendEntriesRequest {
             append_entries_request::Body::Heartbeat(heartbeat) => {
                 Ok(Body::Raft(Message::Heartbeat {
                     commit_index: Index::new(heartbeat.commit_index),
-                    acknowledged: entry_id(heartbeat.acknowledged_term, heartbeat.acknowledged_index),
+                    acknowledged: entry_id(
+                        heartbeat.acknowledged_term,
+                        heartbeat.acknowledged_index,
+                    ),
                     round: heartbeat.round,
                     sent_at: Instant::new(Duration::from_nanos(heartbeat.sent_at)),
                 }))

@@ -151,16 +151,18 @@ fn encode_raft(term: u64, message: Message) -> Outgoing {
                 last_term: last.term.value(),
             }),
         ),
-        Message::Heartbeat { commit_index: commit, acknowledged, round, sent_at } => append_request(
-            term,
-            append_entries_request::Body::Heartbeat(wire::Heartbeat {
-                acknowledged_index: acknowledged.index.value(),
-                acknowledged_term: acknowledged.term.value(),
-                commit_index: commit.value(),
-                round,
-                sent_at: nanoseconds(sent_at.since_epoch()),
-            }),
-        ),
+        Message::Heartbeat { commit_index: commit, acknowledged, round, sent_at } => {
+            append_request(
+                term,
+                append_entries_request::Body::Heartbeat(wire::Heartbeat {
+                    acknowledged_index: acknowledged.index.value(),
+                    acknowledged_term: acknowledged.term.value(),
+                    commit_index: commit.value(),
+                    round,
+                    sent_at: nanoseconds(sent_at.since_epoch()),
+                }),
+            )
+        }
         Message::HeartbeatReply { round, sent_at, support } => append_reply(
             term,
             append_entries_response::Body::Heartbeat(wire::HeartbeatAnswer {

@@ -123,7 +123,9 @@ impl<M: Machine> Driver<M> {
             Ok(entry) => self.membership.waiters.push((entry, waiter)),
             Err(error) => {
                 // The caller retries by itself until the leader is ready.
-                if matches!(change, Change::Promote { .. }) && error.kind != ChangeErrorKind::NotLeader {
+                if matches!(change, Change::Promote { .. })
+                    && error.kind != ChangeErrorKind::NotLeader
+                {
                     self.shared.counters.on_promotion_rejected(error.kind);
                 }
                 waiter.send(ChangeReply::Failed(error)).ok();

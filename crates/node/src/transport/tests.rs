@@ -85,7 +85,12 @@ async fn a_heartbeat_does_not_wait_for_entries_on_a_slow_link() {
     let blocks = vec![builder.finish(Index::new(1), Term::new(1))];
     let append = Append { previous: EntryId::ZERO, blocks, commit_index: Index::ZERO };
     let (commit, round, sent_at) = (Index::ZERO, 1, Instant::default());
-    let heartbeat = RaftMessage::Heartbeat { commit_index: commit, acknowledged: EntryId::ZERO, round, sent_at };
+    let heartbeat = RaftMessage::Heartbeat {
+        commit_index: commit,
+        acknowledged: EntryId::ZERO,
+        round,
+        sent_at,
+    };
     for body in [Body::Append(append), Body::Raft(heartbeat)] {
         transport.send(PeerMessage {
             from: ME,

@@ -12,7 +12,8 @@ use crate::reads::lease::LeaseUse;
 use crate::replication::progress::Progress;
 use crate::roles::Transition;
 use crate::{
-    EntryId, Event, IgnoreReason, Index, Instant, Message, Misbehaviour, NodeId, Source, StepDownCause,
+    EntryId, Event, IgnoreReason, Index, Instant, Message, Misbehaviour, NodeId, Source,
+    StepDownCause,
 };
 
 /// The state of a leader.

@@ -27,7 +27,12 @@ fn with_logs(current: u64, logs: &[&[u64]]) -> Cluster {
 }
 
 fn heartbeat(commit_index: u64) -> Message {
-    Message::Heartbeat { commit_index: index(commit_index), acknowledged: EntryId::ZERO, round: 0, sent_at: Instant::default() }
+    Message::Heartbeat {
+        commit_index: index(commit_index),
+        acknowledged: EntryId::ZERO,
+        round: 0,
+        sent_at: Instant::default(),
+    }
 }
 
 fn commit_index(cluster: &Cluster, id: u64) -> u64 {

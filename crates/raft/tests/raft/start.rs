@@ -271,9 +271,12 @@ fn message(kind: u64, a: u64, b: u64, c: u64, d: u64) -> Message {
         }),
         2 => Message::AppendAccepted { match_index: index(a) },
         3 => Message::AppendRejected { rejected: index(c), hint: position },
-        4 => {
-            Message::Heartbeat { commit_index: Index::ZERO, acknowledged: EntryId::ZERO, round: c, sent_at: Instant::default() }
-        }
+        4 => Message::Heartbeat {
+            commit_index: Index::ZERO,
+            acknowledged: EntryId::ZERO,
+            round: c,
+            sent_at: Instant::default(),
+        },
         5 => Message::HeartbeatReply {
             round: a,
             sent_at: Instant::new(Duration::from_millis(b)),
@@ -347,7 +350,12 @@ fn a_leader_with_a_diverged_history_confirms_no_read() {
             survivor.step(now, Input::Persisted(write.receipt));
         }
     };
-    let heartbeat = Message::Heartbeat { commit_index: index(0), acknowledged: EntryId::ZERO, round: 0, sent_at: now };
+    let heartbeat = Message::Heartbeat {
+        commit_index: index(0),
+        acknowledged: EntryId::ZERO,
+        round: 0,
+        sent_at: now,
+    };
     hear(heartbeat.clone());
     let (runs, memberships) = (vec![Run { term: term(2), count: 1 }], vec![]);
     let append = Append { previous: EntryId::ZERO, runs, memberships, commit_index: index(1) };
@@ -414,7 +422,12 @@ fn a_heartbeat_resets_the_election_timer() {
     assert_eq!(timer(&raft).set_at, at(1000));
     let first = timer(&raft).due_at;
     assert!(at(1000) < first, "{first:?}");
-    let heartbeat = Message::Heartbeat { commit_index: Index::ZERO, acknowledged: EntryId::ZERO, round: 1, sent_at: at(0) };
+    let heartbeat = Message::Heartbeat {
+        commit_index: Index::ZERO,
+        acknowledged: EntryId::ZERO,
+        round: 1,
+        sent_at: at(0),
+    };
     let envelope = Envelope { from: node(2), to: node(1), term: term(1), message: heartbeat };
     raft.step(at(1010), Input::Receive(envelope));
     assert_eq!(timer(&raft).set_at, at(1010));

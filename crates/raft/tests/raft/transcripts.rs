@@ -334,7 +334,12 @@ fn forged(words: &[&str]) -> Message {
         ["install-snapshot", last] => Message::InstallSnapshot { last: position(last) },
         ["heartbeat", commit_index, round] => {
             let (commit_index, round) = (index(number(commit_index)), number(round));
-            Message::Heartbeat { commit_index, acknowledged: quorate_raft::EntryId::ZERO, round, sent_at: Instant::default() }
+            Message::Heartbeat {
+                commit_index,
+                acknowledged: quorate_raft::EntryId::ZERO,
+                round,
+                sent_at: Instant::default(),
+            }
         }
         ["heartbeat-reply", round] => heartbeat_reply(round, "0", "0"),
         ["heartbeat-reply", round, "sent", sent_at, "support", support] => {

@@ -41,10 +41,12 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             if let Event::AcknowledgedEntryMissing { entry, is_proven: true } = event {
                 let fatal = Fatal::EntriesLost { index: entry.index };
                 let name = marker(self.snapshots.identity);
-                return Err(match write_marker(&self.snapshots.disk, &name, &self.members().encode()) {
-                    Ok(()) => fatal,
-                    Err(error) => Fatal::Unmarked { cause: Box::new(fatal), error },
-                });
+                return Err(
+                    match write_marker(&self.snapshots.disk, &name, &self.members().encode()) {
+                        Ok(()) => fatal,
+                        Err(error) => Fatal::Unmarked { cause: Box::new(fatal), error },
+                    },
+                );
             }
         }
         Ok(())

@@ -6,8 +6,13 @@ use quorate_replica::{EnqueueError, SnapshotPolicy};
 
 use crate::cluster::{Cluster, Faults};
 
-const POLICY: SnapshotPolicy =
-    SnapshotPolicy { log_bytes: 2000, trailing_bytes: 0, part_bytes: 256, segments_max: 4, verify_interval: std::time::Duration::from_secs(1) };
+const POLICY: SnapshotPolicy = SnapshotPolicy {
+    log_bytes: 2000,
+    trailing_bytes: 0,
+    part_bytes: 256,
+    segments_max: 4,
+    verify_interval: Duration::from_secs(1),
+};
 
 /// Sends `rate` writes, unless the member is overloaded, and advances the clock.
 fn write(cluster: &mut Cluster, at: usize, rate: u64) {

@@ -7,8 +7,13 @@ use crate::cluster::{Cluster, Faults, WriteOutcome};
 use quorate_replica::{CheckPolicy, SnapshotPolicy};
 
 /// A policy with frequent snapshots and a short trailing log.
-const OFTEN: SnapshotPolicy =
-    SnapshotPolicy { log_bytes: 3000, trailing_bytes: 200, part_bytes: 500, segments_max: 4, verify_interval: std::time::Duration::from_secs(1) };
+const OFTEN: SnapshotPolicy = SnapshotPolicy {
+    log_bytes: 3000,
+    trailing_bytes: 200,
+    part_bytes: 500,
+    segments_max: 4,
+    verify_interval: std::time::Duration::from_secs(1),
+};
 
 /// Runs random requests under `faults`, then heals the cluster and checks the result.
 fn run(seed: u64, faults: Faults) -> Cluster {

@@ -310,7 +310,12 @@ fn a_snapshot_of_an_unknown_term_is_not_installed() {
         }
         *installed = replica.applied() == new;
         let (commit, sent_at) = (Index::ZERO, Instant::default());
-        let body = Body::Raft(Message::Heartbeat { commit_index: commit, acknowledged: EntryId::ZERO, round: 0, sent_at });
+        let body = Body::Raft(Message::Heartbeat {
+            commit_index: commit,
+            acknowledged: EntryId::ZERO,
+            round: 0,
+            sent_at,
+        });
         let (from, to) = (NodeId::new(2), NodeId::new(1));
         replica.receive(
             now,

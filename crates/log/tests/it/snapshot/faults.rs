@@ -198,7 +198,7 @@ fn a_failed_read_is_reported_and_can_be_retried() {
         assert!(error.to_string().contains(&sample.file()), "{error}");
     }
     disk.fail(OperationKind::Read, 0, Fault::Io);
-    let error = std::io::Error::from(file.read_raw(7, &mut [0; 100]).unwrap_err());
+    let error = io::Error::from(file.read_raw(7, &mut [0; 100]).unwrap_err());
     assert!(error.to_string().contains("offset 7 "), "{error}");
     sample.check(&file);
     // If one file is unreadable, the listing reports its error and continues with the other files.

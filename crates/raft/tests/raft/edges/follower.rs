@@ -205,7 +205,9 @@ impl Solo {
 #[test]
 fn repeated_heartbeats_prove_that_an_acknowledged_entry_is_lost() {
     for lost in [entry(3, 1), entry(3, 0), entry(2, 3), entry(1, 2)] {
-        for membership in [members(3, &[]), Membership { incoming: [node(2)].into(), ..members(0, &[1]) }] {
+        for membership in
+            [members(3, &[]), Membership { incoming: [node(2)].into(), ..members(0, &[1]) }]
+        {
             let mut solo = Solo::new(disk(membership, 2));
             assert_eq!([lost; 3].map(|it| solo.is_loss_proven(it)), [false, false, true].map(Some));
             assert_eq!(solo.raft.commit_index(), Index::ZERO, "the log may have other entries");

@@ -145,7 +145,12 @@ fn a_removed_leader_sends_its_commit_index_even_to_a_busy_peer() {
     solo.propose(1);
     solo.pull(2, 1);
     solo.accept(2, 3);
-    let expected = Message::Heartbeat { commit_index: index(3), acknowledged: crate::rig::entry(3, 2), round: 0, sent_at: solo.now };
+    let expected = Message::Heartbeat {
+        commit_index: index(3),
+        acknowledged: entry(3, 2),
+        round: 0,
+        sent_at: solo.now,
+    };
     assert!(solo.messages.iter().any(|sent| sent.message == expected), "{:?}", solo.messages);
 }
 

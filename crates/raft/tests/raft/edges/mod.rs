@@ -52,7 +52,12 @@ fn disk(membership: Membership, count: u64) -> Restored {
 }
 
 fn heartbeat(commit_index: u64) -> Message {
-    Message::Heartbeat { commit_index: index(commit_index), acknowledged: EntryId::ZERO, round: 0, sent_at: Instant::default() }
+    Message::Heartbeat {
+        commit_index: index(commit_index),
+        acknowledged: EntryId::ZERO,
+        round: 0,
+        sent_at: Instant::default(),
+    }
 }
 
 /// Returns an append with `count` entries of the term `of`.

@@ -93,7 +93,12 @@ fn installing_a_snapshot_restores_its_metadata() {
     let now = Instant::default();
     let opened = Replica::open(setup(members(&[1, 2])), MemDisk::new(), Stateless, now);
     let (mut replica, _) = opened.expect("a new member");
-    let heartbeat = Message::Heartbeat { commit_index: Index::ZERO, acknowledged: EntryId::ZERO, round: 0, sent_at: now };
+    let heartbeat = Message::Heartbeat {
+        commit_index: Index::ZERO,
+        acknowledged: EntryId::ZERO,
+        round: 0,
+        sent_at: now,
+    };
     let (from, to) = (NodeId::new(2), NodeId::new(1));
     let body = Body::Raft(heartbeat);
     replica.receive(

@@ -2,7 +2,9 @@
 
 use quorate_log::{EntryKind, Fault, OperationKind};
 use quorate_raft::{Index, Membership, MembershipChange, Message, NodeId};
-use quorate_replica::{Body, ChangeRejected, CheckOutcome, CheckPolicy, Fatal, Notice, PeerMessage, Setup};
+use quorate_replica::{
+    Body, ChangeRejected, CheckOutcome, CheckPolicy, Fatal, Notice, PeerMessage, Setup,
+};
 
 use super::{FULL, Member, internal, millis, node, three};
 

@@ -231,8 +231,12 @@ impl Member {
 
     /// Delivers a heartbeat of `leader`, which becomes the only responsive peer.
     fn follow(&mut self, leader: u64, term: u64) {
-        let heartbeat =
-            Message::Heartbeat { commit_index: Index::ZERO, acknowledged: EntryId::ZERO, round: 0, sent_at: self.now };
+        let heartbeat = Message::Heartbeat {
+            commit_index: Index::ZERO,
+            acknowledged: EntryId::ZERO,
+            round: 0,
+            sent_at: self.now,
+        };
         self.deliver(leader, Term::new(term), Body::Raft(heartbeat));
         self.responsive = vec![leader];
         self.settle();
@@ -294,7 +298,12 @@ impl Member {
             let message = if self.replica.raft().is_leader() {
                 Message::HeartbeatReply { round, sent_at, support: Duration::ZERO }
             } else {
-                Message::Heartbeat { commit_index: Index::ZERO, acknowledged: EntryId::ZERO, round, sent_at }
+                Message::Heartbeat {
+                    commit_index: Index::ZERO,
+                    acknowledged: EntryId::ZERO,
+                    round,
+                    sent_at,
+                }
             };
             for peer in self.responsive.clone() {
                 self.deliver(peer, self.replica.raft().term(), Body::Raft(message.clone()));
