@@ -9,7 +9,6 @@ mod checkpoints;
 mod consistency;
 mod forwarding;
 mod journal;
-mod lost_entries;
 mod members;
 mod replication;
 mod slow_disk;

@@ -1,5 +1,7 @@
 //! Tests of the contexts and outcomes of membership changes, and of replaced data directories.
 
+mod lost_entries;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;

@@ -4,7 +4,7 @@ use quorate_log::{Choices, Fault, MemDisk, OperationKind, identity};
 use quorate_raft::{EntryId, Instant, Message, NodeId, Term};
 use quorate_replica::{Body, Fatal, Notice, OpenError, Replica, members_before_loss};
 
-use super::{Journal, Member, millis, node, three};
+use crate::scripted::{Journal, Member, millis, node, three};
 
 /// Returns an old copy of a follower, and the entry that only the original has acknowledged.
 fn old_copy() -> (Member, EntryId) {
