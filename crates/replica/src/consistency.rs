@@ -41,10 +41,9 @@
 //! a majority in this way, the correct members stop.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::time::Duration;
 
-use quorate_log::{BlockBuilder, Disk, DiskFile, EntryKind};
+use quorate_log::{BlockBuilder, Disk, EntryKind};
 use quorate_raft::{Index, Instant, Membership, NodeId, Term};
 
 use crate::effects::{Fatal, Notice, OpenError};
@@ -52,6 +51,7 @@ use crate::membership::history::ChangeRejected;
 use crate::message::Body;
 use crate::replica::Replica;
 use crate::replica::retry::Retry;
+use crate::startup::marker;
 use crate::state_machine::StateMachine;
 
 /// The maximum number of checks that are tracked.
@@ -317,9 +317,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             && is_enforced
         {
             let fatal = Fatal::Diverged { index: request_index, own: check.own, majority };
-            if let Err(error) =
-                write_marker(&self.snapshots.disk, MARKER, fatal.to_string().as_bytes())
-            {
+            if let Err(error) = marker::write(&self.snapshots.disk, MARKER, fatal.to_string()) {
                 return Err(Fatal::Unmarked { cause: Box::new(fatal), error });
             }
             return Err(fatal);
@@ -537,28 +535,12 @@ const MARKER: &str = "diverged";
 /// does not enforce checks that were in its log at startup.
 const MARKER_CLEARED: &str = "diverged-cleared";
 
-/// Writes a marker file durably.
-pub(crate) fn write_marker<D: Disk>(disk: &D, name: &str, content: &[u8]) -> io::Result<()> {
-    let file = disk.create(name)?;
-    file.write_at(content, 0)?;
-    file.sync_data()?;
-    disk.sync_dir()
-}
-
 /// Fails if the marker exists. Otherwise returns whether an operator has cleared a marker.
 pub(crate) fn check_marker<D: Disk>(disk: &D) -> Result<bool, OpenError> {
-    if exists(disk, MARKER)? {
+    if marker::exists(disk, MARKER)? {
         return Err(OpenError::Diverged { path: disk.path_of(MARKER) });
     }
-    exists(disk, MARKER_CLEARED)
-}
-
-pub(crate) fn exists<D: Disk>(disk: &D, name: &str) -> Result<bool, OpenError> {
-    match disk.open(name) {
-        Ok(_) => Ok(true),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(OpenError::Mark { path: disk.path_of(name), error }),
-    }
+    marker::exists(disk, MARKER_CLEARED)
 }
 
 #[cfg(test)]

@@ -209,7 +209,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             return Ok(());
         }
         let fatal = Fatal::Superseded { own, peer, theirs: HistoryId::Founded(id) };
-        Err(match marker::write(&self.snapshots.disk, SUPERSEDED, &format!("{fatal}\n")) {
+        Err(match marker::write(&self.snapshots.disk, SUPERSEDED, format!("{fatal}\n")) {
             Ok(()) => fatal,
             Err(error) => Fatal::Unmarked { cause: Box::new(fatal), error },
         })

@@ -8,7 +8,8 @@ use bytes::Bytes;
 use quorate_log::{ReadJob, RealDisk, SyncFailure, Synced};
 use quorate_raft::{Membership, NodeId};
 use quorate_replica::{
-    AppendRead, ApplyDone, HistoryId, Impairment, Members, PeerMessage, Segments, SnapshotDone, StateMachine,
+    AppendRead, ApplyDone, HistoryId, Impairment, Members, PeerMessage, Segments, SnapshotDone,
+    StateMachine,
 };
 use tokio::sync::{Notify, oneshot};
 

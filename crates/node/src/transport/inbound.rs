@@ -261,7 +261,12 @@ mod tests {
 
     fn heartbeat(round: u64) -> AppendEntriesRequest {
         let (commit, sent_at) = (Index::new(1), Instant::default());
-        let body = Body::Raft(Message::Heartbeat { commit_index: commit, acknowledged: EntryId::ZERO, round, sent_at });
+        let body = Body::Raft(Message::Heartbeat {
+            commit_index: commit,
+            acknowledged: EntryId::ZERO,
+            round,
+            sent_at,
+        });
         let message =
             PeerMessage { from: PEER, to: ME, term: Term::new(1), history: HistoryId::EMPTY, body };
         let Outgoing::Append(frame) = encode(message) else { panic!("a leader sends heartbeats") };

@@ -11,16 +11,16 @@
 use quorate_log::{Disk, DiskFile, Identity, identity};
 use quorate_raft::Event;
 
-use crate::consistency::write_marker;
 use crate::effects::Fatal;
 use crate::membership::Members;
 use crate::replica::Replica;
+use crate::startup::marker;
 use crate::state_machine::StateMachine;
 
 /// An upper bound on the size of a marker, which holds the encoded members.
 const MARKER_BYTES_MAX: usize = 1 << 20;
 
-pub(crate) fn marker(identity: Identity) -> String {
+pub(crate) fn marker_name(identity: Identity) -> String {
     format!("lost-entries-{:016x}", identity.directory)
 }
 
@@ -28,7 +28,7 @@ pub(crate) fn marker(identity: Identity) -> String {
 /// the peers to ask before a rejoin. The list is empty if the marker is unreadable.
 #[must_use]
 pub fn members_before_loss<D: Disk>(disk: &D) -> Option<Members> {
-    let file = disk.open(&marker(identity(disk).ok()??)).ok()?;
+    let file = disk.open(&marker_name(identity(disk).ok()??)).ok()?;
     let mut bytes = vec![0; MARKER_BYTES_MAX];
     let count = file.read_at(&mut bytes, 0).unwrap_or(0);
     Some(Members::decode(&bytes[..count]).unwrap_or_default())
@@ -40,9 +40,9 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         for event in &self.effects.events {
             if let Event::AcknowledgedEntryMissing { entry, is_proven: true } = event {
                 let fatal = Fatal::EntriesLost { index: entry.index };
-                let name = marker(self.snapshots.identity);
+                let name = marker_name(self.snapshots.identity);
                 return Err(
-                    match write_marker(&self.snapshots.disk, &name, &self.members().encode()) {
+                    match marker::write(&self.snapshots.disk, &name, self.members().encode()) {
                         Ok(()) => fatal,
                         Err(error) => Fatal::Unmarked { cause: Box::new(fatal), error },
                     },

@@ -1,4 +1,4 @@
-//! Marker files. Only their existence matters; their text is an explanation for operators.
+//! Marker files. Their existence decides how a member starts. Most hold an explanation for operators.
 
 use std::io;
 
@@ -7,9 +7,9 @@ use quorate_log::{Disk, DiskFile};
 use crate::effects::OpenError;
 
 /// Writes a marker durably.
-pub(crate) fn write<D: Disk>(disk: &D, name: &str, text: &str) -> io::Result<()> {
+pub(crate) fn write<D: Disk>(disk: &D, name: &str, content: impl AsRef<[u8]>) -> io::Result<()> {
     let file = disk.create(name)?;
-    file.write_at(text.as_bytes(), 0)?;
+    file.write_at(content.as_ref(), 0)?;
     file.sync_data()?;
     disk.sync_dir()
 }

@@ -9,9 +9,9 @@
 use quorate_log::{Disk, FoundSnapshot, Log, OpenError as LogError, Recovered, SnapshotError};
 use quorate_raft::{EntryId, Index};
 
-use crate::consistency::exists;
 use crate::effects::{Notice, OpenError, Setup};
-use crate::startup::lost_entries::marker;
+use crate::startup::lost_entries::marker_name;
+use crate::startup::marker;
 
 /// The context for opening or replacing a log.
 pub(crate) struct LogOpener<'a, D> {
@@ -33,13 +33,13 @@ impl<D: Disk> LogOpener<'_, D> {
                 return self.quarantine(reason, next);
             }
         }
-        let (opened, marker) = (opened?, marker(self.setup.identity));
-        if !exists(self.disk, &marker)? {
+        let (opened, name) = (opened?, marker_name(self.setup.identity));
+        if !marker::exists(self.disk, &name)? {
             return Ok(opened);
         }
         let reason = "the log has lost acknowledged entries".to_owned();
         let Some(next) = self.next_directory(&reason) else {
-            return Err(OpenError::EntriesLost { path: self.disk.path_of(&marker) });
+            return Err(OpenError::EntriesLost { path: self.disk.path_of(&name) });
         };
         // The open log holds the directory lock.
         drop(opened);
@@ -76,7 +76,7 @@ impl<D: Disk> LogOpener<'_, D> {
         let Setup { identity, log, .. } = *self.setup;
         let begun = Log::quarantine_and_recreate(self.disk.clone(), identity, directory, log)?;
         // A marker that remains is harmless, because it names the former directory id.
-        drop(self.disk.remove(&marker(identity)));
+        drop(self.disk.remove(&marker_name(identity)));
         self.setup.identity.directory = directory;
         self.setup.raft.id = self.setup.identity.node();
         self.notices.push(Notice::Quarantined { reason, directory: self.disk.path_of("") });

@@ -3,7 +3,7 @@
 use quorate_log::{EntryKind, Fault, OperationKind};
 use quorate_raft::{Index, Membership, MembershipChange, Message, NodeId};
 use quorate_replica::{
-    Body, ChangeRejected, CheckOutcome, CheckPolicy, Fatal, Notice, PeerMessage, Setup,
+    Body, ChangeRejected, CheckOutcome, CheckPolicy, Fatal, HistoryId, Notice, PeerMessage, Setup,
 };
 
 use super::{FULL, Member, internal, millis, node, three};
@@ -219,7 +219,8 @@ fn a_leader_appends_one_request_for_a_member_that_has_started() {
 impl Member {
     fn receive_from(&mut self, from: NodeId, body: Body) {
         let term = self.replica.raft().term();
-        self.replica.receive(self.now, PeerMessage { from, to: node(1), term, body });
+        let history = HistoryId::EMPTY;
+        self.replica.receive(self.now, PeerMessage { from, to: node(1), term, history, body });
         self.settle();
     }
 
