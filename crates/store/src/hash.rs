@@ -62,6 +62,11 @@ impl StateHash {
         self.number(0, ttl);
     }
 
+    /// Hashes the fact that a new lease ends with its last key.
+    pub(crate) fn needs_keys(&mut self, id: i64) {
+        self.number(KIND_NEEDS_KEYS, id);
+    }
+
     /// Hashes the end of a lease.
     pub(crate) fn revoke(&mut self, id: i64) {
         self.number(KIND_REVOKE, id);
@@ -150,6 +155,7 @@ const KIND_COMPACT: u64 = 3;
 const KIND_ADVANCE: u64 = 4;
 const KIND_GRANT: u64 = 5;
 const KIND_REVOKE: u64 = 6;
+const KIND_NEEDS_KEYS: u64 = 7;
 
 /// Hash seeds: the fractional bits of the square roots of the primes from 2 to 19, made odd.
 const SEEDS: [u64; 8] = [

@@ -43,7 +43,7 @@ mod view;
 mod watch;
 
 pub use error::{Code, Error};
-pub use lease::{LEASE_TTL_MAX, LeaseStatus, Lessor};
+pub use lease::{LEASE_TTL_MAX, LeaseStatus, LeasedTxnResponse, Lessor, NewLease, set_lease};
 pub use mvcc::Status;
 pub use mvcc::activity::{Activity, Counter};
 pub use mvcc::records::Record;
@@ -52,7 +52,7 @@ pub use ops::budget::CommandLimits;
 pub use ops::cursor::RangeCursor;
 pub use ops::range::has_filter;
 pub use ops::txn::is_read_only;
-pub use ops::{Command, Reply, ReplyMode, is_short};
+pub use ops::{Command, Reply, ReplyMode, is_short, repeated_part};
 pub use snapshot::{
     Batch, Decoder, Import, ImportError, Loaded, RestoreError, Segment, Snapshot, load,
 };

@@ -13,13 +13,15 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::lessor::Expiry;
 
 use crate::hash::StateHash;
-use crate::lease::{LEASE_TTL_MAX, Lease, Lessor};
+use crate::lease::{LEASE_TTL_MAX, Lease, LeasedTxnResponse, Lessor, NewLease, set_lease};
 use crate::mvcc::compact::Compactor;
 use crate::mvcc::{Shared, Status};
 use crate::ops::budget::Budget;
 use crate::ops::range::header;
 use crate::ops::txn;
-use crate::ops::write::{Change, check_ignore_flags, check_lease, delete_range, put, revoke};
+use crate::ops::write::{
+    Change, check_ignore_flags, check_lease, delete_range, maybe_end_unused, put, revoke,
+};
 use crate::snapshot::{self, Loaded, Segment};
 use crate::{
     Command, CommandLimits, Error, Reader, Reply, ReplyMode, RestoreError, Snapshot, WatchLimits,
@@ -75,7 +77,8 @@ impl Store {
             Ok(Command::DeleteRange(request)) => Reply::DeleteRange(self.delete_range(&request)),
             Ok(Command::Txn(request)) => Reply::Txn(self.txn(&request)),
             Ok(Command::Compact(request)) => Reply::Compact(self.compact(request)),
-            Ok(Command::LeaseGrant(request)) => Reply::LeaseGrant(self.grant(request)),
+            Ok(Command::LeaseGrant(request)) => Reply::LeaseGrant(self.grant(request, false)),
+            Ok(Command::NewLease(request)) => self.new_lease(request),
             Ok(Command::LeaseRevoke(request)) => Reply::LeaseRevoke(self.revoke(request.id)),
             Ok(Command::Expire(expiry)) => Reply::LeaseRevoke(self.expire(term, &expiry)),
             Err(error) => Reply::Malformed(error),
@@ -248,7 +251,35 @@ impl Store {
         response
     }
 
-    fn grant(&mut self, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Error> {
+    fn new_lease(&mut self, request: NewLease) -> Reply {
+        let versions = self.shared.read();
+        let id = request.ids().find(|id| versions.leases.table.get(*id).is_none());
+        drop(versions);
+        let grant =
+            LeaseGrantRequest { id: id.expect("memory limits the leases"), ttl: request.ttl };
+        match request.txn {
+            None => Reply::LeaseGrant(self.grant(grant, false)),
+            Some(txn) => Reply::LeasedTxn(self.leased_txn(grant, txn)),
+        }
+    }
+
+    fn leased_txn(
+        &mut self,
+        grant: LeaseGrantRequest,
+        mut request: TxnRequest,
+    ) -> Result<LeasedTxnResponse, Error> {
+        let id = self.grant(grant, true)?.id;
+        set_lease(&mut request, id);
+        let response = self.txn(&request);
+        let has_ended = maybe_end_unused(&mut self.shared.write(), &mut self.hash, id);
+        Ok(LeasedTxnResponse { lease: if has_ended { 0 } else { id }, txn: response? })
+    }
+
+    fn grant(
+        &mut self,
+        request: LeaseGrantRequest,
+        needs_keys: bool,
+    ) -> Result<LeaseGrantResponse, Error> {
         let LeaseGrantRequest { id, ttl } = request;
         if id == 0 || ttl < 1 {
             return Err(Error::Malformed);
@@ -261,8 +292,11 @@ impl Store {
             return Err(Error::LeaseExists);
         }
         self.hash.grant(id, ttl);
+        if needs_keys {
+            self.hash.needs_keys(id);
+        }
         versions.hash = self.hash;
-        versions.leases.grant(id, Lease { ttl, generation: self.hash.value() });
+        versions.leases.grant(id, Lease { ttl, generation: self.hash.value(), needs_keys });
         let header = header(versions.status.revision);
         Ok(LeaseGrantResponse { header, id, ttl, error: String::new() })
     }

@@ -105,34 +105,44 @@ fn a_retried_put_with_a_ttl_has_one_lease() {
         check(port, &format!("DELETE /lease/{id}"), None, DONE);
         assert_eq!(lease_of(&put("a-1").json()), id);
         expect(port, "GET /kv/a", None, 404);
-        // A late retry may grant the lease again, without its key.
-        ask(port, "DELETE", &format!("/lease/{id}"), None);
+        assert_eq!(expect(port, "GET /lease", None, 200)["leases"], json!([]));
     }
 }
 
 #[test]
-fn a_repeated_put_neither_revokes_nor_renews_a_lease_with_keys() {
+fn a_key_with_a_ttl_leaves_no_lease_behind() {
     let cluster = Cluster::start(1);
     let port = cluster.members[0].client_port;
-    let put = |body| {
-        let request = Request::new("PUT", "/kv/a?ttl=600").header("idempotency-key", "k");
-        request.header("if-match", "*").body(body).send(port).unwrap().status
-    };
-    let (original, other) = (r#"{"value":1}"#, r#"{"value":2}"#);
-    // The second request leaves the lease, which the third one adopts.
-    assert_eq!([original, other, original].map(put), [412, 422, 412]);
-    let listed = expect(port, "GET /lease", None, 200);
-    let id = listed["leases"][0].as_str().expect("an adopted lease remains");
-    expect(port, &format!("PUT /kv/b?lease={id}"), VALUE, 200);
-    let ttl = || expect(port, &format!("GET /lease/{id}"), None, 200)["ttl"].as_i64().unwrap();
-    let begun = Instant::now();
-    while ttl() > 598 {
-        assert!(begun.elapsed() < WAIT_MAX);
-        thread::sleep(Duration::from_millis(50));
+    let leases = || expect(port, "GET /lease", None, 200)["leases"].clone();
+    for _ in 0..3 {
+        let id = lease_of(&expect(port, "PUT /kv/a?ttl=600", VALUE, 200));
+        assert_eq!(leases(), json!([id]));
     }
-    assert_eq!(put(original), 412);
-    expect(port, "GET /kv/b", None, 200);
-    assert!(ttl() <= 598);
+    let both = lease_of(&expect(port, "PUT /kv?ttl=600", Some(r#"{"a":1,"b":2}"#), 200));
+    expect(port, "PUT /kv/a", VALUE, 200);
+    assert_eq!(leases(), json!([both]));
+    expect(port, "DELETE /kv/b", None, 200);
+    assert_eq!(leases(), json!([]));
+}
+
+#[test]
+fn a_generated_id_follows_from_neither_earlier_ids_nor_the_request() {
+    let clusters = [(); 2].map(|()| Cluster::start(1));
+    let mut ids = Vec::new();
+    for port in clusters.iter().map(|cluster| cluster.members[0].client_port) {
+        for (method, path, body) in
+            [("POST", "/lease", r#"{"ttl":600}"#), ("PUT", "/kv/a?ttl=600", r#"{"value":1}"#)]
+        {
+            let plain = Request::new(method, path).body(body);
+            let keyed = Request::new(method, path).body(body).header("idempotency-key", method);
+            let send = |request: &Request| lease_of(&request.send(port).unwrap().json());
+            ids.extend([&plain, &plain, &keyed].map(send));
+            assert_eq!(ids.last(), Some(&send(&keyed)), "a retry receives the same lease");
+        }
+    }
+    let mut ids: Vec<_> = ids.iter().map(|id| u64::from_str_radix(id, 16).unwrap()).collect();
+    ids.sort_unstable();
+    assert!(ids.is_sorted_by(|one, next| 1 << 20 < next - one), "{ids:?}");
 }
 
 #[test]

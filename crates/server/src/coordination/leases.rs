@@ -1,20 +1,16 @@
 //! The lease operations (`docs/leases.md`).
 
-use std::hash::{BuildHasher, RandomState};
-use std::sync::LazyLock;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use quorate_auth::Access;
 use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse,
     LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest,
-    LeaseTimeToLiveResponse,
+    LeaseTimeToLiveResponse, TxnRequest,
 };
 use quorate_proto::lessor::{TimerQuery, TimerState};
 use quorate_replica::sessions::RequestHeader;
-use quorate_store::{Command, Error, Reply};
-use sha2::{Digest, Sha256};
+use quorate_store::{Command, NewLease, Reply};
 use tokio::task::coop::consume_budget;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
@@ -34,96 +30,39 @@ pub(crate) async fn grant(
     head: Option<&RequestHeader>,
     LeaseGrantRequest { id, ttl }: LeaseGrantRequest,
 ) -> Result<LeaseGrantResponse, Status> {
-    let id = if id == 0 { choose_id(member, head, ttl).await? } else { id };
-    let reply = propose_grant(member, head, id, ttl).await?;
+    let command = match id {
+        0 => new_lease(member, ttl, None),
+        id => Command::LeaseGrant(LeaseGrantRequest { id, ttl: granted_ttl(member, ttl) }),
+    };
+    let Reply::LeaseGrant(reply) = member.propose_to_store(head, command).await? else {
+        return Err(error::mismatch());
+    };
     let mut response = reply.map_err(|error| final_error(head, error))?;
+    record_grant(member, ttl);
     member.complete(&mut response.header);
     Ok(response)
 }
 
-/// The lease of a put.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct PutLease {
-    pub(crate) id: i64,
-    /// True if this attempt of the put created the lease.
-    pub(crate) is_new: bool,
+/// Returns the command that creates a lease with a generated id, and runs `txn` with that lease.
+///
+/// A lease has no owner, so its id must be unguessable. A retry in a session draws another id, but
+/// receives the saved reply with the first one.
+pub(crate) fn new_lease(member: &Member, ttl: i64, txn: Option<TxnRequest>) -> Command {
+    let mut random = [0; size_of::<u64>()];
+    aws_lc_rs::rand::fill(&mut random).expect("the operating system provides random bytes");
+    let (ttl, random) = (granted_ttl(member, ttl), u64::from_le_bytes(random));
+    Command::NewLease(NewLease { ttl, txn, random })
 }
 
-/// Returns a lease for a put with a time to live. The put, not the grant, is the session's request
-/// `head`. A retry receives the same lease, so it repeats the same put.
-pub(crate) async fn grant_for_put(
-    member: &Member,
-    head: Option<&RequestHeader>,
-    ttl: i64,
-) -> Result<PutLease, Status> {
-    let id = choose_id(member, head, ttl).await?;
-    loop {
-        let granted = propose_grant(member, None, id, ttl).await;
-        // An earlier attempt may have been applied, so the put must reach its session.
-        if head.is_some() && granted.as_ref().is_err_and(error::is_quota_exceeded) {
-            return Ok(PutLease { id, is_new: false });
-        }
-        match granted? {
-            Ok(_) => return Ok(PutLease { id, is_new: true }),
-            Err(Error::LeaseExists) => {}
-            Err(error) => return Err(error::of_store(error)),
-        }
-        // A lease without keys may still await its put, which needs the full time.
-        if has_keys(member, id).await? || keep_alive(member, &[id]).await?[0].ttl > 0 {
-            return Ok(PutLease { id, is_new: false });
-        }
-    }
+/// Adds a lease with the requested `ttl` to the metrics.
+pub(crate) fn record_grant(member: &Member, ttl: i64) {
+    member.operations.lease_ttls.add(Duration::from_secs(granted_ttl(member, ttl).unsigned_abs()));
 }
 
-/// Revokes the lease of a rejected put, if this attempt created it and it has no keys.
-pub(crate) async fn revoke_unused(member: &Member, lease: PutLease) -> Result<(), Status> {
-    if lease.is_new && !has_keys(member, lease.id).await? {
-        revoke(member, None, lease.id).await?;
-    }
-    Ok(())
-}
-
-async fn has_keys(member: &Member, id: i64) -> Result<bool, Status> {
-    member.linearize().await?;
-    Ok(member.reader.lease_key_from(id, &[]).is_some())
-}
-
-async fn propose_grant(
-    member: &Member,
-    head: Option<&RequestHeader>,
-    id: i64,
-    ttl: i64,
-) -> Result<Result<LeaseGrantResponse, Error>, Status> {
-    // As in etcd, a lease lasts at least one and a half election timeouts.
+/// Raises a time to live to at least one and a half election timeouts, as in etcd.
+fn granted_ttl(member: &Member, ttl: i64) -> i64 {
     let ttl_min = (member.election_timeout * 3 / 2).as_nanos().div_ceil(1_000_000_000);
-    let ttl = ttl.max(ttl_min.try_into().expect("the election timeout is limited"));
-    let command = Command::LeaseGrant(LeaseGrantRequest { id, ttl });
-    let Reply::LeaseGrant(reply) = member.propose_to_store(head, command).await? else {
-        return Err(error::mismatch());
-    };
-    if reply.is_ok() {
-        member.operations.lease_ttls.add(Duration::from_secs(ttl.unsigned_abs()));
-    }
-    Ok(reply)
-}
-
-/// Returns a new positive id. In a session, every member chooses the same id for a request,
-/// because a retry must repeat the same command.
-async fn choose_id(member: &Member, head: Option<&RequestHeader>, ttl: i64) -> Result<i64, Status> {
-    // Consecutive ids from a random start keep the inserts into the table in the processor's cache.
-    static NEXT: LazyLock<AtomicU64> = LazyLock::new(|| RandomState::new().hash_one(0).into());
-    let bits = match head {
-        None => NEXT.fetch_add(1, Ordering::Relaxed),
-        Some(head) => {
-            let mut request = format!("{:x}-{}-{ttl}", head.client.value(), head.sequence);
-            // Two users may choose the same idempotency key, and must not share a lease.
-            let identity = member.authorize(Access::AnyUser).await?;
-            request.extend(identity.map(|identity| format!("-{}", identity.user)));
-            let hash = Sha256::digest(request);
-            u64::from_le_bytes(*hash.first_chunk().expect("the hash has 32 bytes"))
-        }
-    };
-    Ok((bits.cast_signed() & i64::MAX).max(1))
+    ttl.max(ttl_min.try_into().expect("the election timeout is limited"))
 }
 
 /// Ends a lease, and deletes its keys.

@@ -86,10 +86,6 @@ impl ApiError {
         Self { header: Some(allow), ..Self::method_not_allowed() }
     }
 
-    pub(super) fn status(&self) -> StatusCode {
-        self.status
-    }
-
     /// Returns the error message.
     pub(super) fn text(self) -> String {
         self.error.unwrap_or_else(|| self.status.to_string())

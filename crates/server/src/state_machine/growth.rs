@@ -34,6 +34,7 @@ pub(super) fn of_store(command: &quorate_store::Command) -> usize {
         Command::Put(put) => of_put(put),
         Command::Txn(txn) => of_txn(txn),
         Command::LeaseGrant(_) => CONTAINER_BYTES,
+        Command::NewLease(new) => CONTAINER_BYTES + new.txn.as_ref().map_or(0, of_txn),
         Command::DeleteRange(_)
         | Command::Compact(_)
         | Command::LeaseRevoke(_)

@@ -133,6 +133,7 @@ impl Encode for quorate_store::Command {
             Self::Txn(txn) => Access::Txn(txn),
             Self::Compact(_) => Access::Admin,
             Self::LeaseGrant(_) => Access::AnyUser,
+            Self::NewLease(new) => new.txn.as_ref().map_or(Access::AnyUser, Access::Txn),
             Self::LeaseRevoke(revoke) => Access::WriteLease(revoke.id),
             Self::Expire(_) => Access::Public,
         }
@@ -143,6 +144,7 @@ impl Encode for quorate_store::Command {
             Self::Put(put) => slow::record_key(&put.key, &[]),
             Self::DeleteRange(range) => slow::record_key(&range.key, &range.range_end),
             Self::Txn(txn) => slow::record_txn(txn),
+            Self::NewLease(new) => new.txn.iter().for_each(slow::record_txn),
             Self::Compact(_) | Self::LeaseGrant(_) | Self::LeaseRevoke(_) | Self::Expire(_) => {}
         }
     }
@@ -256,6 +258,10 @@ impl SavedReply for Reply {
             }
             Self::Queue(reply) => reply.is_final(),
         }
+    }
+
+    fn repeated_part(command: &[u8]) -> &[u8] {
+        quorate_store::repeated_part(command)
     }
 }
 

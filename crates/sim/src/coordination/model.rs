@@ -65,6 +65,7 @@ impl Answer {
             Reply::Compact(result) => result?.header,
             Reply::LeaseGrant(result) => result?.header,
             Reply::LeaseRevoke(result) => result?.header,
+            Reply::LeasedTxn(_) => unreachable!("the clients choose the ids of their leases"),
             Reply::Malformed(error) => return Err(error),
             Reply::Txn(result) => {
                 let txn = result?;
@@ -158,6 +159,7 @@ impl Model {
                 self.check_lease(revoke.id)?;
                 self.end_lease(revoke.id, None);
             }
+            Command::NewLease(_) => unreachable!("the clients choose the ids of their leases"),
             Command::Expire(expiry) => self.expire(expiry, call, marks),
         }
         Ok(Answer::default())

@@ -3,6 +3,7 @@
 //! The replicated state has each lease's time to live and keys, but no time. Only the leader has
 //! timers ([`Lessor`]). It ends a lease by proposing an expiry.
 
+mod command;
 mod lessor;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,6 +11,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
+pub use self::command::{LeasedTxnResponse, NewLease, set_lease};
 pub use self::lessor::Lessor;
 use self::lessor::Timers;
 
@@ -44,6 +46,8 @@ pub(crate) struct Lease {
     pub(crate) ttl: i64,
     /// The state hash after the grant. It differs for a later lease with the same id.
     pub(crate) generation: u64,
+    /// True if the lease was created for a write, and so ends with its last key.
+    pub(crate) needs_keys: bool,
 }
 
 /// A key that moves between leases. The id 0 means no lease.
@@ -108,6 +112,12 @@ impl LeaseTable {
         let names = &self.keys.get(&id)?.names;
         let key = names.range::<[u8], _>((Bound::Included(from), Bound::Unbounded)).next()?;
         Some(Bytes::copy_from_slice(key))
+    }
+
+    /// Returns whether a lease has no keys, and must therefore end.
+    pub(crate) fn is_unused(&self, id: i64) -> bool {
+        self.get(id).is_some_and(|lease| lease.needs_keys)
+            && self.keys.get(&id).is_none_or(|keys| keys.names.is_empty())
     }
 
     pub(crate) fn attach(&mut self, Attachment { key, from, to }: Attachment) {

@@ -20,7 +20,7 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::lessor::Expiry;
 
-use crate::Error;
+use crate::{Error, LeasedTxnResponse, NewLease};
 
 /// A change to the store. Reads bypass the log, so they are not commands.
 #[derive(Clone, Debug, PartialEq)]
@@ -33,8 +33,10 @@ pub enum Command {
     Txn(TxnRequest),
     /// Discards old versions.
     Compact(CompactionRequest),
-    /// Creates a lease. The proposer has chosen its id and a positive time to live.
+    /// Creates a lease. The proposer has chosen a positive time to live.
     LeaseGrant(LeaseGrantRequest),
+    /// Creates a lease with a generated id, possibly together with its keys.
+    NewLease(NewLease),
     /// Ends a lease, and deletes its keys.
     LeaseRevoke(LeaseRevokeRequest),
     /// Ends the leases whose time has passed at the leader.
@@ -57,6 +59,7 @@ impl Command {
             Self::Txn(request) => request.encoded_len(),
             Self::Compact(request) => request.encoded_len(),
             Self::LeaseGrant(request) => request.encoded_len(),
+            Self::NewLease(request) => request.encoded_len(),
             Self::LeaseRevoke(request) => request.encoded_len(),
             Self::Expire(request) => request.encoded_len(),
         }
@@ -70,6 +73,7 @@ impl Command {
             Self::Txn(request) => encode(bytes, TAG_TXN, request),
             Self::Compact(request) => encode(bytes, TAG_COMPACT, request),
             Self::LeaseGrant(request) => encode(bytes, TAG_LEASE_GRANT, request),
+            Self::NewLease(request) => encode(bytes, TAG_NEW_LEASE, request),
             Self::LeaseRevoke(request) => encode(bytes, TAG_LEASE_REVOKE, request),
             Self::Expire(request) => encode(bytes, TAG_EXPIRE, request),
         }
@@ -88,6 +92,7 @@ impl Command {
             TAG_TXN => TxnRequest::decode(body).map(Self::Txn),
             TAG_COMPACT => CompactionRequest::decode(body).map(Self::Compact),
             TAG_LEASE_GRANT => LeaseGrantRequest::decode(body).map(Self::LeaseGrant),
+            TAG_NEW_LEASE => NewLease::decode(body).map(Self::NewLease),
             TAG_LEASE_REVOKE => LeaseRevokeRequest::decode(body).map(Self::LeaseRevoke),
             TAG_EXPIRE => Expiry::decode(body).map(Self::Expire),
             _ => return Err(Error::Malformed),
@@ -112,6 +117,8 @@ pub enum Reply {
     Compact(Result<CompactionResponse, Error>),
     /// The result of a grant.
     LeaseGrant(Result<LeaseGrantResponse, Error>),
+    /// The result of a transaction with a new lease.
+    LeasedTxn(Result<LeasedTxnResponse, Error>),
     /// The result of a revocation or an expiry.
     LeaseRevoke(Result<LeaseRevokeResponse, Error>),
     /// The command could not be decoded and changed nothing.
@@ -135,10 +142,20 @@ pub fn is_short(command: &Bytes) -> bool {
             Ok(Command::Put(_) | Command::LeaseGrant(_)) => true,
             Ok(Command::DeleteRange(request)) => request.range_end.is_empty(),
             Ok(Command::Txn(request)) => txn::is_short(&request),
+            Ok(Command::NewLease(request)) => request.txn.as_ref().is_none_or(txn::is_short),
             Ok(Command::Compact(_) | Command::LeaseRevoke(_) | Command::Expire(_)) | Err(_) => {
                 false
             }
         }
+}
+
+/// Returns the part of an encoded command that is equal in all attempts of a request.
+#[must_use]
+pub fn repeated_part(command: &[u8]) -> &[u8] {
+    match command.split_last_chunk::<{ size_of::<u64>() }>() {
+        Some((repeated @ [TAG_NEW_LEASE, ..], _random)) => repeated,
+        Some(_) | None => command,
+    }
 }
 
 fn encode(bytes: &mut BytesMut, tag: u8, request: &impl Message) {
@@ -153,6 +170,7 @@ const TAG_TXN: u8 = 6;
 const TAG_LEASE_GRANT: u8 = 7;
 const TAG_LEASE_REVOKE: u8 = 8;
 const TAG_EXPIRE: u8 = 9;
+const TAG_NEW_LEASE: u8 = 10;
 
 #[cfg(test)]
 mod tests {
@@ -188,8 +206,20 @@ mod tests {
     }
 
     #[test]
+    fn attempts_of_a_request_differ_only_in_the_random_bits() {
+        let new = |ttl, txn, random| Command::NewLease(NewLease { ttl, txn, random }).encode();
+        let first = new(5, None, 0);
+        assert_eq!(repeated_part(&first), repeated_part(&new(5, None, u64::MAX)));
+        for other in [new(6, None, 0), new(5, Some(TxnRequest::default()), 0)] {
+            assert_ne!(repeated_part(&first), repeated_part(&other));
+        }
+        let put = Command::Put(PutRequest { key: "a long key".into(), ..Default::default() });
+        assert_eq!(repeated_part(&put.encode()), put.encode());
+    }
+
+    #[test]
     fn malformed_bytes_are_rejected() {
-        for bytes in [&b""[..], b"\x00", b"\x02", b"\x03", b"\x0a", b"\x01\xff", b"\x01\x0a\x09k"] {
+        for bytes in [&b""[..], b"\x00", b"\x02", b"\x03", b"\x0b", b"\x01\xff", b"\x01\x0a\x09k"] {
             assert_eq!(Command::decode(&Bytes::from_static(bytes)), Err(Error::Malformed));
         }
     }

@@ -19,6 +19,7 @@ impl Reply {
             Self::Txn(result) => length(result),
             Self::Compact(result) => length(result),
             Self::LeaseGrant(result) => length(result),
+            Self::LeasedTxn(result) => length(result),
             Self::LeaseRevoke(result) => length(result),
             Self::Malformed(_) => 0,
         }
@@ -32,6 +33,7 @@ impl Reply {
             Self::Txn(result) => put(out, TAG_TXN, result),
             Self::Compact(result) => put(out, TAG_COMPACT, result),
             Self::LeaseGrant(result) => put(out, TAG_LEASE_GRANT, result),
+            Self::LeasedTxn(result) => put(out, TAG_LEASED_TXN, result),
             Self::LeaseRevoke(result) => put(out, TAG_LEASE_REVOKE, result),
             Self::Malformed(error) => out.extend_from_slice(&[TAG_MALFORMED, number(*error)]),
         }
@@ -46,6 +48,7 @@ impl Reply {
             TAG_TXN => Self::Txn(take::<TxnResponse>(outcome, body)?),
             TAG_COMPACT => Self::Compact(take::<CompactionResponse>(outcome, body)?),
             TAG_LEASE_GRANT => Self::LeaseGrant(take(outcome, body)?),
+            TAG_LEASED_TXN => Self::LeasedTxn(take(outcome, body)?),
             TAG_LEASE_REVOKE => Self::LeaseRevoke(take(outcome, body)?),
             TAG_MALFORMED if body.is_empty() => Self::Malformed(error(outcome)?),
             _ => return None,
@@ -130,6 +133,7 @@ const TAG_COMPACT: u8 = 4;
 const TAG_MALFORMED: u8 = 5;
 const TAG_LEASE_GRANT: u8 = 7;
 const TAG_LEASE_REVOKE: u8 = 8;
+const TAG_LEASED_TXN: u8 = 9;
 
 #[cfg(test)]
 mod tests {
@@ -161,11 +165,12 @@ mod tests {
                 Reply::Txn(Err(error)),
                 Reply::Compact(Err(error)),
                 Reply::LeaseGrant(Err(error)),
+                Reply::LeasedTxn(Err(error)),
                 Reply::LeaseRevoke(Err(error)),
                 Reply::Malformed(error),
             ]);
         }
-        assert_eq!(replies.len(), 4 + 17 * 7);
+        assert_eq!(replies.len(), 4 + 17 * 8);
         for reply in replies {
             let bytes = bytes(&reply);
             assert_eq!(bytes.len(), reply.encoded_len());

@@ -71,10 +71,15 @@ impl<'c> Change<'c> {
     /// Makes the changes visible to readers.
     pub(crate) fn publish(self, versions: &mut Versions) {
         versions.status = self.visible_status();
-        versions.hash = *self.hash;
+        let left = self.attachments.iter().map(|attachment| attachment.from);
+        let left: Vec<_> = left.filter(|id| *id != 0).collect();
         for attachment in self.attachments {
             versions.leases.table.attach(attachment);
         }
+        for id in left {
+            maybe_end_unused(versions, self.hash, id);
+        }
+        versions.hash = *self.hash;
     }
 
     /// Returns the revision and sub-revision of the next change.
@@ -104,6 +109,17 @@ impl<'c> Change<'c> {
             self.status.bytes_live += new.bytes();
         }
     }
+}
+
+/// Ends a lease that needs keys and has none. Returns whether it did.
+pub(crate) fn maybe_end_unused(versions: &mut Versions, hash: &mut StateHash, id: i64) -> bool {
+    let is_unused = versions.leases.table.is_unused(id);
+    if is_unused {
+        hash.revoke(id);
+        versions.hash = *hash;
+        versions.leases.revoke(id);
+    }
+    is_unused
 }
 
 /// Rejects a put whose lease does not exist.

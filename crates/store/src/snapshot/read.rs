@@ -315,7 +315,11 @@ fn read_leases(input: &mut Input<impl Read>) -> Result<Vec<(i64, Lease)>, Restor
             return Err(input.damaged("a lease id is invalid or out of order"));
         }
         let ttl = fixed(input, 1..=LEASE_TTL_MAX, "a time to live is out of range")?;
-        leases.push((id, Lease { ttl, generation: u64::from_le_bytes(input.array()?) }));
+        let generation = u64::from_le_bytes(input.array()?);
+        let [kind @ (0 | 1)] = input.array()? else {
+            return Err(input.damaged("a lease has an unknown kind"));
+        };
+        leases.push((id, Lease { ttl, generation, needs_keys: kind == 1 }));
     }
     Ok(leases)
 }

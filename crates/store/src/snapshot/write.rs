@@ -216,6 +216,7 @@ impl Page {
             bytes.extend(id.to_le_bytes());
             bytes.extend(lease.ttl.to_le_bytes());
             bytes.extend(lease.generation.to_le_bytes());
+            bytes.push(lease.needs_keys.into());
         }
         Self { bytes, ..Self::default() }
     }

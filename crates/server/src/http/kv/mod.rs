@@ -17,7 +17,7 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::mvccpb::KeyValue;
 use quorate_replica::sessions::RequestHeader;
-use quorate_store::{Command, Reply, check};
+use quorate_store::{Command, Reply, check, set_lease};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -27,11 +27,12 @@ use self::expiry::Expiry;
 use self::fence::FencingToken;
 use self::listing::{Key, PairValue, query};
 use super::error::ApiError;
-use super::lease::LeaseId;
+use super::lease::{LeaseId, Ttl};
 use super::request::encoding::{Encoding, Value};
 use super::request::{self, bad_json};
 use super::response::{self, done};
 use super::{Parsed, PathTail, Web};
+use crate::coordination::leases;
 use crate::state_machine;
 
 const OBJECT_EXAMPLE: &str = r#"an object, such as {"y":7,"name":"Ada"}"#;
@@ -59,20 +60,9 @@ pub(super) async fn put_all(
         Ok(op(request_op::Request::RequestPut(put)))
     };
     let success = pairs.into_iter().map(put).collect::<Result<_, ApiError>>()?;
-    let mut txn = TxnRequest { success, ..TxnRequest::default() };
-    // An invalid request must fail before a lease is granted for it.
-    check::txn(&txn, web.member.limits)?;
-    let (web, head) = (&web, head.as_ref());
-    let apply = |lease| async move {
-        for op in &mut txn.success {
-            if let Some(request_op::Request::RequestPut(put)) = &mut op.request {
-                put.lease = lease;
-            }
-        }
-        let reply = transact(web, head, fence, txn).await?;
-        Ok(written(lease, revision(&reply.header)))
-    };
-    expiry.with_lease(web, head, apply).await
+    let txn = TxnRequest { success, ..TxnRequest::default() };
+    let (lease, reply) = transact_with(&web, head.as_ref(), fence, expiry, txn).await?;
+    Ok(written(lease, revision(&reply.header)))
 }
 
 /// The response to a put.
@@ -116,20 +106,21 @@ pub(super) async fn write(
     let (expiry, fence) = (Expiry::of(request.uri())?, FencingToken::of(request.uri())?);
     let Parsed { head, encoding, body } = Parsed::of(&web, request).await?;
     let (key, value) = (Bytes::from(key), value_of(&body, encoding)?);
-    let (web, head) = (&web, head.as_ref());
-    let apply = |lease| async move {
-        let put = PutRequest { key: key.clone(), value, lease, ..PutRequest::default() };
-        let Some(condition) = condition else {
-            return Ok(written(lease, put_one(web, head, fence, put).await?));
-        };
-        let txn = change_if(condition, key.clone(), request_op::Request::RequestPut(put));
-        let reply = transact(web, head, fence, txn).await?;
-        if !reply.succeeded {
-            return precondition_failed(condition, &key, &reply, encoding);
+    let put = PutRequest { key: key.clone(), value, ..PutRequest::default() };
+    let txn = match (condition, expiry, &fence) {
+        (None, Expiry::Never, None) => {
+            return Ok(written(0, put_one(&web, head.as_ref(), put).await?));
         }
-        Ok(written(lease, revision(&reply.header)))
+        (None, _, _) => txn_of(request_op::Request::RequestPut(put)),
+        (Some(condition), _, _) => {
+            change_if(condition, key.clone(), request_op::Request::RequestPut(put))
+        }
     };
-    expiry.with_lease(web, head, apply).await
+    let (lease, reply) = transact_with(&web, head.as_ref(), fence, expiry, txn).await?;
+    match condition.filter(|_| !reply.succeeded) {
+        Some(condition) => precondition_failed(condition, &key, &reply, encoding),
+        None => Ok(written(lease, revision(&reply.header))),
+    }
 }
 
 /// The response to `GET /kv/K`.
@@ -264,20 +255,15 @@ pub(super) async fn set(
     value: Bytes,
 ) -> Result<(), ApiError> {
     let put = PutRequest { key: key.into(), value, ..PutRequest::default() };
-    put_one(web, head, None, put).await.map(|_| ())
+    put_one(web, head, put).await.map(|_| ())
 }
 
 /// Proposes a put and returns its revision.
 async fn put_one(
     web: &Web,
     head: Option<&RequestHeader>,
-    fence: Option<FencingToken>,
     put: PutRequest,
 ) -> Result<i64, ApiError> {
-    if fence.is_some() {
-        let txn = txn_of(request_op::Request::RequestPut(put));
-        return Ok(revision(&transact(web, head, fence, txn).await?.header));
-    }
     check::put(&put)?;
     let Reply::Put(reply) = propose(web, head, Command::Put(put)).await? else {
         return Err(ApiError::mismatch());
@@ -353,20 +339,44 @@ async fn transact(
     web: &Web,
     head: Option<&RequestHeader>,
     fence: Option<FencingToken>,
-    mut txn: TxnRequest,
+    txn: TxnRequest,
 ) -> Result<TxnResponse, ApiError> {
+    Ok(transact_with(web, head, fence, Expiry::Never, txn).await?.1)
+}
+
+/// Proposes a transaction like [`transact`], with an expiry for its puts. Also returns their lease.
+async fn transact_with(
+    web: &Web,
+    head: Option<&RequestHeader>,
+    fence: Option<FencingToken>,
+    expiry: Expiry,
+    mut txn: TxnRequest,
+) -> Result<(i64, TxnResponse), ApiError> {
     if let Some(fence) = &fence {
         fence.guard(&mut txn);
     }
     check::txn(&txn, web.member.limits)?;
-    let Reply::Txn(reply) = propose(web, head, Command::Txn(txn)).await? else {
-        return Err(ApiError::mismatch());
+    let (lease, command) = match expiry {
+        Expiry::Never => (0, Command::Txn(txn)),
+        Expiry::After(Ttl(ttl)) => (0, leases::new_lease(&web.member, ttl, Some(txn))),
+        Expiry::With(LeaseId(id)) => {
+            set_lease(&mut txn, id);
+            (id, Command::Txn(txn))
+        }
     };
-    let reply = reply?;
+    let (lease, reply) = match (propose(web, head, command).await?, expiry) {
+        (Reply::Txn(reply), _) => (lease, reply?),
+        (Reply::LeasedTxn(reply), Expiry::After(Ttl(ttl))) => {
+            let reply = reply?;
+            leases::record_grant(&web.member, ttl);
+            (reply.lease, reply.txn)
+        }
+        (_, _) => return Err(ApiError::mismatch()),
+    };
     if let Some(fence) = &fence {
         fence.check(&reply)?;
     }
-    Ok(reply)
+    Ok((lease, reply))
 }
 
 /// Extracts the result of a delete from a transaction response.

@@ -63,6 +63,10 @@ fn command(body: &Bytes) -> String {
         Ok(Command::Txn(txn)) => transaction(&txn),
         Ok(Command::Compact(compact)) => format!("compact to revision {}", compact.revision),
         Ok(Command::LeaseGrant(grant)) => format!("grant a lease for {} s", grant.ttl),
+        Ok(Command::NewLease(new)) => match &new.txn {
+            Some(txn) => format!("{}, for {} s", transaction(txn), new.ttl),
+            None => format!("grant a lease for {} s", new.ttl),
+        },
         Ok(Command::LeaseRevoke(revoke)) => format!("revoke lease {:x}", revoke.id),
         Ok(Command::Expire(expiry)) => match &expiry.leases[..] {
             [lease] => format!("expire lease {:x}", lease.id),

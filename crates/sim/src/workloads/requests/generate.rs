@@ -78,6 +78,7 @@ impl Generator {
             | Command::Txn(_)
             | Command::Compact(_)
             | Command::LeaseGrant(_)
+            | Command::NewLease(_)
             | Command::LeaseRevoke(_)
             | Command::Expire(_) => Request::Command(command),
         }

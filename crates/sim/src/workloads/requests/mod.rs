@@ -52,7 +52,10 @@ fn check_command(command: &Command, limits: &Limits) -> Result<(), Error> {
         Command::DeleteRange(request) => check::delete_range(request),
         Command::Txn(request) => check_txn(request, limits),
         Command::Compact(request) => check::compact(request),
-        Command::LeaseGrant(_) | Command::LeaseRevoke(_) | Command::Expire(_) => Ok(()),
+        Command::LeaseGrant(_)
+        | Command::NewLease(_)
+        | Command::LeaseRevoke(_)
+        | Command::Expire(_) => Ok(()),
     }
 }
 

@@ -88,6 +88,7 @@ impl Model {
                 attached.into_iter().for_each(|key| model.push(KeyValue { key, ..tombstone() }));
                 Ok(LeaseRevokeResponse { header: model.header() })
             })),
+            Command::NewLease(_) => unreachable!("the clients choose the ids of their leases"),
             Command::Expire(_) => unreachable!("no client sends an expiry"),
         }
     }

@@ -17,6 +17,7 @@ pub(super) fn command(command: &Command, limits: &Limits) -> Result<(), Error> {
         Command::Txn(request) => txn(request, limits),
         Command::Compact(_)
         | Command::LeaseGrant(_)
+        | Command::NewLease(_)
         | Command::LeaseRevoke(_)
         | Command::Expire(_) => Ok(()),
     }

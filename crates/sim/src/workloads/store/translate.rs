@@ -101,7 +101,9 @@ pub(super) fn of_reply(reply: Reply) -> Result<Response, String> {
         | Reply::Txn(Err(error))
         | Reply::Compact(Err(error))
         | Reply::Malformed(error) => of_error(&error),
-        Reply::LeaseGrant(_) | Reply::LeaseRevoke(_) => Err(format!("unexpected reply: {reply:?}")),
+        Reply::LeaseGrant(_) | Reply::LeasedTxn(_) | Reply::LeaseRevoke(_) => {
+            Err(format!("unexpected reply: {reply:?}"))
+        }
     }
 }
 

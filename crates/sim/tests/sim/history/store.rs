@@ -38,7 +38,7 @@ impl StoreAdapter {
             }
         };
         match self.0.apply(&command.encode(), ReplyMode::Reply).unwrap() {
-            Reply::LeaseGrant(_) | Reply::LeaseRevoke(_) => {
+            Reply::LeaseGrant(_) | Reply::LeasedTxn(_) | Reply::LeaseRevoke(_) => {
                 unreachable!("the history has no leases")
             }
             Reply::Put(reply) => {

@@ -73,7 +73,9 @@ impl Model {
             Command::Compact(request) => Reply::Compact(self.compact(request)),
             Command::LeaseGrant(request) => Reply::LeaseGrant(self.grant(*request)),
             Command::LeaseRevoke(request) => Reply::LeaseRevoke(self.revoke(request.id)),
-            Command::Expire(_) => unreachable!("the generator creates no expiry"),
+            Command::NewLease(_) | Command::Expire(_) => {
+                unreachable!("the generator creates neither")
+            }
         }
     }
 

@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use quorate_proto::etcdserverpb::{PutRequest, TxnRequest};
 use quorate_proto::lessor::{Expiry, TimerQuery, TimerState};
-use quorate_store::{Command, Error, LEASE_TTL_MAX, LeaseStatus, Lessor, ReplyMode};
+use quorate_store::{
+    Command, Error, LEASE_TTL_MAX, LeaseStatus, Lessor, NewLease, Reply, ReplyMode,
+};
 
-use crate::fixture::Fixture;
+use crate::fixture::{Fixture, op, put, txn};
 use crate::snapshot::{bytes, restore};
 
 fn grant(fixture: &mut Fixture, id: i64, ttl: i64) {
@@ -213,4 +216,64 @@ fn the_counters_include_only_successful_renewals_and_survive_a_restore() {
     restore(&mut fixture.store, &bytes(&Fixture::new().store)).unwrap();
     assert_eq!(fixture.reader.lease_status(), LeaseStatus { leases: 0, ..status });
     assert_eq!(renew(&lessor, 1, 12, 2), None, "a restore ends the timers");
+}
+
+/// Runs a transaction with a new lease, and returns the lease.
+fn leased(fixture: &mut Fixture, random: u64, txn: TxnRequest) -> Result<i64, Error> {
+    let reply = fixture.apply(&Command::NewLease(NewLease { ttl: 9, txn: Some(txn), random }));
+    let Reply::LeasedTxn(reply) = reply else { panic!("{reply:?}") };
+    reply.map(|reply| reply.lease)
+}
+
+fn puts(keys: &[&str]) -> TxnRequest {
+    txn(keys.iter().map(|key| op(put(key, ""))).collect())
+}
+
+#[test]
+fn a_generated_id_is_positive_and_never_that_of_another_lease() {
+    let mut fixture = Fixture::new();
+    fixture.grant(i64::MAX, 1).unwrap();
+    fixture.grant(1, 1).unwrap();
+    assert_eq!(leased(&mut fixture, u64::MAX, puts(&["a"])), Ok(2));
+    assert_eq!(fixture.get("a").unwrap().lease, 2);
+    let reply = fixture.apply(&Command::NewLease(NewLease { ttl: 9, txn: None, random: 0 }));
+    let Reply::LeaseGrant(Ok(granted)) = reply else { panic!("{reply:?}") };
+    assert_eq!((granted.id, granted.ttl), (3, 9));
+    fixture.attach("b", 3);
+    fixture.delete("b", "");
+    assert!(fixture.reader.leases().contains(&3), "a granted lease outlives its keys");
+}
+
+#[test]
+fn the_lease_of_a_write_ends_with_its_last_key() {
+    let mut original = Fixture::new();
+    for (id, keys) in [(1, &["a", "b"][..]), (2, &["c"][..]), (3, &["d"][..]), (4, &["e"][..])] {
+        leased(&mut original, id, puts(keys)).unwrap();
+    }
+    let mut copy = Fixture::new();
+    restore(&mut copy.store, &bytes(&original.store)).unwrap();
+    for fixture in [&mut original, &mut copy] {
+        let lessor = elect(fixture, 1, 0);
+        fixture.put("a", "permanent");
+        fixture.attach("b", 1);
+        // The lease has no key between these two operations.
+        let successor = PutRequest { lease: 4, ..put("f", "") };
+        fixture.txn(txn(vec![op(put("e", "")), op(successor)])).unwrap();
+        assert_eq!(fixture.reader.leases(), [1, 2, 3, 4]);
+        fixture.delete("b", "d");
+        assert_eq!(leased(fixture, 5, puts(&["d"])), Ok(5));
+        fixture.put("f", "permanent");
+        assert_eq!(fixture.reader.leases(), [5]);
+        assert_eq!(due(&lessor, 99), None, "only the new lease has a timer, which starts now");
+    }
+    assert_eq!(bytes(&original.store), bytes(&copy.store));
+}
+
+#[test]
+fn a_write_that_sets_no_key_leaves_no_lease() {
+    let mut fixture = Fixture::new();
+    assert_eq!(leased(&mut fixture, 1, puts(&[])), Ok(0));
+    let invalid = txn(vec![op(PutRequest { ignore_value: true, ..put("missing", "") })]);
+    assert_eq!(leased(&mut fixture, 1, invalid), Err(Error::KeyNotFound));
+    assert_eq!(fixture.reader.lease_status().leases, 0);
 }

@@ -179,14 +179,15 @@ fn invalid_leases_are_rejected() {
     fixture.grant(1, 5).unwrap();
     fixture.grant(2, 5).unwrap();
     fixture.attach("a", 2);
-    // The list begins at byte 45, and each lease has 24 bytes.
+    // The list begins at byte 45, and each lease has 25 bytes.
     for (at, byte, expected) in [
         (45, 0, "a lease id is invalid or out of order"),
         (45, 2, "a lease id is invalid or out of order"),
         (45, 3, "a lease id is invalid or out of order"),
         (53, 0, "a time to live is out of range"),
         (59, 1, "a time to live is out of range"),
-        (69, 3, "the lease of a key is missing"),
+        (69, 2, "a lease has an unknown kind"),
+        (70, 3, "the lease of a key is missing"),
     ] {
         let mut damaged = bytes(&fixture.store);
         damaged[at] = byte;
