@@ -70,7 +70,7 @@ def test_tokens_are_renewed_and_permissions_apply(secured: Secured) -> None:
         "role add app",
         "user grant-role ann app",
         "role grant-permission app readwrite app/ --prefix",
-        "role grant-permission app read --topic jobs",
+        "role grant-permission app readwrite --topic jobs",
         "topic create jobs",
         "send jobs m",
     ]:

@@ -50,6 +50,9 @@ pub enum Access<'a> {
     ReadTopic(&'a str),
     /// Write permission for the [key of a topic](TOPIC_PREFIX).
     WriteTopic(&'a str),
+    /// Read and write permission for the [key of a topic](TOPIC_PREFIX). A take returns messages,
+    /// and removes them.
+    TakeFromTopic(&'a str),
     /// The identity of this user.
     UserGet(&'a str),
     /// The role with this name.
@@ -125,6 +128,9 @@ impl Rights<'_> {
             Access::WriteLease(id) => self.has_lease(Mode::Write, id),
             Access::ReadTopic(topic) => self.has_topic(Mode::Read, topic),
             Access::WriteTopic(topic) => self.has_topic(Mode::Write, topic),
+            Access::TakeFromTopic(topic) => {
+                self.has_topic(Mode::Read, topic) && self.has_topic(Mode::Write, topic)
+            }
             Access::UserGet(name) => name == self.name,
             Access::RoleGet(role) => self.user.roles.contains(role),
         }

@@ -112,7 +112,7 @@ class Queue(Generic[V]):
         try:
             answer = self._cluster.call("PUT", "/topic", body={"topic": topic}, changes=True)
         except PermissionDenied:
-            # A consumer needs no permission to create the topic.
+            # A user who may only read can still query the length of an existing topic.
             return
         # Status 409 means that the topic already exists.
         if answer.status not in (200, 409) or "quorate-session" in answer.headers:

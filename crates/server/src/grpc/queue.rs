@@ -115,7 +115,7 @@ impl Queue {
         check::take(&request).map_err(error::of_queue)?;
         let deadline = Instant::now() + wait.min(WAIT_MAX);
         let topic = request.topic.clone();
-        self.member.authorize(Access::ReadTopic(&topic)).await?;
+        self.member.authorize(Access::TakeFromTopic(&topic)).await?;
         let waiting = Command::TakeWait(request.clone());
         // Keep a woken waiter until the next take completes. If this request ends earlier, dropping
         // the waiter passes the wake-up to another request.
@@ -141,7 +141,7 @@ impl Queue {
                     Ok(()) => woken_by = Some(waiter),
                     Err(_) => return self.close(head, request).await,
                 },
-                error = self.member.revocation(Access::ReadTopic(&topic)) => {
+                error = self.member.revocation(Access::TakeFromTopic(&topic)) => {
                     return Err(error.into());
                 }
                 status = self.member.drained() => return Err(status),

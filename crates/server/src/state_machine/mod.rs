@@ -172,8 +172,8 @@ impl Encode for quorate_queue::Command {
             Self::CreateTopic(request) => Access::WriteTopic(&request.topic),
             Self::DeleteTopic(request) => Access::WriteTopic(&request.topic),
             Self::Append(request) => Access::WriteTopic(&request.topic),
-            Self::Take(request) | Self::TakeWait(request) => Access::ReadTopic(&request.topic),
-            Self::Ack(request) => Access::ReadTopic(&request.topic),
+            Self::Take(request) | Self::TakeWait(request) => Access::TakeFromTopic(&request.topic),
+            Self::Ack(request) => Access::WriteTopic(&request.topic),
             Self::Redeliver(_) => Access::Public,
         }
     }

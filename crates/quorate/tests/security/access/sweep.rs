@@ -263,6 +263,34 @@ async fn rest_reveals_nothing_to_a_user_who_may_only_write() {
 }
 
 #[tokio::test]
+async fn only_a_user_who_may_read_and_write_takes_messages() {
+    let World { alice, root, cluster: _cluster, .. } = World::start().await;
+    let shop = || json!({"topic": "shop"});
+    root.ok("Append", json!({"topic": "shop", "messages": ["1"]})).await;
+    let permit = async |kind: u8| {
+        let perm = json!({"permType": kind, "key": "/quorate/topics/shop"});
+        root.ok("RoleGrantPermission", json!({"name": "shop", "perm": perm})).await;
+    };
+    let (write, read) = (1, 0);
+    for kind in [write, read] {
+        permit(kind).await;
+        alice.fails("Take", shop(), DENIED).await;
+        alice.fails("TakeWait", shop(), DENIED).await;
+        for (line, body) in [
+            ("GET /message/shop", ""),
+            ("GET /message/shop?ack_within_ms=1000&wait_ms=1", ""),
+            ("POST /executeCommand", r#"{"command":"POP shop"}"#),
+        ] {
+            assert_eq!(alice.http(line, body).await.status, 403, "{kind}: {line}");
+        }
+    }
+    alice.fails("Ack", json!({"topic": "shop", "deliveries": [1]}), DENIED).await;
+    alice.ok("Peek", shop()).await;
+    permit(2).await;
+    assert_eq!(alice.http("GET /message/shop", "").await.status, 200);
+}
+
+#[tokio::test]
 async fn an_anonymous_call_is_rejected_before_its_body_arrives() {
     let world = World::start().await;
     let grpc = world.nobody.with("content-type", "application/grpc");

@@ -102,7 +102,9 @@ async fn fail_on_refused_certificates(cluster: &Cluster) {
 async fn a_client_renews_its_token_and_reports_a_revoked_permission() {
     let cluster = start(1, &[]);
     let (root, ann) = survive_token_changes(&cluster).await;
-    root.role_grant_permission("ann", PermissionType::Read, Keys::topic("jobs")).await.unwrap();
+    root.role_grant_permission("ann", PermissionType::Readwrite, Keys::topic("jobs"))
+        .await
+        .unwrap();
     root.create_topic("jobs").await.unwrap();
     let (taken, ()) = tokio::join!(ann.take_wait("jobs", 1, Some(WAIT_MAX)), async {
         root.user_change_password("ann", "ann-secret").await.unwrap();

@@ -82,7 +82,9 @@ impl Record {
             Access::WriteLease(id) | Access::ReadLeases(&[id]) => {
                 self.add_name("lease", &format!("{id:x}"));
             }
-            Access::ReadTopic(topic) | Access::WriteTopic(topic) => self.add_name("topic", topic),
+            Access::ReadTopic(topic) | Access::WriteTopic(topic) | Access::TakeFromTopic(topic) => {
+                self.add_name("topic", topic)
+            }
             Access::UserGet(user) => self.add_name("target_user", user),
             Access::RoleGet(role) => self.add_name("target_role", role),
             Access::Public | Access::AnyUser | Access::Admin | Access::ReadLeases(_) => {}
