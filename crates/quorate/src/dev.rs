@@ -4,15 +4,16 @@ use std::future::pending;
 use std::io::ErrorKind;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
+use futures_util::future::select_all;
 use quorate_node::{Halted, SnapshotPolicy, StoredIdentity, Timing};
 use quorate_server::{AuthConfig, ClientListener, Cluster, Scope, Server, ServerConfig};
 use quorate_tls::pki::{Directory, LIFETIME, ROOT};
 use quorate_tls::{Tls, TlsConfig};
-use tokio::task::JoinSet;
 
 use crate::settings::{
     CompactionMode, Retention, address_of, auto_compaction, listen, watch_progress_interval,
@@ -24,7 +25,7 @@ use crate::{duration, output, supervisor};
 #[derive(Args, Debug)]
 #[command(after_help = "\
 The members listen for clients on 127.0.0.1:2379, :22379, :32379, … Each peer port is one higher.
-The data is kept across restarts.
+The data is kept across restarts. If you remove a member, the others keep running.
 
 Examples:
   quorate dev
@@ -78,6 +79,7 @@ pub(crate) struct Dev {
 }
 
 /// The name and addresses of one member.
+#[derive(Clone)]
 struct Member {
     name: String,
     /// The client port. The peer port is one higher.
@@ -90,12 +92,15 @@ impl Dev {
     /// Runs the cluster until a shutdown signal arrives.
     pub(crate) async fn run(self) -> Result<()> {
         let begun = Instant::now();
-        let members = self.members()?;
-        let cluster = self.cluster(&members)?;
+        let all = self.members()?;
+        let cluster = self.cluster(&all)?;
+        let mut members = all.clone();
+        members.retain(|member| !self.removed_dir(member).exists());
+        self.ensure_any(&members)?;
         // Bind all ports first, so that nothing is written if one is in use.
         let mut configs = Vec::new();
         for member in &members {
-            configs.push(self.config(member, &members, &cluster)?);
+            configs.push(self.config(member, &all, &cluster)?);
         }
         if let Some(certs) = &self.certs {
             enable_tls(certs, &mut configs)?;
@@ -108,13 +113,70 @@ impl Dev {
                 .push(server.with_context(|| format!("cannot start the member in {directory}"))?);
         }
         output::print(&self.table(&members, &servers))?;
-        let signal = serve(&members, &servers, begun, self.certs.as_deref()).await?;
+        let signal = self.serve(&mut members, &mut servers, begun).await?;
         tracing::info!(signal, "stopping");
         supervisor::notify("STOPPING=1");
         stop(servers).await?;
         // The leading newline ends the line on which the terminal echoed `^C`.
         let data_dir = self.data_dir.display();
         Ok(output::print(&format!("\nstopped; data kept in {data_dir}\n"))?)
+    }
+
+    /// Serves until a signal arrives, and returns the name of the signal.
+    async fn serve(
+        &self,
+        members: &mut Vec<Member>,
+        servers: &mut Vec<Server>,
+        begun: Instant,
+    ) -> Result<&'static str> {
+        let (mut signal, mut is_ready) = (pin!(supervisor::shutdown_signal()), false);
+        loop {
+            tokio::select! {
+                () = all_ready(servers), if !is_ready => {
+                    is_ready = true;
+                    supervisor::notify("READY=1");
+                    let certs = self.certs.as_deref();
+                    output::print(&advice(members, servers, begun.elapsed(), certs))?;
+                }
+                (position, halted) = first_to_stop(servers) => {
+                    let is_removed = matches!(halted, Halted::Removed | Halted::NotAFounder);
+                    ensure!(is_removed, "a member stopped: {halted}");
+                    servers.remove(position).stop().await;
+                    self.on_removed(&members.remove(position), members)?;
+                }
+                signal = &mut signal => return Ok(signal?),
+            }
+        }
+    }
+
+    /// Renames the directory of a removed member, so that later runs omit that member. If the
+    /// process ends first, the member learns of its removal again in the next run.
+    fn on_removed(&self, member: &Member, others: &[Member]) -> Result<()> {
+        let (from, to) = (self.data_dir.join(&member.name), self.removed_dir(member));
+        std::fs::rename(&from, &to)
+            .with_context(|| format!("cannot rename {} to {}", from.display(), to.display()))?;
+        self.ensure_any(others)?;
+        let urls: Vec<_> = others.iter().map(|other| other.client_url.as_str()).collect();
+        Ok(output::print(&format!(
+            "\n{} was removed from the cluster, and has stopped. Its data is now in {}.\n\
+             Still running: {}\n",
+            member.name,
+            to.display(),
+            urls.join(","),
+        ))?)
+    }
+
+    fn removed_dir(&self, member: &Member) -> PathBuf {
+        self.data_dir.join(format!("{}.removed", member.name))
+    }
+
+    fn ensure_any(&self, members: &[Member]) -> Result<()> {
+        ensure!(
+            !members.is_empty(),
+            "all members in {} were removed; for a new cluster, change --data-dir",
+            self.data_dir.display(),
+        );
+        Ok(())
     }
 
     /// Returns the URL scheme of the members, and the other scheme.
@@ -129,7 +191,9 @@ impl Dev {
             Cluster::parse(&Vec::from_iter(members.iter().map(pair)).join(","), "quorate-dev")
         });
         let (cluster, other) = (cluster?, other?);
-        let stored = StoredIdentity::load(&self.data_dir.join(&members[0].name), cluster.id);
+        let first = members.iter().find(|member| !self.removed_dir(member).exists());
+        let directory = self.data_dir.join(&first.unwrap_or(&members[0]).name);
+        let stored = StoredIdentity::load(&directory, cluster.id);
         ensure!(
             !matches!(stored, Ok(Some(stored)) if stored.cluster == other.id),
             "the cluster in {} was created {} --certs; start it that way, or change --data-dir",
@@ -287,43 +351,18 @@ fn advice(members: &[Member], servers: &[Server], took: Duration, certs: Option<
     )
 }
 
-/// Waits until any member stops unexpectedly.
-async fn first_to_stop(servers: &[Server]) -> Halted {
-    let mut stops = JoinSet::new();
-    for server in servers {
-        stops.spawn(server.watch());
-    }
-    match stops.join_next().await {
-        Some(Ok(halted)) => halted,
-        Some(Err(error)) => Halted::Failed(error.to_string()),
-        None => pending().await,
-    }
+/// Waits until any member stops, and returns its position and the reason.
+async fn first_to_stop(servers: &[Server]) -> (usize, Halted) {
+    let (halted, position, _) = select_all(servers.iter().map(|it| Box::pin(it.watch()))).await;
+    (position, halted)
 }
 
-/// Serves until a signal arrives, and returns the name of the signal.
-async fn serve(
-    members: &[Member],
-    servers: &[Server],
-    begun: Instant,
-    certs: Option<&Path>,
-) -> Result<&'static str> {
-    let ready = async {
-        for server in servers {
-            if !server.ready().await {
-                // The member has stopped, which `first_to_stop` reports below.
-                return pending().await;
-            }
+/// Waits until all members are ready. Never returns if one has stopped.
+async fn all_ready(servers: &[Server]) {
+    for server in servers {
+        if !server.ready().await {
+            return pending().await;
         }
-        supervisor::notify("READY=1");
-        match output::print(&advice(members, servers, begun.elapsed(), certs)) {
-            Ok(()) => pending().await,
-            Err(error) => error,
-        }
-    };
-    tokio::select! {
-        error = ready => Err(error.into()),
-        halted = first_to_stop(servers) => bail!("a member stopped: {halted}"),
-        signal = supervisor::shutdown_signal() => Ok(signal?),
     }
 }
 

@@ -102,6 +102,52 @@ fn keys_are_replicated_and_survive_a_restart() {
 }
 
 #[test]
+fn the_cluster_survives_the_removal_of_members() {
+    let directory = tempfile::tempdir().unwrap();
+    let ports = three_ports();
+    let list: Vec<_> = ports.iter().map(u16::to_string).collect();
+    let endpoints: Vec<_> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+    let start = || {
+        let mut command = quorate(&["dev", "--client-ports", &list.join(",")]);
+        let process = Process::spawn(command.arg("--data-dir").arg(directory.path()));
+        let ready = process.stdout.wait_for("ready after");
+        (Dev { process, endpoints: endpoints.clone() }, ready)
+    };
+    let stop = |mut dev: Dev| {
+        dev.process.signal(Signal::INT);
+        assert!(dev.process.wait(WAIT_MAX).success(), "{}", dev.process.stderr.text());
+    };
+    let (dev, ready) = start();
+    let names = ["dev1", "dev2", "dev3"];
+    let leader = names.iter().position(|name| ready.contains(name)).expect("it names the leader");
+    let (second, last) = ((leader + 1) % 3, (leader + 2) % 3);
+    let remove = |dev: &Dev, member: usize| {
+        let outcome = dev.at(last, &["member", "remove", names[member]]);
+        assert_eq!(outcome.code, Some(0), "{outcome:?}");
+        dev.process.stdout.wait_for(&format!("{} was removed", names[member]));
+    };
+    remove(&dev, leader);
+    dev.prints(second, &["put", "k", "v"]);
+    stop(dev);
+
+    let (dev, _) = start();
+    assert!(!dev.process.stdout.text().contains(names[leader]));
+    remove(&dev, second);
+    // A new member that never starts must not prevent the next start.
+    let url = format!("http://127.0.0.1:{}", ports[leader] + 1);
+    assert_eq!(dev.at(last, &["member", "add", "new", "--peer-urls", &url]).code, Some(0));
+    stop(dev);
+
+    // This is the state after a process that ended before it had noticed the removal.
+    let data_dir = directory.path().join(names[second]);
+    std::fs::rename(data_dir.with_extension("removed"), &data_dir).unwrap();
+    let (dev, _) = start();
+    dev.process.stdout.wait_for(&format!("{} was removed", names[second]));
+    assert_eq!(dev.prints(last, &["get", "k"]), "k\nv\n");
+    stop(dev);
+}
+
+#[test]
 fn status_commands_and_common_errors() {
     let directory = tempfile::tempdir().unwrap();
     let dev = Dev::start(&three_ports(), directory.path());
