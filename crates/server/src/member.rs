@@ -77,6 +77,8 @@ pub(crate) struct Member {
     pub(crate) limits: quorate_store::check::Limits,
     pub(crate) long_reads: LongReads,
     pub(crate) budget: Arc<Budget>,
+    /// The memory budget of callers that have not logged in.
+    pub(crate) anonymous_budget: Arc<Budget>,
     /// A flag that is set once the member has applied all entries committed before its latest
     /// start.
     pub(crate) caught_up: SetOnce<()>,

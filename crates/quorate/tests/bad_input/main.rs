@@ -6,6 +6,7 @@
 
 #![cfg(test)]
 
+mod anonymous;
 mod backup;
 mod coordination;
 mod data;

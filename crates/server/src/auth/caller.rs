@@ -20,6 +20,7 @@ use super::audit::Audit;
 use super::rules::Row;
 use super::{error_of, login};
 use crate::member::{Member, RequestError};
+use crate::net::connections::Connection;
 
 /// The headers that carry credentials.
 static CREDENTIALS: [HeaderName; 2] = [HeaderName::from_static("token"), AUTHORIZATION];
@@ -35,6 +36,8 @@ pub(crate) struct Source {
     pub(crate) address: Option<SocketAddr>,
     /// The client's certificate, if its name may act as a user.
     pub(crate) certificate: Option<Arc<Certificate>>,
+    /// The connection, if no call on it has identified a user yet.
+    pub(crate) anonymous: Option<Arc<Connection>>,
 }
 
 impl Source {
@@ -102,6 +105,19 @@ impl Caller {
     pub(crate) fn audit(&self, record: impl FnOnce(&Audit)) {
         if let Some(audit) = self.0.as_ref().and_then(|context| context.audit.as_ref()) {
             record(audit);
+        }
+    }
+
+    /// Returns true if verified credentials or a certificate name a user.
+    pub(super) fn is_user(&self) -> bool {
+        matches!(self.identity(), Ok(Some(_)))
+    }
+
+    /// Records on the connection that a user has called, if the caller is one.
+    pub(super) fn maybe_identify_connection(&self) {
+        let anonymous = self.0.as_ref().and_then(|context| context.source.anonymous.as_ref());
+        if let Some(connection) = anonymous.filter(|_| self.is_user()) {
+            connection.on_identified();
         }
     }
 

@@ -1,5 +1,7 @@
 //! The first check of a call, which needs only its headers.
 
+use std::sync::Arc;
+
 use http::{HeaderMap, Response};
 use quorate_auth::{Access, Error};
 use tonic::Status;
@@ -10,6 +12,7 @@ use super::rules::{Row, Rule};
 use super::{Caller, Source};
 use crate::member::Member;
 use crate::metrics::slow::Outcome;
+use crate::net::budget::Budget;
 
 /// The caller of a call, and the rule that it must pass.
 #[derive(Clone)]
@@ -38,6 +41,19 @@ impl Gate {
 
     /// Applies the rule.
     pub(crate) async fn admit(&self, member: &Member) -> Result<(), Status> {
+        let result = self.check(member).await;
+        self.caller.maybe_identify_connection();
+        result
+    }
+
+    /// Returns the memory budget for the bodies of an admitted call.
+    pub(crate) fn budget<'m>(gate: Option<&Self>, member: &'m Member) -> &'m Arc<Budget> {
+        let is_anonymous =
+            gate.is_some_and(|gate| member.auth.is_enabled() && !gate.caller.is_user());
+        if is_anonymous { &member.anonymous_budget } else { &member.budget }
+    }
+
+    async fn check(&self, member: &Member) -> Result<(), Status> {
         let (caller, (call, rule)) = (&self.caller, self.row);
         if is_awaiting_users(member) && !(rule == Rule::Diagnostic && member.auth.is_enabled()) {
             member.catch_up().await?;

@@ -8,6 +8,7 @@
 //! - No client input causes a 5xx status other than 503. A rejected request changes nothing.
 //! - Request bodies have size and time limits, and share the memory budget with gRPC
 //!   ([`crate::net::metered_body`]).
+//! - A request with an unknown or repeated query parameter is rejected.
 //! - Third-party pages cannot use a member through a browser ([`cors`]).
 //! - A retry with the same `Idempotency-Key` is applied at most once ([`idempotency`]).
 //! - The OpenAPI document lists exactly the routes in [`table`], which excludes the dashboard.
@@ -40,11 +41,11 @@ use error::ApiError;
 use kv::{listing, watch};
 pub(crate) use request::access::skip_body;
 use request::{encoding, idempotency};
-pub(crate) use response::metered;
 pub(crate) use status::cluster::{STATUS_CALL, own_status};
 use status::{cluster, dashboard, health, login};
 
 use crate::member::Member;
+use crate::metrics::scrapes::Scrapes;
 
 /// The body size limit as a multiple of the request size limit, to allow for JSON escapes and
 /// base64.
@@ -63,6 +64,7 @@ pub(crate) struct Web {
     cluster_cache: Arc<cluster::Cache>,
     /// The permits for watches.
     watches: Arc<Semaphore>,
+    scrapes: Arc<Scrapes>,
 }
 
 impl Web {
@@ -75,6 +77,7 @@ impl Web {
             body_max,
             cluster_cache: Arc::default(),
             watches: watch::permits(),
+            scrapes: Arc::default(),
         }
     }
 }
@@ -132,6 +135,11 @@ pub(crate) fn too_many_connections() -> Response {
 /// Returns the error for a request that only another listener serves.
 pub(crate) fn wrong_listener(advice: &'static str) -> Response {
     ApiError::not_found(advice).into_response()
+}
+
+/// Returns the error for a request to a metrics URL whose method could change something.
+pub(crate) fn wrong_method() -> Response {
+    ApiError::get_only().into_response()
 }
 
 /// Builds the HTTP router.

@@ -130,11 +130,6 @@ pub(super) async fn take_message(
     let head = idempotency::head(request.headers())?;
     let wait = request::wait(request.uri())?;
     let TakeParams { ack_within_ms } = query(request.uri())?;
-    // Other unknown parameters are ignored, but this typo would delete the message.
-    let parameters: Vec<(String, String)> = query(request.uri())?;
-    if parameters.iter().any(|(name, _)| name.starts_with("ack") && name != "ack_within_ms") {
-        return Err(ApiError::bad_request("a query parameter is misspelled; use ack_within_ms"));
-    }
     // In the command, 0 means a plain take, which could lose the message.
     if ack_within_ms == Some(0) {
         return Err(Error::AckTime.into());

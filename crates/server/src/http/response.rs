@@ -65,7 +65,7 @@ pub(super) fn done() -> Response {
 pub(super) struct Retryable;
 
 /// Charges the size of a response to the memory budget, by adding it to the request's `charge`.
-pub(crate) fn metered(
+pub(super) fn metered(
     response: Response,
     charge: Arc<Charge>,
 ) -> Response<Metered<axum::body::Body>> {

@@ -11,10 +11,12 @@ pub(crate) mod operations;
 mod page;
 pub(crate) mod probes;
 mod process;
+pub(crate) mod scrapes;
 mod security;
 pub(crate) mod slow;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use axum::response::{IntoResponse, Response};
 use http::StatusCode;
@@ -24,15 +26,17 @@ use quorate_proto::etcdserverpb::AlarmType;
 
 use self::calls::code_name;
 use self::page::{Page, flag, number};
+use self::scrapes::Scrapes;
 use crate::API_VERSION;
 use crate::member::Member;
 use crate::server::initial_cluster::hex_id;
 
 /// Returns the metrics page.
-pub(crate) fn answer(member: &Member) -> Response {
-    match page(member).text() {
+pub(crate) async fn answer(member: &Arc<Member>, scrapes: &Scrapes) -> Response {
+    let member = member.clone();
+    match scrapes.page(move || page(&member).text().map_err(|error| error.to_string())).await {
         Ok(text) => ([(CONTENT_TYPE, page::FORMAT)], text).into_response(),
-        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
+        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error).into_response(),
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Partly received requests and unread responses occupy memory. Their size and their number are
 //! both limited, but many large bodies together could still exhaust the server's memory. Their
-//! bytes are therefore charged to one budget.
+//! bytes are therefore charged to one budget. Anonymous callers have a second, small one.
 //!
 //! If the budget is exhausted, an old, partly received request is evicted: it fails with
 //! [`too_many_requests`](crate::grpc::error::too_many_requests). If there is no such request, the
@@ -27,6 +27,9 @@ use std::task::Waker;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::connections::CONNECTIONS;
+
+/// The size of the budget for anonymous callers, who send only logins and rejected watch requests.
+pub(crate) const ANONYMOUS_BYTES_MAX: usize = 4 << 20;
 
 /// The size above which a body may use the exemption.
 const SMALL_BYTES_MAX: usize = 8 << 20;

@@ -2,7 +2,7 @@
 
 mod authority;
 pub(crate) mod budget;
-mod connections;
+pub(crate) mod connections;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 pub(crate) mod gateway;

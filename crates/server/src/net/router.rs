@@ -23,7 +23,7 @@ use tonic_health::server::HealthService;
 use tower::Service;
 
 use super::budget::{Budget, Charge};
-use super::connections::{Call, CallBody};
+use super::connections::{Call, CallBody, READ_TIME_MAX};
 use super::gateway::{self, Gateway, is_gateway_path};
 use super::listen::RequestBody;
 use super::lists::Lists;
@@ -64,6 +64,10 @@ const WAITING_CALLS_MAX: usize = super::listen::STREAMS_MAX as usize * 9 / 10;
 /// all of the maximum size.
 const LARGEST_REQUESTS: usize = 64;
 const LARGEST_RESPONSES: usize = 4;
+
+/// The methods that callers may use before they have logged in.
+const LOGIN_METHODS: [&str; 2] =
+    ["/etcdserverpb.Auth/Authenticate", "/etcdserverpb.Auth/AuthStatus"];
 
 /// Creates the memory budget for these size limits, within the available memory.
 pub(crate) fn budget(
@@ -224,7 +228,7 @@ impl Router {
         let (member, client) = (&self.services.member, call.client);
         let row = || rules::of_grpc(gateway::method_of(request.uri().path()));
         // As in etcd, a certificate does not name the user of a gateway request.
-        let source = Source { address: client, certificate: None };
+        let source = Source { certificate: None, ..source_of(call) };
         let gate = Gate::new(member, row, &gateway::credentials(request.headers()), source);
         if let Some(gate) = &gate
             && let Err(status) = Box::pin(gate.admit(member)).await
@@ -238,6 +242,7 @@ impl Router {
             let (concurrent, gate) = (call.concurrent(), gate.clone());
             self.grpc(request, Recipient::Gateway { concurrent, client, gate })
         };
+        let gateway = gateway.charging(Gate::budget(gate.as_ref(), member));
         let response = gateway.respond(request, dispatch).await;
         match gate {
             Some(gate) => gate.finish(response),
@@ -360,7 +365,10 @@ impl Router {
         let metrics =
             calls.begin(request.uri().path()).inspect(|call| call.on_headers(request.headers()));
         let traffic = calls.traffic().clone();
-        let budget = self.services.member.budget.clone();
+        let budget = match LOGIN_METHODS.contains(&request.uri().path()) {
+            true => self.services.member.anonymous_budget.clone(),
+            false => self.services.member.budget.clone(),
+        };
         let waits = WAITING_METHODS.contains(&request.uri().path());
         let is_crowded = waits && WAITING_CALLS_MAX < call.concurrent();
         let rejection = match (&metrics, budget.has_capacity() && !is_crowded) {
@@ -386,18 +394,22 @@ impl Router {
         }))
     }
 
-    /// Calls the HTTP API, and meters the request and the response. The budget is checked only as
-    /// body bytes arrive, so probes, which have no body, are served under any load.
-    fn web(&self, request: Request<RequestBody>, call: Call, via: Via) -> ResponseFuture {
-        let charge = Charge::new(&self.services.member.budget);
-        let mut request = request
-            .map(|body| Metered::request(body, charge.clone(), ReceiveLimits::DEFAULT, None));
+    /// Calls the HTTP API. Probes and anonymous callers are outside the users' memory budget, so
+    /// their responses have a deadline instead.
+    fn web(&self, mut request: Request<RequestBody>, call: Call, via: Via) -> ResponseFuture {
         request.extensions_mut().insert(via);
-        let is_traced = !crate::http::is_probe(request.uri().path());
-        let trace = is_traced.then(|| self.services.member.slow_log.begin(&request, call.client));
+        let is_probe = crate::http::is_probe(request.uri().path());
+        let trace = (!is_probe).then(|| self.services.member.slow_log.begin(&request, call.client));
         let response = source_of(&call).scope(self.services.web.clone().call(request));
-        let response = response.map_ok(|response| crate::http::metered(response, charge));
-        Box::pin(traced(trace, response).map_ok(|response| with_call(response, call)))
+        Box::pin(traced(trace, response).map_ok(move |response| {
+            match is_probe
+                || call.connection.is_anonymous() && response.size_hint().exact().is_some()
+            {
+                true => response
+                    .map(|body| Body::new(CallBody::new(body, call).with_deadline(READ_TIME_MAX))),
+                false => with_call(response, call),
+            }
+        }))
     }
 }
 
@@ -436,7 +448,8 @@ impl From<Call> for Recipient {
 }
 
 fn source_of(call: &Call) -> Source {
-    Source { address: call.client, certificate: call.certificate.clone() }
+    let anonymous = call.connection.is_anonymous().then(|| call.connection.clone());
+    Source { address: call.client, certificate: call.certificate.clone(), anonymous }
 }
 
 /// Returns the service in a path of the form `/service/method`.

@@ -41,6 +41,7 @@ use crate::member::{LongReads, Member};
 use crate::metrics::calls::Calls;
 use crate::metrics::probes::Probes;
 use crate::metrics::slow::SlowLog;
+use crate::net::budget::{ANONYMOUS_BYTES_MAX, Budget};
 use crate::net::listen::{self, ClientListener};
 use crate::net::router::{self, Router};
 use crate::server::initial_cluster::{Cluster, InitialMember};
@@ -244,6 +245,7 @@ impl Server {
             limits: Limits { txn_ops_max: config.txn_ops_max },
             long_reads: LongReads::new(memory.long_reads()),
             budget: router::budget(config.request_bytes_max, config.range_bytes_max, memory),
+            anonymous_budget: Budget::new(ANONYMOUS_BYTES_MAX),
             caught_up: SetOnce::new(),
             availability: Default::default(),
             is_stopping: Default::default(),

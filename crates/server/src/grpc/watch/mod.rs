@@ -55,10 +55,11 @@ pub(crate) async fn open(
     member.catch_up().await?;
     let is_user = member.is_allowed(Access::AnyUser);
     let request_bytes_max = if is_user { message_bytes_max } else { ANONYMOUS_BYTES_MAX };
+    let budget = if is_user { &member.budget } else { &member.anonymous_budget };
     let traffic = member.calls.traffic().clone();
     let mut response = Response::new(Body::new(Stream {
         watch: Watch::new(&member),
-        requests: Some(Requests::new(body, member.budget.clone(), traffic, request_bytes_max)),
+        requests: Some(Requests::new(body, budget.clone(), traffic, request_bytes_max)),
         responses: Responses::new(message_bytes_max),
         postponed: None,
         progress: None,

@@ -1,28 +1,55 @@
-//! The first check of an HTTP request.
+//! The checks of an HTTP request that need only its head.
 
+use std::sync::Arc;
+
+use axum::body::Body;
 use axum::extract::Request;
 use axum::http::Version;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
-use crate::auth::{Gate, Source, rules};
-use crate::http::Web;
+use super::parameters;
+use crate::auth::rules::{self, Rule};
+use crate::auth::{Gate, Source};
 use crate::http::error::ApiError;
+use crate::http::{Web, response};
+use crate::net::budget::{Budget, Charge};
+use crate::net::metered_body::{Metered, ReceiveLimits};
 
-/// Runs a request's handler as its caller, if the route's rule allows it.
+/// Runs a request's handler as its caller, if the route's rule and parameters allow it.
 pub(crate) async fn serve(web: &Web, request: Request, next: Next) -> Response {
-    let row = || rules::of_http(request.method(), request.uri().path());
-    let Some(gate) = Gate::new(&web.member, row, request.headers(), Source::current()) else {
-        return next.run(request).await;
+    let row @ (route, rule) = rules::of_http(request.method(), request.uri().path());
+    let gate = Gate::new(&web.member, || row, request.headers(), Source::current());
+    let admitted = match &gate {
+        Some(gate) => Box::pin(gate.admit(&web.member)).await.map_err(ApiError::from),
+        None => Ok(()),
     };
-    match Box::pin(gate.admit(&web.member)).await {
-        Ok(()) => gate.finish(gate.caller.scope(next.run(request)).await),
-        Err(status) => {
-            let response = gate.finish(ApiError::from(status).into_response());
-            skip_body(web, request).await;
-            response
-        }
+    let finish = |response| match &gate {
+        Some(gate) => gate.finish(response),
+        None => response,
+    };
+    if let Err(error) = admitted.and_then(|()| parameters::check(route, request.uri())) {
+        let response = finish(error.into_response());
+        skip_body(web, request).await;
+        return response;
     }
+    // A public route reads no body, and its response is small or shared.
+    if rule == Rule::Public {
+        return next.run(request).await;
+    }
+    let budget = Gate::budget(gate.as_ref(), &web.member);
+    finish(match &gate {
+        Some(gate) => gate.caller.scope(run_metered(budget, request, next)).await,
+        None => run_metered(budget, request, next).await,
+    })
+}
+
+/// Runs a handler, and charges its request and its response to `budget`.
+async fn run_metered(budget: &Arc<Budget>, request: Request, next: Next) -> Response {
+    let charge = Charge::new(budget);
+    let meter = |body| Metered::request(body, charge.clone(), ReceiveLimits::DEFAULT, None);
+    let response = next.run(request.map(|body| Body::new(meter(body)))).await;
+    response::metered(response, charge).map(Body::new)
 }
 
 /// Discards the body of a rejected request. In HTTP/1, the client could otherwise miss the error.

@@ -4,6 +4,7 @@
 pub(super) mod access;
 pub(super) mod encoding;
 pub(super) mod idempotency;
+mod parameters;
 
 use std::time::Duration;
 

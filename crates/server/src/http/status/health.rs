@@ -65,7 +65,7 @@ pub(crate) async fn health(State(web): State<Web>, uri: Uri) -> Response {
 
 /// Handles `GET /metrics`, regardless of the member's state.
 pub(crate) async fn metrics(State(web): State<Web>) -> Response {
-    metrics::answer(&web.member)
+    metrics::answer(&web.member, &web.scrapes).await
 }
 
 /// The name of a check, and the reason if it failed.

@@ -66,6 +66,11 @@ impl Gateway {
         }
     }
 
+    /// Returns this gateway with another memory budget.
+    pub(super) fn charging(&self, budget: &Arc<Budget>) -> Self {
+        Self { budget: budget.clone(), ..self.clone() }
+    }
+
     /// Serves a request with the gRPC services behind `dispatch`.
     pub(super) async fn respond(
         &self,

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
-use http::{Request, Response, header};
+use http::{Method, Request, Response, header};
 use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
 use hyper::service::Service;
@@ -36,9 +36,10 @@ pub(crate) use self::pending::RequestBody;
 use self::pending::{CLIENTS, PROBES};
 use self::socket::Socket;
 use super::authority::AuthorityFilter;
-use super::connections::{CONNECTIONS, Connection, FIRST_CALL_MAX, Slot};
+use super::connections::{CONNECTIONS, Connection, FIRST_CALL_MAX, METRICS_CONNECTIONS, Slot};
 use super::router::{ResponseFuture, Router, is_grpc, with_call};
-use crate::http::{OverTls, Via, is_probe, wrong_listener};
+use crate::auth::rules::{self, Rule};
+use crate::http::{OverTls, Via, is_probe, wrong_listener, wrong_method};
 use crate::server::security::Security;
 
 /// The maximum number of concurrent calls on one connection.
@@ -47,6 +48,10 @@ pub(super) const STREAMS_MAX: u32 = 1_000;
 /// The HTTP/2 receive windows, in bytes.
 const STREAM_WINDOW: u32 = 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 4 * 1024 * 1024;
+
+/// The limits for a connection to a metrics URL: its concurrent calls, and its unread input.
+const METRICS_STREAMS_MAX: u32 = 16;
+const METRICS_INPUT_BYTES_MAX: u16 = u16::MAX;
 
 /// The start of the HTTP/2 connection preface, which begins no HTTP/1 request (RFC 9113, 3.4).
 const PREFACE: [u8; 4] = *b"PRI ";
@@ -102,8 +107,12 @@ impl Scope {
             .then_some("this URL serves only gRPC; use one of --listen-client-http-urls"),
             Self::Http => is_grpc(request)
                 .then_some("this URL does not serve gRPC; use one of --listen-client-urls"),
-            Self::Probes => (!is_probe(request.uri().path()))
-                .then_some("this URL serves only metrics and probes; use a client URL"),
+            Self::Probes => {
+                // Any other rule would check the caller's password.
+                let path = request.uri().path();
+                (!is_probe(path) || rules::of_http(&Method::GET, path).1 != Rule::Public)
+                    .then_some("this URL serves only metrics and probes; use a client URL")
+            }
         }
     }
 }
@@ -126,6 +135,12 @@ pub(crate) fn serve(
         .initial_connection_window_size(CONNECTION_WINDOW)
         .keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_TIMEOUT);
+    if scope == Scope::Probes {
+        http1.max_buf_size(METRICS_INPUT_BYTES_MAX.into());
+        http2
+            .max_concurrent_streams(METRICS_STREAMS_MAX)
+            .initial_connection_window_size(u32::from(METRICS_INPUT_BYTES_MAX));
+    }
     let listener = Arc::new(Listener { router, scope, acceptor, security, http1, http2 });
     socket.set_nonblocking(true)?;
     let mut is_stopping = listener.router.member().is_stopping.subscribe();
@@ -163,8 +178,10 @@ struct Transport {
 
 impl Listener {
     async fn accept_all(self: Arc<Self>, socket: TcpListener) {
+        let connections =
+            if self.scope == Scope::Probes { &METRICS_CONNECTIONS } else { &CONNECTIONS };
         loop {
-            let permit = CONNECTIONS.reserve().await;
+            let permit = connections.reserve().await;
             let (stream, address) = match socket.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) => {
@@ -173,7 +190,7 @@ impl Listener {
                     continue;
                 }
             };
-            let slot = CONNECTIONS.open(permit);
+            let slot = connections.open(permit, address.ip());
             if let Err(error) = stream.set_nodelay(true) {
                 tracing::debug!(%error, "failed to set TCP_NODELAY; closing the connection");
                 continue;
@@ -301,7 +318,7 @@ async fn until_end<S: Future<Output = hyper::Result<()>>>(
         }
     }
     let connection = slot.connection();
-    if connection.is_evicted_unused() {
+    if connection.is_evicted_anonymous() {
         return Ok(());
     }
     loop {
@@ -337,6 +354,13 @@ impl Client {
                 false => with_call(wrong_listener(advice), call),
             };
             return Box::pin(async { Ok(response) });
+        }
+        if *scope == Scope::Probes {
+            if ![Method::GET, Method::HEAD, Method::OPTIONS].contains(request.method()) {
+                return Box::pin(async { Ok(with_call(wrong_method(), call)) });
+            }
+        } else if !router.member().auth.is_enabled() {
+            self.connection.on_identified();
         }
         if request.headers().contains_key(header::ORIGIN) {
             if call.is_tls {

@@ -16,9 +16,9 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::sync::{Mutex, Notify, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep_until};
 
-use crate::net::connections::Connection;
+use crate::net::connections::{Connection, METRICS_CONNECTIONS_MAX};
 
-/// The maximum number of pending connections of one kind in this process.
+/// The maximum number of pending connections to client URLs in this process.
 const PENDING_MAX: usize = 1024;
 
 /// A connection is overdue after `AGE_FACTOR` times the average time, within these bounds.
@@ -35,8 +35,8 @@ const UPLOAD_BYTES_MIN: usize = 1024;
 
 pub(super) static CLIENTS: Pending = Pending::new(PENDING_MAX);
 
-/// The permits for metrics URLs. A probe that waited behind clients could cause a restart.
-pub(super) static PROBES: Pending = Pending::new(PENDING_MAX);
+/// The permits for metrics URLs. Each connection has one, because a late probe can cause a restart.
+pub(super) static PROBES: Pending = Pending::new(METRICS_CONNECTIONS_MAX);
 
 /// The permits of pending connections.
 #[derive(Debug)]

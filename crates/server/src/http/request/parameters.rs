@@ -1,0 +1,64 @@
+//! The names of the query parameters that each route accepts.
+//!
+//! An ignored parameter is dangerous: a misspelled `fence_key` would write without a fence. The
+//! OpenAPI document is the only list of the names, so a parameter works only once it is documented.
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use axum::http::Uri;
+use serde_json::Value;
+
+use crate::http::OPENAPI;
+use crate::http::error::ApiError;
+use crate::http::kv::listing::query;
+
+/// The only parameter that may be repeated, as in etcd's probes.
+const REPEATABLE: &str = "exclude";
+
+/// The length to which an error shortens a name.
+const NAME_CHARS_MAX: usize = 64;
+
+/// The parameters of each documented route, such as `GET /kv/{key}`.
+static NAMES: LazyLock<BTreeMap<String, Vec<String>>> = LazyLock::new(|| {
+    let document: Value = serde_json::from_str(OPENAPI).expect("the document is JSON");
+    let name = |listed: &Value| {
+        let pointer = listed["$ref"].as_str().and_then(|reference| reference.strip_prefix('#'));
+        let parameter = pointer.and_then(|pointer| document.pointer(pointer)).unwrap_or(listed);
+        parameter["name"].as_str().filter(|_| parameter["in"] == "query").map(str::to_owned)
+    };
+    let mut routes = BTreeMap::new();
+    for (path, item) in document["paths"].as_object().expect("the document has paths") {
+        for (method, operation) in item.as_object().expect("a path has methods") {
+            let names = operation["parameters"].as_array().into_iter().flatten().filter_map(name);
+            routes.insert(format!("{} {path}", method.to_uppercase()), names.collect());
+        }
+    }
+    routes
+});
+
+/// Rejects a query with a repeated parameter, or with one that `route` lacks.
+pub(super) fn check(route: &str, uri: &Uri) -> Result<(), ApiError> {
+    // Without a route, the error should concern the path or the method.
+    if uri.query().is_none() || !route.contains('/') {
+        return Ok(());
+    }
+    let known = NAMES.get(&route.replace("{*", "{")).map_or(&[][..], Vec::as_slice);
+    let pairs: Vec<(String, String)> = query(uri)?;
+    for (position, (name, _)) in pairs.iter().enumerate() {
+        if !known.contains(name) {
+            let name: String = name.chars().take(NAME_CHARS_MAX).collect();
+            let advice = match known {
+                [] => "this request has no parameters".to_owned(),
+                _ => format!("use one of {}", known.join(", ")),
+            };
+            let error = format!("the query parameter {name:?} is unknown; {advice}");
+            return Err(ApiError::bad_request(error));
+        }
+        if name != REPEATABLE && pairs[..position].iter().any(|(earlier, _)| earlier == name) {
+            let error = format!("the query parameter {name:?} is repeated; send it once");
+            return Err(ApiError::bad_request(error));
+        }
+    }
+    Ok(())
+}

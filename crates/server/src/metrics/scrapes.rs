@@ -1,0 +1,82 @@
+//! The sharing of metrics pages between scrapes, which need no credentials.
+//!
+//! One page at a time is rendered, outside the threads that serve clients. It answers all scrapes
+//! that arrived before it began. While clients leave pages unread, it also answers the scrapes of
+//! the next second. A response has a deadline, so only a few pages exist at a time.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use tokio::sync::Mutex;
+use tokio::task::spawn_blocking;
+
+use crate::net::connections::Guarded;
+
+/// The number of pages in memory at which a recent page is reused.
+const PAGES_MAX: usize = 4;
+
+/// The age up to which a page is recent.
+const AGE_MAX: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(crate) struct Scrapes {
+    latest: Arc<Mutex<Option<Page>>>,
+    /// The counter of the pages in memory, each of which holds a clone.
+    pages: Arc<()>,
+}
+
+#[derive(Debug)]
+struct Page {
+    text: Bytes,
+    begun: Instant,
+    ended: Instant,
+}
+
+impl Scrapes {
+    /// Returns a shared page, or the result of `render`.
+    pub(super) async fn page(
+        &self,
+        render: impl FnOnce() -> Result<String, String> + Send + 'static,
+    ) -> Result<Bytes, String> {
+        let arrived = Instant::now();
+        let mut latest = self.latest.clone().lock_owned().await;
+        let is_crowded = PAGES_MAX < Arc::strong_count(&self.pages);
+        let is_usable =
+            |page: &&Page| arrived < page.begun || is_crowded && page.ended.elapsed() < AGE_MAX;
+        if let Some(page) = latest.as_ref().filter(is_usable) {
+            return Ok(page.text.clone());
+        }
+        let counted = self.pages.clone();
+        // The task owns the lock, so a cancelled scrape cannot start a second rendering.
+        let task = spawn_blocking(move || {
+            let begun = Instant::now();
+            let text = Bytes::from_owner(Guarded(render()?.into(), counted));
+            *latest = Some(Page { text: text.clone(), begun, ended: Instant::now() });
+            Ok(text)
+        });
+        task.await.map_err(|error| error.to_string())?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn pages_are_fresh_unless_earlier_ones_are_unread() {
+        let scrapes = Scrapes::default();
+        let scrape = async |number: usize| scrapes.page(move || Ok(number.to_string())).await;
+        for number in 0..2 * PAGES_MAX {
+            assert_eq!(scrape(number).await.unwrap(), number.to_string());
+        }
+        let (begun, mut unread) = (Instant::now(), Vec::new());
+        for number in 0..1000 {
+            unread.push(scrape(number).await.unwrap());
+        }
+        unread.dedup();
+        assert!(unread.len() as u64 <= PAGES_MAX as u64 + begun.elapsed().as_secs());
+        drop(unread);
+        assert_eq!(scrape(1000).await.unwrap(), "1000");
+    }
+}
