@@ -50,7 +50,7 @@ const STAGE_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// The maximum number of rejections that one [`Rejections`] logs in each interval.
-const LOG_LINES_MAX: u32 = 10;
+const LOG_LINES_MAX: usize = 10;
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The accept thread. Dropping it closes the listeners.
@@ -349,7 +349,8 @@ pub(super) struct Rejections(Mutex<LogInterval>);
 #[derive(Default)]
 struct LogInterval {
     began: Option<Instant>,
-    lines: u32,
+    /// The reasons that were logged. A peer repeats its calls several times a second.
+    reasons: Vec<String>,
     /// The number of rejections since the last line.
     omitted: u64,
 }
@@ -358,13 +359,14 @@ impl Rejections {
     pub(super) fn log(&self, caller: Option<SocketAddr>, reason: &str) {
         let mut interval = lock(&self.0);
         if interval.began.is_none_or(|began| LOG_INTERVAL <= began.elapsed()) {
-            (interval.began, interval.lines) = (Some(Instant::now()), 0);
+            (interval.began, interval.reasons) = (Some(Instant::now()), Vec::new());
         }
-        if interval.lines == LOG_LINES_MAX {
+        let is_repeated = interval.reasons.iter().any(|logged| logged == reason);
+        if is_repeated || interval.reasons.len() == LOG_LINES_MAX {
             interval.omitted += 1;
             return;
         }
-        interval.lines += 1;
+        interval.reasons.push(reason.to_owned());
         let omitted = Some(std::mem::take(&mut interval.omitted)).filter(|count| *count != 0);
         let caller = caller.map(|address| address.to_string());
         tracing::error!(caller, reason, omitted, "rejected a connection to the peer URL");

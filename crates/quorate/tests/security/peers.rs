@@ -134,7 +134,8 @@ async fn invalid_certificates_are_refused_with_the_reason() {
             runs.push(std::thread::spawn(move || run_command(&mut command)));
         }
     }
-    member.process.as_ref().unwrap().stderr.wait_for_times(REJECTED, 5);
+    // Two certificates fail for the same reason, which is logged once.
+    member.process.as_ref().unwrap().stderr.wait_for_times(REJECTED, 4);
     for run in runs {
         let outcome = run.join().unwrap();
         assert!(outcome.code != Some(0) && outcome.stderr.contains("tls: "), "{outcome:?}");
