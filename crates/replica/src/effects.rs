@@ -130,6 +130,11 @@ pub enum Notice {
         /// The id of the new cluster.
         cluster: u64,
     },
+    /// This member has no data, and follows the leader of an existing cluster.
+    Rejoining {
+        /// The cluster's history.
+        history: HistoryId,
+    },
     /// A peer belongs to another history, so its messages are ignored.
     OtherHistory {
         /// The peer.
@@ -242,6 +247,7 @@ impl Notice {
             | Self::StateMissing { .. }
             | Self::NewClusterForced { .. }
             | Self::NewClusterAlreadyForced
+            | Self::Rejoining { .. }
             | Self::OtherHistory { .. }
             | Self::Replaced { .. }
             | Self::SegmentReplaced { .. }
@@ -269,6 +275,11 @@ impl fmt::Display for Notice {
                 "{reason}: the log was quarantined in {directory} as *.damaged-*, and this member \
                  will catch up from its peers. Check the disk, and remove those files once the \
                  member has caught up"
+            ),
+            Self::Rejoining { history } => write!(
+                f,
+                "the data directory is empty, but the cluster already has {history}; this member \
+                 rejoins it, and votes again once it has caught up"
             ),
             Self::OtherHistory { peer, conflict } => write!(
                 f,

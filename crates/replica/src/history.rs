@@ -192,8 +192,10 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     pub(crate) fn maybe_follow_history(&mut self, from: NodeId, history: HistoryId) {
         if let HistoryId::Founded(id) = history
             && self.raft.leader() == Some(from)
+            && self.history() == HistoryId::EMPTY
         {
-            self.history.followed.get_or_insert(id);
+            self.history.followed = Some(id);
+            self.effects.notices.push(Notice::Rejoining { history });
         }
     }
 

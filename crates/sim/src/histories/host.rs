@@ -31,7 +31,7 @@ pub(super) struct Directory {
     pub(super) ledger: Vec<u32>,
     /// True from a restore until the directory has a committed entry.
     pub(super) is_restored: bool,
-    /// True if the directory began empty as the only founder's, and has never added a member.
+    /// True if the directory began empty as the only founder's, and has never known another.
     pub(super) is_only_founder: bool,
 }
 
@@ -119,6 +119,8 @@ impl Site<'_> {
                 self.messages.push(message);
             }
         }
+        directory.is_only_founder &=
+            replica.raft().membership().members().all(|id| id == directory.id);
         if directory.is_restored && !replica.raft().is_blank() {
             directory.is_restored = false;
             self.marks.hit(Mark::RestoredFounded);
@@ -161,11 +163,7 @@ impl Site<'_> {
     /// Lets a leader promote a learner, or add a missing host with a new directory.
     pub(super) fn maybe_grow(&mut self, host: usize) {
         let (now, new) = (self.instant(), self.random.index(HOSTS));
-        let Host { process: Some(process), directory: Some(directory), .. } = &mut self.hosts[host]
-        else {
-            return;
-        };
-        let replica = &mut process.replica;
+        let Some(Process { replica, .. }) = &mut self.hosts[host].process else { return };
         // A founder that waits has time to meet its former cluster.
         if !replica.raft().is_leader() || !self.is_healed && self.random.below(8) > 0 {
             return;
@@ -183,7 +181,6 @@ impl Site<'_> {
         }
         let change = MembershipChange { voters, learners, expected: None };
         if replica.change_membership(now, &change, BTreeMap::new()).is_ok() && learner.is_none() {
-            directory.is_only_founder = false;
             let directory = Directory { joined: Some(members), ..self.empty_directory(new) };
             self.mount(new, Some(directory), "joins");
         }

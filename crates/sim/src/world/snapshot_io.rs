@@ -252,6 +252,7 @@ impl<W: Workload> World<W> {
             Notice::SlowDisk { .. } => Mark::TransferForSpeed,
             Notice::Log(quorate_log::Note::TornTail { .. }) => Mark::TornTail,
             Notice::Replaced { .. }
+            | Notice::Rejoining { .. }
             | Notice::Quarantined { .. }
             | Notice::NewClusterForced { .. }
             | Notice::NewClusterAlreadyForced => return,
