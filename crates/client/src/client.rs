@@ -11,7 +11,7 @@ use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{
     MemberAddRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
-    MoveLeaderRequest, SnapshotRequest, SnapshotResponse, StatusRequest,
+    MoveLeaderRequest, RangeRequest, SnapshotRequest, SnapshotResponse, StatusRequest,
 };
 use quorate_tls::Tls;
 use tokio::time::timeout;
@@ -39,6 +39,13 @@ use crate::txn::{Txn, is_read_only};
 /// The maximum size of a response, as in etcd's own client. The client does not otherwise limit the
 /// size of a range read.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 0x7fff_ffff;
+
+/// Returns a status request that a member answers even before it has caught up.
+pub(crate) fn status_request() -> tonic::Request<StatusRequest> {
+    let mut request = tonic::Request::new(StatusRequest {});
+    request.metadata_mut().insert("quorate-allow-stale", MetadataValue::from_static("true"));
+    request
+}
 
 /// The maximum size of a fetched document. It fits the statuses of seven members with the maximum
 /// number of topics.
@@ -169,7 +176,8 @@ impl Client {
         .await
     }
 
-    /// Returns the status of one member. This works without a quorum.
+    /// Returns the status of one member. This works without a quorum. If the member has not caught
+    /// up since its start, `quorate_is_stale` is set, and the revision and the sizes are 0.
     ///
     /// # Errors
     ///
@@ -177,9 +185,24 @@ impl Client {
     pub async fn status(&self, endpoint: &Endpoint) -> Result<StatusResponse, Error> {
         let status = |channel, _| async move {
             let mut client = MaintenanceClient::new(channel);
-            client.status(StatusRequest {}).await
+            client.status(status_request()).await
         };
         retry::run_at(&self.pool, endpoint, status).await
+    }
+
+    /// Waits until one member has applied all writes that were acknowledged before the call. This
+    /// needs a quorum. If users are enabled, it also needs the permission to read all keys.
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`]. No other endpoint is tried.
+    pub async fn linearize(&self, endpoint: &Endpoint) -> Result<(), Error> {
+        let read = |channel, _| async move {
+            let key = Bytes::from_static(b"\0");
+            let range = RangeRequest { key, count_only: true, ..RangeRequest::default() };
+            KvClient::new(channel).range(range).await
+        };
+        retry::run_at(&self.pool, endpoint, read).await.map(drop)
     }
 
     /// Fetches a document such as `/status` from one member with an HTTP GET request.

@@ -5,7 +5,6 @@ use std::sync::PoisonError;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use quorate_proto::etcdserverpb::StatusRequest;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_tls::{Connector, Tls, TlsConfig};
 use tokio::sync::Mutex;
@@ -13,6 +12,7 @@ use tokio::time::Instant;
 use tonic::{Code, ConnectError, Status};
 
 use crate::auth::login::{Channel, Login, LoginLock, is_token_error};
+use crate::client::status_request;
 use crate::client::{Choice, Options};
 use crate::endpoint::{Endpoint, EndpointError};
 use crate::session::{self, Sessions};
@@ -255,7 +255,7 @@ async fn connect(slot: &Slot, timeout: Duration) -> Result<Channel, String> {
 /// sessions adds a committed log index to its response, and this function returns that index. An
 /// error means that the member is unavailable or needs another token.
 async fn probe_sessions(channel: Channel, timeout: Duration) -> Result<Option<u64>, Status> {
-    let status = async move { MaintenanceClient::new(channel).status(StatusRequest {}).await };
+    let status = async move { MaintenanceClient::new(channel).status(status_request()).await };
     let error = match tokio::time::timeout(timeout, status).await {
         Ok(Ok(answer)) => return Ok(session::index(answer.metadata())),
         Ok(Err(error)) => error,

@@ -10,7 +10,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_log::RealDisk;
 use quorate_raft::{Membership, NodeId};
-use quorate_replica::{Availability, ConnectionClass, Impairment, Segments, StateMachine};
+use quorate_replica::{
+    Availability, ConnectionClass, HistoryId, Impairment, Segments, StateMachine,
+};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::builder::NodeBuilder;
@@ -422,6 +424,14 @@ where
     #[must_use]
     pub fn cluster(&self) -> u64 {
         self.inner.local.cluster
+    }
+
+    /// Returns the random id of the cluster's history, or `None` until this member has its data.
+    /// Clusters with equal settings have the same cluster id, but different histories.
+    #[must_use]
+    pub fn history_id(&self) -> Option<u64> {
+        let HistoryId::Founded(id) = self.inner.local.history() else { return None };
+        Some(id.get())
     }
 
     /// Returns a summary of the node's state, without waiting for the driver thread.

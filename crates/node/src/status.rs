@@ -32,6 +32,10 @@ pub struct NodeStatus {
     pub commit_index: u64,
     /// The highest index applied to the state machine.
     pub applied_index: u64,
+    /// The term of the last log entry.
+    pub last_term: u64,
+    /// The index of the last log entry.
+    pub last_index: u64,
     /// The kind of this member in the current membership: voter, learner or non-member.
     pub member_kind: MemberKind,
     /// True if the local disk is full. Proposals are then rejected, but reads are still served.
@@ -68,6 +72,8 @@ pub(crate) struct SharedStatus {
     leader: AtomicU64,
     commit_index: AtomicU64,
     applied_index: AtomicU64,
+    last_term: AtomicU64,
+    last_index: AtomicU64,
     /// The position of the member kind in [`MEMBER_KINDS`].
     member_kind: AtomicU8,
     disk_full: AtomicBool,
@@ -125,6 +131,8 @@ impl SharedStatus {
         self.leader.store(leader, Ordering::Relaxed);
         self.commit_index.store(status.commit_index.value(), Ordering::Relaxed);
         self.applied_index.store(applied_index, Ordering::Relaxed);
+        self.last_term.store(status.last.term.value(), Ordering::Relaxed);
+        self.last_index.store(status.last.index.value(), Ordering::Relaxed);
         self.member_kind.store(kind_code(status.member_kind), Ordering::Relaxed);
     }
 
@@ -158,6 +166,8 @@ impl SharedStatus {
             leader: (leader != NO_LEADER).then(|| NodeId::new(leader)),
             commit_index: self.commit_index.load(Ordering::Relaxed),
             applied_index: self.applied_index.load(Ordering::Relaxed),
+            last_term: self.last_term.load(Ordering::Relaxed),
+            last_index: self.last_index.load(Ordering::Relaxed),
             member_kind: MEMBER_KINDS[usize::from(self.member_kind.load(Ordering::Relaxed))],
             disk_full: self.disk_full.load(Ordering::Relaxed),
             rejects_writes: self.rejects_writes.load(Ordering::Relaxed),
@@ -184,6 +194,8 @@ pub struct NodeDetail {
     pub base_index: u64,
     /// The index of the last log entry.
     pub last_index: u64,
+    /// The term of the last log entry.
+    pub last_term: u64,
     /// The highest index that is durable on this member.
     pub durable_index: u64,
     /// The highest index known to be committed.
@@ -269,6 +281,7 @@ impl NodeDetail {
             leader: status.leader.map(member_number),
             base_index: status.base.index.value(),
             last_index: status.last.index.value(),
+            last_term: status.last.term.value(),
             durable_index: status.durable_index.value(),
             commit_index: status.commit_index.value(),
             applied_index: replica.applied().index.value(),

@@ -7,9 +7,9 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
+use quorate_proto::etcdserverpb::AuthenticateRequest;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use quorate_proto::etcdserverpb::{AuthenticateRequest, StatusRequest};
 use tokio::time::Instant;
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -129,7 +129,7 @@ impl Login {
 
 /// Returns whether the server's version may reject [`PLACEHOLDER`] even while users are disabled.
 async fn is_old_etcd(channel: Channel) -> bool {
-    let status = MaintenanceClient::new(channel).status(StatusRequest {}).await;
+    let status = MaintenanceClient::new(channel).status(crate::client::status_request()).await;
     status.is_ok_and(|status| matches!(status.get_ref().version.get(..4), Some("3.4." | "3.5.")))
 }
 

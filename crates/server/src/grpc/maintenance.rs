@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures_util::StreamExt;
 use quorate_auth::Access;
+use quorate_node::Impairment;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_proto::etcdserverpb::maintenance_server::Maintenance;
@@ -29,6 +30,9 @@ use crate::{API_VERSION, CLUSTER_VERSION};
 
 /// The maximum number of concurrent full scans of the store, for snapshots and hashes.
 const SCANS_MAX: usize = 4;
+
+/// The request metadata of a client that understands the status of a member that has not caught up.
+const ALLOW_STALE: &str = "quorate-allow-stale";
 
 #[derive(Clone, Debug)]
 pub(crate) struct MaintenanceService {
@@ -201,6 +205,9 @@ impl Maintenance for MaintenanceService {
         self.member.catch_up().await?;
         let members = self.member.members().await?;
         self.member.authorize_read(Access::Admin).await?;
+        if self.member.node.status().leader.is_none() {
+            tracing::warn!("sending a backup without a leader; it may lack the latest writes");
+        }
         let chunks = snapshot::stream(&self.member, members, format, permit).await?;
         let (member, caller) = (self.member.clone(), Caller::current());
         Ok(Response::new(Box::pin(chunks.map(move |chunk| {
@@ -209,27 +216,42 @@ impl Maintenance for MaintenanceService {
         }))))
     }
 
-    /// Returns the local status without waiting for a leader.
-    async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
+    /// Returns the local status, which needs no leader. As in etcd, a restarted member first catches
+    /// up, because tools would take its old revision for the current one. With [`ALLOW_STALE`], it
+    /// responds at once and omits the numbers that it does not know.
+    async fn status(
+        &self,
+        request: Request<StatusRequest>,
+    ) -> Result<Response<StatusResponse>, Status> {
         let member = &self.member;
+        if !request.metadata().contains_key(ALLOW_STALE) && !member.caught_up.initialized() {
+            member.catch_up().await?;
+        }
+        let is_stale = !member.caught_up.initialized();
         let node = member.node.status();
-        let store = member.reader.status();
+        let (revision, used, raft_index) = if is_stale {
+            (0, 0, 0)
+        } else {
+            (member.reader.revision(), member.quota.used().cast_signed(), node.commit_index)
+        };
         let mut errors = Vec::new();
         if node.leader.is_none() {
             errors.push(error::no_leader().message().to_owned());
+        }
+        if is_stale && node.leader.is_none() {
+            errors.push(format!("its state is old, because {}", Impairment::CatchingUp));
         }
         // This is etcd's text.
         let alarm = |alarm: AlarmMember| format!("memberID:{} alarm:NOSPACE", alarm.member_id);
         errors.extend(member.alarms().into_iter().map(alarm));
         errors.extend(member.problem().filter(|_| node.leader.is_some()));
         // Both sizes are equal, because tools would answer a difference with a defragmentation.
-        let used = member.quota.used().cast_signed();
         let mut response = Response::new(StatusResponse {
-            header: Some(member.header(store.revision)),
+            header: Some(member.header(revision)),
             version: API_VERSION.to_owned(),
             db_size: used,
             leader: node.leader.map_or(0, NodeId::value),
-            raft_index: node.commit_index,
+            raft_index,
             raft_term: node.term,
             raft_applied_index: node.applied_index,
             errors,
@@ -240,6 +262,10 @@ impl Maintenance for MaintenanceService {
             downgrade_info: Some(DowngradeInfo::default()),
             quorate_warnings: member.security.warnings(),
             quorate_version: env!("CARGO_PKG_VERSION").to_owned(),
+            quorate_last_term: node.last_term,
+            quorate_last_index: node.last_index,
+            quorate_is_stale: is_stale,
+            quorate_history: member.node.history_id().unwrap_or(0),
         });
         // Clients use this index to start a session.
         session::set_index(response.metadata_mut(), node.applied_index);

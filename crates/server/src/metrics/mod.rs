@@ -47,7 +47,11 @@ fn page(member: &Member) -> Page {
     raft(&mut page, &node);
     disk(&mut page, &node);
     alarms(&mut page, member);
-    store(&mut page, member);
+    page.gauge("etcd_server_quota_backend_bytes", "The quota.", number(member.quota.limit()));
+    // A restarted member has an old state until it has caught up.
+    if member.caught_up.initialized() {
+        store(&mut page, member);
+    }
     watches(&mut page, member);
     leases(&mut page, member);
     peers(&mut page, &node.peers);
@@ -156,6 +160,7 @@ fn raft(page: &mut Page, node: &NodeMetrics) {
         number(status.applied_index),
     );
     page.gauge("quorate_raft_last_index", "The last log index.", number(node.last_index));
+    page.gauge("quorate_raft_last_term", "The term of the last entry.", number(status.last_term));
     page.gauge(
         "quorate_raft_durable_index",
         "The highest log index synced to disk.",
@@ -239,7 +244,8 @@ fn store(page: &mut Page, member: &Member) {
     let used = number(member.quota.used());
     page.gauge("etcd_mvcc_db_total_size_in_bytes", "The memory that the quota counts.", used);
     page.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "The same as the total size.", used);
-    page.gauge("etcd_server_quota_backend_bytes", "The quota.", number(member.quota.limit()));
+    let leases = member.reader.lease_status().leases;
+    page.gauge("quorate_leases", "The number of existing leases.", number(leases));
     page.gauge(
         "quorate_store_live_bytes",
         "The size of the latest versions of all existing keys.",
@@ -294,7 +300,6 @@ fn watches(page: &mut Page, member: &Member) {
 
 fn leases(page: &mut Page, member: &Member) {
     let status = member.reader.lease_status();
-    page.gauge("quorate_leases", "The number of existing leases.", number(status.leases));
     page.counter(
         "etcd_debugging_lease_granted_total",
         "The number of leases granted.",

@@ -31,6 +31,8 @@ Examples:
 On a terminal the output is a table. In a pipe or with -w simple, each line has these fields:
 endpoint, id, etcd API version, data size, is leader, is learner, term, last index, applied index,
 errors. If a member does not respond, the others are still shown and the exit status is 1.
+It is also 1 if the endpoints belong to separate clusters. The last index is that of the member's
+log, and needs no quorum. The size is '-' until a restarted member has caught up.
 Warnings about expiring certificates and clear text are printed to stderr.
 
 --watch polls one endpoint for the whole cluster, and fails over to another if necessary.
@@ -83,6 +85,7 @@ impl Status {
             let rows = Rows { rows };
             session.print(&rows)?;
             rows.print_warnings();
+            rows.check_one_cluster()?;
         }
         if failures.is_empty() {
             return Ok(());
@@ -116,7 +119,18 @@ pub(in crate::cli) fn cause(error: &Error) -> String {
 /// `status` must also work without a quorum.
 async fn members(session: &Session) -> Result<Vec<Endpoint>, Failure> {
     let options = MemberListOptions::new().serializable();
-    endpoints_of(&session.client.member_list(options).await?.members)
+    let list = session.client.member_list(options).await?;
+    let mut endpoints = endpoints_of(&list.members)?;
+    // Client URLs are replicated state. A restarted member may not even have applied its own.
+    let responder = list.header.map_or(0, |header| header.member_id);
+    if !list.members.iter().any(|it| it.id == responder && !it.client_ur_ls.is_empty()) {
+        let text = "the member has not caught up, so its member list is incomplete; list all \
+                    members in --endpoints";
+        drop(writeln!(io::stderr(), "Warning: {text}"));
+        let given = session.client.endpoints().filter(|given| !endpoints.contains(given));
+        endpoints.extend(given.cloned().collect::<Vec<_>>());
+    }
+    Ok(endpoints)
 }
 
 /// Returns the client addresses of these members.
@@ -127,7 +141,7 @@ pub(super) fn endpoints_of(members: &[Member]) -> Result<Vec<Endpoint>, Failure>
 }
 
 /// Requests the status of all endpoints concurrently. Returns the results in endpoint order.
-pub(super) async fn fetch_statuses(
+pub(in crate::cli) async fn fetch_statuses(
     session: &Session,
     endpoints: Vec<Endpoint>,
 ) -> Vec<(Endpoint, Result<StatusResponse, Error>)> {
@@ -150,6 +164,22 @@ struct Rows {
 }
 
 impl Rows {
+    /// Fails if two endpoints cannot belong to one cluster.
+    fn check_one_cluster(&self) -> Result<(), Failure> {
+        for (position, first) in self.rows.iter().enumerate() {
+            for second in &self.rows[position + 1..] {
+                if let Some(reason) = first.conflict(second) {
+                    let [first, second] = [first, second].map(|row| row.endpoint.as_given());
+                    return Err(Failure::new(format!(
+                        "{first} and {second} belong to separate clusters, because {reason}; if \
+                         they should be one, see 'Separate clusters' in docs/backup.md"
+                    )));
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Prints the members' warnings to stderr, so that scripts still find their fields in stdout.
     fn print_warnings(&self) {
         for Row { endpoint, status } in &self.rows {
@@ -203,28 +233,60 @@ struct StatusJson {
     storage_version: String,
     #[serde(skip_serializing_if = "is_zero")]
     db_size_quota: i64,
-    /// An extension: etcd does not have this field.
+    /// This field and the following ones are extensions, which etcd does not have.
     #[serde(skip_serializing_if = "str::is_empty")]
     quorate_version: String,
-    /// Another extension.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     quorate_warnings: Vec<String>,
+    #[serde(skip_serializing_if = "is_zero")]
+    quorate_last_term: u64,
+    #[serde(skip_serializing_if = "is_zero")]
+    quorate_last_index: u64,
+    #[serde(skip_serializing_if = "is_zero")]
+    quorate_is_stale: bool,
+    #[serde(skip_serializing_if = "is_zero")]
+    quorate_history: Id,
 }
 
 impl Row {
+    fn id(&self) -> u64 {
+        self.status.header.map_or(0, |header| header.member_id)
+    }
+
+    fn is_leader(&self) -> bool {
+        self.id() != 0 && self.status.leader == self.id()
+    }
+
+    /// Returns the reason why `other` cannot belong to the same cluster, if any.
+    fn conflict(&self, other: &Self) -> Option<String> {
+        let [own, others] =
+            [self, other].map(|row| row.status.header.map_or(0, |it| it.cluster_id));
+        let term = self.status.raft_term;
+        let are_leaders = self.is_leader() && other.is_leader() && other.status.raft_term == term;
+        let [first, second] = [self, other].map(|row| row.status.quorate_history);
+        if own != others {
+            Some(format!("their cluster ids are {own:x} and {others:x}"))
+        } else if first != 0 && second != 0 && first != second {
+            Some(format!("their histories are {first:016x} and {second:016x}"))
+        } else {
+            (are_leaders && self.id() != other.id()).then(|| format!("both lead in term {term}"))
+        }
+    }
+
     /// Returns the cells of the row, in etcdctl's order.
     fn cells(&self) -> [String; 10] {
         let status = &self.status;
-        let id = status.header.as_ref().map_or(0, |header| header.member_id);
+        // An etcd server reports only its commit index.
+        let last_index = status.quorate_last_index.max(status.raft_index);
         [
             self.endpoint.as_given().to_owned(),
-            format!("{id:x}"),
+            format!("{:x}", self.id()),
             status.version.clone(),
-            size(status.db_size),
-            (id != 0 && status.leader == id).to_string(),
+            if status.quorate_is_stale { "-".to_owned() } else { size(status.db_size) },
+            self.is_leader().to_string(),
             status.is_learner.to_string(),
             status.raft_term.to_string(),
-            status.raft_index.to_string(),
+            last_index.to_string(),
             status.raft_applied_index.to_string(),
             status.errors.join(", "),
         ]
@@ -249,6 +311,10 @@ impl Row {
                 db_size_quota: status.db_size_quota,
                 quorate_version: status.quorate_version.clone(),
                 quorate_warnings: status.quorate_warnings.clone(),
+                quorate_last_term: status.quorate_last_term,
+                quorate_last_index: status.quorate_last_index,
+                quorate_is_stale: status.quorate_is_stale,
+                quorate_history: Id::of(status.quorate_history, style),
             },
         }
     }
@@ -279,21 +345,22 @@ impl Report for Rows {
             "IS LEADER",
             "IS LEARNER",
             "RAFT TERM",
-            "RAFT INDEX",
-            "RAFT APPLIED INDEX",
+            "LAST TERM",
+            "LAST INDEX",
+            "APPLIED INDEX",
             "ERRORS",
         ]);
         for row in &self.rows {
             let [endpoint, id, api, rest @ ..] = row.cells();
             let [size, leads, learns, term, index, applied, errors] = rest;
-            let version = match row.status.quorate_version.as_str() {
+            let (version, last_term) = match row.status.quorate_version.as_str() {
                 // The endpoint is an etcd server.
-                "" => "-",
-                version => version,
+                "" => ("-".to_owned(), "-".to_owned()),
+                version => (version.to_owned(), row.status.quorate_last_term.to_string()),
             };
-            let version = version.to_owned();
             table.row([
-                endpoint, id, version, api, size, leads, learns, term, index, applied, errors,
+                endpoint, id, version, api, size, leads, learns, term, last_term, index, applied,
+                errors,
             ]);
         }
         Some(table)
@@ -323,7 +390,7 @@ pub(in crate::cli) fn size(bytes: i64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quorate_client::message::StatusResponse;
+    use quorate_client::message::{ResponseHeader, StatusResponse};
 
     use super::{Row, Rows, size};
     use crate::cli::output::{Format, Style, choose, render};
@@ -348,6 +415,21 @@ mod tests {
         assert!(table.contains("| ENDPOINT | ID | QUORATE | ETCD API | DB SIZE |"), "{table}");
         assert!(table.contains("| h:1      | 0  | 0.1.0   | 3.6.4    | 0 B     |"), "{table}");
         assert_eq!(choose::<Rows>(Some(Format::Simple), true), Format::Simple);
+    }
+
+    #[test]
+    fn two_leaders_in_one_term_are_a_conflict() {
+        let leader = |cluster_id, member_id, raft_term| {
+            let header = Some(ResponseHeader { cluster_id, member_id, ..Default::default() });
+            let status =
+                StatusResponse { header, leader: member_id, raft_term, ..Default::default() };
+            Row { endpoint: "h:1".parse().unwrap(), status }
+        };
+        let first = leader(7, 1, 2);
+        assert_eq!(first.conflict(&leader(7, 2, 2)).unwrap(), "both lead in term 2");
+        assert_eq!(first.conflict(&leader(8, 1, 3)).unwrap(), "their cluster ids are 7 and 8");
+        assert_eq!(first.conflict(&leader(7, 2, 3)), None, "a deposed leader is no conflict");
+        assert_eq!(first.conflict(&leader(7, 1, 2)), None, "a member may have two URLs");
     }
 
     #[test]

@@ -43,7 +43,7 @@ pub(super) struct Status {
     pub(super) log: Vec<Entry>,
     pub(super) watchers: u64,
     pub(super) watch_revisions_behind: u64,
-    pub(super) leases: u64,
+    pub(super) leases: Option<u64>,
     #[serde(default)]
     pub(super) problems: Vec<String>,
 }

@@ -50,6 +50,7 @@ pub(super) struct Body {
     applied_index: u64,
     durable_index: u64,
     last_index: u64,
+    last_term: u64,
     snapshot_index: u64,
     election_timer: Option<Timer>,
     peers: Vec<Peer>,
@@ -58,8 +59,9 @@ pub(super) struct Body {
     watchers: u64,
     slow_watchers: u64,
     watch_revisions_behind: u64,
-    leases: u64,
-    revision: i64,
+    /// The next two fields are `None` until the member has caught up.
+    leases: Option<u64>,
+    revision: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     auth_revision: Option<u64>,
     version: &'static str,
@@ -112,6 +114,7 @@ pub(super) async fn body(member: &Member) -> Result<Body, ApiError> {
     let peers = detail.peers.iter().map(|detail| peer(detail, &names)).collect();
     let watches = member.reader.watch_status();
     let is_hidden = redaction::may_lack_permissions(member, &detail.entries);
+    let is_current = member.caught_up.initialized();
     Ok(Body {
         role: role(detail.role),
         term: detail.term,
@@ -125,16 +128,17 @@ pub(super) async fn body(member: &Member) -> Result<Body, ApiError> {
         applied_index: detail.applied_index,
         durable_index: detail.durable_index,
         last_index: detail.last_index,
+        last_term: detail.last_term,
         snapshot_index: detail.snapshot_index,
         election_timer: detail.election_timer.map(timer),
         peers,
         log: if is_hidden { Vec::new() } else { log(&detail) },
-        topics: if is_hidden { Vec::new() } else { topics(member) },
+        topics: if is_current { topics(member) } else { Vec::new() },
         watchers: watches.watchers,
         slow_watchers: watches.slow_watchers,
         watch_revisions_behind: watches.revisions_behind,
-        leases: member.reader.lease_status().leases,
-        revision: member.reader.revision(),
+        leases: is_current.then(|| member.reader.lease_status().leases),
+        revision: is_current.then(|| member.reader.revision()),
         auth_revision: member.auth_revision(),
         version: env!("CARGO_PKG_VERSION"),
         etcd_version: API_VERSION,

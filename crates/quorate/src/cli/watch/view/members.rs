@@ -55,7 +55,8 @@ fn watchers_and_leases(cluster: &Cluster) -> String {
     let watchers = statuses().map(|status| status.watchers).fold(0, u64::saturating_add);
     let behind = statuses().map(|status| status.watch_revisions_behind).max().unwrap_or(0);
     let newest = statuses().max_by_key(|status| status.applied_index);
-    let leases = newest.map_or(0, |status| status.leases);
+    let leases = newest.and_then(|status| status.leases);
+    let leases = leases.map_or_else(|| "unknown".to_owned(), |count| count.to_string());
     format!(" watchers {watchers}, slowest {behind} behind; leases {leases} ")
 }
 

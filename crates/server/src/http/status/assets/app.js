@@ -111,7 +111,7 @@ function element(tag, properties, ...children) {
   return made;
 }
 
-const number = (value) => (value === undefined ? "–" : value.toLocaleString("en"));
+const number = (value) => value?.toLocaleString("en") ?? "–";
 const clockOf = (time) => time.toLocaleTimeString([], { hourCycle: "h23" });
 const nameOf = (id) => model.view.members.find((member) => member.id === id)?.name ?? id;
 
