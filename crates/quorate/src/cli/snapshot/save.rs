@@ -15,7 +15,7 @@ use serde::Serialize;
 use sha2::{Digest, Sha256};
 
 use crate::cli::Session;
-use crate::cli::cluster::status::size;
+use crate::cli::cluster::status::{cause, fetch_statuses, size};
 use crate::cli::failure::Failure;
 use crate::cli::options::ClientOptions;
 use crate::cli::output::{Report, Style, Table, line};
@@ -27,9 +27,9 @@ Examples:
   quorate snapshot save --format etcd backup.db
   quorate snapshot status backup.snap
 
-The first reachable endpoint sends the state that it has applied, which needs no quorum. Writes
-continue during the backup and are not included. The file is not encrypted, and only its owner can
-read it.";
+The backup comes from the first endpoint that a quorum confirms as current. It has all writes that
+were acknowledged before the command. Writes continue during the backup and are not included. The
+file is not encrypted, and only its owner can read it.";
 
 /// Save all keys, history, leases and topics to a file
 #[derive(Args, Debug)]
@@ -42,6 +42,10 @@ pub(super) struct Save {
     /// Overwrite the file if it exists
     #[arg(long)]
     force: bool,
+
+    /// If a quorum confirms no endpoint, save the newest state among them, which may lack writes
+    #[arg(long)]
+    allow_stale: bool,
 
     /// Format of the file
     #[arg(long = "format", value_name = "FORMAT", value_enum, default_value = "native")]
@@ -77,7 +81,8 @@ impl Save {
             Format::Native => SnapshotFormat::Native,
             Format::Etcd => SnapshotFormat::Etcd,
         };
-        let snapshot = request_snapshot(session, format).await?;
+        let endpoint = choose_endpoint(session, self.allow_stale).await?;
+        let snapshot = session.client.snapshot(&endpoint, format).await?;
         let saved = download(snapshot, format, &part, &file).await;
         if saved.is_err() {
             // The partial file is useless. If the removal fails, the original error matters more.
@@ -87,28 +92,46 @@ impl Save {
     }
 }
 
-/// Requests a snapshot from the first endpoint that accepts a connection.
-async fn request_snapshot(
-    session: &Session,
-    format: SnapshotFormat,
-) -> Result<SnapshotStream, Failure> {
-    let endpoints: Vec<Endpoint> = session.client.endpoints().cloned().collect();
-    let mut unconnected = Vec::new();
-    for endpoint in &endpoints {
-        match session.client.snapshot(endpoint, format).await {
-            Ok(snapshot) => return Ok(snapshot),
+/// Returns the first endpoint whose state a quorum confirms. If there is none, `allow_stale` selects
+/// the endpoint that has applied the most entries.
+async fn choose_endpoint(session: &Session, allow_stale: bool) -> Result<Endpoint, Failure> {
+    let (mut unconnected, mut unconfirmed, mut causes) = (Vec::new(), Vec::new(), Vec::new());
+    for endpoint in session.client.endpoints() {
+        match session.client.linearize(endpoint).await {
+            Ok(()) => return Ok(endpoint.clone()),
             Err(Error::NotConnected { attempts }) => unconnected.extend(attempts),
-            Err(
-                error @ (Error::Endpoint(_)
-                | Error::Compacted { .. }
-                | Error::Lost(_)
-                | Error::Rejected { .. }
-                | Error::NoAnswer { .. }
-                | Error::OutcomeUnknown { .. }),
-            ) => return Err(error.into()),
+            Err(error) if error.is_access_denied() => return Err(error.into()),
+            Err(error) => {
+                unconfirmed.push(endpoint.clone());
+                causes.push(cause(&error));
+            }
         }
     }
-    Err(Error::NotConnected { attempts: unconnected }.into())
+    if unconfirmed.is_empty() {
+        return Err(Error::NotConnected { attempts: unconnected }.into());
+    }
+    if !allow_stale {
+        return Err(Failure::new(format!(
+            "no endpoint is known to be current, so the backup could lack acknowledged writes ({}); use \
+             other --endpoints, or add --allow-stale",
+            causes.join(", ")
+        )));
+    }
+    let statuses = fetch_statuses(session, unconfirmed).await.into_iter();
+    let statuses = statuses.filter_map(|(endpoint, status)| Some((endpoint, status.ok()?)));
+    let usable = statuses.filter(|(_, status)| !status.quorate_is_stale);
+    let (endpoint, _) = usable.max_by_key(|(_, status)| status.raft_applied_index).ok_or_else(|| {
+        Failure::new(
+            "no endpoint can send a backup; if a member has restarted without a quorum, stop it \
+             and copy its data directory",
+        )
+    })?;
+    // A failure to write to stderr cannot be reported.
+    drop(writeln!(
+        io::stderr(),
+        "Warning: {endpoint} may be behind, so the backup may lack writes"
+    ));
+    Ok(endpoint)
 }
 
 /// Downloads the snapshot to `part`, verifies it, and renames it to `file`.

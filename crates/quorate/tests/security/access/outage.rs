@@ -29,7 +29,8 @@ async fn a_password_allows_a_status_and_a_backup_without_a_quorum() {
     let directory = tempfile::tempdir().unwrap();
     let (url, user) = (cluster.members[0].client_url(), format!("root:{PASSWORD}"));
     let as_root = |words: &[&str]| run(&[&["--endpoints", &url, "--user", &user], words].concat());
-    let saved = as_root(&["snapshot", "save", directory.path().join("db").to_str().unwrap()]);
+    let file = directory.path().join("db");
+    let saved = as_root(&["snapshot", "save", "--allow-stale", file.to_str().unwrap()]);
     assert_eq!(saved.code, Some(0), "{saved:?}");
 
     signal(&mut cluster.members[1..], Signal::CONT);
