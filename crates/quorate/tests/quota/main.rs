@@ -3,6 +3,7 @@
 #![cfg(test)]
 
 mod alarms;
+mod backups;
 mod bodies;
 mod memory;
 #[path = "../support/mod.rs"]

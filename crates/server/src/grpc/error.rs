@@ -163,9 +163,12 @@ pub(crate) fn timed_out() -> Status {
     Status::unavailable("etcdserver: request timed out")
 }
 
-/// Returns the error for a snapshot download whose client stopped reading.
+/// Returns the error for a snapshot download that was too slow.
 pub(crate) fn snapshot_aborted() -> Status {
-    Status::aborted("quorate: snapshot download aborted: the client stopped reading")
+    Status::aborted(
+        "quorate: snapshot download aborted: the client stopped reading, or the backup retained \
+         more history than the quota allows; retry over a faster connection",
+    )
 }
 
 /// Returns the error for a request that exceeds a concurrency or memory limit.

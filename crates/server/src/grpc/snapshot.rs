@@ -2,7 +2,8 @@
 //!
 //! A blocking thread writes the backup, and a task forwards the chunks as the client reads them.
 //! Memory use therefore stays low even for a slow client. However, compaction cannot free data that
-//! the backup needs, so a download that stalls for [`STALL_MAX`] is aborted.
+//! the backup needs, so a download that stalls for [`STALL_MAX`] is aborted. So is a download
+//! whose retained data would raise the quota alarm (`tasks/quota.rs`).
 
 use std::io::{self, Write};
 use std::pin::Pin;
@@ -23,6 +24,7 @@ use super::error;
 use crate::backup::etcd::{Export, STORAGE_VERSION};
 use crate::backup::{self, BackupInfo, Content};
 use crate::member::Member;
+use crate::state_machine::quota::BackupTasks;
 
 /// The size of a chunk.
 const CHUNK_BYTES: usize = 64 * 1024;
@@ -92,7 +94,9 @@ pub(crate) async fn stream(
     let (chunks, written) = mpsc::channel(CHUNKS_MAX);
     let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
     let header = member.header(content.store.view().revision());
-    tokio::task::spawn_blocking(move || {
+    let compacted = content.store.view().status().compacted;
+    let mut backups = member.quota.backups.lock().await;
+    let writer = tokio::task::spawn_blocking(move || {
         if let Err(error) = write(&content, info, format, chunks)
             && error.kind() != io::ErrorKind::BrokenPipe
         {
@@ -100,7 +104,9 @@ pub(crate) async fn stream(
         }
         drop(permit);
     });
-    tokio::spawn(forward(written, sender, format));
+    let sender = tokio::spawn(forward(written, sender, format)).abort_handle();
+    backups.retain(|backup| !backup.writer.is_finished());
+    backups.push(BackupTasks { compacted, sender, writer });
     Ok(ChunkStream { receiver, header, version, is_ended: false })
 }
 

@@ -10,7 +10,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use quorate_replica::sessions::{SessionError, Sessions};
 use quorate_replica::{Checkpoint, Command, SegmentReader, StateMachine, WriteSnapshot};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Mutex, Notify, watch};
+use tokio::task::{AbortHandle, JoinHandle};
 
 use super::alarms::{Alarms, QuotaCommand};
 use super::reservations::Reservations;
@@ -44,6 +45,19 @@ pub(crate) struct Quota {
     pub(crate) reply_pairs: Reservations,
     /// The signal that an alarm or a trim of the sessions is due.
     pub(crate) exceeded: Notify,
+    /// The running and the recently finished backups. The lock is held while their memory is freed.
+    pub(crate) backups: Mutex<Vec<BackupTasks>>,
+}
+
+/// The tasks of one backup, which retains all versions that were readable at its start.
+#[derive(Debug)]
+pub(crate) struct BackupTasks {
+    /// The compacted revision at the start.
+    pub(crate) compacted: i64,
+    /// The task that sends the chunks. Aborting it also ends `writer`.
+    pub(crate) sender: AbortHandle,
+    /// The thread that retains the versions.
+    pub(crate) writer: JoinHandle<()>,
 }
 
 impl Quota {
@@ -104,6 +118,7 @@ impl MeasuredState {
             growth: Reservations::new(limit / PENDING_DIVISOR),
             reply_pairs: Reservations::new(limit / PAIR_BYTES),
             exceeded: Notify::new(),
+            backups: Mutex::default(),
         });
         (Self { sessions: Sessions::new(state), quota: quota.clone() }, quota)
     }

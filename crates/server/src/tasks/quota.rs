@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout};
 use crate::member::{Member, RequestError};
 use crate::state_machine::Encode;
 use crate::state_machine::alarms::{Alarms, Cause, QuotaCommand};
+use crate::state_machine::quota::BackupTasks;
 use crate::state_machine::reservations::Reservation;
 
 /// The time between two checks of the usage.
@@ -51,9 +52,34 @@ pub(crate) async fn admit<'a>(
 async fn confirm_full(member: &Member) -> Result<bool, RequestError> {
     member.linearize().await?;
     while member.quota.is_exceeded() && !member.quota.has_alarm() {
-        propose(member, raise(member)).await?;
+        if !free_backups(member).await? && member.quota.is_exceeded() {
+            propose(member, raise(member)).await?;
+        }
     }
     Ok(member.quota.has_alarm())
+}
+
+/// Aborts the backups that delay a compaction, and waits until their versions are freed. Returns
+/// false if there was no such backup. An alarm would stop the writes of the whole cluster instead.
+async fn free_backups(member: &Member) -> Result<bool, RequestError> {
+    let mut backups = member.quota.backups.lock().await;
+    let compacted = member.reader.compacted();
+    let is_delaying = |backup: &BackupTasks| backup.compacted < compacted;
+    if !backups.iter().any(is_delaying) {
+        return Ok(false);
+    }
+    for backup in backups.iter_mut().filter(|it| is_delaying(it) && !it.writer.is_finished()) {
+        tracing::warn!("snapshot download aborted: the history that it retains exceeds the quota");
+        backup.sender.abort();
+        (&mut backup.writer).await.ok();
+    }
+    // This command changes nothing, but only an applied entry resumes the compaction.
+    propose(member, QuotaCommand::TrimSessions { bytes_max: u64::MAX }).await?;
+    let mut is_freeing = member.is_freeing.clone();
+    timeout(member.request_timeout, is_freeing.wait_for(|is_freeing| !is_freeing)).await.ok();
+    // If the caller is cancelled before this point, the next caller finishes the work.
+    backups.retain(|backup| !is_delaying(backup));
+    Ok(true)
 }
 
 /// Proposes a command and waits until it is applied.
@@ -100,6 +126,9 @@ async fn check(member: &Member, repeat_at: &mut Instant) -> Result<(), RequestEr
     member.linearize().await?;
     if let Some(trim) = quota.trim() {
         propose(member, trim).await?;
+    }
+    if quota.is_exceeded() && free_backups(member).await? {
+        return Ok(());
     }
     let must_raise = match quota.alarms().of(member.id) {
         None => quota.is_exceeded(),
