@@ -33,6 +33,7 @@ pub struct NodeBuilder<M> {
     snapshots: SnapshotPolicy,
     lease: Option<LeaseConfig>,
     force_new_cluster: bool,
+    accept_data_loss: bool,
 }
 
 /// The source of the peer listener.
@@ -62,6 +63,7 @@ impl<M> NodeBuilder<M> {
             snapshots: SnapshotPolicy::default(),
             lease: None,
             force_new_cluster: false,
+            accept_data_loss: false,
         }
     }
 
@@ -147,9 +149,16 @@ impl<M> NodeBuilder<M> {
     /// Remove this option before the next start. If it is still set at a later start, it has no
     /// further effect.
     ///
-    /// Committed entries that this member never received are lost.
+    /// Committed entries that this member never received are lost. The start therefore fails if a
+    /// reachable member has a newer log.
     pub const fn force_new_cluster(mut self) -> Self {
         self.force_new_cluster = true;
+        self
+    }
+
+    /// Applies [`Self::force_new_cluster`] even if a reachable member has a newer log.
+    pub const fn accept_data_loss(mut self) -> Self {
+        self.accept_data_loss = true;
         self
     }
 
@@ -237,6 +246,7 @@ where
             founds,
             joined,
             force_new_cluster: self.force_new_cluster,
+            accept_data_loss: self.accept_data_loss,
             listeners,
             tls_listeners,
             tls: self.tls,

@@ -35,6 +35,8 @@ pub struct NodeConfig {
     /// If true, this member continues as the only member, with the data it has (see
     /// docs/backup.md). Repeated starts with this option have no further effect.
     pub force_new_cluster: bool,
+    /// If true, `force_new_cluster` also applies if a reachable member has a newer log.
+    pub accept_data_loss: bool,
     /// The peer listeners for clear text. They are already bound, so a port conflict is detected
     /// before anything is written. A single-member cluster needs no listener.
     pub listeners: Vec<TcpListener>,
@@ -371,6 +373,7 @@ mod tests {
             founds: true,
             joined: None,
             force_new_cluster: false,
+            accept_data_loss: false,
             listeners: vec![TcpListener::bind("127.0.0.1:0").unwrap()],
             tls_listeners: Vec::new(),
             tls: None,

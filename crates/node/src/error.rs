@@ -7,6 +7,7 @@ use quorate_replica::{EnqueueError, OpenError};
 
 use crate::config::ConfigError;
 use crate::membership::join::JoinError;
+use crate::membership::survivors::ForceError;
 use crate::node::COMMAND_BYTES_MAX;
 
 /// The reason why a request failed.
@@ -78,6 +79,9 @@ pub enum StartError {
     /// The cluster is unreachable, or has not added this member.
     #[error(transparent)]
     Join(#[from] JoinError),
+    /// Another member should force the new cluster.
+    #[error(transparent)]
+    Force(#[from] ForceError),
     /// The replica could not be opened.
     #[error(transparent)]
     Open(#[from] OpenError),

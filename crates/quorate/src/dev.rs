@@ -247,6 +247,8 @@ impl Dev {
             cluster: cluster.clone(),
             joins: false,
             force_new_cluster: false,
+            accept_data_loss: false,
+            keep_restored_members: false,
             data_dir: self.data_dir.join(&member.name),
             client_listeners: vec![ClientListener {
                 socket: bind(member.port, all)?,

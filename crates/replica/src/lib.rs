@@ -145,6 +145,7 @@ pub use snapshot::write::{CheckpointWrite, Written};
 pub use startup::bootstrap;
 pub use startup::fork::Fork;
 pub use startup::lost_entries::members_before_loss;
+pub use startup::survivor::{Precedence, Survivor};
 pub use state_machine::{
     Checkpoint, Command, EncodeSegment, History, ReplyMode, SegmentReader, StateMachine,
     WriteSnapshot,

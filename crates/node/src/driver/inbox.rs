@@ -9,7 +9,7 @@ use quorate_log::{ReadJob, RealDisk, SyncFailure, Synced};
 use quorate_raft::{Membership, NodeId};
 use quorate_replica::{
     AppendRead, ApplyDone, HistoryId, Impairment, Members, PeerMessage, Segments, SnapshotDone,
-    StateMachine,
+    StateMachine, Survivor,
 };
 use tokio::sync::{Notify, oneshot};
 
@@ -37,6 +37,8 @@ pub(crate) enum Event<M: StateMachine> {
     Membership(oneshot::Sender<Membership>),
     /// A client requests the members with their metadata.
     Members(oneshot::Sender<MembersView>),
+    /// A peer that is about to force a new cluster requests the state of the log.
+    Survey(oneshot::Sender<Survivor>),
     /// A client requests the detailed status, with at most this number of log entries.
     Detail(u64, oneshot::Sender<(NodeDetail, Option<ReadJob<RealDisk>>)>),
     /// A client requests a membership change.

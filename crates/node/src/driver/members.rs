@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_raft::{EntryId, Event as CoreEvent, Instant, MemberKind, Membership, NodeId};
-use quorate_replica::{ChangeOutcome, Members};
+use quorate_replica::{ChangeOutcome, Members, Survivor};
 use tokio::task::JoinHandle;
 
 use super::inbox::MembersView;
@@ -107,6 +107,17 @@ impl<M: Machine> Driver<M> {
             current: self.membership.complete(self.replica.members()),
             applied: self.membership.complete(self.replica.members_applied()),
             leader: self.replica.raft().active_leader(self.clock.now()),
+        }
+    }
+
+    /// Returns the answer to the survey of a member that is about to force a new cluster.
+    pub(super) fn as_survivor(&self) -> Survivor {
+        Survivor {
+            founded: self.transport.local().founded,
+            member: self.replica.raft().id(),
+            last: self.replica.status().last,
+            members: self.replica.members().clone(),
+            is_forcing: false,
         }
     }
 
@@ -256,18 +267,6 @@ impl<M: Machine> Driver<M> {
         known.extend(peer_urls(&applied));
         known.extend(peer_urls(&current));
         self.transport.admit(known);
-    }
-
-    /// Warns of peers without URLs. After a restore, only the settings have their URLs.
-    pub(super) fn warn_of_unlisted_peers(&self) {
-        let Members { membership, contexts, .. } = self.membership.complete(self.replica.members());
-        let own = self.replica.raft().id();
-        if membership.members().any(|id| id != own && !contexts.contains_key(&id)) {
-            tracing::warn!(
-                "the URLs of some members are unknown; use the --initial-cluster and the token of \
-                 the restore, or restore again with the new URLs"
-            );
-        }
     }
 
     /// Connects to the current members.

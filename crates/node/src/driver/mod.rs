@@ -207,6 +207,7 @@ impl<M: Machine> Driver<M> {
             Event::Members(waiter) => {
                 waiter.send(self.members_view()).ok();
             }
+            Event::Survey(waiter) => drop(waiter.send(self.as_survivor())),
             Event::Detail(entries_max, waiter) => {
                 waiter.send(NodeDetail::of(&self.replica, now, entries_max)).ok();
             }

@@ -60,6 +60,7 @@ impl<M: Machine> Driver<M> {
                 | Event::Removed(_)
                 | Event::Flush(_)
                 | Event::Impair(_)
+                | Event::Survey(_)
                 | Event::Stop => {}
             }
         }

@@ -1,7 +1,6 @@
 //! The startup of the driver: its thread and runtime, the replica's settings, the I/O threads and
 //! the transport.
 
-use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -9,8 +8,9 @@ use std::sync::Arc;
 use std::thread;
 
 use quorate_log::{Identity, Options, RealDisk, identity};
-use quorate_raft::{Config, Membership};
-use quorate_replica::{CheckPolicy, Members, Replica, Setup};
+use quorate_raft::{Config, NodeId};
+use quorate_replica::{CheckPolicy, HistoryId, Members, Replica, Setup, Survivor};
+use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{oneshot, watch};
 
 use super::io::{DiskThread, Workers};
@@ -21,10 +21,10 @@ use super::pending::{PendingRequests, PendingTransfers};
 use super::replies::Answers;
 use super::timeline::Timelines;
 use super::{Clock, Driver, Machine, Shared, logging, thread_cpu_time};
-use crate::config::NodeConfig;
+use crate::config::{NodeConfig, Peer};
 use crate::error::{Halted, StartError};
-use crate::membership::MemberMetadata;
 use crate::membership::join::RejoinCheck;
+use crate::membership::survivors::survey;
 use crate::status::Space;
 use crate::transport::{Dialer, Listeners, LocalIdentity, Timeouts, Transport};
 
@@ -44,11 +44,10 @@ where
     thread::Builder::new()
         .name("quorate-driver".into())
         .spawn(move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            let runtime = match runtime {
+            let runtime = match compare_survivors(&config, &shared).and_then(|()| runtime()) {
                 Ok(runtime) => runtime,
                 Err(error) => {
-                    drop(opened.send(Err(io("cannot create a runtime")(error))));
+                    drop(opened.send(Err(error)));
                     return;
                 }
             };
@@ -73,6 +72,34 @@ where
     open.await.unwrap_or_else(|_| {
         Err(io("the member's thread ended early")(std::io::ErrorKind::Other.into()))
     })
+}
+
+fn runtime() -> Result<Runtime, StartError> {
+    let runtime = Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|error| StartError::Io { what: "cannot create a runtime", error })
+}
+
+/// Fails if this member is about to force a new cluster, but another member should do that.
+fn compare_survivors<M: Machine>(
+    config: &NodeConfig,
+    shared: &Shared<M>,
+) -> Result<(), StartError> {
+    if !config.force_new_cluster || config.accept_data_loss {
+        return Ok(());
+    }
+    // `Driver::open` reports a directory that cannot be used.
+    let Ok(disk) = RealDisk::at(&config.data_dir) else { return Ok(()) };
+    let Ok(Some(found)) = identity(&disk) else { return Ok(()) };
+    let (setup, mut notices) = (setup(config, found.directory), Vec::new());
+    let own = Survivor::read(&disk, setup.identity, setup.log, &mut notices);
+    notices.iter().for_each(|notice| logging::note(notice, &shared.peers));
+    let Some(own) = own? else { return Ok(()) };
+    let (cluster, history) = (own.members.cluster(own.founded), own.members.history_id());
+    let local = local_identity(config, cluster, own.member, history);
+    let runtime = runtime()?;
+    let surveyed = runtime.block_on(survey::<M>(config, local, &own));
+    runtime.shutdown_background();
+    surveyed
 }
 
 impl<M: Machine> Driver<M> {
@@ -106,7 +133,8 @@ impl<M: Machine> Driver<M> {
             .map_err(io("cannot start a thread"))?;
         let workers =
             Workers::start(&shared.inbox, &shared.counters).map_err(io("cannot start a thread"))?;
-        let local = local_identity(&config, &replica);
+        let local =
+            local_identity(&config, replica.cluster(), replica.raft().id(), replica.history());
         let timeouts = Timeouts { silence_max: config.timing.election_timeout_max };
         let listeners = Listeners {
             clear: config.listeners,
@@ -148,17 +176,17 @@ impl<M: Machine> Driver<M> {
         // The transport must know the removed members before it accepts its first connection.
         driver.reject_removed();
         driver.connect();
-        driver.warn_of_unlisted_peers();
         Ok(driver)
     }
 }
 
-fn local_identity<M: Machine>(
+fn local_identity(
     config: &NodeConfig,
-    replica: &Replica<RealDisk, M>,
+    cluster: u64,
+    member: NodeId,
+    history: HistoryId,
 ) -> LocalIdentity {
-    let (cluster, member) = (replica.cluster(), replica.raft().id());
-    let history = Arc::new(replica.history().into());
+    let history = Arc::new(history.into());
     let urls = config.peers.iter().flat_map(|peer| &peer.urls).chain(&config.urls);
     let mut urls: Vec<_> = urls.map(String::as_str).collect();
     urls.sort_unstable();
@@ -240,13 +268,8 @@ fn setup(config: &NodeConfig, directory: u64) -> Setup {
 /// Returns the configured members. Their ids contain only the member number, without a data
 /// directory id.
 fn configured_members(config: &NodeConfig) -> Members {
-    let everyone = config.peers.iter().map(|peer| (peer.id, &peer.urls));
-    let everyone = everyone.chain([(config.member, &config.urls)]);
-    let contexts: BTreeMap<_, _> = everyone
-        .map(|(id, urls)| (id, MemberMetadata { urls: urls.clone(), auto_promote: false }.encode()))
-        .collect();
-    let membership = Membership::of_voters(contexts.keys().copied());
-    Members { contexts, ..membership.into() }
+    let own = Peer { id: config.member, urls: config.urls.clone() };
+    Peer::voters(config.peers.iter().cloned().chain([own]))
 }
 
 /// Returns a random id for a new data directory.

@@ -3,13 +3,15 @@
 pub(crate) mod change;
 pub(crate) mod join;
 pub(crate) mod removal;
+pub(crate) mod survivors;
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_raft::NodeId;
+use quorate_raft::{Membership, NodeId};
 use quorate_replica::Members;
 
+use crate::config::Peer;
 use crate::transport::member_number;
 
 const VERSION: u8 = 1;
@@ -21,6 +23,18 @@ pub(crate) fn peer_urls(members: &Members) -> PeerUrls {
     let metadata = |id| MemberMetadata::decode(members.contexts.get(&id)?);
     let ids = members.membership.members();
     ids.map(|id| (member_number(id), metadata(id).unwrap_or_default().urls)).collect()
+}
+
+impl Peer {
+    /// Returns the members of a cluster in which all of `peers` are voters.
+    #[must_use]
+    pub fn voters(peers: impl IntoIterator<Item = Self>) -> Members {
+        let context =
+            |Self { id, urls }| (id, MemberMetadata { urls, auto_promote: false }.encode());
+        let contexts: BTreeMap<_, _> = peers.into_iter().map(context).collect();
+        let membership = Membership::of_voters(contexts.keys().copied());
+        Members { contexts, ..membership.into() }
+    }
 }
 
 /// The metadata of a member. A membership entry stores it as opaque bytes, called the member's

@@ -1,7 +1,8 @@
 //! The check that every call at the peer URL passes, before its body is read.
 //!
 //! A caller must be a member of this cluster, and its certificate must fit that member. Only the
-//! member list is open to other peers, because joining and removed members need it.
+//! member list and the survey are open to other peers, because joining, removed and surviving
+//! members need them.
 //!
 //! The local log may lack the entry that added the caller. Before the gate rejects a caller, it
 //! therefore requests the current member list from all members that it knows. If none has another
@@ -91,7 +92,7 @@ impl<M: Machine> Gate<M> {
         metadata: &MetadataMap,
         caller: &Arc<Caller>,
     ) -> Result<Option<Admitted>, Status> {
-        if method == "Members/List" {
+        if matches!(method, "Members/List" | "Members/Survey") {
             let urls = identity::advertised_urls(metadata, NodeId::ZERO);
             self.check_peer(caller, &urls).await.map_err(Status::permission_denied)?;
             return Ok(None);

@@ -1,4 +1,4 @@
-//! The peer RPCs that list the members and forward membership changes to the leader.
+//! The peer RPCs that list the members, compare survivors, and forward membership changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,9 +6,11 @@ use std::time::Duration;
 use hyper_util::client::legacy::connect::HttpConnector;
 use quorate_proto::peer::members_client::MembersClient;
 use quorate_proto::peer::members_server::Members as MembersApi;
-use quorate_proto::peer::{ChangeRequest, ChangeResponse, ListRequest, ListResponse};
-use quorate_raft::NodeId;
-use quorate_replica::{Members, StateMachine};
+use quorate_proto::peer::{
+    ChangeRequest, ChangeResponse, ListRequest, ListResponse, SurveyRequest, SurveyResponse,
+};
+use quorate_raft::{EntryId, Index, NodeId, Term};
+use quorate_replica::{Members, StateMachine, Survivor};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Request, Response, Status};
@@ -33,6 +35,21 @@ impl<M: Machine> MembersApi for MembersService<M> {
     async fn list(&self, _: Request<ListRequest>) -> Result<Response<ListResponse>, Status> {
         let members = list_locally(&self.inbox, self.timeouts).await?.encode().into();
         Ok(Response::new(ListResponse { cluster: self.founded, members }))
+    }
+
+    async fn survey(&self, _: Request<SurveyRequest>) -> Result<Response<SurveyResponse>, Status> {
+        let (waiter, own) = oneshot::channel();
+        self.inbox.push(Event::Survey(waiter));
+        let Survivor { founded, member, last, members, is_forcing } =
+            own.await.map_err(|_| stopped())?;
+        Ok(Response::new(SurveyResponse {
+            cluster: founded,
+            member: member.value(),
+            last_term: last.term.value(),
+            last_index: last.index.value(),
+            members: members.encode().into(),
+            is_forcing,
+        }))
     }
 
     async fn change(
@@ -190,6 +207,29 @@ pub(crate) async fn list(
         Some(members) => Ok((listed.cluster, members)),
         None => Err(Status::internal("the response has an unknown format")),
     }
+}
+
+/// Fetches the state of a peer's log, which needs no leader.
+pub(crate) async fn survey(
+    dialer: &Dialer,
+    url: &str,
+    timeouts: Timeouts,
+) -> Result<Survivor, Status> {
+    let endpoint = outbound::endpoint(url, timeouts);
+    let endpoint = endpoint.map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let dial = dialer.dial(None, HttpConnector::new());
+    let mut client = MembersClient::new(dial.connect(endpoint).await?);
+    let mut request = Request::new(SurveyRequest {});
+    identity::advertise_urls(&mut request, &dialer.own_urls);
+    let found = client.survey(request).await.map_err(|status| dial.explain(status))?.into_inner();
+    let members = Members::decode(&found.members);
+    Ok(Survivor {
+        founded: found.cluster,
+        member: NodeId::new(found.member),
+        last: EntryId::new(Term::new(found.last_term), Index::new(found.last_index)),
+        members: members.ok_or_else(|| Status::internal("the response has an unknown format"))?,
+        is_forcing: found.is_forcing,
+    })
 }
 
 #[cfg(test)]

@@ -91,7 +91,7 @@ enum ElectionTimeout {
 }
 
 /// The keys that are not allowed in `[settings]`, because another section or a flag sets them.
-const RESERVED_KEYS: [&str; 15] = [
+const RESERVED_KEYS: [&str; 16] = [
     "name",
     "listen-client-urls",
     "listen-peer-urls",
@@ -107,6 +107,7 @@ const RESERVED_KEYS: [&str; 15] = [
     "client-timeout",
     "initial-cluster-state",
     "force-new-cluster",
+    "accept-data-loss",
 ];
 
 /// Returns true if the table has a key that marks a cluster file.

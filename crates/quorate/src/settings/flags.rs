@@ -75,6 +75,17 @@ pub(crate) struct Settings {
           require_equals = true, default_missing_value = "true")]
     pub(super) force_new_cluster: Option<bool>,
 
+    /// With --force-new-cluster: continue even if a reachable member has a newer log
+    #[arg(long, value_name = "BOOL", env = "QUORATE_ACCEPT_DATA_LOSS", num_args = 0..=1,
+          require_equals = true, default_missing_value = "true")]
+    pub(super) accept_data_loss: Option<bool>,
+
+    /// Start a restored data directory even if --initial-cluster lists members that the restore
+    /// lacks
+    #[arg(long, value_name = "BOOL", env = "QUORATE_KEEP_RESTORED_MEMBERS", num_args = 0..=1,
+          require_equals = true, default_missing_value = "true")]
+    pub(super) keep_restored_members: Option<bool>,
+
     /// Token that distinguishes clusters with the same URLs [default: etcd-cluster]
     #[arg(long, value_name = "TOKEN", env = "QUORATE_INITIAL_CLUSTER_TOKEN")]
     pub(super) initial_cluster_token: Option<String>,
@@ -131,7 +142,7 @@ pub(crate) struct Settings {
     #[arg(long, value_name = "BYTES", env = "QUORATE_SNAPSHOT_TRAILING_BYTES")]
     pub(super) snapshot_trailing_bytes: Option<u64>,
 
-    /// Maximum size of a read response; larger reads are rejected [default: 67108864]
+    /// Maximum size of a read response; larger reads are rejected [default: 2147483648]
     #[arg(long, value_name = "BYTES", env = "QUORATE_MAX_RANGE_BYTES")]
     pub(super) max_range_bytes: Option<usize>,
 
@@ -332,6 +343,7 @@ impl Settings {
             name data_dir listen_client_urls listen_client_http_urls listen_metrics_urls
             advertise_client_urls listen_peer_urls initial_advertise_peer_urls initial_cluster
             initial_cluster_state force_new_cluster initial_cluster_token heartbeat_interval
+            accept_data_loss keep_restored_members
             election_timeout election_timeout_max client_timeout lease_duration clock_drift_max
             max_request_bytes max_txn_ops snapshot_log_bytes snapshot_trailing_bytes max_range_bytes
             auto_compaction_mode auto_compaction_retention watch_progress_notify_interval

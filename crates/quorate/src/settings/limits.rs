@@ -22,8 +22,8 @@ pub(super) const REQUEST_BYTES: RangeInclusive<usize> = 1..=COMMAND_BYTES_MAX - 
 const SNAPSHOT_LOG_BYTES_MIN: u64 = 4096;
 
 /// The valid range of `--max-range-bytes`. A response must be able to hold a large key-value pair,
-/// and etcd's clients reject responses of 2 GiB.
-pub(super) const RANGE_BYTES: RangeInclusive<usize> = 1024 * 1024..=2_000_000_000;
+/// and etcd's clients reject responses above 2 GiB.
+pub(super) const RANGE_BYTES: RangeInclusive<usize> = 1024 * 1024..=1 << 31;
 
 /// The valid range of `--client-timeout`. A value outside it was probably written in the wrong
 /// unit.

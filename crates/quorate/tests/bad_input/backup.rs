@@ -89,12 +89,13 @@ async fn backups_are_verified_and_not_overwritten() {
 /// A read above the response size limit is rejected, and the error suggests a fix.
 #[tokio::test]
 async fn an_answer_that_is_too_large_is_rejected() {
-    let cluster = tokio::task::spawn_blocking(|| Cluster::start(1)).await.unwrap();
-    cluster.leader().await;
+    let mut cluster = Cluster::new(1);
+    cluster.members[0].flags.push("--max-range-bytes=4194304".into());
+    cluster.start_all();
     let endpoint = Endpoint::from_shared(cluster.members[0].client_url()).unwrap();
     let kv = KvClient::new(endpoint.connect().await.unwrap());
     let mut kv = kv.max_decoding_message_size(1 << 30);
-    for number in 0..67 {
+    for number in 0..5 {
         let (key, value) = (format!("{number:02}").into(), vec![7; 1 << 20].into());
         kv.put(PutRequest { key, value, ..PutRequest::default() }).await.unwrap();
     }
@@ -102,8 +103,8 @@ async fn an_answer_that_is_too_large_is_rejected() {
     let status = kv.range(all.clone()).await.unwrap_err();
     assert_eq!(status.code(), Code::ResourceExhausted);
     let text = status.message();
-    assert!(text.contains("more than 67108864 bytes") && text.contains("with a limit"), "{text}");
+    assert!(text.contains("more than 4194304 bytes") && text.contains("with a limit"), "{text}");
     let read: RangeResponse =
-        kv.range(RangeRequest { limit: 63, ..all }).await.unwrap().into_inner();
-    assert!(read.more && read.encoded_len() > 63 << 20);
+        kv.range(RangeRequest { limit: 3, ..all }).await.unwrap().into_inner();
+    assert!(read.more && read.encoded_len() > 3 << 20);
 }

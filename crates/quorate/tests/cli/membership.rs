@@ -337,7 +337,7 @@ fn forcing_a_new_cluster_does_not_stop_the_old_one() {
     for number in 1..10 {
         succeeds(others, &["put", &format!("key/{number:02}"), "1"]);
     }
-    stale.flags = vec!["--force-new-cluster".into()];
+    stale.flags = vec!["--force-new-cluster".into(), "--accept-data-loss".into()];
     stale.start();
     stale.wait_until_ready();
     others.iter().for_each(wait_for_fork_warning);

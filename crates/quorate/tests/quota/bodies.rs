@@ -57,3 +57,20 @@ async fn a_range_may_exceed_the_budget() {
     let mut kv = KvClient::new(member.channel()).max_decoding_message_size(usize::MAX);
     assert_eq!(kv.range(range).await.unwrap().into_inner().kvs.len(), 9);
 }
+
+/// Kubernetes fills its caches in pages of 10,000 objects, whatever their size.
+#[tokio::test]
+async fn the_default_limit_allows_consecutive_ranges_above_64_mib() {
+    let cluster = start();
+    let member = &cluster.members[0];
+    let client = member.client(WAIT_MAX);
+    for key in 0..80 {
+        client.put(format!("k{key}"), vec![7; 900_000], PutOptions::new()).await.unwrap();
+    }
+    let (key, range_end) = ("k".into(), "l".into());
+    let range = RangeRequest { key, range_end, limit: 10_000, ..Default::default() };
+    let mut kv = KvClient::new(member.channel()).max_decoding_message_size(usize::MAX);
+    for _ in 0..3 {
+        assert_eq!(kv.range(range.clone()).await.unwrap().into_inner().kvs.len(), 80);
+    }
+}

@@ -28,7 +28,7 @@ use crate::startup::fork::Fork;
 use crate::startup::{marker, sync};
 
 /// The name of the marker file.
-const NAME: &str = "alone";
+pub(super) const NAME: &str = "alone";
 
 /// An explanation for operators. The program checks only that the file exists.
 const TEXT: &str = "This member was started to go on alone, as the only one of its cluster. That \

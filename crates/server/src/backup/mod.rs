@@ -11,6 +11,7 @@
 
 mod error;
 pub(crate) mod etcd;
+pub(crate) mod first_start;
 mod load;
 mod restore;
 #[cfg(test)]
@@ -19,6 +20,7 @@ mod write;
 
 pub use error::BackupError;
 pub use etcd::hash_kv;
+pub use first_start::FirstStartError;
 pub use load::{Backup, HashCheck};
 pub use restore::{RestoreError, RestoreOptions, restore, restore_member};
 pub use write::{BackupInfo, write};

@@ -1,8 +1,8 @@
 //! Restoring a backup into the data directory of a new cluster.
 //!
 //! All members are restored from the same file with the same settings, except for their names, so
-//! their stores are identical. The new cluster has a different id, so surviving members of the old
-//! cluster cannot connect to it. The names and URLs of the old members are discarded.
+//! their stores are identical. The names and URLs of the new members replace those of the old ones,
+//! so a restored member needs no `--initial-cluster`.
 //!
 //! The files are written to a subdirectory of the data directory, and moved out of it once they are
 //! durable. The data directory itself is never renamed, so it may be a mount point, and its parent
@@ -11,16 +11,19 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, RwLock};
 
 use quorate_log::{IDENTITY_FILE, Identity, Options, RealDisk};
-use quorate_node::{is_vacant, new_directory_id};
-use quorate_raft::{EntryId, Index, Membership, NodeId, Term};
+use quorate_node::{Peer, is_vacant, new_directory_id};
+use quorate_proto::etcdserverpb::Member as MemberRecord;
+use quorate_raft::{EntryId, Index, NodeId, Term};
 use quorate_replica::sessions::Sessions;
 use quorate_replica::{Members, StateMachine, WriteSnapshot};
 use quorate_store::{AdvanceError, Status};
 
 use super::Backup;
-use crate::server::initial_cluster::Cluster;
+use super::first_start::FirstStart;
+use crate::server::initial_cluster::{Cluster, InitialMember};
 use crate::state_machine::{Attributes, ServerState};
 
 /// The subdirectory for incomplete files. A data directory that holds only this subdirectory is
@@ -34,7 +37,7 @@ pub struct RestoreOptions {
     pub name: String,
     /// The new cluster.
     pub cluster: Cluster,
-    /// The data directory, which must be empty or missing.
+    /// The data directory, which must be empty or missing. Missing parents are created.
     pub data_dir: PathBuf,
     /// The amount to add to the revision. With 0, the revision and all history are kept.
     pub revision_bump: i64,
@@ -59,15 +62,6 @@ pub enum RestoreError {
         name: String,
         /// The names in the initial cluster.
         known: String,
-    },
-    /// The new cluster would have the id of the old one.
-    #[error(
-        "the new cluster would have the id of the old one, {id:x}, so their members could connect \
-         to each other; use a different --initial-cluster-token, here and for `serve`"
-    )]
-    SameCluster {
-        /// The id.
-        id: u64,
     },
     /// The data directory is not empty.
     #[error("{path} is not empty; choose an empty or new directory")]
@@ -115,17 +109,19 @@ pub fn restore(
     let mut auth = quorate_auth::Auth::new();
     auth.replace(backup.auth);
     // A member's snapshot includes the session table, which starts empty.
-    let machine = ServerState::new(store, backup.topics, Attributes::default()).with_auth(auth);
+    let machine = ServerState::new(store, backup.topics, names(cluster)).with_auth(auth);
     let state = [machine.digest(), status.revision.cast_unsigned()];
     let body = Sessions::new(machine).snapshot();
     let identity =
         Identity { cluster: cluster.id, member: member.id, directory: new_directory_id() };
-    let members =
-        Membership::of_voters(cluster.members.iter().map(|member| NodeId::new(member.id)));
-    let members = Members::from(members).restored(state);
+    let peer = |it: &InitialMember| Peer { id: NodeId::new(it.id), urls: it.peer_urls.clone() };
+    let members = Peer::voters(cluster.members.iter().map(peer)).restored(state);
     let is_new = !data_dir.exists();
     let staging = data_dir.join(STAGING);
-    let made = make(&staging, data_dir, |disk| bootstrap(disk, identity, members, body));
+    let made = make(&staging, data_dir, |disk| {
+        bootstrap(disk, identity, members, body)?;
+        FirstStart::prepare(&staging, name, cluster)
+    });
     if let Err(error) = made {
         // Report the original error. If the cleanup fails, the next attempt repeats it.
         fs::remove_dir_all(&staging).ok();
@@ -135,6 +131,14 @@ pub fn restore(
         return Err(failed(error));
     }
     Ok(status)
+}
+
+/// Returns the attributes of members that have not published any yet.
+fn names(cluster: &Cluster) -> Attributes {
+    let record = |InitialMember { id, name, .. }: &InitialMember| {
+        (*id, MemberRecord { id: *id, name: name.clone(), ..MemberRecord::default() })
+    };
+    Arc::new(RwLock::new(cluster.members.iter().map(record).collect()))
 }
 
 /// Returns true if `path` holds no member data, not even from an incomplete restore.
@@ -158,6 +162,7 @@ fn make(
     data_dir: &Path,
     fill: impl FnOnce(&RealDisk) -> io::Result<()>,
 ) -> io::Result<()> {
+    fs::create_dir_all(data_dir.parent().unwrap_or(Path::new("")))?;
     RealDisk::at(data_dir)?;
     match fs::remove_dir_all(staging) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

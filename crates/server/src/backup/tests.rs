@@ -5,7 +5,6 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use quorate_log::Identity;
 use quorate_node::is_vacant;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, Member, PutRequest};
 use quorate_proto::v1::{AppendRequest, CreateTopicRequest};
@@ -206,23 +205,21 @@ fn bootstrap(path: PathBuf) -> impl FnOnce(WriteSnapshot) -> io::Result<()> {
 }
 
 #[test]
-fn a_restore_bumps_the_revision_and_changes_the_cluster_id() {
+fn a_restore_bumps_the_revision_and_stores_the_members() {
     let (directory, path) = file(&bytes_with(&store(1_500), &topics()));
     let mut digests = Vec::new();
     for name in ["n1", "n2"] {
         let mut options = options(&directory, "new");
         options.name = name.into();
-        options.data_dir = directory.path().join(name);
+        options.data_dir = directory.path().join("missing/parent").join(name);
         let member = options.cluster.member(name).unwrap().id;
         let staging = options.data_dir.join(".restoring");
         let status =
             restore(Backup::load(&path).unwrap(), &options, |_, identity, members, body| {
-                assert_eq!(
-                    identity,
-                    Identity { cluster: options.cluster.id, member, directory: 0 }
-                );
+                assert_eq!((identity.cluster, identity.member), (options.cluster.id, member));
                 let ids = options.cluster.members.iter().map(|member| NodeId::new(member.id));
-                assert_eq!(members, Membership::of_voters(ids));
+                assert_eq!(members.membership, Membership::of_voters(ids));
+                assert_eq!(members.contexts.len(), 2, "each member has its URLs");
                 assert!(is_vacant(&options.data_dir), "incomplete files are not visible");
                 bootstrap(staging.join("state"))(body)
             });
@@ -276,10 +273,6 @@ fn a_rejected_restore_changes_nothing() {
     };
     let unknown_name = RestoreOptions { name: "n3".into(), ..options(&directory, "new") };
     assert!(matches!(rejected(&unknown_name), RestoreError::UnknownName { .. }));
-    let mut same = options(&directory, "old");
-    same.cluster.id = CLUSTER;
-    let error = rejected(&same);
-    assert!(error.to_string().contains("a different --initial-cluster-token"), "{error}");
     for revision_bump in [-1, i64::MAX] {
         let error = rejected(&RestoreOptions { revision_bump, ..options(&directory, "new") });
         assert!(

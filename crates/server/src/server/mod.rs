@@ -33,6 +33,7 @@ use crate::auth::audit::AuditLog;
 use crate::auth::passwords::Passwords;
 use crate::auth::tokens::Tokens;
 use crate::auth::{login, marker};
+use crate::backup::first_start::{FirstStart, FirstStartError};
 use crate::coordination::timers::LeaseTimers;
 use crate::coordination::waiters::Waiters;
 use crate::coordination::watch::{self, Watches};
@@ -69,6 +70,10 @@ pub struct ServerConfig {
     /// True to continue as a single-member cluster with the local data, after all other members
     /// were permanently lost.
     pub force_new_cluster: bool,
+    /// True to force a new cluster even if a reachable member has a newer log.
+    pub accept_data_loss: bool,
+    /// True to start a restored data directory even if `cluster` has members that it lacks.
+    pub keep_restored_members: bool,
     /// The data directory, which is created if missing.
     pub data_dir: PathBuf,
     /// The listeners for client connections.
@@ -130,8 +135,8 @@ impl ServerConfig {
     pub const REQUEST_BYTES_MAX: usize = 1_572_864;
     /// The default limit on operations in a transaction.
     pub const TXN_OPS_MAX: usize = 128;
-    /// The default size limit for a read response: 64 MiB.
-    pub const RANGE_BYTES_MAX: usize = 64 * 1024 * 1024;
+    /// The default size limit for a read response: 2 GiB, the most that etcd sends.
+    pub const RANGE_BYTES_MAX: usize = 1 << 31;
 }
 
 /// An error from starting a server.
@@ -140,6 +145,9 @@ pub enum ServerError {
     /// The node failed to start.
     #[error(transparent)]
     Node(#[from] StartError),
+    /// The settings conflict with those of the restore.
+    #[error(transparent)]
+    FirstStart(#[from] FirstStartError),
     /// The member's name is not in the initial cluster.
     #[error(
         "'{name}' is not in the initial cluster ({known}); add it there, or set the name to one of \
@@ -194,6 +202,7 @@ impl Server {
 
     async fn open(mut config: ServerConfig) -> Result<Self, ServerError> {
         config.auth.check()?;
+        let first_start = FirstStart::check(&config)?;
         let memory = Memory::detect(&config)?;
         let expects_users =
             config.auth.root_password.is_some() || marker::may_exist(&config.data_dir);
@@ -257,7 +266,7 @@ impl Server {
             expects_users,
             slow_log: SlowLog::new(config.slow_request_threshold),
         });
-        Self::serve(member, tasks, config).await
+        Self::serve(member, tasks, config, first_start).await
     }
 
     /// Starts the background tasks and the listeners of a running member.
@@ -265,6 +274,7 @@ impl Server {
         member: Arc<Member>,
         mut tasks: JoinSet<()>,
         config: ServerConfig,
+        first_start: Option<FirstStart>,
     ) -> Result<Self, ServerError> {
         let mut access = config.web_access;
         for url in &config.advertise_client_urls {
@@ -276,7 +286,12 @@ impl Server {
             client_ur_ls: config.advertise_client_urls,
             ..MemberRecord::default()
         };
-        tasks.spawn(publish_attributes(member.clone(), record, config.auth.root_password));
+        tasks.spawn(publish_attributes(
+            member.clone(),
+            record,
+            config.auth.root_password,
+            first_start,
+        ));
         tasks.spawn(marker::maintain(member.clone(), config.data_dir.clone()));
         tasks.spawn(crate::tasks::peer_calls::run(member.clone()));
         tasks.spawn(crate::tasks::redelivery::run(member.clone()));
@@ -400,6 +415,7 @@ async fn node_config(
         founds,
         joined,
         force_new_cluster: config.force_new_cluster,
+        accept_data_loss: config.accept_data_loss,
         listeners: mem::take(&mut config.peer_listeners),
         tls_listeners: mem::take(&mut config.peer_tls_listeners),
         tls: config.peer_tls.clone(),
@@ -488,9 +504,13 @@ async fn publish_attributes(
     member: Arc<Member>,
     record: MemberRecord,
     root_password: Option<Password>,
+    first_start: Option<FirstStart>,
 ) {
     if member.node.linearize().await.is_err() {
         return;
+    }
+    if let Some(first_start) = first_start {
+        first_start.finish(&member).await;
     }
     // Clients wait for `caught_up`, so none is served before users are enabled.
     if let Some(password) = root_password

@@ -27,8 +27,7 @@ pub struct CommandLimits {
 }
 
 impl CommandLimits {
-    /// The default limits. A million keys are a few tenths of a second of work. The reply limit
-    /// equals the default size limit for reads.
+    /// The default limits. A million keys are a few tenths of a second of work.
     pub const STANDARD: Self = Self { keys_max: 1 << 20, reply_bytes_max: 64 << 20 };
 }
 

@@ -16,18 +16,17 @@ use crate::cli::output::{Report, Style, Table, line};
 const EXAMPLES: &str = "\
 Examples:
   A single-member cluster:
-    quorate snapshot restore backup.snap --data-dir new --initial-cluster-token new
-    quorate serve --data-dir new --initial-cluster-token new
+    quorate snapshot restore backup.snap --data-dir new
+    quorate serve --data-dir new
 
   The first of three members; run the same with n2 and n3, each with the same file:
     quorate snapshot restore backup.snap --name n1 --data-dir /var/lib/quorate \\
-      --initial-cluster-token restored-1 \\
       --initial-cluster n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380
 
   A migration from a stopped etcd, which keeps the revisions and the history:
     quorate snapshot restore etcd.db --data-dir new --bump-revision 0
 
-Then start `quorate serve` with the same name, directory, cluster and token. The result is a new
+Then start `quorate serve` on all hosts, with the same name and directory. The result is a new
 cluster, which rejects members of the old one. The revision is increased and the earlier history is
 compacted, so clients never see a revision reused. If the file is damaged, nothing is written.
 Use --bump-revision 0 only if the old cluster accepted no write after the backup, or if
@@ -54,7 +53,7 @@ pub(super) struct Restore {
     #[arg(long, value_name = "MEMBERS", default_value = "default=http://localhost:2380")]
     initial_cluster: String,
 
-    /// Token that distinguishes the new cluster from others with the same URLs
+    /// Token from which the ids are derived; use that of `serve`, which may be the old one
     #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
     initial_cluster_token: String,
 

@@ -92,7 +92,7 @@ impl Save {
     }
 }
 
-/// Returns the first endpoint whose state a quorum confirms. If there is none, `allow_stale` selects
+/// Returns the first endpoint whose state a quorum confirms. Otherwise `allow_stale` selects
 /// the endpoint that has applied the most entries.
 async fn choose_endpoint(session: &Session, allow_stale: bool) -> Result<Endpoint, Failure> {
     let (mut unconnected, mut unconfirmed, mut causes) = (Vec::new(), Vec::new(), Vec::new());

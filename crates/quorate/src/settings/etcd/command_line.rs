@@ -41,7 +41,7 @@ impl CommandLine {
                 continue;
             };
             let own = own_flag(serve, name);
-            let kind = flags::find(name).map(|(flag, _)| flag.kind).or(own.map(|_| Kind::Text));
+            let kind = flags::find(name).map(|(flag, _)| flag.kind).or(own.map(kind_of));
             let Some(kind) = kind else {
                 match name {
                     "version" => line.has_version_flag = true,
@@ -63,6 +63,11 @@ impl CommandLine {
         }
         line
     }
+}
+
+/// Returns the kind of a flag that only `serve` has. A switch takes its value only after `=`.
+fn kind_of(flag: &clap::Arg) -> Kind {
+    if flag.is_require_equals_set() { Kind::Switch } else { Kind::Text }
 }
 
 /// Splits `-name`, `--name` or `--name=value`. The value may be a path that is not UTF-8.

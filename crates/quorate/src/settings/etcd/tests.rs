@@ -58,6 +58,7 @@ fn command_lines_and_variables_become_flags_of_serve() {
             "ETCD_EXPERIMENTAL_WARNING_UNARY_REQUEST_DURATION=1s quorate serve",
             "serve --warning-unary-request-duration=1s",
         ),
+        ("quorate serve --accept-data-loss", "serve --accept-data-loss=true"),
         // These lines do not start a member.
         ("etcd --force-new-cluster false", "serve false"),
         ("etcd --name a -nmae=b", "serve --nmae"),

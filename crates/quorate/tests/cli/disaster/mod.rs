@@ -1,6 +1,8 @@
 //! Disaster recovery: restoring a backup, and replacing a lost or damaged data directory.
 
 mod histories;
+mod restore;
+mod survivors;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,0 +1,164 @@
+//! The survey of the other members that precedes a forced new cluster.
+//!
+//! The member asks every other member for its last entry, which needs no quorum. Meanwhile it
+//! answers the same question, because the operator may have started several survivors with the flag.
+//!
+//! **Invariant.** The member takes no part in Raft during the survey, so its log does not change.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::TcpListener;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use quorate_raft::EntryId;
+use quorate_replica::{Precedence, Survivor};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::peer_urls;
+use crate::config::NodeConfig;
+use crate::driver::Machine;
+use crate::driver::inbox::{Event, Inbox};
+use crate::error::StartError;
+use crate::transport::{
+    Listeners, LocalIdentity, Peers, Timeouts, Transport, member_number, members,
+};
+
+/// The pause before a member is asked again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The number of maximum election timeouts for which a silent member is asked. It may be starting
+/// at the same moment.
+const ELECTION_TIMEOUTS_MAX: u32 = 3;
+
+/// The refusal to force a new cluster, because another member should continue instead.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot force a new cluster: {}", self.explanation())]
+pub struct ForceError {
+    precedence: Precedence,
+    /// The name and URL of the other member.
+    other: String,
+    other_last: EntryId,
+    own_last: EntryId,
+}
+
+impl ForceError {
+    fn explanation(&self) -> String {
+        let Self { precedence, other, other_last, own_last } = self;
+        let entry = |id: &EntryId| format!("term {}, index {}", id.term.value(), id.index.value());
+        let rejoin = "Add this host to that cluster with 'quorate member add' and an empty data \
+                      directory";
+        let text = match precedence {
+            Precedence::Forced => format!("{other} already belongs to a forced cluster. {rejoin}"),
+            Precedence::NewerLog => format!(
+                "{other} has a newer log ({}) than this member ({}). Acknowledged writes could be \
+                 lost. Use --force-new-cluster on that member instead",
+                entry(other_last),
+                entry(own_last)
+            ),
+            Precedence::LowerId => {
+                format!("{other} has the same log, and is forcing a new cluster too. {rejoin}")
+            }
+        };
+        format!("{text}. To continue with this member's data anyway, add --accept-data-loss")
+    }
+}
+
+/// Fails if a reachable member takes precedence over `own`.
+///
+/// The caller must drop the runtime afterwards, which closes the accepted connections.
+pub(crate) async fn survey<M: Machine>(
+    config: &NodeConfig,
+    local: LocalIdentity,
+    own: &Survivor,
+) -> Result<(), StartError> {
+    let timeouts = Timeouts { silence_max: config.timing.election_timeout_max };
+    let inbox = Arc::new(Inbox::<M>::new());
+    let states = Arc::new(Peers::new(config.names.clone()));
+    let _transport = listeners(config)
+        .and_then(|listeners| Transport::start(local.clone(), listeners, timeouts, states, &inbox))
+        .map_err(|error| StartError::Io { what: "cannot serve the peer URL", error })?;
+    let duration = ELECTION_TIMEOUTS_MAX * timeouts.silence_max;
+    tracing::info!("asking the other members for their last log entries, for up to {duration:?}");
+    let survey = Survey { config, local, own, timeouts, ends_at: Instant::now() + duration };
+    let urls = survey.urls();
+    tokio::select! {
+        asked = try_join_all(urls.iter().map(|url| survey.ask(url))) => Ok(asked.map(drop)?),
+        () = answer(&inbox, own) => Ok(()),
+    }
+}
+
+fn listeners(config: &NodeConfig) -> io::Result<Listeners> {
+    let copy =
+        |all: &[TcpListener]| -> io::Result<_> { all.iter().map(TcpListener::try_clone).collect() };
+    let (clear, tls) = (copy(&config.listeners)?, copy(&config.tls_listeners)?);
+    Ok(Listeners { clear, tls, checks_address: !config.skip_client_san_verification })
+}
+
+/// Answers the surveys of other members, and drops all other events. Never returns.
+async fn answer<M: Machine>(inbox: &Inbox<M>, own: &Survivor) {
+    loop {
+        inbox.wait().await;
+        let mut events = Vec::new();
+        inbox.take(&mut events);
+        for event in events {
+            if let Event::Survey(waiter) = event {
+                waiter.send(own.clone()).ok();
+            }
+        }
+    }
+}
+
+struct Survey<'a> {
+    config: &'a NodeConfig,
+    local: LocalIdentity,
+    own: &'a Survivor,
+    timeouts: Timeouts,
+    ends_at: Instant,
+}
+
+impl Survey<'_> {
+    /// Returns the URLs of the other members. The settings may list members that an old log lacks.
+    fn urls(&self) -> BTreeSet<String> {
+        let configured = self.config.peers.iter().map(|peer| (peer.id, peer.urls.clone()));
+        let all = peer_urls(&self.own.members).into_iter().chain(configured);
+        let others = all.filter(|(id, _)| *id != member_number(self.own.member));
+        others.flat_map(|(_, urls)| self.local.dialer.select(&urls)).collect()
+    }
+
+    /// Asks one member until its answer is final, or until the survey ends.
+    async fn ask(&self, url: &str) -> Result<(), ForceError> {
+        let mut failure = Some("it did not respond".to_owned());
+        let asking = async {
+            loop {
+                match members::survey(&self.local.dialer, url, self.timeouts).await {
+                    Ok(other) if other.member == member_number(self.own.member) => return Ok(()),
+                    Ok(other) => {
+                        self.compare(&other, url)?;
+                        // If its own survey has missed this member, it still forces a cluster.
+                        if !other.is_forcing {
+                            return Ok(());
+                        }
+                        failure = None;
+                    }
+                    Err(status) => failure = failure.take().map(|_| status.message().to_owned()),
+                }
+                sleep(RETRY_INTERVAL).await;
+            }
+        };
+        timeout_at(self.ends_at, asking).await.unwrap_or_else(|_| {
+            if let Some(reason) = failure {
+                tracing::warn!(reason, "cannot compare the log of {url}; it may have newer writes");
+            }
+            Ok(())
+        })
+    }
+
+    fn compare(&self, other: &Survivor, url: &str) -> Result<(), ForceError> {
+        let Some(precedence) = self.own.yields_to(other) else { return Ok(()) };
+        let name = self.config.names.of(other.member);
+        let (other_last, own_last) = (other.last, self.own.last);
+        Err(ForceError { precedence, other: format!("{name} at {url}"), other_last, own_last })
+    }
+}

@@ -1,0 +1,158 @@
+//! Members without a quorum: their status, their backups, and the choice of one to continue.
+
+use std::time::Duration;
+
+use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use quorate_proto::etcdserverpb::{SnapshotRequest, StatusRequest};
+use serde_json::Value;
+use tonic::Code;
+
+use super::{runtime, succeeds};
+use crate::support::cluster::{Cluster, Member, READY};
+use crate::support::http::Request;
+use crate::support::metrics::Page;
+use crate::support::process::{run, run_command};
+
+const FORCE: &str = "--force-new-cluster";
+const REFUSAL: &str = "cannot force a new cluster";
+
+/// Returns three stopped members. The first lacks the key `late`, which the second has.
+fn stopped_with_a_stale_member(mut cluster: Cluster) -> Cluster {
+    let runtime = runtime();
+    let put = |member: &Member, key| {
+        runtime.block_on(super::put(&member.client(Duration::from_mins(1)), key, "1"));
+    };
+    cluster.start_all();
+    put(&cluster.members[0], "early");
+    cluster.members[0].kill();
+    put(&cluster.members[1], "late");
+    cluster.members[1..].iter_mut().for_each(Member::kill);
+    cluster
+}
+
+/// Starts a member that may never become ready.
+fn start(member: &mut Member, flags: &[&str]) {
+    member.flags = flags.iter().map(ToString::to_string).collect();
+    member.start();
+    member.process().stderr.wait_for("member started");
+}
+
+fn keys(member: &Member) -> Vec<String> {
+    runtime().block_on(super::all(member, "")).1.into_iter().map(|(key, ..)| key).collect()
+}
+
+#[test]
+fn a_restarted_member_shows_its_log_but_no_old_state() {
+    let mut cluster = stopped_with_a_stale_member(Cluster::new(3));
+    let mut last_entries = Vec::new();
+    for member in &mut cluster.members[..2] {
+        start(member, &["--client-timeout=1s"]);
+        let http = Request::new("GET", "/status").send(member.client_port).unwrap().json();
+        assert!(http["revision"].is_null() && http["leases"].is_null(), "{http}");
+        let last = ["last_term", "last_index"].map(|field| http[field].as_u64().unwrap());
+        last_entries.push(last);
+
+        let url = member.client_url();
+        let json = succeeds(&["status", "--cluster", "-w", "json", "--endpoints", &url]);
+        let status = &serde_json::from_str::<Value>(&json).unwrap()[0]["Status"];
+        assert_eq!([&status["quorateLastTerm"], &status["quorateLastIndex"]], last);
+        assert!(status["header"]["revision"].is_null() && status["dbSize"].is_null(), "{json}");
+        let line = succeeds(&["status", "--endpoints", &url]);
+        let fields: Vec<_> = line.split(", ").collect();
+        assert_eq!([fields[3], fields[7]], ["-", &last[1].to_string()], "{line}");
+        assert!(line.contains("not caught up"), "{line}");
+
+        let page = Page::of(member);
+        assert!(0.0 < page.value("quorate_raft_last_term"));
+        assert!(!page.values.contains_key("etcd_debugging_mvcc_current_revision"));
+        assert!(!page.values.contains_key("etcd_mvcc_db_total_size_in_bytes"));
+
+        let as_etcdctl =
+            async { MaintenanceClient::new(member.channel()).status(StatusRequest {}).await };
+        assert_eq!(runtime().block_on(as_etcdctl).unwrap_err().code(), Code::Unavailable);
+        member.kill();
+    }
+    assert!(last_entries[0] < last_entries[1], "{last_entries:?}");
+}
+
+fn assert_older_log_is_refused(cluster: Cluster) {
+    let mut cluster = stopped_with_a_stale_member(cluster);
+    let [stale, newer, _] = &mut cluster.members[..] else { unreachable!() };
+    start(newer, &[]);
+    stale.flags = vec![FORCE.into()];
+    // The log has the URLs of the other members, even if the settings lack them.
+    stale.initial_cluster = format!("n1={}", stale.peer_url());
+    let refused = run_command(&mut stale.command());
+    assert_eq!(refused.code, Some(1), "{refused:?}");
+    let text = format!("at {} has a newer log", newer.peer_url());
+    assert!(refused.stderr.contains(&text), "{refused:?}");
+    assert!(refused.stderr.contains("--accept-data-loss"), "{refused:?}");
+
+    newer.kill();
+    start(newer, &[FORCE]);
+    newer.wait_until_ready();
+    assert_eq!(keys(newer), ["early", "late"]);
+    let refused = run_command(&mut stale.command());
+    assert!(refused.stderr.contains("already belongs to a forced cluster"), "{refused:?}");
+
+    start(stale, &[FORCE, "--accept-data-loss"]);
+    stale.wait_until_ready();
+    assert_eq!(keys(stale), ["early"]);
+}
+
+#[test]
+fn a_survivor_with_an_older_log_does_not_force_a_new_cluster() {
+    assert_older_log_is_refused(Cluster::new(3));
+}
+
+#[test]
+fn survivors_compare_their_logs_over_mutual_tls() {
+    assert_older_log_is_refused(Cluster::new_tls(3));
+}
+
+#[test]
+fn only_the_newest_of_several_forced_survivors_continues() {
+    let mut cluster = stopped_with_a_stale_member(Cluster::new(3));
+    for member in &mut cluster.members {
+        // The survey lasts three times as long, so that all members overlap on a busy machine.
+        member.flags = vec![FORCE.into(), "--election-timeout-max=2s".into()];
+        member.start();
+    }
+    let mut serving = Vec::new();
+    for member in &mut cluster.members {
+        if member.process().stderr.wait_for_any(&[READY, REFUSAL]).contains(READY) {
+            serving.push(keys(member));
+        }
+    }
+    assert_eq!(serving, [["early", "late"]]);
+}
+
+#[test]
+fn a_member_that_is_cut_off_sends_a_backup_only_on_request() {
+    let (runtime, mut cluster, healthy) = (runtime(), Cluster::start(2), Cluster::start(1));
+    cluster.members[1].kill();
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("backup");
+    let save = |endpoints: &str, flags: &[&str]| {
+        let save = ["snapshot", "save", file.to_str().unwrap(), "--force", "--command-timeout=3s"];
+        run(&[&save[..], &["--endpoints", endpoints], flags].concat())
+    };
+    let (cut_off, current) = (cluster.members[0].client_url(), healthy.members[0].client_url());
+    let refused = save(&cut_off, &[]);
+    assert!(refused.code == Some(1) && refused.stderr.contains("--allow-stale"), "{refused:?}");
+    assert!(!file.exists());
+
+    let saved = save(&format!("{cut_off},{current}"), &["--allow-stale"]);
+    assert!(saved.stdout.contains(&format!("from {current}")), "{saved:?}");
+    assert_eq!(saved.stderr, "");
+
+    let stale = save(&cut_off, &["--allow-stale"]);
+    assert!(stale.code == Some(0) && stale.stderr.contains("may lack writes"), "{stale:?}");
+
+    // etcdctl has no such flag, and operators rely on it to rescue the data.
+    runtime.block_on(async {
+        let mut client = MaintenanceClient::new(cluster.members[0].channel());
+        let mut chunks = client.snapshot(SnapshotRequest {}).await.unwrap().into_inner();
+        while chunks.message().await.unwrap().is_some() {}
+    });
+}

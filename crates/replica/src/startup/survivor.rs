@@ -1,0 +1,150 @@
+//! The comparison of logs that precedes `--force-new-cluster`.
+//!
+//! A forced cluster has only the entries of one member. If another survivor has a more up-to-date
+//! log (§5.4.1), it may hold acknowledged writes that the forced cluster would lose.
+
+use quorate_log::{Disk, Identity, Log, Options, snapshots};
+use quorate_raft::{EntryId, NodeId};
+
+use super::{force_new_cluster, marker};
+use crate::effects::{Notice, OpenError};
+use crate::membership::Members;
+use crate::snapshot::meta::Meta;
+
+/// The state of a member's log, as far as the choice of a survivor depends on it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Survivor {
+    /// The id that the cluster was founded with.
+    pub founded: u64,
+    /// The member's id.
+    pub member: NodeId,
+    /// The last entry of its log.
+    pub last: EntryId,
+    /// The latest members in its log.
+    pub members: Members,
+    /// True if the member is about to force a new cluster.
+    pub is_forcing: bool,
+}
+
+/// The reason why another survivor should continue the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Precedence {
+    /// It has already forced a new cluster, or belongs to one.
+    Forced,
+    /// Its log is more up to date.
+    NewerLog,
+    /// It has the same log and a lower id, and is about to force a new cluster too.
+    LowerId,
+}
+
+impl Survivor {
+    /// Reads a data directory that is about to force a new cluster. Also returns the notices from
+    /// recovery.
+    ///
+    /// Returns `None` if the flag was already applied. Also returns `None` if the log cannot be
+    /// opened, because [`Replica::open`](crate::Replica::open) then reports the cause.
+    ///
+    /// # Errors
+    /// Fails if the disk fails.
+    pub fn read<D: Disk>(
+        disk: &D,
+        identity: Identity,
+        options: Options,
+        notices: &mut Vec<Notice>,
+    ) -> Result<Option<Self>, OpenError> {
+        if marker::exists(disk, force_new_cluster::NAME)? {
+            return Ok(None);
+        }
+        let Ok((log, recovered)) = Log::open(disk.clone(), identity, options) else {
+            return Ok(None);
+        };
+        notices.extend(recovered.notes.into_iter().map(Notice::Log));
+        let mut last = log.last();
+        let mut members = recovered.memberships.last().and_then(|(_, body)| Members::decode(body));
+        let mut found = snapshots(disk, identity)?.into_iter();
+        let newest = found.find_map(|it| Some((it.point, Meta::decode(it.file.ok()?.meta())?)));
+        if let Some((point, meta)) = newest {
+            // The member may have stopped before it reset its log to an installed snapshot.
+            if recovered.base.index <= point.index && log.term_at(point.index) != Some(point.term) {
+                (last, members) = (point, None);
+            }
+            members = members.or(Some(meta.membership.1));
+        }
+        log.close().map_err(OpenError::Close)?;
+        let (founded, member) = (identity.cluster, identity.node());
+        Ok(members.map(|members| Self { founded, member, last, members, is_forcing: true }))
+    }
+
+    /// Returns the reason why this member should leave the new cluster to `other`, if any.
+    #[must_use]
+    pub fn yields_to(&self, other: &Self) -> Option<Precedence> {
+        if !self.has_origin_of(other) || other.members.fork < self.members.fork {
+            None
+        } else if self.members.fork < other.members.fork {
+            Some(Precedence::Forced)
+        } else if self.last < other.last {
+            Some(Precedence::NewerLog)
+        } else {
+            let wins_tie = other.is_forcing
+                && other.last == self.last
+                && other.member.value() < self.member.value();
+            wins_tie.then_some(Precedence::LowerId)
+        }
+    }
+
+    /// Returns whether both logs began with the same founding or restore.
+    fn has_origin_of(&self, other: &Self) -> bool {
+        let (own, others) = (&self.members, &other.members);
+        let is_same_founding = own.history.zip(others.history).is_none_or(|(a, b)| a == b);
+        self.founded == other.founded && own.backup == others.backup && is_same_founding
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroU64;
+
+    use quorate_raft::{Index, Term};
+
+    use super::*;
+    use crate::Fork;
+
+    fn survivor(member: u64, term: u64, index: u64, is_forcing: bool) -> Survivor {
+        let last = EntryId::new(Term::new(term), Index::new(index));
+        let (member, members) = (NodeId::new(member), Members::default());
+        Survivor { founded: 7, member, last, members, is_forcing }
+    }
+
+    #[test]
+    fn the_term_decides_before_the_index_and_the_id() {
+        let own = survivor(2, 3, 10, true);
+        for (other, expected) in [
+            (survivor(3, 3, 11, false), Some(Precedence::NewerLog)),
+            (survivor(3, 4, 5, true), Some(Precedence::NewerLog)),
+            (survivor(1, 2, 99, true), None),
+            (survivor(1, 3, 10, true), Some(Precedence::LowerId)),
+            (survivor(1, 3, 10, false), None),
+            (survivor(3, 3, 10, true), None),
+            (Survivor { founded: 8, ..survivor(1, 9, 99, false) }, None),
+        ] {
+            assert_eq!(own.yields_to(&other), expected, "{other:?}");
+        }
+    }
+
+    #[test]
+    fn the_log_of_another_history_is_not_compared() {
+        let (mut own, mut newer) = (survivor(1, 2, 5, true), survivor(2, 9, 99, false));
+        (own.members.history, newer.members.history) = (NonZeroU64::new(1), NonZeroU64::new(2));
+        assert_eq!(own.yields_to(&newer), None);
+        own.members = Members::default().restored([3]);
+        assert_eq!(own.yields_to(&newer), None);
+    }
+
+    #[test]
+    fn a_forced_cluster_precedes_the_cluster_that_it_left() {
+        let (old, mut forced) = (survivor(1, 9, 99, true), survivor(2, 2, 5, false));
+        forced.members.fork = Some(Fork { index: forced.last.index, cluster: 8 });
+        assert_eq!(old.yields_to(&forced), Some(Precedence::Forced));
+        assert_eq!(forced.yields_to(&old), None);
+    }
+}

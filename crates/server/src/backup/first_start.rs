@@ -1,0 +1,196 @@
+//! The first start of a restored data directory.
+//!
+//! The restore defines the members, and `--initial-cluster` has no effect afterwards. If each host
+//! of a cluster were restored as a single member, each would silently become its own cluster. The
+//! first start therefore compares its settings with those of the restore.
+//!
+//! **Invariant.** The file `restored` exists from the restore until the member has caught up once,
+//! and has adopted its URLs.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use quorate_node::{Change, NodeId};
+
+use crate::ServerConfig;
+use crate::member::Member;
+use crate::server::initial_cluster::{Cluster, InitialMember};
+
+/// The file name. The first line is the member's name, and the second is the list of all members.
+const NAME: &str = "restored";
+
+/// The reason why a restored data directory does not start.
+#[derive(Debug, thiserror::Error)]
+pub enum FirstStartError {
+    /// The settings list members that the restore lacks.
+    #[error(
+        "--initial-cluster lists {missing}, but the data directory was restored with only \
+         {restored}. The hosts would form separate clusters. Restore again on each host, with its \
+         --name and the full --initial-cluster. To start with the restored members anyway, add \
+         --keep-restored-members"
+    )]
+    MembersMissing {
+        /// The names that only the settings have.
+        missing: String,
+        /// The members of the restore.
+        restored: String,
+    },
+    /// The directory was restored for another member.
+    #[error(
+        "--name is {name}, but the data directory was restored for the member {restored}; restore \
+         again with --name {name}, or correct --name and --data-dir"
+    )]
+    OtherMember {
+        /// The name in the settings.
+        name: String,
+        /// The name in the restore.
+        restored: String,
+    },
+    /// The file cannot be read.
+    #[error("{path} cannot be used: {error}; check the disk, or restore again")]
+    Unreadable {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        error: io::Error,
+    },
+}
+
+/// The remaining work of a first start.
+#[derive(Debug)]
+pub(crate) struct FirstStart {
+    path: PathBuf,
+    /// The peer URLs that replace those of the restore.
+    adopted_urls: Option<Vec<String>>,
+}
+
+impl FirstStart {
+    /// Durably records the settings of a restore in `directory`.
+    pub(super) fn prepare(directory: &Path, name: &str, cluster: &Cluster) -> io::Result<()> {
+        let mut options = File::options();
+        let mut file =
+            options.write(true).create_new(true).mode(0o600).open(directory.join(NAME))?;
+        writeln!(file, "{name}\n{}", list(cluster))?;
+        file.sync_all()
+    }
+
+    /// Compares the settings with those of the restore. Returns `None` unless this is the first
+    /// start of a restored directory.
+    pub(crate) fn check(config: &ServerConfig) -> Result<Option<Self>, FirstStartError> {
+        let path = config.data_dir.join(NAME);
+        let (name, restored) = match read(&path) {
+            Ok(found) => found,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(FirstStartError::Unreadable { path, error }),
+        };
+        if name != config.name && restored.member(&config.name).is_some() {
+            return Err(FirstStartError::OtherMember { name: config.name.clone(), restored: name });
+        }
+        let missing = missing(&restored, &config.cluster, &config.name);
+        if !missing.is_empty() && !config.keep_restored_members {
+            let (missing, restored) = (missing.join(", "), list(&restored));
+            return Err(FirstStartError::MembersMissing { missing, restored });
+        }
+        let own = config.cluster.member(&config.name);
+        let urls = own.map_or(&config.advertise_peer_urls, |own| &own.peer_urls);
+        let adopted_urls = if let [only] = &restored.members[..] {
+            (only.peer_urls != *urls && urls.iter().all(|url| is_specific(url)))
+                .then(|| urls.clone())
+        } else {
+            warn_of_other_urls(&restored, &config.cluster);
+            None
+        };
+        Ok(Some(Self { path, adopted_urls }))
+    }
+
+    /// Adopts the URLs and removes the file. The member must have caught up.
+    pub(crate) async fn finish(self, member: &Member) {
+        if let Some(urls) = self.adopted_urls
+            && let Err(error) =
+                member.node.change(Change::Update { id: NodeId::new(member.id), urls }).await
+        {
+            tracing::warn!(%error, "cannot adopt the peer URLs; the next start tries again");
+            return;
+        }
+        let directory = self.path.parent().unwrap_or(Path::new("."));
+        let removed = fs::remove_file(&self.path).and_then(|()| File::open(directory)?.sync_all());
+        if let Err(error) = removed {
+            tracing::warn!(%error, "cannot remove {}; remove it manually", self.path.display());
+        }
+    }
+}
+
+fn read(path: &Path) -> io::Result<(String, Cluster)> {
+    let text = fs::read_to_string(path)?;
+    let (name, members) = text.split_once('\n').unwrap_or_default();
+    let cluster = Cluster::parse(members, "").map_err(|_| io::Error::other("it is damaged"))?;
+    Ok((name.to_owned(), cluster))
+}
+
+/// Formats the members as in `--initial-cluster`.
+fn list(cluster: &Cluster) -> String {
+    let pairs = cluster.members.iter().flat_map(|InitialMember { name, peer_urls, .. }| {
+        peer_urls.iter().map(move |url| format!("{name}={url}"))
+    });
+    pairs.collect::<Vec<_>>().join(",")
+}
+
+/// Returns the names of the other configured members that the restore lacks. A restored member
+/// matches by its name or by a URL.
+fn missing<'a>(restored: &Cluster, configured: &'a Cluster, own: &str) -> Vec<&'a str> {
+    if restored.members.len() == 1 && configured.members.len() == 1 {
+        return Vec::new();
+    }
+    let is_restored = |member: &InitialMember| {
+        let mut urls = restored.members.iter().flat_map(|known| &known.peer_urls);
+        restored.member(&member.name).is_some() || urls.any(|url| member.peer_urls.contains(url))
+    };
+    let missing = configured.members.iter().filter(|it| it.name != own && !is_restored(it));
+    missing.map(|member| member.name.as_str()).collect()
+}
+
+/// Returns false for a wildcard address, which the settings take from a listener by default.
+fn is_specific(url: &str) -> bool {
+    !url.contains("//0.0.0.0:") && !url.contains("//[::]:")
+}
+
+fn warn_of_other_urls(restored: &Cluster, configured: &Cluster) {
+    for InitialMember { name, peer_urls, .. } in &configured.members {
+        if let Some(known) = restored.member(name)
+            && known.peer_urls != *peer_urls
+            && peer_urls.iter().all(|url| is_specific(url))
+        {
+            tracing::warn!(
+                "{name} was restored with the peer URL {}, so its setting {} is ignored; if the \
+                 members cannot connect, restore again with the new URLs",
+                known.peer_urls.join(","),
+                peer_urls.join(",")
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_other_members_that_the_restore_lacks_are_missing() {
+        let (one, two) = ("default=http://localhost:1", "a=http://a:1,b=http://b:1");
+        for (restored, configured, expected) in [
+            (one, "a=http://a:1", ""),
+            (one, "x=http://x:1", ""),
+            (one, two, "b"),
+            ("a=http://a:1", "a=http://a:1,b=http://b:1,c=http://c:1", "b c"),
+            (two, "a=http://elsewhere:1", ""),
+            (two, "a=http://a:1,b=https://b:1", ""),
+            (two, "a=http://a:1,renamed=http://b:1", ""),
+            (two, "a=http://a:1,c=http://c:1", "c"),
+        ] {
+            let [known, given] = [restored, configured].map(|it| Cluster::parse(it, "t").unwrap());
+            assert_eq!(missing(&known, &given, "a").join(" "), expected, "{restored} {configured}");
+        }
+    }
+}
