@@ -3,6 +3,7 @@
 mod files;
 mod flags;
 mod own;
+mod readme;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
