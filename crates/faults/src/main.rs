@@ -6,6 +6,7 @@
 
 mod check;
 mod cluster;
+mod failover;
 mod inject;
 mod load;
 mod report;
@@ -34,7 +35,7 @@ Examples:
 Exit status: 0 passed, 1 failed, 2 could not run, 130 interrupted.";
 
 /// Injects faults into real members under load. Checks the history for linearizability, and the
-/// watches for gaps (docs/fault-tests.md).
+/// watches for gaps. Checks that clients leave a member with a faulty disk (docs/fault-tests.md).
 #[derive(Debug, Parser)]
 #[command(bin_name = "cargo xtask faults", after_help = EXAMPLES)]
 struct Options {
@@ -51,7 +52,7 @@ struct Options {
     seed: Option<u64>,
 
     /// The number of faults
-    #[arg(long, value_name = "N", default_value_t = 24)]
+    #[arg(long, value_name = "N", default_value_t = 26)]
     faults: u16,
 
     /// The kinds of faults, separated by commas [default: all]
@@ -71,6 +72,11 @@ struct Options {
     /// The longest wait for the effect of a fault, or for the recovery from it
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     timeout: u32,
+
+    /// The time in which a client must recover from a member with a full, hung or slow disk
+    #[arg(long, value_name = "SECONDS", default_value_t = 5)]
+    #[arg(value_parser = value_parser!(u32).range(1..=30))]
+    failover_limit: u32,
 
     /// Print the schedule without running it
     #[arg(long, conflicts_with = "json")]
@@ -110,6 +116,7 @@ fn execute(options: Options) -> Result<ExitCode> {
     let members = options.members.into();
     let faults = schedule::faults(seed, options.faults.into(), &options.kinds, members);
     let mut steps = if replaces { schedule::with_replacements(faults, members) } else { faults };
+    steps.extend(schedule::failovers(seed, &steps, members));
     if options.dry_run {
         let lines: String = steps.iter().map(|step| format!("{step}\n")).collect();
         write!(io::stdout().lock(), "seed {seed}\n{lines}")?;
@@ -144,7 +151,10 @@ fn remove_unavailable(steps: &mut Vec<Step>) -> Vec<Skipped> {
     // The first probe may restart this program in a new namespace.
     let probes: [(&[Kind], Probe); 2] = [
         (&[Kind::FullDisk], disk::enter_namespace),
-        (&[Kind::SlowDisk, Kind::FailingSync, Kind::FailingWrite], disk::check_strace),
+        (
+            &[Kind::SlowDisk, Kind::HungDisk, Kind::FailingSync, Kind::FailingWrite],
+            disk::check_strace,
+        ),
     ];
     let mut skipped = Vec::new();
     for (kinds, probe) in probes {

@@ -1,6 +1,6 @@
 //! The course of a run: the start, the recovery after each step, and the final checks.
 //!
-//! No check measures speed. A run waits for events, and fails only after a long timeout.
+//! A run waits for events, and fails only after a long timeout. Only a failover is timed.
 
 use std::fs;
 use std::rc::Rc;
@@ -21,7 +21,7 @@ use crate::{Plan, check};
 /// The time between two tests of a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A cluster under load. `inject.rs` has the methods for the steps.
+/// A cluster under load. The modules `inject` and `failover` have the methods for the steps.
 #[derive(Debug)]
 pub(crate) struct Run<'a> {
     pub(crate) plan: &'a Plan,
@@ -74,7 +74,10 @@ pub(crate) async fn run(plan: &Plan) -> Result<Report> {
 impl Run<'_> {
     /// Runs all steps, and returns the failures.
     async fn run_and_check(&mut self) -> Vec<anyhow::Error> {
-        let mut failures = Vec::from_iter(self.run_steps().await.err());
+        let steps = &self.plan.steps;
+        let (loaded, failovers) =
+            steps.split_at(steps.partition_point(|step| !matches!(step, Step::Failover(_))));
+        let mut failures = Vec::from_iter(self.run_under_load(loaded).await.err());
         // A wrong answer often explains why a step failed, so the history is checked in any case.
         if self.resolve_all().await {
             let History { operations, streams, .. } = &mut *self.load.history.borrow_mut();
@@ -84,25 +87,19 @@ impl Run<'_> {
         }
         let malformed = self.load.history.borrow_mut().malformed.take();
         failures.extend(malformed.map(|message| anyhow!("a response is malformed: {message}")));
+        if failures.is_empty() {
+            failures.extend(self.run_steps(failovers).await.err());
+        }
         failures
     }
 
-    async fn run_steps(&mut self) -> Result<()> {
+    async fn run_under_load(&mut self, steps: &[Step]) -> Result<()> {
         let (plan, mut random) = (self.plan, Rng::with_seed(self.plan.seed));
         (0..self.load.members()).try_for_each(|member| self.cluster.start(member))?;
         let mut clients = self.load.start_clients(&mut random, plan.options.rate);
         let mut watchers = self.load.start_watchers(&mut random);
         self.recover().await.context("the cluster did not start")?;
-        for (number, step) in (1..).zip(&plan.steps) {
-            let begun = self.load.now();
-            progress(format_args!("[{number}/{}] {step}", plan.steps.len()));
-            let effect = self.run_step(step).await;
-            let effect = effect.with_context(|| format!("step {number} ({step})"))?;
-            let microseconds = [begun, self.load.now()];
-            let seconds = Duration::from_micros(microseconds[1] - begun).as_secs_f32();
-            progress(format_args!("    {effect}; recovered after {seconds:.1} s in total"));
-            self.completed.push(Completed { step: step.to_string(), effect, microseconds });
-        }
+        self.run_steps(steps).await?;
         clients.shutdown().await;
         let revision = self.converge().await?;
         self.wait_for_watchers(revision).await?;
@@ -110,9 +107,24 @@ impl Run<'_> {
         self.cluster.check_running()
     }
 
+    async fn run_steps(&mut self, steps: &[Step]) -> Result<()> {
+        for step in steps {
+            let (number, begun) = (self.completed.len() + 1, self.load.now());
+            progress(format_args!("[{number}/{}] {step}", self.plan.steps.len()));
+            let effect = self.run_step(step).await;
+            let effect = effect.with_context(|| format!("step {number} ({step})"))?;
+            let microseconds = [begun, self.load.now()];
+            let seconds = Duration::from_micros(microseconds[1] - begun).as_secs_f32();
+            progress(format_args!("    {effect}; recovered after {seconds:.1} s in total"));
+            self.completed.push(Completed { step: step.to_string(), effect, microseconds });
+        }
+        Ok(())
+    }
+
     async fn run_step(&mut self, step: &Step) -> Result<String> {
         let effect = match *step {
             Step::Fault(fault) => self.inject(fault).await?,
+            Step::Failover(fault) => return self.check_failover(fault).await,
             Step::Replace { member, binary } => self.replace(member, binary).await?,
         };
         self.recover().await?;

@@ -29,12 +29,19 @@ pub(crate) enum Kind {
     SlowNetwork,
     /// The syncs of a member are delayed
     SlowDisk,
+    /// The writes and syncs of a member never return
+    HungDisk,
     /// The disk of a member has no free space
     FullDisk,
     /// The syncs of a member fail
     FailingSync,
     /// The file writes of a member fail
     FailingWrite,
+}
+
+impl Kind {
+    /// The faults of a disk that a member survives.
+    pub(crate) const DISK: [Self; 3] = [Self::FullDisk, Self::HungDisk, Self::SlowDisk];
 }
 
 /// A fault and its parameters.
@@ -57,6 +64,8 @@ pub(crate) struct Fault {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     Fault(Fault),
+    /// A fault of a disk, during which a client with all endpoints must keep working.
+    Failover(Fault),
     /// Restarts a member with the binary at this index.
     Replace {
         member: usize,
@@ -67,7 +76,7 @@ pub(crate) enum Step {
 impl Step {
     pub(crate) const fn kind(&self) -> Option<Kind> {
         match self {
-            Self::Fault(fault) => Some(fault.kind),
+            Self::Fault(fault) | Self::Failover(fault) => Some(fault.kind),
             Self::Replace { .. } => None,
         }
     }
@@ -108,6 +117,24 @@ pub(crate) fn with_replacements(faults: Vec<Step>, members: usize) -> Vec<Step> 
     steps
 }
 
+/// Returns the failover steps: each fault of a disk among `steps`, at the leader and at a follower.
+pub(crate) fn failovers(seed: u64, steps: &[Step], members: usize) -> Vec<Step> {
+    let mut random = Rng::with_seed(seed);
+    let is_used = |kind: &Kind| steps.iter().any(|step| step.kind() == Some(*kind));
+    let mut failovers = Vec::new();
+    for kind in Kind::DISK.into_iter().filter(is_used) {
+        for target in [0, random.usize(1..members)] {
+            // A sync then needs up to 5 s. Without a failover, the client would wait that long.
+            let delay = Duration::from_millis(random.u64(100..=1000));
+            let (other, duration) = (1, Duration::ZERO);
+            let fault = Fault { kind, target, other, duration, delay, kills_other: false };
+            failovers.push(Step::Failover(fault));
+        }
+    }
+    random.shuffle(&mut failovers);
+    failovers
+}
+
 impl fmt::Display for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.to_possible_value().expect("no kind is hidden").get_name())
@@ -116,14 +143,18 @@ impl fmt::Display for Kind {
 
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let role = |target| if target == 0 { "the leader" } else { "a follower" };
         match *self {
+            Self::Failover(Fault { kind, target, .. }) => {
+                write!(f, "{kind} at {}, with a client of all members", role(target))
+            }
             Self::Replace { member, binary } => {
                 let binary = if binary == 0 { "first" } else { "second" };
                 write!(f, "replace {} with the {binary} binary", name(member))
             }
             Self::Fault(Fault { kind: Kind::KillAll, .. }) => write!(f, "{}", Kind::KillAll),
             Self::Fault(Fault { kind, target, duration, kills_other, .. }) => {
-                let target = if target == 0 { "the leader" } else { "a follower" };
+                let target = role(target);
                 let second = if kills_other { ", and kill another member" } else { "" };
                 write!(f, "{kind} at {target} for {} ms{second}", duration.as_millis())
             }
@@ -150,6 +181,21 @@ mod tests {
             kinds.sort();
             assert_eq!(kinds, all);
         }
+    }
+
+    #[test]
+    fn each_scheduled_fault_of_a_disk_has_a_failover_at_the_leader_and_at_a_follower() {
+        let steps = faults(1, 9, &[Kind::Kill, Kind::HungDisk, Kind::FullDisk], 3);
+        let names: Vec<_> = failovers(1, &steps, 3).iter().map(Step::to_string).collect();
+        let mut names: Vec<_> = names.iter().filter_map(|name| name.split(',').next()).collect();
+        names.sort_unstable();
+        let expected = [
+            "full-disk at a follower",
+            "full-disk at the leader",
+            "hung-disk at a follower",
+            "hung-disk at the leader",
+        ];
+        assert_eq!(names, expected);
     }
 
     #[test]

@@ -69,7 +69,7 @@ fn a_failed_run_keeps_its_files_and_reports_skipped_faults() {
     assert!(failure.contains("exit status: 3") && failure.contains("on fire"), "{failure}");
     let skipped = report["skipped"].as_array().unwrap();
     let names: Vec<_> = skipped.iter().map(|it| it["name"].as_str().unwrap()).collect();
-    assert_eq!(names, ["full-disk", "slow-disk", "failing-sync", "failing-write"]);
+    assert_eq!(names, ["full-disk", "slow-disk", "hung-disk", "failing-sync", "failing-write"]);
     assert!(skipped[1]["reason"].as_str().unwrap().contains("install strace"));
     let directory = Path::new(report["directory"].as_str().unwrap());
     for file in ["n1.log", "history.txt", "watches.txt", "report.json"] {

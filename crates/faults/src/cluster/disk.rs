@@ -1,4 +1,4 @@
-//! Disks that are full, slow or failing.
+//! Disks that are full, slow, hung or failing.
 //!
 //! A full disk is a small tmpfs. It is mounted in a private namespace, which the kernel removes
 //! with its last process. strace delays or fails the system calls of a running member.
@@ -86,6 +86,7 @@ impl Drop for Volume {
 #[derive(Debug)]
 pub(crate) struct Tracer {
     pub(crate) process: Process,
+    calls: String,
     output: PathBuf,
 }
 
@@ -97,10 +98,16 @@ impl Tracer {
         strace.args(["-e", &format!("trace={calls}"), "-e", &format!("inject={calls}:{action}")]);
         let file = File::create(&output)?;
         strace.stdout(file.try_clone()?).stderr(file);
-        Ok(Self { process: Process::spawn(&mut strace)?, output })
+        Ok(Self { process: Process::spawn(&mut strace)?, calls: calls.to_owned(), output })
     }
 
-    /// Returns the number of calls that were delayed or failed.
+    /// Returns the number of traced calls, including those that have not returned.
+    pub(crate) fn begun(&self) -> Result<usize> {
+        let output = fs::read_to_string(&self.output)?;
+        Ok(self.calls.split(',').map(|call| output.matches(&format!("{call}(")).count()).sum())
+    }
+
+    /// Returns the number of calls that have returned after a delay, or failed.
     pub(crate) fn injected(&self) -> Result<usize> {
         let output = fs::read_to_string(&self.output)?;
         Ok(output.matches("(INJECTED)").count() + output.matches("(DELAYED)").count())

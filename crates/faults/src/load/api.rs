@@ -15,7 +15,7 @@ use tonic::transport::Channel;
 use tonic::{ConnectError, Status};
 
 /// The error of a member whose disk is full.
-pub(super) const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
+const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";
 

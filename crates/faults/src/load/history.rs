@@ -7,7 +7,7 @@ use std::path::Path;
 
 use quorate_sim::history::{Operation, Outcome, Request, Response};
 
-use super::api::{Failure, NO_SPACE};
+use super::api::Failure;
 use crate::check::{self, Stream};
 use crate::cluster::name;
 use crate::report::Totals;
@@ -34,8 +34,6 @@ pub(crate) struct History {
 pub(crate) struct Observed {
     /// The acknowledged write that was invoked last.
     pub(crate) ack: Option<Ack>,
-    /// The invocation time of the last write that a full disk rejected.
-    pub(crate) no_space: Option<u64>,
     /// The current stream of the watcher that stays at this member.
     pub(super) stream: Option<usize>,
 }
@@ -75,7 +73,6 @@ impl History {
                 operation.outcome = Outcome::Returned { at, response };
             }
             Err(Failure::Rejected(message)) => {
-                observed.no_space = observed.no_space.max((message == NO_SPACE).then_some(invoked));
                 operation.outcome = Outcome::Rejected;
                 self.errors[index] = message;
             }

@@ -130,9 +130,19 @@ impl Load {
         Some(response.ok()?.ok()?.into_inner())
     }
 
-    /// Tries to add 1 MiB to the Raft log.
-    pub(crate) async fn pad(&self, member: usize) {
-        drop(timeout(REQUEST_TIMEOUT, api::pad(self.channels[member].clone())).await);
+    /// Returns true if the member answers a linearizable read. The history omits this read.
+    pub(crate) async fn serves(&self, member: usize) -> bool {
+        let request = Request::Range { first: 0, end: KEYS, at: None, serializable: false };
+        let result = timeout(REQUEST_TIMEOUT, api::send(self.channels[member].clone(), &request));
+        matches!(result.await, Ok(Ok(_)))
+    }
+
+    /// Tries to add 1 MiB to the Raft log, and returns true if it did.
+    pub(crate) async fn pad(&self, member: usize) -> bool {
+        matches!(
+            timeout(REQUEST_TIMEOUT, api::pad(self.channels[member].clone())).await,
+            Ok(Ok(()))
+        )
     }
 
     /// Sends a request, and records it in the history.

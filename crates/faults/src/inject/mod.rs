@@ -3,6 +3,8 @@
 //! Each method applies its fault, proves that it had an effect, and removes it. It returns the
 //! proof as a text. A fault without an effect fails the run.
 
+mod disk;
+
 use std::cell::Cell;
 use std::fs;
 use std::os::unix::process::ExitStatusExt;
@@ -30,17 +32,21 @@ const RUN_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A fault with its members.
 #[derive(Clone, Copy, Debug)]
-struct Active {
+pub(crate) struct Active {
     fault: Fault,
-    member: usize,
+    pub(crate) member: usize,
     other: usize,
 }
 
 impl Run<'_> {
-    pub(crate) async fn inject(&mut self, fault: Fault) -> Result<String> {
+    pub(crate) async fn choose_members(&mut self, fault: Fault) -> Result<Active> {
         let (leader, members) = (self.leader().await?, self.load.members());
         let member = (leader + fault.target) % members;
-        let active = Active { fault, member, other: (member + fault.other) % members };
+        Ok(Active { fault, member, other: (member + fault.other) % members })
+    }
+
+    pub(crate) async fn inject(&mut self, fault: Fault) -> Result<String> {
+        let active @ Active { member, .. } = self.choose_members(fault).await?;
         let effect = match fault.kind {
             Kind::KillAll => return self.kill_all().await,
             Kind::Kill => self.kill(active).await,
@@ -50,8 +56,7 @@ impl Run<'_> {
             Kind::FallBehind => self.fall_behind(active).await,
             Kind::SlowProcess => self.slow_process(active).await,
             Kind::SlowNetwork => self.slow_network(active).await,
-            Kind::SlowDisk => self.slow_disk(active).await,
-            Kind::FullDisk => self.full_disk(active).await,
+            Kind::SlowDisk | Kind::HungDisk | Kind::FullDisk => self.broken_disk(active).await,
             Kind::FailingSync => self.failing_disk(active, SYNCS).await,
             Kind::FailingWrite => self.failing_disk(active, "pwrite64").await,
         };
@@ -184,31 +189,12 @@ impl Run<'_> {
         Ok(format!("needed {latency:.0?} for a write, with a delay of {delay:?} each way"))
     }
 
-    async fn slow_disk(&mut self, active: Active) -> Result<String> {
-        let delay = active.fault.delay * 5;
-        let action = format!("delay_enter={}", delay.as_micros());
-        let mut tracer = self.trace(active.member, SYNCS, &action)?;
-        let delayed = async |_: &mut Self| Ok((0 < tracer.injected()?).then_some(()));
-        self.wait_for("strace to delay a sync", delayed).await?;
-        self.hold(active).await?;
-        tracer.process.signal(Signal::TERM)?;
-        self.wait_for_exit(&mut tracer.process).await?;
-        Ok(format!("waited {delay:?} for each of {} syncs", tracer.injected()?))
-    }
-
-    async fn full_disk(&mut self, active: Active) -> Result<String> {
-        let (Active { member, other, .. }, since) = (active, self.load.now());
-        let missing = "the member has no volume";
-        // The member notices the fault only after it has used its preallocated space.
-        let fill = async |run: &mut Self| {
-            run.cluster.members[member].volume.as_ref().context(missing)?.fill()?;
-            run.load.pad(other).await;
-            Ok(run.load.history.borrow().observed[member].no_space.filter(|at| since < *at))
-        };
-        self.wait_for("the member to reject a write for lack of space", fill).await?;
+    async fn broken_disk(&mut self, active: Active) -> Result<String> {
+        let mut disk = self.break_disk(active).await?;
+        self.use_reserve(active, &disk).await?;
         let ack = self.hold(active).await?;
-        self.cluster.members[member].volume.as_ref().context(missing)?.free()?;
-        Ok(format!("rejected writes, and the others reached revision {}", ack.revision))
+        let effect = self.repair_disk(&mut disk).await?;
+        Ok(format!("{effect}, and the others reached revision {}", ack.revision))
     }
 
     /// Fails the system calls in the list `calls`. The member must exit with an error.
