@@ -182,15 +182,20 @@ fn that_is_full_only_on_the_leader() {
         for _ in 0..50 {
             writes_again(&client, vec![b'v'; 512 * 1024]).await;
         }
-        assert_ne!(cluster.leader().await, leader, "more was written than it has space for");
-        asks_the_leader_about_users(&mut cluster.members[leader], &client).await;
+        let successor = cluster.leader().await;
+        assert_ne!(successor, leader, "more was written than it has space for");
+        let client = cluster.members[successor].client(Duration::from_secs(10));
+        let indexes = [leader, 3 - leader - successor];
+        let [full, third] = cluster.members.get_disjoint_mut(indexes).unwrap();
+        asks_the_leader_about_users(full, third, &client).await;
     });
     drop(cluster);
     drop(disks);
 }
 
 /// Checks the calls that bypass the log of a full member, which cannot learn about users from it.
-async fn asks_the_leader_about_users(full: &mut Member, other: &Client) {
+/// That member keeps its clients only while the `third` member is down.
+async fn asks_the_leader_about_users(full: &mut Member, third: &mut Member, other: &Client) {
     let id = full.status().await.unwrap().header.unwrap().member_id;
     let lease = r#"{"ID":1}"#;
     let promotion = format!(r#"{{"ID":"{id}"}}"#);
@@ -206,12 +211,23 @@ async fn asks_the_leader_about_users(full: &mut Member, other: &Client) {
         ("/v3/lease/timetolive", lease, "TTL"),
         ("/v3/cluster/member/promote", &promotion, "can only promote a learner"),
     ];
+    wait_for("the member drains", async || answers(calls[0].0, "", "cannot serve")).await;
+    third.kill();
     for (path, body, text) in calls {
         wait_for(path, async || answers(path, body, text)).await;
     }
+    third.start();
+    third.wait_until_ready();
     other.user_add("root", None).await.unwrap();
     other.user_grant_role("root", "root").await.unwrap();
     other.auth_enable().await.unwrap();
+    wait_for("the member drains", async || answers(calls[0].0, "", "cannot serve")).await;
+    third.kill();
+    wait_for("the member stops draining", async || {
+        let status = Request::new("GET", "/health?exclude=NOSPACE").send(full.client_port).ok()?;
+        status.body.contains("timed out").then_some(())
+    })
+    .await;
     for (path, body, _) in calls {
         answers(path, body, "timed out").expect(path);
     }

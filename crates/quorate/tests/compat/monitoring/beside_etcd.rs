@@ -60,13 +60,13 @@ const LOCAL_PROBES: [&str; 12] = [
     "/livez?verbose=false&exclude=serializable_read",
     "/livez/serializable_read?verbose&exclude=serializable_read",
     "/livez/non_learner",
-    "/readyz?verbose&exclude=linearizable_read&exclude=space&exclude=unknown",
+    "/readyz?verbose&exclude=linearizable_read&exclude=space&exclude=serving&exclude=unknown",
     "/readyz/data_corruption?verbose",
     "/readyz/non_learner",
     "/readyz/unknown",
 ];
 const QUORUM_PROBES: [&str; 3] =
-    ["/readyz", "/readyz?verbose&exclude=space", "/readyz/linearizable_read"];
+    ["/readyz", "/readyz?verbose&exclude=space&exclude=serving", "/readyz/linearizable_read"];
 
 #[tokio::test]
 async fn metrics_and_probes_match_those_of_etcd() {
