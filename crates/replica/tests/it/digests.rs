@@ -89,8 +89,8 @@ fn diverged_disk() -> MemDisk {
     builder.push(EntryKind::Command, 9, 1, b"x");
     builder.push(EntryKind::Check, 0, 0, &[1, 0]);
     for voter in [2_u64, 3] {
-        let numbers = [voter, 2, 0x1234].map(u64::to_le_bytes);
-        builder.push(EntryKind::Check, 0, 0, &[&[1, 1], numbers.as_flattened()].concat());
+        let numbers = [voter, 0, 2, 0x1234].map(u64::to_le_bytes);
+        builder.push(EntryKind::Check, 0, 0, &[&[1, 2], numbers.as_flattened()].concat());
     }
     let hard_state = HardState { term: Term::new(1), ..HardState::default() };
     log.append(Some(hard_state), [&builder.finish(Index::new(1), Term::new(1))]);
