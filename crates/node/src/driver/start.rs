@@ -9,7 +9,7 @@ use std::thread;
 
 use quorate_log::{Identity, Options, RealDisk, identity};
 use quorate_raft::{Config, NodeId};
-use quorate_replica::{CheckPolicy, HistoryId, Members, Replica, Setup, Survivor};
+use quorate_replica::{CheckPolicy, HistoryId, Members, Notice, Replica, Setup, Survivor};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{oneshot, watch};
 
@@ -119,11 +119,7 @@ impl<M: Machine> Driver<M> {
         let setup = setup(&config, directory);
         let mut first = setup.founders.contexts.clone();
         first.extend(setup.bootstrap.contexts.clone());
-        let others = RejoinCheck::of(&config);
-        let mut may_rejoin =
-            |cluster, reason: &str| others.may_rejoin(cluster, reason).then(new_directory_id);
-        let opened = Replica::open_or_replace(setup, disk, machine, clock.now(), &mut may_rejoin);
-        let (replica, notices) = opened.map_err(StartError::Open)?;
+        let (replica, notices) = open_replica(&config, setup, disk, machine, clock)?;
         if replica.members_applied().is_restored() {
             // The restore defines the founders, whatever the settings list.
             first.clone_from(&replica.members_applied().contexts);
@@ -178,6 +174,30 @@ impl<M: Machine> Driver<M> {
         driver.connect();
         Ok(driver)
     }
+}
+
+/// Opens the replica. If its log is damaged and the other members serve, replaces that log.
+fn open_replica<M: Machine>(
+    config: &NodeConfig,
+    setup: Setup,
+    disk: RealDisk,
+    machine: M,
+    clock: Clock,
+) -> Result<(Replica<RealDisk, M>, Vec<Notice>), StartError> {
+    let (check, mut serving) = (RejoinCheck::of(config), None);
+    let mut may_rejoin = |cluster, reason: &str| {
+        serving = check.run(cluster, reason);
+        serving.is_some().then(new_directory_id)
+    };
+    let opened = Replica::open_or_replace(setup, disk, machine, clock.now(), &mut may_rejoin);
+    let (mut replica, notices) = opened.map_err(StartError::Open)?;
+    if let Some(members) = serving {
+        // A sole founder must not found again with its new log, even if the peers connect late.
+        for peer in members.membership.members().filter(|id| id.value() != config.member.value()) {
+            replica.contacted(clock.now(), peer, members.history_id());
+        }
+    }
+    Ok((replica, notices))
 }
 
 fn local_identity(

@@ -197,22 +197,22 @@ impl RejoinCheck {
         Self { member: config.member, urls, dialer, timing: config.timing }
     }
 
-    /// Returns whether `cluster` is available and still lists this member. `reason` describes the
-    /// damage, for the log message. Blocks the calling thread.
-    pub(crate) fn may_rejoin(&self, cluster: u64, reason: &str) -> bool {
+    /// Returns the members if `cluster` is available and still lists this member. `reason`
+    /// describes the damage, for the log message. Blocks the calling thread.
+    pub(crate) fn run(&self, cluster: u64, reason: &str) -> Option<Members> {
         if self.urls.is_empty() {
-            return false;
+            return None;
         }
         tracing::warn!("{reason}; asking the other members whether this member may rejoin");
         // Use a new thread, because the calling thread may already be inside a runtime.
         let ask = || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            runtime.is_ok_and(|runtime| runtime.block_on(self.ask(cluster)))
+            runtime.ok()?.block_on(self.ask(cluster))
         };
-        thread::scope(|scope| scope.spawn(ask).join().unwrap_or(false))
+        thread::scope(|scope| scope.spawn(ask).join().unwrap_or(None))
     }
 
-    async fn ask(&self, cluster: u64) -> bool {
+    async fn ask(&self, cluster: u64) -> Option<Members> {
         let timeouts = Timeouts { silence_max: self.timing.election_timeout_max };
         let ends_at = Instant::now() + JOIN_TIMEOUT;
         loop {
@@ -221,12 +221,13 @@ impl RejoinCheck {
                     members::list(&self.dialer, None, url, timeouts).await
                     && members.cluster(founded) == cluster
                 {
-                    let mut members = members.membership.members();
-                    return members.any(|id| id.value() == self.member.value());
+                    let is_own = |id: NodeId| id.value() == self.member.value();
+                    let is_listed = members.membership.members().any(is_own);
+                    return is_listed.then_some(members);
                 }
             }
             if ends_at <= Instant::now() {
-                return false;
+                return None;
             }
             sleep(JOIN_RETRY_INTERVAL).await;
         }

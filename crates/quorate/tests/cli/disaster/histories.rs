@@ -167,3 +167,29 @@ fn a_restored_member_can_continue_without_the_others() {
         member.flags.clear();
     }
 }
+
+/// The settings of the sole founder list no peer, so it must find them in its log.
+#[test]
+fn a_member_that_starts_from_an_old_copy_rejoins_by_itself() {
+    for mut cluster in [Cluster::start(3), grown()] {
+        let directory = cluster.members[0].data_dir.clone();
+        let copy = directory.with_extension("copy");
+        cluster.members[0].kill();
+        let copied = std::process::Command::new("cp").arg("-a").args([&directory, &copy]).status();
+        assert!(copied.unwrap().success());
+        // Another member leads from now on, and receives the acknowledgements.
+        read(&cluster.members[1]);
+        cluster.members[0].start();
+        ["a", "b", "c"].iter().for_each(|value| write(&cluster.members[0], value));
+        cluster.members[0].kill();
+        fs::remove_dir_all(&directory).unwrap();
+        fs::rename(copy, &directory).unwrap();
+
+        cluster.members[0].start();
+        cluster.members[0].process().stderr.wait_for("the log was quarantined");
+        assert_eq!(read(&cluster.members[0]), "c");
+        runtime().block_on(cluster.members[0].votes());
+        cluster.members[1].kill();
+        write(&cluster.members[0], "d");
+    }
+}

@@ -260,39 +260,3 @@ fn a_member_with_a_damaged_log_recovers_from_its_peers() {
         assert_eq!(keys, ["early", "late", "later"]);
     }
 }
-
-/// Copies the data directory of a stopped member, and returns the path of the copy.
-fn copy_of(directory: &Path) -> PathBuf {
-    let copy = directory.with_extension("copy");
-    let status = std::process::Command::new("cp").arg("-a").args([directory, &copy]).status();
-    assert!(status.unwrap().success());
-    copy
-}
-
-#[test]
-fn a_member_that_starts_from_an_old_copy_rejoins_by_itself() {
-    let runtime = runtime();
-    let mut cluster = Cluster::start(3);
-    let leader = runtime.block_on(cluster.leader());
-    let old = (leader + 1) % 3;
-    let directory = cluster.members[old].data_dir.clone();
-    cluster.members[old].kill();
-    let copy = copy_of(&directory);
-    cluster.members[old].start();
-    cluster.members[old].wait_until_ready();
-    // The second reply follows the acknowledgement of the first write.
-    let client = cluster.members[old].client(WAIT_MAX);
-    runtime.block_on(put(&client, "a", "1"));
-    runtime.block_on(put(&client, "b", "1"));
-    cluster.members[old].kill();
-    std::fs::remove_dir_all(&directory).unwrap();
-    std::fs::rename(copy, &directory).unwrap();
-
-    cluster.members[old].start();
-    cluster.members[old].process().stderr.wait_for("the log was quarantined");
-    cluster.members[old].wait_until_ready();
-    runtime.block_on(cluster.members[old].votes());
-    cluster.members[leader].kill();
-    runtime.block_on(put(&cluster.members[old].client(WAIT_MAX), "c", "1"));
-    assert_eq!(runtime.block_on(all(&cluster.members[old], "")).1.len(), 3);
-}
