@@ -7,6 +7,10 @@
 //! its lag reaches [`IMPAIRED_TIMEOUTS`] election timeouts. It is also impaired from its start
 //! until it has caught up.
 //!
+//! A disk can also be slow without any long wait. If its writes need half an election timeout, a
+//! call with several steps needs seconds. Such a member is impaired after the same time, but only
+//! if others are much faster.
+//!
 //! # Draining
 //!
 //! A lagging member reports its lag to its peers, which reply with their own. An impaired member
@@ -131,6 +135,8 @@ pub(crate) struct Monitor {
     /// True once the member has caught up after its start.
     has_caught_up: bool,
     disk: Stopwatch<Sequence>,
+    /// The first and the last time of the current period in which writes were slow.
+    slow_writes: Option<(Instant, Instant)>,
     apply: Stopwatch<Index>,
     /// The commit index of the leader's last append, which may exceed the local log.
     leader_commit: (Term, Index),
@@ -161,6 +167,7 @@ impl Monitor {
             imposed: None,
             has_caught_up: false,
             disk: Stopwatch::default(),
+            slow_writes: None,
             apply: Stopwatch::default(),
             leader_commit: Default::default(),
             leaderless_since: None,
@@ -179,6 +186,16 @@ impl Monitor {
 
     pub(crate) fn deadline(&self) -> Option<Instant> {
         self.deadline
+    }
+
+    /// Returns whether other members have been able to serve for at least `duration`.
+    fn have_others_served(&self, now: Instant, duration: Duration) -> bool {
+        self.others_serve_since.is_some_and(|since| duration <= now.since(since))
+    }
+
+    /// Returns the start of the period of slow writes, if a write is slow now.
+    fn slow_since(&self, now: Instant) -> Option<Instant> {
+        self.slow_writes.filter(|(_, last)| *last == now).map(|(first, _)| first)
     }
 
     /// Records the commit index of an append.
@@ -238,7 +255,9 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         let impairment = cause.or(self.monitor.lingering);
         self.monitor.lag = impairment.map_or(lag, |_| lag.max(timeout * IMPAIRED_TIMEOUTS));
         let is_lagging = timeout / 2 <= self.monitor.lag;
-        if is_lagging && self.can_others_serve(now) {
+        // A lower lag must not end the draining, because the clients' absence may be its cause.
+        let own = if self.monitor.current.is_draining() { self.monitor.lag } else { lag };
+        if is_lagging && self.can_others_serve(now, own) {
             self.monitor.others_serve_since.get_or_insert(now);
             self.monitor.others_served_at = now;
         } else {
@@ -258,6 +277,12 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     }
 
     fn measure(&mut self, now: Instant) {
+        let Monitor { disk, slow_writes, .. } = &mut self.monitor;
+        // The period spans short pauses, in which the leader waits for an acknowledgement.
+        slow_writes.take_if(|(_, last)| self.election_timeout <= now.since(*last));
+        if self.election_timeout / 2 <= disk.lag(now) {
+            slow_writes.get_or_insert((now, now)).1 = now;
+        }
         let oldest = self.writes.front().map(|(sequence, _)| *sequence);
         let newest = self.writes.back().map(|(sequence, _)| *sequence);
         self.monitor.disk.update(now, newest, |write| oldest.is_some_and(|it| it <= write));
@@ -301,14 +326,19 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         let (monitor, timeout) = (&self.monitor, self.election_timeout);
         let is_late = |since| timeout * LEADERLESS_TIMEOUTS <= now.since(since);
         let (disk, apply) = (monitor.disk.lag(now), monitor.apply.lag(now));
+        let disk = monitor.slow_writes.map_or(disk, |_| disk.max(timeout / 2));
         let lag = if monitor.has_caught_up { disk.max(apply) } else { UNBOUNDED };
+        // The first write had already waited for half a timeout when the period began.
+        let is_lasting = |since| timeout * IMPAIRED_TIMEOUTS <= now.since(since) + timeout / 2;
+        let stays_slow = monitor.slow_since(now).is_some_and(is_lasting)
+            && monitor.have_others_served(now, timeout);
         if monitor.imposed.is_some() {
             (monitor.imposed, UNBOUNDED)
         } else if monitor.leaderless_since.is_some_and(is_late) {
             (Some(Impairment::NoLeader), UNBOUNDED)
         } else if self.log.disk_space() == DiskSpace::Full {
             (Some(Impairment::DiskFull), UNBOUNDED)
-        } else if timeout * IMPAIRED_TIMEOUTS <= disk {
+        } else if stays_slow || timeout * IMPAIRED_TIMEOUTS <= disk {
             (Some(Impairment::DiskSlow), lag)
         } else {
             ((timeout * IMPAIRED_TIMEOUTS <= lag).then_some(Impairment::CatchingUp), lag)
@@ -331,36 +361,39 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             }
             monitor.lingering = cause.filter(|cause| *cause != Impairment::NoLeader);
         }
-        if monitor.lingering.is_some() && timeout <= lag {
+        let is_slow = monitor.current.is_draining() && monitor.slow_since(now).is_some();
+        if monitor.lingering.is_some() && (cause.is_some() || is_slow || timeout <= lag) {
             monitor.recovery.start(now);
         } else if monitor.recovery.is_due(now) {
             monitor.lingering = None;
         }
     }
 
-    /// Returns the recent lag of a peer.
-    fn lag_of(&self, now: Instant, peer: NodeId) -> Option<Duration> {
-        let (lag, at) = *self.monitor.peers.get(&peer)?;
-        (now.since(at) < self.election_timeout).then_some(lag)
-    }
-
     /// Returns whether a peer has recently reported that it cannot serve.
     pub(crate) fn is_impaired(&self, now: Instant, peer: NodeId) -> bool {
-        self.lag_of(now, peer).is_some_and(|lag| self.election_timeout * IMPAIRED_TIMEOUTS <= lag)
+        let timeout = self.election_timeout;
+        let report = self.monitor.peers.get(&peer);
+        report
+            .is_some_and(|&(lag, at)| now.since(at) < timeout && timeout * IMPAIRED_TIMEOUTS <= lag)
     }
 
-    fn is_faster(&self, now: Instant, peer: NodeId) -> bool {
-        let is_low = |lag: Duration| lag.saturating_mul(TIMES_FASTER) <= self.monitor.lag;
-        self.lag_of(now, peer).is_some_and(is_low) && !self.is_impaired(now, peer)
+    /// Returns whether a peer can serve, and its lag is much lower than `own`.
+    fn is_faster(&self, now: Instant, peer: NodeId, own: Duration) -> bool {
+        // A single report must not cover the whole time for which the peer has to be faster.
+        let is_low = |&(lag, at): &(Duration, Instant)| {
+            now.since(at) < self.election_timeout / 2 && lag.saturating_mul(TIMES_FASTER) <= own
+        };
+        self.monitor.peers.get(&peer).is_some_and(is_low) && !self.is_impaired(now, peer)
     }
 
-    /// Returns whether some voters are much faster than this member, and can commit entries.
-    fn can_others_serve(&self, now: Instant) -> bool {
+    /// Returns whether some voters have a much lower lag than `own`, and can commit entries.
+    fn can_others_serve(&self, now: Instant, own: Duration) -> bool {
         // A member that only applies slowly still stores entries for the others.
-        let can_store = self.log.disk_space() == DiskSpace::Enough
-            && self.monitor.disk.lag(now) < self.election_timeout / 2;
-        self.raft.membership().incoming.iter().any(|voter| self.is_faster(now, *voter))
-            && self.is_quorum(|id| self.is_faster(now, id) || (can_store && id == self.raft.id()))
+        let can_store =
+            self.log.disk_space() == DiskSpace::Enough && self.monitor.slow_writes.is_none();
+        let is_faster = |voter| self.is_faster(now, voter, own);
+        self.raft.membership().incoming.iter().copied().any(is_faster)
+            && self.is_quorum(|voter| is_faster(voter) || (can_store && voter == self.raft.id()))
     }
 
     /// Returns whether an impaired member sends its clients away.
@@ -374,7 +407,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             // Clients must not return during an election among the others.
             now.since(monitor.others_served_at) < timeout * LEADERLESS_TIMEOUTS
         } else {
-            cause.is_some() && monitor.others_serve_since.is_some_and(|it| timeout <= now.since(it))
+            cause.is_some() && monitor.have_others_served(now, timeout)
         }
     }
 
@@ -388,7 +421,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         if self.raft.is_leader()
             && self.monitor.others_serve_since.is_some()
             && self.monitor.transfer.is_due(now)
-            && let Some(successor) = self.successor(now, |peer| self.is_faster(now, peer.id))
+            && let Some(successor) =
+                self.successor(now, |peer| self.is_faster(now, peer.id, self.monitor.lag))
             && self.transfer(now, Some(successor)).is_ok()
         {
             self.monitor.transfer.start(now);

@@ -92,6 +92,31 @@ fn a_disk_that_stays_slow_does_not_flap() {
 }
 
 #[test]
+fn a_moderately_slow_disk_drains_for_good_unless_the_others_are_as_slow() {
+    let slow = [(2, millis(40)), (3, millis(40))];
+    for (lags, expected) in [(FAST, vec![Draining(DiskSlow)]), (&slow[..], vec![])] {
+        let mut member = Member::follower(three());
+        let mut changes = Vec::new();
+        for _ in 0..20 {
+            member.hang();
+            changes.extend(member.changes(60, lags));
+            // The next entry arrives only after the acknowledgement.
+            member.resume();
+            changes.extend(member.changes(2, lags));
+        }
+        assert_eq!(changes.into_iter().map(|(_, it)| it).collect::<Vec<_>>(), expected);
+    }
+}
+
+#[test]
+fn the_last_replies_of_a_failed_peer_do_not_drain_a_member() {
+    let mut member = Member::follower(tight());
+    member.fill(&[]);
+    assert_eq!(member.changes(20, FAST), []);
+    assert_eq!(member.changes(300, &FAST[..1]), []);
+}
+
+#[test]
 fn clients_stay_if_the_others_are_overloaded_full_or_too_few() {
     let cases: [&[_]; 4] = [
         &[(2, millis(190)), (3, millis(190))],
@@ -168,6 +193,9 @@ fn only_a_lagging_member_reports_and_its_peers_reply() {
     assert_eq!(member.replica.deadline(), member.now.after(millis(50)));
     assert_eq!(member.times(80, |member| !member.lags_sent().is_empty()), [50, 63, 76]);
     member.resume();
+    member.wait(99);
+    member.messages.clear();
+    member.wait(1);
     assert_eq!(member.lags_sent(), [2, 3].map(|peer| (peer, (Duration::ZERO, false))));
 }
 

@@ -184,7 +184,9 @@ impl<W: Workload> World<W> {
                 // The verification of checkpoints makes a step after each pause.
                 let pause = self.schedule.settings.election_timeout.min(SECOND);
                 let steps = 1 + (self.now - since) / pause;
-                limit(wakes[from], beats * peers + steps + SLACK, subject);
+                // A member reports its lag for one election timeout after its last slow write.
+                let reports = if self.has_slow_disks() { 10 } else { 0 };
+                limit(wakes[from], beats * peers + steps + reports + SLACK, subject);
             }
         }
     }
