@@ -9,7 +9,7 @@ use quorate_tls::Tls;
 
 use crate::config::{ConfigError, Names, NodeConfig, Peer, Timing, check_address, peer_url};
 use crate::error::StartError;
-use crate::membership::join::{Joined, StoredIdentity};
+use crate::membership::join::{Joined, StoredIdentity, rejoin_urls};
 use crate::node::Node;
 
 /// The settings of a node. Create the builder with [`Node::builder`] and finish with
@@ -216,13 +216,13 @@ where
         let has_tls = self.tls.is_some();
         let own = self.members.into_iter().find(|(id, _)| *id == self.id);
         let urls: Vec<_> = own.iter().map(|(_, address)| peer_url(address, has_tls)).collect();
-        let founds = self.contacts.is_empty();
+        let mut contacts = rejoin_urls(&self.data_dir);
+        contacts.extend(self.contacts.iter().map(|address| peer_url(address, has_tls)));
+        let founds = contacts.is_empty();
         let stored = StoredIdentity::load(&self.data_dir, cluster)?;
         let joined = if founds || stored.is_some() {
             None
         } else {
-            let contacts: Vec<_> =
-                self.contacts.iter().map(|address| peer_url(address, has_tls)).collect();
             Some(Joined::find(&contacts, &urls, self.timing, self.tls.as_ref()).await?)
         };
         let cluster = match (stored, &joined) {

@@ -123,6 +123,9 @@ pub enum Halted {
     Replaced,
     /// The node started with an empty data directory, but is not a member of the running cluster.
     NotAFounder,
+    /// The node started as an empty sole founder, but it is a member of a restored or forced
+    /// cluster, which has another id. It joins that cluster at its next start.
+    MustRejoin,
     /// The node hit a fatal error. The text contains the cause and the fix.
     Failed(String),
 }
@@ -156,6 +159,10 @@ impl fmt::Display for Halted {
                 "the cluster is already running, and this member was removed from it. The data \
                  directory stays empty. To join the cluster, add a new member ('quorate member \
                  add'), and start it with '--initial-cluster-state existing'",
+            ),
+            Self::MustRejoin => f.write_str(
+                "the data directory is empty, but this member belongs to a running cluster; start \
+                 it again to rejoin that cluster",
             ),
             Self::Failed(reason) => f.write_str(reason),
         }

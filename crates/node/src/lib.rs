@@ -101,7 +101,9 @@ pub use driver::new_directory_id;
 pub use driver::timeline::Stages;
 pub use error::{Error, Halted, LeadershipTransferError, StartError};
 pub use membership::change::{Change, ChangeError, ChangeErrorKind};
-pub use membership::join::{JoinError, Joined, StoredIdentity, has_lost_entries, is_vacant};
+pub use membership::join::{
+    JoinError, Joined, StoredIdentity, has_lost_entries, is_vacant, rejoin_urls,
+};
 pub use membership::survivors::ForceError;
 pub use metrics::{DurationHistogram, Durations, NodeMetrics, PeerMetrics};
 pub use node::{COMMAND_BYTES_MAX, MemberInfo, Node};

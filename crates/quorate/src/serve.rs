@@ -112,7 +112,7 @@ impl Serve {
         tokio::select! {
             () = ready => {}
             halted = server.stopped() => {
-                if has_lost_entries(&data_dir) {
+                if halted == Halted::MustRejoin || has_lost_entries(&data_dir) {
                     tracing::warn!("restarting to rejoin the cluster");
                     let error = supervisor::restart();
                     tracing::error!(%error, "cannot restart; start this member again");
@@ -125,7 +125,11 @@ impl Serve {
         server.prepare_stop().await;
         match server.stop().await {
             failed @ Halted::Failed(_) => bail!("unclean shutdown: {failed}"),
-            Halted::Requested | Halted::Removed | Halted::Replaced | Halted::NotAFounder => {
+            Halted::Requested
+            | Halted::Removed
+            | Halted::Replaced
+            | Halted::NotAFounder
+            | Halted::MustRejoin => {
                 tracing::info!("stopped");
                 Ok(())
             }
@@ -160,6 +164,7 @@ fn ended(halted: &Halted, was_ready: bool) -> Result<()> {
         | Halted::Removed
         | Halted::Replaced
         | Halted::NotAFounder
+        | Halted::MustRejoin
         | Halted::Failed(_) => bail!("the member stopped: {halted}"),
     }
 }

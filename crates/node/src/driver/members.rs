@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_raft::{EntryId, Event as CoreEvent, Instant, MemberKind, Membership, NodeId};
-use quorate_replica::{ChangeOutcome, Members, Survivor};
+use quorate_replica::{ChangeOutcome, HistoryId, Members, Survivor};
 use tokio::task::JoinHandle;
 
 use super::inbox::MembersView;
 use super::{Driver, Machine, logging};
 use crate::error::Halted;
 use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeReply, ChangeWaiter};
+use crate::membership::join::save_rejoin_urls;
 use crate::membership::removal::RemovalCheck;
 use crate::membership::{MemberMetadata, PeerUrls, peer_urls};
 use crate::transport::{Removed, member_number};
@@ -294,6 +295,31 @@ impl<M: Machine> Driver<M> {
         let learners = members.membership.learners.iter().copied();
         self.membership.to_promote = learners.filter(awaits_promotion).collect();
         self.membership.promote_at = Instant::default();
+    }
+
+    /// Handles a call from a founded cluster that lists this member, but has another id than the
+    /// settings yield. A restore or a forced new cluster causes that. It concerns only a sole
+    /// founder, which must not serve an empty store in that cluster's place.
+    pub(super) fn on_expected(
+        &mut self,
+        now: Instant,
+        peer: NodeId,
+        history: HistoryId,
+        urls: &[String],
+    ) {
+        if self.stopping || !self.peers.is_empty() {
+            return;
+        }
+        self.replica.contacted(now, peer, history);
+        if self.replica.history() == HistoryId::EMPTY && !urls.is_empty() {
+            self.reason = match save_rejoin_urls(&self.data_dir, urls) {
+                Ok(()) => Halted::MustRejoin,
+                Err(error) => Halted::Failed(format!(
+                    "cannot prepare to rejoin the cluster ({error}); check the disk"
+                )),
+            };
+            self.stop();
+        }
     }
 
     /// Handles a peer's claim that this member was removed. If its log has no data yet, this member

@@ -229,6 +229,7 @@ impl<M: Machine> Driver<M> {
                 self.replica.receive(now, message);
             }
             Event::Contacted(peer, history) => _ = self.replica.contacted(now, peer, history),
+            Event::Expected(peer, history, urls) => self.on_expected(now, peer, history, &urls),
             Event::Connected(peer) => self.replica.connected(now, peer),
             Event::Disconnected(peer) => self.replica.disconnected(now, peer),
             Event::Synced(Ok(synced)) => {

@@ -41,6 +41,7 @@ impl<M: Machine> Driver<M> {
                 }
                 Event::Message(_)
                 | Event::Contacted(..)
+                | Event::Expected(..)
                 | Event::Connected(_)
                 | Event::Disconnected(_)
                 | Event::Synced(_)
@@ -86,7 +87,7 @@ impl<M: Machine> Driver<M> {
         let closed = self.replica.into_log().close().map_err(|error| error.to_string());
         if let Err(error) = closed {
             tracing::warn!(error, "unclean shutdown: the log was not closed");
-        } else if reason == Halted::NotAFounder
+        } else if matches!(reason, Halted::NotAFounder | Halted::MustRejoin)
             && let Ok(disk) = RealDisk::at(&self.data_dir)
             && let Err(error) = remove_blank(&disk)
         {

@@ -25,6 +25,9 @@ use crate::transport::{Dialer, Timeouts, members};
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 const JOIN_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
+/// The file with the peer URLs through which a vacant directory must rejoin its cluster.
+const REJOIN_FILE: &str = "rejoin";
+
 /// The identity stored in a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoredIdentity {
@@ -74,6 +77,21 @@ pub fn has_lost_entries(data_dir: &Path) -> bool {
 
 fn last_members(data_dir: &Path) -> Option<Members> {
     if is_vacant(data_dir) { None } else { members_before_loss(&RealDisk::at(data_dir).ok()?) }
+}
+
+/// Returns the peer URLs that a member stored before it stopped with [`Halted::MustRejoin`]. If
+/// there are any, a vacant directory must join through them instead of founding a cluster.
+///
+/// [`Halted::MustRejoin`]: crate::Halted::MustRejoin
+#[must_use]
+pub fn rejoin_urls(data_dir: &Path) -> Vec<String> {
+    let text = std::fs::read_to_string(data_dir.join(REJOIN_FILE)).unwrap_or_default();
+    text.lines().map(str::to_owned).collect()
+}
+
+/// Stores the result of [`rejoin_urls`]. If a crash loses it, the peers call again.
+pub(crate) fn save_rejoin_urls(data_dir: &Path, urls: &[String]) -> std::io::Result<()> {
+    std::fs::write(data_dir.join(REJOIN_FILE), urls.join("\n"))
 }
 
 /// The initial state of a member that joins a running cluster.

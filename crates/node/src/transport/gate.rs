@@ -98,11 +98,18 @@ impl<M: Machine> Gate<M> {
             return Ok(None);
         }
         let (own, history) = (self.local.history(), identity::history(metadata));
+        let is_founded = matches!(history, HistoryId::Founded(_));
+        if is_founded && let Some(from) = identity::caller_of_other_cluster(metadata, &self.local) {
+            let urls = identity::advertised_urls(metadata, from);
+            if self.authenticate(caller, from, &urls).await.is_ok() {
+                self.inbox.push(Event::Expected(from, history, urls));
+            }
+        }
         let conflict = own.conflict(history);
         let is_removed = |id| conflict.is_none() && self.states.is_removed(id);
         let route = identity::admit(metadata, &self.local, is_removed)?;
         let urls = identity::advertised_urls(metadata, route.from);
-        if own != history && matches!(history, HistoryId::Founded(_)) {
+        if is_founded && own != history {
             // The caller proves that the cluster exists, even if this member does not know it.
             let checked = self.authenticate(caller, route.from, &urls).await;
             checked.map_err(Status::permission_denied)?;

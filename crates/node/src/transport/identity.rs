@@ -74,6 +74,17 @@ pub(super) fn history(metadata: &MetadataMap) -> HistoryId {
     HistoryId::from_numbers(HISTORY.map(|key| number(metadata, key).unwrap_or_default()))
 }
 
+/// Returns the caller if it addresses this member, but under another cluster id. Member ids depend
+/// on the token, so a cluster with another token does not address this member.
+pub(super) fn caller_of_other_cluster(
+    metadata: &MetadataMap,
+    local: &LocalIdentity,
+) -> Option<NodeId> {
+    let is_addressed = number(metadata, TO)? == local.member.value();
+    let from = NodeId::new(number(metadata, FROM)?);
+    (is_addressed && number(metadata, CLUSTER)? != local.cluster).then_some(from)
+}
+
 /// Returns the rejection of a caller from another history.
 pub(super) fn other_history(route: Route, conflict: HistoryConflict) -> Status {
     let (from, to) = (route.from.value(), route.to.value());

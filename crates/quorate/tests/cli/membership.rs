@@ -257,12 +257,10 @@ fn followers_still_reach_a_leader_that_is_about_to_move() {
     succeeds(&cluster.members, &["put", "a", "c"]);
 }
 
-/// Waits until a member has logged twice that it was rejected by a peer that forced a new cluster.
-/// The member reconnects every five seconds, so the second log line proves that it survived the
-/// first rejection.
+/// Waits until a member has logged that it was rejected by a peer that forced a new cluster.
 fn wait_for_fork_warning(member: &Member) {
     let stderr = &member.process.as_ref().expect("it runs").stderr;
-    stderr.wait_for_times("which began when a member of the caller's cluster", 2);
+    stderr.wait_for("which began when a member of the caller's cluster");
 }
 
 /// After two of three members are lost, the survivor keeps all acknowledged writes and can grow

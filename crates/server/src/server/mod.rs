@@ -461,11 +461,12 @@ impl Identity {
             return Ok(Self { cluster: owned, member, founds, joined: None });
         }
         let initial = initial.ok_or_else(|| unknown_name(config))?;
-        if !config.joins {
+        let mut urls = quorate_node::rejoin_urls(&config.data_dir);
+        if !config.joins && urls.is_empty() {
             let member = NodeId::new(initial.id);
             return Ok(Self { cluster: *cluster, member, founds: true, joined: None });
         }
-        let urls: Vec<_> = members.iter().flat_map(|other| other.peer_urls.clone()).collect();
+        urls.extend(members.iter().flat_map(|other| other.peer_urls.clone()));
         let tls = config.peer_tls.as_ref();
         let joined = Joined::find(&urls, &config.advertise_peer_urls, config.timing, tls).await;
         let joined = joined.map_err(StartError::Join)?;

@@ -96,6 +96,28 @@ fn a_sole_founder_that_lost_its_disk_rejoins() {
     runtime().block_on(cluster.members[0].votes());
 }
 
+/// After a restore, the cluster has another id than the founder's unchanged settings yield.
+#[test]
+fn a_sole_founder_rejoins_its_restored_cluster() {
+    let mut cluster = grown();
+    let file = save(&cluster.members[0], "backup.snap");
+    let all = cluster.members[2].initial_cluster.clone();
+    for member in &mut cluster.members {
+        unmount(member, "lost");
+        let own = std::mem::replace(&mut member.initial_cluster, all.clone());
+        restore(&file, member);
+        member.initial_cluster = own;
+    }
+    cluster.start_all();
+    unmount(&mut cluster.members[0], "restored");
+    start_patiently(&mut cluster.members[0]);
+    assert_eq!(read(&cluster.members[0]), "kept");
+    runtime().block_on(cluster.members[0].votes());
+    cluster.members[0].kill();
+    cluster.members[0].start();
+    assert_eq!(read(&cluster.members[0]), "kept");
+}
+
 #[test]
 fn a_sole_founder_stops_if_its_cluster_appears_later() {
     let mut cluster = grown();
