@@ -441,6 +441,10 @@ impl<W: Workload> World<W> {
     /// membership that does not list them yet.
     fn start_new_members(&mut self, member: usize, plan: &Plan, random: &mut Random) {
         let Some(replica) = &self.members[member].replica else { return };
+        if replica.raft().is_blank() {
+            // Its founding may still be abandoned. A real join receives a committed membership.
+            return;
+        }
         let members = replica.members().clone();
         for new in plan.learners.iter().filter(|id| !members.membership.is_member(**id)) {
             let here = &mut self.members[slot_of(new.value())];
