@@ -1,7 +1,7 @@
 //! The survey of the other members that precedes a forced new cluster.
 //!
 //! The member asks every other member for its last entry, which needs no quorum. Meanwhile it
-//! answers the same question, because the operator may have started several survivors with the flag.
+//! answers the same question, because several survivors may have been started with the flag.
 //!
 //! **Invariant.** The member takes no part in Raft during the survey, so its log does not change.
 

@@ -78,7 +78,7 @@ impl Survivor {
     /// Returns the reason why this member should leave the new cluster to `other`, if any.
     #[must_use]
     pub fn yields_to(&self, other: &Self) -> Option<Precedence> {
-        if !self.has_origin_of(other) || other.members.fork < self.members.fork {
+        if !self.shares_founding(other) || other.members.fork < self.members.fork {
             None
         } else if self.members.fork < other.members.fork {
             Some(Precedence::Forced)
@@ -93,7 +93,7 @@ impl Survivor {
     }
 
     /// Returns whether both logs began with the same founding or restore.
-    fn has_origin_of(&self, other: &Self) -> bool {
+    fn shares_founding(&self, other: &Self) -> bool {
         let (own, others) = (&self.members, &other.members);
         let is_same_founding = own.history.zip(others.history).is_none_or(|(a, b)| a == b);
         self.founded == other.founded && own.backup == others.backup && is_same_founding

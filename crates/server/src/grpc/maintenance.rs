@@ -216,9 +216,9 @@ impl Maintenance for MaintenanceService {
         }))))
     }
 
-    /// Returns the local status, which needs no leader. As in etcd, a restarted member first catches
-    /// up, because tools would take its old revision for the current one. With [`ALLOW_STALE`], it
-    /// responds at once and omits the numbers that it does not know.
+    /// Returns the local status, which needs no leader. As in etcd, a restarted member first
+    /// catches up, because tools would mistake its old revision for the current one. With
+    /// [`ALLOW_STALE`], it responds at once and omits the numbers that it does not know.
     async fn status(
         &self,
         request: Request<StatusRequest>,

@@ -112,8 +112,8 @@ async fn choose_endpoint(session: &Session, allow_stale: bool) -> Result<Endpoin
     }
     if !allow_stale {
         return Err(Failure::new(format!(
-            "no endpoint is known to be current, so the backup could lack acknowledged writes ({}); use \
-             other --endpoints, or add --allow-stale",
+            "no endpoint is known to be current, so the backup could lack acknowledged writes \
+             ({}); use other --endpoints, or add --allow-stale",
             causes.join(", ")
         )));
     }

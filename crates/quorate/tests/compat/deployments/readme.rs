@@ -96,8 +96,9 @@ fn start_units(site: &Site) -> Vec<Process> {
         let line = format!(
             "etcd --name n{number} --data-dir /var/lib/etcd \
              --listen-client-urls http://{host}:2379 --advertise-client-urls http://{host}:2379 \
-             --listen-peer-urls http://{host}:2380 --initial-advertise-peer-urls http://{host}:2380 \
-             --initial-cluster n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380"
+             --listen-peer-urls http://{host}:2380 \
+             --initial-advertise-peer-urls http://{host}:2380 --initial-cluster \
+             n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380"
         );
         site.start(host, &line, &[])
     };
