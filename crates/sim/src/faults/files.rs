@@ -27,6 +27,15 @@ pub(crate) fn choose_file(disk: &MemDisk, random: &mut Random) -> Option<(String
     Some(files[[0, files.len() - 1, random.index(files.len())][random.index(3)]].clone())
 }
 
+/// Corrupts a file of any checkpoint. A running member may find that on its timer or as a sender.
+pub(super) fn rot_checkpoint(disk: &MemDisk, random: &mut Random) {
+    let mut files = disk.files();
+    files.retain(|(name, _)| name.ends_with(".snap"));
+    if let Some((name, bytes)) = files.get(random.index(files.len())) {
+        disk.rot(name, random.below((*bytes).max(1)), 1 << random.below(8));
+    }
+}
+
 impl<W: Workload> World<W> {
     /// Removes one file, if the cluster can survive that.
     pub(crate) fn lose_file(&mut self, member: usize, salt: u32) {

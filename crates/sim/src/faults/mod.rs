@@ -65,6 +65,9 @@ impl<W: Workload> World<W> {
                 self.cut_until_behind(number, member - 1);
                 self.ends(number, lasting);
             }
+            Action::RotSnapshot { member, salt, .. } if salt.is_multiple_of(8) => {
+                self.damage(member - 1, 1, salt, files::rot_checkpoint);
+            }
             Action::RotSnapshot { member, down, salt } => {
                 self.crash(member - 1, Crash { steps: 0, down, salt });
                 self.rot_newest_snapshot(member - 1, salt);

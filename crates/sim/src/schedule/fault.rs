@@ -187,7 +187,8 @@ pub enum Action {
         salt: u32,
     },
     /// The process crashes. If the member can recover from an older snapshot, a byte of its newest
-    /// snapshot changes.
+    /// snapshot changes. With one salt in eight, the process keeps running, and any file of its
+    /// checkpoints changes instead.
     RotSnapshot {
         /// The affected member.
         member: usize,
@@ -536,7 +537,7 @@ named! {
         Membership = "membership",
         /// a member is cut off until it needs a snapshot, whose transfer is interrupted
         CutTransfer = "cut-transfer",
-        /// a member crashes, and its newest snapshot is damaged while the previous one is intact
+        /// a snapshot is damaged: usually the newest one of a member that crashes
         RotSnapshot = "rot-snapshot",
         /// an operator requests a snapshot, and snapshot jobs may outlast an election
         Snapshot = "snapshot",
