@@ -37,8 +37,38 @@ fn each_path_has_exactly_the_documented_methods() {
     }
 }
 
+/// Returns whether etcd also serves a documented path.
+fn is_from_etcd(path: &str) -> bool {
+    matches!(path.split('/').nth(1), Some("health" | "livez" | "readyz" | "metrics" | "version"))
+}
+
 #[test]
-fn every_route_rejects_unknown_and_repeated_parameters() {
+fn the_endpoints_of_etcd_ignore_unknown_and_repeated_parameters() {
+    let cluster = Cluster::start(1);
+    let port = cluster.members[0].client_port;
+    assert_eq!(ask(port, "PUT", "/kv/key", Some(r#"{"value":1}"#)).status, 200);
+    let document = ask(port, "GET", "/openapi.json", None).json();
+    let paths = document["paths"].as_object().unwrap();
+    let probes = Vec::from_iter(paths.iter().filter(|(path, _)| is_from_etcd(path)));
+    assert_eq!(probes.len(), 7);
+    for query in
+        ["source=balancer", "_=1&_=2", "=1", "%ff=%", "verbose&verbose&exclude=a&exclude=b"]
+    {
+        for (path, item) in &probes {
+            assert!(item["get"]["responses"].get("400").is_none(), "{path}");
+            let target = format!("{}?{query}", path.replace("{check}", "serializable_read"));
+            assert_eq!(ask(port, "GET", &target, None).status, 200, "{target}");
+        }
+        let range = ask(port, "POST", &format!("/v3/kv/range?{query}"), Some(r#"{"key":"a2V5"}"#));
+        assert_eq!(range.json()["count"], "1", "{query}");
+    }
+    // A known parameter keeps its effect beside an unknown one.
+    let checks = ask(port, "GET", "/readyz?other=1&verbose&exclude=non_learner", None).body;
+    assert!(checks.contains("data_corruption") && !checks.contains("non_learner"), "{checks}");
+}
+
+#[test]
+fn every_other_route_rejects_unknown_and_repeated_parameters() {
     let cluster = Cluster::start(1);
     let port = cluster.members[0].client_port;
     let document = ask(port, "GET", "/openapi.json", None).json();
@@ -51,7 +81,8 @@ fn every_route_rejects_unknown_and_repeated_parameters() {
         assert!(is_rejected, "{method} {target}: {answer:?}");
     };
     let mut repeated = 0;
-    for (path, item) in document["paths"].as_object().unwrap() {
+    let paths = document["paths"].as_object().unwrap();
+    for (path, item) in paths.iter().filter(|(path, _)| !is_from_etcd(path)) {
         for (method, operation) in item.as_object().unwrap() {
             let (method, path) = (method.to_uppercase(), path.replace(['{', '}'], ""));
             assert!(operation["responses"].get("400").is_some(), "{method} {path}");
@@ -62,7 +93,7 @@ fn every_route_rejects_unknown_and_repeated_parameters() {
                 let shared = listed["$ref"].as_str().and_then(|to| document.pointer(&to[1..]));
                 let parameter = shared.unwrap_or(listed);
                 let name = parameter["name"].as_str().unwrap();
-                if parameter["in"] == "query" && name != "exclude" {
+                if parameter["in"] == "query" {
                     rejects(&method, &format!("{path}?{name}=1&{name}=1"), "is repeated");
                     rejects(&method, &format!("{path}?{name}=1&other=1"), "is unknown");
                     repeated += 1;
@@ -72,11 +103,16 @@ fn every_route_rejects_unknown_and_repeated_parameters() {
     }
     assert!(30 < repeated, "{repeated}");
     // These parameters belong to other routes.
-    for target in ["/kv?revision=1", "/kv/key?ttl=1", "/?prefix=", "/dashboard/app.js?verbose"] {
+    for target in [
+        "/kv?revision=1",
+        "/kv/key?ttl=1",
+        "/kv/health?verbose",
+        "/?prefix=",
+        "/dashboard/app.js?verbose",
+    ] {
         rejects("GET", target, "is unknown");
     }
     assert_eq!(index(), before, "nothing was proposed");
     assert_eq!(ask(port, "GET", "/kv?&%70refix=k&", None).json()["count"], 1);
-    assert_eq!(ask(port, "GET", "/readyz?exclude=a&exclude=b", None).status, 200);
     assert_eq!(ask(port, "GET", "/nowhere?other=1", None).status, 404);
 }

@@ -8,7 +8,7 @@
 //! - No client input causes a 5xx status other than 503. A rejected request changes nothing.
 //! - Request bodies have size and time limits, and share the memory budget with gRPC
 //!   ([`crate::net::metered_body`]).
-//! - A request with an unknown or repeated query parameter is rejected.
+//! - A request with an unknown or repeated query parameter is rejected, unless it is a probe.
 //! - Third-party pages cannot use a member through a browser ([`cors`]).
 //! - A retry with the same `Idempotency-Key` is applied at most once ([`idempotency`]).
 //! - The OpenAPI document lists exactly the routes in [`table`], which excludes the dashboard.

@@ -2,6 +2,9 @@
 //!
 //! An ignored parameter is dangerous: a misspelled `fence_key` would write without a fence. The
 //! OpenAPI document is the only list of the names, so a parameter works only once it is documented.
+//!
+//! The probes ignore unknown parameters, as in etcd. Monitoring tools append their own, and an error
+//! would make an orchestrator restart a healthy member.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -9,12 +12,9 @@ use std::sync::LazyLock;
 use axum::http::Uri;
 use serde_json::Value;
 
-use crate::http::OPENAPI;
 use crate::http::error::ApiError;
 use crate::http::kv::listing::query;
-
-/// The only parameter that may be repeated, as in etcd's probes.
-const REPEATABLE: &str = "exclude";
+use crate::http::{OPENAPI, is_probe};
 
 /// The length to which an error shortens a name.
 const NAME_CHARS_MAX: usize = 64;
@@ -37,10 +37,10 @@ static NAMES: LazyLock<BTreeMap<String, Vec<String>>> = LazyLock::new(|| {
     routes
 });
 
-/// Rejects a query with a repeated parameter, or with one that `route` lacks.
+/// Rejects a query with a repeated parameter, or with one that `route` lacks. Probes are exempt.
 pub(super) fn check(route: &str, uri: &Uri) -> Result<(), ApiError> {
     // Without a route, the error should concern the path or the method.
-    if uri.query().is_none() || !route.contains('/') {
+    if uri.query().is_none() || !route.contains('/') || is_probe(uri.path()) {
         return Ok(());
     }
     let known = NAMES.get(&route.replace("{*", "{")).map_or(&[][..], Vec::as_slice);
@@ -55,7 +55,7 @@ pub(super) fn check(route: &str, uri: &Uri) -> Result<(), ApiError> {
             let error = format!("the query parameter {name:?} is unknown; {advice}");
             return Err(ApiError::bad_request(error));
         }
-        if name != REPEATABLE && pairs[..position].iter().any(|(earlier, _)| earlier == name) {
+        if pairs[..position].iter().any(|(earlier, _)| earlier == name) {
             let error = format!("the query parameter {name:?} is repeated; send it once");
             return Err(ApiError::bad_request(error));
         }
