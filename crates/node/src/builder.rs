@@ -219,7 +219,7 @@ where
         let mut contacts = rejoin_urls(&self.data_dir);
         contacts.extend(self.contacts.iter().map(|address| peer_url(address, has_tls)));
         let founds = contacts.is_empty();
-        let stored = StoredIdentity::load(&self.data_dir, cluster)?;
+        let stored = StoredIdentity::load(&self.data_dir, founds.then_some(cluster))?;
         let joined = if founds || stored.is_some() {
             None
         } else {

@@ -193,7 +193,7 @@ impl Dev {
         let (cluster, other) = (cluster?, other?);
         let first = members.iter().find(|member| !self.removed_dir(member).exists());
         let directory = self.data_dir.join(&first.unwrap_or(&members[0]).name);
-        let stored = StoredIdentity::load(&directory, cluster.id);
+        let stored = StoredIdentity::load(&directory, Some(cluster.id));
         ensure!(
             !matches!(stored, Ok(Some(stored)) if stored.cluster == other.id),
             "the cluster in {} was created {} --certs; start it that way, or change --data-dir",

@@ -112,8 +112,8 @@ impl<M: Machine> Driver<M> {
                 if self.replica.history().is_restored() {
                     tracing::warn!(
                         "waiting for {names}: a restored cluster starts once all its members run \
-                         with the same backup. To continue without a member, restore again with an \
-                         --initial-cluster that omits it. Alternatively, start one member with \
+                         with the same backup. To continue without a member, omit it from \
+                         --initial-cluster, both for a new restore and for the start. Alternatively, start one member with \
                          --force-new-cluster and add the others"
                     );
                 } else {

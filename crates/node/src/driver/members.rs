@@ -298,8 +298,8 @@ impl<M: Machine> Driver<M> {
     }
 
     /// Handles a call from a founded cluster that lists this member, but has another id than the
-    /// settings yield. A restore or a forced new cluster causes that. It concerns only a sole
-    /// founder, which must not serve an empty store in that cluster's place.
+    /// settings yield. A restore or a forced new cluster causes that. An empty member must join that
+    /// cluster, and a sole founder must not serve in its place.
     pub(super) fn on_expected(
         &mut self,
         now: Instant,
@@ -307,11 +307,10 @@ impl<M: Machine> Driver<M> {
         history: HistoryId,
         urls: &[String],
     ) {
-        if self.stopping || !self.peers.is_empty() {
-            return;
+        if self.peers.is_empty() {
+            self.replica.contacted(now, peer, history);
         }
-        self.replica.contacted(now, peer, history);
-        if self.replica.history() == HistoryId::EMPTY && !urls.is_empty() {
+        if self.replica.history() == HistoryId::EMPTY && !self.stopping && !urls.is_empty() {
             self.reason = match save_rejoin_urls(&self.data_dir, urls) {
                 Ok(()) => Halted::MustRejoin,
                 Err(error) => Halted::Failed(format!(

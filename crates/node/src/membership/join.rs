@@ -38,13 +38,13 @@ pub struct StoredIdentity {
 }
 
 impl StoredIdentity {
-    /// Returns the identity stored in a data directory, if any. `cluster` is the configured cluster
-    /// id. If the log has another cluster id but no data, it is deleted, because that cluster was
-    /// never founded.
+    /// Returns the identity stored in a data directory, if any. `founds` is the id of the cluster
+    /// that the settings found, or `None` if the member joins one. A log without data is deleted
+    /// unless it belongs to that founding.
     ///
     /// # Errors
     /// Fails if the identity file cannot be read.
-    pub fn load(data_dir: &Path, cluster: u64) -> Result<Option<Self>, StartError> {
+    pub fn load(data_dir: &Path, founds: Option<u64>) -> Result<Option<Self>, StartError> {
         if is_vacant(data_dir) {
             return Ok(None);
         }
@@ -52,7 +52,7 @@ impl StoredIdentity {
         let disk = RealDisk::at(data_dir);
         let disk = disk.map_err(|error| StartError::DataDir { path: path(), error })?;
         let found = identity(&disk).map_err(|error| StartError::Open(error.into()))?;
-        let is_other = found.is_some_and(|found| found.cluster != cluster);
+        let is_other = found.is_some_and(|found| Some(found.cluster) != founds);
         // Any problem with the log is reported when the member opens it.
         if is_other && remove_blank(&disk).unwrap_or(false) {
             return Ok(None);
@@ -287,9 +287,9 @@ mod tests {
         std::fs::create_dir(dir.path().join("lost+found")).unwrap();
         std::fs::write(dir.path().join("README"), "").unwrap();
         assert!(is_vacant(dir.path()));
-        assert_eq!(StoredIdentity::load(dir.path(), 1).unwrap(), None);
+        assert_eq!(StoredIdentity::load(dir.path(), Some(1)).unwrap(), None);
         std::fs::write(dir.path().join(IDENTITY_FILE), "damaged").unwrap();
         assert!(!is_vacant(dir.path()));
-        assert!(StoredIdentity::load(dir.path(), 1).is_err());
+        assert!(StoredIdentity::load(dir.path(), Some(1)).is_err());
     }
 }

@@ -172,7 +172,16 @@ pub(super) fn admit(
     let (cluster, to) = (number(CLUSTER)?, NodeId::new(number(TO)?));
     if cluster != local.cluster {
         let founders = metadata.get(FOUNDERS).and_then(|value| value.to_str().ok());
-        return Err(Status::failed_precondition(foreign(cluster, founders, local)));
+        let mut text = foreign(cluster, founders, local);
+        if let (HistoryId::EMPTY, HistoryId::Founded(_))
+        | (HistoryId::Founded(_), HistoryId::EMPTY) = (history(metadata), local.history())
+        {
+            text = format!(
+                "one of the two members has an empty data directory. If it has lost its disk, start \
+                 it with '--initial-cluster-state existing'. Otherwise: {text}"
+            );
+        }
+        return Err(Status::failed_precondition(text));
     }
     if to.value() != local.member.value() {
         return Err(Status::failed_precondition(format!(

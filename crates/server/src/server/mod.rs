@@ -447,7 +447,7 @@ impl Identity {
         let Cluster { id: cluster, members } = &config.cluster;
         let initial = config.cluster.member(&config.name);
         if let Some(StoredIdentity { cluster: owned, member }) =
-            StoredIdentity::load(&config.data_dir, *cluster)?
+            StoredIdentity::load(&config.data_dir, (!config.joins).then_some(*cluster))?
         {
             let owns_directory =
                 |initial: &InitialMember| owned == *cluster && initial.id == member.value();

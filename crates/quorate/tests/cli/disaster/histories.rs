@@ -61,12 +61,8 @@ fn directories_of_two_foundings_refuse_each_other() {
     assert_eq!(read(&cluster.members[2]), "first");
 }
 
-/// Returns three members, of which the first founded the cluster alone and still lists only itself.
-fn grown() -> Cluster {
-    let mut cluster = Cluster::new(3);
-    cluster.members[0].initial_cluster = format!("n1={}", cluster.members[0].peer_url());
-    cluster.members[0].start();
-    cluster.members[0].wait_until_ready();
+/// Adds all members to the cluster of the first one.
+fn add_others(cluster: &mut Cluster) {
     let endpoint = cluster.members[0].client_url();
     for new in &mut cluster.members[1..] {
         let url = new.peer_url();
@@ -75,6 +71,15 @@ fn grown() -> Cluster {
         new.start();
         runtime().block_on(new.votes());
     }
+}
+
+/// Returns three members, of which the first founded the cluster alone and still lists only itself.
+fn grown() -> Cluster {
+    let mut cluster = Cluster::new(3);
+    cluster.members[0].initial_cluster = format!("n1={}", cluster.members[0].peer_url());
+    cluster.members[0].start();
+    cluster.members[0].wait_until_ready();
+    add_others(&mut cluster);
     write(&cluster.members[0], "kept");
     cluster.members.iter().for_each(|member| assert_eq!(read(member), "kept"));
     cluster
@@ -114,6 +119,39 @@ fn a_sole_founder_rejoins_its_restored_cluster() {
     assert_eq!(read(&cluster.members[0]), "kept");
     runtime().block_on(cluster.members[0].votes());
     cluster.members[0].kill();
+    cluster.members[0].start();
+    assert_eq!(read(&cluster.members[0]), "kept");
+}
+
+/// The restore had another token, so the member's own settings cannot identify its cluster.
+#[test]
+fn an_empty_member_with_another_token_rejoins_on_advice() {
+    let mut cluster = Cluster::start(3);
+    write(&cluster.members[0], "kept");
+    let member = &mut cluster.members[0];
+    unmount(member, "lost");
+    member.token = "another".into();
+    member.start();
+    member.process().stderr.wait_for("If it has lost its disk, start it with");
+    member.kill();
+    member.flags = vec!["--initial-cluster-state".into(), "existing".into()];
+    member.start();
+    assert_eq!(read(member), "kept");
+}
+
+/// The forced member's settings still list all former founders.
+#[test]
+fn a_founder_rejoins_its_forced_cluster() {
+    let mut cluster = Cluster::start(3);
+    write(&cluster.members[0], "kept");
+    cluster.members[1..].iter_mut().for_each(|member| unmount(member, "lost"));
+    cluster.members[0].kill();
+    cluster.members[0].flags = vec!["--force-new-cluster".into()];
+    cluster.members[0].start();
+    assert_eq!(read(&cluster.members[0]), "kept");
+    add_others(&mut cluster);
+    unmount(&mut cluster.members[0], "lost");
+    cluster.members[0].flags.clear();
     cluster.members[0].start();
     assert_eq!(read(&cluster.members[0]), "kept");
 }
