@@ -11,7 +11,7 @@ const ANY_CHECKER: &str = "any";
 const EARLY_CHECKERS: [&str; 2] = ["promise", "steady state"];
 
 /// The simulator's checkers, which a header may name.
-const CHECKERS: [&str; 21] = [
+const CHECKERS: [&str; 22] = [
     ANY_CHECKER,
     "election safety",
     "log matching",
@@ -30,6 +30,7 @@ const CHECKERS: [&str; 21] = [
     "lock",
     "liveness",
     "membership",
+    "history",
     "memory",
     "steady state",
     "assertion",

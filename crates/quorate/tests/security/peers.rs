@@ -154,8 +154,9 @@ async fn every_method_checks_the_cluster_the_member_and_its_certificate() {
     let (own, other, non_member) = (pki.peer("n2"), pki.peer("n3"), pki.peer("n9"));
     for path in &paths {
         claim.expect(&client, path, "not valid for the caller's peer URL").await;
-        // A joining member knows neither its id nor that of the cluster.
-        if path != LIST {
+        // A joining member knows neither its id nor that of the cluster. A survivor also asks
+        // members that its log does not list.
+        if path != LIST && !path.ends_with("/Survey") {
             Claim { cluster: 9, ..claim }.expect(&own, path, "cluster id 9").await;
             Claim { to: 9, ..claim }.expect(&own, path, "not member 9").await;
             Claim { from: 9, ..claim }.expect(&non_member, path, "9 is not a member").await;
