@@ -239,6 +239,7 @@ where
         let (listeners, tls_listeners) =
             if has_tls { (Vec::new(), vec![listener]) } else { (vec![listener], Vec::new()) };
         let config = NodeConfig {
+            token: cluster,
             cluster,
             member: self.id,
             urls,

@@ -21,6 +21,9 @@ pub struct NodeConfig {
     /// peers and logs of other clusters. If the data directory already exists, use the id stored
     /// there ([`crate::StoredIdentity`]).
     pub cluster: u64,
+    /// A number that the settings of all members share, even if they list different members. If a
+    /// founded cluster with this token calls an empty member's URL, the member joins that cluster.
+    pub token: u64,
     /// The number of this member. It must not be 0 and must never be reused.
     pub member: NodeId,
     /// The peer URLs of this member, each as `http://host:port` or `https://host:port`.
@@ -366,6 +369,7 @@ mod tests {
 
     fn check(member: u64, peers: Vec<Peer>) -> Result<(), ConfigError> {
         NodeConfig {
+            token: 1,
             cluster: 1,
             member: NodeId::new(member),
             urls: vec!["http://h:9".into()],

@@ -123,8 +123,8 @@ pub enum Halted {
     Replaced,
     /// The node started with an empty data directory, but is not a member of the running cluster.
     NotAFounder,
-    /// The node started as an empty founder, but it is a member of a restored or forced cluster,
-    /// which has another id. It joins that cluster at its next start.
+    /// The node started as an empty founder, but a running cluster lists it under other ids, for
+    /// example after a restore. It joins that cluster at its next start.
     MustRejoin,
     /// The node hit a fatal error. The text contains the cause and the fix.
     Failed(String),

@@ -144,8 +144,8 @@ pub(crate) struct HistoryState {
     pub(crate) restored: Option<EntryId>,
     /// The id of the first leader that an empty member followed.
     followed: Option<NonZeroU64>,
-    /// The last peer that proved the existence of a founded cluster, and that cluster's history.
-    witness: Option<(NodeId, NonZeroU64)>,
+    /// The last peer that had data, and its history.
+    witness: Option<(NodeId, HistoryId)>,
     notice: Retry,
 }
 
@@ -171,16 +171,20 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// Handles a call from `peer`, and returns whether the two may exchange messages. The peer must
     /// be authenticated, but need not be a member.
     ///
-    /// A peer of a founded cluster prevents a second founding. If this member has already founded
+    /// A founded or restored peer prevents a second founding. If this member has already founded
     /// one alone, the next [`Self::poll`] fails.
     pub fn contacted(&mut self, now: Instant, peer: NodeId, history: HistoryId) -> bool {
-        let conflict = self.history().conflict(history);
-        let HistoryId::Founded(id) = history else { return conflict.is_none() };
-        self.history.witness = Some((peer, id));
-        let Some(conflict) = conflict else {
+        let own = self.history();
+        let (conflict, is_founded) =
+            (own.conflict(history), matches!(history, HistoryId::Founded(_)));
+        if !is_founded && !history.is_restored() {
+            return conflict.is_none();
+        }
+        self.history.witness = Some((peer, history));
+        if own == HistoryId::EMPTY || is_founded && conflict.is_none() {
             self.raft.on_founded_peer(peer);
-            return true;
-        };
+        }
+        let Some(conflict) = conflict else { return true };
         if self.history.notice.is_due(now) {
             self.history.notice.start(now);
             self.effects.notices.push(Notice::OtherHistory { peer, conflict });
@@ -201,16 +205,16 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
 
     /// Fails if this member founded an empty cluster alone, although its cluster exists elsewhere.
     pub(crate) fn check_superseded(&mut self) -> Result<(), Fatal> {
-        let Some((peer, id)) = self.history.witness else { return Ok(()) };
+        let Some((peer, theirs)) = self.history.witness else { return Ok(()) };
         let own = self.history();
         if self.raft.is_blank() {
             return Ok(());
         }
         self.history.witness = None;
-        if own == HistoryId::Founded(id) || !self.members().is_only_founder(self.raft.id()) {
+        if own == theirs || !self.members().is_only_founder(self.raft.id()) {
             return Ok(());
         }
-        let fatal = Fatal::Superseded { own, peer, theirs: HistoryId::Founded(id) };
+        let fatal = Fatal::Superseded { own, peer, theirs };
         Err(match marker::write(&self.snapshots.disk, SUPERSEDED, format!("{fatal}\n")) {
             Ok(()) => fatal,
             Err(error) => Fatal::Unmarked { cause: Box::new(fatal), error },

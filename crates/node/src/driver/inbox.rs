@@ -53,7 +53,7 @@ pub(crate) enum Event<M: StateMachine> {
     Message(PeerMessage),
     /// An authenticated peer called, and its history differs from this member's.
     Contacted(NodeId, HistoryId),
-    /// An authenticated peer with these URLs expects this member in a cluster with another id.
+    /// An authenticated peer with these URLs expects this member under another id or cluster id.
     Expected(NodeId, HistoryId, Vec<String>),
     /// A connection to a peer was made.
     Connected(NodeId),

@@ -297,9 +297,8 @@ impl<M: Machine> Driver<M> {
         self.membership.promote_at = Instant::default();
     }
 
-    /// Handles a call from a founded cluster that lists this member, but has another id than the
-    /// settings yield. A restore or a forced new cluster causes that. An empty member must join that
-    /// cluster, and a sole founder must not serve in its place.
+    /// Handles a call from a cluster that lists this member under other ids than the settings yield.
+    /// An empty member must join that cluster, and a sole founder must not serve in its place.
     pub(super) fn on_expected(
         &mut self,
         now: Instant,
@@ -310,7 +309,8 @@ impl<M: Machine> Driver<M> {
         if self.peers.is_empty() {
             self.replica.contacted(now, peer, history);
         }
-        if self.replica.history() == HistoryId::EMPTY && !self.stopping && !urls.is_empty() {
+        let can_join = !history.is_restored() && !urls.is_empty() && !self.stopping;
+        if can_join && self.replica.history() == HistoryId::EMPTY {
             self.reason = match save_rejoin_urls(&self.data_dir, urls) {
                 Ok(()) => Halted::MustRejoin,
                 Err(error) => Halted::Failed(format!(

@@ -211,7 +211,15 @@ fn local_identity(
     let mut urls: Vec<_> = urls.map(String::as_str).collect();
     urls.sort_unstable();
     let (founded, founders) = (config.cluster, urls.join(",").into());
-    LocalIdentity { cluster, founded, member, history, founders, dialer: Dialer::of(config) }
+    LocalIdentity {
+        cluster,
+        founded,
+        token: config.token,
+        member,
+        history,
+        founders,
+        dialer: Dialer::of(config),
+    }
 }
 
 /// Warns if other users can access the data directory. This is no error, because container

@@ -99,7 +99,9 @@ impl<M: Machine> Gate<M> {
         }
         let (own, history) = (self.local.history(), identity::history(metadata));
         let is_founded = matches!(history, HistoryId::Founded(_));
-        if is_founded && let Some(from) = identity::caller_of_other_cluster(metadata, &self.local) {
+        if (is_founded || history.is_restored())
+            && let Some(from) = identity::caller_with_other_ids(metadata, &self.local)
+        {
             let urls = identity::advertised_urls(metadata, from);
             if self.authenticate(caller, from, &urls).await.is_ok() {
                 self.inbox.push(Event::Expected(from, history, urls));
@@ -119,7 +121,13 @@ impl<M: Machine> Gate<M> {
             return Err(identity::other_history(route, conflict));
         }
         let confirmed = self.confirm(caller, route.from, &urls).await;
-        let is_confirmed = confirmed.map_err(Status::permission_denied)?;
+        let is_confirmed = confirmed.map_err(|mut reason| {
+            if is_founded && own == history && reason == not_a_member(route.from) {
+                reason += ". It already has this cluster's data, so check whether the receiver runs \
+                           from an old copy of its data directory";
+            }
+            Status::permission_denied(reason)
+        })?;
         if !is_confirmed && !method.starts_with("Raft/") {
             return Err(Status::permission_denied(not_a_member(route.from)));
         }

@@ -14,6 +14,8 @@ const PROTOCOL: &str = "quorate-protocol";
 const CLUSTER: &str = "quorate-cluster";
 const FROM: &str = "quorate-from";
 const TO: &str = "quorate-to";
+const TO_URL: &str = "quorate-to-url";
+const TOKEN: &str = "quorate-token";
 
 /// The caller's history: the three numbers of [`HistoryId::to_numbers`], each omitted if it is 0.
 const HISTORY: [&str; 3] = ["quorate-history", "quorate-expected-history", "quorate-backup"];
@@ -46,6 +48,7 @@ pub(super) fn introduce<T>(request: &mut Request<T>, local: &LocalIdentity, to: 
     let entries = [
         (PROTOCOL, PROTOCOL_VERSION),
         (CLUSTER, local.cluster),
+        (TOKEN, local.token),
         (FROM, local.member.value()),
         (TO, to.value()),
     ];
@@ -74,15 +77,27 @@ pub(super) fn history(metadata: &MetadataMap) -> HistoryId {
     HistoryId::from_numbers(HISTORY.map(|key| number(metadata, key).unwrap_or_default()))
 }
 
-/// Returns the caller if it addresses this member, but under another cluster id. Member ids depend
-/// on the token, so a cluster with another token does not address this member.
-pub(super) fn caller_of_other_cluster(
+/// Adds the URL that the caller has for the receiver.
+pub(super) fn name_url<T>(request: &mut Request<T>, url: &str) {
+    if let Ok(value) = MetadataValue::try_from(url) {
+        request.metadata_mut().insert(TO_URL, value);
+    }
+}
+
+/// Returns the caller if it means this member, but expects other ids. That is the case after a
+/// restore, a forced new cluster or a change of the URL. A cluster with another token means another
+/// member.
+pub(super) fn caller_with_other_ids(
     metadata: &MetadataMap,
     local: &LocalIdentity,
 ) -> Option<NodeId> {
-    let is_addressed = number(metadata, TO)? == local.member.value();
-    let from = NodeId::new(number(metadata, FROM)?);
-    (is_addressed && number(metadata, CLUSTER)? != local.cluster).then_some(from)
+    let is_same_id = number(metadata, TO)? == local.member.value();
+    let is_same_url = number(metadata, TOKEN) == Some(local.token)
+        && metadata
+            .get(TO_URL)
+            .is_some_and(|url| local.dialer.own_urls.iter().any(|own| url == own));
+    let differs = !is_same_id || number(metadata, CLUSTER)? != local.cluster;
+    ((is_same_id || is_same_url) && differs).then_some(NodeId::new(number(metadata, FROM)?))
 }
 
 /// Returns the rejection of a caller from another history.

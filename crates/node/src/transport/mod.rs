@@ -76,6 +76,8 @@ pub(crate) struct LocalIdentity {
     /// The id that the cluster was founded with. It differs from `cluster` after
     /// `--force-new-cluster`.
     pub(crate) founded: u64,
+    /// See [`NodeConfig::token`](crate::NodeConfig::token).
+    pub(crate) token: u64,
     pub(crate) member: NodeId,
     /// The history of the data directory, as the driver last published it.
     pub(crate) history: Arc<Mutex<HistoryId>>,
@@ -96,7 +98,7 @@ impl LocalIdentity {
     #[cfg(test)]
     pub(crate) fn for_test(cluster: u64, member: NodeId) -> Self {
         let (history, founders, dialer) = (Arc::default(), "".into(), Dialer::default());
-        Self { cluster, founded: cluster, member, history, founders, dialer }
+        Self { cluster, founded: cluster, token: cluster, member, history, founders, dialer }
     }
 }
 

@@ -226,6 +226,9 @@ impl<M: Machine> Link<M> {
         let mut request = Request::new(Signalling { queue, link });
         identity::introduce(&mut request, &self.local, self.id);
         identity::name_connection(&mut request, class);
+        if let Some(url) = lock(&self.state.urls).first() {
+            identity::name_url(&mut request, url);
+        }
         identity::advertise_urls(&mut request, &self.local.dialer.own_urls);
         request
     }

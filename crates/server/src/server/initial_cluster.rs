@@ -10,6 +10,8 @@ use sha1::{Digest, Sha1};
 pub struct Cluster {
     /// The cluster's id.
     pub id: u64,
+    /// A hash of the token.
+    pub token: u64,
     /// The members, sorted by name.
     pub members: Vec<InitialMember>,
 }
@@ -75,7 +77,7 @@ impl Cluster {
             })
             .collect();
         let id = cluster_id(&members);
-        Ok(Self { id, members })
+        Ok(Self { id, token: member_id(&[], token), members })
     }
 
     /// Returns the member with this name.

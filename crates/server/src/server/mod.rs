@@ -409,6 +409,7 @@ async fn node_config(
         .collect();
     Ok(NodeConfig {
         cluster,
+        token: config.cluster.token,
         member: id,
         urls: config.advertise_peer_urls.clone(),
         peers,
@@ -444,7 +445,7 @@ impl Identity {
     /// Reads the identity from the data directory. If the directory is empty, derives the identity
     /// from the settings, or requests it from the cluster to join.
     async fn find(config: &ServerConfig) -> Result<Self, ServerError> {
-        let Cluster { id: cluster, members } = &config.cluster;
+        let Cluster { id: cluster, members, .. } = &config.cluster;
         let initial = config.cluster.member(&config.name);
         if let Some(StoredIdentity { cluster: owned, member }) =
             StoredIdentity::load(&config.data_dir, (!config.joins).then_some(*cluster))?

@@ -88,7 +88,7 @@ fn grown() -> Cluster {
 /// Starts a member with a long election timeout, so that even busy peers call it during its wait.
 fn start_patiently(member: &mut Member) {
     let (usual, command) = (ELECTION_MS.to_string(), member.command());
-    let arguments = command.get_args().map(|it| if *it == *usual { "5000".as_ref() } else { it });
+    let arguments = command.get_args().map(|it| if *it == *usual { "3000".as_ref() } else { it });
     member.process = Some(Process::spawn(quorate(&[]).args(arguments)));
 }
 
@@ -113,7 +113,18 @@ fn a_sole_founder_rejoins_its_restored_cluster() {
         restore(&file, member);
         member.initial_cluster = own;
     }
-    cluster.start_all();
+    // The first member's volume is missing at first.
+    let (first, others) = cluster.members.split_first_mut().unwrap();
+    fs::rename(&first.data_dir, first.data_dir.with_extension("late")).unwrap();
+    others.iter_mut().for_each(Member::start);
+    others[0].process().stderr.wait_for("member started");
+    start_patiently(first);
+    first.process().stderr.wait_for("Restore all members from the same backup");
+    first.process().stderr.wait_for("other members have the cluster's data");
+    unmount(first, "empty");
+    mount(first, "late");
+    assert_eq!(read(first), "kept");
+
     unmount(&mut cluster.members[0], "restored");
     start_patiently(&mut cluster.members[0]);
     assert_eq!(read(&cluster.members[0]), "kept");
@@ -123,7 +134,22 @@ fn a_sole_founder_rejoins_its_restored_cluster() {
     assert_eq!(read(&cluster.members[0]), "kept");
 }
 
-/// The restore had another token, so the member's own settings cannot identify its cluster.
+/// Member ids come from the URLs at the founding, so the settings now yield another id.
+#[test]
+fn a_sole_founder_rejoins_after_a_change_of_its_url() {
+    let mut cluster = grown();
+    let first = &mut cluster.members[0];
+    first.peer_port = quorate_ports::free();
+    first.peer_listener_port = first.peer_port;
+    let (url, endpoint) = (first.peer_url(), first.client_url());
+    succeeds(&["member", "update", "n1", "--peer-urls", &url, "--endpoints", &endpoint]);
+    first.initial_cluster = format!("n1={url}");
+    unmount(first, "lost");
+    start_patiently(first);
+    assert_eq!(read(first), "kept");
+}
+
+/// A member with another token may be meant for another cluster, so it does not join by itself.
 #[test]
 fn an_empty_member_with_another_token_rejoins_on_advice() {
     let mut cluster = Cluster::start(3);
