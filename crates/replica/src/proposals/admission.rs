@@ -8,6 +8,7 @@
 //!
 //! - A member reports its full disk to all peers before it acknowledges the write that filled it.
 //! - A leader reports when no majority has space. Its followers then reject proposals immediately.
+//!   A voter that has been silent for as long as a report lasts does not count as having space.
 //! - Reports expire unless they are repeated. Each time a member reports its full disk, it also
 //!   tries to allocate space again.
 //! - A leader with a full disk transfers leadership, provided that the voters with space form a
@@ -211,7 +212,18 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         if !self.raft.is_leader() {
             return self.admission.disk_full_pause.is_due_for(&self.raft.term(), now);
         }
-        self.is_quorum(|voter| !self.admission.is_full(now, voter))
+        let has_space = |voter| !self.admission.is_full(now, voter);
+        if self.admission.full.keys().copied().all(has_space) {
+            return true;
+        }
+        // A new leader regards all peers as heard at the start of its term.
+        let silence_max = self.election_timeout * REPORT_EXPIRY_TIMEOUTS;
+        let mut silent = self.raft.peer_views();
+        silent.retain(|peer| silence_max <= now.since(peer.heard_at));
+        let responds = |voter| silent.iter().all(|peer| peer.id != voter);
+        // If no quorum responds, then disk space is not the cause, and this leader steps down.
+        let has_quorum = self.is_quorum(responds);
+        self.is_quorum(|voter| has_space(voter) && (responds(voter) || !has_quorum))
     }
 
     /// Returns the members whose disks are known to be full.

@@ -11,6 +11,9 @@
 //! call with several steps needs seconds. Such a member is impaired after the same time, but only
 //! if others are much faster.
 //!
+//! A member is also impaired if entries wait and none is committed for the same time. That wait is
+//! not part of the lag, because every member depends on the same quorum. It never causes draining.
+//!
 //! # Draining
 //!
 //! A lagging member reports its lag to its peers, which reply with their own. An impaired member
@@ -105,6 +108,8 @@ pub enum Impairment {
     DiskSlow,
     /// Committed entries are not applied yet.
     CatchingUp,
+    /// A leader is known, but no quorum stores its entries.
+    CannotCommit,
     /// No leader has been known for longer than an ordinary election.
     NoLeader,
     /// The member is shutting down.
@@ -119,6 +124,7 @@ impl fmt::Display for Impairment {
             Self::DiskFull => "its disk is full",
             Self::DiskSlow => "its disk is slow or hung",
             Self::CatchingUp => "it has not caught up with the log",
+            Self::CannotCommit => "the cluster cannot commit writes",
             Self::NoLeader => "it has no leader",
             Self::Stopping => "it is stopping",
             Self::Unresponsive => "its Raft thread does not respond",
@@ -137,6 +143,8 @@ pub(crate) struct Monitor {
     disk: Stopwatch<Sequence>,
     /// The first and the last time of the current period in which writes were slow.
     slow_writes: Option<(Instant, Instant)>,
+    /// The wait of the oldest uncommitted entry, while a leader is known.
+    commit: Stopwatch<Index>,
     apply: Stopwatch<Index>,
     /// The commit index of the leader's last append, which may exceed the local log.
     leader_commit: (Term, Index),
@@ -168,6 +176,7 @@ impl Monitor {
             has_caught_up: false,
             disk: Stopwatch::default(),
             slow_writes: None,
+            commit: Stopwatch::default(),
             apply: Stopwatch::default(),
             leader_commit: Default::default(),
             leaderless_since: None,
@@ -186,6 +195,11 @@ impl Monitor {
 
     pub(crate) fn deadline(&self) -> Option<Instant> {
         self.deadline
+    }
+
+    /// Returns whether this member has no fault of its own.
+    fn is_healthy(&self) -> bool {
+        matches!(self.current.impairment(), None | Some(Impairment::CannotCommit))
     }
 
     /// Returns whether other members have been able to serve for at least `duration`.
@@ -229,6 +243,11 @@ impl<T: Copy> Stopwatch<T> {
         self.sample.map(|(_, since)| since)
     }
 
+    /// Returns the waiting time of the measured item alone.
+    fn waited(&self, now: Instant) -> Duration {
+        self.since().map_or(Duration::ZERO, |since| now.since(since))
+    }
+
     fn lag(&self, now: Instant) -> Duration {
         self.since().map_or(Duration::ZERO, |since| self.previous.max(now.since(since)))
     }
@@ -263,7 +282,9 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         } else {
             self.monitor.others_serve_since = None;
         }
+        let cannot_commit = timeout * IMPAIRED_TIMEOUTS <= self.monitor.commit.waited(now);
         self.monitor.current = match impairment {
+            None if cannot_commit => Availability::Impaired(Impairment::CannotCommit),
             None => Availability::Serving,
             Some(impairment) if self.must_drain(now, cause) => Availability::Draining(impairment),
             Some(impairment) => Availability::Impaired(impairment),
@@ -291,6 +312,10 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         let was_measuring = self.monitor.apply.since();
         let newest = (applied < committed).then_some(committed);
         self.monitor.apply.update(now, newest, |index| applied < index && index <= committed);
+
+        let is_waiting = self.raft.leader().is_some() && committed < self.raft.last().index;
+        let next = is_waiting.then(|| committed.next());
+        self.monitor.commit.update(now, next, |index| Some(index) == next);
 
         if self.raft.leader().is_none() {
             self.monitor.leaderless_since.get_or_insert(now);
@@ -445,9 +470,9 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         now: Instant,
         requested: Option<NodeId>,
     ) -> Result<Option<NodeId>, TransferError> {
-        let is_serving = self.monitor.current == Availability::Serving;
+        let is_healthy = self.monitor.is_healthy();
         match requested {
-            Some(to) if self.raft.is_leader() && is_serving && self.is_impaired(now, to) => {
+            Some(to) if self.raft.is_leader() && is_healthy && self.is_impaired(now, to) => {
                 Err(TransferError::Impaired)
             }
             Some(to) => Ok(Some(to)),
@@ -458,7 +483,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
 
     /// Returns whether this member accepts the leadership from `leader`.
     pub(crate) fn can_take_over(&self, now: Instant, leader: NodeId) -> bool {
-        self.monitor.current == Availability::Serving || self.is_impaired(now, leader)
+        self.monitor.is_healthy() || self.is_impaired(now, leader)
     }
 
     /// Reports the lag to all peers while it is high, and once more when it is low again.
@@ -498,6 +523,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         let lags = waiting
             .flat_map(|since| [since.after(timeout / 2), since.after(timeout * IMPAIRED_TIMEOUTS)]);
         let timers = [
+            monitor.commit.since().map(|since| since.after(timeout * IMPAIRED_TIMEOUTS)),
             monitor.leaderless_since.map(|since| since.after(timeout * LEADERLESS_TIMEOUTS)),
             monitor.lingering.and(monitor.recovery.deadline()),
             monitor.report.deadline(),

@@ -66,7 +66,9 @@ fn is_stalled(availability: &Availability) -> bool {
     match *availability {
         // A short delay is no reason to use old passwords.
         Availability::Serving
-        | Availability::Impaired(Impairment::CatchingUp | Impairment::DiskSlow)
+        | Availability::Impaired(
+            Impairment::CatchingUp | Impairment::DiskSlow | Impairment::CannotCommit,
+        )
         | Availability::Draining(Impairment::Stopping) => false,
         Availability::Impaired(_) | Availability::Draining(_) => true,
     }

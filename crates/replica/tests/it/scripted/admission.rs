@@ -164,3 +164,18 @@ fn a_full_follower_drops_all_new_entries_after_the_first_that_does_not_fit() {
     member.commit("c");
     assert_eq!(member.last(), last + 3);
 }
+
+#[test]
+fn a_silent_voter_does_not_count_as_having_disk_space() {
+    let mut member = Member::leader(three());
+    member.responsive = vec![2];
+    let lacks_space = |member: &mut Member| {
+        member.receive(2, FULL);
+        !member.replica.has_disk_space(member.now)
+    };
+    assert_eq!(member.time_until(lacks_space), Some(200));
+    assert_eq!(member.propose(&["a"]), Err(EnqueueError::DiskFull));
+    member.responsive = vec![2, 3];
+    assert!(member.times(300, lacks_space).is_empty());
+    assert_eq!(member.propose(&["a"]), Ok(1));
+}

@@ -5,7 +5,9 @@ use std::time::Duration;
 use quorate_log::{EntryKind, MemDisk};
 use quorate_raft::{Index, Message, RoleName, TransferError};
 use quorate_replica::Availability::{self, Draining, Impaired, Serving};
-use quorate_replica::Impairment::{CatchingUp, DiskFull, DiskSlow, NoLeader, Stopping};
+use quorate_replica::Impairment::{
+    CannotCommit, CatchingUp, DiskFull, DiskSlow, NoLeader, Stopping,
+};
 use quorate_replica::{Append, Body};
 
 use super::admission::tight;
@@ -250,4 +252,38 @@ fn a_draining_member_campaigns_only_after_the_others_had_their_chance() {
         !member.sent(pre_vote).is_empty()
     };
     assert!(member.time_until(is_campaigning).is_some_and(|delay| 100 <= delay));
+}
+
+#[test]
+fn a_leader_that_cannot_commit_is_impaired_and_keeps_its_clients() {
+    let mut member = Member::leader(three());
+    member.responsive = vec![2];
+    assert_eq!(member.changes(300, FAST), [], "no entry waits");
+    member.propose(&["a"]).expect("the leader accepts the command");
+    assert_eq!(member.changes(700, FAST), [(200, Impaired(CannotCommit))]);
+    assert_eq!((member.lags_sent(), member.replica.raft().transferring()), (vec![], None));
+    member.acknowledge(&[2]);
+    assert_eq!(member.replica.availability(), Serving);
+}
+
+#[test]
+fn a_follower_is_impaired_only_while_the_commit_index_stands_still() {
+    let mut member = Member::follower(three());
+    let receive = |member: &mut Member, bodies: &[&str], committed| {
+        let append = member.append_of(&commands(PEER_INCARNATION, member.last(), bodies));
+        member.receive(2, Body::Append(Append { commit_index: Index::new(committed), ..append }));
+    };
+    for committed in 1..5 {
+        receive(&mut member, &["a"; 5], committed);
+        assert_eq!(member.replica.availability(), Serving);
+        assert_eq!(member.changes(150, FAST), []);
+    }
+    assert_eq!(member.changes(500, FAST), [(50, Impaired(CannotCommit))]);
+    receive(&mut member, &["a"], 5);
+    assert_eq!(member.replica.availability(), Serving);
+
+    // The leader may be the cause, so this member must remain a possible successor.
+    assert_eq!(member.changes(200, FAST), [(200, Impaired(CannotCommit))]);
+    member.receive(2, Body::Raft(Message::TimeoutNow));
+    assert_eq!(member.replica.status().role, RoleName::Candidate);
 }
