@@ -119,6 +119,7 @@ impl<M: Machine> Driver<M> {
             last: self.replica.status().last,
             members: self.replica.members().clone(),
             is_forcing: false,
+            leader: self.replica.raft().active_leader(self.clock.now()),
         }
     }
 

@@ -51,6 +51,10 @@ impl ForceError {
                       directory";
         let text = match precedence {
             Precedence::Forced => format!("{other} already belongs to a forced cluster. {rejoin}"),
+            Precedence::HasLeader => format!(
+                "{other} has a leader, so its cluster still has a majority. Forcing would split \
+                 that cluster. Start this member without --force-new-cluster"
+            ),
             Precedence::NewerLog => format!(
                 "{other} has a newer log ({}) than this member ({}). Acknowledged writes could be \
                  lost. Use --force-new-cluster on that member instead",

@@ -40,7 +40,7 @@ impl<M: Machine> MembersApi for MembersService<M> {
     async fn survey(&self, _: Request<SurveyRequest>) -> Result<Response<SurveyResponse>, Status> {
         let (waiter, own) = oneshot::channel();
         self.inbox.push(Event::Survey(waiter));
-        let Survivor { founded, member, last, members, is_forcing } =
+        let Survivor { founded, member, last, members, is_forcing, leader } =
             own.await.map_err(|_| stopped())?;
         Ok(Response::new(SurveyResponse {
             cluster: founded,
@@ -49,6 +49,7 @@ impl<M: Machine> MembersApi for MembersService<M> {
             last_index: last.index.value(),
             members: members.encode().into(),
             is_forcing,
+            leader: leader.map(NodeId::value),
         }))
     }
 
@@ -229,6 +230,7 @@ pub(crate) async fn survey(
         last: EntryId::new(Term::new(found.last_term), Index::new(found.last_index)),
         members: members.ok_or_else(|| Status::internal("the response has an unknown format"))?,
         is_forcing: found.is_forcing,
+        leader: found.leader.map(NodeId::new),
     })
 }
 

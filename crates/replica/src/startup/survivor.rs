@@ -24,6 +24,8 @@ pub struct Survivor {
     pub members: Members,
     /// True if the member is about to force a new cluster.
     pub is_forcing: bool,
+    /// The leader that the member currently hears from, which may be the member itself.
+    pub leader: Option<NodeId>,
 }
 
 /// The reason why another survivor should continue the cluster.
@@ -31,6 +33,8 @@ pub struct Survivor {
 pub enum Precedence {
     /// It has already forced a new cluster, or belongs to one.
     Forced,
+    /// It hears from a leader, so its cluster still has a quorum.
+    HasLeader,
     /// Its log is more up to date.
     NewerLog,
     /// It has the same log and a lower id, and is about to force a new cluster too.
@@ -72,7 +76,14 @@ impl Survivor {
         }
         log.close().map_err(OpenError::Close)?;
         let (founded, member) = (identity.cluster, identity.node());
-        Ok(members.map(|members| Self { founded, member, last, members, is_forcing: true }))
+        Ok(members.map(|members| Self {
+            founded,
+            member,
+            last,
+            members,
+            is_forcing: true,
+            leader: None,
+        }))
     }
 
     /// Returns the reason why this member should leave the new cluster to `other`, if any.
@@ -82,6 +93,8 @@ impl Survivor {
             None
         } else if self.members.fork < other.members.fork {
             Some(Precedence::Forced)
+        } else if other.leader.is_some_and(|leader| leader != self.member) {
+            Some(Precedence::HasLeader)
         } else if self.last < other.last {
             Some(Precedence::NewerLog)
         } else {
@@ -112,7 +125,7 @@ mod tests {
     fn survivor(member: u64, term: u64, index: u64, is_forcing: bool) -> Survivor {
         let last = EntryId::new(Term::new(term), Index::new(index));
         let (member, members) = (NodeId::new(member), Members::default());
-        Survivor { founded: 7, member, last, members, is_forcing }
+        Survivor { founded: 7, member, last, members, is_forcing, leader: None }
     }
 
     #[test]
@@ -127,6 +140,21 @@ mod tests {
             (survivor(3, 3, 10, true), None),
             (Survivor { founded: 8, ..survivor(1, 9, 99, false) }, None),
         ] {
+            assert_eq!(own.yields_to(&other), expected, "{other:?}");
+        }
+    }
+
+    #[test]
+    fn a_cluster_with_another_leader_is_not_split() {
+        let own = survivor(1, 3, 10, true);
+        for (leader, index, expected) in [
+            (2, 10, Some(Precedence::HasLeader)),
+            (3, 9, Some(Precedence::HasLeader)),
+            (3, 11, Some(Precedence::HasLeader)),
+            (1, 10, None),
+        ] {
+            let other =
+                Survivor { leader: Some(NodeId::new(leader)), ..survivor(2, 3, index, false) };
             assert_eq!(own.yields_to(&other), expected, "{other:?}");
         }
     }

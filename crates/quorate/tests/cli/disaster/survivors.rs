@@ -106,6 +106,18 @@ fn a_survivor_with_an_older_log_does_not_force_a_new_cluster() {
 }
 
 #[test]
+fn a_cluster_with_a_leader_is_not_split() {
+    let mut cluster = Cluster::start(3);
+    let [forced, other, _] = &mut cluster.members[..] else { unreachable!() };
+    forced.kill();
+    runtime().block_on(super::put(&other.client(Duration::from_mins(1)), "late", "1"));
+    forced.flags = vec![FORCE.into()];
+    let refused = run_command(&mut forced.command());
+    assert_eq!(refused.code, Some(1), "{refused:?}");
+    assert!(refused.stderr.contains("still has a majority"), "{refused:?}");
+}
+
+#[test]
 fn survivors_compare_their_logs_over_mutual_tls() {
     assert_older_log_is_refused(Cluster::new_tls(3));
 }
