@@ -16,9 +16,9 @@ use quorate_node::{Change, NodeId};
 
 use crate::ServerConfig;
 use crate::member::Member;
-use crate::server::initial_cluster::{Cluster, InitialMember};
+use crate::server::initial_cluster::{Cluster, InitialMember, hex_id};
 
-/// The file name. The first line is the member's name, and the second is the list of all members.
+/// The file name. Its three lines hold the member's name, its id, and the list of all members.
 const NAME: &str = "restored";
 
 /// The reason why a restored data directory does not start.
@@ -68,11 +68,15 @@ pub(crate) struct FirstStart {
 
 impl FirstStart {
     /// Durably records the settings of a restore in `directory`.
-    pub(super) fn prepare(directory: &Path, name: &str, cluster: &Cluster) -> io::Result<()> {
+    pub(super) fn prepare(
+        directory: &Path,
+        own: &InitialMember,
+        cluster: &Cluster,
+    ) -> io::Result<()> {
         let mut options = File::options();
         let mut file =
             options.write(true).create_new(true).mode(0o600).open(directory.join(NAME))?;
-        writeln!(file, "{name}\n{}", list(cluster))?;
+        writeln!(file, "{}\n{}\n{}", own.name, hex_id(own.id), list(cluster))?;
         file.sync_all()
     }
 
@@ -80,7 +84,7 @@ impl FirstStart {
     /// start of a restored directory.
     pub(crate) fn check(config: &ServerConfig) -> Result<Option<Self>, FirstStartError> {
         let path = config.data_dir.join(NAME);
-        let (name, restored) = match read(&path) {
+        let (name, id, restored) = match read(&path) {
             Ok(found) => found,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(FirstStartError::Unreadable { path, error }),
@@ -100,6 +104,9 @@ impl FirstStart {
                 .then(|| urls.clone())
         } else {
             warn_of_other_urls(&restored, &config.cluster);
+            if let Some(own) = own.filter(|own| own.id != id) {
+                warn_of_other_id(id, own.id);
+            }
             None
         };
         Ok(Some(Self { path, adopted_urls }))
@@ -122,11 +129,15 @@ impl FirstStart {
     }
 }
 
-fn read(path: &Path) -> io::Result<(String, Cluster)> {
+fn read(path: &Path) -> io::Result<(String, u64, Cluster)> {
     let text = fs::read_to_string(path)?;
-    let (name, members) = text.split_once('\n').unwrap_or_default();
-    let cluster = Cluster::parse(members, "").map_err(|_| io::Error::other("it is damaged"))?;
-    Ok((name.to_owned(), cluster))
+    let parse = || {
+        let (name, rest) = text.split_once('\n')?;
+        let (id, members) = rest.split_once('\n')?;
+        let id = u64::from_str_radix(id, 16).ok()?;
+        Some((name.to_owned(), id, Cluster::parse(members, "").ok()?))
+    };
+    parse().ok_or_else(|| io::Error::other("it is damaged"))
 }
 
 /// Formats the members as in `--initial-cluster`.
@@ -154,6 +165,15 @@ fn missing<'a>(restored: &Cluster, configured: &'a Cluster, own: &str) -> Vec<&'
 /// Returns false for a wildcard address, which the settings take from a listener by default.
 fn is_specific(url: &str) -> bool {
     !url.contains("//0.0.0.0:") && !url.contains("//[::]:")
+}
+
+fn warn_of_other_id(restored: u64, configured: u64) {
+    tracing::warn!(
+        "this member was restored with the id {restored:x}, but its settings yield \
+         {configured:x}; use the --initial-cluster-token and the peer URLs of the restore. \
+         Otherwise, if the member loses its disk, it rejoins only with --initial-cluster-state \
+         existing"
+    );
 }
 
 fn warn_of_other_urls(restored: &Cluster, configured: &Cluster) {

@@ -120,7 +120,7 @@ pub fn restore(
     let staging = data_dir.join(STAGING);
     let made = make(&staging, data_dir, |disk| {
         bootstrap(disk, identity, members, body)?;
-        FirstStart::prepare(&staging, name, cluster)
+        FirstStart::prepare(&staging, member, cluster)
     });
     if let Err(error) = made {
         // Report the original error. If the cleanup fails, the next attempt repeats it.

@@ -8,6 +8,8 @@ use super::{restore, succeeds};
 use crate::support::cluster::{Cluster, Member};
 use crate::support::process::{Process, quorate, run, run_command};
 
+const OTHER_ID: &str = "it rejoins only with --initial-cluster-state existing";
+
 /// A backup with one key.
 struct Backup(TempDir);
 
@@ -97,6 +99,7 @@ fn restored_members_serve_without_a_list_and_with_another_token() {
         member.process = Some(Process::spawn(&mut without_cluster(member)));
     }
     assert_serves(&cluster);
+    cluster.members[0].process().stderr.wait_for(OTHER_ID);
     for member in &mut cluster.members {
         member.kill();
         member.token = "old".into();
@@ -117,6 +120,8 @@ fn a_cluster_is_restored_under_its_own_token() {
     backup.restore(&cluster);
     cluster.start_all();
     assert_serves(&cluster);
+    let log = cluster.members[0].process().stderr.text();
+    assert!(!log.contains(OTHER_ID), "{log}");
 }
 
 #[test]
