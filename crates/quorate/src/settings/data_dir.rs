@@ -28,7 +28,7 @@ pub(super) fn choose(settings: &Settings, name: &str) -> Result<PathBuf> {
         ensure!(
             etcd_write <= last_write(&data_dir, &["seg", "snap"]),
             "etcd's log in {} is newer than quorate's data in {path}, which may lack writes; \
-             restore a new snapshot into an empty directory, or move etcd's log away if it is \
+             restore a new snapshot of etcd, or move etcd's log away if it is \
              obsolete",
             wal_dir.display()
         );

@@ -37,7 +37,7 @@ pub struct RestoreOptions {
     pub name: String,
     /// The new cluster.
     pub cluster: Cluster,
-    /// The data directory, which must be empty or missing. Missing parents are created.
+    /// The data directory, which must hold no member's data. Missing parents are created.
     pub data_dir: PathBuf,
     /// The amount to add to the revision. With 0, the revision and all history are kept.
     pub revision_bump: i64,
@@ -63,11 +63,21 @@ pub enum RestoreError {
         /// The names in the initial cluster.
         known: String,
     },
-    /// The data directory is not empty.
-    #[error("{path} is not empty; choose an empty or new directory")]
+    /// The data directory already holds a member's data.
+    #[error(
+        "{path} already holds the data of a quorate member; choose a new directory, or stop that \
+         member and move {}",
+        if *has_etcd_data {
+            "everything except member/ away. Keep member/, which holds etcd's data for a rollback"
+        } else {
+            "its files away"
+        }
+    )]
     NotEmpty {
         /// The data directory.
         path: PathBuf,
+        /// True if the directory also has etcd's subdirectory `member`.
+        has_etcd_data: bool,
     },
     /// The revision bump is invalid.
     #[error("--bump-revision: {0}")]
@@ -99,7 +109,8 @@ pub fn restore(
     })?;
     let failed = |error| RestoreError::Write { path: data_dir.clone(), error };
     if !is_free(data_dir).map_err(failed)? {
-        return Err(RestoreError::NotEmpty { path: data_dir.clone() });
+        let has_etcd_data = data_dir.join("member").is_dir();
+        return Err(RestoreError::NotEmpty { path: data_dir.clone(), has_etcd_data });
     }
     let mut store = backup.store;
     if *revision_bump != 0 {

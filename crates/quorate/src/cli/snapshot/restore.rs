@@ -45,7 +45,7 @@ pub(super) struct Restore {
     #[arg(long, default_value = "default")]
     name: String,
 
-    /// Data directory to create; must be empty or missing [default: NAME.quorate]
+    /// Data directory; must hold no data of quorate [default: NAME.quorate]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
 

@@ -1,5 +1,6 @@
 //! The settings with which restored members start.
 
+use std::fs;
 use std::process::Command;
 
 use tempfile::TempDir;
@@ -154,6 +155,25 @@ fn a_directory_that_was_restored_for_another_member_is_refused() {
     cluster.members[1].data_dir = cluster.members[0].data_dir.clone();
     cluster.members[1].token = "old".into();
     assert_refused(&cluster.members[1], "was restored for the member n1");
+}
+
+#[test]
+fn a_second_restore_says_what_to_move_away() {
+    let (backup, cluster) = (Backup::new(), Cluster::new(1));
+    let member = &cluster.members[0];
+    backup.restore_default(member);
+    let data_dir = member.data_dir.to_str().unwrap();
+    let again = || run(&["snapshot", "restore", &backup.path(), "--data-dir", data_dir]).stderr;
+    assert!(again().contains("move its files away"), "{}", again());
+    fs::create_dir(member.data_dir.join("member")).unwrap();
+    assert!(again().contains("move everything except member/ away"), "{}", again());
+
+    for entry in fs::read_dir(data_dir).unwrap().map(Result::unwrap) {
+        if entry.file_name() != "member" {
+            fs::remove_file(entry.path()).unwrap();
+        }
+    }
+    backup.restore_default(member);
 }
 
 #[test]
