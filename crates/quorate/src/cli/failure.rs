@@ -7,6 +7,10 @@ use std::process::ExitCode;
 use quorate_client::{Code, Error, Loss};
 
 pub(super) const TLS_HINT: &str = "check --certs, or --cacert, --cert and --key";
+/// A full disk and an exceeded quota have the same error and alarm, but need different fixes.
+pub(super) const NO_SPACE_HINT: &str = "if a member's disk is full, free space on it, because \
+    deleting keys does not help; if the quota is exceeded, delete keys and run 'quorate compact', \
+    or raise --quota-backend-bytes";
 const PERMISSION_HINT: &str = "check the user's roles with 'quorate user get NAME --detail'";
 
 /// A one-line error message with the cause and a suggested fix, and an exit code.
@@ -108,7 +112,7 @@ fn hint_for_rejection(code: Code, message: &str) -> Option<&'static str> {
     } else if has("request is too large") {
         Some("split it into smaller requests")
     } else if has("database space exceeded") {
-        Some("delete data and run 'quorate compact', or free space on the members' disks")
+        Some(NO_SPACE_HINT)
     } else if has("the topic already exists") {
         Some("use it, or choose another name")
     } else if has("requested lease not found") {

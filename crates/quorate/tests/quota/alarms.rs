@@ -124,8 +124,17 @@ async fn a_full_member_rejects_only_new_data_and_restarts() {
     assert_eq!(status["availability"], "serving");
     assert!(status["problems"].to_string().contains("n1 exceeds its quota"), "{status}");
     let url = member.client_url();
-    assert!(run(&["put", "k", "v", "--endpoints", &url]).stderr.contains("quorate compact"));
-    assert!(run(&["status", "--endpoints", &url]).stdout.contains("alarm:NOSPACE"));
+    let shown = run(&["status", "--endpoints", &url]);
+    let id = member.status().await.unwrap().header.unwrap().member_id;
+    let alarm = format!("member {id:x} has alarm NOSPACE: writes are rejected");
+    assert!(shown.stdout.contains(&alarm), "{shown:?}");
+    for advice in [shown.stderr, run(&["put", "k", "v", "--endpoints", &url]).stderr] {
+        for text in ["if a member's disk is full", "quorate compact", "--quota-backend-bytes"] {
+            assert!(advice.contains(text), "{advice}");
+        }
+    }
+    let json = run(&["status", "-w", "json", "--endpoints", &url]).stdout;
+    assert!(json.contains(&format!("memberID:{id} alarm:NOSPACE")), "{json}");
 
     member.kill();
     set_quota(member, LARGE);

@@ -14,7 +14,7 @@ use serde::Serialize;
 use tokio::task::JoinSet;
 
 use crate::cli::Session;
-use crate::cli::failure::{Failure, TLS_HINT};
+use crate::cli::failure::{Failure, NO_SPACE_HINT, TLS_HINT};
 use crate::cli::options::ClientOptions;
 use crate::cli::output::json::{Header, Id, is_zero};
 use crate::cli::output::{Format, Report, Style, Table, line};
@@ -33,7 +33,7 @@ endpoint, id, etcd API version, data size, is leader, is learner, term, last ind
 errors. If a member does not respond, the others are still shown and the exit status is 1.
 It is also 1 if the endpoints belong to separate clusters. The last index is that of the member's
 log, and needs no quorum. The size is '-' until a restarted member has caught up.
-Warnings about expiring certificates and clear text are printed to stderr.
+Warnings about alarms, expiring certificates and clear text are printed to stderr.
 
 --watch polls one endpoint for the whole cluster, and fails over to another if necessary.
 Keys: q or Esc quits, the arrows or Tab select a member, Enter shows only that member, p pauses.";
@@ -188,6 +188,24 @@ impl Rows {
                 drop(writeln!(io::stderr(), "Warning: {}: {warning}", endpoint.as_given()));
             }
         }
+        let mut errors = self.rows.iter().flat_map(|row| &row.status.errors);
+        if errors.any(|error| member_without_space(error).is_some()) {
+            drop(writeln!(io::stderr(), "Warning: alarm NOSPACE rejects writes; {NO_SPACE_HINT}"));
+        }
+    }
+}
+
+/// Returns the member id in etcd's text for the alarm `NOSPACE`.
+fn member_without_space(error: &str) -> Option<u64> {
+    let id = error.trim_end().strip_prefix("memberID:")?.strip_suffix("alarm:NOSPACE")?;
+    id.trim_end().parse().ok()
+}
+
+/// Formats an error of a status. An alarm gets a hexadecimal id, as in the other columns.
+fn describe(error: &str) -> String {
+    match member_without_space(error) {
+        Some(id) => format!("member {id:x} has alarm NOSPACE: writes are rejected"),
+        None => error.to_owned(),
     }
 }
 
@@ -288,7 +306,7 @@ impl Row {
             status.raft_term.to_string(),
             last_index.to_string(),
             status.raft_applied_index.to_string(),
-            status.errors.join(", "),
+            status.errors.iter().map(|error| describe(error)).collect::<Vec<_>>().join(", "),
         ]
     }
 
