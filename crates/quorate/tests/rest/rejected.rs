@@ -11,7 +11,7 @@ use crate::support::cluster::Cluster;
 use crate::support::http::{Request, connect, read_answer};
 
 /// Invalid requests, each as call, body, expected status and a fragment of the error.
-const CASES: [(&str, &str, u16, &str); 50] = [
+const CASES: [(&str, &str, u16, &str); 56] = [
     ("GET /nowhere", "", 404, "/openapi.json"),
     ("GET /no/such/path", "", 404, "not found; see"),
     ("GET /kv/", "", 404, "not found; see"),
@@ -53,6 +53,12 @@ const CASES: [(&str, &str, u16, &str); 50] = [
     ("PUT /kv/k?encoding=text", r#"{"value":7}"#, 400, "must be a string"),
     ("PUT /kv/k?encoding=hex", r#"{"value":7}"#, 400, "use encoding"),
     ("GET /kv?limit=0", "", 400, "from 1 to 10000"),
+    ("PUT /kv/k?ttl=30s", r#"{"value":7}"#, 400, r#""ttl" is invalid; use a positive number of"#),
+    ("PUT /kv/k?lease=x", r#"{"value":7}"#, 400, r#""lease" is invalid; use the hexadecimal id"#),
+    ("POST /lock/l", "", 400, r#""lease" is missing; use the hexadecimal id"#),
+    ("GET /kv?limit=-1", "", 400, r#""limit" is invalid; use a positive integer"#),
+    ("GET /kv?keys_only=1", "", 400, r#""keys_only" is invalid; use true or false"#),
+    ("GET /message/t?wait_ms=1s", "", 400, r#""wait_ms" is invalid; use a number of milli"#),
     ("GET /kv?page=x", "", 400, "page: invalid token"),
     ("DELETE /kv", "", 400, "a prefix is required"),
     ("GET /watch?heartbeat_ms=1", "", 400, "from 100 to 60000"),

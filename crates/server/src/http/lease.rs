@@ -7,7 +7,8 @@ use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest};
 use serde::{Deserialize, Serialize};
 
 use super::error::ApiError;
-use super::kv::listing::{Key, query};
+use super::kv::listing::Key;
+use super::request::parameters::query;
 use super::request::{self, idempotency};
 use super::{Parsed, PathTail, Web, response};
 use crate::coordination::leases;

@@ -14,9 +14,10 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::error::ApiError;
-use super::kv::listing::{Key, PairValue, query};
+use super::kv::listing::{Key, PairValue};
 use super::lease::LeaseId;
 use super::request::encoding::Encoding;
+use super::request::parameters::query;
 use super::request::{self, idempotency};
 use super::{Parsed, PathTail, Web, kv, response};
 use crate::coordination::locks;

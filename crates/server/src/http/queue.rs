@@ -20,8 +20,8 @@ use serde_json::value::RawValue;
 use tonic::Code;
 
 use super::error::ApiError;
-use super::kv::listing::query;
 use super::request::encoding::{Value, shown_message};
+use super::request::parameters::query;
 use super::request::{self, idempotency};
 use super::response::{self, Done, retryable};
 use super::{Parsed, PathTail, Web};

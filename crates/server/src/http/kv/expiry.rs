@@ -3,9 +3,9 @@
 use axum::http::Uri;
 use serde::Deserialize;
 
-use super::listing::query;
 use crate::http::error::ApiError;
 use crate::http::lease::{LeaseId, Ttl};
+use crate::http::request::parameters::query;
 
 /// The lifetime of the keys of a put.
 #[derive(Clone, Copy, Debug)]

@@ -10,9 +10,9 @@ use bytes::Bytes;
 use quorate_proto::etcdserverpb::{RangeRequest, TxnRequest, TxnResponse, request_op, response_op};
 use serde::Deserialize;
 
-use super::listing::query;
 use crate::coordination::locks;
 use crate::http::error::ApiError;
+use crate::http::request::parameters::query;
 
 /// The key and the fencing token of a lock's holder.
 #[derive(Debug)]

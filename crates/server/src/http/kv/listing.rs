@@ -4,7 +4,7 @@
 //! last key returned, so concurrent writes cause neither gaps nor duplicates. If the revision is
 //! compacted in the meantime, the next request fails with 410.
 
-use axum::extract::{Query, Request, State};
+use axum::extract::{Request, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;
 use base64::Engine;
@@ -22,6 +22,7 @@ use crate::http::error::ApiError;
 use crate::http::lease::LeaseId;
 use crate::http::request::encoding::{self, Encoding, Value};
 use crate::http::request::idempotency;
+use crate::http::request::parameters::query;
 use crate::http::{Web, response};
 
 /// The default number of pairs on a page.
@@ -187,13 +188,6 @@ pub(crate) fn prefix_range(prefix: &[u8]) -> (Bytes, Bytes) {
         Bytes::from(end)
     });
     (key, end.unwrap_or_else(all))
-}
-
-/// Parses the query string.
-pub(crate) fn query<T: serde::de::DeserializeOwned>(uri: &Uri) -> Result<T, ApiError> {
-    let read = Query::try_from_uri(uri);
-    read.map(|Query(params)| params)
-        .map_err(|error| ApiError::bad_request(format!("invalid query: {}", error.body_text())))
 }
 
 /// The position at which a listing resumes: after `key`, at `revision`.

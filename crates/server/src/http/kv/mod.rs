@@ -25,7 +25,7 @@ use serde_json::value::RawValue;
 use self::etag::{Condition, with_etag};
 use self::expiry::Expiry;
 use self::fence::FencingToken;
-use self::listing::{Key, PairValue, query};
+use self::listing::{Key, PairValue};
 use super::error::ApiError;
 use super::lease::{LeaseId, Ttl};
 use super::request::encoding::{Encoding, Value};
@@ -33,6 +33,7 @@ use super::request::{self, bad_json};
 use super::response::{self, done};
 use super::{Parsed, PathTail, Web};
 use crate::coordination::leases;
+use crate::http::request::parameters::query;
 use crate::state_machine;
 
 const OBJECT_EXAMPLE: &str = r#"an object, such as {"y":7,"name":"Ada"}"#;

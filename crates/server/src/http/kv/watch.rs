@@ -37,10 +37,11 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{sleep, timeout};
 
-use super::listing::{Key, PairValue, prefix_range, query};
+use super::listing::{Key, PairValue, prefix_range};
 use crate::coordination::watch::Watch;
 use crate::http::error::ApiError;
 use crate::http::request::encoding::Encoding;
+use crate::http::request::parameters::query;
 use crate::http::{Web, response};
 use crate::member::Member;
 

@@ -1,6 +1,5 @@
 //! The representation of values in JSON: `?encoding=json` (the default), `text` or `base64`.
 
-use axum::extract::Query;
 use axum::http::{StatusCode, Uri};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -9,6 +8,7 @@ use quorate_command::json::{self, Shown};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+use super::parameters::query;
 use crate::http::error::ApiError;
 
 /// The `encoding` query parameter.
@@ -42,13 +42,7 @@ pub(crate) enum Value<'a> {
 impl Encoding {
     /// Parses the encoding from the query string.
     pub(crate) fn of(uri: &Uri) -> Result<Self, ApiError> {
-        match Query::<Params>::try_from_uri(uri) {
-            Ok(Query(params)) => Ok(params.encoding),
-            Err(error) => {
-                let hint = "use encoding=json, text or base64";
-                Err(ApiError::bad_request(format!("invalid query: {}; {hint}", error.body_text())))
-            }
-        }
+        query(uri).map(|Params { encoding }| encoding)
     }
 
     /// Decodes a request value into the bytes to store.

@@ -4,7 +4,7 @@
 pub(super) mod access;
 pub(super) mod encoding;
 pub(super) mod idempotency;
-mod parameters;
+pub(super) mod parameters;
 
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 
+use self::parameters::query;
 use super::error::ApiError;
-use super::kv::listing::query;
 
 /// The time limit for discarding the rest of a rejected body.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,4 +1,4 @@
-//! The names of the query parameters that each route accepts.
+//! Query parameters: the names that each route accepts, and the parsing of their values.
 //!
 //! An ignored parameter is dangerous: a misspelled `fence_key` would write without a fence. The
 //! OpenAPI document is the only list of the names, so a parameter works only once it is documented.
@@ -9,11 +9,12 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use axum::extract::Query;
 use axum::http::Uri;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::http::error::ApiError;
-use crate::http::kv::listing::query;
 use crate::http::{OPENAPI, is_probe};
 
 /// The length to which an error shortens a name.
@@ -36,6 +37,36 @@ static NAMES: LazyLock<BTreeMap<String, Vec<String>>> = LazyLock::new(|| {
     }
     routes
 });
+
+/// Parses the query string. An error names the parameter and its expected form.
+pub(crate) fn query<T: DeserializeOwned>(uri: &Uri) -> Result<T, ApiError> {
+    Query::try_from_uri(uri).map(|Query(params)| params).map_err(|rejection| {
+        // axum reports the name only in its text: "…: NAME: cause" or "…: missing field `NAME`".
+        let text = rejection.body_text();
+        let subject = text.split(": ").nth(1).unwrap_or_default();
+        let (name, problem) = match subject.strip_prefix("missing field ") {
+            Some(quoted) => (quoted.trim_matches('`'), "missing"),
+            None => (subject, "invalid"),
+        };
+        let form = expected_form(name);
+        ApiError::bad_request(format!("the query parameter {name:?} is {problem}; use {form}"))
+    })
+}
+
+fn expected_form(name: &str) -> &'static str {
+    match name {
+        "ttl" => "a positive number of seconds without a unit, such as ttl=30",
+        "wait_ms" | "ack_within_ms" | "heartbeat_ms" => {
+            "a number of milliseconds without a unit, such as 5000"
+        }
+        "limit" | "revision" => "a positive integer",
+        "fence_token" => "the integer token of the lock's holder",
+        "lease" => "the hexadecimal id from POST /lease",
+        "keys" | "keys_only" | "count_only" | "previous" => "true or false",
+        "encoding" => "encoding=json, text or base64",
+        _ => "the form that /openapi.json describes",
+    }
+}
 
 /// Rejects a query with a repeated parameter, or with one that `route` lacks. Probes are exempt.
 pub(super) fn check(route: &str, uri: &Uri) -> Result<(), ApiError> {
