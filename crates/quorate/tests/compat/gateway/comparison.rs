@@ -31,9 +31,9 @@ fn outcome(server: &Servers, case: &str) -> Value {
     let mut outcome = vec![call.status().into()];
     for _ in 0..mode.parse().unwrap_or(1) {
         let mut json = call.json();
-        // The first field is from etcd 3.5, and the second is an extension.
+        // The first field is from etcd 3.5, and the others are extensions.
         let is_extra = |name: &str, value: &Value| {
-            name == "error" && value.is_string() || name == "quorateVersion"
+            name == "error" && value.is_string() || name.starts_with("quorate")
         };
         json.as_object_mut().unwrap().retain(|name, value| !is_extra(name, value));
         normalize(&mut json, mode == "~");
