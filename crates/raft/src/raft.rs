@@ -42,7 +42,7 @@ pub struct Raft {
 impl Raft {
     /// Creates a follower from its restored state. A voter starts its first pre-vote within a
     /// heartbeat interval, or immediately if it is the only voter. The only founder of an empty
-    /// cluster first waits a little longer than an election timeout.
+    /// cluster first waits for peers ([`Config::reconnect_time_max`]).
     ///
     /// # Errors
     ///

@@ -6,10 +6,11 @@
 use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
-use quorate_raft::NodeId;
+use quorate_raft::{Config, NodeId};
 use quorate_tls::{Connection, Connector, Tls};
 use tonic::Status;
 use tonic::codegen::{BoxFuture, Service};
@@ -27,6 +28,9 @@ pub(crate) struct Dialer {
     requires_tls: bool,
     /// The peer URLs of this member.
     pub(super) own_urls: Arc<[String]>,
+    /// The longest pause between two attempts to connect. A sole founder that lost its disk waits
+    /// only briefly for its peers.
+    pub(super) backoff_max: Duration,
     names: Names,
     /// The thread for handshakes. It is `None` until the transport has started.
     pub(super) handshakes: Option<Handshakes>,
@@ -36,7 +40,9 @@ impl Dialer {
     pub(crate) fn of(config: &NodeConfig) -> Self {
         let requires_tls = config.tls.is_some() && config.listeners.is_empty();
         let (tls, names) = (config.tls.clone(), config.names.clone());
-        Self { tls, requires_tls, own_urls: config.urls.as_slice().into(), names, handshakes: None }
+        let own_urls = config.urls.as_slice().into();
+        let backoff_max = Config::reconnect_time_max(config.timing.election_timeout) / 4;
+        Self { tls, requires_tls, own_urls, backoff_max, names, handshakes: None }
     }
 
     /// Returns the dialer of a member that is about to join with the `own` URLs.

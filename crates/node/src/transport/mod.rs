@@ -307,12 +307,6 @@ impl Timeouts {
     fn list(self) -> Duration {
         3 * self.silence_max
     }
-
-    /// Returns the longest pause between two attempts to connect. A sole founder that lost its disk
-    /// waits about one election timeout for its peers, so they must call it sooner.
-    fn backoff_max(self) -> Duration {
-        self.silence_max / 8
-    }
 }
 
 impl<M: Machine> Transport<M> {

@@ -117,7 +117,7 @@ impl<M: Machine> Link<M> {
             // The backoff includes the attempt, and is shared among the peer's URLs.
             let count = u32::try_from(urls.len()).unwrap_or(u32::MAX);
             sleep_until((began + backoff / count).max(Instant::now() + BACKOFF_MIN)).await;
-            backoff = (backoff * 2).min(timeouts.backoff_max());
+            backoff = (backoff * 2).min(self.local.dialer.backoff_max);
         }
     }
 

@@ -61,8 +61,7 @@ impl NodeId {
     /// The id that refers to no member.
     pub const ZERO: Self = Self::new(0);
 
-    /// Returns the id of a member whose data directory is unknown or has no id. Directories created
-    /// by version 0.1.0 have no id.
+    /// Returns the id of a member whose data directory is unknown.
     #[must_use]
     pub const fn new(number: u64) -> Self {
         Self { number, directory: 0 }

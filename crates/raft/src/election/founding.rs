@@ -19,9 +19,20 @@
 //! If a founder loses its data directory before the last step, the founding starts over. See
 //! *Founding and lost data directories* in `docs/raft.md` for the reasons.
 
+use core::time::Duration;
+
 use crate::core::Core;
 use crate::membership::quorum;
-use crate::{Event, Index, Instant, Membership, NodeId, Raft, Source};
+use crate::{Config, Event, Index, Instant, Membership, NodeId, Raft, Source};
+
+impl Config {
+    /// Returns the time within which a member must try again to reach a peer. An empty sole founder
+    /// waits a quarter longer before it founds a cluster.
+    #[must_use]
+    pub fn reconnect_time_max(election_timeout_min: Duration) -> Duration {
+        election_timeout_min.min(Duration::from_secs(1))
+    }
+}
 
 impl Raft {
     /// Reports that `peer` belongs to a founded cluster. Unless `peer` is a founder, a member with
@@ -47,10 +58,9 @@ impl Core {
     }
 
     /// Returns the time until which an empty sole founder waits for members of an existing cluster.
-    /// Those must try to reach it at least once in each election timeout.
     pub(crate) fn sole_founding_deadline(&self) -> Instant {
-        let timeout = self.config.election_timeout_min;
-        self.now.after(timeout + timeout / 4)
+        let time = Config::reconnect_time_max(self.config.election_timeout_min);
+        self.now.after(time + time / 4)
     }
 
     /// Returns the members that vote in this member's elections: the founders if the log is blank,
