@@ -3,7 +3,7 @@
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 
-use crate::http2::{self, DATA, END_HEADERS, END_STREAM, HEADERS, SETTINGS};
+use crate::wire::http2::{self, DATA, END_HEADERS, END_STREAM, HEADERS, SETTINGS};
 use crate::support::cluster::Cluster;
 use crate::support::http::{Request, connect, read_answer};
 use crate::support::process::{Process, WAIT_MAX, run};

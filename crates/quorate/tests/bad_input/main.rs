@@ -11,7 +11,6 @@ mod backup;
 mod coordination;
 mod data;
 mod disk;
-mod http2;
 mod messages;
 mod peers;
 mod records;

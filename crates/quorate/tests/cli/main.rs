@@ -2,7 +2,6 @@
 
 #![cfg(test)]
 
-mod availability;
 mod configuration;
 mod coordination;
 mod dev;

@@ -12,9 +12,9 @@
 //!   No other member stops because of a peer.
 //! - Finally, a restore of all founders serves, and a founder that then loses its disk rejoins.
 
+mod faults;
 mod host;
 mod ledger;
-mod operator;
 
 use std::fmt::Arguments;
 
@@ -36,7 +36,7 @@ const RECOVERY_TIMEOUTS: u64 = 200;
 
 /// The hosts, their unmounted directories, and the messages between them.
 ///
-/// The processes are in `host.rs`, and the faults and the recovery in `operator.rs`.
+/// The processes are in `host.rs`, and the faults and the recovery in `faults.rs`.
 struct Site<'a> {
     /// The settings. `members` is the number of founders.
     settings: Settings,

@@ -1,6 +1,8 @@
 //! Malformed bytes on the client port or the peer port close the connection, and the member keeps
 //! serving.
 
+pub(crate) mod http2;
+
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::thread;
@@ -8,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use quorate_client::{PutOptions, RangeOptions};
 
-use crate::http2::{self, PREFACE};
+use self::http2::PREFACE;
 use crate::support::cluster::Cluster;
 use crate::support::http::Request;
 use crate::support::process::WAIT_MAX;
