@@ -5,8 +5,8 @@
 //! 1. After the amount of commands set by [`CheckPolicy`], the leader appends a check request. It
 //!    also does so if a member has started with data, and before a learner gets a vote.
 //! 2. Each member records the digest of its state when it applies the request.
-//! 3. Each member reports its digest to the leader, which appends the report to the log. All members
-//!    therefore see the same reports in the same order.
+//! 3. Each member reports its digest to the leader, which appends the report to the log. All
+//!    members therefore see the same reports in the same order.
 //! 4. A digest reported by a majority of the voters is correct. Joint consensus requires a majority
 //!    in both halves.
 //! 5. A member that recorded a different digest stops, even if it is the leader. It sends no

@@ -2,8 +2,8 @@
 //!
 //! A *history* is the log that follows one founding, restore or forced new cluster. The cluster id
 //! comes from the settings, so two histories can share it. Their terms and indexes also look alike,
-//! so Raft would splice their logs. Each history therefore has a random id, which its founding entry
-//! and all later memberships contain.
+//! so Raft would splice their logs. Each history therefore has a random id, which its founding
+//! entry and all later memberships contain.
 //!
 //! **Invariants**
 //! - Every message carries its sender's [`HistoryId`]. A message of another history has no effect.

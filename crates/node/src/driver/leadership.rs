@@ -113,8 +113,9 @@ impl<M: Machine> Driver<M> {
                     tracing::warn!(
                         "waiting for {names}: a restored cluster starts once all its members run \
                          with the same backup. To continue without a member, omit it from \
-                         --initial-cluster, both for a new restore and for the start. Alternatively, start one member with \
-                         --force-new-cluster and add the others"
+                         --initial-cluster, both for a new restore and for the start. \
+                         Alternatively, start one member with --force-new-cluster and add the \
+                         others"
                     );
                 } else {
                     tracing::warn!(

@@ -298,8 +298,8 @@ impl<M: Machine> Driver<M> {
         self.membership.promote_at = Instant::default();
     }
 
-    /// Handles a call from a cluster that lists this member under other ids than the settings yield.
-    /// An empty member must join that cluster, and a sole founder must not serve in its place.
+    /// Handles a call from a cluster that lists this member under other ids than the settings
+    /// yield. An empty member must join that cluster, and a sole founder must stop serving.
     pub(super) fn on_expected(
         &mut self,
         now: Instant,

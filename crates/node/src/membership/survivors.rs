@@ -88,7 +88,7 @@ pub(crate) async fn survey<M: Machine>(
     let survey = Survey { config, local, own, timeouts, ends_at: Instant::now() + duration };
     let urls = survey.urls();
     tokio::select! {
-        asked = try_join_all(urls.iter().map(|url| survey.ask(url))) => Ok(asked.map(drop)?),
+        answers = try_join_all(urls.iter().map(|url| survey.ask(url))) => Ok(answers.map(drop)?),
         () = answer(&inbox, own) => Ok(()),
     }
 }

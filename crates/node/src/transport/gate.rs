@@ -123,8 +123,8 @@ impl<M: Machine> Gate<M> {
         let confirmed = self.confirm(caller, route.from, &urls).await;
         let is_confirmed = confirmed.map_err(|mut reason| {
             if is_founded && own == history && reason == not_a_member(route.from) {
-                reason += ". It already has this cluster's data, so check whether the receiver runs \
-                           from an old copy of its data directory";
+                reason += ". It already has this cluster's data, so check whether the receiver \
+                           runs from an old copy of its data directory";
             }
             Status::permission_denied(reason)
         })?;

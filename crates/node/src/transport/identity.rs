@@ -192,8 +192,8 @@ pub(super) fn admit(
         | (HistoryId::Founded(_), HistoryId::EMPTY) = (history(metadata), local.history())
         {
             text = format!(
-                "one of the two members has an empty data directory. If it has lost its disk, start \
-                 it with '--initial-cluster-state existing'. Otherwise: {text}"
+                "one of the two members has an empty data directory. If it has lost its disk, \
+                 start it with '--initial-cluster-state existing'. Otherwise: {text}"
             );
         }
         return Err(Status::failed_precondition(text));

@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_slow_apply_admits_no_stranger_while_any_member_has_another_leader() {
+    async fn a_slow_apply_admits_no_non_member_while_any_member_has_another_leader() {
         const OTHER: NodeId = NodeId::new(3);
         for (own, others, is_admitted) in [
             (Some(ME), None, false),
@@ -390,7 +390,9 @@ mod tests {
             let (_other, other_inbox, other) = start_with(OTHER, SHORT);
             transport.admit([(ME, Vec::new()), (OTHER, vec![format!("http://{other}")])].into());
             tokio::select! {
-                opened = open(address) => assert_eq!(opened.is_ok(), is_admitted, "{own:?} {others:?}"),
+                opened = open(address) => {
+                    assert_eq!(opened.is_ok(), is_admitted, "{own:?} {others:?}");
+                }
                 never = apply_slowly(&inbox, own) => match never {},
                 never = apply_slowly(&other_inbox, others) => match never {},
             }

@@ -247,12 +247,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let own = listener.local_addr().unwrap().to_string();
-        let is_alone = others == 0;
+        let is_only = others == 0;
         let others = (0..others).map(|other| (2 + other, format!("127.0.0.1:{}", 1 + other)));
         let members = [(1, own.clone())].into_iter().chain(others);
         let node = Node::builder(1, dir.path(), EmptyMachine).members(members).listener(listener);
         let node = node.start().await.unwrap();
-        if is_alone {
+        if is_only {
             node.linearize().await.unwrap();
         }
         let timeouts = Timeouts { silence_max: Duration::from_secs(5) };

@@ -16,10 +16,10 @@
 //! dropped. Raft tolerates loss, and a slow peer must not delay the others.
 //!
 //! A stream's metadata identifies the cluster, the sender's history, both members and their data
-//! directories. On a mismatch the stream is rejected, and both sides log the reason. A message is dropped if the
-//! connected peer has a different data directory than the addressee. [`quorate_wire`] encodes and
-//! validates the messages. A damaged or malformed message closes its connection and never reaches
-//! the replica.
+//! directories. On a mismatch the stream is rejected, and both sides log the reason. A message is
+//! dropped if the connected peer has a different data directory than the addressee.
+//! [`quorate_wire`] encodes and validates the messages. A damaged or malformed message closes its
+//! connection and never reaches the replica.
 
 mod accept;
 pub(crate) mod calls;

@@ -3,10 +3,10 @@
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 
-use crate::wire::http2::{self, DATA, END_HEADERS, END_STREAM, HEADERS, SETTINGS};
 use crate::support::cluster::Cluster;
 use crate::support::http::{Request, connect, read_answer};
 use crate::support::process::{Process, WAIT_MAX, run};
+use crate::wire::http2::{self, DATA, END_HEADERS, END_STREAM, HEADERS, SETTINGS};
 
 /// The credentials `root:secret`.
 const ROOT: &str = "Basic cm9vdDpzZWNyZXQ=";
@@ -85,14 +85,14 @@ fn leave_unread(port: u16, path: &str, count: u32) -> TcpStream {
 #[test]
 fn unread_public_responses_block_no_user_and_are_closed() {
     let target = Target::start();
-    let mut strangers = vec![
+    let mut attackers = vec![
         leave_unread(target.client_port, "/metrics", 200),
         leave_unread(target.client_port, "/openapi.json", 200),
     ];
-    strangers.extend((0..8).map(|_| leave_unread(target.metrics_port, "/metrics", 16)));
+    attackers.extend((0..8).map(|_| leave_unread(target.metrics_port, "/metrics", 16)));
     target.assert_serves();
-    for mut stranger in strangers {
-        let closed = stranger.read_to_end(&mut Vec::new());
+    for mut attacker in attackers {
+        let closed = attacker.read_to_end(&mut Vec::new());
         assert!(!closed.is_err_and(|error| error.kind() == ErrorKind::WouldBlock));
     }
 }
@@ -106,10 +106,10 @@ fn stalled_connections_displace_no_user_and_no_probe() {
         assert_eq!(read_answer(&mut idle, false).unwrap().status, 200);
     };
     call_as_user();
-    let mut strangers = Vec::new();
+    let mut attackers = Vec::new();
     for path in ["/livez", "/kv/denied"] {
         for port in [target.client_port, target.metrics_port] {
-            strangers.extend((0..180).map(|_| leave_unread(port, path, 1)));
+            attackers.extend((0..180).map(|_| leave_unread(port, path, 1)));
         }
         target.assert_serves();
     }
@@ -119,34 +119,34 @@ fn stalled_connections_displace_no_user_and_no_probe() {
 #[test]
 fn anonymous_uploads_evict_no_upload_of_a_user() {
     /// The connections for each kind of upload. The user sends a byte after each, to stay active.
-    const STRANGERS: usize = 10;
+    const ATTACKERS: usize = 10;
     let target = Target::start();
     // This upload is too large to be protected from eviction as one of the oldest.
     let (mut upload, value) = (connect(target.client_port, WAIT_MAX).unwrap(), vec![b' '; 3 << 20]);
     let end = br#"{"k":1}"#;
-    let length = value.len() + STRANGERS * 3 + end.len();
+    let length = value.len() + ATTACKERS * 3 + end.len();
     let user = format!("host: a\r\nauthorization: {ROOT}\r\ncontent-length: {length}");
     write!(upload, "PUT /kv HTTP/1.1\r\n{user}\r\n\r\n").unwrap();
     upload.write_all(&value).unwrap();
-    let mut strangers = Vec::new();
+    let mut attackers = Vec::new();
     for path in ["/v3/auth/authenticate", "/v3/watch"] {
-        for _ in 0..STRANGERS {
-            let mut stranger = connect(target.client_port, WAIT_MAX).unwrap();
-            http2::open(&mut stranger);
+        for _ in 0..ATTACKERS {
+            let mut attacker = connect(target.client_port, WAIT_MAX).unwrap();
+            http2::open(&mut attacker);
             let data = http2::frame(DATA, 0, 1, &[b'{'; 16_000]).repeat(60);
             // The member may close the connection.
-            stranger.write_all(&[head(1, "POST", path, 0), data].concat()).ok();
-            strangers.push(stranger);
+            attacker.write_all(&[head(1, "POST", path, 0), data].concat()).ok();
+            attackers.push(attacker);
             upload.write_all(b" ").unwrap();
         }
     }
     // The member discards the body of a denied request.
-    for _ in 0..STRANGERS {
-        let mut stranger = connect(target.client_port, WAIT_MAX).unwrap();
-        write!(stranger, "PUT /kv HTTP/1.1\r\nhost: a\r\ncontent-length: {length}\r\n\r\n")
+    for _ in 0..ATTACKERS {
+        let mut attacker = connect(target.client_port, WAIT_MAX).unwrap();
+        write!(attacker, "PUT /kv HTTP/1.1\r\nhost: a\r\ncontent-length: {length}\r\n\r\n")
             .unwrap();
-        stranger.write_all(&value).ok();
-        strangers.push(stranger);
+        attacker.write_all(&value).ok();
+        attackers.push(attacker);
         upload.write_all(b" ").unwrap();
     }
     upload.write_all(end).unwrap();

@@ -149,7 +149,8 @@ fn without_a_quorum_requests_fail_in_time_and_status_works() {
     assert_eq!(ask(port, "GET", "/livez", None).parts(), (200, "ok"));
     let unready = "[+]data_corruption ok\n[+]serializable_read ok\n\
                    [-]linearizable_read failed: no leader is known\n[+]non_learner ok\n\
-                   [+]space ok\n[-]serving failed: the member cannot serve, because it has no leader";
+                   [+]space ok\n\
+                   [-]serving failed: the member cannot serve, because it has no leader";
     assert_eq!(ask(port, "GET", "/readyz", None).parts(), (503, unready));
     assert_eq!(ask(port, "GET", "/health", None).status, 503);
 }

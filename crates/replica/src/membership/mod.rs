@@ -8,7 +8,7 @@
 //! 3. The list of contexts, sorted by id. Each has an id, a 32-bit length and the bytes.
 //! 4. The list of removed ids, oldest first.
 //! 5. The index and cluster id of the [`Fork`], or two zeros without a fork.
-//! 6. The id of the history and the fingerprint of its backup, each 0 if there is none.
+//! 6. The id of the history and the fingerprint of its backup, with 0 for a missing one.
 
 pub(crate) mod history;
 pub(crate) mod replace;

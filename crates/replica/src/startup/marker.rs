@@ -1,4 +1,4 @@
-//! Marker files. Their existence decides how a member starts. Most hold an explanation for operators.
+//! Marker files. Their existence decides how a member starts. Most explain it to operators.
 
 use std::io;
 

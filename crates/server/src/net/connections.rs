@@ -619,13 +619,13 @@ mod tests {
         let user = open(&connections, 1).await;
         has_been_idle_since(&user[0], 0);
         let probe = connections.open(connections.reserve().await, [10, 0, 0, 1].into());
-        let mut strangers: Vec<(Call, Slot<'_>)> = Vec::new();
+        let mut attackers: Vec<(Call, Slot<'_>)> = Vec::new();
         for _ in 0..500 {
             let new = connections.open(connections.reserve().await, HOST);
-            strangers.retain(|(_, slot)| !slot.connection.is_evicted_anonymous());
-            strangers.push((new.connection.begin_call(), new));
+            attackers.retain(|(_, slot)| !slot.connection.is_evicted_anonymous());
+            attackers.push((new.connection.begin_call(), new));
         }
-        assert_eq!(strangers.len(), 88);
+        assert_eq!(attackers.len(), 88);
         assert!(ending(&user).is_empty() && ending(&[probe]).is_empty());
     }
 

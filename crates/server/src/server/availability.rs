@@ -173,9 +173,9 @@ pub(crate) async fn track<M: StateMachine<Reply: Send + 'static> + Send + 'stati
         availability.send_if_modified(replace);
     };
     let follow = async {
-        let mut decided = node.availability();
-        while decided.changed().await.is_ok() {
-            publish(*decided.borrow_and_update());
+        let mut reported = node.availability();
+        while reported.changed().await.is_ok() {
+            publish(*reported.borrow_and_update());
         }
     };
     let watch_driver = async {
@@ -198,8 +198,8 @@ pub(crate) async fn track<M: StateMachine<Reply: Send + 'static> + Send + 'stati
             };
             let Ok(membership) = membership else { return };
             voters = membership.incoming.len();
-            let decided = *node.availability().borrow();
-            publish(decided);
+            let reported = *node.availability().borrow();
+            publish(reported);
             sleep(election_timeout).await;
         }
     };

@@ -359,8 +359,8 @@ impl Server {
     }
 
     /// Sends the clients away, transfers the leadership if possible, and finishes the active calls.
-    /// Each step has a timeout. Call this before [`Self::stop`], so that no call fails and the other
-    /// members need not wait for an election timeout.
+    /// Each step has a timeout. Call this before [`Self::stop`], so that no call fails and the
+    /// other members need not wait for an election timeout.
     pub async fn prepare_stop(&self) {
         let node = &self.member.node;
         self.member.begin_stop();

@@ -7,8 +7,9 @@
 //! disks. A damaged disk is treated as lost. All disks may be lost until a follower has stored a
 //! founding entry.
 //!
-//! A sole founder cannot tell a lost disk from its first start. Once its cluster has grown, it
-//! starts without data only if a member with data reaches it first. `histories` has the other case.
+//! A sole founder cannot distinguish a lost disk from its first start. Once its cluster has grown,
+//! it starts without data only if a member with data reaches it first. `histories` has the other
+//! case.
 
 use std::collections::BTreeSet;
 
@@ -69,8 +70,8 @@ impl<W: Workload> World<W> {
         })
     }
 
-    /// Returns the peer that calls a starting member at once, if it needs one. Returns `None` if the
-    /// member is a sole founder that may lack its data, and no member with data reaches it.
+    /// Returns the peer that calls a starting member at once, if it needs one. Returns `None` if
+    /// the member is a sole founder that may lack its data, and no member with data reaches it.
     pub(crate) fn witness_for(&mut self, member: usize) -> Option<Option<(NodeId, HistoryId)>> {
         let is_sole_founder = member == 0 && self.schedule.settings.members == 1;
         let has_data = self.members[member].health == Health::Healthy

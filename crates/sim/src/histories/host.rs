@@ -73,7 +73,7 @@ impl Site<'_> {
                 self.hosts[host].process =
                     Some(Process { replica, incarnation, job: None, connected, called_at: None });
             }
-            // The error tells the operator to move the directory away.
+            // The error advises the operator to move the directory away.
             Err(OpenError::Superseded { .. }) => self.wipe(host),
             Err(error) => {
                 violated(Checker::History, format!("m{} cannot start: {error}", host + 1))

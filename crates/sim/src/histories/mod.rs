@@ -1,9 +1,9 @@
 //! Data directories of different histories on the same three hosts.
 //!
 //! The main simulation follows one history, because its checkers compare all members with one log.
-//! This small simulation runs before it, and has no bound on its faults. An operator wipes, restores,
-//! unmounts and mounts directories, so clusters with equal settings are founded again and again.
-//! A cluster with one founder grows to three members.
+//! This small simulation runs before it, and has no bound on its faults. An operator wipes,
+//! restores, unmounts and mounts directories, so clusters with equal settings are founded again and
+//! again. A cluster with one founder grows to three members.
 //!
 //! **Checks**
 //! - No command, and no restored state, crosses from one history into another (`ledger.rs`).

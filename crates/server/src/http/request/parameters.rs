@@ -3,8 +3,8 @@
 //! An ignored parameter is dangerous: a misspelled `fence_key` would write without a fence. The
 //! OpenAPI document is the only list of the names, so a parameter works only once it is documented.
 //!
-//! The probes ignore unknown parameters, as in etcd. Monitoring tools append their own, and an error
-//! would make an orchestrator restart a healthy member.
+//! The probes ignore unknown parameters, as in etcd. Monitoring tools append their own, and an
+//! error would make an orchestrator restart a healthy member.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
