@@ -43,7 +43,7 @@ impl<W: Workload> World<W> {
         let settings = &self.schedule.settings;
         let has_faults = self.healing.is_none() && !self.schedule.faults.is_empty();
         let odds = SLOW_ODDS - 2 * settings.slow_jobs;
-        if has_faults && (is_slow || self.job_random.below(odds) == 0) {
+        if has_faults && self.has_slow_jobs && (is_slow || self.job_random.below(odds) == 0) {
             self.slow_duration()
         } else {
             1 + self.job_random.below(settings.disk / 4 + 1)

@@ -88,6 +88,8 @@ pub(crate) struct World<W: Workload> {
     pub(crate) random: Random,
     /// The random stream for the durations of background jobs.
     pub(crate) job_random: Random,
+    /// False if no job is ever slow. A leader whose apply stalls transfers its leadership.
+    pub(crate) has_slow_jobs: bool,
     pub(crate) deliveries: Vec<Delivery>,
     /// True while a member handles a forged message.
     pub(crate) is_forged: bool,
@@ -186,6 +188,7 @@ impl<W: Workload> World<W> {
             trace: Trace::new(lines, every),
             random: Random::new(seed, 4),
             job_random: Random::new(seed, 41),
+            has_slow_jobs: true,
             deliveries: Vec::new(),
             is_forged: false,
             healing: None,

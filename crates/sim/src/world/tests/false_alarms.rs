@@ -4,6 +4,7 @@
 //! is alive, neither the term nor the leader may change. With leases, the follower has promised not
 //! to elect another leader for some time. It must wait until that promise expires.
 
+use super::world_of;
 use crate::runner::Mark;
 use crate::schedule::{Action, Fault, Kind, Profile, Schedule};
 use crate::workloads::store::StoreWorkload;
@@ -38,7 +39,7 @@ fn a_false_alarm_ends_neither_lease_nor_term() {
     for seed in 1..=5 {
         let mut schedule = Schedule::generate(&Profile::Only(Kind::Reset), seed, Some(DURATION));
         lease(&mut schedule);
-        let mut world = World::new(StoreWorkload::default(), schedule, None, 0);
+        let mut world = world_of(schedule);
         world.run_until(SETTLED);
         let (leader, before) = (world.leader(), terms(&world));
         assert!(leader.is_some(), "seed {seed}: there is no leader");
@@ -65,7 +66,7 @@ fn a_disconnected_leader_is_not_replaced_before_its_lease_expires() {
         let (inbound, outbound, late, stopped) = (true, true, false, false);
         let action = Action::CutLeader { inbound, outbound, late, stopped, lasting: DURATION };
         schedule.faults.push(Fault { at: SETTLED, action });
-        let mut world = World::new(StoreWorkload::default(), schedule, None, 0);
+        let mut world = world_of(schedule);
         world.run_until(SETTLED - 1);
         let leader = world.leader().expect("a leader has been elected");
         world.run_until(SETTLED + lease / 4);
@@ -93,7 +94,7 @@ fn a_connection_that_breaks_without_a_death_costs_a_pre_vote_and_no_term() {
     let mut pre_votes = 0;
     for seed in 1..=5 {
         let schedule = Schedule::generate(&Profile::Only(Kind::Reset), seed, Some(DURATION));
-        let mut world = World::new(StoreWorkload::default(), schedule, None, 0);
+        let mut world = world_of(schedule);
         world.run_until(SETTLED);
         let (leader, before) = (world.leader(), terms(&world));
         assert!(leader.is_some(), "seed {seed}: there is no leader");

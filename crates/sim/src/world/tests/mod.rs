@@ -2,3 +2,12 @@
 
 mod false_alarms;
 mod partitions;
+
+use crate::schedule::Schedule;
+use crate::workloads::store::StoreWorkload;
+use crate::world::World;
+
+/// Returns a world in which only the network can cause a change of the leader.
+fn world_of(schedule: Schedule) -> World<StoreWorkload> {
+    World { has_slow_jobs: false, ..World::new(StoreWorkload::default(), schedule, None, 0) }
+}

@@ -10,6 +10,7 @@ use super::digraph::Digraph;
 use crate::checkers::Violation;
 use crate::schedule::{Action, Fault, Profile, Random, Schedule, Settings};
 use crate::workloads::store::StoreWorkload;
+use crate::world::tests::world_of;
 use crate::world::{Event, Time, World};
 
 /// The longest election timeout, which is the unit of time in these tests.
@@ -91,7 +92,7 @@ impl fmt::Display for Case {
 impl Case {
     /// Runs the case. An error contains the violation and a schedule that reproduces it.
     pub(super) fn run(&self) -> Result<Report, String> {
-        let mut world = World::new(StoreWorkload::default(), self.schedule(), None, 0);
+        let mut world = world_of(self.schedule());
         let seen = catch_unwind(AssertUnwindSafe(|| self.observe(&mut world)));
         let failure = match seen {
             Ok(Ok(seen)) => return Ok(seen),
