@@ -225,6 +225,8 @@ struct Stopwatch<T> {
     sample: Option<(T, Instant)>,
     /// The waiting time of the previous item, or zero if the queue has been empty since then.
     previous: Duration,
+    /// The waiting time of the last item that finished, however long ago.
+    last: Duration,
 }
 
 impl<T: Copy> Stopwatch<T> {
@@ -232,6 +234,7 @@ impl<T: Copy> Stopwatch<T> {
     fn update(&mut self, now: Instant, newest: Option<T>, is_waiting: impl Fn(T) -> bool) {
         if let Some((_, since)) = self.sample.take_if(|(item, _)| !is_waiting(*item)) {
             self.previous = now.since(since);
+            self.last = self.previous;
         }
         self.sample = self.sample.or(newest.map(|item| (item, now)));
         if self.sample.is_none() {
@@ -512,7 +515,10 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         self.monitor.peers.insert(from, (lag, now));
         // Without a leader, this member may be unable to serve, however low its lag is.
         if wants_reply && self.raft.leader().is_some() {
-            self.send(from, Body::Lag { lag: self.monitor.lag, wants_reply: false });
+            // An idle disk is no faster than its last write. That alone must not look impaired.
+            let idle_max = self.election_timeout * IMPAIRED_TIMEOUTS - Duration::from_nanos(1);
+            let lag = self.monitor.lag.max(self.monitor.disk.last.min(idle_max));
+            self.send(from, Body::Lag { lag, wants_reply: false });
         }
     }
 
