@@ -132,7 +132,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             // An interrupted transfer may have left a history that the new cluster will not have.
             prune_segments(&disk, |id| log.last().index < id.point.index)?;
         }
-        let force = setup.force_new_cluster.then(|| (setup.incarnation, setup.raft.id));
+        let force = setup.force_new_cluster.then_some((setup.incarnation, setup.raft.id));
         notices.extend(force_new_cluster::apply_flag(
             &disk,
             &mut log,

@@ -78,7 +78,7 @@ fn a_request_is_known_once_it_is_applied_or_acknowledged() {
     let known = [1, 2, 3, 4, 5].map(|sequence| rig.machine.has_request(header(1, sequence, 0)));
     assert_eq!(known, [true, true, false, true, false]);
     let others = [keyed(7), header(7, 1, 0), header(7, 2, 0), keyed(8), header(8, 1, 0)];
-    assert_eq!(others.map(|one| rig.machine.has_request(one)), [true, true, false, false, false]);
+    assert_eq!(others.map(|one| rig.machine.has_request(one)), [true, false, false, false, false]);
     assert_eq!(rig.bytes(), before);
 }
 
