@@ -150,7 +150,8 @@ fn segments_are_verified_once_per_interval_and_replaced_if_damaged() {
 /// A pass has one step for each of the three files, newest segment first.
 #[test]
 fn an_idle_member_verifies_and_repairs_its_checkpoint_on_a_timer() {
-    let faults: [(fn(&Member), u64); 4] = [
+    type Fault = fn(&Member);
+    let faults: [(Fault, u64); 4] = [
         (|member| member.disk.remove(&member.files("segment-")[1]).unwrap(), 1000),
         (Member::damage_segment, 1100),
         (|member| assert!(member.disk.rot(&member.files("snapshot-")[1], 130, 1)), 1200),

@@ -228,7 +228,7 @@ impl Member {
     fn replicate_with(&mut self, learner: NodeId, milliseconds: u64) {
         for _ in 0..milliseconds {
             self.acknowledge(&[2]);
-            while self.replica.pull_blocking(self.now, learner).unwrap().is_some() {}
+            while self.replica.pull_blocking(self.now, learner).expect("it reads").is_some() {}
             let match_index = self.replica.raft().last().index;
             self.receive_from(learner, Body::Raft(Message::AppendAccepted { match_index }));
             self.wait(1);
