@@ -467,6 +467,12 @@ impl Identity {
             let member = NodeId::new(initial.id);
             return Ok(Self { cluster: *cluster, member, founds: true, joined: None });
         }
+        if let Some(url) = urls.first() {
+            tracing::warn!(
+                "joining the cluster that called this member from {url}; to found a new cluster \
+                 instead, stop that cluster and empty the data directory"
+            );
+        }
         urls.extend(members.iter().flat_map(|other| other.peer_urls.clone()));
         let tls = config.peer_tls.as_ref();
         let joined = Joined::find(&urls, &config.advertise_peer_urls, config.timing, tls).await;
