@@ -94,7 +94,9 @@ impl<W: Workload> World<W> {
             return;
         }
         let raft = copy.replica.raft();
-        let has_proof = raft.term() <= message.term
+        // A copy from an abandoned founding has another history, and ignores the leader.
+        let has_proof = copy.replica.history().conflict(message.history).is_none()
+            && raft.term() <= message.term
             && matches!(message.body, Body::Raft(Message::Heartbeat { commit_index, .. })
                 if raft.last().index < commit_index);
         let has_responded = match copy.receive(instant(self.now), message.clone()) {

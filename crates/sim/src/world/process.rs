@@ -329,6 +329,10 @@ impl<W: Workload> World<W> {
     pub(crate) fn stop(&mut self, member: usize, down: Time) {
         let local = self.local(member);
         let here = &mut self.members[member];
+        if here.is_leader() && here.replica.as_ref().is_some_and(|it| it.raft().is_blank()) {
+            // The last write could complete a founding, which the checkers would not see.
+            return self.die(member, down);
+        }
         let Some(mut replica) = here.replica.take() else { return };
         if let Some(Job { job, covers, .. }) = here.job.take()
             && let Ok(synced) = job.run()
