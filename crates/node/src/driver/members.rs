@@ -326,8 +326,8 @@ impl<M: Machine> Driver<M> {
     /// stops. Otherwise it first asks the other voters to confirm the removal.
     pub(super) fn on_rejected(&mut self) {
         if !self.stopping && self.replica.raft().is_blank() {
-            self.reason = Halted::NotAFounder;
-            self.stop();
+            // If the member was added again, its peers call during the delay.
+            self.on_removed(self.clock.now(), Halted::NotAFounder);
         }
         let is_checking =
             self.membership.removal_check.as_ref().is_some_and(|task| !task.is_finished());

@@ -142,24 +142,22 @@ fn a_lost_data_directory_is_replaced() {
     assert_eq!(keys.split_whitespace().collect::<Vec<_>>(), ["a", "b"]);
 }
 
-/// A member is removed and added again, but still has `--initial-cluster-state new`, so its start
-/// fails. That failure must leave the data directory empty, so that a start with `existing`
-/// succeeds.
+/// A removed member still has `--initial-cluster-state new`, so its start fails. That failure must
+/// leave the data directory empty. Once the member is added again, the same settings work.
 #[test]
-fn a_member_that_was_added_again_must_start_as_existing() {
+fn a_removed_founder_starts_only_after_it_was_added_again() {
     let mut cluster = Cluster::start(3);
     let mut again = cluster.members.remove(2);
     succeeds(&cluster.members, &["member", "remove", "n3"]);
     assert!(again.ended().success());
     std::fs::remove_dir_all(&again.data_dir).unwrap();
-    succeeds(&cluster.members, &["member", "add", "n3", "--peer-urls", &again.peer_url()]);
     let rejected = process::run_command(&mut again.command());
     assert_eq!(rejected.code, Some(1), "{}", rejected.stderr);
     let hint = "start it with '--initial-cluster-state existing'";
     assert!(rejected.stderr.contains(hint), "{}", rejected.stderr);
     assert!(quorate_node::is_vacant(&again.data_dir));
-    again.flags = vec!["--initial-cluster-state".into(), "existing".into()];
-    again.start();
+    succeeds(&cluster.members, &["member", "add", "n3", "--peer-urls", &again.peer_url()]);
+    again.start_slow();
     runtime().block_on(again.votes());
 }
 

@@ -117,16 +117,7 @@ impl Cluster {
     /// leader.
     pub(crate) fn start_slow(count: usize) -> Self {
         let mut cluster = Self::new(count);
-        for member in &mut cluster.members {
-            let usual = ELECTION_MS.to_string();
-            let quick = member.command();
-            let arguments = quick.get_args().map(|argument| match argument == usual.as_str() {
-                true => "2000".as_ref(),
-                false => argument,
-            });
-            let mut command = quorate(&[]);
-            member.process = Some(Process::spawn(command.args(arguments)));
-        }
+        cluster.members.iter_mut().for_each(Member::start_slow);
         for member in &cluster.members {
             member.wait_until_ready();
         }
@@ -245,6 +236,13 @@ impl Member {
     pub(crate) fn start(&mut self) {
         assert!(self.process.is_none(), "{} runs already", self.name);
         self.process = Some(Process::spawn(&mut self.command()));
+    }
+
+    /// Starts the member with a long election timeout, within which even busy peers call it.
+    pub(crate) fn start_slow(&mut self) {
+        let (usual, command) = (ELECTION_MS.to_string(), self.command());
+        let slow = command.get_args().map(|it| if *it == *usual { "2000".as_ref() } else { it });
+        self.process = Some(Process::spawn(quorate(&[]).args(slow)));
     }
 
     pub(crate) fn process(&mut self) -> &mut Process {

@@ -3,9 +3,8 @@
 use std::fs;
 
 use super::*;
-use crate::support::cluster::{ELECTION_MS, READY};
+use crate::support::cluster::READY;
 use crate::support::directory::{content, difference};
-use crate::support::process::Process;
 
 fn write(member: &Member, value: &str) {
     member.wait_until_ready();
@@ -85,18 +84,11 @@ fn grown() -> Cluster {
     cluster
 }
 
-/// Starts a member with a long election timeout, so that even busy peers call it during its wait.
-fn start_patiently(member: &mut Member) {
-    let (usual, command) = (ELECTION_MS.to_string(), member.command());
-    let arguments = command.get_args().map(|it| if *it == *usual { "3000".as_ref() } else { it });
-    member.process = Some(Process::spawn(quorate(&[]).args(arguments)));
-}
-
 #[test]
 fn a_sole_founder_that_lost_its_disk_rejoins() {
     let mut cluster = grown();
     unmount(&mut cluster.members[0], "lost");
-    start_patiently(&mut cluster.members[0]);
+    cluster.members[0].start_slow();
     assert_eq!(read(&cluster.members[0]), "kept");
     runtime().block_on(cluster.members[0].votes());
 }
@@ -118,7 +110,7 @@ fn a_sole_founder_rejoins_its_restored_cluster() {
     fs::rename(&first.data_dir, first.data_dir.with_extension("late")).unwrap();
     others.iter_mut().for_each(Member::start);
     others[0].process().stderr.wait_for("member started");
-    start_patiently(first);
+    first.start_slow();
     first.process().stderr.wait_for("Restore all members from the same backup");
     first.process().stderr.wait_for("other members have the cluster's data");
     unmount(first, "empty");
@@ -126,7 +118,7 @@ fn a_sole_founder_rejoins_its_restored_cluster() {
     assert_eq!(read(first), "kept");
 
     unmount(&mut cluster.members[0], "restored");
-    start_patiently(&mut cluster.members[0]);
+    cluster.members[0].start_slow();
     assert_eq!(read(&cluster.members[0]), "kept");
     runtime().block_on(cluster.members[0].votes());
     cluster.members[0].kill();
@@ -145,7 +137,7 @@ fn a_sole_founder_rejoins_after_a_change_of_its_url() {
     succeeds(&["member", "update", "n1", "--peer-urls", &url, "--endpoints", &endpoint]);
     first.initial_cluster = format!("n1={url}");
     unmount(first, "lost");
-    start_patiently(first);
+    first.start_slow();
     assert_eq!(read(first), "kept");
 }
 
