@@ -63,6 +63,10 @@ impl<W: Workload> World<W> {
 
     /// Returns whether the cluster survives the loss of a member's disk.
     pub(crate) fn may_lose(&self, member: usize) -> bool {
+        // A sole founder's disk is the whole cluster, even before it holds a membership.
+        if self.schedule.settings.members == 1 && self.safety.commit() == Index::ZERO {
+            return false;
+        }
         let own = self.members[member].id;
         self.open_memberships().iter().all(|membership| {
             !membership.is_voter(own)
