@@ -14,6 +14,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::transfer;
+
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Joins the commands into a text, without the zeros at their ends.
@@ -276,7 +278,7 @@ async fn of_two_changes_at_once_the_second_is_rejected() {
     propose(&nodes[0], "a").await;
     for (id, node) in (2..).zip(&nodes[1..]) {
         if node.status().leader == Some(NodeId::new(id)) {
-            node.transfer_leadership(Some(NodeId::new(1))).await.unwrap();
+            timeout(TIMEOUT, transfer(node, NodeId::new(1))).await.unwrap().unwrap();
         }
     }
     propose(&nodes[0], "b").await;
@@ -299,7 +301,7 @@ async fn a_change_is_visible_on_the_member_that_requested_it() {
     let nodes = cluster_with_delays(&dir, &[(3, 150)]).await;
     propose(&nodes[2], "a").await;
     if nodes[2].status().leader == Some(NodeId::new(3)) {
-        nodes[2].transfer_leadership(Some(NodeId::new(1))).await.unwrap();
+        timeout(TIMEOUT, transfer(&nodes[2], NodeId::new(1))).await.unwrap().unwrap();
     }
     propose(&nodes[2], "b").await;
     // A learner can be added even if it is unreachable.

@@ -14,6 +14,8 @@ use quorate_node::{
 use tempfile::TempDir;
 use tokio::time::timeout;
 
+use crate::transfer;
+
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The command `block` waits here twice: at its beginning, and for permission to end.
@@ -168,7 +170,7 @@ async fn leadership_is_transferred_to_the_target() {
     let leader = nodes.iter().find(|node| node.status().role == RoleName::Leader).unwrap();
     let old = leader.status().leader.unwrap();
     let to = NodeId::new(old.value() % 3 + 1);
-    assert_eq!(timeout(TIMEOUT, leader.transfer_leadership(Some(to))).await.unwrap(), Ok(to));
+    assert_eq!(timeout(TIMEOUT, transfer(leader, to)).await.unwrap(), Ok(to));
     assert_eq!(leader.status().leader, Some(to));
     let rejected = leader.transfer_leadership(None).await;
     let leader = Some(to);
