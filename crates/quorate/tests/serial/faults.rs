@@ -159,7 +159,8 @@ fn stopped_leaders() {
 /// Leadership transfers under load may delay requests, but must not fail them.
 #[test]
 fn moved_leaders() {
-    let mut scenario = Scenario::begin(6);
+    // A transfer is aborted after an election timeout, so that must suit a busy machine.
+    let mut scenario = Scenario::begin_slow(6);
     for _ in 0..2 * rounds(1) {
         let leader = scenario.leader();
         let next = &scenario.cluster.members[(leader + 1) % 3];

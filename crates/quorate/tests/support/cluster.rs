@@ -117,11 +117,14 @@ impl Cluster {
     /// leader.
     pub(crate) fn start_slow(count: usize) -> Self {
         let mut cluster = Self::new(count);
-        cluster.members.iter_mut().for_each(Member::start_slow);
-        for member in &cluster.members {
-            member.wait_until_ready();
-        }
+        cluster.start_all_slow();
         cluster
+    }
+
+    /// Starts all members with a long election timeout, and waits until they are ready.
+    pub(crate) fn start_all_slow(&mut self) {
+        self.members.iter_mut().for_each(Member::start_slow);
+        self.members.iter().for_each(Member::wait_until_ready);
     }
 
     /// Starts all members and waits until they are ready.

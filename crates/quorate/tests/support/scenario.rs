@@ -51,6 +51,13 @@ impl Scenario {
         scenario
     }
 
+    /// Starts the members with a long election timeout, and the load.
+    pub(crate) fn begin_slow(seed: u64) -> Self {
+        let scenario = Self::prepare(seed, &[], Cluster::start_all_slow);
+        scenario.work(ACKS_BETWEEN);
+        scenario
+    }
+
     /// Starts the load before any member runs.
     pub(crate) fn before_founding(seed: u64) -> Self {
         Self::prepare(seed, &[], |_| {})
