@@ -37,7 +37,7 @@ def test_keys_expire_unless_they_are_rewritten(d: DistDict[str]) -> None:
     assert dict(d) == {"kept": "2"} and d.ttl("kept") is None
     with pytest.raises(KeyError):
         d.ttl("a")
-    with pytest.raises(Refused, match="at least 1 second"):
+    with pytest.raises(Refused, match="a positive number of seconds"):
         d.set("a", "1", ttl=0)
 
 
