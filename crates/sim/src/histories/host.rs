@@ -41,7 +41,7 @@ pub(super) struct Process {
     job: Option<SyncJob<MemDisk>>,
     /// The incarnation of each peer that this process has connected to.
     pub(super) connected: [u32; HOSTS],
-    /// The time of the first call from a founded cluster.
+    /// The time of the first call from another founded history.
     pub(super) called_at: Option<Time>,
 }
 
@@ -163,7 +163,13 @@ impl Site<'_> {
     /// Lets a leader promote a learner, or add a missing host with a new directory.
     pub(super) fn maybe_grow(&mut self, host: usize) {
         let (now, new) = (self.instant(), self.random.index(HOSTS));
-        let Some(Process { replica, .. }) = &mut self.hosts[host].process else { return };
+        let here = &mut self.hosts[host];
+        let Some(Process { replica, called_at, .. }) = &mut here.process else { return };
+        // A founder that adds a member need not stop any more, so that would end its check.
+        let is_only_founder = here.directory.as_ref().is_some_and(|it| it.is_only_founder);
+        if is_only_founder && (called_at.is_some() || self.now < here.cut_until) {
+            return;
+        }
         // A founder that waits has time to meet its former cluster.
         if !replica.raft().is_leader() || !self.is_healed && self.random.below(8) > 0 {
             return;

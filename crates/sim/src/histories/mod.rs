@@ -133,7 +133,7 @@ impl Site<'_> {
             return;
         }
         if is_checked || self.is_healed {
-            if matches!(history, HistoryId::Founded(_)) {
+            if matches!(history, HistoryId::Founded(_)) && history != to.replica.history() {
                 to.called_at.get_or_insert(self.now);
             }
             if !to.replica.contacted(now, id, history) {
