@@ -8,7 +8,7 @@
 //!
 //! - A member reports its full disk to all peers before it acknowledges the write that filled it.
 //! - A leader reports when no majority has space. Its followers then reject proposals immediately.
-//!   A voter that has been silent for as long as a report lasts does not count as having space.
+//!   If a voter has been silent for the lifetime of a report, the leader assumes it has no space.
 //! - Reports expire unless they are repeated. Each time a member reports its full disk, it also
 //!   tries to allocate space again.
 //! - A leader with a full disk transfers leadership, provided that the voters with space form a
