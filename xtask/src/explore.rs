@@ -51,7 +51,7 @@ fn hunt_all(root: &Path, arguments: &[&str]) -> anyhow::Result<()> {
         [] => listed.iter().map(|&(name, _)| name).collect(),
         [..] => names.to_vec(),
     };
-    let (all, _) = patch::load(&root.join("mutants"))?;
+    let (all, _) = patch::load(&root.join("testing/mutants"))?;
     let find = |name: &&str| {
         let mutant = all.iter().find(|mutant| mutant.name == *name);
         mutant.with_context(|| format!("{name:?} is not a mutant; see cargo xtask mutants --list"))
@@ -129,7 +129,7 @@ mod tests {
         let listed = listed(&document);
         assert!(listed.contains(&("vote-not-durable", "elections")));
         for (name, _) in listed {
-            let path = crate::root().join(format!("mutants/{name}.patch"));
+            let path = crate::root().join(format!("testing/mutants/{name}.patch"));
             assert!(path.exists(), "{DOCUMENT} lists {name}, which does not exist");
         }
     }

@@ -14,7 +14,7 @@ Usage: cargo xtask fuzz [TARGET]... [--seconds N] [--save] [-- LIBFUZZER_FLAG...
 Runs the targets one after the other, or all of them if none is named (docs/fuzzing.md).
 
   --seconds N  the time for each target; 0 skips the search [default: 60]
-  --save       minimises the inputs found so far, and saves them in crates/fuzz/corpus
+  --save       minimises the inputs found so far, and saves them in testing/fuzz/corpus
 ";
 
 /// The instrumentation for libFuzzer. Without a sanitizer, the stable compiler suffices.
@@ -28,7 +28,7 @@ const RUSTFLAGS: &str = "-Cpasses=sancov-module \
 const WORK: &str = "target/fuzzing";
 
 pub(crate) fn run(root: &Path, arguments: &[&str]) -> Result<()> {
-    let corpus = root.join("crates/fuzz/corpus");
+    let corpus = root.join("testing/fuzz/corpus");
     let (mut targets, mut seconds, mut saves) = (Vec::new(), 60_u32, false);
     let mut arguments = arguments.iter();
     while let Some(argument) = arguments.next() {
@@ -40,7 +40,7 @@ pub(crate) fn run(root: &Path, arguments: &[&str]) -> Result<()> {
                 seconds = number.context("--seconds needs a number, such as 60")?;
             }
             name if corpus.join(name).is_file() => targets.push(name.to_owned()),
-            other => bail!("'{other}' is not a flag or a target; see crates/fuzz/corpus"),
+            other => bail!("'{other}' is not a flag or a target; see testing/fuzz/corpus"),
         }
     }
     if targets.is_empty() {

@@ -7,7 +7,7 @@ use super::patch::Mutant;
 pub(crate) const USAGE: &str = "\
 Usage: cargo xtask mutants [NAME]… [--simulated] [--seeds N] [--part I/K] [--list]
 
-  NAME         only these mutants: files of mutants/, without their extension;
+  NAME         only these mutants: files of testing/mutants/, without their extension;
                a final * selects by prefix, as in 'blind-*'
   --simulated  only the mutants that the simulator hunts, not those that tests must detect
   --seeds N    maximum number of seeds for one mutant (default 200)

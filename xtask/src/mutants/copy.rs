@@ -211,7 +211,7 @@ group: read
         let other = PATCH.replace("-    1", "-    3");
         let error = copy.apply(&patch::parse("other", &other).expect("good")).expect_err("no fit");
         assert!(
-            format!("{error:#}").starts_with("mutants/other.patch does not apply"),
+            format!("{error:#}").starts_with("testing/mutants/other.patch does not apply"),
             "{error:#}"
         );
         let missing = PATCH.replace("src/a.rs", "src/b.rs");

@@ -1,6 +1,6 @@
 //! `cargo xtask mutants`: plants known bugs, one at a time, and checks that each is caught.
 //!
-//! Each patch in `mutants/` is a bug (see its README). The patches are applied to a copy of the
+//! Each patch in `testing/mutants/` is a bug (see its README). The patches are applied to a copy of the
 //! sources in `target/mutants`. If a mutant survives, the command fails.
 //!
 //! The patches that change only function bodies share one build of the simulator, or of a package's
@@ -50,7 +50,7 @@ type Batch<'a> = BTreeMap<usize, &'a Mutant>;
 /// Runs the command with its arguments.
 pub(crate) fn run(root: &Path, arguments: &[&str]) -> anyhow::Result<()> {
     let arguments = Arguments::parse(arguments)?;
-    let folder = root.join("mutants");
+    let folder = root.join("testing/mutants");
     let (mutants, unreadable) = patch::load(&folder)?;
     for error in &unreadable {
         print(&format!("error: {error:#}\n"))?;
@@ -65,7 +65,7 @@ pub(crate) fn run(root: &Path, arguments: &[&str]) -> anyhow::Result<()> {
     }
     match unreadable.len() {
         0 => Ok(()),
-        count => bail!("{count} headers in mutants/ are invalid; fix the errors above"),
+        count => bail!("{count} headers in testing/mutants/ are invalid; fix the errors above"),
     }
 }
 

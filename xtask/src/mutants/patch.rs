@@ -99,7 +99,7 @@ impl Mutant {
 
     /// Returns the path of the patch, relative to the repository root.
     pub(super) fn file(&self) -> String {
-        format!("mutants/{}.patch", self.name)
+        format!("testing/mutants/{}.patch", self.name)
     }
 }
 
@@ -122,7 +122,7 @@ pub(crate) fn load(folder: &Path) -> anyhow::Result<(Vec<Mutant>, Vec<anyhow::Er
         match text.and_then(|text| parse(&name, &text)) {
             Ok(mutant) => mutants.push(mutant),
             Err(error) => errors.push(error.context(format!(
-                "the header of mutants/{name}.patch is invalid; see mutants/README.md for \
+                "the header of testing/mutants/{name}.patch is invalid; see testing/mutants/README.md for \
                  the format"
             ))),
         }
@@ -227,7 +227,7 @@ group: election
         assert_eq!(mutant.profile, "standard");
         assert_eq!(mutant.expectation, Expectation::Caught);
         assert_eq!(mutant.files, ["crates/raft/src/vote.rs"]);
-        assert_eq!(mutant.file(), "mutants/vote-not-durable.patch");
+        assert_eq!(mutant.file(), "testing/mutants/vote-not-durable.patch");
     }
 
     #[test]
@@ -263,7 +263,7 @@ group: election
 
     #[test]
     fn every_mutant_of_this_repository_applies() {
-        let (mutants, _) = load(&crate::root().join("mutants")).expect("the folder exists");
+        let (mutants, _) = load(&crate::root().join("testing/mutants")).expect("the folder exists");
         let is_stale = |file: &String| {
             let mut git = std::process::Command::new("git");
             git.args(["apply", "--check", file]).current_dir(crate::root());
@@ -275,7 +275,7 @@ group: election
 
     #[test]
     fn the_mutants_of_this_repository_can_be_read() {
-        let (mutants, errors) = load(&crate::root().join("mutants")).expect("the folder is there");
+        let (mutants, errors) = load(&crate::root().join("testing/mutants")).expect("the folder is there");
         assert_eq!(errors.iter().map(|error| format!("{error:#}")).collect::<String>(), "");
         let expecting = |is: fn(&Expectation) -> bool| {
             mutants.iter().filter(|mutant| is(&mutant.expectation)).count()

@@ -7,7 +7,7 @@ use std::process::Command;
 use super::*;
 
 const RAFT: &str = "crates/raft/src/lib.rs";
-const SIM: &str = "crates/sim/src/lib.rs";
+const SIM: &str = "testing/sim/src/lib.rs";
 
 const RAFT_SOURCE: &str = "\
 pub const BASE: u32 = base();
@@ -45,9 +45,9 @@ fn workspace(name: &str, raft: &str) -> PathBuf {
         ("Cargo.toml", manifest),
         ("crates/raft/Cargo.toml", &package("raft")),
         (RAFT, raft),
-        ("crates/sim/Cargo.toml", &(package("sim") + dependency)),
+        ("testing/sim/Cargo.toml", &(package("sim") + dependency)),
         (SIM, SIM_SOURCE),
-        ("crates/sim/examples/hunt.rs", HUNT),
+        ("testing/sim/examples/hunt.rs", HUNT),
     ] {
         fs::create_dir_all(root.join(path).parent().unwrap()).unwrap();
         fs::write(root.join(path), text).unwrap();

@@ -28,7 +28,7 @@ Examples:
   cargo xtask sweep replica store --sample 200 --seed 1
   cargo xtask sweep --since main --seconds 600
 
-The exit status is 1 after an error, or if a survivor is missing from mutants/survivors.txt.
+The exit status is 1 after an error, or if a survivor is missing from testing/mutants/survivors.txt.
 ";
 
 /// The crates that are mutated, from the lowest layer upwards.

@@ -15,7 +15,7 @@ use super::judge::Judge;
 use super::mutant::Mutant;
 
 /// The file that explains why each survivor is harmless.
-pub(super) const SURVIVORS: &str = "mutants/survivors.txt";
+pub(super) const SURVIVORS: &str = "testing/mutants/survivors.txt";
 
 /// The result of one build or judge for one mutant.
 #[derive(Clone, Copy, Debug)]

@@ -54,8 +54,8 @@ fn workspace(name: &str) -> PathBuf {
         ("Cargo.toml", manifest),
         ("crates/raft/Cargo.toml", &package("raft")),
         (FILE, SOURCE),
-        ("crates/sim/Cargo.toml", &(package("sim") + dependency)),
-        ("crates/sim/examples/hunt.rs", SIMULATOR),
+        ("testing/sim/Cargo.toml", &(package("sim") + dependency)),
+        ("testing/sim/examples/hunt.rs", SIMULATOR),
         (SURVIVORS, &explained),
         ("target/sweep/results.tsv", "an incomplete li"),
     ] {

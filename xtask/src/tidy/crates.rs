@@ -221,7 +221,7 @@ mod tests {
         is_bad(asynchronous, "crates/log/Cargo.toml", util, "log must not use hyper-util");
         let optional = "[dependencies]\ntonic = { workspace = true, optional = true }\n";
         is_good(asynchronous, "crates/proto/Cargo.toml", optional);
-        is_bad(asynchronous, "crates/sim/Cargo.toml", optional, "sim must not use tonic");
+        is_bad(asynchronous, "testing/sim/Cargo.toml", optional, "sim must not use tonic");
         let grpc = "[dependencies]\nquorate-proto = { workspace = true, features = [\"grpc\"] }\n";
         is_good(asynchronous, "crates/client/Cargo.toml", grpc);
         is_bad(asynchronous, "crates/store/Cargo.toml", grpc, "feature grpc");

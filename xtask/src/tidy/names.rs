@@ -33,7 +33,7 @@ const OBSOLETE: &[(&str, &str, &str)] = &[
     ("", "patience", "election_timeout or request_timeout"),
     ("crates/replica/", "origin", "incarnation"),
     ("crates/node/", "origin", "incarnation"),
-    ("crates/sim/", "origin", "incarnation"),
+    ("testing/sim/", "origin", "incarnation"),
     ("crates/wire/", "origin", "incarnation"),
     ("crates/replica/", "=drain.rs =drain()", "process_ready"),
     ("crates/replica/src/", "=effects()", "poll"),
@@ -54,9 +54,9 @@ const OBSOLETE: &[(&str, &str, &str)] = &[
     ("", "arrivals", "waiters"),
     ("", "seat", "initial_member"),
     ("crates/store/", "follower =follow", "watcher"),
-    ("crates/sim/", "=Campaign =campaign.rs", "batch"),
-    ("crates/sim/", "=Roll =roll.rs rollcall =operator.rs", "membership"),
-    ("crates/sim/", "=replay.rs", "reference"),
+    ("testing/sim/", "=Campaign =campaign.rs", "batch"),
+    ("testing/sim/", "=Roll =roll.rs rollcall =operator.rs", "membership"),
+    ("testing/sim/", "=replay.rs", "reference"),
     ("", "canon", "applied_log"),
     ("", "ambush spring strike_successor part_clocks", "trigger"),
     ("", "mend", "fix"),
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn files_and_folders_are_checked() {
-        for path in ["a/snapshot_shelf.rs", "a/roster/mod.rs", "crates/sim/src/replay.rs"] {
+        for path in ["a/snapshot_shelf.rs", "a/roster/mod.rs", "testing/sim/src/replay.rs"] {
             assert_eq!(lines(paths, path, ""), [0], "{path}");
         }
         assert_eq!(lines(paths, "crates/server/src/replay.rs", ""), [0_usize; 0]);
