@@ -4,7 +4,7 @@
 #
 # To build it from a directory that contains a prebuilt binary:
 #
-#   docker build -f deploy/Dockerfile -t quorate --target prebuilt target/dist
+#   docker build -f deploy/Dockerfile -t quorate --target prebuilt target/release
 #
 # Both images contain only the base and the binary, and run as non-root. See docs/operations.md.
 
@@ -37,7 +37,7 @@ COPY ${BINARY} /usr/local/bin/quorate
 FROM ${BUILD_BASE} AS build
 WORKDIR /source
 COPY . .
-RUN cargo build --profile dist --locked -p quorate && cp target/dist/quorate /quorate
+RUN cargo build --release --locked -p quorate && cp target/release/quorate /quorate
 
 FROM member
 COPY --from=build /quorate /usr/local/bin/quorate

@@ -28,7 +28,7 @@ use crate::schedule::{Kind, Step};
 const EXAMPLES: &str = "\
 Examples:
   cargo xtask faults
-  cargo xtask faults --seed 7 --faults 200 --binary target/dist/quorate
+  cargo xtask faults --seed 7 --faults 200 --binary target/release/quorate
   cargo xtask faults --kinds pause,isolate -- --lease-duration 200
   cargo xtask faults --binary old/quorate --replace-with new/quorate
 
