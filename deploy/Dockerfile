@@ -6,7 +6,8 @@
 #
 #   docker build -f deploy/Dockerfile -t quorate --target prebuilt target/release
 #
-# Both images contain only the base and the binary, and run as non-root. See docs/operations.md.
+# Both images contain only the base and the binary, and run as non-root. See
+# docs/operating/operations.md.
 
 # The build image and the runtime image must have matching C library versions.
 ARG BUILD_BASE=rust:1-bookworm

@@ -1,4 +1,4 @@
-//! The encoding of the state in snapshots and backups (`docs/snapshot-format.md`).
+//! The encoding of the state in snapshots and backups (`docs/internals/snapshots.md`).
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -1,5 +1,5 @@
 //! The on-disk format of the identity file, segment headers and record headers
-//! (`docs/log-format.md`).
+//! (`docs/internals/log-format.md`).
 //!
 //! This module does no I/O. The caller must check that a valid header is consistent with the rest
 //! of the log.

@@ -2,8 +2,8 @@
 //!
 //! A log is a directory with an identity file and numbered, append-only segments. Conflicting
 //! entries are never truncated on disk. Instead, a record that starts at or below the last index
-//! supersedes the old suffix, so truncating and appending are one atomic step. `docs/log-format.md`
-//! specifies the format.
+//! supersedes the old suffix, so truncating and appending are one atomic step.
+//! `docs/internals/log-format.md` specifies the format.
 //!
 //! - A [`Block`] holds entries of one term. It is encoded once, then written, sent and applied.
 //! - [`Log`] is owned by one thread. While it is open, it blocks on the disk only if [`Log::read`]

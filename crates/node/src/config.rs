@@ -36,7 +36,7 @@ pub struct NodeConfig {
     /// The initial state of a member that joins a running cluster ([`Joined::find`]).
     pub joined: Option<Joined>,
     /// If true, this member continues as the only member, with the data it has (see
-    /// docs/backup.md). Repeated starts with this option have no further effect.
+    /// docs/operating/backup.md). Repeated starts with this option have no further effect.
     pub force_new_cluster: bool,
     /// If true, `force_new_cluster` also applies if a reachable member has a newer log.
     pub accept_data_loss: bool,
@@ -57,7 +57,7 @@ pub struct NodeConfig {
     /// The policy for snapshots and log compaction.
     pub snapshots: SnapshotPolicy,
     /// The settings for lease reads, or `None` to disable them. All members must use the same
-    /// value. docs/raft.md, *Leases*, describes the assumptions about clocks.
+    /// value. docs/internals/raft.md, *Leases*, describes the assumptions about clocks.
     pub lease: Option<LeaseConfig>,
     /// The member names, for log messages and for certificates that name a member.
     pub names: Names,

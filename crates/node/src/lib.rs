@@ -52,8 +52,8 @@
 //! # }
 //! ```
 //!
-//! The guide is `docs/embedding.md` in the repository. This crate's examples are complete programs:
-//! a counter, a lock service, and a state machine that keeps its state on disk.
+//! The guide is `docs/using/embedding.md` in the repository. This crate's examples are complete
+//! programs: a counter, a lock service, and a state machine that keeps its state on disk.
 //!
 //! # Guarantees
 //!
@@ -91,7 +91,7 @@ mod transport;
 
 /// The programs of the guide, compiled and run with the tests.
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/embedding.md")]
+#[doc = include_str!("../../../docs/using/embedding.md")]
 struct Guide;
 
 pub use builder::NodeBuilder;

@@ -1,4 +1,5 @@
-//! Measures the end-to-end cost of sessions (docs/sessions.md) for puts to three local members.
+//! Measures the end-to-end cost of sessions (docs/using/sessions.md) for puts to three local
+//! members.
 //!
 //!     cargo bench -p quorate --bench puts_in_sessions
 //!

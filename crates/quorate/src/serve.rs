@@ -19,7 +19,7 @@ Examples:
   A single-member cluster, with its data in ./default.quorate:
     quorate serve
 
-  The same with mutual TLS, from a folder of 'quorate certs' (docs/tls.md):
+  The same with mutual TLS, from a folder of 'quorate certs' (docs/operating/tls.md):
     quorate serve --name n1 --certs certs/n1
 
   The first of three members (run the same with n2 and n3, each on its own host):
@@ -39,10 +39,10 @@ Examples:
   With a configuration file, whose keys are the flag names:
     quorate serve --config quorate.toml
 
-  With a cluster file that all hosts share (docs/configuration.md):
+  With a cluster file that all hosts share (docs/operating/configuration.md):
     quorate serve --config cluster.toml --member n1
 
-  In place of etcd, with its flags, its ETCD_* variables or its YAML file (docs/configuration.md):
+  In place of etcd, with its flags, ETCD_* variables or YAML file (docs/operating/configuration.md):
     quorate --config-file etcd.conf.yml
 
 Exit status: 0 after a shutdown by signal or a removal from the cluster, 1 if the member fails or

@@ -11,8 +11,8 @@
 //! report is durable. Likewise, the leader includes itself in an entry's quorum only once its own
 //! copy is durable. The caller confirms a write by passing its [`Receipt`] in [`Input::Persisted`].
 //!
-//! Search the sources for "Figure 2" to find the rules of the Raft paper; `docs/raft.md` lists
-//! them. Witnesses are not supported.
+//! Search the sources for "Figure 2" to find the rules of the Raft paper; `docs/internals/raft.md`
+//! lists them. Witnesses are not supported.
 #![no_std]
 
 extern crate alloc;

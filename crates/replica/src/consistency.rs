@@ -472,7 +472,7 @@ const VERSION: u8 = 1;
 const REQUEST: u8 = 0;
 const REPORT: u8 = 2;
 
-/// The body of a check entry (see docs/log-format.md).
+/// The body of a check entry (see docs/internals/log-format.md).
 ///
 /// The encoding starts with a version byte and a kind byte. Kind 0 is a request. Kind 2 is a
 /// report, followed by four little-endian 64-bit fields: member number, data directory id, request
@@ -529,7 +529,7 @@ impl CheckEntry {
 const MARKER: &str = "diverged";
 
 /// The name to which an operator renames the marker after finding the state correct
-/// (docs/operations.md).
+/// (docs/operating/operations.md).
 ///
 /// The log still contains the reports that stopped the member. With this file present, the member
 /// does not enforce checks that were in its log at startup.

@@ -452,7 +452,7 @@ pub enum OpenError {
         "{path} records that the state of this member differed from that of a majority. If the \
          other members are running, start this member with an empty data directory, and keep the \
          old one for analysis. If too few members without this file remain for a majority, follow \
-         'Members whose states differ' in docs/operations.md"
+         'Members whose states differ' in docs/operating/operations.md"
     )]
     Diverged {
         /// The marker file, which contains the details.
@@ -472,7 +472,7 @@ pub enum OpenError {
         "{path} records that the log has lost acknowledged entries. This member rejoins only while \
          the other members serve without it and still list it. Start them, and then start this \
          member again. If they are lost permanently, see 'A log that lost entries' in \
-         docs/operations.md"
+         docs/operating/operations.md"
     )]
     EntriesLost {
         /// The marker file.
@@ -545,7 +545,7 @@ pub enum Fatal {
          is {own:016x}, the majority's is {majority:016x}. It has stopped serving. Start this \
          member with an empty data directory, and keep the old one for analysis. If this began \
          after a version change, return to the previous version first. See also 'Members whose \
-         states differ' in docs/operations.md"
+         states differ' in docs/operating/operations.md"
     )]
     Diverged {
         /// The index of the check request.

@@ -74,7 +74,8 @@ pub trait StateMachine {
     /// `stored`, which is 0 without segments.
     ///
     /// The default implementation writes the whole state with [`Self::snapshot`]. To write only the
-    /// changes, implement this method and [`Self::restore_checkpoint`] (docs/checkpoints.md).
+    /// changes, implement this method and [`Self::restore_checkpoint`]
+    /// (docs/internals/snapshots.md).
     fn checkpoint(&mut self, _stored: u64) -> Checkpoint {
         Checkpoint { head: self.snapshot(), history: None }
     }

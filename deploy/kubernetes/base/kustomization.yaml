@@ -1,4 +1,4 @@
-# The base of a quorate cluster. The overlays set its size. See docs/operations.md.
+# The base of a quorate cluster. The overlays set its size. See docs/operating/operations.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 labels:

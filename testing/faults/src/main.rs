@@ -1,5 +1,5 @@
 //! Injects faults into a cluster of real processes under load, and checks what the clients saw
-//! (`docs/fault-tests.md`).
+//! (`docs/testing/fault-tests.md`).
 //!
 //! Everything runs on the main thread, because the kernel kills a child when the thread that
 //! started it ends.
@@ -35,7 +35,8 @@ Examples:
 Exit status: 0 passed, 1 failed, 2 could not run, 130 interrupted.";
 
 /// Injects faults into real members under load. Checks the history for linearizability, and the
-/// watches for gaps. Checks that clients leave a member with a faulty disk (docs/fault-tests.md).
+/// watches for gaps. Checks that clients leave a member with a faulty disk
+/// (docs/testing/fault-tests.md).
 #[derive(Debug, Parser)]
 #[command(bin_name = "cargo xtask faults", after_help = EXAMPLES)]
 struct Options {

@@ -1,4 +1,5 @@
-//! The fuzz targets, as one program (`docs/fuzzing.md`). `cargo xtask fuzz` builds and runs it.
+//! The fuzz targets, as one program (`docs/testing/fuzzing.md`). `cargo xtask fuzz` builds and runs
+//! it.
 //!
 //! A target reports a fault by a panic. The [`allocator`] limits its memory.
 #![cfg_attr(feature = "libfuzzer", no_main)]

@@ -1,8 +1,8 @@
 //! The repair of checksums, so that a changed input reaches the code behind them.
 //!
 //! A checksum of zero is left unchanged, so that inputs also reach the handling of damage. The
-//! offsets are those of `docs/log-format.md` and `docs/snapshot-file.md`. Each function returns
-//! `None` if the file ends early.
+//! offsets are those of `docs/internals/log-format.md` and `docs/internals/snapshots.md`. Each
+//! function returns `None` if the file ends early.
 
 use crc32c::{crc32c, crc32c_append};
 

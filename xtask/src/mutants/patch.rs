@@ -275,7 +275,8 @@ group: election
 
     #[test]
     fn the_mutants_of_this_repository_can_be_read() {
-        let (mutants, errors) = load(&crate::root().join("testing/mutants")).expect("the folder is there");
+        let (mutants, errors) =
+            load(&crate::root().join("testing/mutants")).expect("the folder is there");
         assert_eq!(errors.iter().map(|error| format!("{error:#}")).collect::<String>(), "");
         let expecting = |is: fn(&Expectation) -> bool| {
             mutants.iter().filter(|mutant| is(&mutant.expectation)).count()

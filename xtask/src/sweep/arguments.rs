@@ -9,7 +9,7 @@ Usage: cargo xtask sweep [CRATE]... [OPTION]...
 
 Runs the mutants that cargo-mutants generates against the crate's tests, and the survivors against
 the simulator. Each result is saved, so the same command resumes an interrupted run.
-See docs/mutation-testing.md.
+See docs/testing/mutation-testing.md.
 
   CRATE          raft, log, replica or store [default: all four]
   --sample N     only N viable mutants of each crate, drawn at random

@@ -1,7 +1,7 @@
 //! `cargo xtask sweep`: runs generated mutants against the tests and the simulator.
 //!
 //! cargo-mutants lists the mutants. This module runs them, because it can share one build among
-//! many mutants, add a second judge, and resume. See docs/mutation-testing.md.
+//! many mutants, add a second judge, and resume. See docs/testing/mutation-testing.md.
 
 mod arguments;
 mod changes;

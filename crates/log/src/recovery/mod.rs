@@ -2,8 +2,8 @@
 //!
 //! The log ends at the first position that does not hold the expected record. If later data proves
 //! that this position was durable, the log is damaged and does not open. Otherwise a crash
-//! interrupted a write there, and the rest of that write is dropped. `docs/log-format.md` has the
-//! full decision table.
+//! interrupted a write there, and the rest of that write is dropped. `docs/internals/log-format.md`
+//! has the full decision table.
 
 pub(crate) mod open;
 mod quarantine;

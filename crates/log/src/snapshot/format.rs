@@ -1,4 +1,4 @@
-//! The snapshot file format: names, header, chunks and footer (`docs/snapshot-file.md`).
+//! The snapshot file format: names, header, chunks and footer (`docs/internals/snapshots.md`).
 //!
 //! This module does no I/O and checks only the format. The caller must check that the header names
 //! the expected cluster and last entry.

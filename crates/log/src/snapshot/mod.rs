@@ -1,4 +1,4 @@
-//! Snapshot files: writing, reading, downloading and pruning (`docs/snapshot-file.md`).
+//! Snapshot files: writing, reading, downloading and pruning (`docs/internals/snapshots.md`).
 
 pub(crate) mod directory;
 pub(crate) mod download;

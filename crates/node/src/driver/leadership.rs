@@ -127,7 +127,7 @@ impl<M: Machine> Driver<M> {
             Some(Report::Missing(_)) if self.is_waiting_to_rejoin() => tracing::warn!(
                 "the data directory is empty, but other members have the cluster's data; waiting \
                  for their leader. If they cannot form a majority, see 'When a majority is lost' \
-                 in docs/backup.md"
+                 in docs/operating/backup.md"
             ),
             Some(Report::Missing(missing)) => {
                 let own = self.replica.raft().id();

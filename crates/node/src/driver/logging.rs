@@ -96,7 +96,7 @@ impl PeerWarnings {
                     ?what,
                     "ignored a peer message that contradicts committed entries: it was forged, or \
                      the members' histories have diverged. \
-                     See 'Members whose states differ' in docs/operations.md"
+                     See 'Members whose states differ' in docs/operating/operations.md"
                 );
             } else {
                 tracing::warn!(%peer, ?what, "a peer sent a message that violates the protocol");

@@ -66,13 +66,13 @@ impl Dialer {
         if is_https(url) && !self.has_tls() {
             return Err(format!(
                 "{url} needs TLS, but this member has no peer certificate; see 'Peers' in \
-                 docs/tls.md"
+                 docs/operating/tls.md"
             ));
         }
         if url.starts_with("http://") && self.requires_tls {
             return Err(format!(
                 "{url} is not encrypted, but this member listens for peers only with TLS; use \
-                 https://, or see 'Peers' in docs/tls.md"
+                 https://, or see 'Peers' in docs/operating/tls.md"
             ));
         }
         Ok(())

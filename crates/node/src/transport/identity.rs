@@ -234,7 +234,7 @@ fn foreign(caller: u64, theirs: Option<&str>, local: &LocalIdentity) -> String {
             "member {member:x} belongs to the cluster {cluster:x}, which began when a member of \
              the caller's cluster {caller:x} was started with --force-new-cluster: both clusters \
              keep running, each with its own data. Keep one of them ('When a majority is lost' in \
-             docs/backup.md)"
+             docs/operating/backup.md)"
         );
     }
     let theirs = theirs.unwrap_or("unknown members");

@@ -1,7 +1,7 @@
 //! Snapshots of all topics and their messages.
 //!
-//! `docs/snapshot-format.md` describes the format. The bytes depend only on the applied commands. A
-//! snapshot includes its own length, so other data may follow it.
+//! `docs/internals/snapshots.md` describes the format. The bytes depend only on the applied
+//! commands. A snapshot includes its own length, so other data may follow it.
 //!
 //! # Invariants
 //!

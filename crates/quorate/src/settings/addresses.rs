@@ -69,7 +69,7 @@ fn invalid(text: &Text<'_>, first: usize, error: &serde_json::Error) -> Error {
     // Strip the position, which is relative to the fragment.
     let what = what.rsplit_once(" at line ").map_or(what.as_str(), |(what, _)| what);
     let line = first + error.line().saturating_sub(1);
-    text.invalid(line, format!("{what}; see docs/configuration.md for the format"))
+    text.invalid(line, format!("{what}; see docs/operating/configuration.md for the format"))
 }
 
 #[cfg(test)]

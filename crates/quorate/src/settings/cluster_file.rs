@@ -117,7 +117,7 @@ pub(super) fn is_cluster_file(table: &toml::Table) -> bool {
 
 /// Parses a TOML cluster file.
 pub(super) fn read(text: &Text<'_>) -> Result<ClusterFile> {
-    let file: ClusterToml = text.toml("see docs/configuration.md for the format")?;
+    let file: ClusterToml = text.toml("see docs/operating/configuration.md for the format")?;
     let mut members = Vec::new();
     for member in file.member {
         let line = text.line(member.span().start);

@@ -38,12 +38,12 @@ pub(super) fn choose(settings: &Settings, name: &str) -> Result<PathBuf> {
         !has_etcd_data(&data_dir),
         "{path} holds etcd's data, which quorate must import first; run 'etcdctl snapshot save \
          FILE' against etcd, then 'quorate snapshot restore FILE --data-dir {path}' with this \
-         member's name and cluster (docs/migration.md)"
+         member's name and cluster (docs/operating/migration.md)"
     );
     ensure!(
         etcd_write.is_none(),
         "{path} has no data, but {} holds etcd's log; check --data-dir, and import etcd's data \
-         first (docs/migration.md)",
+         first (docs/operating/migration.md)",
         wal_dir.display()
     );
     ensure!(

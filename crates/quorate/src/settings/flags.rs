@@ -11,8 +11,8 @@ use super::history::{CompactionMode, Retention};
 use crate::duration;
 
 /// The headings in the help.
-const TLS: &str = "TLS (docs/tls.md)";
-const USERS: &str = "Users (docs/users.md)";
+const TLS: &str = "TLS (docs/operating/tls.md)";
+const USERS: &str = "Users (docs/operating/users.md)";
 
 /// The values of `--initial-cluster-state`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Deserialize)]

@@ -1,4 +1,5 @@
-//! Checks `/metrics` against docs/metrics.md, the Grafana dashboard and the documented alerts.
+//! Checks `/metrics` against docs/operating/metrics.md, the Grafana dashboard and the documented
+//! alerts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -223,9 +224,9 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// Returns the metrics in docs/metrics.md with their types.
+/// Returns the metrics in docs/operating/metrics.md with their types.
 fn documented() -> BTreeMap<String, String> {
-    let text = fs::read_to_string(root().join("docs/metrics.md")).unwrap();
+    let text = fs::read_to_string(root().join("docs/operating/metrics.md")).unwrap();
     let row = |line: &str| {
         let mut cells = line.strip_prefix("| `")?.split('|').map(str::trim);
         let name = cells.next()?.strip_suffix('`')?.to_owned();
@@ -297,7 +298,7 @@ fn the_dashboard_uses_only_existing_metrics() {
 
 #[test]
 fn the_documented_alerts_use_only_existing_metrics() {
-    let text = fs::read_to_string(root().join("docs/operations.md")).unwrap();
+    let text = fs::read_to_string(root().join("docs/operating/operations.md")).unwrap();
     let documented = documented();
     let queries = text.lines().filter_map(|line| line.trim().strip_prefix("expr: "));
     let mut count = 0;

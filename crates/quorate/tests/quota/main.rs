@@ -1,4 +1,4 @@
-//! End-to-end tests of the quota and its alarms (`docs/quota.md`).
+//! End-to-end tests of the quota and its alarms (`docs/operating/quota.md`).
 
 #![cfg(test)]
 

@@ -1,4 +1,5 @@
-//! End-to-end tests of TLS (`docs/tls.md`) and of users and roles (`docs/users.md`).
+//! End-to-end tests of TLS (`docs/operating/tls.md`) and of users and roles
+//! (`docs/operating/users.md`).
 
 #![cfg(test)]
 

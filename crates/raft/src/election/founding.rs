@@ -17,7 +17,7 @@
 //! with equal initial states.
 //!
 //! If a founder loses its data directory before the last step, the founding starts over. See
-//! *Founding and lost data directories* in `docs/raft.md` for the reasons.
+//! *Founding and lost data directories* in `docs/internals/raft.md` for the reasons.
 
 use core::time::Duration;
 

@@ -19,7 +19,7 @@
 //! - If the leader's clock jumps backwards, promises measured across the jump are discarded.
 //!
 //! Leases assume only that clock drift stays within [`LeaseConfig::clock_drift_max`]. See
-//! docs/raft.md for the safety argument.
+//! docs/internals/raft.md for the safety argument.
 
 use core::time::Duration;
 

@@ -235,7 +235,7 @@ fn heal(cluster: &mut Cluster, all: &[NodeId]) {
                 cluster.read(id);
             }
             cluster.settle();
-            // A restarted member may have to retry (see *Limitations* in `docs/raft.md`).
+            // A restarted member may have to retry (see *Limitations* in `docs/internals/raft.md`).
             cluster.advance(Duration::from_millis(200));
             cluster.settle();
             let all_count = u64::try_from(members.len()).expect("few");

@@ -1,5 +1,5 @@
 //! The members with their metadata, and the encoding of a membership entry (see
-//! docs/log-format.md).
+//! docs/internals/log-format.md).
 //!
 //! All numbers are little-endian. Each list starts with its 32-bit length. An id consists of a
 //! member number and a data directory id, 64 bits each. The fields are:

@@ -342,8 +342,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// Requests a linearizable read (thesis 6.4). One ticket covers all reads that are waiting now.
     /// They may be served once [`Effects::reads`] reaches the ticket.
     ///
-    /// `now` must be read from the clock after all these reads have arrived (docs/raft.md,
-    /// *Leases*).
+    /// `now` must be read from the clock after all these reads have arrived
+    /// (docs/internals/raft.md, *Leases*).
     pub fn read(&mut self, now: Instant) -> ReadTicket {
         let ticket = self.raft.read(now);
         self.fresh.on_requested(ticket, now);

@@ -1,4 +1,4 @@
-//! The metadata that the replica stores in a snapshot (see docs/snapshot-file.md).
+//! The metadata that the replica stores in a snapshot (see docs/internals/snapshots.md).
 //!
 //! All numbers are little-endian. The fields are:
 //! 1. The version byte.

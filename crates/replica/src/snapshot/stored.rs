@@ -1,4 +1,5 @@
-//! Checkpoints on disk: a snapshot file, and the segments that it lists (docs/checkpoints.md).
+//! Checkpoints on disk: a snapshot file, and the segments that it lists
+//! (docs/internals/snapshots.md).
 //!
 //! **Invariants.** A segment is immutable, and is durable before any snapshot file lists it. It is
 //! removed only after the last snapshot file that lists it. A repair may replace it atomically with

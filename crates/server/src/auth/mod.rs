@@ -1,4 +1,5 @@
-//! The identification of callers, and the enforcement of their permissions (`docs/users.md`).
+//! The identification of callers, and the enforcement of their permissions
+//! (`docs/operating/users.md`).
 //!
 //! The router passes each call through a [`Gate`], which applies the call's [rule](rules) and sets
 //! the current [`Caller`]. The shared paths of writes, reads and watches then check the keys.

@@ -1,4 +1,4 @@
-//! The rule of each gRPC method and HTTP route (`docs/users.md`).
+//! The rule of each gRPC method and HTTP route (`docs/operating/users.md`).
 //!
 //! The router applies a rule before it reads the request's body. The keys in the body are checked
 //! later, where the request reaches the data. A call without a rule is denied.

@@ -1,4 +1,4 @@
-//! Locks and elections, with the keys of etcd's client-side recipes (`docs/locks.md`).
+//! Locks and elections, with the keys of etcd's client-side recipes (`docs/using/locks.md`).
 //!
 //! Each contender *claims* the lock by putting the key `NAME/LEASE`. The oldest key holds the lock.
 //! A waiter watches only its own key and its predecessor, so a release wakes one waiter.

@@ -147,7 +147,8 @@ pub(crate) fn of_downgrade(target: &str) -> Status {
         None => Status::invalid_argument("etcdserver: wrong downgrade target version format"),
         target if target == previous => Status::failed_precondition(
             "quorate: etcd cannot read this data directory, so a downgrade in place is impossible; \
-             run `etcdctl snapshot save` and restore the file with etcdutl (docs/migration.md)",
+             run `etcdctl snapshot save` and restore the file with etcdutl \
+             (docs/operating/migration.md)",
         ),
         Some(_) => Status::invalid_argument("etcdserver: invalid downgrade target version"),
     }
@@ -200,7 +201,7 @@ pub(crate) fn too_slow(received: usize) -> Status {
 /// Returns the error for an unsupported service.
 pub(crate) fn no_service(service: &str) -> Status {
     Status::unimplemented(format!(
-        "unknown service {service}: quorate does not support it; see docs/api.md"
+        "unknown service {service}: quorate does not support it; see docs/using/api.md"
     ))
 }
 
@@ -208,7 +209,8 @@ pub(crate) fn no_service(service: &str) -> Status {
 pub(crate) fn no_method(path: &str) -> Status {
     let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
     Status::unimplemented(format!(
-        "unknown method {method} for service {service}; see docs/api.md for the supported calls"
+        "unknown method {method} for service {service}; see docs/using/api.md for the supported \
+         calls"
     ))
 }
 

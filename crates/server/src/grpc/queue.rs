@@ -1,4 +1,4 @@
-//! The queue operations and their gRPC service (`docs/queue.md`).
+//! The queue operations and their gRPC service (`docs/using/queue.md`).
 //!
 //! The HTTP API also uses [`Queue`], for blocking takes and acknowledgements.
 //!

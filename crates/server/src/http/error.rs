@@ -225,7 +225,8 @@ impl From<quorate_auth::Error> for ApiError {
             AuthFailed, InvalidToken, NoPasswordUser, OldRevision, PermissionDenied, UserEmpty,
         };
         if error == PermissionDenied {
-            let fix = "ask an administrator for a role that allows this request (docs/users.md)";
+            let fix = "ask an administrator for a role that allows this request \
+                       (docs/operating/users.md)";
             return Self::new(StatusCode::FORBIDDEN, format!("{error}; {fix}"));
         }
         if ![AuthFailed, InvalidToken, NoPasswordUser, OldRevision, UserEmpty].contains(&error) {

@@ -1,4 +1,4 @@
-//! The HTTP API (docs/rest.md), the health endpoints and the dashboard.
+//! The HTTP API (docs/using/rest.md), the health endpoints and the dashboard.
 //!
 //! Any member accepts any request. Writes are forwarded to the leader, and reads are linearizable.
 //! Bodies are JSON, and errors have the form `{"success":false,"error":…}`. The responses of the

@@ -1,7 +1,7 @@
 //! `GET /metrics`: the member's Prometheus metrics.
 //!
 //! Metrics that etcd also has use etcd's names, so its dashboards and alerts work. Our own metrics
-//! begin with `quorate_`. docs/metrics.md lists them all, and a test checks that list.
+//! begin with `quorate_`. docs/operating/metrics.md lists them all, and a test checks that list.
 //!
 //! **Invariant:** a scrape neither waits for the node nor delays it. It reads only atomics, store
 //! statistics and `/proc`, so it also works without a leader and after the member has stopped.

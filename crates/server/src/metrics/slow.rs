@@ -1,4 +1,4 @@
-//! The log of slow requests (docs/operations.md).
+//! The log of slow requests (docs/operating/operations.md).
 //!
 //! A request's task has a [`Trace`], to which the code that serves it adds keys and durations.
 //! Outside a traced request, those functions do nothing. Dropping the trace writes the line, so a

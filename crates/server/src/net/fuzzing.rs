@@ -1,4 +1,4 @@
-//! Access to private decoders, for the fuzz targets only (`docs/fuzzing.md`).
+//! Access to private decoders, for the fuzz targets only (`docs/testing/fuzzing.md`).
 
 use std::io;
 

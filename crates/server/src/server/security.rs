@@ -109,7 +109,7 @@ fn exposures(config: &ServerConfig) -> io::Result<Vec<String>> {
     let mut add = |listener: &TcpListener, risk: &str| {
         let address = listener.local_addr()?;
         if !address.ip().to_canonical().is_loopback() {
-            warnings.push(format!("the listener at {address} {risk} (docs/tls.md)"));
+            warnings.push(format!("the listener at {address} {risk} (docs/operating/tls.md)"));
         }
         io::Result::Ok(())
     };

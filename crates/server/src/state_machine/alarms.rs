@@ -1,4 +1,5 @@
-//! The replicated `NOSPACE` alarms, and the commands that enforce the quota (`docs/quota.md`).
+//! The replicated `NOSPACE` alarms, and the commands that enforce the quota
+//! (`docs/operating/quota.md`).
 //!
 //! A command is a tag and two little-endian `u64`: a member id and a size. A snapshot stores the
 //! commands that recreate the alarms.

@@ -1,4 +1,4 @@
-//! The envelope that names the caller of a log entry (`docs/sessions.md`).
+//! The envelope that names the caller of a log entry (`docs/using/sessions.md`).
 //!
 //! It precedes the session header, so a retry after a new login is still the same request. An
 //! entry without an envelope is anonymous.

@@ -1,4 +1,4 @@
-//! The encoding of the server's state in snapshots and backups (`docs/checkpoints.md`).
+//! The encoding of the server's state in snapshots and backups (`docs/internals/snapshots.md`).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read, Write};

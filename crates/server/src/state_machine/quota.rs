@@ -1,4 +1,4 @@
-//! A member's quota, and the state machine that measures its usage (`docs/quota.md`).
+//! A member's quota, and the state machine that measures its usage (`docs/operating/quota.md`).
 //!
 //! **Invariant:** the limit and the usage are local, so they never influence apply. They only
 //! decide which commands this member proposes.

@@ -1,4 +1,5 @@
-//! Named and versioned sections, the framing of snapshots and backups (`docs/checkpoints.md`).
+//! Named and versioned sections, the framing of snapshots and backups
+//! (`docs/internals/snapshots.md`).
 //!
 //! A new kind of state needs only a new section. A section's data is a series of length-prefixed
 //! chunks, so the writer does not need to know its size.

@@ -1,5 +1,5 @@
 //! The enforcement of the quota: the admission of writes, and the task that raises and clears
-//! alarms (`docs/quota.md`).
+//! alarms (`docs/operating/quota.md`).
 //!
 //! Every decision follows a linearizable read. A member that lags or replays its log would
 //! otherwise act on an old usage or an old alarm.

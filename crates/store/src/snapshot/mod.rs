@@ -1,7 +1,7 @@
 //! Snapshots of the store's readable history.
 //!
-//! `docs/snapshot-format.md` describes the format. The bytes depend only on the applied commands,
-//! not on readers or the progress of physical compaction.
+//! `docs/internals/snapshots.md` describes the format. The bytes depend only on the applied
+//! commands, not on readers or the progress of physical compaction.
 //!
 //! A *segment* is the part of a snapshot after some revision. A whole snapshot is the segment after
 //! revision 0. Segments that cover all revisions merge into the same state as one snapshot.

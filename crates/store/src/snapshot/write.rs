@@ -43,7 +43,7 @@ impl Snapshot {
     pub fn bytes_estimate(&self) -> u64 {
         let status = self.view.status();
         // Subtract the per-version overhead that exists only in memory; see
-        // `docs/snapshot-format.md`.
+        // `docs/internals/snapshots.md`.
         let overhead = i64::try_from(Version::OVERHEAD_BYTES).expect("a size is small");
         status.bytes.saturating_sub(status.versions.saturating_mul(overhead)).cast_unsigned()
     }

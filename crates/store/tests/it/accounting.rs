@@ -1,4 +1,5 @@
-//! Tests of the memory estimate for the quota (`docs/quota.md`), and of the counters for metrics.
+//! Tests of the memory estimate for the quota (`docs/operating/quota.md`), and of the counters for
+//! metrics.
 
 use quorate_store::Usage;
 

@@ -8,7 +8,8 @@ replicas:
     count: 5
 configMapGenerator:
   - name: quorate-founding
-    # Never change this value, even when you resize the cluster: docs/operations.md, *Scale*.
+    # Never change this value, even when you resize the cluster: docs/operating/operations.md,
+    # *Scale*.
     literals:
       - founders=5
     options:

@@ -1,4 +1,4 @@
-# Three members with mutual TLS. See docs/operations.md, *On Kubernetes*.
+# Three members with mutual TLS. See docs/operating/operations.md, *On Kubernetes*.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 # The names in certificates.yaml contain this namespace.

@@ -145,9 +145,9 @@ impl<W: Workload> World<W> {
         }
         if here.health == Health::Damaged && !SafetyChecker::has(durable, raft) {
             // The member has lost synced data without noticing. That is allowed for the last write,
-            // where damage looks like a torn write (docs/log-format.md). It is also allowed after
-            // several faults, which may have destroyed several writes. The disk is then replaced,
-            // as an operator would do.
+            // where damage looks like a torn write (docs/internals/log-format.md). It is also
+            // allowed after several faults, which may have destroyed several writes. The disk is
+            // then replaced, as an operator would do.
             ensure!(
                 here.damages > 1
                     || SafetyChecker::has(self.safety.seen[member].durable_before, raft),

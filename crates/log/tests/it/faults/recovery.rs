@@ -1,4 +1,4 @@
-//! The decision table of recovery in `docs/log-format.md`, checked with forged segments.
+//! The decision table of recovery in `docs/internals/log-format.md`, checked with forged segments.
 
 use quorate_log::FormatError::{Blank, Checksum, OutOfOrder, OutOfRange, Stale};
 use quorate_log::{Disk, FormatError, MemDisk, Note, OpenError};

@@ -19,7 +19,7 @@ use quorate_raft::{EntryId, Index, Term};
 
 pub const IDENTITY: Identity = Identity { cluster: 0xc1, member: 1, directory: 0xd1 };
 
-/// The sizes specified in `docs/snapshot-file.md`.
+/// The sizes specified in `docs/internals/snapshots.md`.
 pub const PAYLOAD: usize = 64 << 10;
 pub const HEADER: usize = 128;
 pub const CHUNK_HEADER: usize = 16;

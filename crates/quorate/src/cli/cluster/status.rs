@@ -172,7 +172,7 @@ impl Rows {
                     let [first, second] = [first, second].map(|row| row.endpoint.as_given());
                     return Err(Failure::new(format!(
                         "{first} and {second} belong to separate clusters, because {reason}; if \
-                         they should be one, see 'Separate clusters' in docs/backup.md"
+                         they should be one, see 'Separate clusters' in docs/operating/backup.md"
                     )));
                 }
             }

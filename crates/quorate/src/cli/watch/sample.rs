@@ -1,5 +1,5 @@
-//! The response of `GET /cluster` (docs/status.md). Fields that the display does not use are
-//! ignored.
+//! The response of `GET /cluster` (docs/operating/status.md). Fields that the display does not use
+//! are ignored.
 
 use serde::Deserialize;
 

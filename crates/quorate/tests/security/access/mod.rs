@@ -1,4 +1,4 @@
-//! The enforcement of permissions (`docs/users.md`).
+//! The enforcement of permissions (`docs/operating/users.md`).
 
 mod advisories;
 mod audit;

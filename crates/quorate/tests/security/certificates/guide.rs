@@ -1,4 +1,5 @@
-//! Runs the section "Secure a cluster" of `docs/operations.md`, on loopback and free ports.
+//! Runs the section "Secure a cluster" of `docs/operating/operations.md`, on loopback and free
+//! ports.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -6,7 +7,7 @@ use std::process::{Command, Stdio};
 use crate::support::cluster::READY;
 use crate::support::process::{PROGRAM, Process, run_command};
 
-const GUIDE: &str = include_str!("../../../../../docs/operations.md");
+const GUIDE: &str = include_str!("../../../../../docs/operating/operations.md");
 
 fn script() -> String {
     let section = GUIDE.split("\n## ").find(|text| text.starts_with("Secure a cluster")).unwrap();

@@ -1,4 +1,4 @@
-//! etcd's snapshot files, and the hash of their keys (`docs/backup.md`).
+//! etcd's snapshot files, and the hash of their keys (`docs/operating/backup.md`).
 //!
 //! A snapshot is a bbolt database, followed by its SHA-256. [`bolt`] handles the pages, and the
 //! other modules handle the content of the buckets.

@@ -1,4 +1,4 @@
-//! etcd's Watch service (`docs/watches.md`).
+//! etcd's Watch service (`docs/using/watches.md`).
 //!
 //! The service does its own gRPC framing. tonic would keep two buffers for each idle stream, and
 //! would copy a whole revision for each watcher. The stream runs only while hyper polls its body,

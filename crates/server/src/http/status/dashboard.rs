@@ -1,5 +1,5 @@
-//! The dashboard at `/`, which polls `GET /cluster` (docs/status.md). All of its files are embedded
-//! in the binary.
+//! The dashboard at `/`, which polls `GET /cluster` (docs/operating/status.md). All of its files
+//! are embedded in the binary.
 
 use axum::http::{HeaderName, HeaderValue, header};
 use axum::response::{IntoResponse, Response};

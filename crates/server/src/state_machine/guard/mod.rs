@@ -1,4 +1,4 @@
-//! Access control in apply, and the separation of the users' sessions (`docs/sessions.md`).
+//! Access control in apply, and the separation of the users' sessions (`docs/using/sessions.md`).
 //!
 //! Users and roles may change while an entry is in flight. Apply therefore checks each entry again,
 //! against the state at its position in the log.

@@ -133,7 +133,7 @@ impl Record {
         if vote.is_some() && (durable.term, durable.voted_for) != (term, vote) {
             return Some("its vote is still being written");
         }
-        // The shortest timeout of a candidacy doubles with each attempt (docs/raft.md).
+        // The shortest timeout of a candidacy doubles with each attempt (docs/internals/raft.md).
         let shortest = (settings.heartbeat << self.candidacies.min(8)) / 2;
         let due = |(_, at): (Term, Time)| at + shortest.min(settings.election_timeout);
         let requested = self.requested.filter(|(candidacy, _)| *candidacy == term);
