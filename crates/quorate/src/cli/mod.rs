@@ -16,7 +16,6 @@ mod output;
 mod queue;
 mod security;
 mod snapshot;
-mod watch;
 
 use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;

@@ -2,7 +2,7 @@
 //!
 //! The endpoints are queried concurrently, so an unreachable one does not delay the other requests.
 //! If some endpoints fail, the command prints the rest and exits with an error. With `--watch` it
-//! shows a live display instead ([`mod@watch`]).
+//! shows a live display instead ([`display`]).
 
 use std::io::{self, Write};
 use std::time::Duration;
@@ -13,12 +13,12 @@ use quorate_client::{Endpoint, Error, MemberListOptions};
 use serde::Serialize;
 use tokio::task::JoinSet;
 
+use super::display;
 use crate::cli::Session;
 use crate::cli::failure::{Failure, NO_SPACE_HINT, TLS_HINT};
 use crate::cli::options::ClientOptions;
 use crate::cli::output::json::{Header, Id, is_zero};
 use crate::cli::output::{Format, Report, Style, Table, line};
-use crate::cli::watch;
 use crate::duration;
 
 const EXAMPLES: &str = "\
@@ -66,7 +66,7 @@ impl Status {
                 let text = "--watch draws a live display and cannot use -w; remove one of them";
                 return Err(Failure::new(text));
             }
-            return watch::run(session.client.clone(), self.interval).await;
+            return display::run(session.client.clone(), self.interval).await;
         }
         let endpoints = match self.cluster {
             true => members(session).await?,

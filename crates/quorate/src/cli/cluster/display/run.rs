@@ -197,7 +197,7 @@ async fn fetch_cluster(client: &Client, url: &str) -> Result<Sample, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::watch::model::tests::{HEALTHY, cluster, model};
+    use crate::cli::cluster::display::model::tests::{HEALTHY, cluster, model};
 
     fn press(model: &mut Model, code: KeyCode) -> Flow {
         on_key(model, KeyEvent::from(code))

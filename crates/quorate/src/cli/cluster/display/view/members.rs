@@ -7,8 +7,8 @@ use ratatui::text::{Line, Text};
 use ratatui::widgets::{Cell, Row, Table};
 
 use super::{bar, pane, quiet, role_style};
-use crate::cli::watch::model::{Model, role_label};
-use crate::cli::watch::sample::{Cluster, Member, Role};
+use crate::cli::cluster::display::model::{Model, role_label};
+use crate::cli::cluster::display::sample::{Cluster, Member, Role};
 
 const WIDTHS: [Constraint; 8] = [
     Constraint::Fill(1),

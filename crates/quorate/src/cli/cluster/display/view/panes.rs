@@ -9,8 +9,8 @@ use ratatui::text::{Line, Span};
 use ratatui::widgets::{Paragraph, Sparkline, Wrap};
 
 use super::{age, bar, pane, quiet, role_style};
-use crate::cli::watch::model::{LastStatus, Model, role_label};
-use crate::cli::watch::sample::{Cluster, Entry, Member, Role, Status};
+use crate::cli::cluster::display::model::{LastStatus, Model, role_label};
+use crate::cli::cluster::display::sample::{Cluster, Entry, Member, Role, Status};
 
 /// Returns the height of the throughput and details panes. The details of a leader need one line
 /// per peer, plus one line for its log indexes.

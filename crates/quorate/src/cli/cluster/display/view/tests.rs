@@ -2,8 +2,10 @@ use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 
 use super::*;
-use crate::cli::watch::model::Direction;
-use crate::cli::watch::model::tests::{HEALTHY, LEADER_DEAD, NEW_LEADER, cluster, model};
+use crate::cli::cluster::display::model::Direction;
+use crate::cli::cluster::display::model::tests::{
+    HEALTHY, LEADER_DEAD, NEW_LEADER, cluster, model,
+};
 
 /// Renders the screen as text, without trailing spaces.
 fn screen(model: &Model, columns: u16, rows: u16) -> String {
