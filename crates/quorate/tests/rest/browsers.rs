@@ -53,7 +53,7 @@ fn cross_site_requests_are_rejected() {
     check(port, "GET /message/jobs", None, (200, r#"{"success":true,"message":"first"}"#));
 }
 
-/// The browser checks must not reject plain curl requests, such as those in the README.
+/// The browser checks must not reject plain curl requests, such as those in the tour.
 #[test]
 fn curl_needs_no_headers() {
     let cluster = Cluster::start(1);

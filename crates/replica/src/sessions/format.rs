@@ -1,4 +1,4 @@
-//! The snapshot format of sessions, which `docs/using/sessions.md` describes.
+//! The snapshot format of sessions, which `docs/internals/snapshots.md` describes.
 //!
 //! Members with equal tables write identical bytes. Invalid input is rejected. Memory is allocated
 //! only as data arrives, so a damaged length cannot exhaust it.

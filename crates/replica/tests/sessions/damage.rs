@@ -143,8 +143,8 @@ fn the_digest_is_stable_across_releases() {
 /// A session as its client, last use, floor and replies. A reply is a sequence number and a length.
 type Session<'a> = (u128, u64, u64, &'a [(u64, usize)]);
 
-/// Returns a snapshot in the format of docs/using/sessions.md. Sessions were evicted up to index 5,
-/// and each client has acknowledged sequence number 1.
+/// Returns a snapshot in the format of docs/internals/snapshots.md. Sessions were evicted up to
+/// index 5, and each client has acknowledged sequence number 1.
 fn encode(limits: Limits, sessions: &[Session<'_>]) -> Vec<u8> {
     let put = |out: &mut Vec<u8>, numbers: &[u64]| {
         out.extend(numbers.iter().flat_map(|number| number.to_le_bytes()));

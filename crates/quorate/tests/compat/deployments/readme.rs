@@ -1,4 +1,5 @@
-//! Runs the sections "Try it" and "Replace etcd" of `README.md`, on loopback and free ports.
+//! Runs the sections "Try it" and "Replace etcd" of `README.md`, and `docs/using/tour.md`, on
+//! loopback and free ports.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -10,10 +11,11 @@ use crate::servers::{find_etcd, find_etcdctl, print_line, without_settings};
 use crate::support::process::{PROGRAM, Process, run_command};
 
 const README: &str = include_str!("../../../../../README.md");
+const TOUR: &str = include_str!("../../../../../docs/using/tour.md");
 
 /// Returns the indented blocks of a section, with continued lines joined.
-fn blocks(title: &str) -> Vec<String> {
-    let section = README.split("\n## ").find(|text| text.starts_with(title)).unwrap();
+fn blocks(document: &str, title: &str) -> Vec<String> {
+    let section = document.split("\n## ").find(|text| text.starts_with(title)).unwrap();
     let blocks = section.split("\n\n").filter(|block| block.starts_with("    "));
     blocks.map(|block| block.replace("\\\n", "").replace("\n    ", "\n").trim().into()).collect()
 }
@@ -37,7 +39,7 @@ fn with_ports(text: &str, ports: [u16; 3]) -> String {
 }
 
 #[test]
-fn the_commands_of_try_it_work() {
+fn the_commands_of_try_it_and_the_tour_work() {
     let directory = tempfile::tempdir().unwrap();
     install_clients(directory.path());
     // With this file, curl reports an HTTP error in its exit status.
@@ -64,7 +66,8 @@ fn the_commands_of_try_it_work() {
     dev.stdout.wait_for("ready after");
 
     let (mut output, mut watch) = (String::new(), None);
-    for block in blocks("Try it").iter().map(|block| with_ports(block, ports)) {
+    let script = [blocks(README, "Try it"), blocks(TOUR, "Commands")].concat();
+    for block in script.iter().map(|block| with_ports(block, ports)) {
         if !block.starts_with("from quorate import") {
             for line in block.lines() {
                 if line.ends_with("# in another terminal") {
@@ -81,7 +84,7 @@ fn the_commands_of_try_it_work() {
             print_line("SKIPPED: the Python example needs python3 with urllib3");
         }
     }
-    watch.expect("the section has a watch").stdout.wait_for("services/web");
+    watch.expect("the tour has a watch").stdout.wait_for("services/web");
     assert_eq!(output.matches("greeting\nhello\n").count(), 2, "{output}");
     for text in ["one at a time\n", "Snapshot saved", "build main\n", "Ada", "\"role\""] {
         assert!(output.contains(text), "{text}: {output}");
@@ -118,7 +121,7 @@ fn the_commands_of_replace_etcd_yield_one_cluster() {
         assert_eq!(outcome.code, Some(0), "{line}: {outcome:?}");
         outcome.stdout
     };
-    let script = blocks("Replace etcd").join("\n");
+    let script = blocks(README, "Replace etcd").join("\n");
     let [save, restore] = script.lines().collect::<Vec<_>>()[..] else { panic!("{script}") };
     let old = start_units(&site);
     site.assert_one_store(&HOSTS);
