@@ -8,7 +8,6 @@ mod duration;
 mod output;
 mod serve;
 mod settings;
-mod sim;
 mod supervisor;
 
 use std::env;
@@ -37,8 +36,7 @@ Examples:
   quorate dev                        run a durable three-member cluster locally
   quorate put greeting hello         then: quorate get greeting
   quorate status --watch             show the members, terms and logs in a live display
-  quorate serve --help               run one member of a multi-host cluster
-  quorate sim run                    test clusters under simulated faults"
+  quorate serve --help               run one member of a multi-host cluster"
 )]
 struct Arguments {
     #[command(flatten)]
@@ -58,7 +56,6 @@ enum Command {
     #[command(flatten)]
     Client(cli::ClientCommand),
     Config(config::Config),
-    Sim(sim::Sim),
 }
 
 fn main() -> ExitCode {
@@ -105,7 +102,6 @@ fn run() -> Result<ExitCode> {
             begin().map(|runtime| runtime.block_on(cli::run(client, command)))
         }
         Command::Config(config) => config.run().map(|()| ExitCode::SUCCESS),
-        Command::Sim(sim) => logging.start("warn", &[]).map(|()| sim.run()),
     }
 }
 

@@ -1,10 +1,6 @@
-//! Builds and runs the simulator's example `hunt`, which searches for a failing seed.
+//! Builds and runs the program `quorate-sim`, which searches for a failing seed.
 //!
-//! The last line of its output has the result:
-//!
-//! - `caught: seed 7 after 3 seeds and 180 simulated seconds by liveness: no leader`, status 1;
-//! - `survived: 200 seeds`, status 0;
-//! - with `--all`, `failed: 9 of 1000 seeds`, status 0 or 1.
+//! The program prints its summary as one JSON object. Its status is 1 if a seed failed.
 
 use std::fmt;
 use std::os::unix::process::ExitStatusExt;
@@ -14,6 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, bail};
+use serde_json::Value;
 
 use super::process::{Build, MEMORY_KIB_MAX, Runner, cargo, limited};
 use super::switches::ACTIVE_VARIABLE;
@@ -95,7 +92,7 @@ impl Hunter {
     pub(super) fn build(&self, package: Option<&str>) -> anyhow::Result<Build> {
         self.runner.build(&mut match package {
             Some(package) => self.cargo(&["test", "--package", package, "--no-run"]),
-            None => self.cargo(&["build", "--profile=mutants", "-pquorate-sim", "--example=hunt"]),
+            None => self.cargo(&["build", "--profile=mutants", "-pquorate-sim", "--bins"]),
         })
     }
 
@@ -115,7 +112,7 @@ impl Hunter {
 
     /// Returns the path of the simulator's latest build.
     pub(super) fn program(&self) -> PathBuf {
-        self.runner.folder.join("target/mutants/examples/hunt")
+        self.runner.folder.join("target/mutants/quorate-sim")
     }
 
     /// Runs some seeds without a mutant, to check that they pass and to measure their duration.
@@ -135,21 +132,16 @@ impl Hunter {
         match self.run(&["--profile", profile], seeds, switch, at_most)? {
             End::Exceeded(limit) => Ok(Found::Exceeded(limit)),
             End::Died(how) => Ok(Found::Died { how }),
-            End::Ended { status, line } => found(status, &line),
+            End::Ended { status, line } => read(status, &line, found),
         }
     }
 
     /// Runs all seeds and returns the number of failures.
     pub(super) fn count(&self, profile: &str, seeds: u64, switch: usize) -> anyhow::Result<Share> {
-        match self.run(&["--profile", profile, "--all"], seeds, switch, COUNT_MAX)? {
+        match self.run(&["--profile", profile, "--keep-going"], seeds, switch, COUNT_MAX)? {
             End::Exceeded(limit) => bail!("the simulator exceeded {limit}"),
             End::Died(how) => bail!("the simulator {how}"),
-            End::Ended { status: 0 | 1, line } => {
-                share(&line).ok_or_else(|| anyhow!("unexpected simulator output: {line:?}"))
-            }
-            End::Ended { status, line } => {
-                bail!("the simulator exited with status {status}: {line}")
-            }
+            End::Ended { status, line } => read(status, &line, share),
         }
     }
 
@@ -163,7 +155,8 @@ impl Hunter {
         let jobs = thread::available_parallelism().map_or(1, usize::from);
         let memory_kib = MEMORY_KIB_MAX + jobs * THREAD_MEMORY_KIB;
         let mut command = limited(&self.program(), "unlimited", memory_kib);
-        command.args(arguments).args(["--seeds", &seeds.to_string(), "--jobs", &jobs.to_string()]);
+        command.args(["run", "--json", "--no-shrink"]).args(arguments);
+        command.args(["--seeds", &seeds.to_string(), "--jobs", &jobs.to_string()]);
         command.env(ACTIVE_VARIABLE, switch.to_string()).current_dir(&self.tree);
         let status = self.runner.run(&mut command, Some(at_most))?;
         end(status, &self.runner.stdout()?, &self.runner.stderr()?)
@@ -208,68 +201,60 @@ fn last_line(output: &str) -> String {
     output.lines().rfind(|line| !line.trim().is_empty()).unwrap_or_default().to_owned()
 }
 
-fn found(status: i32, line: &str) -> anyhow::Result<Found> {
-    let found = match status {
-        0 => survived(line),
-        1 => caught(line),
-        _ => bail!("the simulator exited with status {status}: {line}"),
+/// Extracts a result from the summary in `line`, which must agree with the exit status.
+fn read<T>(status: i32, line: &str, extract: fn(&Value) -> Option<T>) -> anyhow::Result<T> {
+    let summary = serde_json::from_str::<Value>(line).ok();
+    let summary = summary.filter(|summary| status == i32::from(summary["failed"] != 0));
+    let result = summary.as_ref().and_then(extract);
+    result.ok_or_else(|| anyhow!("the simulator exited with status {status}, and printed {line:?}"))
+}
+
+fn found(summary: &Value) -> Option<Found> {
+    let Some(failure) = summary["failures"].as_array()?.first() else {
+        return Some(Found::Survived { seeds: summary["seeds"].as_u64()? });
     };
-    found.ok_or_else(|| anyhow!("the simulator exited with status {status}, but printed {line:?}"))
-}
-
-fn survived(line: &str) -> Option<Found> {
-    let seeds = line.strip_prefix("survived: ")?.strip_suffix(" seeds")?.parse().ok()?;
-    Some(Found::Survived { seeds })
-}
-
-fn caught(line: &str) -> Option<Found> {
-    let (seed, rest) = line.strip_prefix("caught: seed ")?.split_once(" after ")?;
-    let (seeds, rest) = rest.split_once(" seeds and ")?;
-    let (simulated, rest) = rest.split_once(" simulated seconds by ")?;
-    let (checker, message) = rest.split_once(": ")?;
+    let seed = failure["seed"].as_u64()?;
     Some(Found::Caught {
-        seed: seed.to_owned(),
-        seeds: seeds.parse().ok()?,
-        simulated: simulated.to_owned(),
-        checker: checker.to_owned(),
-        message: message.to_owned(),
+        seed: seed.to_string(),
+        seeds: seed.checked_sub(summary["first"].as_u64()?)? + 1,
+        simulated: (summary["simulated_us"].as_u64()? / 1_000_000).to_string(),
+        checker: failure["checker"].as_str()?.to_owned(),
+        message: failure["message"].as_str()?.replace('\n', " "),
     })
 }
 
-fn share(line: &str) -> Option<Share> {
-    let (failed, seeds) =
-        line.strip_prefix("failed: ")?.strip_suffix(" seeds")?.split_once(" of ")?;
-    Some(Share { failed: failed.parse().ok()?, seeds: seeds.parse().ok()? })
+fn share(summary: &Value) -> Option<Share> {
+    Some(Share { failed: summary["failed"].as_u64()?, seeds: summary["seeds"].as_u64()? })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const PASSED: &str = r#"{"first": 1, "seeds": 200, "failed": 0, "failures": []}"#;
+    const FAILED: &str = r#"{"first": 20, "seeds": 13, "failed": 1, "simulated_us": 720500000,
+        "failures": [{"seed": 31, "checker": "one vote", "message": "member 2:\nvotes twice"}]}"#;
+
     #[test]
-    fn result_lines_are_parsed() {
-        let line = "caught: seed 0x1f after 12 seeds and 720.5 simulated seconds by one vote: \
-                    member 2: votes twice";
+    fn summaries_are_parsed() {
         let expected = Found::Caught {
-            seed: "0x1f".to_owned(),
+            seed: "31".to_owned(),
             seeds: 12,
-            simulated: "720.5".to_owned(),
+            simulated: "720".to_owned(),
             checker: "one vote".to_owned(),
             message: "member 2: votes twice".to_owned(),
         };
-        assert_eq!(found(1, line).ok(), Some(expected));
-        let survived = Found::Survived { seeds: 200 };
-        assert_eq!(found(0, "survived: 200 seeds").ok(), Some(survived));
-        assert_eq!(share("failed: 9 of 1000 seeds"), Some(Share { failed: 9, seeds: 1000 }));
+        assert_eq!(read(1, FAILED, found).ok(), Some(expected));
+        assert_eq!(read(0, PASSED, found).ok(), Some(Found::Survived { seeds: 200 }));
+        assert_eq!(read(1, FAILED, share).ok(), Some(Share { failed: 1, seeds: 13 }));
     }
 
     #[test]
     fn a_line_that_contradicts_the_status_is_an_error() {
-        assert!(found(0, "caught: seed 1 after 1 seeds and 1 simulated seconds by x: y").is_err());
-        assert!(found(1, "survived: 200 seeds").is_err());
-        assert!(found(2, "there is no profile stormy").is_err());
-        assert!(found(0, "").is_err());
-        assert_eq!(share("failed: some"), None);
+        for (status, line) in [(0, FAILED), (1, PASSED), (2, "no such profile"), (0, ""), (1, "{}")]
+        {
+            assert!(read(status, line, found).is_err(), "{status}: {line}");
+        }
     }
 
     #[test]
@@ -281,7 +266,7 @@ mod tests {
         assert!(matches!(died, End::Died(how) if how.ends_with("stack overflow")));
         let panicked = end(PANICKED << 8, "", "").expect("it panicked");
         assert!(matches!(panicked, End::Died(_)));
-        let ended = end(0, "seed 1\nsurvived: 1 seeds\n", "").expect("it ended");
-        assert_eq!(ended, End::Ended { status: 0, line: "survived: 1 seeds".to_owned() });
+        let ended = end(0, "seed 1\n{}\n", "").expect("it ended");
+        assert_eq!(ended, End::Ended { status: 0, line: "{}".to_owned() });
     }
 }

@@ -23,12 +23,13 @@ pub fn sum() -> u32 { BASE + one() + two() }
 ";
 
 /// A simulator that reports a wrong sum as the failing seed.
-const HUNT: &str = r#"fn main() {
+const HUNT: &str = r##"fn main() {
     let sum = quorate_sim::sum();
-    if sum == 310 { return println!("survived: 1 seeds"); }
-    println!("caught: seed {sum} after 1 seeds and 1 simulated seconds by liveness: wrong");
+    if sum == 310 { return println!(r#"{{"seeds":1,"failed":0,"failures":[]}}"#); }
+    print!(r#"{{"failures":[{{"seed":{sum},"checker":"liveness","message":"wrong"}}],"#);
+    println!(r#""first":1,"seeds":1,"failed":1,"simulated_us":1}}"#);
     std::process::exit(1);
-}"#;
+}"##;
 
 fn workspace(name: &str, raft: &str) -> PathBuf {
     let root = crate::root().join("target/mutants/tests").join(name);
@@ -47,7 +48,7 @@ fn workspace(name: &str, raft: &str) -> PathBuf {
         (RAFT, raft),
         ("testing/sim/Cargo.toml", &(package("sim") + dependency)),
         (SIM, SIM_SOURCE),
-        ("testing/sim/examples/hunt.rs", HUNT),
+        ("testing/sim/src/main.rs", HUNT),
     ] {
         fs::create_dir_all(root.join(path).parent().unwrap()).unwrap();
         fs::write(root.join(path), text).unwrap();
@@ -109,7 +110,7 @@ fn a_switch_selects_one_mutant_and_separate_builds_run_last() {
     let list = fs::read_to_string(program.with_extension("tsv")).unwrap();
     let switch = list.lines().find_map(|line| line.strip_suffix("\tsingle\tstandard")).unwrap();
     let output = Command::new(program).env(switches::ACTIVE_VARIABLE, switch).output().unwrap();
-    assert!(output.stdout.starts_with(b"caught: seed 313 "));
+    assert!(output.stdout.starts_with(br#"{"failures":[{"seed":313,"#));
 }
 
 #[test]

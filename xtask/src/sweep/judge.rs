@@ -82,7 +82,7 @@ impl Harness<'_> {
                 }
             }
             Judge::Simulator => {
-                command.args(["build", "-pquorate-sim", "--example=hunt"]);
+                command.args(["build", "-pquorate-sim", "--bins"]);
             }
         }
         command.current_dir(self.tree).env("CARGO_TARGET_DIR", self.tree.with_file_name("target"));
@@ -130,7 +130,7 @@ impl Harness<'_> {
             Judge::Simulator => (1..=self.arguments.sim_seeds)
                 .zip(PROFILES.iter().cycle())
                 .map(|(seed, profile)| {
-                    let arguments = format!("--profile {profile} --first {seed} --seeds 1");
+                    let arguments = format!("run --no-shrink --profile {profile} --seed {seed}");
                     case(format!("seed {seed} of {profile}"), arguments)
                 })
                 .collect(),

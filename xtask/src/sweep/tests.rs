@@ -55,7 +55,7 @@ fn workspace(name: &str) -> PathBuf {
         ("crates/raft/Cargo.toml", &package("raft")),
         (FILE, SOURCE),
         ("testing/sim/Cargo.toml", &(package("sim") + dependency)),
-        ("testing/sim/examples/hunt.rs", SIMULATOR),
+        ("testing/sim/src/main.rs", SIMULATOR),
         (SURVIVORS, &explained),
         ("target/sweep/results.tsv", "an incomplete li"),
     ] {

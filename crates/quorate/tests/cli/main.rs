@@ -10,7 +10,6 @@ mod membership;
 mod metrics;
 mod move_leader;
 mod reports;
-mod sim;
 mod single_member;
 #[path = "../support/mod.rs"]
 mod support;

@@ -281,7 +281,7 @@ impl Schedule {
     #[must_use]
     pub fn to_text(&self) -> String {
         let mut text = String::from(
-            "# A simulator schedule. Run it with: quorate sim replay FILE. Times are in \
+            "# A simulator schedule. Run it with: cargo sim replay FILE. Times are in \
              microseconds.\n",
         );
         let body = toml::to_string(self).expect("a schedule consists of numbers and strings");

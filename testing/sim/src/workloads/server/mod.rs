@@ -1,4 +1,4 @@
-//! The workload of `quorate sim`: the store and, in some runs, message topics.
+//! The workload of `cargo sim`: the store and, in some runs, message topics.
 //!
 //! Either [`StoreWorkload`] or [`requests`] generates and checks the operations on the store.
 //! [`checker`] checks the operations on topics.

@@ -23,7 +23,7 @@ const SEARCHED: usize = 40;
 /// The budget of the search.
 const SEARCH_STEPS: u64 = 20_000;
 
-/// The store and its clients. This workload produces most operations of `quorate sim`.
+/// The store and its clients. This workload produces most operations of `cargo sim`.
 #[derive(Clone, Debug)]
 pub struct StoreWorkload {
     /// The highest revision that any client has received.

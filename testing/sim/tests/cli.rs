@@ -1,12 +1,32 @@
-//! End-to-end tests of `quorate sim`.
+//! End-to-end tests of the program `quorate-sim`.
+
+#![cfg(test)]
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use quorate_sim::{Action, Failure, Fault, Profile, Schedule, record};
 use tempfile::TempDir;
 
-use crate::support::process::{Outcome, quorate, run, run_command};
+/// The exit code and the output of the program.
+#[derive(Debug)]
+struct Outcome {
+    code: Option<i32>,
+    stdout: String,
+    stderr: String,
+}
+
+fn run(arguments: &[&str]) -> Outcome {
+    run_in(Path::new("."), arguments)
+}
+
+fn run_in(directory: &Path, arguments: &[&str]) -> Outcome {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate-sim"));
+    let output = command.args(arguments).current_dir(directory).output().unwrap();
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    Outcome { code: output.status.code(), stdout: text(output.stdout), stderr: text(output.stderr) }
+}
 
 /// Runs a command that must succeed without diagnostics, and returns its output.
 #[track_caller]
@@ -48,7 +68,7 @@ fn stale() -> (Schedule, Failure) {
 
 #[test]
 fn a_batch_summary_does_not_depend_on_the_job_count() {
-    let batch = ["sim", "run", "--seeds", "3", "--first", "5", "--seconds", "1"];
+    let batch = ["run", "--seeds", "3", "--first", "5", "--seconds", "1"];
     let with = |more: &[&str]| prints(&[&batch, more].concat());
     let one = with(&["--jobs", "1"]);
     assert!(one.starts_with("3 seeds passed (profile standard, first seed 5)\n"), "{one}");
@@ -63,13 +83,13 @@ fn a_batch_summary_does_not_depend_on_the_job_count() {
             assert_eq!(value(&one, name), value(&other, name));
         }
     }
-    let calm = prints(&["sim", "run", "--seeds", "2", "--seconds", "1", "--profile", "calm"]);
+    let calm = prints(&["run", "--seeds", "2", "--seconds", "1", "--profile", "calm"]);
     assert!(!calm.contains("not covered"), "few seeds need no list: {calm}");
 }
 
 #[test]
 fn json_is_one_object() {
-    let text = prints(&["sim", "run", "--seeds", "2", "--seconds", "1", "--json"]);
+    let text = prints(&["run", "--seeds", "2", "--seconds", "1", "--json"]);
     assert_eq!(text.lines().count(), 1, "{text}");
     let json: serde_json::Value = serde_json::from_str(&text).unwrap();
     assert_eq!((&json["profile"], &json["seeds"]), (&"standard".into(), &2.into()));
@@ -83,7 +103,7 @@ fn json_is_one_object() {
 #[test]
 fn a_seed_is_the_same_run_however_it_is_run() {
     let directory = tempfile::tempdir().unwrap();
-    let seed = ["sim", "run", "--seed", "0x11", "--seconds", "1"];
+    let seed = ["run", "--seed", "0x11", "--seconds", "1"];
     let bare = prints(&seed);
     assert!(bare.starts_with("seed 17 of profile standard passed\n"), "{bare}");
     assert!(!bare.contains("not covered"), "{bare}");
@@ -100,7 +120,7 @@ fn a_seed_is_the_same_run_however_it_is_run() {
     assert_eq!(value(&stderr, "hash"), value(&bare, "hash"));
 
     let schedule = Schedule::generate(&Profile::Standard, 17, Some(1_000_000));
-    let played = prints(&["sim", "replay", &write(&directory, &schedule)]);
+    let played = prints(&["replay", &write(&directory, &schedule)]);
     assert!(played.starts_with("passed: "), "{played}");
     assert_eq!(value(&played, "hash"), hash);
 }
@@ -110,7 +130,7 @@ fn a_replayed_failure_matches_its_recording() {
     let directory = tempfile::tempdir().unwrap();
     let (schedule, failure) = stale();
     let file = write(&directory, &schedule);
-    let Outcome { code, stdout, stderr } = run(&["sim", "replay", &file]);
+    let Outcome { code, stdout, stderr } = run(&["replay", &file]);
     assert_eq!((code, &*stderr), (Some(1), ""), "{stdout}");
     let seconds = failure.at / 1_000_000;
     let first = format!("failed: {}, after {seconds}.", failure.checker);
@@ -120,7 +140,7 @@ fn a_replayed_failure_matches_its_recording() {
 
     // The last event of the trace is the failure.
     let trace = directory.path().join("trace.txt").display().to_string();
-    let traced = run(&["sim", "replay", &file, "--trace", &trace]);
+    let traced = run(&["replay", &file, "--trace", &trace]);
     assert_eq!((traced.code, traced.stdout), (Some(1), stdout));
     let lines = fs::read_to_string(&trace).unwrap();
     let last = lines.lines().next_back().unwrap();
@@ -128,7 +148,7 @@ fn a_replayed_failure_matches_its_recording() {
 
     // Without the fault, the schedule passes. A difference from the recording is not an error.
     let fixed = Schedule { faults: Vec::new(), ..schedule };
-    let stdout = prints(&["sim", "replay", &write(&directory, &fixed)]);
+    let stdout = prints(&["replay", &write(&directory, &fixed)]);
     assert!(stdout.starts_with("passed: "), "{stdout}");
     assert!(
         stdout.contains("\nnote: the run differs from the recording: they diverge"),
@@ -144,7 +164,7 @@ fn a_replayed_failure_matches_its_recording() {
 #[track_caller]
 fn is_unusable(arguments: &[&str], texts: &[&str]) {
     let directory = tempfile::tempdir().unwrap();
-    let outcome = run_command(quorate(arguments).current_dir(directory.path()));
+    let outcome = run_in(directory.path(), arguments);
     let Outcome { code, stdout, stderr } = &outcome;
     assert_eq!((*code, &**stdout), (Some(2), ""), "{arguments:?}: {outcome:?}");
     let first = stderr.lines().next().unwrap_or_default();
@@ -160,7 +180,7 @@ fn is_unusable(arguments: &[&str], texts: &[&str]) {
 #[test]
 fn wrong_usage_is_explained_with_status_2() {
     let with = |more: &[&str], texts: &[&str]| {
-        is_unusable(&[&["sim", "run"], more].concat(), texts);
+        is_unusable(&[&["run"], more].concat(), texts);
     };
     with(&["--profile", "none"], &["unknown profile \"none\"", "standard, mixed", "crash-all"]);
     for seed in ["x", "-3", "18446744073709551616", "0xg", ""] {
@@ -180,8 +200,8 @@ fn wrong_usage_is_explained_with_status_2() {
     with(&["--seconds", "99999999999"], &["--seconds <T>"]);
     with(&["--seed", "1", "--twice", "--trace", "t"], &["'--twice' cannot be used with '--trace"]);
     with(&["--trace", "t"], &["required arguments were not provided"]);
-    is_unusable(&["sim", "replay"], &["required arguments were not provided"]);
-    is_unusable(&["sim", "rum"], &["unrecognized subcommand 'rum'"]);
+    is_unusable(&["replay"], &["required arguments were not provided"]);
+    is_unusable(&["rum"], &["unrecognized subcommand 'rum'"]);
 }
 
 #[test]
@@ -190,11 +210,11 @@ fn unwritable_paths_are_reported_with_status_2() {
     let file = here.path().join("file");
     fs::write(&file, "precious").unwrap();
     let below = file.join("below").display().to_string();
-    let with = |option, path| ["sim", "run", "--seed", "1", "--seconds", "1", option, path];
+    let with = |option, path| ["run", "--seed", "1", "--seconds", "1", option, path];
     is_unusable(&with("--trace", &below), &[&below, "cannot be written: Not a directory"]);
     is_unusable(&with("--output", &below), &["--output", &below, "Not a directory"]);
     if Path::new("/dev/full").exists() {
-        let outcome = run_command(&mut quorate(&with("--trace", "/dev/full")));
+        let outcome = run(&with("--trace", "/dev/full"));
         assert_eq!(outcome.code, Some(2), "{outcome:?}");
         let output = "Error: the trace cannot be written: No space left on device (os error 28)\n";
         assert_eq!(outcome.stderr, output);
@@ -209,7 +229,7 @@ fn schedules_that_cannot_be_run_are_rejected_with_status_2() {
         let path = directory.path().join("schedule.toml");
         fs::write(&path, text).unwrap();
         let path = path.display().to_string();
-        is_unusable(&["sim", "replay", &path], &[&["Error: ", &*path], texts].concat());
+        is_unusable(&["replay", &path], &[&["Error: ", &*path], texts].concat());
     };
     let valid = Schedule::generate(&Profile::Standard, 1, Some(1_000_000)).to_text();
     let edited = |from: &str, to: &str| {
@@ -229,14 +249,14 @@ fn schedules_that_cannot_be_run_are_rejected_with_status_2() {
     );
     replay(b"\xff\xfe", &["cannot be read"]);
     let missing = directory.path().join("missing.toml").display().to_string();
-    is_unusable(&["sim", "replay", &missing], &[&missing, "cannot be read: No such file"]);
+    is_unusable(&["replay", &missing], &[&missing, "cannot be read: No such file"]);
     let folder = directory.path().display().to_string();
-    is_unusable(&["sim", "replay", &folder], &[&folder, "cannot be read: Is a directory"]);
+    is_unusable(&["replay", &folder], &[&folder, "cannot be read: Is a directory"]);
 }
 
 #[test]
 fn profiles_kinds_and_checkers_are_shown() {
-    let text = prints(&["sim", "profiles"]);
+    let text = prints(&["profiles"]);
     for part in ["\n  storm ", "\n  crash-all ", "all members crash at once", "linearizability"] {
         assert!(text.contains(part), "{part} is missing in:\n{text}");
     }

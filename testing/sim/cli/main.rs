@@ -1,7 +1,7 @@
-//! `quorate sim`: tests clusters under simulated faults.
+//! The program `quorate-sim`, or `cargo sim` in the repository. It tests clusters under simulated
+//! faults.
 //!
-//! This module is the command line of the `quorate-sim` crate. Exit status 1 always means that a
-//! run failed. Invalid input and I/O errors cause exit status 2.
+//! Exit status 1 always means that a run failed. Invalid input and I/O errors cause exit status 2.
 
 mod failure;
 mod profiles;
@@ -16,28 +16,33 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, Result};
-use clap::{Args, Subcommand};
+use clap::{Parser, Subcommand};
 use quorate_sim::Outcome;
 
-use crate::output;
+/// This allocator makes a run about a sixth faster.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The exit status for invalid input and I/O errors.
 const EXIT_USAGE: u8 = 2;
 
 /// Test clusters under simulated faults
-#[derive(Args, Debug)]
-#[command(after_help = "\
+#[derive(Debug, Parser)]
+#[command(
+    version,
+    after_help = "\
 The seed determines the whole run: client requests, lost messages, crashes and disk faults. A
 failure can therefore be reproduced exactly.
 
 Examples:
-  quorate sim run --seeds 1000                   run 1000 seeds on all cores
-  quorate sim run --seed 17 --trace run.txt      run one seed and trace every event
-  quorate sim replay failure-standard-17.toml    replay the shrunk schedule of a failure
-  quorate sim profiles                           list the profiles, faults and checkers
+  cargo sim run --seeds 1000                   run 1000 seeds on all cores
+  cargo sim run --seed 17 --trace run.txt      run one seed and trace every event
+  cargo sim replay failure-standard-17.toml    replay the shrunk schedule of a failure
+  cargo sim profiles                           list the profiles, faults and checkers
 
-Exit status: 0 if all runs passed, 1 if a run failed, 2 for a usage or file error.")]
-pub(crate) struct Sim {
+Exit status: 0 if all runs passed, 1 if a run failed, 2 for a usage or file error."
+)]
+struct Arguments {
     #[command(subcommand)]
     command: Command,
 }
@@ -50,26 +55,17 @@ enum Command {
     Profiles,
 }
 
-impl Sim {
-    /// Runs the command and prints any error.
-    pub(crate) fn run(self) -> ExitCode {
-        let outcome = match self.command {
-            Command::Run(run) => run.run(),
-            Command::Replay(replay) => replay.run(),
-            Command::Profiles => {
-                let printed = output::print(&profiles::text()).context(OUTPUT_ERROR);
-                printed.map(|()| ExitCode::SUCCESS)
-            }
-        };
-        outcome.unwrap_or_else(|error| {
-            print_error(&error);
-            ExitCode::from(EXIT_USAGE)
-        })
-    }
+fn main() -> ExitCode {
+    let outcome = match Arguments::parse().command {
+        Command::Run(run) => run.run(),
+        Command::Replay(replay) => replay.run(),
+        Command::Profiles => print(&profiles::text(), false).map(|()| ExitCode::SUCCESS),
+    };
+    outcome.unwrap_or_else(|error| {
+        print_error(&error);
+        ExitCode::from(EXIT_USAGE)
+    })
 }
-
-/// The error context for a failed write to standard output.
-const OUTPUT_ERROR: &str = "cannot write the output";
 
 /// Prints an error on one line of standard error.
 fn print_error(error: &anyhow::Error) {
@@ -119,7 +115,11 @@ fn print(text: &str, on_stderr: bool) -> Result<()> {
         drop(io::stderr().lock().write_all(text.as_bytes()));
         return Ok(());
     }
-    output::print(text).context(OUTPUT_ERROR)
+    let mut out = io::stdout().lock();
+    match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        written => written.context("cannot write the output"),
+    }
 }
 
 /// Formats microseconds as seconds.

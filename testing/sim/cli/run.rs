@@ -1,4 +1,4 @@
-//! `quorate sim run`: runs one seed, or a batch of seeds on all cores.
+//! `cargo sim run`: runs one seed, or a batch of seeds on all cores.
 
 use std::fs;
 use std::num::NonZero;
@@ -13,10 +13,10 @@ use anyhow::{Context, Result};
 use clap::{Args, value_parser};
 use quorate_sim::{Batch, Profile, Schedule, SeedFailure, Summary, run_traced};
 
-use super::failure::{self, Report};
-use super::progress::BatchBar;
-use super::summary::BatchReport;
-use super::{Trace, check_trace, print};
+use crate::failure::{self, Report};
+use crate::progress::BatchBar;
+use crate::summary::BatchReport;
+use crate::{Trace, check_trace, print};
 
 /// The maximum of `--seconds`: 100 hours.
 const SECONDS_MAX: u64 = 360_000;
@@ -29,10 +29,10 @@ the command that reproduces it. It also shrinks the first failure of each checke
 schedule, and saves that to a file.
 
 Examples:
-  quorate sim run --seeds 1000
-  quorate sim run --profile storm --seconds 600 --jobs 4 --keep-going
-  quorate sim run --seed 17 --trace run.txt     print one line per event; - is standard output
-  quorate sim run --seeds 200 --twice           check that the runs are deterministic
+  cargo sim run --seeds 1000
+  cargo sim run --profile storm --seconds 600 --jobs 4 --keep-going
+  cargo sim run --seed 17 --trace run.txt     print one line per event; - is standard output
+  cargo sim run --seeds 200 --twice           check that the runs are deterministic
 
 Exit status: 0 if all seeds passed, 1 if one failed, 2 for a usage or file error.")]
 pub(crate) struct Run {
@@ -51,7 +51,7 @@ pub(crate) struct Run {
           conflicts_with_all = ["seeds", "first", "jobs", "keep_going"])]
     seed: Option<u64>,
 
-    /// Fault profile; see 'quorate sim profiles'
+    /// Fault profile; see 'cargo sim profiles'
     #[arg(long, value_name = "NAME", default_value = "standard", value_parser = Profile::from_str)]
     profile: Profile,
 
@@ -90,7 +90,7 @@ pub(crate) struct Run {
 
 impl Run {
     /// Runs the seeds, and returns success if all of them pass.
-    pub(super) fn run(self) -> Result<ExitCode> {
+    pub(crate) fn run(self) -> Result<ExitCode> {
         let batch = self.batch();
         let is_shrinking = !self.no_shrink && self.trace.is_none();
         if is_shrinking {
@@ -121,7 +121,7 @@ impl Run {
         }
         if !summary.failures.is_empty() {
             if let Err(error) = traced {
-                super::print_error(&error);
+                crate::print_error(&error);
             }
             return Ok(ExitCode::FAILURE);
         }
@@ -166,7 +166,7 @@ impl Run {
         });
         if self.seed.is_some() {
             // For a single seed, report the run's hash instead of the batch's, so that it matches
-            // the output of `sim replay`.
+            // the output of `replay`.
             summary.hash = hash;
         }
         (summary, bar.finish(), Ok(()))

@@ -1,4 +1,4 @@
-//! `quorate sim replay`: runs a schedule from a file, usually the shrunk schedule of a failure.
+//! `cargo sim replay`: runs a schedule from a file, usually the shrunk schedule of a failure.
 
 use std::fs;
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use clap::Args;
 use quorate_sim::{Outcome, Recording, Schedule, divergence, run_traced};
 
-use super::{Trace, check_trace, count, indented, print, seconds};
+use crate::{Trace, check_trace, count, indented, print, seconds};
 
 /// Replay a schedule from a file
 #[derive(Args, Debug)]
@@ -17,8 +17,8 @@ The schedule of a failure includes a recording of its run. If the code has chang
 run may differ, and the command reports the events between which it diverges.
 
 Examples:
-  quorate sim replay failure-standard-17.toml
-  quorate sim replay failure-standard-17.toml --trace -    print one line per event
+  cargo sim replay failure-standard-17.toml
+  cargo sim replay failure-standard-17.toml --trace -    print one line per event
 
 Exit status: 0 if the run passed, 1 if it failed, 2 for a usage or file error.")]
 pub(crate) struct Replay {
@@ -32,7 +32,7 @@ pub(crate) struct Replay {
 
 impl Replay {
     /// Runs the schedule, and returns success if it passes.
-    pub(super) fn run(self) -> Result<ExitCode> {
+    pub(crate) fn run(self) -> Result<ExitCode> {
         let name = self.file.display();
         let text =
             fs::read_to_string(&self.file).with_context(|| format!("{name} cannot be read"))?;
@@ -46,7 +46,7 @@ impl Replay {
         let traced = check_trace(&mut outcome);
         if outcome.failure.is_some() {
             if let Err(error) = traced {
-                super::print_error(&error);
+                crate::print_error(&error);
             }
             return Ok(ExitCode::FAILURE);
         }

@@ -6,9 +6,9 @@ use std::time::Duration;
 use quorate_sim::{Batch, Mark, Profile, Summary};
 use serde::Serialize;
 
-use super::failure::Report;
-use super::progress::tenths;
-use super::{count, seconds};
+use crate::failure::Report;
+use crate::progress::tenths;
+use crate::{count, seconds};
 
 /// The maximum number of uncovered situations to list. A situation is an event that the simulator
 /// tracks for coverage, such as an election.
@@ -16,18 +16,18 @@ const LISTED_MAX: usize = 20;
 
 /// A batch and its results.
 #[derive(Debug)]
-pub(super) struct BatchReport<'a> {
-    pub(super) batch: &'a Batch,
-    pub(super) summary: &'a Summary,
+pub(crate) struct BatchReport<'a> {
+    pub(crate) batch: &'a Batch,
+    pub(crate) summary: &'a Summary,
     /// True if the user selected one seed with `--seed`.
-    pub(super) is_single: bool,
-    pub(super) elapsed: Duration,
-    pub(super) reports: &'a [Report],
+    pub(crate) is_single: bool,
+    pub(crate) elapsed: Duration,
+    pub(crate) reports: &'a [Report],
 }
 
 impl BatchReport<'_> {
     /// Returns the summary as text.
-    pub(super) fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let Summary { simulated, events, operations, hash, .. } = self.summary;
         let elapsed = self.elapsed;
         let jobs = self.jobs();
@@ -101,7 +101,7 @@ impl BatchReport<'_> {
     }
 
     /// Returns the summary as a JSON object.
-    pub(super) fn json(&self) -> serde_json::Result<String> {
+    pub(crate) fn json(&self) -> serde_json::Result<String> {
         let Summary { seeds, simulated, events, operations, marks, hash, .. } = self.summary;
         let json = Json {
             profile: self.batch.profile.name(),

@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use quorate_sim::{Finished, Progress};
 
-use super::count;
+use crate::count;
 
 /// The interval at which an idle bar is redrawn.
 const TICK: Duration = Duration::from_millis(500);
 
 /// The progress bar of a batch.
 #[derive(Debug)]
-pub(super) struct BatchBar {
+pub(crate) struct BatchBar {
     bar: ProgressBar,
     started: Instant,
     jobs: u64,
@@ -23,14 +23,14 @@ pub(super) struct BatchBar {
 }
 
 impl BatchBar {
-    pub(super) fn new(seeds: u64, jobs: u64) -> Self {
+    pub(crate) fn new(seeds: u64, jobs: u64) -> Self {
         let bar = begin(seeds, "{bar:24} {pos} of {len} seeds, {msg}, {eta} left");
         bar.set_message("0 failed");
         Self { bar, started: Instant::now(), jobs, seeds: 0, simulated: 0, failed: 0 }
     }
 
     /// Records a finished seed.
-    pub(super) fn on_finished(&mut self, finished: &Finished) {
+    pub(crate) fn on_finished(&mut self, finished: &Finished) {
         self.seeds += 1;
         self.simulated += finished.outcome.simulated;
         self.failed += u64::from(finished.failure.is_some());
@@ -45,13 +45,13 @@ impl BatchBar {
     }
 
     /// Prints a line above the bar immediately.
-    pub(super) fn print(&self, line: &str) {
+    pub(crate) fn print(&self, line: &str) {
         // A write error is ignored, because the final report repeats the line.
         self.bar.suspend(|| drop(writeln!(io::stderr().lock(), "{line}")));
     }
 
     /// Removes the bar and returns the elapsed time.
-    pub(super) fn finish(self) -> Duration {
+    pub(crate) fn finish(self) -> Duration {
         self.bar.finish_and_clear();
         self.started.elapsed()
     }
@@ -59,24 +59,24 @@ impl BatchBar {
 
 /// The progress bar of the shrinker.
 #[derive(Debug)]
-pub(super) struct ShrinkBar(ProgressBar);
+pub(crate) struct ShrinkBar(ProgressBar);
 
 impl ShrinkBar {
-    pub(super) fn new(seed: u64, budget: u32) -> Self {
+    pub(crate) fn new(seed: u64, budget: u32) -> Self {
         let template = "{bar:24} {pos} of at most {len} runs, {msg}";
         let bar = begin(u64::from(budget), template);
         bar.set_message(format!("shrinking seed {seed}"));
         Self(bar)
     }
 
-    pub(super) fn on_progress(&self, progress: &Progress) {
+    pub(crate) fn on_progress(&self, progress: &Progress) {
         let Progress { runs, faults, events, .. } = progress;
         let faults = count(u64::try_from(*faults).unwrap_or(u64::MAX), "fault");
         self.0.set_message(format!("{faults} left, fails at event {events}"));
         self.0.set_position(u64::from(*runs));
     }
 
-    pub(super) fn finish(self) {
+    pub(crate) fn finish(self) {
         self.0.finish_and_clear();
     }
 }
@@ -94,7 +94,7 @@ fn begin(length: u64, template: &str) -> ProgressBar {
 
 /// Formats a rate per second and per job, with one decimal. `millionths` is the total amount
 /// multiplied by one million, such as simulated time in microseconds.
-pub(super) fn tenths(millionths: u64, elapsed: Duration, jobs: u64) -> String {
+pub(crate) fn tenths(millionths: u64, elapsed: Duration, jobs: u64) -> String {
     let each = elapsed.as_micros().max(1) * u128::from(jobs.max(1));
     let tenths = u128::from(millionths) * 10 / each;
     format!("{}.{}", tenths / 10, tenths % 10)

@@ -1,15 +1,15 @@
-//! `quorate sim profiles`: lists the profiles, fault kinds and checkers.
+//! `cargo sim profiles`: lists the profiles, fault kinds and checkers.
 
 use quorate_sim::{Checker, Kind, Profile};
 
 const HEAD: &str = "\
-Profiles, for quorate sim run --profile NAME. Each fault kind is also a profile, which injects only
+Profiles, for cargo sim run --profile NAME. Each fault kind is also a profile, which injects only
 that kind, at the maximum rate.
 
 ";
 
 /// Returns the output of the command.
-pub(super) fn text() -> String {
+pub(crate) fn text() -> String {
     let mut text = HEAD.to_owned();
     let profiles = [
         Profile::Standard,

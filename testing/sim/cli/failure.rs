@@ -8,12 +8,12 @@ use anyhow::{Context, Result};
 use quorate_sim::{Batch, Checker, Failure, SHRINK_BUDGET, Schedule, SeedFailure, shrink};
 use serde::Serialize;
 
-use super::progress::ShrinkBar;
-use super::{count, indented, seconds};
+use crate::progress::ShrinkBar;
+use crate::{count, indented, seconds};
 
 /// The report of a failed seed.
 #[derive(Debug, Serialize)]
-pub(super) struct Report {
+pub(crate) struct Report {
     seed: u64,
     /// The checker that failed, or `determinism` if two runs differed.
     checker: &'static str,
@@ -47,7 +47,7 @@ struct Saved {
 const DETERMINISM: &str = "determinism";
 
 impl Report {
-    pub(super) fn new(batch: &Batch, seed: u64, trouble: &SeedFailure) -> Self {
+    pub(crate) fn new(batch: &Batch, seed: u64, trouble: &SeedFailure) -> Self {
         let (checker, message, at_us, event) = match trouble {
             SeedFailure::Failed(Failure { checker, message, at, event }) => {
                 (checker.name(), message.clone(), Some(*at), Some(*event))
@@ -95,13 +95,13 @@ impl Report {
             left.event,
             count(u64::from(runs), "run")
         );
-        let play = format!("quorate sim replay {}", file.display());
+        let play = format!("cargo sim replay {}", file.display());
         self.shrunk = Some(Saved { file, play, faults, event: left.event, description });
         Ok(())
     }
 
     /// Returns the full report.
-    pub(super) fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let mut text = format!("seed {} failed: {}", self.seed, self.checker);
         if let (Some(at), Some(event)) = (self.at_us, self.event) {
             text += &format!(", after {}, at event {event}", seconds(at));
@@ -116,7 +116,7 @@ impl Report {
     }
 
     /// Returns a one-line summary.
-    pub(super) fn line(&self) -> String {
+    pub(crate) fn line(&self) -> String {
         let first = self.message.lines().next().unwrap_or_default();
         format!("seed {} failed: {}: {first}", self.seed, self.checker)
     }
@@ -124,7 +124,7 @@ impl Report {
 
 /// Reports all failures of a batch. If `directory` is set, the first failure of each checker is
 /// shrunk and saved there. Later failures of that checker probably have the same cause.
-pub(super) fn report(
+pub(crate) fn report(
     batch: &Batch,
     failures: &[(u64, SeedFailure)],
     directory: Option<&Path>,
@@ -159,7 +159,7 @@ fn replay(batch: &Batch, seed: u64) -> String {
     let profile = batch.profile.name();
     let seconds = batch.duration.map(|duration| format!(" --seconds {}", duration / 1_000_000));
     let seconds = seconds.unwrap_or_default();
-    format!("quorate sim run --seed {seed} --profile {profile}{seconds} --trace seed-{seed}.trace")
+    format!("cargo sim run --seed {seed} --profile {profile}{seconds} --trace seed-{seed}.trace")
 }
 
 #[cfg(test)]
@@ -226,9 +226,9 @@ mod tests {
                 failure.at / 1_000_000
             ),
             format!("at event {}\n  {}\n", failure.event, failure.message),
-            format!("quorate sim run --seed {} --profile standard --seconds 7 ", schedule.seed),
+            format!("cargo sim run --seed {} --profile standard --seconds 7 ", schedule.seed),
             format!("shrunk from 3 faults and {} events to ", failure.event),
-            format!("quorate sim replay {}\n", file.display()),
+            format!("cargo sim replay {}\n", file.display()),
         ] {
             assert!(text.contains(&part), "{part} is missing in:\n{text}");
         }
@@ -285,12 +285,12 @@ mod tests {
 seed 3 failed: determinism
   two runs of this seed are identical up to event 256 and then diverge; they end after 10 and 12 \
 events, with hashes 000000000000000b and 000000000000000d
-  to run it again: quorate sim run --seed 3 --profile standard --seconds 7 --trace seed-3.trace
+  to run it again: cargo sim run --seed 3 --profile standard --seconds 7 --trace seed-3.trace
 
 seed 9 failed: liveness, after 1.500000 s, at event 77
   two
   lines
-  to run it again: quorate sim run --seed 9 --profile standard --seconds 7 --trace seed-9.trace
+  to run it again: cargo sim run --seed 9 --profile standard --seconds 7 --trace seed-9.trace
 
 "
         );
