@@ -18,6 +18,7 @@ fn main() -> anyhow::Result<()> {
         "etcd/election.proto",
         "quorate/lessor.proto",
         "quorate/backup.proto",
+        "quorate/entry.proto",
         "quorate/peer.proto",
         "quorate/queue.proto",
     ];
@@ -54,6 +55,7 @@ fn main() -> anyhow::Result<()> {
         .build_client(services)
         .build_server(services)
         .bytes(".")
+        .skip_debug([".entry.AuthCommand"])
         .compile_fds(files)?;
     Ok(())
 }

@@ -6,6 +6,8 @@
 use bytes::Bytes;
 use prost::Message;
 use quorate_proto::authpb::Permission;
+use quorate_proto::entry::AuthCommand;
+use quorate_proto::entry::auth_command::Kind;
 
 use crate::{Access, Error, PasswordHash};
 
@@ -164,6 +166,91 @@ impl Command {
             14 => Self::Bootstrap { password_hash: password? },
             15 => Self::ResetRoot { password_hash: password? },
             _ => return Err(Error::Malformed),
+        })
+    }
+}
+
+impl From<Command> for AuthCommand {
+    fn from(command: Command) -> Self {
+        let none = Self::default();
+        let hashed =
+            |hash: &[u8]| Self { hash: Some(Bytes::copy_from_slice(hash)), ..Self::default() };
+        let (kind, fields) = match command {
+            Command::Enable => (Kind::Enable, none),
+            Command::Disable => (Kind::Disable, none),
+            Command::UserAdd { user, password_hash } => (
+                Kind::UserAdd,
+                Self { user, ..password_hash.map_or(none, |hash| hashed(hash.as_bytes())) },
+            ),
+            Command::UserDelete { user } => (Kind::UserDelete, Self { user, ..none }),
+            Command::UserChangePassword { user, password_hash } => {
+                (Kind::UserChangePassword, Self { user, ..hashed(password_hash.as_bytes()) })
+            }
+            Command::UserGrantRole { user, role } => {
+                (Kind::UserGrantRole, Self { user, role, ..none })
+            }
+            Command::UserRevokeRole { user, role } => {
+                (Kind::UserRevokeRole, Self { user, role, ..none })
+            }
+            Command::RoleAdd { role } => (Kind::RoleAdd, Self { role, ..none }),
+            Command::RoleDelete { role } => (Kind::RoleDelete, Self { role, ..none }),
+            Command::RoleGrantPermission { role, permission } => {
+                (Kind::RoleGrantPermission, Self { role, permission, ..none })
+            }
+            Command::RoleRevokePermission { role, key, range_end } => {
+                let permission = Some(Permission { perm_type: 0, key, range_end });
+                (Kind::RoleRevokePermission, Self { role, permission, ..none })
+            }
+            Command::Authenticate { user, revision, token_hash, issued_ms } => {
+                (Kind::Authenticate, Self { user, revision, issued_ms, ..hashed(&token_hash) })
+            }
+            Command::Logout { token_hash } => (Kind::Logout, hashed(&token_hash)),
+            Command::Bootstrap { password_hash } => {
+                (Kind::Bootstrap, hashed(password_hash.as_bytes()))
+            }
+            Command::ResetRoot { password_hash } => {
+                (Kind::ResetRoot, hashed(password_hash.as_bytes()))
+            }
+        };
+        Self { kind: kind.into(), ..fields }
+    }
+}
+
+/// The command shares no memory with the message, so it does not keep a block of the log alive.
+impl TryFrom<&AuthCommand> for Command {
+    type Error = Error;
+
+    fn try_from(command: &AuthCommand) -> Result<Self, Error> {
+        let AuthCommand { user, role, hash, permission, revision, issued_ms, .. } = command.clone();
+        let permission = permission.map(|shared| Permission {
+            key: Bytes::copy_from_slice(&shared.key),
+            range_end: Bytes::copy_from_slice(&shared.range_end),
+            ..shared
+        });
+        let password = hash.as_deref().map(PasswordHash::from_bcrypt).ok_or(Error::Malformed);
+        let token = TokenHash::try_from(&*hash.unwrap_or_default()).map_err(|_| Error::Malformed);
+        Ok(match command.kind() {
+            Kind::Enable => Self::Enable,
+            Kind::Disable => Self::Disable,
+            Kind::UserAdd => Self::UserAdd { user, password_hash: password.ok() },
+            Kind::UserDelete => Self::UserDelete { user },
+            Kind::UserChangePassword => Self::UserChangePassword { user, password_hash: password? },
+            Kind::UserGrantRole => Self::UserGrantRole { user, role },
+            Kind::UserRevokeRole => Self::UserRevokeRole { user, role },
+            Kind::RoleAdd => Self::RoleAdd { role },
+            Kind::RoleDelete => Self::RoleDelete { role },
+            Kind::RoleGrantPermission => Self::RoleGrantPermission { role, permission },
+            Kind::RoleRevokePermission => {
+                let Permission { key, range_end, .. } = permission.ok_or(Error::Malformed)?;
+                Self::RoleRevokePermission { role, key, range_end }
+            }
+            Kind::Authenticate => {
+                Self::Authenticate { user, revision, token_hash: token?, issued_ms }
+            }
+            Kind::Logout => Self::Logout { token_hash: token? },
+            Kind::Bootstrap => Self::Bootstrap { password_hash: password? },
+            Kind::ResetRoot => Self::ResetRoot { password_hash: password? },
+            Kind::Unknown => return Err(Error::Malformed),
         })
     }
 }

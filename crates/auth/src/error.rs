@@ -1,5 +1,7 @@
 //! Errors, with the codes and texts that etcd's clients expect.
 
+use quorate_proto::Code;
+
 /// An error from a command or a check. Sessions store its number, which must never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[repr(u8)]
@@ -66,27 +68,8 @@ pub enum Error {
     Malformed = 20,
 }
 
-/// The gRPC status code of an error. Each variant has the number that gRPC assigns to it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Code {
-    /// etcd assigns no code to the error.
-    Unknown = 2,
-    /// The request is invalid.
-    InvalidArgument = 3,
-    /// The caller lacks a permission.
-    PermissionDenied = 7,
-    /// A limit was reached.
-    ResourceExhausted = 8,
-    /// The state does not allow the request.
-    FailedPrecondition = 9,
-    /// The server has a fault.
-    Internal = 13,
-    /// The credentials are invalid.
-    Unauthenticated = 16,
-}
-
 impl Error {
-    /// All errors.
+    /// All errors. Sessions save their positions, so only append to the list.
     pub const ALL: [Self; 20] = [
         Self::RootUserNotFound,
         Self::RootRoleNotGranted,

@@ -26,7 +26,7 @@ mod view;
 
 pub use access::{Access, Identity, TOPIC_PREFIX};
 pub use command::{Command, TokenHash, is_command};
-pub use error::{Code, Error};
+pub use error::Error;
 pub use machine::{Auth, Observer, Reader};
 pub use records::{PasswordHash, User};
 pub use snapshot::{Records, RestoreError};

@@ -1,4 +1,4 @@
-//! The varint encoding and hash primitives that quorate's state machines share.
+//! The varint encoding, the hashes and the [`ReplyMode`] that quorate's state machines share.
 //!
 //! Logs and snapshots store the results of these functions, so the results must never change.
 //!
@@ -10,6 +10,15 @@
 
 /// The maximum length of a varint.
 pub const VARINT_BYTES_MAX: usize = 10;
+
+/// The choice between building the reply to a command and skipping it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplyMode {
+    /// A client is waiting for the reply.
+    Reply,
+    /// No client is waiting, so the state machine does not build a reply.
+    NoReply,
+}
 
 /// The reason for rejecting a varint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,6 +3,12 @@
 //! The code is generated from the files in `proto/`. Byte fields are [`bytes::Bytes`], so a decoded
 //! message shares its input buffer.
 
+mod code;
+
+use std::fmt;
+
+pub use code::Code;
+
 /// Declares a module with the generated code of one protobuf package.
 macro_rules! package {
     ($(#[$doc:meta])* $name:ident, $file:literal) => {
@@ -63,6 +69,11 @@ package! {
 }
 
 package! {
+    /// The server's log entries and saved replies.
+    entry, "/entry.rs"
+}
+
+package! {
     /// The peer protocol.
     peer, "/quorate.peer.v1.rs"
 }
@@ -70,6 +81,25 @@ package! {
 package! {
     /// quorate's message queue API.
     v1, "/quorate.v1.rs"
+}
+
+/// The path at which generated code expects the package `quorate.v1`.
+mod quorate {
+    pub(crate) use crate::v1;
+}
+
+/// Omits the hash of the password or token.
+impl fmt::Debug for entry::AuthCommand {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { user, role, permission, .. } = self;
+        write!(out, "{:?}({user:?}, {role:?}, {permission:?}, ..)", self.kind())
+    }
+}
+
+impl fmt::Debug for entry::auth_command::Kind {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(self.as_str_name())
+    }
 }
 
 /// A method of a gRPC service.

@@ -1,5 +1,7 @@
 //! Request errors.
 
+use quorate_proto::Code;
+
 use crate::check::{IN_FLIGHT_MAX, MESSAGE_BYTES_MAX, MESSAGES_MAX, NAME_BYTES_MAX, TOPICS_MAX};
 
 /// The reason for rejecting a request. A rejected request changes nothing.
@@ -44,6 +46,21 @@ pub enum Error {
 }
 
 impl Error {
+    /// All errors. Sessions save their positions, so only append to the list.
+    pub const ALL: [Self; 11] = [
+        Self::Exists,
+        Self::NotFound,
+        Self::EmptyName,
+        Self::LongName,
+        Self::NoMessages,
+        Self::TooManyMessages,
+        Self::MessageTooLarge,
+        Self::TooManyTopics,
+        Self::AckTime,
+        Self::AckCount,
+        Self::TooManyInFlight,
+    ];
+
     /// Returns the gRPC status code for this error.
     pub fn code(&self) -> Code {
         match self {
@@ -58,34 +75,6 @@ impl Error {
             | Self::AckCount => Code::InvalidArgument,
             Self::TooManyTopics | Self::TooManyInFlight => Code::ResourceExhausted,
             Self::Malformed => Code::Internal,
-        }
-    }
-}
-
-/// The gRPC status codes that this crate uses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Code {
-    /// The request is invalid regardless of the state.
-    InvalidArgument,
-    /// The topic does not exist.
-    NotFound,
-    /// The topic already exists.
-    AlreadyExists,
-    /// The request exceeds a limit.
-    ResourceExhausted,
-    /// An internal error, which indicates a bug.
-    Internal,
-}
-
-impl Code {
-    /// Returns the numeric gRPC code.
-    pub fn number(self) -> i32 {
-        match self {
-            Self::InvalidArgument => 3,
-            Self::NotFound => 5,
-            Self::AlreadyExists => 6,
-            Self::ResourceExhausted => 8,
-            Self::Internal => 13,
         }
     }
 }

@@ -40,8 +40,9 @@ mod state;
 mod topics;
 
 pub use command::{Command, TAGS, is_command};
-pub use error::{Code, Error};
+pub use error::Error;
+pub use quorate_codec::ReplyMode;
 pub use reply::Reply;
 pub use snapshot::{Loaded, MAGIC, RestoreError, Snapshot, load};
 pub use state::Status;
-pub use topics::{Observer, Reader, ReplyMode, Topics};
+pub use topics::{Observer, Reader, Topics};

@@ -6,23 +6,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::v1::{
-    self, AppendRequest, AppendResponse, CreateTopicRequest, CreateTopicResponse,
-    DeleteTopicRequest, DeleteTopicResponse, Message, TakeRequest, TakeResponse,
+    self, AckRequest, AckResponse, AppendRequest, AppendResponse, CreateTopicRequest,
+    CreateTopicResponse, DeleteTopicRequest, DeleteTopicResponse, Message, TakeRequest,
+    TakeResponse,
 };
 
 use crate::check::{self, ReplyBudget, TOPICS_MAX, to_proto};
 use crate::snapshot::Loaded;
 use crate::state::{Shared, Status, Topic};
-use crate::{Command, Error, Reply, Snapshot};
-
-/// The choice between building a reply and skipping it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReplyMode {
-    /// The caller needs the reply.
-    Reply,
-    /// The command has the same effect, but returns no reply.
-    NoReply,
-}
+use crate::{Command, Error, Reply, ReplyMode, Snapshot};
 
 /// Callbacks for waking waiting consumers. They run on the thread that applies commands, and must
 /// not block.
@@ -126,7 +118,11 @@ impl Topics {
         }
     }
 
-    fn create(&mut self, request: &CreateTopicRequest) -> Result<CreateTopicResponse, Error> {
+    /// Creates a topic.
+    ///
+    /// # Errors
+    /// Fails if the name is invalid or in use, or if there are too many topics.
+    pub fn create(&mut self, request: &CreateTopicRequest) -> Result<CreateTopicResponse, Error> {
         check::name(&request.topic)?;
         let mut state = self.shared.write();
         if state.has(&request.topic) {
@@ -142,7 +138,11 @@ impl Topics {
         Ok(CreateTopicResponse { created })
     }
 
-    fn delete(&mut self, request: &DeleteTopicRequest) -> Result<DeleteTopicResponse, Error> {
+    /// Deletes a topic with its messages.
+    ///
+    /// # Errors
+    /// Fails if the topic does not exist.
+    pub fn delete(&mut self, request: &DeleteTopicRequest) -> Result<DeleteTopicResponse, Error> {
         let mut state = self.shared.write();
         let topic = state.remove(&request.topic)?;
         let deleted = topic.length() + topic.in_flight;
@@ -154,7 +154,11 @@ impl Topics {
         Ok(DeleteTopicResponse { deleted })
     }
 
-    fn append(&mut self, request: &AppendRequest) -> Result<AppendResponse, Error> {
+    /// Appends messages to a topic.
+    ///
+    /// # Errors
+    /// Fails if the topic does not exist, or if the request exceeds a limit.
+    pub fn append(&mut self, request: &AppendRequest) -> Result<AppendResponse, Error> {
         check::append(request)?;
         let first_id = self.shared.write().change(&request.topic, |topic, hash| {
             let first_id = topic.first + topic.messages.count();
@@ -170,7 +174,11 @@ impl Topics {
         Ok(AppendResponse { first_id })
     }
 
-    fn take(
+    /// Removes and returns the oldest messages. Without a reply, the response may lack them.
+    ///
+    /// # Errors
+    /// Fails if the topic does not exist, or if the request exceeds a limit.
+    pub fn take(
         &mut self,
         request: &TakeRequest,
         reply_mode: ReplyMode,
@@ -194,6 +202,24 @@ impl Topics {
         Ok(TakeResponse { messages })
     }
 
+    /// Removes messages that are in flight.
+    ///
+    /// # Errors
+    /// Fails if the topic does not exist, or if the number of deliveries is out of range.
+    pub fn ack(&mut self, request: &AckRequest) -> Result<AckResponse, Error> {
+        self.shared.write().ack(request)
+    }
+
+    /// Returns messages that are in flight to their topics.
+    pub fn redeliver(&mut self, deliveries: &[u64]) {
+        let moved = self.shared.write().redeliver(deliveries);
+        if let Some(observer) = &self.observer {
+            for (topic, messages) in moved {
+                observer.appended(&topic, messages);
+            }
+        }
+    }
+
     fn deliver(&mut self, request: &TakeRequest) -> Result<TakeResponse, Error> {
         let response = self.shared.write().deliver(request)?;
         if let Some(observer) = &self.observer
@@ -202,15 +228,6 @@ impl Topics {
             observer.delivered();
         }
         Ok(response)
-    }
-
-    fn redeliver(&mut self, deliveries: &[u64]) {
-        let moved = self.shared.write().redeliver(deliveries);
-        if let Some(observer) = &self.observer {
-            for (topic, messages) in moved {
-                observer.appended(&topic, messages);
-            }
-        }
     }
 }
 

@@ -4,6 +4,7 @@ use std::fmt;
 use std::io::{self, Read, Write};
 
 use bytes::Bytes;
+pub use quorate_codec::ReplyMode;
 use quorate_raft::{Index, Term};
 
 /// A function that writes the state as of the call to [`StateMachine::snapshot`]. It runs on
@@ -153,13 +154,4 @@ pub struct Command {
     pub body: Bytes,
     /// Indicates whether a client of this member is waiting for the reply.
     pub reply_mode: ReplyMode,
-}
-
-/// Indicates whether a command needs a reply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReplyMode {
-    /// A client is waiting for the reply.
-    Reply,
-    /// No client is waiting, so the state machine does not build a reply.
-    NoReply,
 }

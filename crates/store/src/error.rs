@@ -3,6 +3,8 @@
 //! etcd clients recognize errors by their text. Messages that start with `etcdserver:` must
 //! therefore match etcd's exactly.
 
+use quorate_proto::Code;
+
 use crate::CommandLimits;
 
 /// The reason for rejecting a request. A rejected request changes nothing.
@@ -85,6 +87,27 @@ pub enum Error {
 }
 
 impl Error {
+    /// All errors of writes. Sessions save their positions, so only append to the list.
+    pub const ALL: [Self; 17] = [
+        Self::Compacted,
+        Self::DuplicateKey,
+        Self::EmptyKey,
+        Self::FutureRevision,
+        Self::InvalidSortOption,
+        Self::KeyNotFound,
+        Self::LeaseNotFound,
+        Self::LeaseProvided,
+        Self::Malformed,
+        Self::TooManyOps,
+        Self::ValueProvided,
+        Self::WritesInRead,
+        Self::ReplyTooLarge,
+        Self::TooManyKeys,
+        Self::TooDeep,
+        Self::LeaseExists,
+        Self::LeaseTtlTooLarge,
+    ];
+
     /// Returns the gRPC status code for this error.
     pub fn code(&self) -> Code {
         match self {
@@ -103,37 +126,6 @@ impl Error {
                 Code::ResourceExhausted
             }
             Self::Malformed | Self::WritesInRead => Code::Internal,
-        }
-    }
-}
-
-/// The gRPC status codes that this crate uses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Code {
-    /// The request is invalid regardless of the state.
-    InvalidArgument,
-    /// The requested resource does not exist.
-    NotFound,
-    /// The request exceeds a limit.
-    ResourceExhausted,
-    /// The state does not allow the request.
-    FailedPrecondition,
-    /// The revision or time to live is outside the valid range.
-    OutOfRange,
-    /// An internal error, which indicates a bug.
-    Internal,
-}
-
-impl Code {
-    /// Returns the numeric gRPC code.
-    pub fn number(self) -> i32 {
-        match self {
-            Self::InvalidArgument => 3,
-            Self::NotFound => 5,
-            Self::ResourceExhausted => 8,
-            Self::FailedPrecondition => 9,
-            Self::OutOfRange => 11,
-            Self::Internal => 13,
         }
     }
 }

@@ -42,7 +42,7 @@ mod store;
 mod view;
 mod watch;
 
-pub use error::{Code, Error};
+pub use error::Error;
 pub use lease::{LEASE_TTL_MAX, LeaseStatus, LeasedTxnResponse, Lessor, NewLease, set_lease};
 pub use mvcc::Status;
 pub use mvcc::activity::{Activity, Counter};
@@ -51,8 +51,9 @@ pub use mvcc::usage::Usage;
 pub use ops::budget::CommandLimits;
 pub use ops::cursor::RangeCursor;
 pub use ops::range::has_filter;
-pub use ops::txn::is_read_only;
-pub use ops::{Command, Reply, ReplyMode, is_short, repeated_part};
+pub use ops::txn::{is_read_only, is_short_txn};
+pub use ops::{Command, Reply, is_short, repeated_part};
+pub use quorate_codec::ReplyMode;
 pub use snapshot::{
     Batch, Decoder, Import, ImportError, Loaded, RestoreError, Segment, Snapshot, load,
 };

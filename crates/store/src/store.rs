@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_proto::entry::{self, LeasedTxn};
 use quorate_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse,
     LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeResponse, PutRequest, PutResponse,
@@ -13,7 +14,7 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::lessor::Expiry;
 
 use crate::hash::StateHash;
-use crate::lease::{LEASE_TTL_MAX, Lease, LeasedTxnResponse, Lessor, NewLease, set_lease};
+use crate::lease::{self, LEASE_TTL_MAX, Lease, LeasedTxnResponse, Lessor, NewLease, set_lease};
 use crate::mvcc::compact::Compactor;
 use crate::mvcc::{Shared, Status};
 use crate::ops::budget::Budget;
@@ -77,10 +78,18 @@ impl Store {
             Ok(Command::DeleteRange(request)) => Reply::DeleteRange(self.delete_range(&request)),
             Ok(Command::Txn(request)) => Reply::Txn(self.txn(&request)),
             Ok(Command::Compact(request)) => Reply::Compact(self.compact(request)),
-            Ok(Command::LeaseGrant(request)) => Reply::LeaseGrant(self.grant(request, false)),
-            Ok(Command::NewLease(request)) => self.new_lease(request),
-            Ok(Command::LeaseRevoke(request)) => Reply::LeaseRevoke(self.revoke(request.id)),
-            Ok(Command::Expire(expiry)) => Reply::LeaseRevoke(self.expire(term, &expiry)),
+            Ok(Command::LeaseGrant(request)) => Reply::LeaseGrant(self.grant_lease(request)),
+            Ok(Command::NewLease(NewLease { ttl, txn: None, random })) => {
+                Reply::LeaseGrant(self.new_lease(entry::NewLease { ttl, random }))
+            }
+            Ok(Command::NewLease(NewLease { ttl, txn: Some(txn), random })) => {
+                Reply::LeasedTxn(self.leased_txn(LeasedTxn { ttl, txn, random }))
+            }
+            Ok(Command::LeaseRevoke(request)) => Reply::LeaseRevoke(self.revoke_lease(request.id)),
+            Ok(Command::Expire(expiry)) => Reply::LeaseRevoke(
+                self.expire(term, &expiry)
+                    .map(|()| LeaseRevokeResponse { header: header(self.status().revision) }),
+            ),
             Err(error) => Reply::Malformed(error),
         };
         self.compactor.step(&self.shared);
@@ -88,6 +97,129 @@ impl Store {
             ReplyMode::Reply => Some(reply),
             ReplyMode::NoReply => None,
         }
+    }
+
+    /// Sets a key. Without a reply, the response lacks the previous value.
+    ///
+    /// # Errors
+    /// Fails if the lease does not exist, or a key whose value or lease the put keeps.
+    pub fn put(
+        &mut self,
+        request: &PutRequest,
+        reply_mode: ReplyMode,
+    ) -> Result<PutResponse, Error> {
+        let mut versions = self.shared.write();
+        check_lease(&versions, request)?;
+        check_ignore_flags(&versions, versions.status.revision, request)?;
+        let mut change = Change::new(versions.status, &mut self.hash, None);
+        let response = put(&mut versions, &mut change, request, reply_mode);
+        change.publish(&mut versions);
+        self.shared.activity.on_put(request);
+        Ok(response)
+    }
+
+    /// Deletes a range of keys. The size of the response is limited, so every member builds it.
+    ///
+    /// # Errors
+    /// Fails if the response exceeds the [limits](CommandLimits).
+    pub fn delete_range(
+        &mut self,
+        request: &DeleteRangeRequest,
+    ) -> Result<DeleteRangeResponse, Error> {
+        let budget = Budget::of_command(self.shared.limits);
+        let mut change = Change::new(self.status(), &mut self.hash, Some(&budget));
+        let response = delete_range(&self.shared, &mut change, request)?;
+        change.publish(&mut self.shared.write());
+        Ok(response)
+    }
+
+    /// Evaluates comparisons, then runs one of two lists of operations.
+    ///
+    /// # Errors
+    /// Fails if an operation fails, or if the transaction exceeds the [limits](CommandLimits).
+    pub fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, Error> {
+        let before = self.hash;
+        let budget = Budget::of_command(self.shared.limits);
+        let mut change = Change::new(self.status(), &mut self.hash, Some(&budget));
+        let response = txn::apply(&self.shared, &mut change, request);
+        if response.is_ok() {
+            change.publish(&mut self.shared.write());
+        } else if change.has_writes() {
+            self.hash = before;
+            self.shared.rollback();
+        }
+        response
+    }
+
+    /// Discards the versions that no read at or after the revision needs.
+    ///
+    /// # Errors
+    /// Fails if the revision is already compacted, or does not exist yet.
+    pub fn compact(&mut self, request: CompactionRequest) -> Result<CompactionResponse, Error> {
+        let status = self.status();
+        if request.revision <= status.compacted {
+            return Err(Error::Compacted);
+        }
+        if status.revision < request.revision {
+            return Err(Error::FutureRevision);
+        }
+        self.compact_to(request.revision);
+        Ok(CompactionResponse { header: header(status.revision) })
+    }
+
+    /// Creates a lease with the client's id.
+    ///
+    /// # Errors
+    /// Fails if the id is 0 or in use, or if the time to live is out of range.
+    pub fn grant_lease(&mut self, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Error> {
+        self.grant(request.id, request.ttl, false)
+    }
+
+    /// Creates a lease with a generated id.
+    ///
+    /// # Errors
+    /// Fails if the time to live is out of range.
+    pub fn new_lease(&mut self, request: entry::NewLease) -> Result<LeaseGrantResponse, Error> {
+        self.grant(self.free_lease_id(request.random), request.ttl, false)
+    }
+
+    /// Runs a transaction whose puts use a new lease. The lease exists only while it has keys.
+    ///
+    /// # Errors
+    /// Fails like [`Self::new_lease`] and [`Self::txn`].
+    pub fn leased_txn(&mut self, request: LeasedTxn) -> Result<LeasedTxnResponse, Error> {
+        let LeasedTxn { ttl, mut txn, random } = request;
+        let id = self.grant(self.free_lease_id(random), ttl, true)?.id;
+        set_lease(&mut txn, id);
+        let response = self.txn(&txn);
+        let has_ended = maybe_end_unused(&mut self.shared.write(), &mut self.hash, id);
+        Ok(LeasedTxnResponse { lease: if has_ended { 0 } else { id }, txn: response? })
+    }
+
+    /// Ends a lease, and deletes its keys.
+    ///
+    /// # Errors
+    /// Fails if the lease does not exist.
+    pub fn revoke_lease(&mut self, id: i64) -> Result<LeaseRevokeResponse, Error> {
+        revoke(&self.shared, Change::new(self.status(), &mut self.hash, None), id)?;
+        Ok(LeaseRevokeResponse { header: header(self.status().revision) })
+    }
+
+    /// Ends the leases whose time has passed at the leader. `term` is that of the log entry.
+    ///
+    /// # Errors
+    /// Fails like [`Self::revoke_lease`].
+    pub fn expire(&mut self, term: u64, expiry: &Expiry) -> Result<(), Error> {
+        // A deposed leader forwards its proposals to the new one, which may have renewed a lease.
+        let leases = if expiry.term == term { &expiry.leases[..] } else { &[] };
+        for expired in leases {
+            let lease = self.shared.read().leases.table.get(expired.id);
+            if lease.is_some_and(|lease| lease.generation == expired.generation) {
+                self.revoke_lease(expired.id)?;
+                self.shared.write().leases.counters.expired += 1;
+            }
+        }
+        Ok(())
     }
 
     /// Returns a read handle for use on other threads.
@@ -186,6 +318,11 @@ impl Store {
         self.compactor.schedule(versions.floor());
     }
 
+    /// Frees a few compacted versions. A call for each write lets a compaction keep up with them.
+    pub fn free_step(&mut self) {
+        self.compactor.step(&self.shared);
+    }
+
     /// Frees compacted versions for a fraction of a millisecond. Returns whether more can be freed.
     pub fn free_compacted(&mut self) -> bool {
         (0..FREE_STEPS).all(|_| self.compactor.step(&self.shared))
@@ -218,69 +355,13 @@ impl Store {
         Ok(())
     }
 
-    fn put(&mut self, request: &PutRequest, reply_mode: ReplyMode) -> Result<PutResponse, Error> {
-        let mut versions = self.shared.write();
-        check_lease(&versions, request)?;
-        check_ignore_flags(&versions, versions.status.revision, request)?;
-        let mut change = Change::new(versions.status, &mut self.hash, None);
-        let response = put(&mut versions, &mut change, request, reply_mode);
-        change.publish(&mut versions);
-        self.shared.activity.on_put(request);
-        Ok(response)
-    }
-
-    fn delete_range(&mut self, request: &DeleteRangeRequest) -> Result<DeleteRangeResponse, Error> {
-        let budget = Budget::of_command(self.shared.limits);
-        let mut change = Change::new(self.status(), &mut self.hash, Some(&budget));
-        let response = delete_range(&self.shared, &mut change, request)?;
-        change.publish(&mut self.shared.write());
-        Ok(response)
-    }
-
-    fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, Error> {
-        let before = self.hash;
-        let budget = Budget::of_command(self.shared.limits);
-        let mut change = Change::new(self.status(), &mut self.hash, Some(&budget));
-        let response = txn::apply(&self.shared, &mut change, request);
-        if response.is_ok() {
-            change.publish(&mut self.shared.write());
-        } else if change.has_writes() {
-            self.hash = before;
-            self.shared.rollback();
-        }
-        response
-    }
-
-    fn new_lease(&mut self, request: NewLease) -> Reply {
+    fn free_lease_id(&self, random: u64) -> i64 {
         let versions = self.shared.read();
-        let id = request.ids().find(|id| versions.leases.table.get(*id).is_none());
-        drop(versions);
-        let grant =
-            LeaseGrantRequest { id: id.expect("memory limits the leases"), ttl: request.ttl };
-        match request.txn {
-            None => Reply::LeaseGrant(self.grant(grant, false)),
-            Some(txn) => Reply::LeasedTxn(self.leased_txn(grant, txn)),
-        }
+        let id = lease::ids(random).find(|id| versions.leases.table.get(*id).is_none());
+        id.expect("memory limits the leases")
     }
 
-    fn leased_txn(
-        &mut self,
-        grant: LeaseGrantRequest,
-        mut request: TxnRequest,
-    ) -> Result<LeasedTxnResponse, Error> {
-        let id = self.grant(grant, true)?.id;
-        set_lease(&mut request, id);
-        let response = self.txn(&request);
-        let has_ended = maybe_end_unused(&mut self.shared.write(), &mut self.hash, id);
-        Ok(LeasedTxnResponse { lease: if has_ended { 0 } else { id }, txn: response? })
-    }
-
-    fn grant(
-        &mut self,
-        request: LeaseGrantRequest,
-        needs_keys: bool,
-    ) -> Result<LeaseGrantResponse, Error> {
-        let LeaseGrantRequest { id, ttl } = request;
+    fn grant(&mut self, id: i64, ttl: i64, needs_keys: bool) -> Result<LeaseGrantResponse, Error> {
         if id == 0 || ttl < 1 {
             return Err(Error::Malformed);
         }
@@ -299,36 +380,6 @@ impl Store {
         versions.leases.grant(id, Lease { ttl, generation: self.hash.value(), needs_keys });
         let header = header(versions.status.revision);
         Ok(LeaseGrantResponse { header, id, ttl, error: String::new() })
-    }
-
-    fn revoke(&mut self, id: i64) -> Result<LeaseRevokeResponse, Error> {
-        revoke(&self.shared, Change::new(self.status(), &mut self.hash, None), id)?;
-        Ok(LeaseRevokeResponse { header: header(self.status().revision) })
-    }
-
-    fn expire(&mut self, term: u64, expiry: &Expiry) -> Result<LeaseRevokeResponse, Error> {
-        // A deposed leader forwards its proposals to the new one, which may have renewed a lease.
-        let leases = if expiry.term == term { &expiry.leases[..] } else { &[] };
-        for expired in leases {
-            let lease = self.shared.read().leases.table.get(expired.id);
-            if lease.is_some_and(|lease| lease.generation == expired.generation) {
-                self.revoke(expired.id)?;
-                self.shared.write().leases.counters.expired += 1;
-            }
-        }
-        Ok(LeaseRevokeResponse { header: header(self.status().revision) })
-    }
-
-    fn compact(&mut self, request: CompactionRequest) -> Result<CompactionResponse, Error> {
-        let status = self.status();
-        if request.revision <= status.compacted {
-            return Err(Error::Compacted);
-        }
-        if status.revision < request.revision {
-            return Err(Error::FutureRevision);
-        }
-        self.compact_to(request.revision);
-        Ok(CompactionResponse { header: header(status.revision) })
     }
 
     fn compact_to(&mut self, revision: i64) {

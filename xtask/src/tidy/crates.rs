@@ -5,7 +5,7 @@ use super::manifest::{Dependency, Role, dependencies, entries};
 use super::tree::Tree;
 
 /// The workspace crates that each crate may depend on; `*` allows all. Tests may use more.
-const ARROWS: [(&str, &[&str]); 20] = [
+const ARROWS: [(&str, &[&str]); 21] = [
     ("codec", &[]),
     ("raft", &[]),
     ("explore", &["raft"]),
@@ -14,6 +14,7 @@ const ARROWS: [(&str, &[&str]); 20] = [
     ("store", &["proto", "codec"]),
     ("queue", &["proto", "codec"]),
     ("auth", &["proto", "codec"]),
+    ("state", &["raft", "replica", "store", "queue", "auth", "proto"]),
     ("tls", &[]),
     ("proto", &[]),
     ("wire", &["raft", "log", "replica", "proto"]),
@@ -21,10 +22,13 @@ const ARROWS: [(&str, &[&str]); 20] = [
     ("command", &[]),
     (
         "server",
-        &["raft", "log", "replica", "node", "store", "queue", "auth", "tls", "proto", "command"],
+        &[
+            "raft", "log", "replica", "node", "store", "queue", "auth", "state", "tls", "proto",
+            "command",
+        ],
     ),
     ("client", &["proto", "tls"]),
-    ("sim", &["raft", "log", "replica", "wire", "store", "queue", "proto"]),
+    ("sim", &["raft", "log", "replica", "wire", "store", "queue", "auth", "state", "proto"]),
     ("quorate", &["*"]),
     ("fuzz", &["*"]),
     ("ports", &[]),

@@ -27,7 +27,8 @@ const IMPURE: [(&str, &str); 5] = [
 ];
 
 /// The crates below the node.
-const PURE: [&str; 7] = ["codec", "raft", "log", "replica", "store", "wire", "sim"];
+const PURE: [&str; 10] =
+    ["codec", "raft", "log", "replica", "store", "queue", "auth", "state", "wire", "sim"];
 
 /// Finds unfinished work, disabled tests and machine-specific paths.
 pub(super) fn forbidden(tree: &Tree) -> Vec<Finding> {

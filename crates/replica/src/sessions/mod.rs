@@ -75,10 +75,12 @@ mod format;
 mod keys;
 mod lru;
 mod saved;
+mod session_table;
 mod table;
 
 pub use adapter::Sessions;
 pub use envelope::{ClientId, RequestHeader, inner, plain};
 pub use error::SessionError;
 pub use saved::SavedReply;
+pub use session_table::SessionTable;
 pub use table::Limits;

@@ -3,9 +3,9 @@
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use quorate_node::Error as NodeError;
+use quorate_proto::Code;
 use quorate_replica::EnqueueError;
 use quorate_replica::sessions::SessionError;
-use quorate_store::Code;
 use serde::Serialize;
 use tonic::{Code as GrpcCode, Status};
 
@@ -241,10 +241,12 @@ impl From<quorate_store::Error> for ApiError {
     fn from(error: quorate_store::Error) -> Self {
         let status = match error.code() {
             Code::InvalidArgument | Code::OutOfRange => StatusCode::BAD_REQUEST,
-            Code::FailedPrecondition => StatusCode::CONFLICT,
+            Code::FailedPrecondition | Code::AlreadyExists => StatusCode::CONFLICT,
             Code::NotFound => StatusCode::NOT_FOUND,
             Code::ResourceExhausted => StatusCode::PAYLOAD_TOO_LARGE,
-            Code::Internal => StatusCode::INTERNAL_SERVER_ERROR,
+            Code::Internal | Code::Unknown | Code::PermissionDenied | Code::Unauthenticated => {
+                StatusCode::INTERNAL_SERVER_ERROR
+            }
         };
         Self::new(status, error.to_string())
     }
@@ -252,7 +254,7 @@ impl From<quorate_store::Error> for ApiError {
 
 impl From<quorate_queue::Error> for ApiError {
     fn from(error: quorate_queue::Error) -> Self {
-        use quorate_queue::{Code, Error};
+        use quorate_queue::Error;
         let status = match (error, error.code()) {
             (Error::MessageTooLarge, _) => StatusCode::PAYLOAD_TOO_LARGE,
             (_, Code::InvalidArgument) => StatusCode::BAD_REQUEST,
@@ -261,7 +263,7 @@ impl From<quorate_queue::Error> for ApiError {
             // A limit is reached. The status is not 429, because retrying does not help
             // until a topic is deleted or a delivery ends.
             (_, Code::ResourceExhausted) => StatusCode::FORBIDDEN,
-            (_, Code::Internal) => StatusCode::INTERNAL_SERVER_ERROR,
+            _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
         Self::new(status, error.to_string())
     }

@@ -1,8 +1,8 @@
 //! The command that creates a lease with a generated id.
 
 use prost::Message;
+use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_proto::etcdserverpb::request_op::Request;
-use quorate_proto::etcdserverpb::{TxnRequest, TxnResponse};
 
 /// A lease whose id the client leaves to the server.
 #[derive(Clone, PartialEq, Message)]
@@ -20,23 +20,10 @@ pub struct NewLease {
     pub random: u64,
 }
 
-impl NewLease {
-    /// Returns positive ids in the order of preference. The first one that is free is used.
-    pub(crate) fn ids(&self) -> impl Iterator<Item = i64> + use<> {
-        let first = (self.random.cast_signed() & i64::MAX).max(1);
-        (first..=i64::MAX).chain(1..first)
-    }
-}
-
-/// The result of a [`NewLease`] with a transaction.
-#[derive(Clone, PartialEq, Message)]
-pub struct LeasedTxnResponse {
-    /// The id of the lease, or 0 if the transaction wrote no key.
-    #[prost(sfixed64, tag = "1")]
-    pub lease: i64,
-    /// The result of the transaction.
-    #[prost(message, required, tag = "2")]
-    pub txn: TxnResponse,
+/// Returns positive ids in the order of preference. The first one that is free is used.
+pub(crate) fn ids(random: u64) -> impl Iterator<Item = i64> {
+    let first = (random.cast_signed() & i64::MAX).max(1);
+    (first..=i64::MAX).chain(1..first)
 }
 
 /// Sets the lease of the puts in the `success` list of a transaction.

@@ -11,9 +11,11 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-pub use self::command::{LeasedTxnResponse, NewLease, set_lease};
+pub(crate) use self::command::ids;
+pub use self::command::{NewLease, set_lease};
 pub use self::lessor::Lessor;
 use self::lessor::Timers;
+pub use quorate_proto::entry::LeasedTxnResponse;
 
 /// The longest time to live in seconds, as in etcd.
 pub const LEASE_TTL_MAX: i64 = 9_000_000_000;

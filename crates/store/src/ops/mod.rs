@@ -125,15 +125,6 @@ pub enum Reply {
     Malformed(Error),
 }
 
-/// The choice between building a reply and skipping it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReplyMode {
-    /// The caller needs the reply.
-    Reply,
-    /// The command has the same effect, but returns no reply.
-    NoReply,
-}
-
 /// Returns whether an encoded command is certain to access only a few keys.
 #[must_use]
 pub fn is_short(command: &Bytes) -> bool {
@@ -141,8 +132,8 @@ pub fn is_short(command: &Bytes) -> bool {
         || match Command::decode(command) {
             Ok(Command::Put(_) | Command::LeaseGrant(_)) => true,
             Ok(Command::DeleteRange(request)) => request.range_end.is_empty(),
-            Ok(Command::Txn(request)) => txn::is_short(&request),
-            Ok(Command::NewLease(request)) => request.txn.as_ref().is_none_or(txn::is_short),
+            Ok(Command::Txn(request)) => txn::is_short_txn(&request),
+            Ok(Command::NewLease(request)) => request.txn.as_ref().is_none_or(txn::is_short_txn),
             Ok(Command::Compact(_) | Command::LeaseRevoke(_) | Command::Expire(_)) | Err(_) => {
                 false
             }

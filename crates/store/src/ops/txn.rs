@@ -38,7 +38,8 @@ pub fn is_read_only(request: &TxnRequest) -> bool {
 
 /// Returns whether a transaction has at most one comparison and one operation per branch, each for
 /// a single key. It then cannot exceed the standard limits, which would require a slow rollback.
-pub(crate) fn is_short(request: &TxnRequest) -> bool {
+#[must_use]
+pub fn is_short_txn(request: &TxnRequest) -> bool {
     let is_single = |op: &RequestOp| match &op.request {
         Some(Request::RequestPut(_)) => true,
         Some(Request::RequestRange(range)) => range.range_end.is_empty(),

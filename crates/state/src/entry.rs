@@ -1,0 +1,176 @@
+//! The log entry, and its encoding as the message `Entry` of `entry.proto`.
+//!
+//! The caller and the session precede the operation. A session fingerprints only the operation, so
+//! a retry after a new login is still the same request.
+
+use bytes::Bytes;
+use prost::Message;
+use quorate_auth::{Access, Identity};
+use quorate_proto::entry::entry::Caller;
+use quorate_proto::entry::{self as proto, Empty, Session};
+use quorate_raft::Index;
+use quorate_replica::sessions::{ClientId, RequestHeader};
+use quorate_store::is_short_txn;
+
+use crate::{Error, Operation, Request};
+
+/// The first byte of an encoded put: field 4, which has a length. The fields of the caller and the
+/// session have lower bytes, and the other operations have higher ones.
+const PUT_KEY: u8 = 4 << 3 | 2;
+
+/// One change to the state. The estimates of its memory are in `growth.rs`.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Entry {
+    /// The caller, whose rights apply checks.
+    pub principal: Principal,
+    /// The session, if the operation must be applied at most once across retries.
+    pub session: Option<RequestHeader>,
+    /// The change itself.
+    pub operation: Operation,
+}
+
+/// The party on whose behalf a member proposes an entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Principal {
+    /// A client without credentials.
+    Anonymous,
+    /// The member itself, which may do everything.
+    System,
+    /// A user whose credentials the member has verified.
+    User(Identity),
+}
+
+impl From<Operation> for Entry {
+    fn from(operation: Operation) -> Self {
+        Self { principal: Principal::Anonymous, session: None, operation }
+    }
+}
+
+impl Entry {
+    /// Creates an anonymous entry without a session.
+    pub fn new(request: impl Request) -> Self {
+        request.into_operation().into()
+    }
+
+    /// Encodes the entry for the log.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let caller = match &self.principal {
+            Principal::Anonymous => None,
+            Principal::System => Some(Caller::System(Empty {})),
+            Principal::User(Identity { user, revision }) => {
+                let name = Bytes::copy_from_slice(user.as_bytes());
+                Some(Caller::User(proto::User { name, revision: *revision }))
+            }
+        };
+        // Appending the operation gives the same bytes as setting the field, without a clone.
+        let header = proto::Entry { caller, session: self.session.map(session), operation: None };
+        let mut bytes = Vec::with_capacity(header.encoded_len() + self.operation.encoded_len());
+        header.encode(&mut bytes).expect("the buffer grows as needed");
+        self.operation.encode(&mut bytes);
+        bytes.into()
+    }
+
+    /// Decodes an entry. Keys, values and messages are slices of `bytes`, not copies.
+    ///
+    /// # Errors
+    /// Returns [`Error::Malformed`] if the bytes are not a valid entry.
+    pub fn decode(bytes: &Bytes) -> Result<Self, Error> {
+        let entry = proto::Entry::decode(bytes.clone()).map_err(|_| Error::Malformed)?;
+        let principal = match entry.caller {
+            None => Principal::Anonymous,
+            Some(Caller::System(_)) => Principal::System,
+            Some(Caller::User(proto::User { name, revision })) => {
+                let user = str::from_utf8(&name).map_err(|_| Error::Malformed)?.into();
+                Principal::User(Identity { user, revision })
+            }
+        };
+        let session = entry.session.map(request_header);
+        if session.is_some_and(|session| !session.is_valid()) {
+            return Err(Error::Malformed);
+        }
+        Ok(Self { principal, session, operation: entry.operation.ok_or(Error::Malformed)? })
+    }
+
+    /// Returns the rights that the caller needs. An operation that no client can request is public.
+    #[must_use]
+    pub fn access(&self) -> Access<'_> {
+        match &self.operation {
+            Operation::Put(put) => Access::Put(put),
+            Operation::DeleteRange(range) => Access::DeleteRange(range),
+            Operation::Txn(txn) | Operation::LeasedTxn(proto::LeasedTxn { txn, .. }) => {
+                Access::Txn(txn)
+            }
+            Operation::LeaseGrant(_) | Operation::NewLease(_) => Access::AnyUser,
+            Operation::LeaseRevoke(revoke) => Access::WriteLease(revoke.id),
+            Operation::CreateTopic(create) => Access::WriteTopic(&create.topic),
+            Operation::DeleteTopic(delete) => Access::WriteTopic(&delete.topic),
+            Operation::Append(append) => Access::WriteTopic(&append.topic),
+            Operation::Take(take) | Operation::TakeWait(take) => Access::TakeFromTopic(&take.topic),
+            Operation::Ack(ack) => Access::WriteTopic(&ack.topic),
+            Operation::Auth(command) => {
+                quorate_auth::Command::try_from(command).map_or(Access::Admin, |it| it.access())
+            }
+            Operation::Compact(_) | Operation::ActivateAlarm(_) | Operation::DeactivateAlarm(_) => {
+                Access::Admin
+            }
+            Operation::Expire(_)
+            | Operation::Redeliver(_)
+            | Operation::Publish(_)
+            | Operation::RaiseAlarm(_)
+            | Operation::ClearAlarm(_)
+            | Operation::TrimSessions(_) => Access::Public,
+        }
+    }
+
+    /// Returns the part of the entry's encoding that is equal in all attempts of a request.
+    pub(crate) fn repeated_part<'a>(&self, bytes: &'a [u8]) -> &'a [u8] {
+        let has_random = matches!(self.operation, Operation::NewLease(_) | Operation::LeasedTxn(_));
+        let operation = operation_bytes(bytes);
+        match operation.split_last_chunk::<{ size_of::<u64>() }>() {
+            Some((repeated, _random)) if has_random => repeated,
+            Some(_) | None => operation,
+        }
+    }
+}
+
+/// Returns whether an encoded entry is certain to access only a few keys. A put is not decoded.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the apply thread is right for any operation")]
+pub(crate) fn is_short(bytes: &Bytes) -> bool {
+    let operation = operation_bytes(bytes);
+    if operation.first() == Some(&PUT_KEY) {
+        return true;
+    }
+    let entry = proto::Entry::decode(bytes.slice_ref(operation));
+    entry.ok().and_then(|entry| entry.operation).is_some_and(|operation| match operation {
+        Operation::LeaseGrant(_) | Operation::NewLease(_) => true,
+        Operation::DeleteRange(range) => range.range_end.is_empty(),
+        Operation::Txn(txn) | Operation::LeasedTxn(proto::LeasedTxn { txn, .. }) => {
+            is_short_txn(&txn)
+        }
+        _ => false,
+    })
+}
+
+/// Skips the caller and the session of an encoded entry.
+fn operation_bytes(mut bytes: &[u8]) -> &[u8] {
+    while let Some((..PUT_KEY, mut field)) = bytes.split_first().map(|(key, rest)| (*key, rest))
+        && let Ok(length) = prost::decode_length_delimiter(&mut field)
+        && let Some(rest) = field.get(length..)
+    {
+        bytes = rest;
+    }
+    bytes
+}
+
+#[expect(clippy::cast_possible_truncation, reason = "each cast selects one half")]
+fn session(RequestHeader { client, sequence, acknowledged, since }: RequestHeader) -> Session {
+    let (client_high, client_low) = ((client.value() >> u64::BITS) as u64, client.value() as u64);
+    Session { client_high, client_low, sequence, acknowledged, since: since.map(Index::value) }
+}
+
+fn request_header(session: Session) -> RequestHeader {
+    let Session { client_high, client_low, sequence, acknowledged, since } = session;
+    let client = ClientId::new(u128::from(client_high) << u64::BITS | u128::from(client_low));
+    RequestHeader { client, sequence, acknowledged, since: since.map(Index::new) }
+}

@@ -1,0 +1,36 @@
+//! The server's state machine: the store, the topics, the users, the alarms and the sessions.
+//!
+//! Every change is one [`Entry`] in the log: a caller, an optional session, and an [`Operation`].
+//! [`ServerState`] applies it in five steps. It decodes the entry, checks the access, looks up the
+//! session, checks the alarms, and executes the operation. The trait [`Request`] gives each kind
+//! of operation its type of response.
+//!
+//! # Invariants
+//!
+//! - The result of an entry depends only on earlier entries. It never depends on a clock, on a
+//!   member's settings, or on how the entries are batched.
+//! - An entry that cannot be decoded changes nothing, on any member.
+//! - `entry.proto` defines the bytes of entries and saved replies. They never change their meaning.
+//!
+//! # Out of scope
+//!
+//! This crate has no threads, clock or metrics. It reports [`Changes`], and the server wakes the
+//! tasks that wait for them.
+
+mod alarms;
+mod authorize;
+mod entry;
+mod growth;
+mod machine;
+mod reply;
+mod request;
+pub mod snapshot;
+
+pub use alarms::{ALARMS_MAX, Alarms, Cause};
+pub use entry::{Entry, Principal};
+pub use growth::REQUEST_BYTES_MAX;
+pub use machine::{Attributes, Changes, ServerState};
+pub use quorate_proto::entry::entry::Operation;
+pub use quorate_proto::entry::reply::Response;
+pub use reply::{Error, Reply};
+pub use request::{Request, TakeWait};

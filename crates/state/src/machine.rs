@@ -1,0 +1,285 @@
+//! The state machine, and the path of an entry through it.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+use std::sync::{Arc, PoisonError, RwLock};
+
+use bytes::Bytes;
+use quorate_auth::Auth;
+use quorate_proto::entry::{AuthCommand, Empty};
+use quorate_proto::etcdserverpb::Member;
+use quorate_queue::Topics;
+use quorate_raft::Term;
+use quorate_replica::sessions::{Limits, SessionTable};
+use quorate_replica::{
+    Checkpoint, Command, History, ReplyMode, SegmentReader, StateMachine, WriteSnapshot,
+};
+use quorate_store::Store;
+
+use crate::authorize::{Decision, authorize};
+use crate::reply::Saved;
+use crate::snapshot::{self, Head, LoadStore};
+use crate::{Alarms, Entry, Error, Operation, Reply, Response, entry};
+
+/// The response to an operation that returns no data.
+const DONE: Response = Response::Done(Empty {});
+
+/// The published names and client URLs by member id, shared with request handlers.
+pub type Attributes = Arc<RwLock<BTreeMap<u64, Member>>>;
+
+/// The replicated state of a server.
+#[derive(Debug)]
+pub struct ServerState {
+    data: Data,
+    sessions: SessionTable,
+    load_store: LoadStore,
+}
+
+/// The parts of the state that have changed, for waking the tasks that wait for them. The store
+/// and the topics report their own changes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Changes {
+    /// True if a caller may have lost a permission or a token.
+    pub auth: bool,
+    /// True if the alarms may have changed.
+    pub alarms: bool,
+}
+
+/// The state on which operations act. A session runs an operation, so the sessions are separate.
+#[derive(Debug)]
+struct Data {
+    store: Store,
+    topics: Topics,
+    auth: Auth,
+    alarms: Alarms,
+    attributes: Attributes,
+    changes: Changes,
+}
+
+impl ServerState {
+    /// Combines the parts into one state machine. It has no alarms and no sessions.
+    #[must_use]
+    pub fn new(store: Store, topics: Topics, auth: Auth, attributes: Attributes) -> Self {
+        let (alarms, changes) = Default::default();
+        Self {
+            data: Data { store, topics, auth, alarms, attributes, changes },
+            sessions: SessionTable::new(Limits::STANDARD),
+            load_store: snapshot::load_store,
+        }
+    }
+
+    /// Sets the limits of the sessions, which must be equal on all members.
+    #[must_use]
+    pub fn with_session_limits(self, limits: Limits) -> Self {
+        Self { sessions: SessionTable::new(limits), ..self }
+    }
+
+    /// Sets the function that loads the store from a checkpoint, such as one that uses threads.
+    #[must_use]
+    pub fn with_loader(self, load_store: LoadStore) -> Self {
+        Self { load_store, ..self }
+    }
+
+    /// Returns the keys and leases.
+    pub fn store(&self) -> &Store {
+        &self.data.store
+    }
+
+    /// Returns the topics.
+    pub fn topics(&self) -> &Topics {
+        &self.data.topics
+    }
+
+    /// Returns the users and roles.
+    pub fn auth(&self) -> &Auth {
+        &self.data.auth
+    }
+
+    /// Returns the active alarms.
+    pub fn alarms(&self) -> &Alarms {
+        &self.data.alarms
+    }
+
+    /// Returns the sessions and idempotency keys.
+    pub fn sessions(&self) -> &SessionTable {
+        &self.sessions
+    }
+
+    /// Returns the estimated memory of the store, the topics and the users.
+    pub fn usage(&self) -> u64 {
+        self.store().usage() + self.topics().usage() + self.auth().usage()
+    }
+
+    /// Returns the changes since the last call.
+    pub fn take_changes(&mut self) -> Changes {
+        std::mem::take(&mut self.data.changes)
+    }
+
+    /// Applies one entry. Returns its reply if a client of this member waits for it.
+    fn apply_entry(&mut self, command: &Command) -> Option<Reply> {
+        let Self { data, sessions, .. } = self;
+        let is_wanted = command.reply_mode == ReplyMode::Reply;
+        let entry = match Entry::decode(&command.body) {
+            Ok(entry) => entry,
+            Err(error) => return is_wanted.then_some(Err(error)),
+        };
+        let Decision { denial, session } = authorize(&entry, &data.auth, &data.store, sessions);
+        if let Operation::TrimSessions(trim) = entry.operation {
+            sessions.trim(trim.bytes_max);
+        }
+        let repeated = session.map(|header| (header, entry.repeated_part(&command.body)));
+        // A retry receives its saved reply even after a loss of rights, and during an alarm.
+        let run = |reply_mode| match denial {
+            Some(error) => Err(Error::Denied(error)),
+            None if !data.alarms.is_empty() && 0 < entry.growth() => Err(Error::NoSpace),
+            None => data.execute(entry.operation, command.term, reply_mode),
+        };
+        let Some((header, request)) = repeated else {
+            return is_wanted.then_some(run(command.reply_mode));
+        };
+        // Every member builds the reply, because a retry may reach any of them.
+        let saved = sessions.apply_once(command, &header, request, || Saved(run(ReplyMode::Reply)));
+        saved.map(|saved| saved?.0)
+    }
+
+    /// Captures everything except the store, which `keys` writes.
+    fn capture(&self, keys: WriteSnapshot) -> WriteSnapshot {
+        let head = Head {
+            members: self.data.attributes.read().unwrap_or_else(PoisonError::into_inner).clone(),
+            alarms: self.alarms().clone(),
+            auth: self.auth().view(),
+            topics: self.topics().snapshot(),
+        };
+        self.sessions.followed_by(Box::new(move |out| head.write(out, Vec::new(), keys)))
+    }
+}
+
+impl Default for ServerState {
+    fn default() -> Self {
+        Self::new(Store::new(), Topics::new(), Auth::new(), Attributes::default())
+    }
+}
+
+impl Data {
+    fn execute(&mut self, operation: Operation, term: Term, reply_mode: ReplyMode) -> Reply {
+        let Self { store, topics, attributes, .. } = self;
+        store.free_step();
+        Ok(match operation {
+            Operation::Put(put) => Response::Put(store.put(&put, reply_mode)?),
+            Operation::DeleteRange(range) => Response::DeleteRange(store.delete_range(&range)?),
+            Operation::Txn(txn) => Response::Txn(store.txn(&txn)?),
+            Operation::Compact(compact) => Response::Compact(store.compact(compact)?),
+            Operation::LeaseGrant(grant) => Response::LeaseGrant(store.grant_lease(grant)?),
+            Operation::NewLease(new) => Response::LeaseGrant(store.new_lease(new)?),
+            Operation::LeasedTxn(leased) => Response::LeasedTxn(store.leased_txn(leased)?),
+            Operation::LeaseRevoke(lease) => Response::LeaseRevoke(store.revoke_lease(lease.id)?),
+            Operation::Expire(expiry) => store.expire(term.value(), &expiry).map(|()| DONE)?,
+
+            Operation::CreateTopic(create) => Response::CreateTopic(topics.create(&create)?),
+            Operation::DeleteTopic(delete) => Response::DeleteTopic(topics.delete(&delete)?),
+            Operation::Append(append) => Response::Append(topics.append(&append)?),
+            Operation::Take(take) => Response::Take(topics.take(&take, reply_mode)?),
+            Operation::TakeWait(take) => Response::TakeWait(topics.take(&take, reply_mode)?),
+            Operation::Ack(ack) => Response::Ack(topics.ack(&ack)?),
+            Operation::Redeliver(due) => {
+                topics.redeliver(&due.deliveries);
+                DONE
+            }
+
+            Operation::Auth(command) => {
+                self.change_users(&command).map(|()| DONE).map_err(Error::Auth)?
+            }
+            Operation::Publish(member) => {
+                let mut known = attributes.write().unwrap_or_else(PoisonError::into_inner);
+                known.insert(member.id, member);
+                DONE
+            }
+            Operation::RaiseAlarm(alarm) => {
+                self.change_alarms(|all| all.raise(alarm.member, alarm.quota))
+            }
+            Operation::ClearAlarm(alarm) => self.change_alarms(|all| all.clear(alarm.member)),
+            Operation::ActivateAlarm(alarm) => self.change_alarms(|all| all.activate(alarm.member)),
+            Operation::DeactivateAlarm(alarm) => {
+                self.change_alarms(|all| all.deactivate(alarm.member))
+            }
+            Operation::TrimSessions(_) => DONE,
+        })
+    }
+
+    fn change_alarms(&mut self, change: impl FnOnce(&mut Alarms)) -> Response {
+        change(&mut self.alarms);
+        self.changes.alarms = true;
+        DONE
+    }
+
+    fn change_users(&mut self, command: &AuthCommand) -> quorate_auth::Reply {
+        let command = quorate_auth::Command::try_from(command)?;
+        // Logins are frequent and remove no rights, so they must not wake every open stream.
+        let is_login = matches!(command, quorate_auth::Command::Authenticate { .. });
+        self.auth.apply(command)?;
+        self.changes.auth |= !is_login;
+        Ok(())
+    }
+}
+
+impl StateMachine for ServerState {
+    type Reply = Reply;
+
+    fn apply(&mut self, commands: &[Command], replies: &mut Vec<Reply>) {
+        replies.extend(commands.iter().filter_map(|command| self.apply_entry(command)));
+    }
+
+    fn is_short(&self, command: &Bytes) -> bool {
+        entry::is_short(command)
+    }
+
+    fn maintain(&mut self) -> bool {
+        self.data.store.free_compacted()
+    }
+
+    fn snapshot(&self) -> WriteSnapshot {
+        let store = self.store().snapshot();
+        self.capture(Box::new(move |out| store.write_to(out)))
+    }
+
+    fn checkpoint(&mut self, stored: u64) -> Checkpoint {
+        let store = self.data.store.checkpoint(stored.cast_signed());
+        let keys = store.head();
+        let history = History {
+            revision: store.view().revision().cast_unsigned(),
+            bytes: store.bytes_estimate(),
+            can_continue: store.can_continue(stored.cast_signed()),
+            encode: Box::new(|earlier, stored| store.into_segment(earlier, stored.cast_signed())),
+        };
+        let head = self.capture(Box::new(move |out| out.write_all(&keys)));
+        Checkpoint { head, history: Some(history) }
+    }
+
+    fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
+        self.restore_checkpoint(Vec::new(), from)
+    }
+
+    fn restore_checkpoint(
+        &mut self,
+        segments: Vec<SegmentReader>,
+        head: &mut dyn Read,
+    ) -> io::Result<()> {
+        let sessions = SessionTable::read(head, self.sessions.limits())?;
+        let loaded = snapshot::read(head, segments, self.load_store)?;
+        let data = &mut self.data;
+        // No reader may see the new keys with the old permissions.
+        data.auth.replace(loaded.auth);
+        data.store.replace(loaded.store);
+        data.topics.replace(loaded.topics);
+        data.alarms = loaded.alarms;
+        *data.attributes.write().unwrap_or_else(PoisonError::into_inner) = loaded.members;
+        data.changes = Changes { auth: true, alarms: true };
+        self.sessions = sessions;
+        Ok(())
+    }
+
+    fn digest(&self) -> u64 {
+        let data = self.store().state_hash() ^ self.topics().state_hash();
+        self.sessions.digest(data ^ self.alarms().digest() ^ self.auth().view().state_hash())
+    }
+}

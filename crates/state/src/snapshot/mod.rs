@@ -1,0 +1,230 @@
+//! The encoding of the state in snapshots and backups (`docs/internals/snapshots.md`).
+
+mod sections;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io::{self, Read, Write};
+use std::sync::Arc;
+
+use prost::Message;
+use quorate_proto::etcdserverpb::Member;
+use quorate_replica::SegmentReader;
+use quorate_store::Segment;
+
+use self::sections::{Label, Section, array, expect_end};
+use crate::Alarms;
+
+/// The published attributes of the members.
+const MEMBERS: Label<'_> = ("members", 2);
+const ALARMS: Label<'_> = ("alarms", 2);
+const AUTH: Label<'_> = ("auth", 1);
+const TOPICS: Label<'_> = ("topics", 1);
+/// A copy of one segment of a checkpoint. Only backups have such sections.
+const SEGMENT: Label<'_> = ("segment", 1);
+/// The part of the store that follows all segments.
+const KEYS: Label<'_> = ("keys", 1);
+
+/// The maximum number of segments in a backup. Loading needs a thread for each.
+const SEGMENTS_MAX: usize = 1024;
+
+/// The unit in which the segments of a backup are buffered and freed.
+const BUFFER_BYTES: u64 = 1 << 18;
+
+/// A function that loads the store from segments, oldest first, and from the part after them.
+pub type LoadStore =
+    fn(Vec<SegmentReader>, &mut dyn Read) -> Result<quorate_store::Loaded, ReadError>;
+
+/// A capture of the state without the store and the sessions.
+#[derive(Debug)]
+pub struct Head {
+    /// The published attributes by member id.
+    pub members: BTreeMap<u64, Member>,
+    /// The active alarms.
+    pub alarms: Alarms,
+    /// The users and roles.
+    pub auth: Arc<quorate_auth::View>,
+    /// The topics.
+    pub topics: quorate_queue::Snapshot,
+}
+
+impl Head {
+    /// Writes a section for each part that is in use. The store follows as copies of `segments`,
+    /// and as the output of `keys`.
+    ///
+    /// # Errors
+    /// Fails if a write fails, or a read of a segment.
+    pub fn write(
+        &self,
+        out: &mut dyn Write,
+        segments: Vec<SegmentReader>,
+        keys: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let Self { members, alarms, auth, topics } = self;
+        out.write_all(&sections::MAGIC)?;
+        if !alarms.is_empty() {
+            sections::write(out, ALARMS, |out| out.write_all(&alarms.encode()))?;
+        }
+        if !auth.is_untouched() {
+            sections::write(out, AUTH, |out| out.write_all(&auth.encode()))?;
+        }
+        if !members.is_empty() {
+            sections::write(out, MEMBERS, |out| out.write_all(&encode_members(members)))?;
+        }
+        if !topics.is_untouched() {
+            sections::write(out, TOPICS, |out| topics.write_to(out))?;
+        }
+        for mut segment in segments {
+            sections::write(out, SEGMENT, |out| io::copy(&mut segment, out).map(drop))?;
+        }
+        sections::write(out, KEYS, keys)?;
+        sections::end(out)
+    }
+}
+
+/// An error from reading the state.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    /// The input failed, or is invalid.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// The topics are invalid.
+    #[error(transparent)]
+    Topics(#[from] quorate_queue::RestoreError),
+    /// The store is invalid.
+    #[error(transparent)]
+    Store(#[from] quorate_store::RestoreError),
+    /// A section is unknown. Skipping it would lose its data.
+    #[error("version {version} of the section {name:?} is unknown; upgrade quorate")]
+    UnknownSection {
+        /// The name of the section.
+        name: String,
+        /// The version of its format.
+        version: u32,
+    },
+}
+
+impl From<ReadError> for io::Error {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Io(error) => error,
+            ReadError::Topics(error) => error.into(),
+            ReadError::Store(error) => error.into(),
+            ReadError::UnknownSection { .. } => Self::new(io::ErrorKind::InvalidData, error),
+        }
+    }
+}
+
+/// A completely loaded state.
+#[derive(Debug)]
+pub struct Loaded {
+    /// The published attributes by member id.
+    pub members: BTreeMap<u64, Member>,
+    /// The active alarms.
+    pub alarms: Alarms,
+    /// The users and roles.
+    pub auth: quorate_auth::View,
+    /// The topics.
+    pub topics: quorate_queue::Loaded,
+    /// The keys and leases.
+    pub store: quorate_store::Loaded,
+}
+
+/// Reads the output of [`Head::write`]. A checkpoint has `segments`; a backup contains its own.
+///
+/// # Errors
+/// Fails if the input fails, or if it is truncated, damaged or in an unknown format.
+pub fn read(
+    from: &mut dyn Read,
+    mut segments: Vec<SegmentReader>,
+    load_store: LoadStore,
+) -> Result<Loaded, ReadError> {
+    if array(from)? != sections::MAGIC {
+        return Err(invalid("the state has no sections; use the version that wrote it").into());
+    }
+    let (mut members, mut alarms, mut auth, mut topics) = Default::default();
+    let mut store = None;
+    while let Some(mut section) = Section::next(from)? {
+        match (section.name.as_str(), section.version) {
+            ALARMS => {
+                let decoded = Alarms::decode(&bytes(&mut section)?);
+                alarms = decoded.ok_or_else(|| invalid("the section of the alarms is invalid"))?;
+            }
+            AUTH => auth = quorate_auth::View::decode(&bytes(&mut section)?).map_err(invalid)?,
+            MEMBERS => members = decode_members(&bytes(&mut section)?).map_err(invalid)?,
+            TOPICS => {
+                if array(&mut section)? != quorate_queue::MAGIC {
+                    return Err(invalid("the section of the topics is invalid").into());
+                }
+                topics = quorate_queue::load(&mut section)?;
+            }
+            SEGMENT if store.is_some() || segments.len() == SEGMENTS_MAX => {
+                return Err(invalid("there are too many segments").into());
+            }
+            SEGMENT => segments.push(Box::new(Buffered::of(&mut section)?)),
+            KEYS => store = Some(load_store(std::mem::take(&mut segments), &mut section)?),
+            (name, version) => {
+                return Err(ReadError::UnknownSection { name: name.to_owned(), version });
+            }
+        }
+        expect_end(&mut section)?;
+    }
+    let store = store.ok_or(quorate_store::RestoreError::NoSnapshot)?;
+    Ok(Loaded { members, alarms, auth, topics, store })
+}
+
+/// Loads the store on the calling thread.
+pub(crate) fn load_store(
+    segments: Vec<SegmentReader>,
+    last: &mut dyn Read,
+) -> Result<quorate_store::Loaded, ReadError> {
+    let segments = segments.into_iter().map(Segment::open).collect::<Result<_, _>>()?;
+    Ok(quorate_store::load(segments, last)?)
+}
+
+/// Bytes in memory that are freed while they are read.
+struct Buffered(VecDeque<VecDeque<u8>>);
+
+impl Buffered {
+    fn of(from: &mut dyn Read) -> io::Result<Self> {
+        let mut parts = VecDeque::new();
+        loop {
+            let mut part = Vec::new();
+            if from.take(BUFFER_BYTES).read_to_end(&mut part)? == 0 {
+                return Ok(Self(parts));
+            }
+            part.shrink_to_fit();
+            parts.push_back(part.into());
+        }
+    }
+}
+
+impl Read for Buffered {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.pop_front_if(|part| part.is_empty());
+        self.0.front_mut().map_or(Ok(0), |part| part.read(buffer))
+    }
+}
+
+/// Encodes each member with a length prefix.
+fn encode_members(members: &BTreeMap<u64, Member>) -> Vec<u8> {
+    members.values().flat_map(Member::encode_length_delimited_to_vec).collect()
+}
+
+fn decode_members(mut bytes: &[u8]) -> Result<BTreeMap<u64, Member>, prost::DecodeError> {
+    let mut members = BTreeMap::new();
+    while !bytes.is_empty() {
+        let member = Member::decode_length_delimited(&mut bytes)?;
+        members.insert(member.id, member);
+    }
+    Ok(members)
+}
+
+fn bytes(from: &mut dyn Read) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    from.read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+fn invalid(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, cause)
+}
