@@ -11,26 +11,29 @@
 //! - Errors carry etcd's codes and texts, because clients match on them.
 //! - Invalid input from a client can at worst close that client's connection.
 
-mod auth;
+mod api;
 pub mod backup;
-mod coordination;
+mod common;
+mod gateway;
 mod grpc;
-mod http;
+mod limits;
 mod member;
 mod metrics;
 mod net;
+mod rest;
 mod server;
 mod state_machine;
+mod status;
 mod tasks;
 
-pub use auth::config::{AuthConfig, Password, TokenProvider};
-pub use http::WebAccess;
+pub use common::duration::parse_duration;
+pub use common::initial_cluster::{Cluster, ClusterError, InitialMember, check_url};
+pub use member::auth::config::{AuthConfig, Password, TokenProvider};
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub use net::fuzzing;
 pub use net::listen::{ClientListener, Scope};
-pub use server::duration::parse_duration;
-pub use server::initial_cluster::{Cluster, ClusterError, InitialMember, check_url};
+pub use rest::WebAccess;
 pub use server::{Server, ServerConfig, ServerError};
 pub use tasks::compaction::AutoCompaction;
 pub use tasks::root_reset::{ResetError, reset_root};

@@ -15,6 +15,10 @@ const CODE_LINES_NOTED: usize = 400;
 const CODE_LINES_MAX: usize = 700;
 /// The maximum number of files and subfolders in a folder of Rust sources.
 const FOLDER_ENTRIES_MAX: usize = 12;
+/// The folder whose entries are the server's layers, which must not hide inside each other.
+const SERVER: &str = "crates/server/src";
+/// The maximum number of entries in [`SERVER`].
+const SERVER_ENTRIES_MAX: usize = 15;
 /// The prefix of the comment that states the reason.
 const REASON: &str = "// tidy: long file: ";
 
@@ -69,7 +73,11 @@ pub(super) fn large_folders(tree: &Tree) -> Vec<Finding> {
     let is_source = |entry: &&Path| entry.extension().is_some_and(|extension| extension == "rs");
     folders
         .iter()
-        .filter(|(_, entries)| entries.len() > FOLDER_ENTRIES_MAX && entries.iter().any(is_source))
+        .filter(|(_, entries)| entries.iter().any(is_source))
+        .filter(|(folder, entries)| {
+            let is_server = **folder == Path::new(SERVER);
+            entries.len() > if is_server { SERVER_ENTRIES_MAX } else { FOLDER_ENTRIES_MAX }
+        })
         .map(|(folder, entries)| {
             let cause = format!("the folder has {} entries", entries.len());
             Finding::new(&folder.to_string_lossy(), 0, cause, "group or merge related files")

@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 use quorate_node::{Change, NodeId};
 
 use crate::ServerConfig;
-use crate::member::Member;
-use crate::server::initial_cluster::{Cluster, InitialMember, hex_id};
+use crate::common::initial_cluster::{Cluster, InitialMember, hex_id};
+use crate::member::LocalMember;
 
 /// The file name. Its three lines hold the member's name, its id, and the list of all members.
 const NAME: &str = "restored";
@@ -113,7 +113,7 @@ impl FirstStart {
     }
 
     /// Adopts the URLs and removes the file. The member must have caught up.
-    pub(crate) async fn finish(self, member: &Member) {
+    pub(crate) async fn finish(self, member: &LocalMember) {
         if let Some(urls) = self.adopted_urls
             && let Err(error) =
                 member.node.change(Change::Update { id: NodeId::new(member.id), urls }).await

@@ -23,7 +23,7 @@ use quorate_store::{AdvanceError, Status};
 
 use super::Backup;
 use super::first_start::FirstStart;
-use crate::server::initial_cluster::{Cluster, InitialMember};
+use crate::common::initial_cluster::{Cluster, InitialMember};
 use crate::state_machine::{Attributes, ServerState};
 
 /// The subdirectory for incomplete files. A data directory that holds only this subdirectory is

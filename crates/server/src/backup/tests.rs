@@ -16,7 +16,7 @@ use quorate_store::{Command, ReplyMode, Store};
 use tempfile::TempDir;
 
 use super::{Backup, BackupError, BackupInfo, RestoreError, RestoreOptions, restore, write};
-use crate::server::initial_cluster::Cluster;
+use crate::common::initial_cluster::Cluster;
 use crate::state_machine::content::Content;
 use crate::state_machine::{Attributes, ServerState};
 

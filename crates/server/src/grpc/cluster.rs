@@ -21,18 +21,18 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use super::error;
-use crate::auth::audit;
-use crate::member::Member;
+use crate::common::initial_cluster::{check_url, hex_id};
+use crate::member::LocalMember;
+use crate::member::auth::audit;
 use crate::metrics::slow::{Part, Span};
-use crate::server::initial_cluster::{check_url, hex_id};
 
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterService {
-    member: Arc<Member>,
+    member: Arc<LocalMember>,
 }
 
 impl ClusterService {
-    pub(crate) fn new(member: Arc<Member>) -> Self {
+    pub(crate) fn new(member: Arc<LocalMember>) -> Self {
         Self { member }
     }
 

@@ -16,9 +16,10 @@ use quorate_store::{Command, RangeCursor, Reply, check};
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
-use super::{error, session, staleness};
-use crate::auth::Caller;
-use crate::member::Member;
+use super::{error, staleness};
+use crate::common::session;
+use crate::member::LocalMember;
+use crate::member::auth::Caller;
 use crate::metrics::slow;
 
 /// The size at which a chunk of a streamed range ends.
@@ -26,11 +27,11 @@ const CHUNK_BYTES: usize = 512 * 1024;
 
 #[derive(Clone, Debug)]
 pub(crate) struct KvService {
-    member: Arc<Member>,
+    member: Arc<LocalMember>,
 }
 
 impl KvService {
-    pub(crate) fn new(member: Arc<Member>) -> Self {
+    pub(crate) fn new(member: Arc<LocalMember>) -> Self {
         Self { member }
     }
 }

@@ -18,16 +18,17 @@ use quorate_proto::etcdserverpb::{
 use tokio::time::sleep;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{error, interruptible, session};
-use crate::coordination::leases;
-use crate::coordination::timers::{BATCH_QUERIES, RETRY_PAUSE};
-use crate::member::Member;
+use super::{error, interruptible};
+use crate::api::leases;
+use crate::common::session;
+use crate::member::LocalMember;
+use crate::member::timers::{BATCH_QUERIES, RETRY_PAUSE};
 
 /// The number of unanswered keep-alives at which a stream stops reading.
 const QUEUED_MAX: usize = 65_536;
 
 #[derive(Clone, Debug)]
-pub(crate) struct LeaseService(pub(crate) Arc<Member>);
+pub(crate) struct LeaseService(pub(crate) Arc<LocalMember>);
 
 #[tonic::async_trait]
 impl Lease for LeaseService {
@@ -88,7 +89,7 @@ type Batch = BoxFuture<'static, Result<(Vec<LeaseKeepAliveResponse>, Vec<i64>), 
 
 /// A keep-alive stream. A client renews all its leases on one stream, so requests share batches.
 struct KeepAlives {
-    member: Arc<Member>,
+    member: Arc<LocalMember>,
     requests: Option<Streaming<LeaseKeepAliveRequest>>,
     /// The error that ended the requests. It follows the responses to the earlier ones.
     failure: Option<Status>,

@@ -18,9 +18,9 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status};
 
 use super::interruptible;
-use crate::coordination::leases;
-use crate::coordination::locks::{self, Claim, Observer, change_if, deletion, is_claimed};
-use crate::member::Member;
+use crate::api::leases;
+use crate::api::locks::{self, Claim, Observer, change_if, deletion, is_claimed};
+use crate::member::LocalMember;
 
 /// The time to live of the lease for a request without one, in seconds.
 const DEFAULT_TTL: i64 = 60;
@@ -28,7 +28,7 @@ const DEFAULT_TTL: i64 = 60;
 const NOT_LEADER: &str = "election: not leader";
 
 #[derive(Clone, Debug)]
-pub(crate) struct LockService(pub(crate) Arc<Member>);
+pub(crate) struct LockService(pub(crate) Arc<LocalMember>);
 
 impl LockService {
     async fn lease_or_default(&self, lease: i64) -> Result<i64, Status> {

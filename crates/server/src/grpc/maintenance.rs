@@ -20,11 +20,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
+use super::error;
 use super::snapshot;
-use super::{error, session};
-use crate::auth::Caller;
 use crate::backup;
-use crate::member::Member;
+use crate::common::session;
+use crate::member::LocalMember;
+use crate::member::auth::Caller;
 use crate::state_machine::alarms::{ALARMS_MAX, Cause, QuotaCommand};
 use crate::{API_VERSION, CLUSTER_VERSION};
 
@@ -36,13 +37,13 @@ const ALLOW_STALE: &str = "quorate-allow-stale";
 
 #[derive(Clone, Debug)]
 pub(crate) struct MaintenanceService {
-    member: Arc<Member>,
+    member: Arc<LocalMember>,
     /// The permits for full scans.
     scans: Arc<Semaphore>,
 }
 
 impl MaintenanceService {
-    pub(crate) fn new(member: Arc<Member>) -> Self {
+    pub(crate) fn new(member: Arc<LocalMember>) -> Self {
         Self { member, scans: Arc::new(Semaphore::new(SCANS_MAX)) }
     }
 

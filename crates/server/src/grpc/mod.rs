@@ -1,5 +1,6 @@
 //! The gRPC services: those of etcd, and quorate's Queue.
 
+pub(crate) mod auth;
 pub(crate) mod cluster;
 pub(crate) mod error;
 pub(crate) mod kv;
@@ -7,7 +8,6 @@ pub(crate) mod lease;
 pub(crate) mod lock;
 pub(crate) mod maintenance;
 pub(crate) mod queue;
-pub(crate) mod session;
 mod snapshot;
 mod staleness;
 pub(crate) mod watch;
@@ -17,7 +17,7 @@ use futures_util::stream::{self, BoxStream, Stream};
 use futures_util::{FutureExt, StreamExt};
 use tonic::Status;
 
-use crate::auth::Caller;
+use crate::member::auth::Caller;
 
 /// Runs a stream of responses as the current caller, and fails it once `interruption` completes.
 fn interruptible<T: 'static>(

@@ -35,9 +35,10 @@ use quorate_replica::sessions::{RequestHeader, SessionError};
 use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status};
 
-use super::{error, session};
-use crate::coordination::waiters::Waiter;
-use crate::member::Member;
+use super::error;
+use crate::common::session;
+use crate::member::LocalMember;
+use crate::member::waiters::Waiter;
 use crate::state_machine;
 
 /// The maximum wait of a blocking take, after which it returns no messages.
@@ -46,11 +47,11 @@ const WAIT_MAX: Duration = Duration::from_hours(1);
 /// The queue service.
 #[derive(Clone, Debug)]
 pub(crate) struct Queue {
-    member: Arc<Member>,
+    member: Arc<LocalMember>,
 }
 
 impl Queue {
-    pub(crate) fn new(member: Arc<Member>) -> Self {
+    pub(crate) fn new(member: Arc<LocalMember>) -> Self {
         Self { member }
     }
 

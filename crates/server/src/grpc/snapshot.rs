@@ -23,7 +23,7 @@ use tonic::metadata::MetadataMap;
 use super::error;
 use crate::backup::etcd::{Export, STORAGE_VERSION};
 use crate::backup::{self, BackupInfo, Content};
-use crate::member::Member;
+use crate::member::LocalMember;
 use crate::state_machine::quota::BackupTasks;
 
 /// The size of a chunk.
@@ -69,7 +69,7 @@ impl Format {
 /// # Errors
 /// Fails if the member has stopped.
 pub(crate) async fn stream(
-    member: &Arc<Member>,
+    member: &Arc<LocalMember>,
     members: Vec<MemberRecord>,
     format: Format,
     permit: OwnedSemaphorePermit,

@@ -272,8 +272,8 @@ mod tests {
     use hyper::body::{Body, Frame};
 
     use super::*;
-    use crate::net::budget::Budget;
-    use crate::net::metered_body::Metered;
+    use crate::limits::budget::Budget;
+    use crate::limits::metered_body::Metered;
 
     const PUT: &str = "/etcdserverpb.KV/Put";
 

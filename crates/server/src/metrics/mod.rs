@@ -28,11 +28,11 @@ use self::calls::code_name;
 use self::page::{Page, flag, number};
 use self::scrapes::Scrapes;
 use crate::API_VERSION;
-use crate::member::Member;
-use crate::server::initial_cluster::hex_id;
+use crate::common::initial_cluster::hex_id;
+use crate::member::LocalMember;
 
 /// Returns the metrics page.
-pub(crate) async fn answer(member: &Arc<Member>, scrapes: &Scrapes) -> Response {
+pub(crate) async fn answer(member: &Arc<LocalMember>, scrapes: &Scrapes) -> Response {
     let member = member.clone();
     match scrapes.page(move || page(&member).text().map_err(|error| error.to_string())).await {
         Ok(text) => ([(CONTENT_TYPE, page::FORMAT)], text).into_response(),
@@ -40,7 +40,7 @@ pub(crate) async fn answer(member: &Arc<Member>, scrapes: &Scrapes) -> Response 
     }
 }
 
-fn page(member: &Member) -> Page {
+fn page(member: &LocalMember) -> Page {
     let mut page = Page::default();
     let node = member.node.metrics();
     server(&mut page, member, &node);
@@ -67,7 +67,7 @@ fn page(member: &Member) -> Page {
     page
 }
 
-fn server(page: &mut Page, member: &Member, node: &NodeMetrics) {
+fn server(page: &mut Page, member: &LocalMember, node: &NodeMetrics) {
     let status = &node.status;
     let is_up = member.node.halted().is_none();
     let id = vec![("server_id", hex_id(member.id))];
@@ -174,7 +174,7 @@ fn raft(page: &mut Page, node: &NodeMetrics) {
 }
 
 /// Adds the alarm gauge for this member, and for other members that have an alarm.
-fn alarms(page: &mut Page, member: &Member) {
+fn alarms(page: &mut Page, member: &LocalMember) {
     let full: BTreeSet<_> = member.alarms().iter().map(|alarm| alarm.member_id).collect();
     let labels = |id: u64| {
         let alarm = ("alarm_type", AlarmType::Nospace.as_str_name().to_owned());
@@ -237,7 +237,7 @@ fn disk(page: &mut Page, node: &NodeMetrics) {
     );
 }
 
-fn store(page: &mut Page, member: &Member) {
+fn store(page: &mut Page, member: &LocalMember) {
     let store = member.reader.status();
     // Only the compacted revision can be negative, before the first compaction.
     let count = |value: i64| number(u64::try_from(value).unwrap_or(0));
@@ -269,7 +269,7 @@ fn store(page: &mut Page, member: &Member) {
     );
 }
 
-fn watches(page: &mut Page, member: &Member) {
+fn watches(page: &mut Page, member: &LocalMember) {
     let status = member.reader.watch_status();
     page.gauge(
         "etcd_debugging_mvcc_watch_stream_total",
@@ -298,7 +298,7 @@ fn watches(page: &mut Page, member: &Member) {
     );
 }
 
-fn leases(page: &mut Page, member: &Member) {
+fn leases(page: &mut Page, member: &LocalMember) {
     let status = member.reader.lease_status();
     page.counter(
         "etcd_debugging_lease_granted_total",
@@ -362,7 +362,7 @@ fn peers(page: &mut Page, peers: &[PeerMetrics]) {
     );
 }
 
-fn delays(page: &mut Page, member: &Member, node: &NodeMetrics) {
+fn delays(page: &mut Page, member: &LocalMember, node: &NodeMetrics) {
     page.counter(
         "etcd_server_heartbeat_send_failures_total",
         "The number of heartbeats that this leader sent more than one interval late.",
@@ -390,7 +390,7 @@ fn delays(page: &mut Page, member: &Member, node: &NodeMetrics) {
     );
 }
 
-fn membership(page: &mut Page, member: &Member, node: &NodeMetrics) {
+fn membership(page: &mut Page, member: &LocalMember, node: &NodeMetrics) {
     let link = |remote| vec![("Local", hex_id(member.id)), ("Remote", hex_id(remote))];
     let peers = node.peers.iter().map(|peer| (link(peer.id.value()), peer));
     let version = crate::CLUSTER_VERSION.trim_end_matches(".0");

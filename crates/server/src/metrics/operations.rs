@@ -8,7 +8,7 @@ use quorate_node::DurationHistogram;
 use quorate_store::Store;
 
 use super::page::{Page, number};
-use crate::member::Member;
+use crate::member::LocalMember;
 
 /// etcd's buckets.
 static RANGE_BOUNDS: [Duration; 20] = DurationHistogram::doubling(100);
@@ -70,7 +70,7 @@ impl CompactionTimer {
     }
 }
 
-pub(super) fn add(page: &mut Page, member: &Member) {
+pub(super) fn add(page: &mut Page, member: &LocalMember) {
     let (activity, operations) = (member.reader.activity(), &member.operations);
     page.counter(
         "etcd_mvcc_range_total",

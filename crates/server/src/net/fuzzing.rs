@@ -14,12 +14,12 @@ use quorate_store::{Reader, Store};
 use tokio::io::AsyncRead;
 
 use super::authority::AuthorityFilter;
-use super::gateway::{from_json, to_json};
-use super::lists::Lists;
 use crate::backup::etcd::Export;
 use crate::backup::{BackupInfo, Content};
+use crate::gateway::{from_json, to_json};
+use crate::limits::lists::Lists;
 use crate::state_machine::alarms::QuotaCommand;
-use crate::state_machine::caller::Origin;
+use crate::state_machine::caller::Principal;
 use crate::state_machine::quota::MeasuredState;
 use crate::state_machine::{Attributes, ServerState};
 
@@ -54,7 +54,7 @@ pub fn private_commands() -> Vec<Bytes> {
 /// Returns the log entry with which a user proposes `command`.
 pub fn from_user(identity: Identity, command: &[u8]) -> Bytes {
     let mut entry = BytesMut::new();
-    Origin::User(identity).put(&mut entry);
+    Principal::User(identity).put(&mut entry);
     entry.extend_from_slice(command);
     entry.freeze()
 }
@@ -85,7 +85,7 @@ pub fn to_json(descriptor: &MessageDescriptor, message: &[u8]) -> Option<String>
 
 /// Reads the session of a request.
 pub fn session(headers: &HeaderMap) -> Option<RequestHeader> {
-    crate::grpc::session::head_of(headers).ok()?
+    crate::common::session::head_of(headers).ok()?
 }
 
 /// Wraps an HTTP/2 connection in the filter for `:authority`.

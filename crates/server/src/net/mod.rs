@@ -1,12 +1,8 @@
-//! Client connections, request routing, and the limits on connections and memory.
+//! Client connections and request routing.
 
 mod authority;
-pub(crate) mod budget;
-pub(crate) mod connections;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
-pub(crate) mod gateway;
+pub(crate) mod gate;
 pub(crate) mod listen;
-mod lists;
-pub(crate) mod metered_body;
 pub(crate) mod router;

@@ -22,14 +22,10 @@ use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::HealthService;
 use tower::Service;
 
-use super::budget::{Budget, Charge};
-use super::connections::{Call, CallBody, READ_TIME_MAX};
-use super::gateway::{self, Gateway, is_gateway_path};
 use super::listen::RequestBody;
-use super::lists::Lists;
-use super::metered_body::{Metered, ReceiveLimits};
-use crate::auth::service::AuthService;
-use crate::auth::{Gate, Source, rules};
+use crate::common::methods;
+use crate::gateway::{self, Gateway, is_gateway_path};
+use crate::grpc::auth::AuthService;
 use crate::grpc::cluster::ClusterService;
 use crate::grpc::kv::KvService;
 use crate::grpc::lease::LeaseService;
@@ -37,12 +33,18 @@ use crate::grpc::lock::LockService;
 use crate::grpc::maintenance::MaintenanceService;
 use crate::grpc::queue::Queue;
 use crate::grpc::{error, watch};
-use crate::http::{Via, Web, WebAccess};
-use crate::member::Member;
+use crate::limits::budget::{Budget, Charge};
+use crate::limits::connections::{Call, CallBody, READ_TIME_MAX};
+use crate::limits::lists::Lists;
+use crate::limits::memory::Memory;
+use crate::limits::metered_body::{Metered, ReceiveLimits};
+use crate::member::LocalMember;
+use crate::member::auth::Source;
+use crate::member::availability::Needs;
 use crate::metrics::calls::CallMetrics;
 use crate::metrics::slow::traced;
-use crate::server::availability::Needs;
-use crate::state_machine::memory::Memory;
+use crate::net::gate::Gate;
+use crate::rest::{Via, Web, WebAccess};
 
 /// The number of bytes by which a gRPC message may exceed the request size limit and still be
 /// decoded, as in etcd.
@@ -100,7 +102,7 @@ struct Services {
     web: axum::Router,
     web_state: Web,
     gateway: Option<Gateway>,
-    member: Arc<Member>,
+    member: Arc<LocalMember>,
     request_max: usize,
 }
 
@@ -130,16 +132,16 @@ impl Services {
 }
 
 impl Router {
-    pub(super) fn web_state(&self) -> &Web {
+    pub(crate) fn web_state(&self) -> &Web {
         &self.services.web_state
     }
 
-    pub(super) fn member(&self) -> &Member {
+    pub(crate) fn member(&self) -> &LocalMember {
         &self.services.member
     }
 
     pub(crate) fn new(
-        member: &Arc<Member>,
+        member: &Arc<LocalMember>,
         health: HealthServer<HealthService>,
         access: WebAccess,
         enable_gateway: bool,
@@ -166,7 +168,7 @@ impl Router {
                 .max_decoding_message_size(CLUSTER_REQUEST_MAX),
             maintenance: MaintenanceServer::new(MaintenanceService::new(member.clone())),
             health,
-            web: crate::http::routes(web_state.clone()),
+            web: crate::rest::routes(web_state.clone()),
             web_state,
             gateway: enable_gateway.then(|| Gateway::new(member.budget.clone(), request_max)),
             member: member.clone(),
@@ -187,7 +189,7 @@ impl Router {
         }
         let service = service_of(path);
         let is_grpc = is_grpc(&request);
-        if call.is_for_probes() && !crate::http::is_probe(path) && !(is_grpc && service == HEALTH) {
+        if call.is_for_probes() && !crate::rest::is_probe(path) && !(is_grpc && service == HEALTH) {
             return reject(is_grpc, call);
         }
         if !is_grpc {
@@ -211,7 +213,7 @@ impl Router {
         let is_http1 = request.version() < http::Version::HTTP_2;
         let respond = |request| self.admit_json(&gateway, request, &call);
         let request = request.map(axum::body::Body::new);
-        let response = crate::http::guarded(&self.services.web_state, request, respond).await;
+        let response = crate::rest::guarded(&self.services.web_state, request, respond).await;
         Ok(match is_http1 && response.size_hint().exact().is_none() {
             true => response.map(|body| Body::new(CallBody::new(body, call).with_whole_frames())),
             false => with_call(response, call),
@@ -226,7 +228,7 @@ impl Router {
         call: &Call,
     ) -> axum::response::Response {
         let (member, client) = (&self.services.member, call.client);
-        let row = || rules::of_grpc(gateway::method_of(request.uri().path()));
+        let row = || methods::of_grpc(gateway::method_of(request.uri().path()));
         // As in etcd, a certificate does not name the user of a gateway request.
         let source = Source { certificate: None, ..source_of(call) };
         let gate = Gate::new(member, row, &gateway::credentials(request.headers()), source);
@@ -235,7 +237,7 @@ impl Router {
         {
             let response = gateway::rejection(request.uri().path(), &status);
             gate.finish(status.into_http::<()>());
-            crate::http::skip_body(&self.services.web_state, request).await;
+            crate::rest::skip_body(&self.services.web_state, request).await;
             return response;
         }
         let dispatch = |request| {
@@ -260,7 +262,7 @@ impl Router {
     ) -> ResponseFuture {
         let gate = match call {
             Recipient::Direct(call) => {
-                let row = || rules::of_grpc(request.uri().path());
+                let row = || methods::of_grpc(request.uri().path());
                 Gate::new(&self.services.member, row, request.headers(), source_of(call))
             }
             Recipient::Gateway { gate, .. } => gate.clone(),
@@ -398,7 +400,7 @@ impl Router {
     /// their responses have a deadline instead.
     fn web(&self, mut request: Request<RequestBody>, call: Call, via: Via) -> ResponseFuture {
         request.extensions_mut().insert(via);
-        let is_probe = crate::http::is_probe(request.uri().path());
+        let is_probe = crate::rest::is_probe(request.uri().path());
         let trace = (!is_probe).then(|| self.services.member.slow_log.begin(&request, call.client));
         let response = source_of(&call).scope(self.services.web.clone().call(request));
         Box::pin(traced(trace, response).map_ok(move |response| {
@@ -414,7 +416,7 @@ impl Router {
 }
 
 /// The receiver of a response.
-pub(super) enum Recipient {
+pub(crate) enum Recipient {
     Direct(Call),
     /// The gateway, which keeps the [`Call`] for its own response.
     Gateway {
@@ -465,7 +467,7 @@ pub(crate) type ResponseFuture =
     Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
 /// Keeps `call` active until the response body is dropped.
-pub(super) fn with_call<B>(response: Response<B>, call: impl Into<Recipient>) -> Response<Body>
+pub(crate) fn with_call<B>(response: Response<B>, call: impl Into<Recipient>) -> Response<Body>
 where
     B: hyper::body::Body<Data = Bytes, Error: Into<tonic::codegen::StdError>>
         + Send
@@ -482,7 +484,7 @@ where
 fn reject(is_grpc: bool, call: Call) -> ResponseFuture {
     let response = match is_grpc {
         true => with_call(error::too_many_requests().into_http::<Body>(), call),
-        false => with_call(crate::http::too_many_connections(), call),
+        false => with_call(crate::rest::too_many_connections(), call),
     };
     Box::pin(async { Ok(response) })
 }
@@ -494,7 +496,7 @@ fn too_long(response: Response<Body>) -> Response<Body> {
 }
 
 /// Returns true for a gRPC request. If it has an `Origin`, the listener checks that page.
-pub(super) fn is_grpc(request: &Request<RequestBody>) -> bool {
+pub(crate) fn is_grpc(request: &Request<RequestBody>) -> bool {
     let kind = request.headers().get(http::header::CONTENT_TYPE);
     request.version() == http::Version::HTTP_2
         && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))

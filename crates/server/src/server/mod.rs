@@ -1,8 +1,5 @@
 //! The configuration, startup and shutdown of a server.
 
-pub(crate) mod availability;
-pub(crate) mod duration;
-pub(crate) mod initial_cluster;
 pub(crate) mod security;
 
 use std::mem;
@@ -29,25 +26,26 @@ use tokio::time::timeout;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::HealthService;
 
-use crate::auth::audit::AuditLog;
-use crate::auth::passwords::Passwords;
-use crate::auth::tokens::Tokens;
-use crate::auth::{login, marker};
 use crate::backup::first_start::{FirstStart, FirstStartError};
-use crate::coordination::timers::LeaseTimers;
-use crate::coordination::waiters::Waiters;
-use crate::coordination::watch::{self, Watches};
-use crate::http::WebAccess;
-use crate::member::{LongReads, Member};
+use crate::common::initial_cluster::{Cluster, InitialMember};
+use crate::limits::budget::{ANONYMOUS_BYTES_MAX, Budget};
+use crate::limits::memory::Memory;
+use crate::member::auth::audit::AuditLog;
+use crate::member::auth::passwords::Passwords;
+use crate::member::auth::tokens::Tokens;
+use crate::member::auth::{login, marker};
+use crate::member::availability;
+use crate::member::timers::LeaseTimers;
+use crate::member::waiters::Waiters;
+use crate::member::watches::{self, Watches};
+use crate::member::{LocalMember, LongReads};
 use crate::metrics::calls::Calls;
 use crate::metrics::probes::Probes;
 use crate::metrics::slow::SlowLog;
-use crate::net::budget::{ANONYMOUS_BYTES_MAX, Budget};
 use crate::net::listen::{self, ClientListener};
 use crate::net::router::{self, Router};
-use crate::server::initial_cluster::{Cluster, InitialMember};
+use crate::rest::WebAccess;
 use crate::server::security::Security;
-use crate::state_machine::memory::Memory;
 use crate::state_machine::quota::MeasuredState;
 use crate::state_machine::{Attributes, ServerState, publish};
 use crate::tasks::compaction::{self, AutoCompaction};
@@ -176,7 +174,7 @@ pub enum ServerError {
 /// A running server.
 #[derive(Debug)]
 pub struct Server {
-    member: Arc<Member>,
+    member: Arc<LocalMember>,
     tasks: JoinSet<()>,
     /// The timeout for each step of [`Self::prepare_stop`].
     stop_step_timeout: Duration,
@@ -228,9 +226,9 @@ impl Server {
         let node = Node::start(node, machine).await?;
         let (cluster, id) = (node.cluster(), id.value());
         let mut tasks = JoinSet::new();
-        tasks.spawn(watch::dispatch(reader.clone(), applied));
+        tasks.spawn(watches::dispatch(reader.clone(), applied));
         let lease_timers = LeaseTimers::start(node.clone(), lessor, &mut tasks);
-        let member = Arc::new(Member {
+        let member = Arc::new(LocalMember {
             node,
             quota,
             reader,
@@ -271,7 +269,7 @@ impl Server {
 
     /// Starts the background tasks and the listeners of a running member.
     async fn serve(
-        member: Arc<Member>,
+        member: Arc<LocalMember>,
         mut tasks: JoinSet<()>,
         config: ServerConfig,
         first_start: Option<FirstStart>,
@@ -509,7 +507,7 @@ const HEALTH_REQUEST_MAX: usize = 1024;
 
 /// Waits until the member has caught up, then publishes its name and client URLs if they changed.
 async fn publish_attributes(
-    member: Arc<Member>,
+    member: Arc<LocalMember>,
     record: MemberRecord,
     root_password: Option<Password>,
     first_start: Option<FirstStart>,

@@ -13,7 +13,7 @@ const TAG_USER: u8 = 0xb2;
 
 /// The party on whose behalf a member proposes a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Origin {
+pub(crate) enum Principal {
     /// A client without credentials.
     Anonymous,
     /// The member itself, which may do everything.
@@ -21,7 +21,7 @@ pub(crate) enum Origin {
     User(Identity),
 }
 
-impl Origin {
+impl Principal {
     pub(crate) fn encoded_len(&self) -> usize {
         match self {
             Self::Anonymous | Self::System => 1,
@@ -47,20 +47,20 @@ pub(crate) fn has_envelope(entry: &[u8]) -> bool {
     matches!(entry, [TAG_ANONYMOUS | TAG_SYSTEM | TAG_USER, ..])
 }
 
-/// Splits an entry into its origin and the rest. Returns `None` if the envelope is malformed.
-pub(crate) fn open(entry: &Bytes) -> Option<(Origin, Bytes)> {
-    let origin = match entry.as_ref() {
-        [TAG_ANONYMOUS, ..] => Origin::Anonymous,
-        [TAG_SYSTEM, ..] => Origin::System,
+/// Splits an entry into its principal and the rest. Returns `None` if the envelope is malformed.
+pub(crate) fn open(entry: &Bytes) -> Option<(Principal, Bytes)> {
+    let principal = match entry.as_ref() {
+        [TAG_ANONYMOUS, ..] => Principal::Anonymous,
+        [TAG_SYSTEM, ..] => Principal::System,
         [TAG_USER, rest @ ..] => {
             let (revision, rest) = rest.split_first_chunk()?;
             let (length, rest) = rest.split_first_chunk()?;
             let name = rest.get(..usize::try_from(u32::from_le_bytes(*length)).ok()?)?;
             let user = str::from_utf8(name).ok()?.into();
-            Origin::User(Identity { user, revision: u64::from_le_bytes(*revision) })
+            Principal::User(Identity { user, revision: u64::from_le_bytes(*revision) })
         }
-        _ => return Some((Origin::Anonymous, entry.clone())),
+        _ => return Some((Principal::Anonymous, entry.clone())),
     };
-    let rest = entry.slice(origin.encoded_len()..);
-    Some((origin, rest))
+    let rest = entry.slice(principal.encoded_len()..);
+    Some((principal, rest))
 }

@@ -11,9 +11,7 @@ pub(crate) mod caller;
 pub(crate) mod content;
 mod growth;
 mod guard;
-pub(crate) mod memory;
 pub(crate) mod quota;
-pub(crate) mod reservations;
 mod sections;
 
 use std::collections::BTreeMap;

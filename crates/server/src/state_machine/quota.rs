@@ -14,8 +14,8 @@ use tokio::sync::{Mutex, Notify, watch};
 use tokio::task::{AbortHandle, JoinHandle};
 
 use super::alarms::{Alarms, QuotaCommand};
-use super::reservations::Reservations;
 use super::{Reply, ServerState, caller, guard};
+use crate::limits::reservations::Reservations;
 
 /// The usage of an empty state. It is not 0, because tools divide by it.
 const EMPTY_BYTES: u64 = 4096;

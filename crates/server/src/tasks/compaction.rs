@@ -14,7 +14,7 @@ use quorate_proto::etcdserverpb::CompactionRequest;
 use quorate_store::Command;
 use tonic::Status;
 
-use crate::member::Member;
+use crate::member::LocalMember;
 use crate::state_machine::Reply;
 
 /// The number of samples, and of compactions, within one retention period.
@@ -46,7 +46,7 @@ impl Default for AutoCompaction {
 }
 
 /// Compacts the store whenever this member is the leader and some history has expired.
-pub(crate) async fn run(member: Arc<Member>, mode: AutoCompaction) {
+pub(crate) async fn run(member: Arc<LocalMember>, mode: AutoCompaction) {
     let started = Instant::now();
     let leadership = member.node.leadership();
     let mut policy = Policy::new(mode);
@@ -61,7 +61,7 @@ pub(crate) async fn run(member: Arc<Member>, mode: AutoCompaction) {
     }
 }
 
-async fn compact(member: &Member, revision: i64) {
+async fn compact(member: &LocalMember, revision: i64) {
     let command = Command::Compact(CompactionRequest { revision, physical: false });
     match member.propose_as_system(&command).await.map_err(Status::from) {
         Ok(Reply::Store(quorate_store::Reply::Compact(Ok(_)))) => {

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_node::PeerCall;
 
-use crate::auth::barrier::NO_USERS_CALL;
-use crate::coordination::locks::{self, WITHDRAW_CALL};
-use crate::http::{STATUS_CALL, own_status};
-use crate::member::Member;
+use crate::api::locks::{self, WITHDRAW_CALL};
+use crate::member::LocalMember;
+use crate::member::auth::barrier::NO_USERS_CALL;
+use crate::status::cluster::{STATUS_CALL, own_status};
 
-pub(crate) async fn run(member: Arc<Member>) {
+pub(crate) async fn run(member: Arc<LocalMember>) {
     let mut calls = member.node.accept_calls();
     while let Some(PeerCall { request, mut reply }) = calls.recv().await {
         let member = member.clone();
@@ -26,7 +26,7 @@ pub(crate) async fn run(member: Arc<Member>) {
     }
 }
 
-async fn answer(member: &Member, request: Bytes) -> Option<Bytes> {
+async fn answer(member: &LocalMember, request: Bytes) -> Option<Bytes> {
     if request == STATUS_CALL {
         return Some(own_status(member).await.ok()?.get().to_owned().into());
     }

@@ -10,11 +10,11 @@ use std::time::Duration;
 use quorate_node::Error as NodeError;
 use tokio::time::{Instant, timeout};
 
-use crate::member::{Member, RequestError};
+use crate::limits::reservations::Reservation;
+use crate::member::{LocalMember, RequestError};
 use crate::state_machine::Encode;
 use crate::state_machine::alarms::{Alarms, Cause, QuotaCommand};
 use crate::state_machine::quota::BackupTasks;
-use crate::state_machine::reservations::Reservation;
 
 /// The time between two checks of the usage.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -31,7 +31,7 @@ const SILENCE_MAX: u32 = 3;
 /// A request in a session may be a retry of an applied write, which only apply can detect. Such a
 /// request is therefore admitted during an alarm, and apply rejects it if it is new.
 pub(crate) async fn admit<'a>(
-    member: &'a Member,
+    member: &'a LocalMember,
     command: &impl Encode,
     has_session: bool,
 ) -> Result<[Reservation<'a>; 2], RequestError> {
@@ -49,7 +49,7 @@ pub(crate) async fn admit<'a>(
 }
 
 /// Returns whether an alarm is active, after raising one if this member exceeds its quota.
-async fn confirm_full(member: &Member) -> Result<bool, RequestError> {
+async fn confirm_full(member: &LocalMember) -> Result<bool, RequestError> {
     member.linearize().await?;
     while member.quota.is_exceeded() && !member.quota.has_alarm() {
         if !free_backups(member).await? && member.quota.is_exceeded() {
@@ -61,7 +61,7 @@ async fn confirm_full(member: &Member) -> Result<bool, RequestError> {
 
 /// Aborts the backups that delay a compaction, and waits until their versions are freed. Returns
 /// false if there was no such backup. An alarm would stop the writes of the whole cluster instead.
-async fn free_backups(member: &Member) -> Result<bool, RequestError> {
+async fn free_backups(member: &LocalMember) -> Result<bool, RequestError> {
     let mut backups = member.quota.backups.lock().await;
     let compacted = member.reader.compacted();
     let is_delaying = |backup: &BackupTasks| backup.compacted < compacted;
@@ -83,19 +83,19 @@ async fn free_backups(member: &Member) -> Result<bool, RequestError> {
 }
 
 /// Proposes a command and waits until it is applied.
-async fn propose(member: &Member, command: QuotaCommand) -> Result<(), RequestError> {
+async fn propose(member: &LocalMember, command: QuotaCommand) -> Result<(), RequestError> {
     let applied = timeout(member.request_timeout, member.node.propose(command.encode())).await;
     applied.map_err(|_| RequestError::TimedOut)?.map(drop).map_err(RequestError::Node)
 }
 
 /// Enforces the quota until the task is aborted.
-pub(crate) async fn run(member: Arc<Member>) {
+pub(crate) async fn run(member: Arc<LocalMember>) {
     let (quota, flush) = (&member.quota, || member.node.flush());
     tokio::join!(manage(&member), quota.growth.reclaim(flush), quota.reply_pairs.reclaim(flush));
 }
 
 /// Manages the alarms and the size of the sessions until the member stops.
-async fn manage(member: &Member) {
+async fn manage(member: &LocalMember) {
     member.caught_up.wait().await;
     let (mut logged, mut repeat_at) = (Alarms::default(), Instant::now());
     let mut compacted = member.reader.compacted();
@@ -118,7 +118,7 @@ async fn manage(member: &Member) {
     }
 }
 
-async fn check(member: &Member, repeat_at: &mut Instant) -> Result<(), RequestError> {
+async fn check(member: &LocalMember, repeat_at: &mut Instant) -> Result<(), RequestError> {
     let quota = &member.quota;
     if !quota.has_alarm() && !quota.is_exceeded() && quota.trim().is_none() {
         return Ok(());
@@ -150,7 +150,7 @@ async fn check(member: &Member, repeat_at: &mut Instant) -> Result<(), RequestEr
 
 /// Clears the alarms of removed members, and those of silent members whose quota the state fits.
 /// A member with a full disk is treated as silent, because it cannot propose.
-async fn clear_for_absent(leader: &Member) -> Result<(), RequestError> {
+async fn clear_for_absent(leader: &LocalMember) -> Result<(), RequestError> {
     for (member, cause) in leader.quota.alarms().iter().filter(|(id, _)| *id != leader.id) {
         let Cause::Quota(quota) = cause else { continue };
         let is_obsolete = if can_clear(leader.quota.used(), quota) {
@@ -169,7 +169,7 @@ async fn clear_for_absent(leader: &Member) -> Result<(), RequestError> {
     Ok(())
 }
 
-fn raise(member: &Member) -> QuotaCommand {
+fn raise(member: &LocalMember) -> QuotaCommand {
     QuotaCommand::Raise { member: member.id, quota: member.quota.limit() }
 }
 
@@ -178,7 +178,7 @@ fn can_clear(used: u64, quota: u64) -> bool {
     used <= quota - quota / 10
 }
 
-fn log_changes(local: &Member, before: &Alarms, now: &Alarms) {
+fn log_changes(local: &LocalMember, before: &Alarms, now: &Alarms) {
     let used = local.quota.used();
     for (id, cause) in now.iter().filter(|(id, cause)| before.of(*id) != Some(*cause)) {
         let member = local.names.of(quorate_raft::NodeId::new(id));

@@ -15,8 +15,8 @@ use quorate_queue::check::MESSAGES_MAX;
 use quorate_queue::{Command, Reader};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::grpc::session;
-use crate::member::Member;
+use crate::common::session;
+use crate::member::LocalMember;
 
 /// The delay after a failed proposal.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -25,7 +25,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 const SWEEP_TIMERS_MIN: usize = 1024;
 
 /// Redelivers expired messages until the member stops.
-pub(crate) async fn run(member: Arc<Member>) {
+pub(crate) async fn run(member: Arc<LocalMember>) {
     let mut leadership = member.node.leadership();
     let mut timers = Timers::default();
     loop {
@@ -45,7 +45,7 @@ pub(crate) async fn run(member: Arc<Member>) {
 }
 
 /// Proposes a redelivery. The size limit for client requests does not apply.
-async fn propose(member: &Member, deliveries: Vec<u64>) {
+async fn propose(member: &LocalMember, deliveries: Vec<u64>) {
     if deliveries.is_empty() {
         return;
     }

@@ -15,8 +15,8 @@ use quorate_log::{Disk, IDENTITY_FILE, RealDisk};
 use quorate_node::Error as NodeError;
 
 use crate::AuthConfig;
-use crate::auth::passwords::{self, PASSWORD_BYTES_MAX};
-use crate::member::{Member, RequestError};
+use crate::member::auth::passwords::{self, PASSWORD_BYTES_MAX};
+use crate::member::{LocalMember, RequestError};
 use crate::state_machine::Reply;
 
 const FILE: &str = "root-reset";
@@ -74,7 +74,7 @@ fn write(data_dir: &Path, password: &str) -> io::Result<()> {
 }
 
 /// Completes a pending reset, if there is one.
-pub(crate) async fn run(member: Arc<Member>, data_dir: PathBuf) {
+pub(crate) async fn run(member: Arc<LocalMember>, data_dir: PathBuf) {
     let file = data_dir.join(FILE);
     if let Err(error) = complete(&member, &file).await
         && error.kind() != ErrorKind::NotFound
@@ -84,7 +84,7 @@ pub(crate) async fn run(member: Arc<Member>, data_dir: PathBuf) {
     }
 }
 
-async fn complete(member: &Member, file: &Path) -> io::Result<()> {
+async fn complete(member: &LocalMember, file: &Path) -> io::Result<()> {
     let password_hash = PasswordHash::from_bcrypt(&fs::read(file)?);
     if password_hash == PasswordHash::default() {
         return Err(io::Error::other("the file contains no password hash"));

@@ -28,8 +28,8 @@ use tonic::metadata::MetadataMap;
 
 use self::requests::Requests;
 use self::responses::Responses;
-use crate::coordination::watch::Watch;
-use crate::member::Member;
+use crate::member::LocalMember;
+use crate::member::watches::Watch;
 
 /// The id in a response that belongs to no watcher.
 const NO_WATCHER: i64 = -1;
@@ -45,7 +45,7 @@ const ANONYMOUS_BYTES_MAX: usize = 16 * 1024;
 
 /// Opens a watch stream. `message_bytes_max` limits both requests and fragments, as in etcd.
 pub(crate) async fn open(
-    member: Arc<Member>,
+    member: Arc<LocalMember>,
     request: Request<Body>,
     message_bytes_max: usize,
 ) -> Result<Response<Body>, Status> {
@@ -73,7 +73,7 @@ pub(crate) async fn open(
 
 /// The response body of a watch stream.
 struct Stream {
-    member: Arc<Member>,
+    member: Arc<LocalMember>,
     watch: Watch,
     /// The requests, until the client closes its side. Its watchers continue after that.
     requests: Option<Requests>,

@@ -14,8 +14,8 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::grpc::error;
+use crate::limits::budget::{Budget, Charge, Waiting};
 use crate::metrics::calls::Traffic;
-use crate::net::budget::{Budget, Charge, Waiting};
 
 /// The size of a gRPC message's prefix: a compression flag and a big-endian length.
 pub(super) const PREFIX_BYTES: usize = 5;

@@ -20,7 +20,7 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use self::hpack::{INVALID, Table};
-use super::connections::Connection;
+use crate::limits::connections::Connection;
 
 /// The length of the HTTP/2 connection preface.
 const PREFACE_LEN: usize = 24;

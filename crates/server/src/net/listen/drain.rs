@@ -13,7 +13,7 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
 
 use super::Stream;
-use crate::member::Member;
+use crate::member::LocalMember;
 
 /// The sizes of the HTTP/2 connection preface and of a frame header (RFC 9113, 3.4 and 4.1).
 const PREFACE_BYTES: usize = 24;
@@ -34,7 +34,7 @@ pub(super) struct Dismissal {
 
 impl Dismissal {
     /// Waits until the member begins to drain or to stop.
-    pub(super) async fn wait(&mut self, member: &Member) {
+    pub(super) async fn wait(&mut self, member: &LocalMember) {
         let drained = async {
             if self.was_draining {
                 member.until(|now| !now.is_draining()).await;
@@ -50,7 +50,7 @@ impl Dismissal {
 
 /// Waits until the server may begin to speak on a new connection.
 pub(super) async fn admit(
-    member: &Member,
+    member: &LocalMember,
     mut stream: Box<dyn Stream>,
     is_http2: bool,
 ) -> io::Result<(Box<dyn Stream>, Dismissal)> {

@@ -36,10 +36,12 @@ pub(crate) use self::pending::RequestBody;
 use self::pending::{CLIENTS, PROBES};
 use self::socket::Socket;
 use super::authority::AuthorityFilter;
-use super::connections::{CONNECTIONS, Connection, FIRST_CALL_MAX, METRICS_CONNECTIONS, Slot};
 use super::router::{ResponseFuture, Router, is_grpc, with_call};
-use crate::auth::rules::{self, Rule};
-use crate::http::{OverTls, Via, is_probe, wrong_listener, wrong_method};
+use crate::common::methods::{self, Rule};
+use crate::limits::connections::{
+    CONNECTIONS, Connection, FIRST_CALL_MAX, METRICS_CONNECTIONS, Slot,
+};
+use crate::rest::{OverTls, Via, is_probe, wrong_listener, wrong_method};
 use crate::server::security::Security;
 
 /// The maximum number of concurrent calls on one connection.
@@ -110,7 +112,7 @@ impl Scope {
             Self::Probes => {
                 // Any other rule would check the caller's password.
                 let path = request.uri().path();
-                (!is_probe(path) || rules::of_http(&Method::GET, path).1 != Rule::Public)
+                (!is_probe(path) || methods::of_http(&Method::GET, path).1 != Rule::Public)
                     .then_some("this URL serves only metrics and probes; use a client URL")
             }
         }
@@ -367,7 +369,7 @@ impl Client {
                 request.extensions_mut().insert(OverTls);
             }
             // With TLS, a browser uses HTTP/2 and presents its user's certificate for any page.
-            call.certificate.take_if(|_| crate::http::is_cross_origin(&request));
+            call.certificate.take_if(|_| crate::rest::is_cross_origin(&request));
             if is_grpc(&request) && !router.web_state().allows(&request) {
                 let advice =
                     "this web page may not use this member; see --cors and --host-whitelist";

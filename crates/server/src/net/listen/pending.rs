@@ -16,7 +16,7 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::sync::{Mutex, Notify, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep_until};
 
-use crate::net::connections::{Connection, METRICS_CONNECTIONS_MAX};
+use crate::limits::connections::{Connection, METRICS_CONNECTIONS_MAX};
 
 /// The maximum number of pending connections to client URLs in this process.
 const PENDING_MAX: usize = 1024;

@@ -19,7 +19,7 @@ use quorate_store::Store;
 use sha2::{Digest, Sha256};
 
 use super::alarms::QuotaCommand;
-use super::caller::{self, Origin};
+use super::caller::{self, Principal};
 use super::{Encode, Reply, ServerState, is_publish};
 
 /// The highest 24 bits of every client id that belongs to a user.
@@ -49,15 +49,15 @@ pub(super) fn apply(
 fn apply_checked(state: &mut Sessions<ServerState>, entry: &Command, replies: &mut Replies) {
     let wanted = |reply| (entry.reply_mode == ReplyMode::Reply).then_some(reply);
     let opened = caller::open(&entry.body);
-    let opened = opened.and_then(|(origin, rest)| Some((origin, sessions::inner(&rest)?)));
-    let Some((origin, (header, body))) = opened else {
+    let opened = opened.and_then(|(principal, rest)| Some((principal, sessions::inner(&rest)?)));
+    let Some((principal, (header, body))) = opened else {
         return replies.extend(wanted(Err(SessionError::Malformed)));
     };
     let (view, store) = (state.machine().auth.view(), &state.machine().store);
-    let (denial, user) = match &origin {
-        Origin::System => (None, None),
-        Origin::Anonymous => (check(&view, None, &body, store).err(), None),
-        Origin::User(identity @ Identity { user, revision }) => (
+    let (denial, user) = match &principal {
+        Principal::System => (None, None),
+        Principal::Anonymous => (check(&view, None, &body, store).err(), None),
+        Principal::User(identity @ Identity { user, revision }) => (
             check(&view, Some(identity), &body, store).err(),
             view.user(user).filter(|_| view.is_current(user, *revision)),
         ),

@@ -11,7 +11,7 @@ use quorate_raft::{Index, Term};
 use quorate_store::Command as Keys;
 
 use super::*;
-use crate::grpc::session::{command as bare, command_of};
+use crate::common::session::{command as bare, command_of};
 use crate::state_machine::publish;
 use crate::state_machine::quota::MeasuredState;
 
@@ -63,7 +63,7 @@ fn assert_outcomes(steps: impl IntoIterator<Item = (Bytes, Outcome)>) -> Measure
 }
 
 fn system(command: &impl Encode) -> (Bytes, Outcome) {
-    (command_of(&Origin::System, None, command), Ok(0))
+    (command_of(&Principal::System, None, command), Ok(0))
 }
 
 fn add(user: &str) -> (Bytes, Outcome) {
@@ -82,8 +82,8 @@ fn change_password(user: &str) -> (Bytes, Outcome) {
     system(&Users::UserChangePassword { user: user.into(), password_hash: PasswordHash::default() })
 }
 
-fn user(name: &str, revision: u64) -> Origin {
-    Origin::User(Identity { user: name.into(), revision })
+fn user(name: &str, revision: u64) -> Principal {
+    Principal::User(Identity { user: name.into(), revision })
 }
 
 fn by(name: &str, command: &impl Encode) -> Bytes {
@@ -110,7 +110,7 @@ fn after_enabling_only_the_commands_of_members_need_no_user() {
     let topic = Queue::CreateTopic(CreateTopicRequest { topic: "t".into() });
     let state = assert_outcomes([
         (put("k", 0).encode(), Ok(2)),
-        (command_of(&Origin::Anonymous, Some(&headers()[0]), &Users::Enable), Ok(0)),
+        (command_of(&Principal::Anonymous, Some(&headers()[0]), &Users::Enable), Ok(0)),
         (put("k", 0).encode(), ANONYMOUS),
         (Keys::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 9 }).encode(), ANONYMOUS),
         (topic.encode(), ANONYMOUS),
@@ -118,7 +118,7 @@ fn after_enabling_only_the_commands_of_members_need_no_user() {
         (compact.encode(), ANONYMOUS),
         (by("ann", &compact), DENIED),
         (QuotaCommand::Activate { member: 1 }.encode(), ANONYMOUS),
-        (command_of(&Origin::Anonymous, None, &Users::Disable), ANONYMOUS),
+        (command_of(&Principal::Anonymous, None, &Users::Disable), ANONYMOUS),
         (by("ann", &Users::Disable), DENIED),
         (Bytes::from_static(b"\x7f"), ANONYMOUS),
         system(&compact),
@@ -214,7 +214,7 @@ fn no_caller_reaches_the_session_of_another_user() {
             (once("bob", REVISION, header), Ok(3)),
             (once("bob", REVISION, &stored), Ok(4)),
             (once("bob", REVISION, &acknowledging), Ok(5)),
-            (command_of(&Origin::Anonymous, Some(&acknowledging), &login), Ok(0)),
+            (command_of(&Principal::Anonymous, Some(&acknowledging), &login), Ok(0)),
             (once("ann", REVISION, header), Ok(2)),
             system(&Users::UserDelete { user: "ann".into() }),
             add("ann"),

@@ -1,0 +1,214 @@
+//! The request and response headers of client sessions, shared by the gRPC and HTTP APIs.
+//!
+//! This file defines all of their names and values; `docs/using/sessions.md` documents them for
+//! clients.
+
+use bytes::{Bytes, BytesMut};
+use http::HeaderMap;
+use quorate_raft::Index;
+use quorate_replica::sessions::{ClientId, RequestHeader, SessionError, plain};
+use tonic::metadata::{MetadataMap, MetadataValue};
+use tonic::{Code, Status};
+
+use crate::state_machine::Encode;
+use crate::state_machine::caller::Principal;
+
+/// The header that identifies a request. Its four fields share one header for speed. Sessions
+/// reduce put throughput by 4 % with one header, and by 7 % with four separate headers.
+pub(crate) const REQUEST: &str = "quorate-request";
+/// The format of [`REQUEST`]. The last two fields are optional.
+const FORM: &str = "CLIENT-SEQUENCE-ACKNOWLEDGED-SINCE";
+
+/// The response header with a committed index. It also signals that the member supports sessions.
+pub(crate) const INDEX: &str = "quorate-index";
+/// The response header that marks an error as the result of a committed entry; see [`outcome`].
+pub(crate) const OUTCOME: &str = "quorate-session";
+
+/// Parses the session header from gRPC metadata. Returns `None` if the header is absent.
+///
+/// # Errors
+/// Fails if the header is malformed or repeated.
+pub(crate) fn head(metadata: &MetadataMap) -> Result<Option<RequestHeader>, Status> {
+    head_of(metadata.as_ref())
+}
+
+/// Parses the session header from HTTP headers, like [`head`].
+pub(crate) fn head_of(metadata: &HeaderMap) -> Result<Option<RequestHeader>, Status> {
+    let mut values = metadata.get_all(REQUEST).iter();
+    match (values.next(), values.next()) {
+        (None, _) => Ok(None),
+        (Some(value), None) => read(value.as_bytes()).map(Some).map_err(|wrong| {
+            Status::invalid_argument(format!("quorate: {REQUEST}: {wrong}; use {FORM}"))
+        }),
+        (Some(_), Some(_)) => {
+            Err(Status::invalid_argument(format!("quorate: {REQUEST}: the header is repeated")))
+        }
+    }
+}
+
+/// Parses a value of [`REQUEST`].
+fn read(value: &[u8]) -> Result<RequestHeader, &'static str> {
+    let mut parts = value.split(|letter| *letter == b'-');
+    let client = parts.next().and_then(client);
+    let client = client.ok_or("the client must be 1 to 32 hexadecimal digits")?;
+    let mut next = |wrong| parts.next().map(|digits| number(digits).ok_or(wrong)).transpose();
+    let sequence = next("the sequence must be a number of at most 64 bits")?;
+    let sequence = sequence.ok_or("the sequence is missing")?;
+    let acknowledged = next("acknowledged must be a number of at most 64 bits")?.unwrap_or(0);
+    let since = next("since must be a number of at most 64 bits")?.map(Index::new);
+    let head = RequestHeader { client, sequence, acknowledged, since };
+    match (parts.next(), sequence) {
+        (Some(_), _) => Err("it has more than four parts"),
+        (None, 0) => Err("sequences begin with 1"),
+        (None, _) if head.is_valid() => Ok(head),
+        (None, _) => Err("acknowledged must be below the sequence"),
+    }
+}
+
+fn client(digits: &[u8]) -> Option<ClientId> {
+    let is_id = (1..=32).contains(&digits.len()) && digits.iter().all(u8::is_ascii_hexdigit);
+    let digits = std::str::from_utf8(digits).ok().filter(|_| is_id)?;
+    u128::from_str_radix(digits, 16).ok().map(ClientId::new)
+}
+
+fn number(digits: &[u8]) -> Option<u64> {
+    let is_number = !digits.is_empty() && digits.iter().all(u8::is_ascii_digit);
+    std::str::from_utf8(digits).ok().filter(|_| is_number)?.parse().ok()
+}
+
+/// Encodes a command and its optional session header for the log.
+pub(crate) fn command(head: Option<&RequestHeader>, command: &impl Encode) -> Bytes {
+    let Some(head) = head else {
+        let mut bytes = BytesMut::with_capacity(command.encoded_len());
+        command.encode_to(&mut bytes);
+        return plain(bytes.freeze());
+    };
+    let mut bytes = BytesMut::with_capacity(RequestHeader::BYTES_MAX + command.encoded_len());
+    head.put(&mut bytes);
+    command.encode_to(&mut bytes);
+    bytes.freeze()
+}
+
+/// Encodes a command like [`command`], inside the envelope of its caller.
+pub(crate) fn command_of(
+    principal: &Principal,
+    head: Option<&RequestHeader>,
+    command: &impl Encode,
+) -> Bytes {
+    let length = principal.encoded_len() + RequestHeader::BYTES_MAX + command.encoded_len();
+    let mut bytes = BytesMut::with_capacity(length);
+    principal.put(&mut bytes);
+    if let Some(head) = head {
+        head.put(&mut bytes);
+    }
+    command.encode_to(&mut bytes);
+    bytes.freeze()
+}
+
+/// Converts a session error to a gRPC status.
+pub(crate) fn status(error: SessionError) -> Status {
+    let code = match error {
+        SessionError::Malformed => Code::Internal,
+        SessionError::Full => Code::ResourceExhausted,
+        SessionError::WentBack { .. }
+        | SessionError::Expired { .. }
+        | SessionError::Reused { .. }
+        | SessionError::ReplyTooLarge { .. } => Code::FailedPrecondition,
+    };
+    let mut status = Status::new(code, error.to_string());
+    let metadata = status.metadata_mut();
+    metadata.insert(OUTCOME, MetadataValue::from_static(outcome(&error)));
+    if let SessionError::Expired { at } = error {
+        set_index(metadata, at.value());
+    }
+    status
+}
+
+/// Marks a state machine error as final: every retry in the session returns the same error.
+pub(crate) fn mark_final(head: Option<&RequestHeader>, status: Status) -> Status {
+    if head.is_some() { mark_saved(status) } else { status }
+}
+
+/// Marks an error that a session has saved.
+pub(crate) fn mark_saved(mut status: Status) -> Status {
+    status.metadata_mut().insert(OUTCOME, MetadataValue::from_static("decided"));
+    status
+}
+
+/// Adds a committed index to the response metadata.
+pub(crate) fn set_index(metadata: &mut MetadataMap, index: u64) {
+    metadata.insert(INDEX, MetadataValue::from(index));
+}
+
+/// Returns the machine-readable name of a session error.
+pub(crate) fn outcome(error: &SessionError) -> &'static str {
+    match error {
+        SessionError::Malformed => "malformed",
+        SessionError::WentBack { .. } => "went-back",
+        SessionError::Expired { .. } => "expired",
+        SessionError::Full => "full",
+        SessionError::Reused { .. } => "reused",
+        SessionError::ReplyTooLarge { .. } => "reply-too-large",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of(values: &[&'static str]) -> Result<Option<RequestHeader>, Status> {
+        let mut metadata = MetadataMap::new();
+        for value in values {
+            metadata.append(REQUEST, MetadataValue::from_static(value));
+        }
+        head(&metadata)
+    }
+
+    #[test]
+    fn a_head_is_read() {
+        assert_eq!(of(&[]).unwrap(), None);
+        let client = ClientId::new(0xff);
+        let expected = RequestHeader { client, sequence: 3, acknowledged: 0, since: None };
+        assert_eq!(of(&["fF-3"]).unwrap(), Some(expected));
+        assert_eq!(of(&["ff-3-0"]).unwrap(), Some(expected));
+        let expected = RequestHeader { acknowledged: 2, since: Some(Index::new(9)), ..expected };
+        assert_eq!(of(&["000000000000000000000000000000ff-3-2-9"]).unwrap(), Some(expected));
+    }
+
+    #[test]
+    fn header_errors_name_the_problem() {
+        let wrong: [(&[_], _); 14] = [
+            (&["1-1", "1-1"], "the header is repeated"),
+            (&[""], "the client must be"),
+            (&["x-1"], "the client must be"),
+            (&["000000000000000000000000000000001-1"], "the client must be"),
+            (&["1"], "the sequence is missing"),
+            (&["1-"], "the sequence must be a number"),
+            (&["1-+1"], "the sequence must be a number"),
+            (&["1-18446744073709551616"], "the sequence must be a number"),
+            (&["1-0"], "sequences begin with 1"),
+            (&["1-1-"], "acknowledged must be a number"),
+            (&["1-1-1"], "acknowledged must be below"),
+            (&["1-1-0-soon"], "since must be a number"),
+            (&["1-1-0-7-"], "it has more than four parts"),
+            (&["8e03978e-40d5-43e8-bc93-6894a57f9324"], "the sequence must be a number"),
+        ];
+        for (values, what) in wrong {
+            let status = of(values).unwrap_err();
+            assert_eq!(status.code(), Code::InvalidArgument, "{values:?}");
+            let begin = format!("quorate: {REQUEST}: {what}");
+            assert!(status.message().starts_with(&begin), "{status}");
+        }
+    }
+
+    #[test]
+    fn session_errors_carry_their_outcome() {
+        let expired = status(SessionError::Expired { at: Index::new(7) });
+        assert_eq!(expired.code(), Code::FailedPrecondition);
+        assert_eq!(expired.metadata().get(OUTCOME).unwrap(), "expired");
+        assert_eq!(expired.metadata().get(INDEX).unwrap(), "7");
+        let back = status(SessionError::WentBack { sequence: 1, acknowledged: 2 });
+        assert_eq!(back.code(), Code::FailedPrecondition);
+        assert_eq!(back.metadata().get(OUTCOME).unwrap(), "went-back");
+    }
+}

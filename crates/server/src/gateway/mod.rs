@@ -1,0 +1,238 @@
+//! etcd's JSON gateway (docs/using/gateway.md). It converts each HTTP request to a gRPC call, and
+//! passes that call to the [router](crate::net::router), which applies all limits and records all
+//! metrics.
+//!
+//! Invariants:
+//! - The conversion builds no tree of values, because a tree is many times larger than its text.
+//! - Large messages are charged to the budget, and are converted on a blocking thread.
+//! - Dropping the response cancels the call.
+
+mod error;
+pub(crate) mod from_json;
+mod requests;
+mod responses;
+mod routes;
+pub(crate) mod to_json;
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::Request;
+use axum::response::Response;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
+use tokio::sync::Semaphore;
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::sleep;
+use tonic::Status;
+use tonic::body::Body;
+
+use self::responses::Responses;
+pub(crate) use self::routes::is_gateway_path;
+use crate::grpc::error::{stopped, too_many_requests};
+use crate::limits::budget::Budget;
+use crate::net::router::ResponseFuture;
+
+/// The size of a gRPC message's prefix: a compression flag and a big-endian length.
+const PREFIX_BYTES: usize = 5;
+
+/// The size of the largest message that is converted on the runtime thread.
+const INLINE_BYTES_MAX: usize = 32 * 1024;
+
+/// The number of large messages that are converted at a time. Their output is not charged yet.
+const CONVERSIONS_MAX: usize = 2;
+
+/// The size limit of a JSON request as a multiple of the gRPC limit, to allow for base64 and names.
+const JSON_PER_MESSAGE: usize = 2;
+
+/// The prefix of the HTTP headers that carry gRPC metadata.
+const METADATA_PREFIX: &str = "grpc-metadata-";
+
+/// The limits that all gateway calls of a member share.
+#[derive(Clone)]
+pub(crate) struct Gateway {
+    budget: Arc<Budget>,
+    conversions: Arc<Semaphore>,
+    json_bytes_max: usize,
+}
+
+impl Gateway {
+    pub(crate) fn new(budget: Arc<Budget>, message_bytes_max: usize) -> Self {
+        Self {
+            budget,
+            conversions: Arc::new(Semaphore::new(CONVERSIONS_MAX)),
+            json_bytes_max: message_bytes_max.saturating_mul(JSON_PER_MESSAGE),
+        }
+    }
+
+    /// Returns this gateway with another memory budget.
+    pub(crate) fn charging(&self, budget: &Arc<Budget>) -> Self {
+        Self { budget: budget.clone(), ..self.clone() }
+    }
+
+    /// Serves a request with the gRPC services behind `dispatch`.
+    pub(crate) async fn respond(
+        &self,
+        request: Request,
+        dispatch: impl FnOnce(Request<Body>) -> ResponseFuture,
+    ) -> Response {
+        if request.method() != Method::POST {
+            return error::method_not_allowed();
+        }
+        self.call(request, dispatch).await.unwrap_or_else(|status| error::unary(&status))
+    }
+
+    async fn call(
+        &self,
+        request: Request,
+        dispatch: impl FnOnce(Request<Body>) -> ResponseFuture,
+    ) -> Result<Response, Status> {
+        let (mut head, body) = request.into_parts();
+        let mut deadline = deadline(&head.headers)?;
+        let route = match routes::find(head.uri.path()) {
+            Ok(route) => route,
+            // An unread body would close the connection.
+            Err(status) => return requests::read(self, body).await.and(Err(status)),
+        };
+        head.uri = route.uri.clone();
+        head.headers = metadata(&head.headers);
+        let start = async {
+            let body = match route.method.is_client_streaming() {
+                true => requests::stream(self.clone(), body, route.method.input()).await?,
+                false => requests::single(self, body, route.method.input()).await?,
+            };
+            let Ok(response) = dispatch(Request::from_parts(head, body)).await;
+            Ok::<_, Status>(Responses::new(self.clone(), &route.method, response))
+        };
+        let responses = before(&mut deadline, start).await?;
+        match route.method.is_server_streaming() {
+            true => Ok(responses.into_stream(deadline).await),
+            false => before(&mut deadline, responses.into_single()).await,
+        }
+    }
+
+    /// Awaits `prepare`, and runs the conversion that it returns. A large message first waits for a
+    /// permit. It waits in its own task, so that a client that stops reading cannot hold a permit.
+    async fn convert<T, F>(
+        &self,
+        bytes: usize,
+        prepare: impl Future<Output = Result<F, Status>> + Send + 'static,
+    ) -> Result<T, Status>
+    where
+        T: Send + 'static,
+        F: FnOnce() -> Result<T, Status> + Send + 'static,
+    {
+        if bytes <= INLINE_BYTES_MAX {
+            return prepare.await?();
+        }
+        let conversions = self.conversions.clone();
+        // Unlike a plain handle, a set aborts its task on drop.
+        let mut task = JoinSet::new();
+        task.spawn(async move {
+            let permit = conversions.acquire_owned().await;
+            let conversion = prepare.await?;
+            let converted = spawn_blocking(move || {
+                let _permit = permit;
+                conversion()
+            });
+            converted.await.map_err(|_| stopped())?
+        });
+        task.join_next().await.and_then(Result::ok).ok_or_else(stopped)?
+    }
+}
+
+/// Returns the error for a request on a connection that serves only probes.
+pub(crate) fn too_many_connections() -> Response {
+    error::unary(&too_many_requests())
+}
+
+/// Returns the path of the gRPC method behind a gateway path, or an empty string.
+pub(crate) fn method_of(path: &str) -> &'static str {
+    routes::find(path).map_or("", |route| route.uri.path())
+}
+
+/// Returns the error for a request that was rejected before its body was read.
+pub(crate) fn rejection(path: &str, status: &Status) -> Response {
+    let is_stream = routes::find(path).is_ok_and(|route| route.method.is_server_streaming());
+    if is_stream { error::stream(status) } else { error::unary(status) }
+}
+
+/// Returns the metadata of a request if it has credentials. Otherwise avoids the allocation.
+pub(crate) fn credentials(headers: &HeaderMap) -> HeaderMap {
+    let names = ["authorization", "grpc-metadata-authorization", "grpc-metadata-token"];
+    let has_any = names.into_iter().any(|name| headers.contains_key(name));
+    if has_any { metadata(headers) } else { HeaderMap::new() }
+}
+
+/// Returns the headers of the gRPC call. A client cannot set those that control the protocol.
+fn metadata(headers: &HeaderMap) -> HeaderMap {
+    let passed = headers.iter().filter_map(|(name, value)| {
+        if name == header::AUTHORIZATION {
+            return Some((name.clone(), value.clone()));
+        }
+        let name = name.as_str().strip_prefix(METADATA_PREFIX);
+        let name = name.filter(|name| !name.starts_with("grpc-"))?;
+        Some((HeaderName::try_from(name).ok()?, value.clone()))
+    });
+    let mut metadata: HeaderMap = passed.collect();
+    metadata.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    metadata
+}
+
+/// A future that completes once the client's timeout has expired.
+type Deadline = BoxFuture<'static, ()>;
+
+fn deadline(headers: &HeaderMap) -> Result<Deadline, Status> {
+    let Some(value) = headers.get("grpc-timeout") else { return Ok(pending().boxed()) };
+    let text = String::from_utf8_lossy(value.as_bytes());
+    let units = [
+        ('H', Duration::from_secs(3600)),
+        ('M', Duration::from_secs(60)),
+        ('S', Duration::from_secs(1)),
+        ('m', Duration::from_millis(1)),
+        ('u', Duration::from_micros(1)),
+        ('n', Duration::from_nanos(1)),
+    ];
+    (units.into_iter())
+        .find_map(|(suffix, unit)| unit.checked_mul(text.strip_suffix(suffix)?.parse().ok()?))
+        .map(|timeout| sleep(timeout).boxed())
+        .ok_or_else(|| Status::invalid_argument(format!("invalid grpc-timeout: {text}")))
+}
+
+/// Awaits `work`, and cancels it at the deadline.
+async fn before<T>(
+    deadline: &mut Deadline,
+    work: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    tokio::select! {
+        result = work => result,
+        () = deadline => Err(Status::deadline_exceeded("context deadline exceeded")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::thread;
+
+    use super::*;
+
+    #[test]
+    fn only_credentials_and_metadata_reach_the_services() {
+        let names =
+            ["authorization", "grpc-metadata-token", "grpc-metadata-grpc-encoding", "cookie"];
+        let headers = names.map(|name| (HeaderName::from_static(name), HeaderValue::from(1)));
+        let passed = metadata(&HeaderMap::from_iter(headers));
+        assert_eq!(Vec::from_iter(passed.keys()), ["authorization", "token", "content-type"]);
+    }
+
+    #[tokio::test]
+    async fn only_large_messages_are_converted_on_another_thread() {
+        let gateway = Gateway::new(Budget::new(0), 0);
+        for (bytes, is_inline) in [(INLINE_BYTES_MAX, true), (INLINE_BYTES_MAX + 1, false)] {
+            let used = gateway.convert(bytes, async { Ok(|| Ok(thread::current().id())) }).await;
+            assert_eq!(used.unwrap() == thread::current().id(), is_inline);
+        }
+    }
+}

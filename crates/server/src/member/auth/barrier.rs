@@ -1,0 +1,75 @@
+//! The read barriers of access checks, for a member that may be unable to catch up.
+//!
+//! A member is *stalled* if it is draining, has a full disk, or has had no leader for some time.
+//! Operators then need its status and a backup, so it accepts logins against its local state. The
+//! resulting identity has the local revision, so any newer state with another password rejects it.
+
+use bytes::Bytes;
+use quorate_node::{Availability, Impairment};
+use tokio::time::sleep;
+
+use crate::member::timers::RETRY_PAUSE;
+use crate::member::{LocalMember, RequestError};
+
+/// The peer call that asks whether users are disabled. A member confirms it by an echo.
+pub(crate) const NO_USERS_CALL: Bytes = Bytes::from_static(b"\0no users");
+
+impl LocalMember {
+    /// Waits until the local permissions are current. Without users, the leader's confirmation is
+    /// enough. The local state alone is not, because this member may have missed the enabling.
+    pub(crate) async fn await_permissions(&self) -> Result<(), RequestError> {
+        let confirmation = async {
+            loop {
+                // A healthy member passes the barrier during this pause.
+                sleep(RETRY_PAUSE).await;
+                let Some(leader) = self.node.leadership().borrow().leader else { continue };
+                if self.node.call(leader, NO_USERS_CALL).await.is_ok_and(|it| it == NO_USERS_CALL) {
+                    return;
+                }
+                sleep(self.election_timeout).await;
+            }
+        };
+        tokio::select! {
+            result = self.linearize() => result,
+            () = confirmation, if !self.auth.is_enabled() => Ok(()),
+        }
+    }
+
+    /// Answers [`NO_USERS_CALL`].
+    pub(crate) async fn confirm_no_users(&self) -> Option<Bytes> {
+        self.catch_up().await.ok()?;
+        self.linearize().await.ok()?;
+        (!self.auth.is_enabled()).then_some(NO_USERS_CALL)
+    }
+
+    pub(super) fn is_stalled(&self) -> bool {
+        is_stalled(&self.availability.borrow())
+    }
+
+    /// Passes the read barrier, unless this member has users and is stalled. Returns true if the
+    /// local state is current.
+    pub(super) async fn linearize_unless_stalled(&self) -> Result<bool, RequestError> {
+        let stall = async {
+            self.availability.subscribe().wait_for(is_stalled).await.ok();
+        };
+        if self.auth.is_enabled() && self.is_stalled() {
+            return Ok(false);
+        }
+        tokio::select! {
+            result = self.linearize() => result.map(|()| true),
+            () = stall, if self.auth.is_enabled() => Ok(false),
+        }
+    }
+}
+
+fn is_stalled(availability: &Availability) -> bool {
+    match *availability {
+        // A short delay is no reason to use old passwords.
+        Availability::Serving
+        | Availability::Impaired(
+            Impairment::CatchingUp | Impairment::DiskSlow | Impairment::CannotCommit,
+        )
+        | Availability::Draining(Impairment::Stopping) => false,
+        Availability::Impaired(_) | Availability::Draining(_) => true,
+    }
+}

@@ -1,0 +1,205 @@
+//! The caller of a request.
+//!
+//! Credentials are verified once, when they are first needed. A member that is behind may learn
+//! only during a call that users are enabled. The identity then lasts as long as the call.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use http::header::AUTHORIZATION;
+use http::{HeaderMap, HeaderName};
+use quorate_auth::{Access, Error, Identity};
+use quorate_node::Error as NodeError;
+use quorate_replica::EnqueueError;
+use quorate_tls::Certificate;
+use tokio::sync::OnceCell;
+use tokio::task::futures::TaskLocalFuture;
+use tonic::Code;
+
+use super::audit::Audit;
+use super::{error_of, login};
+use crate::common::methods::Row;
+use crate::limits::connections::Connection;
+use crate::member::{LocalMember, RequestError};
+
+/// The headers that carry credentials.
+static CREDENTIALS: [HeaderName; 2] = [HeaderName::from_static("token"), AUTHORIZATION];
+
+tokio::task_local! {
+    static CALLER: Caller;
+    static SOURCE: Source;
+}
+
+/// The connection of a request.
+#[derive(Clone, Default)]
+pub(crate) struct Source {
+    pub(crate) address: Option<SocketAddr>,
+    /// The client's certificate, if its name may act as a user.
+    pub(crate) certificate: Option<Arc<Certificate>>,
+    /// The connection, if no call on it has identified a user yet.
+    pub(crate) anonymous: Option<Arc<Connection>>,
+}
+
+impl Source {
+    /// Returns the source of the running HTTP request. An extension would cost an allocation.
+    pub(crate) fn current() -> Self {
+        SOURCE.try_with(Self::clone).unwrap_or_default()
+    }
+
+    /// Runs `work` with this source as the current one.
+    pub(crate) fn scope<F: Future>(self, work: F) -> TaskLocalFuture<Self, F> {
+        SOURCE.scope(self, work)
+    }
+}
+
+/// The caller of one request. The default is anonymous. It holds secrets, so it lacks `Debug`.
+#[derive(Clone, Default)]
+pub(crate) struct Caller(Option<Arc<Context>>);
+
+struct Context {
+    call: Row,
+    source: Source,
+    credentials: HeaderMap,
+    /// The result of verifying `credentials`.
+    verified: OnceCell<Result<Option<Identity>, Error>>,
+    audit: Option<Audit>,
+}
+
+pub(crate) fn has_credentials(headers: &HeaderMap, source: &Source) -> bool {
+    source.certificate.is_some() || CREDENTIALS.iter().any(|name| headers.contains_key(name))
+}
+
+impl Caller {
+    pub(crate) fn new(
+        call: Row,
+        headers: &HeaderMap,
+        source: Source,
+        audit: Option<Audit>,
+    ) -> Self {
+        let copy = |name: &HeaderName| Some((name.clone(), headers.get(name)?.clone()));
+        let credentials: HeaderMap = CREDENTIALS.iter().filter_map(copy).collect();
+        let verified = OnceCell::new_with(credentials.is_empty().then_some(Ok(None)));
+        Self(Some(Arc::new(Context { call, source, credentials, verified, audit })))
+    }
+
+    /// Returns the caller of the running handler. Tasks and response streams do not inherit it.
+    pub(crate) fn current() -> Self {
+        CALLER.try_with(Self::clone).unwrap_or_default()
+    }
+
+    /// Runs `work` with this caller as the current one.
+    pub(crate) fn scope<F: Future>(&self, work: F) -> TaskLocalFuture<Self, F> {
+        CALLER.scope(self.clone(), work)
+    }
+
+    /// Calls `work` with this caller as the current one.
+    pub(crate) fn enter<T>(&self, work: impl FnOnce() -> T) -> T {
+        CALLER.sync_scope(self.clone(), work)
+    }
+
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
+        self.0.as_ref()?.source.address
+    }
+
+    /// Calls `record` if the member has an audit log.
+    pub(crate) fn audit(&self, record: impl FnOnce(&Audit)) {
+        if let Some(audit) = self.0.as_ref().and_then(|context| context.audit.as_ref()) {
+            record(audit);
+        }
+    }
+
+    /// Returns true if verified credentials or a certificate name a user.
+    pub(crate) fn is_user(&self) -> bool {
+        matches!(self.identity(), Ok(Some(_)))
+    }
+
+    /// Records on the connection that a user has called, if the caller is one.
+    pub(crate) fn maybe_identify_connection(&self) {
+        let anonymous = self.0.as_ref().and_then(|context| context.source.anonymous.as_ref());
+        if let Some(connection) = anonymous.filter(|_| self.is_user()) {
+            connection.on_identified();
+        }
+    }
+
+    pub(crate) fn is_unidentified(&self) -> bool {
+        self.0.as_ref().is_some_and(|context| !context.verified.initialized())
+    }
+
+    /// Verifies the credentials. Fails only for a temporary cause; a check reports invalid ones.
+    pub(crate) async fn identify(&self, member: &LocalMember) -> Result<(), RequestError> {
+        let Some(context) = &self.0 else { return Ok(()) };
+        let verify = || async {
+            let verified =
+                login::identify(member, &context.credentials, context.source.address, context.call);
+            match verified.await.map_err(|status| (error_of(&status), status.code())) {
+                Ok(identity) => Ok(Ok(identity)),
+                Err((Some(error), _)) => Ok(Err(error)),
+                Err((None, Code::ResourceExhausted)) => {
+                    Err(RequestError::Node(NodeError::Rejected(EnqueueError::Overloaded)))
+                }
+                Err((None, _)) => Err(RequestError::TimedOut),
+            }
+        };
+        context.verified.get_or_try_init(verify).await.map(drop)
+    }
+
+    /// Identifies the caller. If the local state denies the access, waits for the current state.
+    pub(crate) async fn prepare(
+        &self,
+        member: &LocalMember,
+        access: Access<'_>,
+    ) -> Result<(), RequestError> {
+        self.identify(member).await?;
+        match self.evaluate(member, access) {
+            Err(Error::PermissionDenied | Error::UserNotFound) => member.linearize().await?,
+            // Users may have been disabled. This is rare, so the denial needs no quorum.
+            Err(Error::UserEmpty) if member.node.status().leader.is_some() => {
+                member.linearize().await.ok();
+            }
+            Ok(_) | Err(_) => {}
+        }
+        Ok(())
+    }
+
+    /// Evaluates an access like [`Self::evaluate`], and records a denial in the audit log.
+    pub(crate) fn check(
+        &self,
+        member: &LocalMember,
+        access: Access<'_>,
+    ) -> Result<Option<Identity>, RequestError> {
+        self.evaluate(member, access).map_err(|error| self.denial(error))
+    }
+
+    /// Records a denial in the audit log, and returns it.
+    pub(crate) fn denial(&self, error: Error) -> RequestError {
+        self.audit(|audit| audit.on_denial(error));
+        RequestError::Denied(error)
+    }
+
+    /// Evaluates an access by the local state. Returns the identity if users are enabled.
+    pub(crate) fn evaluate(
+        &self,
+        member: &LocalMember,
+        access: Access<'_>,
+    ) -> Result<Option<Identity>, Error> {
+        if !member.auth.is_enabled() {
+            return Ok(None);
+        }
+        let identity = self.identity()?;
+        if let Some(identity) = &identity {
+            self.audit(|audit| audit.on_user(&identity.user));
+        }
+        let lease_key = |lease, from: &[u8]| member.reader.lease_key_from(lease, from);
+        member.auth.view().check(identity.as_ref(), access, lease_key).map(|()| identity)
+    }
+
+    fn identity(&self) -> Result<Option<Identity>, Error> {
+        let Some(context) = &self.0 else { return Ok(None) };
+        let verified = context.verified.get().ok_or(Error::InvalidToken)?.clone()?;
+        Ok(verified.or_else(|| {
+            let name = context.source.certificate.as_ref()?.common_name()?;
+            // A certificate does not depend on a password, so no revision outdates it.
+            Some(Identity { user: name.into(), revision: u64::MAX })
+        }))
+    }
+}

@@ -1,0 +1,242 @@
+//! The hashing and verification of passwords with bcrypt (docs/operating/users.md, *Passwords*).
+//!
+//! Invariants:
+//! - bcrypt runs on a few blocking threads. A thread keeps its permit even if the client leaves.
+//! - Every guess passes the [`attempts`] limit. Once it has, a client cannot cancel its failure.
+//! - An unknown user costs one hash, like a wrong password.
+
+mod attempts;
+
+use std::collections::HashSet;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use std::{fmt, thread};
+
+use aws_lc_rs::hmac;
+use bcrypt::{HashParts, Version};
+use quorate_auth::PasswordHash;
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+use tonic::Status;
+
+use self::attempts::Attempts;
+use super::tokens::random;
+use crate::AuthConfig;
+use crate::grpc::error::{stopped, too_many_requests};
+
+/// The number of bytes that bcrypt reads from a password.
+pub(crate) const PASSWORD_BYTES_MAX: usize = 72;
+/// The length below which a new password causes a warning.
+const SHORT_CHARS: usize = 8;
+
+/// The highest cost of a stored hash, unless `--bcrypt-cost` is higher. It needs about a second,
+/// whereas an imported hash of cost 31 would occupy a thread for more than a day.
+const COST_MAX: u32 = 14;
+
+const THREADS_MAX: usize = 4;
+/// The maximum number of new passwords that wait for a thread.
+const NEW_PASSWORDS_MAX: usize = 256;
+/// The maximum number of cached verifications.
+const VERIFIED_MAX: usize = 16_384;
+
+/// A member's threads and limits for passwords.
+pub(crate) struct Passwords {
+    cost: u32,
+    request_timeout: Duration,
+    threads: Arc<Semaphore>,
+    new_passwords: Semaphore,
+    attempts: Attempts,
+    /// The HMACs of correct passwords with their hashes, so that a user's clients share one bcrypt.
+    verified: Mutex<HashSet<Vec<u8>>>,
+    key: hmac::Key,
+}
+
+/// A password that a client sent.
+pub(super) struct Guess {
+    pub(super) user: String,
+    pub(super) password: String,
+    /// The stored hash, if the user exists.
+    pub(super) hash: Option<PasswordHash>,
+    pub(super) client: Option<SocketAddr>,
+}
+
+impl Passwords {
+    pub(crate) fn new(mut cost: u32, request_timeout: Duration) -> Arc<Self> {
+        if !AuthConfig::BCRYPT_COSTS.contains(&cost) {
+            tracing::warn!("--bcrypt-cost {cost} is not between 4 and 31; the default applies");
+            cost = AuthConfig::BCRYPT_COST;
+        }
+        let threads = thread::available_parallelism().map_or(1, |count| count.get() / 2);
+        Arc::new(Self {
+            cost,
+            request_timeout,
+            threads: Arc::new(Semaphore::new(threads.clamp(1, THREADS_MAX))),
+            new_passwords: Semaphore::new(NEW_PASSWORDS_MAX),
+            attempts: Attempts::default(),
+            verified: Mutex::default(),
+            key: hmac::Key::new(hmac::HMAC_SHA256, &random::<32>()),
+        })
+    }
+
+    /// Hashes a new password. The caller must have authorized the request.
+    pub(crate) async fn hash(&self, user: &str, password: String) -> Result<PasswordHash, Status> {
+        if PASSWORD_BYTES_MAX < password.len() {
+            return Err(Status::unknown("bcrypt: password length exceeds 72 bytes"));
+        }
+        let _queued = self.new_passwords.try_acquire().map_err(|_| too_many_requests())?;
+        if password.chars().count() < SHORT_CHARS {
+            tracing::warn!(
+                user,
+                "the new password is short; use at least {SHORT_CHARS} characters"
+            );
+        }
+        let cost = self.cost;
+        self.run(move || PasswordHash::from_bcrypt(hash(&password, cost).as_bytes())).await
+    }
+
+    /// Returns true if the password is correct, and logs a failure.
+    pub(super) async fn verify(self: &Arc<Self>, guess: Guess) -> Result<bool, Status> {
+        let verification = async {
+            let attempt = self.attempts.begin(&guess.user, guess.client.map(|client| client.ip()));
+            let mut attempt = attempt.await.ok_or_else(too_many_requests)?;
+            let tag = self.tag(&guess);
+            if self.verified().contains(&tag) {
+                return Ok(true);
+            }
+            // The delay already reveals a wrong guess, so the rest must outlive the request.
+            let passwords = self.clone();
+            let task = tokio::spawn(async move {
+                let (address, worker) = (attempt.lock_address().await, passwords.clone());
+                let is_correct = passwords.run(move || worker.is_correct(&guess, tag)).await?;
+                drop(address);
+                if !is_correct {
+                    attempt.fail();
+                }
+                Ok(is_correct)
+            });
+            task.await.map_err(|_| stopped())?
+        };
+        timeout(self.request_timeout, verification).await.map_err(|_| too_many_requests())?
+    }
+
+    fn is_correct(&self, guess: &Guess, tag: Vec<u8>) -> bool {
+        // Another client may have sent the same password while this one waited.
+        if self.verified().contains(&tag) {
+            return true;
+        }
+        if let Err(reason) = self.compare(guess) {
+            // An unknown name may be a password that was typed into the wrong field.
+            let user = guess.hash.is_some().then_some(guess.user.as_str());
+            let client = guess.client.map(tracing::field::display);
+            tracing::warn!(user, client, "authentication failed: {reason}");
+            return false;
+        }
+        let mut verified = self.verified();
+        if VERIFIED_MAX <= verified.len() {
+            verified.clear();
+        }
+        verified.insert(tag);
+        true
+    }
+
+    /// Runs bcrypt exactly once, and returns the reason for a failure.
+    fn compare(&self, guess: &Guess) -> Result<(), &'static str> {
+        let stored = self.usable_hash(guess).inspect_err(|_| {
+            std::hint::black_box(hash(&guess.password, self.cost));
+        })?;
+        let is_correct = bcrypt::verify(&guess.password, stored).unwrap_or(false);
+        is_correct.then_some(()).ok_or("the password is wrong")
+    }
+
+    fn usable_hash<'g>(&self, guess: &'g Guess) -> Result<&'g str, &'static str> {
+        let stored = guess.hash.as_ref().ok_or("the user does not exist")?;
+        let stored = str::from_utf8(stored.as_bytes()).unwrap_or_default();
+        let parts: HashParts = stored.parse().or(Err("the user has no usable password"))?;
+        if self.cost.max(COST_MAX) < parts.get_cost() {
+            return Err(
+                "the stored hash is too costly; change the password or raise --bcrypt-cost",
+            );
+        }
+        Ok(stored)
+    }
+
+    fn tag(&self, guess: &Guess) -> Vec<u8> {
+        let stored = guess.hash.as_ref().map(PasswordHash::as_bytes).unwrap_or_default();
+        let message = [&stored.len().to_le_bytes(), stored, guess.password.as_bytes()].concat();
+        hmac::sign(&self.key, &message).as_ref().to_vec()
+    }
+
+    fn verified(&self) -> MutexGuard<'_, HashSet<Vec<u8>>> {
+        self.verified.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        let permit = self.threads.clone().acquire_owned().await;
+        let running = spawn_blocking(move || {
+            let _permit = permit;
+            work()
+        });
+        running.await.map_err(|_| stopped())
+    }
+}
+
+impl fmt::Debug for Passwords {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Passwords").field("cost", &self.cost).finish_non_exhaustive()
+    }
+}
+
+/// Returns a hash in etcd's format. The cost must be within [`AuthConfig::BCRYPT_COSTS`].
+pub(crate) fn hash(password: &str, cost: u32) -> String {
+    let parts = bcrypt::hash_with_salt(password, cost, random()).expect("the cost is valid");
+    parts.format_for_version(Version::TwoA)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    fn guess(password: &str, hash: &str) -> Guess {
+        let hash = Some(PasswordHash::from_bcrypt(hash.as_bytes()));
+        Guess { user: "ann".into(), password: password.into(), hash, client: None }
+    }
+
+    #[tokio::test]
+    async fn a_verified_password_needs_no_thread_until_its_hash_changes() {
+        let (passwords, stored) = (Passwords::new(4, Duration::MAX), hash("old", 4));
+        assert!(stored.starts_with("$2a$04$"), "{stored}");
+        assert!(passwords.verify(guess("old", &stored)).await.unwrap());
+        assert!(!passwords.verify(guess("old", &hash("new", 4))).await.unwrap());
+        passwords.threads.forget_permits(THREADS_MAX);
+        assert!(passwords.verify(guess("old", &stored)).now_or_never().unwrap().unwrap());
+        // A cancelled guess keeps its delay, so the cache offers no faster way to guess.
+        assert!(passwords.verify(guess("wrong", &stored)).now_or_never().is_none());
+        assert!(passwords.verify(guess("old", &stored)).now_or_never().is_none());
+    }
+
+    #[tokio::test]
+    async fn a_cancelled_hash_keeps_its_permit() {
+        let passwords = Passwords::new(4, Duration::MAX);
+        let (_unfinished, end) = mpsc::channel::<()>();
+        let before = passwords.threads.available_permits();
+        assert!(passwords.run(move || end.recv()).now_or_never().is_none());
+        assert_eq!(passwords.threads.available_permits(), before - 1);
+    }
+
+    #[test]
+    fn a_hostile_hash_is_not_computed() {
+        let passwords = Passwords::new(4, Duration::MAX);
+        let reason = |stored: &str| passwords.usable_hash(&guess("", stored)).unwrap_err();
+        assert!(reason(&hash("", 4).replace("$04$", "$31$")).contains("too costly"));
+        assert!(reason("").contains("no usable password"));
+    }
+}

@@ -1,0 +1,300 @@
+//! The member's [`Availability`], and its effects on calls (`docs/operating/operations.md`).
+//!
+//! The replica decides whether the member can serve. This module adds the two cases that must not
+//! depend on the driver thread: a shutdown, and that thread being stuck.
+//!
+//! A draining member rejects new calls and ends active ones, except those that diagnose or back it
+//! up. During a shutdown it can still serve, so it ends only streams and waiting calls.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use http::HeaderMap;
+use quorate_node::{Availability, Impairment, Node, StateMachine};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tonic::Status;
+use tonic::metadata::MetadataMap;
+use tonic_health::ServingStatus;
+use tonic_health::server::HealthReporter;
+
+use crate::grpc::error;
+use crate::member::LocalMember;
+
+/// The number of election timeouts without a response after which the driver thread is stuck.
+const UNRESPONSIVE_TIMEOUTS: u32 = 3;
+
+const STOPPING: Availability = Availability::Draining(Impairment::Stopping);
+const LEADERLESS: Availability = Availability::Impaired(Impairment::NoLeader);
+
+/// The conditions under which a member serves a gRPC call.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Needs {
+    requires_leader: bool,
+    /// True if an operator needs the call to inspect or back up a draining member.
+    is_diagnostic: bool,
+}
+
+impl Needs {
+    pub(crate) fn of(path: &str, headers: &HeaderMap) -> Self {
+        let is_diagnostic = path.starts_with("/etcdserverpb.Maintenance/")
+            || matches!(
+                path,
+                "/etcdserverpb.Auth/Authenticate" | "/etcdserverpb.Cluster/MemberList"
+            );
+        Self { requires_leader: requires_leader(headers), is_diagnostic }
+    }
+}
+
+impl LocalMember {
+    pub(crate) fn availability(&self) -> Availability {
+        *self.availability.borrow()
+    }
+
+    /// Returns the reason why this member cannot serve, as a sentence for operators.
+    pub(crate) fn problem(&self) -> Option<String> {
+        let impairment = self.availability().impairment()?;
+        Some(format!("the member cannot serve, because {impairment}"))
+    }
+
+    /// Waits until the availability satisfies `holds`.
+    pub(crate) async fn until(&self, holds: impl Fn(Availability) -> bool) {
+        first(self.availability.subscribe(), |now| holds(now).then_some(())).await;
+    }
+
+    /// Sends all clients away, because the member is about to stop.
+    pub(crate) fn begin_stop(&self) {
+        self.node.impair(Impairment::Stopping);
+        self.availability.send_replace(STOPPING);
+        self.is_stopping.send_replace(true);
+    }
+
+    /// Runs a gRPC call, unless its needs are not met.
+    pub(crate) async fn serve<F: Future>(
+        &self,
+        needs: Needs,
+        call: F,
+    ) -> Result<F::Output, Status> {
+        if needs.requires_leader && self.node.status().leader.is_none() {
+            Box::pin(self.await_leader()).await?;
+        }
+        if needs.is_diagnostic {
+            return Ok(call.await);
+        }
+        self.check_draining()?;
+        self.unless_draining(call).await
+    }
+
+    /// Waits for the result of an election. Fails once there has been no leader for too long.
+    async fn await_leader(&self) -> Result<(), Status> {
+        let mut leadership = self.node.leadership();
+        let is_hopeless = |now: Availability| now == LEADERLESS || now.is_draining();
+        tokio::select! {
+            biased;
+            Ok(_) = leadership.wait_for(|now| now.leader.is_some()) => Ok(()),
+            () = self.until(is_hopeless) => self.check_draining().and(Err(error::no_leader())),
+        }
+    }
+
+    /// Fails if the member rejects new calls.
+    pub(crate) fn check_draining(&self) -> Result<(), Status> {
+        fault(self.availability()).map_or(Ok(()), |impairment| Err(error::draining(impairment)))
+    }
+
+    /// Runs a call, and cancels it if the member drains because of a fault.
+    pub(crate) async fn unless_draining<F: Future>(&self, call: F) -> Result<F::Output, Status> {
+        tokio::select! {
+            biased;
+            output = call => Ok(output),
+            impairment = async { first(self.availability.subscribe(), fault).await } => {
+                Err(error::cannot_serve(impairment))
+            }
+        }
+    }
+
+    /// Waits until the member drains, and returns the error for a stream or a waiting call.
+    pub(crate) async fn drained(&self) -> Status {
+        self.interruption(&MetadataMap::new()).await
+    }
+
+    /// Returns a future like [`Self::drained`]. With etcd's `hasleader` metadata, it also completes
+    /// once there has been no leader for longer than an ordinary election.
+    pub(crate) fn interruption(&self, metadata: &MetadataMap) -> BoxFuture<'static, Status> {
+        let requires_leader = requires_leader(metadata.as_ref());
+        let leadership = self.node.leadership();
+        Box::pin(first(self.availability.subscribe(), move |now| match now {
+            Availability::Draining(impairment) => Some(error::cannot_serve(impairment)),
+            // The news of a leader may arrive before the availability changes.
+            LEADERLESS if requires_leader && leadership.borrow().leader.is_none() => {
+                Some(error::no_leader())
+            }
+            Availability::Serving | Availability::Impaired(_) => None,
+        }))
+    }
+}
+
+fn requires_leader(headers: &HeaderMap) -> bool {
+    headers.get("hasleader").is_some_and(|value| value == "true")
+}
+
+/// Returns the reason why a member drains, unless it is a shutdown.
+fn fault(availability: Availability) -> Option<Impairment> {
+    availability.impairment().filter(|_| availability.is_draining() && availability != STOPPING)
+}
+
+/// Waits until `select` returns a value. If the member is dropped, the last state is a shutdown.
+async fn first<T>(
+    mut availability: watch::Receiver<Availability>,
+    select: impl Fn(Availability) -> Option<T>,
+) -> T {
+    let mut now = *availability.borrow_and_update();
+    loop {
+        if let Some(selected) = select(now) {
+            return selected;
+        }
+        now = match availability.changed().await {
+            Ok(()) => *availability.borrow_and_update(),
+            Err(_) if now == STOPPING => std::future::pending().await,
+            Err(_) => STOPPING,
+        };
+    }
+}
+
+/// Maintains [`LocalMember::availability`] until the node stops.
+pub(crate) async fn track<M: StateMachine<Reply: Send + 'static> + Send + 'static>(
+    node: Node<M>,
+    availability: watch::Sender<Availability>,
+    election_timeout: Duration,
+) {
+    let publish = |now: Availability| {
+        let replace = |known: &mut _| *known != STOPPING && std::mem::replace(known, now) != now;
+        availability.send_if_modified(replace);
+    };
+    let follow = async {
+        let mut reported = node.availability();
+        while reported.changed().await.is_ok() {
+            publish(*reported.borrow_and_update());
+        }
+    };
+    let watch_driver = async {
+        let mut voters = 0;
+        loop {
+            let mut response = pin!(node.membership());
+            // The timeouts are counted, so that a pause of the whole process is only one of them.
+            let mut timeouts = 0_u32;
+            let membership = loop {
+                match timeout(election_timeout, &mut response).await {
+                    Ok(membership) => break membership,
+                    Err(_) => timeouts = timeouts.saturating_add(1),
+                }
+                // The peers receive nothing from this member. Two or more can elect a new leader.
+                match (timeouts, voters) {
+                    (..UNRESPONSIVE_TIMEOUTS, _) => {}
+                    (_, ..3) => publish(Availability::Impaired(Impairment::Unresponsive)),
+                    (_, 3..) => publish(Availability::Draining(Impairment::Unresponsive)),
+                }
+            };
+            let Ok(membership) = membership else { return };
+            voters = membership.incoming.len();
+            let reported = *node.availability().borrow();
+            publish(reported);
+            sleep(election_timeout).await;
+        }
+    };
+    tokio::select! {
+        () = follow => {}
+        () = watch_driver => {}
+    }
+    publish(STOPPING);
+}
+
+/// Reports each change of the availability to the log and to the gRPC health service.
+///
+/// Clients choose their member by that service, so it fails only while the member drains.
+pub(crate) async fn report(member: Arc<LocalMember>, health: HealthReporter) {
+    let mut changes = member.availability.subscribe();
+    let (mut before, mut has_warned) = (Availability::default(), false);
+    loop {
+        let now = *changes.borrow_and_update();
+        if now.is_draining() != before.is_draining() {
+            let status =
+                if now.is_draining() { ServingStatus::NotServing } else { ServingStatus::Serving };
+            health.set_service_status("", status).await;
+        }
+        match now {
+            // The node and the command log these states in more detail.
+            STOPPING | LEADERLESS => {}
+            _ if now == before => {}
+            Availability::Impaired(Impairment::CatchingUp) if !member.caught_up.initialized() => {}
+            Availability::Serving if !std::mem::take(&mut has_warned) => {}
+            Availability::Serving => tracing::info!("this member can serve again"),
+            Availability::Impaired(reason) => {
+                has_warned = true;
+                tracing::warn!("this member cannot serve, because {reason}; its clients stay");
+            }
+            Availability::Draining(reason) => {
+                has_warned = true;
+                tracing::warn!("this member cannot serve, because {reason}; its clients must move");
+            }
+        }
+        before = now;
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{self, Read};
+    use std::net::TcpListener;
+    use std::sync::mpsc;
+
+    use quorate_node::{Command, WriteSnapshot};
+
+    use super::*;
+
+    struct Empty;
+
+    impl StateMachine for Empty {
+        type Reply = ();
+
+        fn apply(&mut self, _: &[Command], _: &mut Vec<()>) {}
+
+        fn snapshot(&self) -> WriteSnapshot {
+            Box::new(|_| Ok(()))
+        }
+
+        fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[tokio::test]
+    async fn a_stuck_driver_is_detected_until_it_resumes() {
+        let (directory, listener) = (tempfile::tempdir(), TcpListener::bind("127.0.0.1:0"));
+        let (directory, listener) = (directory.unwrap(), listener.unwrap());
+        let members = [(1, listener.local_addr().unwrap().to_string())];
+        let builder = Node::builder(1, directory.path(), Empty).members(members);
+        let node = builder.listener(listener).start().await.unwrap();
+        let (sender, changes) = watch::channel(Availability::default());
+        tokio::spawn(track(node.clone(), sender, Duration::from_millis(10)));
+        let reaches = async |wanted| {
+            let reached = first(changes.clone(), |now| (now == wanted).then_some(()));
+            timeout(Duration::from_mins(1), reached).await.unwrap();
+        };
+        reaches(Availability::Serving).await;
+
+        // A query runs on the driver thread.
+        let (resume, resumed) = mpsc::channel::<()>();
+        let (_, ()) = tokio::join!(node.stale_read(move |_| resumed.recv()), async {
+            reaches(Availability::Impaired(Impairment::Unresponsive)).await;
+            drop(resume);
+        });
+        reaches(Availability::Serving).await;
+        node.stop().await;
+        reaches(STOPPING).await;
+    }
+}

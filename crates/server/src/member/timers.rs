@@ -1,0 +1,176 @@
+//! The tasks that drive the [`Lessor`].
+//!
+//! A member collects its clients' queries into batches. A follower sends each batch to the leader,
+//! which confirms its leadership once per batch. No renewal writes to the log.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message;
+use quorate_node::{Leadership, Node};
+use quorate_proto::lessor::{TimerQueries, TimerQuery, TimerState, TimerStates};
+use quorate_replica::sessions::plain;
+use quorate_store::{Command, Lessor};
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::{JoinSet, spawn_blocking, yield_now};
+use tokio::time::{Instant, sleep};
+use tonic::Status;
+
+use crate::grpc::error;
+use crate::state_machine::quota::MeasuredState;
+
+/// The interval at which the leader checks the timers. A lease ends about three intervals late.
+const TICK: Duration = Duration::from_millis(50);
+
+/// The pause before a query is retried.
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+/// The number of queries at which a batch is full.
+pub(crate) const BATCH_QUERIES: usize = 1024;
+
+/// The queries of one client, and the channel for their results.
+type Waiting = (Vec<TimerQuery>, oneshot::Sender<Vec<TimerState>>);
+
+/// The access to the leader's lease timers, on any member.
+#[derive(Clone, Debug)]
+pub(crate) struct LeaseTimers {
+    queue: mpsc::Sender<Waiting>,
+    local: LocalLessor,
+}
+
+impl LeaseTimers {
+    pub(crate) fn start(
+        node: Node<MeasuredState>,
+        lessor: Lessor,
+        tasks: &mut JoinSet<()>,
+    ) -> Self {
+        let (queue, queued) = mpsc::channel(BATCH_QUERIES);
+        let local = LocalLessor { node, lessor, epoch: Instant::now() };
+        tasks.spawn(local.clone().serve_clients(queued));
+        let timers = Self { queue, local: local.clone() };
+        tasks.spawn(local.follow_leadership(timers.clone()));
+        timers
+    }
+
+    /// Answers the encoded queries of a follower.
+    pub(crate) async fn answer_peer(&self, request: Bytes) -> Option<Bytes> {
+        let TimerQueries { queries } = TimerQueries::decode(request).ok()?;
+        let states = self.local.answer(&queries).await.unwrap_or_default();
+        Some(TimerStates { states }.encode_to_vec().into())
+    }
+
+    /// Returns the leader's reply to each query. The call waits while there is no leader.
+    pub(crate) async fn query(&self, queries: Vec<TimerQuery>) -> Result<Vec<TimerState>, Status> {
+        let (reply, replied) = oneshot::channel();
+        self.queue.send((queries, reply)).await.map_err(|_| error::stopped())?;
+        replied.await.map_err(|_| error::stopped())
+    }
+}
+
+/// This member's lessor, with its node and its clock.
+#[derive(Clone, Debug)]
+struct LocalLessor {
+    node: Node<MeasuredState>,
+    lessor: Lessor,
+    epoch: Instant,
+}
+
+impl LocalLessor {
+    async fn serve_clients(self, mut queued: mpsc::Receiver<Waiting>) {
+        let mut leadership = self.node.leadership();
+        let mut batch: Vec<Waiting> = Vec::new();
+        loop {
+            batch.retain(|(_, reply)| !reply.is_closed());
+            if batch.is_empty() {
+                let Some(first) = queued.recv().await else { return };
+                batch.push(first);
+                // Other clients' requests may have arrived together with this one.
+                yield_now().await;
+            }
+            let mut queries: Vec<_> = batch.iter().flat_map(|(own, _)| own).copied().collect();
+            while queries.len() < BATCH_QUERIES
+                && let Ok(waiting) = queued.try_recv()
+            {
+                queries.extend(&waiting.0);
+                batch.push(waiting);
+            }
+            let current = *leadership.borrow_and_update();
+            let states = tokio::select! {
+                states = self.query_leader(current, queries) => states,
+                changed = leadership.changed() => if changed.is_ok() { continue } else { return },
+            };
+            let Some(mut states) = states.map(Vec::into_iter) else {
+                sleep(RETRY_PAUSE).await;
+                continue;
+            };
+            for (queries, reply) in batch.drain(..) {
+                reply.send(states.by_ref().take(queries.len()).collect()).ok();
+            }
+        }
+    }
+
+    async fn query_leader(
+        &self,
+        leadership: Leadership,
+        queries: Vec<TimerQuery>,
+    ) -> Option<Vec<TimerState>> {
+        if leadership.is_leader {
+            return self.answer(&queries).await;
+        }
+        let count = queries.len();
+        let request = TimerQueries { queries }.encode_to_vec().into();
+        let reply = self.node.call(leadership.leader?, request).await.ok()?;
+        Some(TimerStates::decode(reply).ok()?.states).filter(|states| states.len() == count)
+    }
+
+    /// Answers queries if this member can confirm that it is the leader.
+    async fn answer(&self, queries: &[TimerQuery]) -> Option<Vec<TimerState>> {
+        let leadership = self.node.leadership();
+        let before = Some(*leadership.borrow()).filter(|before| before.is_leader)?;
+        self.lessor.on_received(self.epoch.elapsed(), queries);
+        self.node.linearize().await.ok()?;
+        if *leadership.borrow() != before {
+            return None;
+        }
+        self.lessor.answer(before.term, || self.epoch.elapsed(), queries)
+    }
+
+    /// Runs the timers during each term in which this member is the leader.
+    async fn follow_leadership(self, timers: LeaseTimers) {
+        let mut leadership = self.node.leadership();
+        while let Ok(own) = leadership.wait_for(|now| now.is_leader).await.map(|now| *now) {
+            let is_running = tokio::select! {
+                () = self.expire_leases(&timers) => false,
+                changed = leadership.changed() => changed.is_ok(),
+            };
+            if !is_running {
+                return;
+            }
+            let lessor = self.lessor.clone();
+            spawn_blocking(move || lessor.step_down(own.term));
+        }
+    }
+
+    async fn expire_leases(&self, timers: &LeaseTimers) {
+        while self.answer(&[]).await.is_none() {
+            sleep(RETRY_PAUSE).await;
+        }
+        loop {
+            let due = self.lessor.tick(|| self.epoch.elapsed());
+            // A slow read may have delayed renewals that arrived in time. This query follows the
+            // local ones, and the pause lets the followers send theirs.
+            if due.is_some() && timers.query(Vec::new()).await.is_err() {
+                return;
+            }
+            sleep(TICK).await;
+            while let Some(expiry) = due.and_then(|due| self.lessor.expire(due)) {
+                if expiry.leases.is_empty() {
+                    yield_now().await;
+                } else if self.node.propose(plain(Command::Expire(expiry).encode())).await.is_err()
+                {
+                    break;
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,391 @@
+//! CORS, and protection against cross-site requests and DNS rebinding.
+//!
+//! A malicious web page can use a visitor's browser to send requests to a member on the visitor's
+//! private network. Users may be disabled, and a browser presents its certificate for any page.
+//! A member therefore checks these headers:
+//!
+//! - `Origin`. Browsers send it with every cross-origin request that could change data. Other
+//!   clients omit it, so they are unaffected regardless of their `Content-Type`.
+//! - `Host`. After a malicious page has loaded, the attacker can point its domain at a member's
+//!   address (DNS rebinding). The browser then treats the page and the member as one origin. A
+//!   member therefore accepts only private and configured host names.
+//! - Headers that identify a browser, if `Origin` is absent: see [`is_browser`].
+//!
+//! docs/using/rest.md, *Browsers*, explains the design. Probes are exempt, and so are gRPC calls
+//! without `Origin`.
+
+use std::net::IpAddr;
+use std::sync::PoisonError;
+
+use axum::extract::{Request, State};
+use axum::http::uri::Authority;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Version, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+
+use super::error::ApiError;
+use super::request::{access, idempotency};
+use super::{Web, is_probe};
+use crate::common::session;
+use crate::gateway::is_gateway_path;
+
+/// The additional host names and origins that a member accepts.
+#[derive(Clone, Debug, Default)]
+pub struct WebAccess {
+    /// Names of this member in the `Host` of a request; `*` allows all.
+    pub hosts: Vec<String>,
+    /// Origins of pages that may use this member, such as `https://example.com`; `*` allows all.
+    pub origins: Vec<String>,
+}
+
+impl WebAccess {
+    /// Accepts the host of a URL as a name of this member.
+    pub fn add_url(&mut self, url: &str) {
+        self.hosts.extend(host_of_url(url));
+    }
+}
+
+/// The network path of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Via {
+    /// A connection from this host, possibly from a local browser.
+    Loopback,
+    /// Any other connection.
+    Network,
+}
+
+/// The extension of a request that has an `Origin` and arrived over TLS.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct OverTls;
+
+/// The paths that the dashboards of other members may use.
+const FOR_MEMBERS_PAGES: [&str; 5] = ["/cluster", "/status", "/health", "/login", "/logout"];
+
+/// Domains that cannot be registered in the public DNS. Names without a dot are also private.
+const PRIVATE_DOMAINS: [&str; 7] =
+    [".localhost", ".local", ".internal", ".svc", ".home.arpa", ".lan", ".test"];
+
+const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
+const FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
+
+/// The methods and request headers that the origins in `--cors` may use, and the response headers
+/// that they may read.
+const CORS_METHODS: HeaderValue = HeaderValue::from_static("GET, PUT, POST, DELETE");
+const CORS_REQUEST: HeaderValue = HeaderValue::from_static(
+    "content-type, idempotency-key, quorate-request, if-match, if-none-match, authorization",
+);
+const CORS_RESPONSE: HeaderValue = HeaderValue::from_static("etag, quorate-index, quorate-session");
+
+pub(super) async fn guard(State(web): State<Web>, request: Request, next: Next) -> Response {
+    let web = &web;
+    let serve = move |request: Request| async move {
+        if super::is_diagnostic(request.uri().path()) {
+            return access::serve(web, request, next).await;
+        }
+        if let Err(status) = web.member.check_draining() {
+            access::skip_body(web, request).await;
+            return ApiError::from(status).into_response();
+        }
+        let response = web.member.unless_draining(access::serve(web, request, next)).await;
+        response.unwrap_or_else(|status| ApiError::from(status).into_response())
+    };
+    guarded(web, request, serve).await
+}
+
+/// Rejects requests that may come from a disallowed page, and adds CORS headers. Also adds a
+/// committed index and `nosniff` to every response.
+pub(crate) async fn guarded<F: Future<Output = Response>>(
+    web: &Web,
+    request: Request,
+    respond: impl FnOnce(Request) -> F,
+) -> Response {
+    let origin = request.headers().get(header::ORIGIN).cloned();
+    let is_preflight = request.method() == Method::OPTIONS;
+    let reader = origin.filter(|origin| web.may_read(origin, request.uri().path()));
+    let mut response = if is_preflight {
+        // Load balancers also use `OPTIONS` as a probe.
+        StatusCode::OK.into_response()
+    } else {
+        match check(&request, reader.is_some(), |host| web.is_own(host)) {
+            Ok(()) => respond(request).await,
+            Err(failure) => failure.into_response(),
+        }
+    };
+    let index = HeaderValue::from(web.member.node.status().applied_index);
+    let headers = response.headers_mut();
+    headers.entry(session::INDEX).or_insert(index);
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    headers.append(header::VARY, HeaderValue::from_static("origin"));
+    if let Some(origin) = reader {
+        headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+        headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, CORS_RESPONSE);
+        if is_preflight {
+            headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, CORS_METHODS);
+            headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, CORS_REQUEST);
+        }
+    }
+    response
+}
+
+impl Web {
+    /// Returns true unless a gRPC call comes from a disallowed page.
+    pub(crate) fn allows<B>(&self, request: &Request<B>) -> bool {
+        let Some(origin) = request.headers().get(header::ORIGIN) else { return true };
+        let is_allowed = self.may_read(origin, request.uri().path());
+        check(request, is_allowed, |host| self.is_own(host)).is_ok()
+    }
+
+    /// Returns true if `origin` may read the response: it is listed in `--cors`, or it is another
+    /// member's dashboard.
+    fn may_read(&self, origin: &HeaderValue, path: &str) -> bool {
+        let is = |known: &str| known.trim_end_matches('/').as_bytes() == origin.as_bytes();
+        self.access.origins.iter().any(|listed| listed == "*" || is(listed))
+            || FOR_MEMBERS_PAGES.contains(&path) && self.any_member_url(is)
+    }
+
+    /// Returns true if any member's client URL satisfies `condition`.
+    fn any_member_url(&self, condition: impl Fn(&str) -> bool) -> bool {
+        let known = self.member.attributes.read().unwrap_or_else(PoisonError::into_inner);
+        let mut urls = known.values().flat_map(|member| &member.client_ur_ls);
+        urls.any(|url| condition(url))
+    }
+
+    /// Returns true if a host is a name of a member.
+    fn is_own(&self, host: &str) -> bool {
+        let mut hosts = self.access.hosts.iter();
+        hosts.any(|known| known == "*" || known.eq_ignore_ascii_case(host))
+            || self.any_member_url(|url| host_of_url(url).is_some_and(|known| known == host))
+    }
+}
+
+/// Rejects a request that may come from a disallowed page.
+fn check<B>(
+    request: &Request<B>,
+    is_allowed: bool,
+    is_own: impl FnOnce(&str) -> bool,
+) -> Result<(), ApiError> {
+    let (uri, headers) = (request.uri(), request.headers());
+    if is_probe(uri.path()) {
+        return Ok(());
+    }
+    // The gateway accepts only POST, with which a browser sends `Origin` even to its own origin.
+    if is_gateway_path(uri.path()) && !headers.contains_key(header::ORIGIN) {
+        return Ok(());
+    }
+    let host = host_of(request);
+    let name = host.as_ref().map(|host| name_of(host.host()));
+    let is_known = match &name {
+        Some(name) => is_private(name) || is_own(name),
+        // Browsers always send `Host`, so a request without it is safe. An invalid `Host` is
+        // treated as unknown. In HTTP/2, the listener has removed an invalid `:authority`.
+        None => !headers.contains_key(header::HOST) && request.version() < Version::HTTP_2,
+    };
+    let is_loopback = request.extensions().get() == Some(&Via::Loopback);
+    if !is_known && (is_loopback || is_browser(headers)) {
+        return Err(unknown_host(name.as_deref().unwrap_or_default()));
+    }
+    if is_allowed {
+        return Ok(());
+    }
+    if let Some(origin) = headers.get(header::ORIGIN) {
+        return if is_cross_origin(request) { Err(foreign_page(origin)) } else { Ok(()) };
+    }
+    let has = |name: &HeaderName, value: &str| headers.get(name).is_some_and(|v| v == value);
+    let is_foreign = has(&FETCH_SITE, "cross-site") || has(&FETCH_SITE, "same-site");
+    // Following a link is harmless, because the linking page never sees the response.
+    if is_foreign && !has(&FETCH_MODE, "navigate") {
+        return Err(foreign_page(&HeaderValue::from_static("another site")));
+    }
+    // `GET /message/…` is the only GET request that changes data, so a browser must add an
+    // idempotency key or session header. A cross-origin page cannot add such a header without CORS
+    // permission.
+    let takes = uri.path().starts_with("/message/") && request.method() == Method::GET;
+    if takes && is_browser(headers) && !idempotency::has_request_id(headers) {
+        return Err(ApiError::new(
+            StatusCode::FORBIDDEN,
+            "this request consumes a message, and a browser may send it without its user's \
+             knowledge; use another client, or send an Idempotency-Key",
+        ));
+    }
+    Ok(())
+}
+
+fn host_of<B>(request: &Request<B>) -> Option<Authority> {
+    let header = || Authority::try_from(request.headers().get(header::HOST)?.as_bytes()).ok();
+    request.uri().authority().cloned().or_else(header)
+}
+
+/// Returns true if a request has an `Origin` other than the requested host.
+pub(crate) fn is_cross_origin<B>(request: &Request<B>) -> bool {
+    let Some(origin) = request.headers().get(header::ORIGIN) else { return false };
+    // Anyone on the network can forge a page that was loaded in clear text.
+    let is_weaker = request.extensions().get::<OverTls>().is_some()
+        && !origin.as_bytes().starts_with(b"https://");
+    is_weaker || !host_of(request).is_some_and(|host| is_same_origin(origin, &host))
+}
+
+fn unknown_host(name: &str) -> ApiError {
+    ApiError::new(
+        StatusCode::MISDIRECTED_REQUEST,
+        format!(
+            "{name:?} is not a known name of this member, so a web page may have sent this request \
+             (DNS rebinding); use an IP address, or start the member with --host-whitelist={name}"
+        ),
+    )
+}
+
+fn foreign_page(origin: &HeaderValue) -> ApiError {
+    let origin = String::from_utf8_lossy(origin.as_bytes());
+    ApiError::new(
+        StatusCode::FORBIDDEN,
+        format!(
+            "a web page from {origin} sent this request, and may not use this member; to allow it, \
+             start the member with --cors and the origin of the page"
+        ),
+    )
+}
+
+/// Returns true if a request may come from a browser. Browsers send headers such as
+/// `Accept-Language`, which a page cannot suppress. Node.js also sends `Accept-Language`, but is
+/// not treated as a browser. It is recognized by `Sec-Fetch-Mode` without `Sec-Fetch-Site`, a
+/// combination that no page can produce.
+fn is_browser(headers: &HeaderMap) -> bool {
+    let is_node = headers.contains_key(FETCH_MODE) && !headers.contains_key(FETCH_SITE);
+    let marks = [header::ORIGIN, header::REFERER, header::ACCEPT_LANGUAGE, FETCH_SITE];
+    let agent = headers.get(header::USER_AGENT);
+    !is_node
+        && (marks.iter().any(|mark| headers.contains_key(mark))
+            || agent.is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/")))
+}
+
+/// Returns true if an attacker cannot control `name` through the public DNS.
+fn is_private(name: &str) -> bool {
+    let address = name.trim_start_matches('[').trim_end_matches(']');
+    address.parse::<IpAddr>().is_ok()
+        || !name.contains('.')
+        || PRIVATE_DOMAINS.iter().any(|domain| name.ends_with(domain))
+}
+
+/// Returns true if `origin` matches the requested host. The scheme may differ, because a proxy may
+/// terminate TLS.
+fn is_same_origin(origin: &HeaderValue, host: &Authority) -> bool {
+    let origin: Option<Uri> = Uri::try_from(origin.as_bytes()).ok();
+    let (Some(scheme), Some(page)) =
+        (origin.as_ref().and_then(Uri::scheme_str), origin.as_ref().and_then(Uri::authority))
+    else {
+        return false;
+    };
+    let usual = if scheme == "https" { 443 } else { 80 };
+    let port = |authority: &Authority| authority.port_u16().unwrap_or(usual);
+    name_of(page.host()) == name_of(host.host()) && port(page) == port(host)
+}
+
+/// Normalizes a host name for comparison.
+fn name_of(host: &str) -> String {
+    host.trim_end_matches('.').to_ascii_lowercase()
+}
+
+/// Returns the host of a URL.
+fn host_of_url(url: &str) -> Option<String> {
+    let url: Uri = url.parse().ok()?;
+    Some(name_of(url.host()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::body::Body;
+
+    use super::*;
+
+    const OK: u16 = 200;
+
+    /// Returns the status code for a request with these headers.
+    fn status(via: Via, call: &str, headers: &[(&str, &str)]) -> u16 {
+        let (method, path) = call.split_once(' ').unwrap();
+        let mut request = Request::builder().method(method).uri(path).extension(via);
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        let request = request.body(Body::empty()).unwrap();
+        let is_own = |host: &str| host == "quorate.example.com";
+        let checked = check(&request, false, is_own);
+        checked.map_or_else(|failure| failure.into_response().status().as_u16(), |()| OK)
+    }
+
+    const BROWSER: (&str, &str) = ("accept-language", "de");
+    const VIAS: [Via; 2] = [Via::Loopback, Via::Network];
+
+    #[test]
+    fn clients_without_a_browser_reach_a_member_by_any_name() {
+        let hosts = ["10.0.0.1:2379", "[::1]:2379", "localhost:2379", "n1:2379", "LOCALHOST."];
+        let clusters = ["q-0.q-peers.default.svc:2379", "host.docker.internal:2379"];
+        for host in hosts.into_iter().chain(clusters).chain(["quorate.example.com"]) {
+            for via in VIAS {
+                for call in ["GET /kv/k", "PUT /kv", "GET /message/t", "GET /"] {
+                    assert_eq!(status(via, call, &[("host", host)]), OK, "{host} {call}");
+                }
+                assert_eq!(status(via, "GET /kv/k", &[("host", host), BROWSER]), OK, "{host}");
+            }
+        }
+        assert_eq!(status(Via::Network, "PUT /kv", &[("host", "lb.example.org:2379")]), OK);
+        assert_eq!(status(Via::Loopback, "GET /kv/k", &[]), OK, "HTTP/1.0");
+        let node = [("host", "a.example.org"), BROWSER, ("sec-fetch-mode", "cors")];
+        assert_eq!(status(Via::Network, "GET /kv/k", &node), OK, "Node.js");
+    }
+
+    #[test]
+    fn dns_rebinding_is_rejected() {
+        let host = ("host", "evil.example:2379");
+        let page = ("origin", "http://evil.example:2379");
+        for call in ["GET /kv/k", "DELETE /kv?prefix=", "GET /", "GET /status"] {
+            assert_eq!(status(Via::Loopback, call, &[host]), 421, "a page may hide its browser");
+            for marks in
+                [&[host, BROWSER][..], &[host, page], &[host, ("user-agent", "Mozilla/5.0")]]
+            {
+                assert_eq!(status(Via::Network, call, marks), 421, "{call} {marks:?}");
+            }
+        }
+        for host in ["a b", "", "a,b:1:2"] {
+            assert_eq!(status(Via::Network, "GET /kv/k", &[("host", host), BROWSER]), 421);
+        }
+        let filtered = Request::get("/kv/k").version(Version::HTTP_2).header(BROWSER.0, BROWSER.1);
+        assert!(check(&filtered.body(()).unwrap(), false, |_| false).is_err(), "no :authority");
+        assert_eq!(status(Via::Loopback, "GET /livez", &[host, BROWSER]), OK, "a probe");
+    }
+
+    #[test]
+    fn cross_origin_requests_are_rejected() {
+        let host = ("host", "localhost:2379");
+        for origin in ["http://evil.example", "null", "http://localhost", "http://localhost:3000"] {
+            for call in ["POST /executeCommand", "PUT /kv", "GET /message/t", "GET /kv/k"] {
+                let found = status(Via::Loopback, call, &[host, ("origin", origin)]);
+                assert_eq!(found, 403, "{origin} {call}");
+            }
+        }
+        for (host, origin) in [
+            ("localhost:2379", "http://localhost:2379"),
+            ("LocalHost:2379", "http://localhost:2379"),
+            ("quorate.example.com", "https://quorate.example.com"),
+            ("quorate.example.com:80", "http://quorate.example.com"),
+            ("[::1]:2379", "http://[::1]:2379"),
+        ] {
+            let own = [("host", host), ("origin", origin), ("sec-fetch-site", "same-origin")];
+            assert_eq!(status(Via::Loopback, "PUT /kv", &own), OK, "{host} {origin}");
+        }
+    }
+
+    /// A page can trigger a GET request with an `<img>` tag. That request has no `Origin`, and has
+    /// `Sec-Fetch-Site` only if it goes to a loopback address.
+    #[test]
+    fn a_cross_site_image_cannot_consume_a_message() {
+        let picture = [("host", "10.0.0.1:2379"), ("user-agent", "Mozilla/5.0"), BROWSER];
+        assert_eq!(status(Via::Network, "GET /message/t", &picture), 403);
+        let mut on_purpose = picture.to_vec();
+        on_purpose.push(("idempotency-key", "k"));
+        assert_eq!(status(Via::Network, "GET /message/t", &on_purpose), OK);
+        let foreign = [("host", "localhost:2379"), ("sec-fetch-site", "cross-site")];
+        assert_eq!(status(Via::Loopback, "GET /watch", &foreign), 403);
+        let link = [foreign[0], foreign[1], ("sec-fetch-mode", "navigate")];
+        assert_eq!(status(Via::Loopback, "GET /", &link), OK, "it shows the dashboard");
+    }
+}

@@ -1,0 +1,319 @@
+//! `GET /kv` and `DELETE /kv`, which list or delete the keys under a prefix.
+//!
+//! All pages of a listing are read at the same revision. The page token holds that revision and the
+//! last key returned, so concurrent writes cause neither gaps nor duplicates. If the revision is
+//! compacted in the meantime, the next request fails with 410.
+
+use axum::extract::{Request, State};
+use axum::http::{StatusCode, Uri};
+use axum::response::Response;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
+use quorate_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, RangeResponse};
+use quorate_proto::mvccpb::KeyValue;
+use quorate_store::{Error, check};
+use serde::{Deserialize, Serialize};
+
+use super::etag::with_etag;
+use super::fence::FencingToken;
+use super::watch;
+use crate::rest::error::ApiError;
+use crate::rest::lease::LeaseId;
+use crate::rest::request::encoding::{self, Encoding, Value};
+use crate::rest::request::idempotency;
+use crate::rest::request::parameters::query;
+use crate::rest::{Web, response};
+
+/// The default number of pairs on a page.
+const LIMIT_DEFAULT: usize = 1_000;
+/// The maximum number of pairs on a page.
+const LIMIT_MAX: usize = 10_000;
+
+/// The size above which a page is shortened, so that it is served quickly and delays no other
+/// client.
+const PAGE_BYTES: usize = 4 << 20;
+
+/// The query parameters of `GET /kv`.
+#[derive(Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+struct Params {
+    prefix: String,
+    /// The key after which the listing starts.
+    after: Option<String>,
+    /// The token from the previous page.
+    page: Option<String>,
+    limit: Option<usize>,
+    keys_only: bool,
+    count_only: bool,
+}
+
+#[derive(Serialize)]
+struct Listed<'a> {
+    success: bool,
+    /// The revision at which the keys were read.
+    revision: i64,
+    /// The number of remaining keys, including those on this page.
+    count: i64,
+    more: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pairs: Option<Vec<Pair<'a>>>,
+}
+
+/// A key, with its value if requested.
+#[derive(Serialize)]
+struct Pair<'a> {
+    #[serde(flatten)]
+    key: Key<'a>,
+    #[serde(flatten)]
+    value: Option<PairValue<'a>>,
+    revision: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease: Option<LeaseId>,
+}
+
+/// Handles `GET /kv`.
+pub(crate) async fn list(State(web): State<Web>, uri: Uri) -> Result<Response, ApiError> {
+    let params: Params = query(&uri)?;
+    let encoding = Encoding::of(&uri)?;
+    let page = params.page.as_deref().map(Cursor::of_token).transpose()?;
+    let mut request = range(&params, page.as_ref())?;
+    check::range(&request)?;
+    web.member.linearize().await?;
+    let reader = web.member.reader.clone().with_read_bytes_max(PAGE_BYTES);
+    let response = loop {
+        let answer = match request.limit {
+            // A single pair is exempt from the page size limit.
+            1 => web.member.range(&web.member.reader, request.clone()).await?,
+            _ => web.member.range(&reader, request.clone()).await?,
+        };
+        match answer {
+            // Retry with fewer keys, and leave the rest for the next page.
+            Err(Error::ReadTooLarge { .. }) if request.limit > 1 => {
+                request.limit = (request.limit / 4).max(1);
+            }
+            Err(Error::Compacted) => return Ok(watch::compacted(&web)),
+            answer => break answer?,
+        }
+    };
+    let revision = page.map_or_else(|| super::revision(&response.header), |page| page.revision);
+    Ok(with_etag(response::of_read(&listed(&params, &response, revision, encoding)), revision))
+}
+
+fn listed<'a>(
+    params: &Params,
+    response: &'a RangeResponse,
+    revision: i64,
+    encoding: Encoding,
+) -> Listed<'a> {
+    let last = response.kvs.last().filter(|_| response.more);
+    let next = last.map(|pair| Cursor { revision, key: pair.key.clone() }.token());
+    let pair = |pair: &'a KeyValue| Pair {
+        key: Key::of(&pair.key),
+        value: (!params.keys_only).then(|| PairValue::of(&pair.value, encoding)),
+        revision: pair.mod_revision,
+        lease: LeaseId::of(pair.lease),
+    };
+    let pairs = (!params.count_only).then(|| response.kvs.iter().map(pair).collect());
+    Listed { success: true, revision, count: response.count, more: next.is_some(), next, pairs }
+}
+
+#[derive(Debug, Deserialize)]
+struct DeleteParams {
+    prefix: Option<String>,
+}
+
+#[derive(Serialize)]
+struct Removed {
+    success: bool,
+    deleted: i64,
+}
+
+/// Handles `DELETE /kv`, which deletes atomically. The prefix is required, but may be empty.
+pub(crate) async fn remove(State(web): State<Web>, request: Request) -> Result<Response, ApiError> {
+    let head = idempotency::head(request.headers())?;
+    let fence = FencingToken::of(request.uri())?;
+    let DeleteParams { prefix } = query(request.uri())?;
+    let hint = "a prefix is required: use ?prefix=P, or ?prefix= for all keys";
+    let prefix = prefix.ok_or_else(|| ApiError::bad_request(hint))?;
+    let (key, range_end) = prefix_range(prefix.as_bytes());
+    let delete = DeleteRangeRequest { key, range_end, prev_kv: false };
+    let reply = super::delete_range(&web, head.as_ref(), fence, delete).await?;
+    let removed = Removed { success: true, deleted: reply.deleted };
+    Ok(with_etag(response::json(StatusCode::OK, &removed), super::revision(&reply.header)))
+}
+
+/// Builds the range request for a page.
+fn range(params: &Params, page: Option<&Cursor>) -> Result<RangeRequest, ApiError> {
+    let limit = params.limit.unwrap_or(LIMIT_DEFAULT);
+    if !(1..=LIMIT_MAX).contains(&limit) {
+        let error = format!("limit={limit}: use a number from 1 to {LIMIT_MAX}");
+        return Err(ApiError::bad_request(error));
+    }
+    let after = match (page, &params.after) {
+        (None, None) => None,
+        (Some(page), None) => Some(page.key.to_vec()),
+        (None, Some(after)) => Some(after.clone().into_bytes()),
+        (Some(_), Some(_)) => {
+            return Err(ApiError::bad_request("after and page: send one of the two"));
+        }
+    };
+    let (mut key, range_end) = prefix_range(params.prefix.as_bytes());
+    if let Some(mut after) = after {
+        // Appending a zero byte yields the smallest greater key.
+        after.push(0);
+        key = key.max(after.into());
+    }
+    Ok(RangeRequest {
+        key,
+        range_end,
+        limit: i64::try_from(limit).expect("the limit was checked"),
+        revision: page.map_or(0, |page| page.revision),
+        keys_only: params.keys_only,
+        count_only: params.count_only,
+        ..RangeRequest::default()
+    })
+}
+
+/// Returns the start and end of the key range with this prefix.
+pub(crate) fn prefix_range(prefix: &[u8]) -> (Bytes, Bytes) {
+    let all = || Bytes::from_static(b"\0");
+    let key = if prefix.is_empty() { all() } else { Bytes::copy_from_slice(prefix) };
+    // Increment the last byte that is below 0xff, and drop the bytes after it.
+    let end = prefix.iter().rposition(|byte| *byte < u8::MAX).map(|at| {
+        let mut end = prefix[..=at].to_vec();
+        end[at] += 1;
+        Bytes::from(end)
+    });
+    (key, end.unwrap_or_else(all))
+}
+
+/// The position at which a listing resumes: after `key`, at `revision`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Cursor {
+    revision: i64,
+    key: Bytes,
+}
+
+impl Cursor {
+    /// Encodes the cursor as a URL-safe token.
+    fn token(&self) -> String {
+        let bytes = [&self.revision.to_be_bytes(), &self.key[..]].concat();
+        URL_SAFE_NO_PAD.encode(bytes)
+    }
+
+    fn of_token(token: &str) -> Result<Self, ApiError> {
+        let bytes = URL_SAFE_NO_PAD.decode(token).ok();
+        let cursor = bytes.as_deref().and_then(|bytes| {
+            let (revision, key) = bytes.split_first_chunk()?;
+            let revision = Some(i64::from_be_bytes(*revision)).filter(|revision| *revision > 0)?;
+            Some(Self { revision, key: Bytes::copy_from_slice(key) })
+        });
+        let hint = "page: invalid token; use the `next` field of the previous page";
+        cursor.ok_or_else(|| ApiError::bad_request(hint))
+    }
+}
+
+/// A key in a response. Binary keys, which gRPC clients can create, use base64.
+#[derive(Debug, PartialEq, Serialize)]
+pub(crate) enum Key<'a> {
+    #[serde(rename = "key")]
+    Text(&'a str),
+    #[serde(rename = "key_base64")]
+    Base64(String),
+}
+
+impl<'a> Key<'a> {
+    pub(crate) fn of(key: &'a [u8]) -> Self {
+        match std::str::from_utf8(key) {
+            Ok(text) => Self::Text(text),
+            Err(_) => Self::Base64(encoding::base64(key)),
+        }
+    }
+}
+
+/// A value in a response. It uses base64 if the requested encoding cannot represent it.
+#[derive(Debug, Serialize)]
+pub(crate) enum PairValue<'a> {
+    #[serde(rename = "value")]
+    Encoded(Value<'a>),
+    #[serde(rename = "value_base64")]
+    Base64(String),
+}
+
+impl<'a> PairValue<'a> {
+    pub(crate) fn of(value: &'a [u8], encoding: Encoding) -> Self {
+        match encoding.shown(value) {
+            Ok(shown) => Self::Encoded(shown),
+            Err(_) => Self::Base64(encoding::base64(value)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_prefix_ends_before_the_next_one() {
+        let of = |prefix: &'static [u8]| {
+            let (key, end) = prefix_range(prefix);
+            (key.to_vec(), end.to_vec())
+        };
+        assert_eq!(of(b"a/"), (b"a/".to_vec(), b"a0".to_vec()));
+        assert_eq!(of(b"a\xff\xff"), (b"a\xff\xff".to_vec(), b"b".to_vec()));
+        assert_eq!(of(b"\xff"), (b"\xff".to_vec(), b"\0".to_vec()));
+        assert_eq!(of(b""), (b"\0".to_vec(), b"\0".to_vec()));
+    }
+
+    #[test]
+    fn page_tokens_round_trip() {
+        for key in [&b""[..], b"key", b"\xff\0"] {
+            let cursor = Cursor { revision: 1 << 40, key: Bytes::from_static(key) };
+            assert_eq!(Cursor::of_token(&cursor.token()).unwrap(), cursor);
+        }
+        for bad in ["", "AAAA", "====", "%", "AAAAAAAAAAA"] {
+            assert!(Cursor::of_token(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn a_page_begins_behind_a_key_and_within_the_prefix() {
+        let params = |after: &str| Params {
+            prefix: "b".into(),
+            after: Some(after.into()),
+            ..Params::default()
+        };
+        let begin = |after: &str| range(&params(after), None).unwrap().key;
+        assert_eq!(begin("b1"), "b1\0");
+        assert_eq!(begin("a"), "b");
+        assert_eq!(begin("c"), "c\0", "the range is empty");
+        let both = Cursor { revision: 2, key: "b".into() };
+        assert!(range(&params("b"), Some(&both)).is_err());
+        for limit in [0, LIMIT_MAX + 1] {
+            assert!(range(&Params { limit: Some(limit), ..Params::default() }, None).is_err());
+        }
+    }
+
+    #[test]
+    fn binary_data_uses_base64() {
+        let json = |encoding| {
+            let pair = Pair {
+                key: Key::of(b"\xff"),
+                value: Some(PairValue::of(b"\0\xff", encoding)),
+                revision: 3,
+                lease: None,
+            };
+            serde_json::to_string(&pair).unwrap()
+        };
+        assert_eq!(
+            json(Encoding::Text),
+            r#"{"key_base64":"/w==","value_base64":"AP8=","revision":3}"#
+        );
+        assert_eq!(json(Encoding::Base64), r#"{"key_base64":"/w==","value":"AP8=","revision":3}"#);
+        let text = Pair { key: Key::of(b"k"), value: None, revision: 3, lease: None };
+        assert_eq!(serde_json::to_string(&text).unwrap(), r#"{"key":"k","revision":3}"#);
+    }
+}

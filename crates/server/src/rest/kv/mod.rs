@@ -1,0 +1,414 @@
+//! `/kv`: keys and their values.
+
+mod etag;
+mod expiry;
+mod fence;
+pub(super) mod listing;
+pub(super) mod watch;
+
+use axum::extract::{Request, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+use bytes::Bytes;
+use quorate_command::json;
+use quorate_proto::etcdserverpb::{
+    DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest, RequestOp, ResponseHeader,
+    TxnRequest, TxnResponse, request_op, response_op,
+};
+use quorate_proto::mvccpb::KeyValue;
+use quorate_replica::sessions::RequestHeader;
+use quorate_store::{Command, Reply, check, set_lease};
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+use self::etag::{Condition, with_etag};
+use self::expiry::Expiry;
+use self::fence::FencingToken;
+use self::listing::{Key, PairValue};
+use super::error::ApiError;
+use super::lease::{LeaseId, Ttl};
+use super::request::encoding::{Encoding, Value};
+use super::request::{self, bad_json};
+use super::response::{self, done};
+use super::{Parsed, PathTail, Web};
+use crate::api::leases;
+use crate::rest::request::parameters::query;
+use crate::state_machine;
+
+const OBJECT_EXAMPLE: &str = r#"an object, such as {"y":7,"name":"Ada"}"#;
+const VALUE_EXAMPLE: &str = r#"{"value":7}, or any other JSON as the value"#;
+
+/// Handles `PUT /kv`, which sets all pairs of an object atomically.
+pub(super) async fn put_all(
+    State(web): State<Web>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let (expiry, fence) = (Expiry::of(request.uri())?, FencingToken::of(request.uri())?);
+    let Parsed { head, encoding, body } = Parsed::of(&web, request).await?;
+    let pairs = json::pairs(&body).map_err(|error| bad_json(&error, OBJECT_EXAMPLE))?;
+    let most = web.member.limits.txn_ops_max;
+    if pairs.len() > most {
+        let error = format!(
+            "the object has {} pairs, and {most} is the limit (--max-txn-ops); split the request",
+            pairs.len()
+        );
+        return Err(ApiError::bad_request(error));
+    }
+    let put = |(key, raw): (String, Box<RawValue>)| {
+        let (key, value) = (key.into(), encoding.bytes(&raw)?);
+        let put = PutRequest { key, value, ..PutRequest::default() };
+        Ok(op(request_op::Request::RequestPut(put)))
+    };
+    let success = pairs.into_iter().map(put).collect::<Result<_, ApiError>>()?;
+    let txn = TxnRequest { success, ..TxnRequest::default() };
+    let (lease, reply) = transact_with(&web, head.as_ref(), fence, expiry, txn).await?;
+    Ok(written(lease, revision(&reply.header)))
+}
+
+/// The response to a put.
+#[derive(Serialize)]
+struct Written {
+    success: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease: Option<LeaseId>,
+}
+
+fn written(lease: i64, revision: i64) -> Response {
+    let body = Written { success: true, lease: LeaseId::of(lease) };
+    with_etag(response::json(StatusCode::OK, &body), revision)
+}
+
+/// The body of `PUT /kv/K`.
+#[derive(Deserialize)]
+struct PutBody {
+    value: Box<RawValue>,
+    /// A misplaced query parameter. If it were ignored, the key would never expire.
+    #[serde(alias = "lease")]
+    ttl: Option<IgnoredAny>,
+}
+
+/// Parses a body of the form `{"value":V}`, and returns the bytes to store.
+pub(super) fn value_of(body: &[u8], encoding: Encoding) -> Result<Bytes, ApiError> {
+    let PutBody { value, ttl: None } = request::json(body, VALUE_EXAMPLE)? else {
+        let error = "ttl and lease are query parameters; remove them from the body";
+        return Err(ApiError::bad_request(error));
+    };
+    encoding.bytes(&value)
+}
+
+/// Handles `PUT /kv/K`.
+pub(super) async fn write(
+    State(web): State<Web>,
+    PathTail(key): PathTail,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let condition = Condition::of(request.headers())?;
+    let (expiry, fence) = (Expiry::of(request.uri())?, FencingToken::of(request.uri())?);
+    let Parsed { head, encoding, body } = Parsed::of(&web, request).await?;
+    let (key, value) = (Bytes::from(key), value_of(&body, encoding)?);
+    let put = PutRequest { key: key.clone(), value, ..PutRequest::default() };
+    let txn = match (condition, expiry, &fence) {
+        (None, Expiry::Never, None) => {
+            return Ok(written(0, put_one(&web, head.as_ref(), put).await?));
+        }
+        (None, _, _) => txn_of(request_op::Request::RequestPut(put)),
+        (Some(condition), _, _) => {
+            change_if(condition, key.clone(), request_op::Request::RequestPut(put))
+        }
+    };
+    let (lease, reply) = transact_with(&web, head.as_ref(), fence, expiry, txn).await?;
+    match condition.filter(|_| !reply.succeeded) {
+        Some(condition) => precondition_failed(condition, &key, &reply, encoding),
+        None => Ok(written(lease, revision(&reply.header))),
+    }
+}
+
+/// The response to `GET /kv/K`.
+#[derive(Serialize)]
+struct Found<'a> {
+    success: bool,
+    key: &'a str,
+    value: Value<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease: Option<LeaseId>,
+}
+
+/// Handles `GET /kv/K`.
+pub(super) async fn read(
+    State(web): State<Web>,
+    PathTail(key): PathTail,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let encoding = Encoding::of(request.uri())?;
+    let Some(pair) = find_pair(&web, &key).await? else { return Err(no_key(&key)) };
+    let (value, lease) = (encoding.shown(&pair.value)?, LeaseId::of(pair.lease));
+    let found = Found { success: true, key: &key, value, lease };
+    Ok(with_etag(response::of_read(&found), pair.mod_revision))
+}
+
+/// Handles `DELETE /kv/K`.
+pub(super) async fn delete(
+    State(web): State<Web>,
+    PathTail(key): PathTail,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let head = request::idempotency::head(request.headers())?;
+    let condition = Condition::of(request.headers())?;
+    let encoding = Encoding::of(request.uri())?;
+    let fence = FencingToken::of(request.uri())?;
+    let Params { previous } = query(request.uri())?;
+    let delete = DeleteRangeRequest { prev_kv: previous, ..delete_one(&key) };
+    let removed = match condition {
+        None => delete_range(&web, head.as_ref(), fence, delete).await?,
+        Some(condition) => {
+            let key = delete.key.clone();
+            let change = request_op::Request::RequestDeleteRange(delete);
+            let txn = change_if(condition, key.clone(), change);
+            let reply = transact(&web, head.as_ref(), fence, txn).await?;
+            if !reply.succeeded {
+                return precondition_failed(condition, &key, &reply, encoding);
+            }
+            removed_by(reply)?
+        }
+    };
+    if removed.deleted == 0 {
+        return Err(no_key(&key));
+    }
+    let response = match removed.prev_kvs.first() {
+        Some(pair) => response::json(StatusCode::OK, &Previous::of(pair, encoding)),
+        None => done(),
+    };
+    Ok(with_etag(response, revision(&removed.header)))
+}
+
+/// The query parameters of `DELETE /kv/K`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Params {
+    /// True to return the deleted value.
+    previous: bool,
+}
+
+/// A deleted key and its value. Binary data is returned as base64 instead of causing an error,
+/// because the key is already deleted.
+#[derive(Serialize)]
+struct Previous<'a> {
+    success: bool,
+    #[serde(flatten)]
+    key: Key<'a>,
+    #[serde(flatten)]
+    value: PairValue<'a>,
+}
+
+impl<'a> Previous<'a> {
+    fn of(pair: &'a KeyValue, encoding: Encoding) -> Self {
+        let value = PairValue::of(&pair.value, encoding);
+        Self { success: true, key: Key::of(&pair.key), value }
+    }
+}
+
+/// The response to a write whose precondition failed, with the current value.
+#[derive(Serialize)]
+struct PreconditionFailed<'a> {
+    success: bool,
+    error: &'static str,
+    #[serde(flatten)]
+    key: Key<'a>,
+    #[serde(flatten)]
+    value: Option<PairValue<'a>>,
+}
+
+fn precondition_failed(
+    condition: Condition,
+    key: &[u8],
+    reply: &TxnResponse,
+    encoding: Encoding,
+) -> Result<Response, ApiError> {
+    let found = match reply.responses.first().and_then(|op| op.response.as_ref()) {
+        Some(response_op::Response::ResponseRange(found)) => found.kvs.first(),
+        Some(
+            response_op::Response::ResponsePut(_)
+            | response_op::Response::ResponseDeleteRange(_)
+            | response_op::Response::ResponseTxn(_),
+        )
+        | None => return Err(ApiError::mismatch()),
+    };
+    let value = found.map(|pair| PairValue::of(&pair.value, encoding));
+    let (key, error) = (Key::of(key), condition.precondition_failed());
+    let body = PreconditionFailed { success: false, error, key, value };
+    let response = response::json(StatusCode::PRECONDITION_FAILED, &body);
+    Ok(match found {
+        Some(pair) => with_etag(response, pair.mod_revision),
+        None => response,
+    })
+}
+
+fn no_key(key: &str) -> ApiError {
+    ApiError::not_found(quorate_command::Failure::NoKey { key: key.to_owned() }.to_string())
+}
+
+/// Sets a key.
+pub(super) async fn set(
+    web: &Web,
+    head: Option<&RequestHeader>,
+    key: String,
+    value: Bytes,
+) -> Result<(), ApiError> {
+    let put = PutRequest { key: key.into(), value, ..PutRequest::default() };
+    put_one(web, head, put).await.map(|_| ())
+}
+
+/// Proposes a put and returns its revision.
+async fn put_one(
+    web: &Web,
+    head: Option<&RequestHeader>,
+    put: PutRequest,
+) -> Result<i64, ApiError> {
+    check::put(&put)?;
+    let Reply::Put(reply) = propose(web, head, Command::Put(put)).await? else {
+        return Err(ApiError::mismatch());
+    };
+    Ok(revision(&reply?.header))
+}
+
+/// Returns the value of a key, if the key exists.
+pub(super) async fn find(web: &Web, key: &str) -> Result<Option<Bytes>, ApiError> {
+    Ok(find_pair(web, key).await?.map(|pair| pair.value))
+}
+
+async fn find_pair(web: &Web, key: &str) -> Result<Option<KeyValue>, ApiError> {
+    let range = RangeRequest { key: Bytes::copy_from_slice(key.as_bytes()), ..Default::default() };
+    check::range(&range)?;
+    web.member.linearize().await?;
+    let found = web.member.range(&web.member.reader, range).await??;
+    Ok(found.kvs.into_iter().next())
+}
+
+/// Deletes a key. Returns false if the key did not exist.
+pub(super) async fn remove(
+    web: &Web,
+    head: Option<&RequestHeader>,
+    key: &str,
+) -> Result<bool, ApiError> {
+    Ok(delete_range(web, head, None, delete_one(key)).await?.deleted > 0)
+}
+
+fn delete_one(key: &str) -> DeleteRangeRequest {
+    let key = Bytes::copy_from_slice(key.as_bytes());
+    DeleteRangeRequest { key, ..DeleteRangeRequest::default() }
+}
+
+/// Proposes a deletion.
+pub(super) async fn delete_range(
+    web: &Web,
+    head: Option<&RequestHeader>,
+    fence: Option<FencingToken>,
+    delete: DeleteRangeRequest,
+) -> Result<DeleteRangeResponse, ApiError> {
+    if fence.is_some() {
+        let txn = txn_of(request_op::Request::RequestDeleteRange(delete));
+        return removed_by(transact(web, head, fence, txn).await?);
+    }
+    check::delete_range(&delete)?;
+    let Reply::DeleteRange(reply) = propose(web, head, Command::DeleteRange(delete)).await? else {
+        return Err(ApiError::mismatch());
+    };
+    Ok(reply?)
+}
+
+fn op(request: request_op::Request) -> RequestOp {
+    RequestOp { request: Some(request) }
+}
+
+fn txn_of(change: request_op::Request) -> TxnRequest {
+    TxnRequest { success: vec![op(change)], ..TxnRequest::default() }
+}
+
+/// Builds a transaction that changes a key if `condition` holds, and reads the key otherwise.
+fn change_if(condition: Condition, key: Bytes, change: request_op::Request) -> TxnRequest {
+    let look = RangeRequest { key: key.clone(), ..RangeRequest::default() };
+    TxnRequest {
+        compare: vec![condition.compare(key)],
+        success: vec![op(change)],
+        failure: vec![op(request_op::Request::RequestRange(look))],
+    }
+}
+
+/// Proposes a transaction. Fails if the fencing token is stale.
+async fn transact(
+    web: &Web,
+    head: Option<&RequestHeader>,
+    fence: Option<FencingToken>,
+    txn: TxnRequest,
+) -> Result<TxnResponse, ApiError> {
+    Ok(transact_with(web, head, fence, Expiry::Never, txn).await?.1)
+}
+
+/// Proposes a transaction like [`transact`], with an expiry for its puts. Also returns their lease.
+async fn transact_with(
+    web: &Web,
+    head: Option<&RequestHeader>,
+    fence: Option<FencingToken>,
+    expiry: Expiry,
+    mut txn: TxnRequest,
+) -> Result<(i64, TxnResponse), ApiError> {
+    if let Some(fence) = &fence {
+        fence.guard(&mut txn);
+    }
+    check::txn(&txn, web.member.limits)?;
+    let (lease, command) = match expiry {
+        Expiry::Never => (0, Command::Txn(txn)),
+        Expiry::After(Ttl(ttl)) => (0, leases::new_lease(&web.member, ttl, Some(txn))),
+        Expiry::With(LeaseId(id)) => {
+            set_lease(&mut txn, id);
+            (id, Command::Txn(txn))
+        }
+    };
+    let (lease, reply) = match (propose(web, head, command).await?, expiry) {
+        (Reply::Txn(reply), _) => (lease, reply?),
+        (Reply::LeasedTxn(reply), Expiry::After(Ttl(ttl))) => {
+            let reply = reply?;
+            leases::record_grant(&web.member, ttl);
+            (reply.lease, reply.txn)
+        }
+        (_, _) => return Err(ApiError::mismatch()),
+    };
+    if let Some(fence) = &fence {
+        fence.check(&reply)?;
+    }
+    Ok((lease, reply))
+}
+
+/// Extracts the result of a delete from a transaction response.
+fn removed_by(reply: TxnResponse) -> Result<DeleteRangeResponse, ApiError> {
+    match reply.responses.into_iter().next().and_then(|op| op.response) {
+        Some(response_op::Response::ResponseDeleteRange(removed)) => Ok(removed),
+        Some(
+            response_op::Response::ResponsePut(_)
+            | response_op::Response::ResponseRange(_)
+            | response_op::Response::ResponseTxn(_),
+        )
+        | None => Err(ApiError::mismatch()),
+    }
+}
+
+/// Returns the revision in a response header.
+pub(super) fn revision(header: &Option<ResponseHeader>) -> i64 {
+    header.as_ref().map_or(0, |header| header.revision)
+}
+
+async fn propose(
+    web: &Web,
+    head: Option<&RequestHeader>,
+    command: Command,
+) -> Result<Reply, ApiError> {
+    match web.member.propose(head, &command).await? {
+        state_machine::Reply::Store(reply) => Ok(reply),
+        state_machine::Reply::Queue(_)
+        | state_machine::Reply::Published
+        | state_machine::Reply::Auth(_)
+        | state_machine::Reply::Denied(_)
+        | state_machine::Reply::NoSpace => Err(ApiError::mismatch()),
+    }
+}

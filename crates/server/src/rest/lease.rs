@@ -1,0 +1,154 @@
+//! `/lease`: leases, which delete their keys if no client keeps them alive.
+
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, StatusCode, Uri};
+use axum::response::Response;
+use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest};
+use serde::{Deserialize, Serialize};
+
+use super::error::ApiError;
+use super::kv::listing::Key;
+use super::request::parameters::query;
+use super::request::{self, idempotency};
+use super::{Parsed, PathTail, Web, response};
+use crate::api::leases;
+
+const EXAMPLE: &str = r#"{"ttl":30}"#;
+
+/// A lease's id. It is a hexadecimal string, because many JSON parsers round 64-bit numbers.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+#[serde(try_from = "String", into = "String")]
+pub(super) struct LeaseId(pub(super) i64);
+
+impl LeaseId {
+    /// Converts the `lease` field of a key, in which 0 means no lease.
+    pub(super) fn of(id: i64) -> Option<Self> {
+        (id != 0).then_some(Self(id))
+    }
+
+    fn of_path(PathTail(text): PathTail) -> Result<Self, ApiError> {
+        text.try_into().map_err(ApiError::bad_request)
+    }
+}
+
+impl TryFrom<String> for LeaseId {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        let id = u64::from_str_radix(&text, 16).ok().filter(|_| !text.starts_with('+'));
+        id.and_then(|id| Self::of(id.cast_signed()))
+            .ok_or("the lease id is invalid; use the hexadecimal id from POST /lease")
+    }
+}
+
+impl From<LeaseId> for String {
+    fn from(LeaseId(id): LeaseId) -> Self {
+        format!("{id:x}")
+    }
+}
+
+/// A positive time to live, in seconds.
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(try_from = "i64")]
+pub(super) struct Ttl(pub(super) i64);
+
+impl TryFrom<i64> for Ttl {
+    type Error = &'static str;
+
+    fn try_from(seconds: i64) -> Result<Self, Self::Error> {
+        (seconds > 0).then_some(Self(seconds)).ok_or("the ttl must be at least 1 second")
+    }
+}
+
+#[derive(Deserialize)]
+struct NewLease {
+    ttl: Ttl,
+}
+
+/// The response to a grant or a keep-alive.
+#[derive(Serialize)]
+struct Granted {
+    success: bool,
+    lease: LeaseId,
+    ttl: i64,
+}
+
+/// Handles `POST /lease`.
+pub(super) async fn grant(State(web): State<Web>, request: Request) -> Result<Response, ApiError> {
+    let Parsed { head, body, .. } = Parsed::of(&web, request).await?;
+    let NewLease { ttl: Ttl(ttl) } = request::json(&body, EXAMPLE)?;
+    let lease = leases::grant(&web.member, head.as_ref(), LeaseGrantRequest { ttl, id: 0 }).await?;
+    let granted = Granted { success: true, lease: LeaseId(lease.id), ttl: lease.ttl };
+    Ok(response::json(StatusCode::OK, &granted))
+}
+
+/// Handles `POST /lease/ID/keep-alive`.
+pub(super) async fn keep_alive(State(web): State<Web>, id: PathTail) -> Result<Response, ApiError> {
+    let lease = LeaseId::of_path(id)?;
+    let renewed = leases::keep_alive(&web.member, &[lease.0]).await?;
+    match renewed.first().ok_or_else(ApiError::mismatch)?.ttl {
+        ..=0 => Err(quorate_store::Error::LeaseNotFound.into()),
+        ttl => Ok(response::json(StatusCode::OK, &Granted { success: true, lease, ttl })),
+    }
+}
+
+/// The query parameters of `GET /lease/ID`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Params {
+    /// True to list the lease's keys.
+    keys: bool,
+}
+
+#[derive(Serialize)]
+struct Shown<'a> {
+    success: bool,
+    lease: LeaseId,
+    /// The remaining seconds.
+    ttl: i64,
+    granted_ttl: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    keys: Option<Vec<Key<'a>>>,
+}
+
+/// Handles `GET /lease/ID`.
+pub(super) async fn show(
+    State(web): State<Web>,
+    id: PathTail,
+    uri: Uri,
+) -> Result<Response, ApiError> {
+    let lease = LeaseId::of_path(id)?;
+    let Params { keys } = query(&uri)?;
+    let request = LeaseTimeToLiveRequest { id: lease.0, keys };
+    let found = leases::time_to_live(&web.member, request).await?;
+    if found.ttl < 0 {
+        return Err(quorate_store::Error::LeaseNotFound.into());
+    }
+    let keys = keys.then(|| found.keys.iter().map(|key| Key::of(key)).collect());
+    let (ttl, granted_ttl) = (found.ttl, found.granted_ttl);
+    Ok(response::of_read(&Shown { success: true, lease, ttl, granted_ttl, keys }))
+}
+
+#[derive(Serialize)]
+struct Listed {
+    success: bool,
+    leases: Vec<LeaseId>,
+}
+
+/// Handles `GET /lease`.
+pub(super) async fn list(State(web): State<Web>) -> Result<Response, ApiError> {
+    let found = leases::list(&web.member).await?;
+    let leases = found.leases.iter().map(|lease| LeaseId(lease.id)).collect();
+    Ok(response::of_read(&Listed { success: true, leases }))
+}
+
+/// Handles `DELETE /lease/ID`.
+pub(super) async fn revoke(
+    State(web): State<Web>,
+    id: PathTail,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    let head = idempotency::head(&headers)?;
+    leases::revoke(&web.member, head.as_ref(), LeaseId::of_path(id)?.0).await?;
+    Ok(response::done())
+}

@@ -1,0 +1,67 @@
+//! `/login` and `/logout`, for the dashboard and other REST clients.
+//!
+//! No response sets a cookie, so a browser has no token that it could send for another page.
+
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use quorate_auth::{Access, Error};
+use serde::Deserialize;
+use serde_json::json;
+use tonic::{Code, Status};
+
+use crate::member::auth::login::{self, Credentials, LOGIN_BYTES_MAX};
+use crate::member::auth::{error_of, tokens};
+use crate::rest::error::ApiError;
+use crate::rest::{Web, request, response};
+
+const EXAMPLE: &str = r#"{"name":"root","password":"…"}"#;
+
+#[derive(Deserialize)]
+struct Login {
+    name: String,
+    password: String,
+}
+
+/// Handles `GET /login`.
+pub(crate) async fn show(State(web): State<Web>) -> Result<Response, ApiError> {
+    let identity = web.member.authorize(Access::AnyUser).await?;
+    let user = identity.as_ref().map(|identity| &*identity.user);
+    let is_admin = web.member.is_allowed(Access::Admin);
+    Ok(response::of_read(&json!({ "success": true, "user": user, "is_admin": is_admin })))
+}
+
+/// Handles `POST /login`.
+pub(crate) async fn log_in(State(web): State<Web>, request: Request) -> Result<Response, ApiError> {
+    let body = request::read(request, LOGIN_BYTES_MAX).await?;
+    // The parser's own error may quote the password.
+    let Login { name, password } = request::json(&body, EXAMPLE)
+        .map_err(|_| request::bad_json(&"expected a name and a password as strings", EXAMPLE))?;
+    let token = login::log_in(&web.member, &name, &password).await.map_err(failure)?;
+    let response = response::json(StatusCode::OK, &json!({ "success": true, "token": token }));
+    Ok(([(header::CACHE_CONTROL, "no-store")], response).into_response())
+}
+
+fn failure(status: Status) -> ApiError {
+    match error_of(&status) {
+        Some(Error::AuthFailed | Error::NoPasswordUser) => {
+            ApiError::unauthorized("the user name or the password is wrong")
+        }
+        None if status.code() == Code::Unknown => ApiError::new(
+            StatusCode::CONFLICT,
+            "this member cannot sign tokens; add priv-key to --auth-token",
+        ),
+        Some(_) | None => status.into(),
+    }
+}
+
+/// Handles `POST /logout`.
+pub(crate) async fn log_out(
+    State(web): State<Web>,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    if let Some(Credentials::Token(token)) = Credentials::of(&headers) {
+        tokens::revoke(&web.member, token).await?;
+    }
+    Ok(response::done())
+}

@@ -1,0 +1,187 @@
+//! Parsing of requests. This module reads the JSON body and limits its size, and the submodules
+//! parse headers and parameters. [`crate::limits::metered_body`] enforces the time limits.
+
+pub(super) mod access;
+pub(super) mod encoding;
+pub(super) mod idempotency;
+pub(super) mod parameters;
+
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::{StatusCode, Uri};
+use bytes::{Bytes, BytesMut};
+use http_body_util::BodyExt;
+use hyper::body::Body as _;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use tokio::time::{Instant, timeout_at};
+use tonic::{Code, Status};
+
+use self::parameters::query;
+use super::error::ApiError;
+
+/// The time limit for discarding the rest of a rejected body.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The maximum `wait_ms`. It is short, so that clients notice a failed member.
+const WAIT_MS_MAX: u64 = 60_000;
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Wait {
+    wait_ms: u64,
+}
+
+/// Parses the maximum duration of a long poll from the query string.
+pub(super) fn wait(uri: &Uri) -> Result<Duration, ApiError> {
+    let Wait { wait_ms } = query(uri)?;
+    if WAIT_MS_MAX < wait_ms {
+        let error =
+            format!("wait_ms={wait_ms}: the maximum is {WAIT_MS_MAX}; retry to wait longer");
+        return Err(ApiError::bad_request(error));
+    }
+    if wait_ms > 0 {
+        crate::metrics::slow::exempt();
+    }
+    Ok(Duration::from_millis(wait_ms))
+}
+
+/// Reads the whole body, and fails if it exceeds `bytes_max`.
+pub(super) async fn read(request: Request, bytes_max: usize) -> Result<Bytes, ApiError> {
+    let mut body = request.into_body();
+    let too_large = || {
+        let error = format!("the body exceeds the limit of {bytes_max} bytes");
+        ApiError::too_large(error).and_close()
+    };
+    let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
+    if announced > bytes_max {
+        if announced - bytes_max <= bytes_max {
+            discard(&mut body, announced).await;
+        }
+        return Err(too_large());
+    }
+    let mut whole = BytesMut::new();
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(read_error)?;
+        let Ok(data) = frame.into_data() else { continue };
+        if bytes_max - whole.len() < data.len() {
+            discard(&mut body, bytes_max).await;
+            return Err(too_large());
+        }
+        whole.extend_from_slice(&data);
+    }
+    Ok(whole.freeze())
+}
+
+/// Discards up to `bytes_max` of an oversized body. If the connection closed while the client was
+/// still sending, the client could miss the response.
+async fn discard(body: &mut Body, bytes_max: usize) {
+    let end = Instant::now() + DISCARD_TIMEOUT;
+    let mut left = bytes_max;
+    while let Ok(Some(Ok(frame))) = timeout_at(end, body.frame()).await {
+        let length = frame.data_ref().map_or(0, Bytes::len);
+        let Some(rest) = left.checked_sub(length) else { return };
+        left = rest;
+    }
+}
+
+/// Converts an error from reading a body.
+fn read_error(error: axum::Error) -> ApiError {
+    let error = error.into_inner();
+    // `Metered` reports its errors as a gRPC status.
+    match error.downcast_ref::<Status>().map(|status| (status.code(), status.message())) {
+        Some((Code::ResourceExhausted, _)) => return ApiError::too_many_requests().and_close(),
+        Some((Code::DeadlineExceeded, text)) => {
+            return ApiError::new(StatusCode::REQUEST_TIMEOUT, text).and_close();
+        }
+        Some(_) | None => {}
+    }
+    ApiError::bad_request(format!("the body cannot be read: {error}")).and_close()
+}
+
+/// Parses a body that must be a JSON object.
+pub(super) fn json<T: DeserializeOwned>(body: &[u8], example: &str) -> Result<T, ApiError> {
+    // Without this check, serde would accept a JSON array and assign its elements to the struct's
+    // fields by position.
+    if body.trim_ascii_start().starts_with(b"[") {
+        return Err(bad_json(&"expected an object, got an array", example));
+    }
+    serde_json::from_slice(body).map_err(|error| bad_json(&error, example))
+}
+
+/// Returns the error for an invalid JSON body, with an example of a valid one.
+pub(super) fn bad_json(error: &impl std::fmt::Display, example: &str) -> ApiError {
+    ApiError::bad_request(format!("invalid JSON: {error}; send {example}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::Pin;
+    use std::task::{Context, Poll};
+
+    use axum::response::IntoResponse;
+    use hyper::body::Frame;
+
+    use super::*;
+
+    async fn outcome(body: Body, bytes_max: usize) -> Result<Bytes, StatusCode> {
+        let read = read(Request::new(body), bytes_max).await;
+        read.map_err(|failure| failure.into_response().status())
+    }
+
+    #[tokio::test]
+    async fn the_size_limit_applies_with_or_without_content_length() {
+        let of = |bytes| outcome(Body::from("x".repeat(bytes)), 10);
+        assert_eq!(of(10).await, Ok("x".repeat(10).into()));
+        for bytes in [11, 20, 21, 1000] {
+            assert_eq!(of(bytes).await, Err(StatusCode::PAYLOAD_TOO_LARGE));
+        }
+        for bytes in [11, 1000] {
+            let chunked = outcome(Body::new(Letters(bytes)), 10).await;
+            assert_eq!(chunked, Err(StatusCode::PAYLOAD_TOO_LARGE));
+        }
+    }
+
+    /// A body of the given length that yields one byte at a time.
+    struct Letters(usize);
+
+    impl hyper::body::Body for Letters {
+        type Data = Bytes;
+        type Error = Status;
+
+        fn poll_frame(
+            mut self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+        ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+            let Some(left) = self.0.checked_sub(1) else { return Poll::Ready(None) };
+            self.0 = left;
+            Poll::Ready(Some(Ok(Frame::data(Bytes::from_static(b"x")))))
+        }
+    }
+
+    #[tokio::test]
+    async fn eviction_and_timeout_are_not_bad_requests() {
+        let cases: [(Box<dyn std::error::Error + Send + Sync>, _); 3] = [
+            (crate::grpc::error::too_many_requests().into(), StatusCode::TOO_MANY_REQUESTS),
+            (crate::grpc::error::too_slow(7).into(), StatusCode::REQUEST_TIMEOUT),
+            (std::io::Error::other("gone").into(), StatusCode::BAD_REQUEST),
+        ];
+        for (error, status) in cases {
+            let body = http_body_util::StreamBody::new(Once(Some(error)));
+            assert_eq!(outcome(Body::new(body), 10).await, Err(status));
+        }
+    }
+
+    /// A stream with one error.
+    struct Once(Option<Box<dyn std::error::Error + Send + Sync>>);
+
+    impl futures_core::Stream for Once {
+        type Item = Result<Frame<Bytes>, Box<dyn std::error::Error + Send + Sync>>;
+
+        fn poll_next(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+            Poll::Ready(self.0.take().map(Err))
+        }
+    }
+}

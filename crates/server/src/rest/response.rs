@@ -1,0 +1,123 @@
+//! JSON responses, and the accounting of their size in the server's memory budget.
+
+use std::sync::Arc;
+
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use hyper::body::Body;
+use serde::Serialize;
+
+use super::error::ApiError;
+use crate::limits::budget::Charge;
+use crate::limits::metered_body::Metered;
+
+/// Returns a JSON response with a trailing newline, for readability in a terminal.
+pub(crate) fn json(status: StatusCode, body: &impl Serialize) -> Response {
+    let mut bytes = bytes_of(body);
+    bytes.push(b'\n');
+    of_bytes(status, bytes)
+}
+
+/// Returns a JSON response without a newline. Queue clients compare these bodies byte for byte.
+pub(crate) fn exact(status: StatusCode, body: &impl Serialize) -> Response {
+    of_bytes(status, bytes_of(body))
+}
+
+pub(crate) fn bytes_of(body: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(body).expect("a response serializes to JSON")
+}
+
+pub(crate) fn of_bytes(status: StatusCode, bytes: Vec<u8>) -> Response {
+    let json = HeaderValue::from_static("application/json");
+    (status, [(header::CONTENT_TYPE, json)], bytes).into_response()
+}
+
+/// Returns a retryable JSON response to a read.
+pub(crate) fn of_read(body: &impl Serialize) -> Response {
+    retryable(json(StatusCode::OK, body))
+}
+
+/// Marks a response as [`Retryable`].
+pub(crate) fn retryable(mut response: Response) -> Response {
+    response.extensions_mut().insert(Retryable);
+    response
+}
+
+/// The response to a successful write without a result.
+#[derive(Serialize)]
+pub(crate) struct Done {
+    success: bool,
+}
+
+impl Done {
+    pub(crate) const BODY: Self = Self { success: true };
+}
+
+/// Returns `{"success":true}`.
+pub(crate) fn done() -> Response {
+    json(StatusCode::OK, &Done::BODY)
+}
+
+/// A marker for a response that may be replaced with a 429 error if it exceeds the memory budget.
+/// Its request changed nothing, so the client can retry. If a request wrote data or consumed a
+/// message, its response is always delivered.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Retryable;
+
+/// Charges the size of a response to the memory budget, by adding it to the request's `charge`.
+pub(crate) fn metered(
+    response: Response,
+    charge: Arc<Charge>,
+) -> Response<Metered<axum::body::Body>> {
+    let length = |response: &Response| {
+        let exact = response.body().size_hint().exact();
+        exact.and_then(|length| usize::try_from(length).ok()).unwrap_or(0)
+    };
+    let is_retryable = response.extensions().get::<Retryable>().is_some();
+    let response = if is_retryable && !charge.try_add(length(&response)) {
+        ApiError::too_many_requests().into_response()
+    } else {
+        if !is_retryable {
+            charge.add(length(&response));
+        }
+        response
+    };
+    response.map(|body| Metered::http_response(body, charge))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::limits::budget::Budget;
+
+    fn answer(bytes: usize, is_retryable: bool) -> Response {
+        let mut response = "x".repeat(bytes).into_response();
+        if is_retryable {
+            response.extensions_mut().insert(Retryable);
+        }
+        response
+    }
+
+    #[test]
+    fn a_retryable_response_over_budget_is_rejected() {
+        let budget = Budget::new(10);
+        let read = |bytes| metered(answer(bytes, true), Charge::new(&budget));
+        let first = read(8);
+        assert_eq!(first.status(), StatusCode::OK);
+        assert_eq!(read(8).status(), StatusCode::TOO_MANY_REQUESTS);
+        drop(first);
+        assert_eq!(read(8).status(), StatusCode::OK);
+    }
+
+    /// The message was already removed from its topic, so rejecting the response would lose it.
+    #[test]
+    fn a_consumed_message_is_delivered_over_budget() {
+        let budget = Budget::new(10);
+        let take = |bytes| metered(answer(bytes, false), Charge::new(&budget));
+        let (first, second) = (take(8), take(8));
+        assert_eq!((first.status(), second.status()), (StatusCode::OK, StatusCode::OK));
+        assert!(!budget.has_capacity(), "both responses are still charged");
+        drop((first, second));
+        assert!(budget.has_capacity());
+    }
+}

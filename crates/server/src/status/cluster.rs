@@ -1,0 +1,129 @@
+//! `GET /cluster`: the statuses of all members, collected by this member.
+//!
+//! A dashboard therefore needs to reach only one member. Members that this member cannot reach
+//! appear as down. The response is cached briefly, so the load on the other members does not grow
+//! with the number of dashboards.
+//!
+//! The statuses travel over the peer connections, so a member needs no client credentials.
+
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::response::Response;
+use bytes::Bytes;
+use quorate_node::NodeId;
+use quorate_proto::etcdserverpb::Member as MemberRecord;
+use serde::Serialize;
+use serde_json::value::{RawValue, to_raw_value};
+use tokio::sync::Mutex;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
+
+use crate::common::initial_cluster::hex_id;
+use crate::member::LocalMember;
+use crate::rest::Web;
+use crate::rest::error::ApiError;
+
+/// The peer call that requests a status. No protobuf message begins with a zero byte.
+pub(crate) const STATUS_CALL: Bytes = Bytes::from_static(b"\0status");
+
+/// The timeout for fetching another member's status.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The lifetime of a cached response.
+const AGE_MAX: Duration = Duration::from_millis(100);
+
+/// The last response and its creation time. The lock is held during a refresh, so concurrent
+/// requests share the result.
+#[derive(Debug, Default)]
+pub(crate) struct Cache(Mutex<Option<(Instant, Bytes)>>);
+
+/// The response body.
+#[derive(Serialize)]
+struct Body {
+    cluster: String,
+    /// The id of the member that collected the statuses.
+    #[serde(rename = "asked")]
+    collected_by: String,
+    members: Vec<Row>,
+}
+
+#[derive(Serialize)]
+struct Row {
+    id: String,
+    name: String,
+    client_urls: Vec<String>,
+    peer_urls: Vec<String>,
+    is_learner: bool,
+    /// The member's unmodified `/status` response.
+    status: Option<Box<RawValue>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+}
+
+/// Handles `GET /cluster`, which needs no leader.
+pub(crate) async fn show(State(web): State<Web>) -> Result<Response, ApiError> {
+    let mut last = web.cluster_cache.0.lock().await;
+    let bytes = match &*last {
+        Some((made_at, bytes)) if made_at.elapsed() < AGE_MAX => bytes.clone(),
+        Some(_) | None => {
+            let body = gather(&web).await?;
+            let mut bytes = serde_json::to_vec(&body).expect("a response serializes to JSON");
+            bytes.push(b'\n');
+            let bytes = Bytes::from(bytes);
+            *last = Some((Instant::now(), bytes.clone()));
+            bytes
+        }
+    };
+    drop(last);
+    super::redaction::redact(&web.member, &bytes).await
+}
+
+async fn gather(web: &Web) -> Result<Body, ApiError> {
+    let member = &web.member;
+    let members = member.members().await.map_err(|status| {
+        ApiError::unavailable(format!("cannot read the membership: {}", status.message()))
+    })?;
+    let mut fetches = JoinSet::new();
+    for record in members {
+        let member = member.clone();
+        fetches.spawn(async move {
+            let status = match record.id == member.id {
+                true => own_status(&member).await,
+                false => fetch_status(&member, record.id).await,
+            };
+            row(record, status)
+        });
+    }
+    let mut members = fetches.join_all().await;
+    members.sort_unstable_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
+    Ok(Body { cluster: hex_id(member.cluster), collected_by: hex_id(member.id), members })
+}
+
+pub(crate) async fn own_status(member: &LocalMember) -> Result<Box<RawValue>, String> {
+    let body = super::body(member).await.map_err(|failure| failure.text())?;
+    Ok(to_raw_value(&body).expect("a status can be written as JSON"))
+}
+
+async fn fetch_status(member: &LocalMember, id: u64) -> Result<Box<RawValue>, String> {
+    let reply = timeout(FETCH_TIMEOUT, member.node.call_large(NodeId::new(id), STATUS_CALL)).await;
+    let reply = reply.map_err(|_| format!("no response within {FETCH_TIMEOUT:?}"))?;
+    let body = reply.map_err(|error| error.to_string())?;
+    serde_json::from_slice(&body).map_err(|error| format!("the response is not JSON: {error}"))
+}
+
+fn row(record: MemberRecord, status: Result<Box<RawValue>, String>) -> Row {
+    let (status, error) = match status {
+        Ok(status) => (Some(status), None),
+        Err(error) => (None, Some(error)),
+    };
+    Row {
+        id: hex_id(record.id),
+        name: record.name,
+        client_urls: record.client_ur_ls,
+        peer_urls: record.peer_ur_ls,
+        is_learner: record.is_learner,
+        status,
+        error,
+    }
+}

@@ -1,0 +1,120 @@
+//! The dashboard at `/`, which polls `GET /cluster` (docs/operating/status.md). All of its files
+//! are embedded in the binary.
+
+use axum::http::{HeaderName, HeaderValue, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodRouter, get};
+
+use crate::rest::Web;
+
+/// A file of the page.
+struct Asset {
+    path: &'static str,
+    kind: &'static str,
+    text: &'static str,
+}
+
+const ASSETS: [Asset; 7] = [
+    Asset { path: "/", kind: "text/html; charset=utf-8", text: include_str!("assets/index.html") },
+    Asset {
+        path: "/dashboard/app.js",
+        kind: "text/javascript; charset=utf-8",
+        text: include_str!("assets/app.js"),
+    },
+    Asset {
+        path: "/dashboard/login.js",
+        kind: "text/javascript; charset=utf-8",
+        text: include_str!("assets/login.js"),
+    },
+    Asset {
+        path: "/dashboard/model.js",
+        kind: "text/javascript; charset=utf-8",
+        text: include_str!("assets/model.js"),
+    },
+    Asset {
+        path: "/dashboard/charts.js",
+        kind: "text/javascript; charset=utf-8",
+        text: include_str!("assets/charts.js"),
+    },
+    Asset {
+        path: "/dashboard/style.css",
+        kind: "text/css; charset=utf-8",
+        text: include_str!("assets/style.css"),
+    },
+    Asset {
+        path: "/dashboard/icon.svg",
+        kind: "image/svg+xml",
+        text: include_str!("assets/icon.svg"),
+    },
+];
+
+/// The content security policy. The page may load only its own assets, and may not be framed. It
+/// may connect to any HTTP address, because the membership can change while it is open.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+                      connect-src 'self' http: https:; base-uri 'none'; form-action 'none'; \
+                      frame-ancestors 'none'";
+
+/// Returns the dashboard's routes, which are not part of the OpenAPI document.
+pub(crate) fn table() -> Vec<(&'static str, MethodRouter<Web>)> {
+    ASSETS.iter().map(|asset| (asset.path, get(async || response(asset)))).collect()
+}
+
+pub(crate) fn is_asset(path: &str) -> bool {
+    ASSETS.iter().any(|asset| asset.path == path)
+}
+
+fn response(asset: &Asset) -> Response {
+    let headers: [(HeaderName, &'static str); 5] = [
+        (header::CONTENT_TYPE, asset.kind),
+        // Browsers must not reuse a cached file, because an upgrade of the binary may change it.
+        (header::CACHE_CONTROL, "no-cache"),
+        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::REFERRER_POLICY, "no-referrer"),
+    ];
+    let headers = headers.map(|(name, value)| (name, HeaderValue::from_static(value)));
+    (headers, asset.text).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    fn text(path: &str) -> &'static str {
+        ASSETS.iter().find(|asset| asset.path == path).unwrap().text
+    }
+
+    /// Returns the quoted file names in `text`, without their directories.
+    fn named(text: &str) -> impl Iterator<Item = &str> {
+        let ends = [".js", ".css", ".svg"];
+        let quoted = text.split('"').filter(move |part| ends.iter().any(|end| part.ends_with(end)));
+        quoted.map(|part| part.rsplit('/').next().unwrap())
+    }
+
+    #[test]
+    fn embedded_and_referenced_assets_match() {
+        let used: BTreeSet<_> = ASSETS.iter().flat_map(|asset| named(asset.text)).collect();
+        let there = ASSETS.iter().filter_map(|asset| asset.path.strip_prefix("/dashboard/"));
+        assert_eq!(used, there.collect());
+    }
+
+    /// The content security policy would block inline scripts, inline styles and external files, so
+    /// the page must not use them.
+    #[test]
+    fn nothing_is_inline_or_from_elsewhere() {
+        for asset in &ASSETS {
+            for bad in [" style=", "<style", " onclick=", "javascript:", "//cdn", "https://"] {
+                assert!(!asset.text.contains(bad), "{bad} is in {}", asset.path);
+            }
+        }
+        assert_eq!(text("/").matches("<script").count(), 1);
+    }
+
+    #[test]
+    fn the_page_is_small() {
+        let bytes: usize = ASSETS.iter().map(|asset| asset.text.len()).sum();
+        assert!(bytes < 60_000, "{bytes} bytes");
+    }
+}

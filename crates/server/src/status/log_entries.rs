@@ -1,0 +1,243 @@
+//! Short, human-readable descriptions of log entries.
+
+use bytes::Bytes;
+use quorate_node::{EntryDetail, EntryKind};
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest};
+use quorate_replica::sessions;
+use quorate_store::Command;
+use serde::Serialize;
+
+use crate::state_machine::caller;
+
+/// The maximum number of characters shown for a key.
+const KEY_CHARS_MAX: usize = 40;
+
+/// A log entry in the status response.
+#[derive(Debug, Serialize)]
+pub(crate) struct Entry {
+    index: u64,
+    term: u64,
+    committed: bool,
+    entry: String,
+}
+
+pub(crate) fn shown(detail: &EntryDetail) -> Entry {
+    Entry {
+        index: detail.index,
+        term: detail.term,
+        committed: detail.is_committed,
+        entry: described(detail.kind, &detail.body),
+    }
+}
+
+fn described(kind: EntryKind, body: &Bytes) -> String {
+    match kind {
+        EntryKind::NoOp => "new term (no-op)".to_owned(),
+        EntryKind::Membership => "membership change".to_owned(),
+        EntryKind::Check => "consistency check".to_owned(),
+        EntryKind::Command => match caller::open(body).and_then(|(_, rest)| sessions::inner(&rest))
+        {
+            Some((_, inner)) => command(&inner),
+            None => "unknown command".to_owned(),
+        },
+    }
+}
+
+fn command(body: &Bytes) -> String {
+    if crate::state_machine::is_publish(body) {
+        return "member info".to_owned();
+    }
+    if let Some(command) = crate::state_machine::alarms::QuotaCommand::decode(body) {
+        return command.describe().to_owned();
+    }
+    if let Ok(command) = quorate_auth::Command::decode(body) {
+        return of_auth(&command);
+    }
+    if quorate_queue::is_command(body) {
+        return of_queue(body);
+    }
+    match Command::decode(body) {
+        Ok(Command::Put(put)) => format!("put {}", key(&put.key)),
+        Ok(Command::DeleteRange(delete)) => removal(&delete),
+        Ok(Command::Txn(txn)) => transaction(&txn),
+        Ok(Command::Compact(compact)) => format!("compact to revision {}", compact.revision),
+        Ok(Command::LeaseGrant(grant)) => format!("grant a lease for {} s", grant.ttl),
+        Ok(Command::NewLease(new)) => match &new.txn {
+            Some(txn) => format!("{}, for {} s", transaction(txn), new.ttl),
+            None => format!("grant a lease for {} s", new.ttl),
+        },
+        Ok(Command::LeaseRevoke(revoke)) => format!("revoke lease {:x}", revoke.id),
+        Ok(Command::Expire(expiry)) => match &expiry.leases[..] {
+            [lease] => format!("expire lease {:x}", lease.id),
+            leases => format!("expire {} leases", leases.len()),
+        },
+        Err(_) => "unknown command".to_owned(),
+    }
+}
+
+fn of_auth(command: &quorate_auth::Command) -> String {
+    use quorate_auth::Command;
+    let (action, name) = match command {
+        Command::Enable | Command::Bootstrap { .. } => return "enable authentication".to_owned(),
+        Command::Disable => return "disable authentication".to_owned(),
+        Command::Logout { .. } => return "log out".to_owned(),
+        Command::ResetRoot { .. } => return "reset the password of root".to_owned(),
+        Command::Authenticate { user, .. } => ("log in as", user),
+        Command::UserAdd { user, .. } => ("add user", user),
+        Command::UserDelete { user } => ("delete user", user),
+        Command::UserChangePassword { user, .. } => ("change the password of", user),
+        Command::UserGrantRole { user, .. } => ("grant a role to", user),
+        Command::UserRevokeRole { user, .. } => ("revoke a role from", user),
+        Command::RoleAdd { role } => ("add role", role),
+        Command::RoleDelete { role } => ("delete role", role),
+        Command::RoleGrantPermission { role, .. } => ("grant a permission to", role),
+        Command::RoleRevokePermission { role, .. } => ("revoke a permission from", role),
+    };
+    format!("{action} {}", key(name.as_bytes()))
+}
+
+fn of_queue(body: &Bytes) -> String {
+    use quorate_queue::Command;
+    let topic = |topic: &str| key(topic.as_bytes());
+    match Command::decode(body) {
+        Ok(Command::CreateTopic(create)) => format!("create topic {}", topic(&create.topic)),
+        Ok(Command::DeleteTopic(delete)) => format!("delete topic {}", topic(&delete.topic)),
+        Ok(Command::Append(append)) if append.messages.len() == 1 => {
+            format!("append to {}", topic(&append.topic))
+        }
+        Ok(Command::Append(append)) => {
+            format!("append {} to {}", append.messages.len(), topic(&append.topic))
+        }
+        Ok(Command::Take(take) | Command::TakeWait(take)) => {
+            format!("take from {}", topic(&take.topic))
+        }
+        Ok(Command::Ack(ack)) => format!("ack {} in {}", ack.deliveries.len(), topic(&ack.topic)),
+        Ok(Command::Redeliver(due)) => format!("redeliver {}", due.deliveries.len()),
+        Err(_) => "unknown command".to_owned(),
+    }
+}
+
+fn removal(delete: &DeleteRangeRequest) -> String {
+    match delete.range_end.is_empty() {
+        true => format!("delete {}", key(&delete.key)),
+        false => format!("delete range from {}", key(&delete.key)),
+    }
+}
+
+/// Describes a transaction. If it has no conditions and begins with a put, the description shows
+/// that put's key. Otherwise it shows the size of the transaction.
+fn transaction(txn: &TxnRequest) -> String {
+    let first = |op: &RequestOp| match &op.request {
+        Some(Request::RequestPut(put)) => Some(key(&put.key)),
+        Some(
+            Request::RequestRange(_) | Request::RequestDeleteRange(_) | Request::RequestTxn(_),
+        )
+        | None => None,
+    };
+    let is_plain = txn.compare.is_empty() && txn.failure.is_empty();
+    match (&txn.success[..], txn.success.first().and_then(first)) {
+        ([_], Some(key)) if is_plain => format!("put {key}"),
+        (ops, Some(key)) if is_plain => format!("put {key} and {} more", ops.len() - 1),
+        (ops, _) => {
+            let (conditions, others) = (txn.compare.len(), txn.failure.len());
+            format!("transaction: {conditions} conditions, {} or {others} operations", ops.len())
+        }
+    }
+}
+
+/// Quotes a key, and truncates it if it is long.
+fn key(bytes: &[u8]) -> String {
+    let text = String::from_utf8_lossy(bytes);
+    match text.char_indices().nth(KEY_CHARS_MAX) {
+        Some((end, _)) => format!("{:?}…", &text[..end]),
+        None => format!("{text:?}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::etcdserverpb::{
+        CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
+    };
+    use quorate_proto::lessor::{ExpiredLease, Expiry};
+    use quorate_replica::sessions::{ClientId, RequestHeader};
+
+    use super::*;
+
+    fn put(key: &str) -> PutRequest {
+        PutRequest { key: key.to_owned().into(), ..PutRequest::default() }
+    }
+
+    #[test]
+    fn commands_are_summarized() {
+        let render = |command: Command| described(EntryKind::Command, &command.encode());
+        assert_eq!(render(Command::Put(put("y"))), "put \"y\"");
+        let delete = |range_end: &'static str| DeleteRangeRequest {
+            key: "y".into(),
+            range_end: range_end.into(),
+            ..DeleteRangeRequest::default()
+        };
+        assert_eq!(render(Command::DeleteRange(delete(""))), "delete \"y\"");
+        assert_eq!(render(Command::DeleteRange(delete("z"))), "delete range from \"y\"");
+        let op = |key| RequestOp { request: Some(Request::RequestPut(put(key))) };
+        let mut txn = TxnRequest { success: vec![op("a")], ..TxnRequest::default() };
+        assert_eq!(render(Command::Txn(txn.clone())), "put \"a\"");
+        txn.success.extend([op("b"), op("c")]);
+        assert_eq!(render(Command::Txn(txn.clone())), "put \"a\" and 2 more");
+        txn.failure.push(op("d"));
+        let expected = "transaction: 0 conditions, 3 or 1 operations";
+        assert_eq!(render(Command::Txn(txn)), expected);
+        let compact = CompactionRequest { revision: 5, physical: false };
+        assert_eq!(render(Command::Compact(compact)), "compact to revision 5");
+        use quorate_proto::v1::{AppendRequest, CreateTopicRequest, TakeRequest};
+        use quorate_queue::Command as OfQueue;
+        let render_queue = |command: OfQueue| described(EntryKind::Command, &command.encode());
+        let create = OfQueue::CreateTopic(CreateTopicRequest { topic: "t".into() });
+        assert_eq!(render_queue(create), "create topic \"t\"");
+        let mut append = AppendRequest { topic: "t".into(), messages: vec!["m".into()] };
+        assert_eq!(render_queue(OfQueue::Append(append.clone())), "append to \"t\"");
+        append.messages.push("n".into());
+        assert_eq!(render_queue(OfQueue::Append(append)), "append 2 to \"t\"");
+        let take = TakeRequest { topic: "t".into(), max: 1, ack_within_ms: 0 };
+        assert_eq!(render_queue(OfQueue::Take(take.clone())), "take from \"t\"");
+        assert_eq!(render_queue(OfQueue::TakeWait(take)), "take from \"t\"");
+        let long = render(Command::Put(put(&"ключ".repeat(20))));
+        assert_eq!(long, format!("put \"{}\"…", "ключ".repeat(10)));
+    }
+
+    #[test]
+    fn envelopes_are_skipped_and_hashes_omitted() {
+        let password_hash = Some(quorate_auth::PasswordHash::from_bcrypt(&b"$2".repeat(30)));
+        let add = quorate_auth::Command::UserAdd { user: "u".into(), password_hash };
+        let body = crate::common::session::command_of(&caller::Principal::System, None, &add);
+        assert_eq!(described(EntryKind::Command, &body), "add user \"u\"");
+    }
+
+    #[test]
+    fn lease_commands_are_summarized() {
+        let lease = ExpiredLease { id: 0x1f, generation: 1 };
+        let expire = |count| Command::Expire(Expiry { term: 1, leases: vec![lease; count] });
+        for (command, expected) in [
+            (Command::LeaseGrant(LeaseGrantRequest { ttl: 30, id: 0 }), "grant a lease for 30 s"),
+            (Command::LeaseRevoke(LeaseRevokeRequest { id: 0x1f }), "revoke lease 1f"),
+            (expire(1), "expire lease 1f"),
+            (expire(3), "expire 3 leases"),
+        ] {
+            assert_eq!(described(EntryKind::Command, &command.encode()), expected);
+        }
+    }
+
+    #[test]
+    fn session_headers_are_skipped_and_invalid_commands_labelled() {
+        let head =
+            RequestHeader { client: ClientId::new(1), sequence: 1, acknowledged: 0, since: None };
+        let body = head.encode(&Command::Put(put("y")).encode());
+        assert_eq!(described(EntryKind::Command, &body), "put \"y\"");
+        for noise in [&b""[..], b"\xff", b"\x7f", b"\xfe"] {
+            let body = Bytes::copy_from_slice(noise);
+            assert_eq!(described(EntryKind::Command, &body), "unknown command", "{noise:?}");
+        }
+        assert_eq!(described(EntryKind::NoOp, &Bytes::new()), "new term (no-op)");
+    }
+}

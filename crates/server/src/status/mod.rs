@@ -1,0 +1,222 @@
+//! `GET /status`: the state of this member, for dashboards.
+
+pub(crate) mod cluster;
+pub(crate) mod dashboard;
+pub(crate) mod health;
+mod log_entries;
+mod redaction;
+
+use std::collections::BTreeMap;
+use std::sync::PoisonError;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::response::Response;
+use quorate_node::{
+    Availability, Error as NodeError, MemberKind, NodeDetail, NodeId, PeerDetail, ReplicationState,
+    RoleName, TimerDetail,
+};
+use serde::Serialize;
+use tokio::time::timeout;
+
+use self::log_entries::Entry;
+use crate::API_VERSION;
+use crate::common::initial_cluster::hex_id;
+use crate::member::{LocalMember, RequestError};
+use crate::rest::error::ApiError;
+use crate::rest::{Web, response};
+use crate::state_machine::alarms::Cause;
+
+/// The number of recent log entries to show.
+const ENTRIES_MAX: u64 = 10;
+
+/// The timeout for querying the node's driver thread, which normally responds within one iteration
+/// of its loop.
+const DRIVER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The response body.
+#[derive(Serialize)]
+pub(crate) struct Body {
+    role: &'static str,
+    term: u64,
+    id: String,
+    name: String,
+    cluster: String,
+    is_learner: bool,
+    leader: Option<String>,
+    voted_for: Option<String>,
+    commit_index: u64,
+    applied_index: u64,
+    durable_index: u64,
+    last_index: u64,
+    last_term: u64,
+    snapshot_index: u64,
+    election_timer: Option<Timer>,
+    peers: Vec<Peer>,
+    log: Vec<Entry>,
+    topics: Vec<Topic>,
+    watchers: u64,
+    slow_watchers: u64,
+    watch_revisions_behind: u64,
+    /// The next two fields are `None` until the member has caught up.
+    leases: Option<u64>,
+    revision: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    auth_revision: Option<u64>,
+    version: &'static str,
+    etcd_version: &'static str,
+    availability: &'static str,
+    problems: Vec<String>,
+    warnings: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct Timer {
+    elapsed_ms: u64,
+    limit_ms: u64,
+}
+
+#[derive(Serialize)]
+struct Topic {
+    topic: String,
+    length: u64,
+}
+
+#[derive(Serialize)]
+struct Peer {
+    id: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    name: Option<String>,
+    state: &'static str,
+    match_index: u64,
+    next_index: u64,
+    silent_ms: u64,
+}
+
+/// Handles `GET /status`, which needs no leader.
+pub(crate) async fn show(State(web): State<Web>) -> Result<Response, ApiError> {
+    let mut bytes = response::bytes_of(&body(&web.member).await?);
+    bytes.push(b'\n');
+    redaction::redact(&web.member, &bytes).await
+}
+
+/// Collects this member's status.
+pub(crate) async fn body(member: &LocalMember) -> Result<Body, ApiError> {
+    let detail = match timeout(DRIVER_TIMEOUT, member.node.detail(ENTRIES_MAX)).await {
+        Ok(detail) => detail.map_err(RequestError::Node)?,
+        Err(_) => return Err(ApiError::unavailable("the member is busy; retry later")),
+    };
+    if member.node.halted().is_some() {
+        return Err(RequestError::Node(NodeError::Stopped).into());
+    }
+    let names = names(member);
+    let peers = detail.peers.iter().map(|detail| peer(detail, &names)).collect();
+    let watches = member.reader.watch_status();
+    let is_hidden = redaction::may_lack_permissions(member, &detail.entries);
+    let is_current = member.caught_up.initialized();
+    Ok(Body {
+        role: role(detail.role),
+        term: detail.term,
+        id: hex_id(member.id),
+        name: member.name.clone(),
+        cluster: hex_id(member.cluster),
+        is_learner: detail.member_kind != MemberKind::Voter,
+        leader: detail.leader.map(NodeId::value).map(hex_id),
+        voted_for: detail.voted_for.map(NodeId::value).map(hex_id),
+        commit_index: detail.commit_index,
+        applied_index: detail.applied_index,
+        durable_index: detail.durable_index,
+        last_index: detail.last_index,
+        last_term: detail.last_term,
+        snapshot_index: detail.snapshot_index,
+        election_timer: detail.election_timer.map(timer),
+        peers,
+        log: if is_hidden { Vec::new() } else { log(&detail) },
+        topics: if is_current { topics(member) } else { Vec::new() },
+        watchers: watches.watchers,
+        slow_watchers: watches.slow_watchers,
+        watch_revisions_behind: watches.revisions_behind,
+        leases: is_current.then(|| member.reader.lease_status().leases),
+        revision: is_current.then(|| member.reader.revision()),
+        auth_revision: member.auth_revision(),
+        version: env!("CARGO_PKG_VERSION"),
+        etcd_version: API_VERSION,
+        availability: match member.availability() {
+            Availability::Serving => "serving",
+            Availability::Impaired(_) => "impaired",
+            Availability::Draining(_) => "draining",
+        },
+        problems: problems(member),
+        warnings: member.security.warnings(),
+    })
+}
+
+/// Returns the reasons why the cluster is not healthy, as far as this member knows. Each sentence
+/// names its member, so that a dashboard can merge the lists of all members.
+fn problems(member: &LocalMember) -> Vec<String> {
+    let (name, availability) = (&member.name, member.availability());
+    let own = availability.impairment().map(|it| format!("{name} cannot serve, because {it}."));
+    let mut problems = Vec::from_iter(own);
+    // A draining member may have missed the end of an alarm.
+    if !availability.is_draining() {
+        problems.extend(member.quota.alarms().iter().map(|(id, cause)| {
+            let name = member.names.of(NodeId::new(id));
+            match cause {
+                Cause::Quota(_) => {
+                    format!("Alarm NOSPACE: {name} exceeds its quota; delete keys and compact.")
+                }
+                Cause::Operator => format!("Alarm NOSPACE: an operator raised it for {name}."),
+            }
+        }));
+    }
+    problems.extend(member.security.expiry_warnings().iter().map(|it| format!("{name}: {it}.")));
+    problems
+}
+
+fn topics(member: &LocalMember) -> Vec<Topic> {
+    let topics = member.topics.topics().into_iter();
+    topics.map(|topic| Topic { topic: topic.name, length: topic.length }).collect()
+}
+
+/// Returns the published member names by id.
+fn names(member: &LocalMember) -> BTreeMap<u64, String> {
+    let known = member.attributes.read().unwrap_or_else(PoisonError::into_inner);
+    known.iter().map(|(id, member)| (*id, member.name.clone())).collect()
+}
+
+/// Returns the role's name in the Raft paper. A pre-candidate is reported as a candidate.
+fn role(role: RoleName) -> &'static str {
+    match role {
+        RoleName::Follower => "Follower",
+        RoleName::PreCandidate | RoleName::Candidate => "Candidate",
+        RoleName::Leader => "Leader",
+    }
+}
+
+fn timer(timer: TimerDetail) -> Timer {
+    Timer { elapsed_ms: millis(timer.elapsed), limit_ms: millis(timer.limit) }
+}
+
+fn peer(peer: &PeerDetail, names: &BTreeMap<u64, String>) -> Peer {
+    let state = match peer.state {
+        ReplicationState::Probing => "probe",
+        ReplicationState::Replicating => "replicate",
+        ReplicationState::Snapshot => "snapshot",
+    };
+    Peer {
+        id: hex_id(peer.id.value()),
+        name: names.get(&peer.id.value()).cloned(),
+        state,
+        match_index: peer.match_index,
+        next_index: peer.next_index,
+        silent_ms: millis(peer.silence),
+    }
+}
+
+fn log(detail: &NodeDetail) -> Vec<Entry> {
+    detail.entries.iter().map(log_entries::shown).collect()
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,48 @@
+//! The removal of keys and topics from a status, which may come from another member or a cache.
+
+use axum::http::StatusCode;
+use axum::response::Response;
+use quorate_auth::Access;
+use quorate_node::{EntryDetail, EntryKind};
+use serde_json::Value;
+
+use crate::member::LocalMember;
+use crate::rest::error::ApiError;
+use crate::rest::response;
+use crate::state_machine::caller;
+
+/// Returns the response to `/status` or `/cluster` without the parts that the caller may not see.
+pub(crate) async fn redact(member: &LocalMember, body: &[u8]) -> Result<Response, ApiError> {
+    member.authorize_read(Access::AnyUser).await?;
+    let mut json: Value = serde_json::from_slice(body)
+        .map_err(|_| ApiError::unavailable("a member sent an invalid status; check its log"))?;
+    let removed = match json.get_mut("members").and_then(Value::as_array_mut) {
+        Some(rows) => rows.iter_mut().map(|row| remove(member, &mut row["status"])).sum(),
+        None => remove(member, &mut json),
+    };
+    let body = if removed == 0 { body.to_vec() } else { format!("{json}\n").into() };
+    Ok(response::retryable(response::of_bytes(StatusCode::OK, body)))
+}
+
+/// Returns true if a member that has not caught up may hold data whose permissions it lacks.
+/// Without a leader it receives no data, so its disk shows whether it has users.
+pub(crate) fn may_lack_permissions(member: &LocalMember, entries: &[EntryDetail]) -> bool {
+    !member.caught_up.initialized()
+        && (member.expects_users
+            || member.node.status().leader.is_some()
+            || entries
+                .iter()
+                .any(|entry| entry.kind == EntryKind::Command && caller::has_envelope(&entry.body)))
+}
+
+/// Removes log entries and topics from one status, and returns their number.
+fn remove(member: &LocalMember, status: &mut Value) -> usize {
+    // A member that is behind cannot decide who may see newer data.
+    let is_current = status["auth_revision"].as_u64() <= member.auth_revision();
+    let mut filter = |list: &str, access: fn(&Value) -> Access<'_>| {
+        let Some(Value::Array(items)) = status.get_mut(list) else { return 0 };
+        items.extract_if(.., |item| !(is_current && member.is_allowed(access(item)))).count()
+    };
+    filter("log", |_| Access::Admin)
+        + filter("topics", |item| item["topic"].as_str().map_or(Access::Admin, Access::ReadTopic))
+}
