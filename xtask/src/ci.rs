@@ -54,7 +54,7 @@ const STEPS: [Step; 5] = [
                 "--exclude",
                 "xtask",
                 "--exclude",
-                "quorate-ports",
+                "quorate-cluster",
                 "--exclude",
                 "quorate-faults",
                 "--exclude",

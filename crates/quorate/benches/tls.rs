@@ -20,14 +20,14 @@ mod support;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use quorate_cluster::clients::flood::{Attack, Attacker};
+use quorate_cluster::pki::Pki;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
-use quorate_tls::pki::Directory;
-use quorate_tls::{Tls, TlsConfig};
+use quorate_tls::Tls;
 use rustix::process::{Resource, Rlimit, getrlimit, setpriority_process, setrlimit};
 use tokio::runtime::Builder;
 use tokio::time::sleep;
 
-use support::flood::{Attack, Attacker};
 use support::load::{Work, connect, measure, measure_until};
 use support::paced::PacedPuts;
 use support::statistics::{latency_ms, spread};
@@ -55,19 +55,15 @@ const FLOODS: [(&str, [Attack; 2]); 9] = [
 fn main() -> Outcome<()> {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit })?;
-    let temporary = support::temporary_directory()?;
-    let members = ["n0", "n1", "n2"].map(|name| (name.to_owned(), vec!["127.0.0.1".to_owned()]));
-    let pki =
-        Directory::create(temporary.path().join("certs"), &members, Duration::from_hours(24))?;
-    let tls = Tls::load(TlsConfig::client_folder(pki.folder("root")))?;
-    CLIENT_TLS.get_or_init(|| tls);
+    let pki = Arc::new(Pki::new(3));
+    CLIENT_TLS.get_or_init(|| pki.root.clone());
     Builder::new_current_thread().enable_all().build()?.block_on(async {
         compare_puts(&pki).await?;
         run_floods(&pki).await
     })
 }
 
-async fn compare_puts(pki: &Directory) -> Outcome<()> {
+async fn compare_puts(pki: &Arc<Pki>) -> Outcome<()> {
     let pairs @ 1.. = number("BENCH_PAIRS", 10)? else { return Ok(()) };
     print_line("puts with TLS / in clear text: the median of the pairs, and the quartiles\n")?;
     print_line("| clients | CPU (goal: at most 1.15) | ops/s | p50 |\n|---|---|---|---|")?;
@@ -92,7 +88,7 @@ async fn compare_puts(pki: &Directory) -> Outcome<()> {
     Ok(())
 }
 
-async fn run_floods(pki: &Directory) -> Outcome<()> {
+async fn run_floods(pki: &Arc<Pki>) -> Outcome<()> {
     let count @ 1.. = number("BENCH_ATTACKERS", 5000)? else { return Ok(()) };
     let duration = Duration::from_secs(number("BENCH_SECONDS", 25)?);
     let only = number("BENCH_FLOOD", 0)?;
@@ -107,8 +103,8 @@ async fn run_floods(pki: &Directory) -> Outcome<()> {
         let leader = cluster.leader().await?;
         let url = &cluster.urls[leader];
         let (target, config) = match port {
-            "peer" => (cluster.ports[3 + leader], TlsConfig::peer_port_folder(pki.folder("n0"))),
-            _ => (cluster.ports[leader], TlsConfig::client_folder(pki.folder("root"))),
+            "peer" => (cluster.members()[leader].peer_port, pki.peer("n1")),
+            _ => (cluster.members()[leader].client_port, pki.client("root")),
         };
         let attacker = Arc::new(Attacker::new(Tls::load(config)?).await?);
         let quiet = async || {
@@ -120,7 +116,8 @@ async fn run_floods(pki: &Directory) -> Outcome<()> {
         let (mut slowest, mut refused, mut sockets) = (0.0, 0, 0);
         let count_sockets = async {
             sleep(duration * 9 / 10).await;
-            let folder = format!("/proc/{}/fd", cluster.members[leader].id());
+            let process = cluster.members()[leader].process.as_ref().expect("the leader runs");
+            let folder = format!("/proc/{}/fd", process.id());
             tokio::task::spawn_blocking(|| std::fs::read_dir(folder).map(Iterator::count)).await?
         };
         let flooded = async {

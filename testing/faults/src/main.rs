@@ -21,7 +21,7 @@ use anyhow::{Context, Result, ensure};
 use clap::{Parser, value_parser};
 use tokio::task::LocalSet;
 
-use crate::cluster::{disk, process};
+use crate::cluster::{disk, launch};
 use crate::report::{Skipped, Verdict};
 use crate::schedule::{Kind, Step};
 
@@ -105,7 +105,7 @@ struct Plan {
 }
 
 fn main() -> ExitCode {
-    process::maybe_launch().and_then(|()| execute(Options::parse())).unwrap_or_else(|error| {
+    launch::maybe_launch().and_then(|()| execute(Options::parse())).unwrap_or_else(|error| {
         report::progress(format_args!("Error: {error:#}"));
         ExitCode::from(2)
     })
@@ -187,6 +187,6 @@ fn build() -> Result<PathBuf> {
 }
 
 fn check_binary(binary: &Path) -> Result<()> {
-    process::execute(Command::new(binary).arg("--version"))
+    launch::execute(Command::new(binary).arg("--version"))
         .with_context(|| format!("cannot run {}; pass a quorate binary", binary.display()))
 }

@@ -147,7 +147,7 @@ impl Run<'_> {
         let event = format!("{} to acknowledge a write", name(member));
         let ack = self.wait_for(&event, async |run| Ok(run.ack(member, since))).await;
         ack.map_err(|error| match error.is::<Timeout>() {
-            true => anyhow!("{error}{}", self.cluster.members[member].excerpt()),
+            true => anyhow!("{error}{}", self.cluster.excerpt(member)),
             false => error,
         })
     }

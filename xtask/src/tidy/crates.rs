@@ -31,12 +31,13 @@ const ARROWS: [(&str, &[&str]); 21] = [
     ("sim", &["raft", "log", "replica", "wire", "store", "queue", "auth", "state", "proto"]),
     ("quorate", &["*"]),
     ("fuzz", &["*"]),
-    ("ports", &[]),
-    ("faults", &["sim", "proto", "ports"]),
+    ("cluster", &["client", "proto", "tls"]),
+    ("faults", &["sim", "proto", "cluster"]),
 ];
 
 /// The crates that may depend on an asynchronous runtime.
-const ASYNCHRONOUS: [&str; 7] = ["tls", "node", "server", "client", "quorate", "fuzz", "faults"];
+const ASYNCHRONOUS: [&str; 8] =
+    ["tls", "node", "server", "client", "quorate", "fuzz", "faults", "cluster"];
 /// The asynchronous libraries. An entry also matches as a prefix, as in `hyper-util`.
 const RUNTIMES: [&str; 5] = ["tokio", "tonic", "hyper", "axum", "tower"];
 /// The path of this file, for messages.

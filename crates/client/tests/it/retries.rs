@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use quorate_client::{
     Choice, Client, Code, DeleteOptions, Error, Operation, Options, PutOptions, RangeOptions, Txn,
 };
+use quorate_cluster::ports;
 use quorate_proto::etcdserverpb::kv_server::{Kv, KvServer};
 use quorate_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
@@ -205,7 +206,7 @@ async fn a_write_without_an_answer_has_an_unknown_outcome() {
 #[tokio::test]
 async fn a_write_fails_over_if_it_cannot_connect() {
     let member = Member::start([]).await;
-    let client = client(&[&quorate_ports::free_address(), &member.address]);
+    let client = client(&[&ports::free_address(), &member.address]);
     client.put("k", "v", PutOptions::new()).await.unwrap();
     assert_eq!(member.count(), 1);
 }
@@ -227,7 +228,7 @@ async fn a_txn_is_retried_if_it_only_reads() {
 
 #[tokio::test]
 async fn unreachable_endpoints_are_all_reported_immediately() {
-    let (one, two) = (quorate_ports::free_address(), quorate_ports::free_address());
+    let (one, two) = (ports::free_address(), ports::free_address());
     let client = client(&[&one, &two]);
     let started = Instant::now();
     for error in [

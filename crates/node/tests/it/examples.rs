@@ -8,6 +8,8 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use quorate_cluster::ports;
+
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the path of an example's binary, which Cargo builds with the tests.
@@ -21,7 +23,7 @@ fn program(example: &str) -> PathBuf {
 
 /// Returns addresses that stay reserved across restarts.
 fn addresses(count: usize) -> Vec<String> {
-    (0..count).map(|_| quorate_ports::free_address()).collect()
+    (0..count).map(|_| ports::free_address()).collect()
 }
 
 /// A running example; killed when dropped.

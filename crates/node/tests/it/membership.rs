@@ -4,6 +4,7 @@ use std::io::{self, Read};
 use std::net::TcpListener;
 use std::time::Duration;
 
+use quorate_cluster::ports;
 use quorate_node::{
     ChangeErrorKind, Command, Halted, MemberInfo, MemberKind, Node, NodeBuilder, NodeId, ReplyMode,
     SnapshotPolicy, StateMachine, Timing, Tls, TlsConfig, WriteSnapshot,
@@ -49,7 +50,7 @@ impl StateMachine for Text {
 
 /// Returns a free address and its listener.
 fn listener() -> (String, TcpListener) {
-    let address = quorate_ports::free_address();
+    let address = ports::free_address();
     let listener = TcpListener::bind(&address).expect("the port is free");
     (address, listener)
 }

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Barrier;
 use std::time::Duration;
 
+use quorate_cluster::ports;
 use quorate_node::{
     COMMAND_BYTES_MAX, Command, ConfigError, EntryKind, Error, Halted, LeadershipTransferError,
     Node, NodeBuilder, NodeId, ReplyMode, RoleName, StartError, StateMachine, TransferError,
@@ -58,7 +59,7 @@ impl StateMachine for Text {
 /// Returns free addresses and their listeners.
 fn listeners(count: usize) -> Vec<(String, TcpListener)> {
     let listeners = (0..count).map(|_| {
-        let address = quorate_ports::free_address();
+        let address = ports::free_address();
         let listener = TcpListener::bind(&address).expect("the port is free");
         (address, listener)
     });
@@ -291,7 +292,7 @@ async fn a_directory_of_another_member_or_in_use_is_rejected() {
 #[tokio::test(flavor = "multi_thread")]
 async fn entries_are_committed_while_the_state_machine_is_busy() {
     let dir = tempfile::tempdir().unwrap();
-    let node = single(dir.path(), &quorate_ports::free_address()).start().await.unwrap();
+    let node = single(dir.path(), &ports::free_address()).start().await.unwrap();
     let spawn = |command| {
         let node = node.clone();
         tokio::spawn(async move { propose(&node, command).await })

@@ -52,7 +52,7 @@ async fn snapshots(cluster: &Cluster, count: f64) -> Outcome<()> {
 
 async fn snapshots_taken(cluster: &Cluster) -> Outcome<Vec<f64>> {
     let mut counts = Vec::new();
-    for member in 0..cluster.members.len() {
+    for member in 0..cluster.urls.len() {
         let metrics = Metrics::fetch(cluster, member).await?;
         counts.push(metrics.require("quorate_snapshots_taken_total")?);
     }

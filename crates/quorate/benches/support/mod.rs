@@ -7,7 +7,6 @@
 
 pub(crate) mod failover;
 pub(crate) mod fill;
-pub(crate) mod flood;
 pub(crate) mod leases;
 pub(crate) mod load;
 pub(crate) mod metrics;
@@ -18,15 +17,17 @@ pub(crate) mod table;
 use std::error::Error;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::sync::OnceLock;
+use std::process::Stdio;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use quorate_cluster::Member;
+use quorate_cluster::pki::Pki;
+use quorate_cluster::process::Process;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, StatusRequest};
-use quorate_tls::pki::Directory;
 use quorate_tls::{Connector, Tls};
 use tonic::transport::{Channel, Endpoint};
 
@@ -91,17 +92,23 @@ impl Server {
         }
     }
 
-    fn command(&self) -> Command {
-        let mut command = Command::new(match self {
-            Self::Quorate => std::env::var_os("QUORATE_BENCH_BINARY")
-                .unwrap_or_else(|| env!("CARGO_BIN_EXE_quorate").into()),
-            Self::Baseline(path) | Self::Etcd(path) => path.into(),
-        });
+    /// Makes a member run this server with its default timers.
+    fn configure(&self, member: &mut Member) {
+        use quorate_cluster::Server::{Etcd, Quorate};
+        member.timing = None;
+        member.flags = vec!["--log-level=error".into()];
         match self {
-            Self::Quorate | Self::Baseline(_) => command.arg("serve"),
-            Self::Etcd(_) => command.args(["--quota-backend-bytes", "8589934592"]),
-        };
-        command
+            Self::Quorate => {
+                let path = std::env::var_os("QUORATE_BENCH_BINARY");
+                member.server =
+                    Quorate(path.unwrap_or(env!("CARGO_BIN_EXE_quorate").into()).into());
+            }
+            Self::Baseline(path) => member.server = Quorate(path.clone()),
+            Self::Etcd(path) => {
+                member.server = Etcd(path.clone());
+                member.flags.push("--quota-backend-bytes=8589934592".into());
+            }
+        }
     }
 }
 
@@ -112,26 +119,8 @@ pub(crate) fn temporary_directory() -> Outcome<tempfile::TempDir> {
 
 /// Local members, which are killed on drop.
 pub(crate) struct Cluster {
-    commands: Vec<Command>,
-    pub(crate) members: Vec<Child>,
+    local: quorate_cluster::Cluster,
     pub(crate) urls: Vec<String>,
-    /// The client ports, followed by the peer ports.
-    pub(crate) ports: Vec<u16>,
-    data: tempfile::TempDir,
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for member in &mut self.members {
-            kill(member);
-        }
-    }
-}
-
-/// Kills a process. Errors are ignored, because it may already have exited.
-fn kill(member: &mut Child) {
-    drop(member.kill());
-    drop(member.wait());
 }
 
 impl Cluster {
@@ -150,7 +139,7 @@ impl Cluster {
     }
 
     /// Starts three members of quorate with mutual TLS. [`CLIENT_TLS`] must be set.
-    pub(crate) async fn start_tls(pki: &Directory, flags: &[&str]) -> Outcome<Self> {
+    pub(crate) async fn start_tls(pki: &Arc<Pki>, flags: &[&str]) -> Outcome<Self> {
         Self::launch(&Server::Quorate, 3, flags, Some(pki)).await
     }
 
@@ -158,65 +147,51 @@ impl Cluster {
         server: &Server,
         count: usize,
         flags: &[&str],
-        pki: Option<&Directory>,
+        pki: Option<&Arc<Pki>>,
     ) -> Outcome<Self> {
-        let data = temporary_directory()?;
-        let scheme = if pki.is_some() { "https" } else { "http" };
-        let ports: Vec<_> = (0..2 * count).map(|_| quorate_ports::free()).collect();
-        let (client, peer) = ports.split_at(count);
-        let url = |port: &u16| format!("{scheme}://127.0.0.1:{port}");
-        let pairs: Vec<_> =
-            peer.iter().enumerate().map(|(i, port)| format!("n{i}={}", url(port))).collect();
-        let mut commands = Vec::new();
-        for i in 0..count {
-            let (client, peer) = (url(&client[i]), url(&peer[i]));
-            let mut command = server.command();
-            command
-                .args(["--name", &format!("n{i}"), "--log-level", "error"])
-                .arg("--data-dir")
-                .arg(data.path().join(format!("n{i}")))
-                .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-                .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-                .args(["--initial-cluster", &pairs.join(",")])
-                .args(flags)
-                .stdout(Stdio::null());
-            if let Some(pki) = pki {
-                command.arg("--certs").arg(pki.folder(&format!("n{i}")));
-            }
-            commands.push(command);
+        let mut local = quorate_cluster::Cluster::new_owning(temporary_directory()?, count);
+        if let Some(pki) = pki {
+            local = local.with_tls(pki);
         }
-        let urls = client.iter().map(url).collect();
-        let mut cluster = Self { commands, members: Vec::new(), urls, ports, data };
-        cluster.spawn()?;
+        for member in &mut local.members {
+            server.configure(member);
+            member.flags.extend(flags.iter().map(|&flag| flag.to_owned()));
+        }
+        let urls = local.members.iter().map(Member::client_url).collect();
+        let mut cluster = Self { local, urls };
+        (0..count).try_for_each(|member| cluster.start_again(member))?;
         cluster.wait_for_put(&[0]).await?;
         Ok(cluster)
     }
 
-    fn spawn(&mut self) -> Outcome<()> {
-        self.members =
-            self.commands.iter_mut().map(Command::spawn).collect::<std::io::Result<_>>()?;
-        Ok(())
+    pub(crate) fn members(&self) -> &[Member] {
+        &self.local.members
     }
 
     pub(crate) fn kill(&mut self, member: usize) {
-        kill(&mut self.members[member]);
+        self.local.members[member].process = None;
     }
 
-    /// Restarts a killed member.
+    /// Starts a member that does not run. Its errors appear on the terminal.
     pub(crate) fn start_again(&mut self, member: usize) -> Outcome<()> {
-        self.members[member] = self.commands[member].spawn()?;
+        let member = &mut self.local.members[member];
+        member.process = Some(Process::try_spawn(member.command().stdout(Stdio::null()))?);
         Ok(())
     }
 
     /// Kills and restarts all members. Returns the time from the start until a put succeeds.
     pub(crate) async fn restart(&mut self) -> Outcome<Duration> {
-        for member in &mut self.members {
-            kill(member);
-        }
+        let all = Vec::from_iter(0..self.urls.len());
+        all.iter().for_each(|member| self.kill(*member));
         let begun = Instant::now();
-        self.spawn()?;
-        self.wait_for_put(&Vec::from_iter(0..self.members.len())).await?;
+        all.iter().try_for_each(|member| self.start_again(*member))?;
+        self.wait_for_put(&all).await?;
         Ok(begun.elapsed())
+    }
+
+    /// Returns the processes of the running members.
+    fn processes(&self) -> impl Iterator<Item = &Process> {
+        self.members().iter().filter_map(|member| member.process.as_ref())
     }
 
     /// Waits until a put succeeds through one of these members.
@@ -279,7 +254,7 @@ impl Cluster {
     /// Returns the total CPU time of all members.
     pub(crate) fn cpu_seconds(&self) -> Outcome<f64> {
         let mut ticks = 0;
-        for member in &self.members {
+        for member in self.processes() {
             let stat = std::fs::read_to_string(format!("/proc/{}/stat", member.id()))?;
             // Skip the process name, which is in parentheses and may contain any character.
             let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
@@ -307,19 +282,19 @@ impl Cluster {
 
     /// Returns the number after `label` in a file of /proc, for each member.
     fn process_field(&self, file: &str, label: &str) -> Outcome<Vec<u64>> {
-        let read = |member: &Child| {
+        let read = |member: &Process| {
             let path = format!("/proc/{}/{file}", member.id());
             let text = std::fs::read_to_string(&path)?;
             let line = text.lines().find_map(|line| line.strip_prefix(label));
             let field = line.and_then(|line| line.split_whitespace().next());
             Ok(field.ok_or_else(|| format!("{path} has no field `{label}`"))?.parse()?)
         };
-        self.members.iter().map(read).collect()
+        self.processes().map(read).collect()
     }
 
     /// Returns the disk usage of the first member's data directory, in bytes.
     pub(crate) fn disk(&self) -> Outcome<u64> {
-        occupied(&self.data.path().join("n0"))
+        occupied(&self.members()[0].data_dir)
     }
 }
 

@@ -3,9 +3,10 @@
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 
-use crate::support::cluster::Cluster;
-use crate::support::http::{Request, connect, read_answer};
-use crate::support::process::{Process, WAIT_MAX, run};
+use quorate_cluster::clients::http::{Request, connect, read_answer};
+use quorate_cluster::process::{Process, WAIT_MAX, run};
+use quorate_cluster::{Cluster, ports};
+
 use crate::wire::http2::{self, DATA, END_HEADERS, END_STREAM, HEADERS, SETTINGS};
 
 /// The credentials `root:secret`.
@@ -20,7 +21,7 @@ struct Target {
 
 impl Target {
     fn start() -> Self {
-        let (mut cluster, metrics_port) = (Cluster::new(1), quorate_ports::free());
+        let (mut cluster, metrics_port) = (Cluster::new(1), ports::free());
         let member = &mut cluster.members[0];
         member.wrapper =
             ["sh", "-c", "ulimit -n 300; exec \"$@\"", "sh"].map(str::to_owned).to_vec();

@@ -4,13 +4,12 @@ use std::fs;
 use std::path::Path;
 
 use prost::Message;
+use quorate_cluster::Cluster;
+use quorate_cluster::process::{Outcome, quorate, run_command};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, RangeResponse};
 use tonic::Code;
 use tonic::transport::Endpoint;
-
-use crate::support::cluster::Cluster;
-use crate::support::process::{Outcome, quorate, run_command};
 
 fn run(arguments: &[&str]) -> Outcome {
     run_command(&mut quorate(arguments))

@@ -5,10 +5,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use quorate_cluster::directory::{content, difference, newest_segment};
+use quorate_cluster::process::{Outcome, Process, WAIT_MAX, quorate, run, run_command};
+use quorate_cluster::{Cluster, ports};
+
 use crate::records::{self, Kind};
-use crate::support::cluster::Cluster;
-use crate::support::directory::{content, difference, newest_segment};
-use crate::support::process::{Outcome, Process, WAIT_MAX, quorate, run, run_command};
 
 /// Returns a single-member cluster that stored twenty keys and was then killed.
 fn killed() -> Cluster {
@@ -70,7 +71,7 @@ fn that_was_founded_with_other_settings() {
     let mut cluster = killed();
     let member = &mut cluster.members[0];
     member.token = "another".into();
-    let other = format!("http://127.0.0.1:{}", quorate_ports::free());
+    let other = format!("http://127.0.0.1:{}", ports::free());
     member.initial_cluster = format!("n0={other},n1={}", member.peer_url());
     recovers(&mut cluster, "became leader");
 }
@@ -95,7 +96,7 @@ fn of_a_member_that_runs() {
     let mut cluster = Cluster::start(1);
     settle(&cluster);
     // The second process uses other ports, so that it fails only at the directory lock.
-    let (client, peer) = (quorate_ports::free(), quorate_ports::free());
+    let (client, peer) = (ports::free(), ports::free());
     let member = &cluster.members[0];
     let before = content(&member.data_dir);
     let mut command = quorate(&["serve", "--name", &member.name]);

@@ -8,15 +8,13 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Code, Error, PutOptions, RangeOptions};
+use quorate_cluster::clients::http::Request;
+use quorate_cluster::process::{WAIT_MAX, run_command};
+use quorate_cluster::{Cluster, Member, wait_for};
 use rustix::process::Signal;
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
-
-use crate::support::cluster::{Cluster, Member};
-use crate::support::http::Request;
-use crate::support::process::{WAIT_MAX, run_command};
-use crate::support::wait_for;
 
 fn runtime() -> Runtime {
     Builder::new_current_thread().enable_all().build().unwrap()

@@ -16,6 +16,4 @@ mod peers;
 mod records;
 mod requests;
 mod settings;
-#[path = "../support/mod.rs"]
-mod support;
 mod wire;

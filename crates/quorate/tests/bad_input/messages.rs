@@ -7,6 +7,8 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
+use quorate_cluster::Cluster;
+use quorate_cluster::process::WAIT_MAX;
 use quorate_proto::{METHODS, Method};
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -14,8 +16,6 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::requests::connect;
-use crate::support::cluster::Cluster;
-use crate::support::process::WAIT_MAX;
 
 const SERVICES: [&str; 4] =
     ["etcdserverpb.Watch", "etcdserverpb.Lease", "v3lockpb.Lock", "v3electionpb.Election"];

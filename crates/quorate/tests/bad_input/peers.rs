@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use quorate_client::PutOptions;
-
-use crate::support::cluster::{Cluster, READY};
+use quorate_cluster::{Cluster, READY};
 
 #[test]
 fn of_two_clusters() {

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use quorate_cluster::process::WAIT_MAX;
+use quorate_cluster::{Cluster, Member};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
@@ -13,8 +15,6 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
 use crate::coordination;
-use crate::support::cluster::{Cluster, Member};
-use crate::support::process::WAIT_MAX;
 
 type Kv = KvClient<Channel>;
 

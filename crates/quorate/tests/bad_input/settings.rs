@@ -3,9 +3,9 @@
 use std::fs;
 use std::net::TcpListener;
 
+use quorate_cluster::ports;
+use quorate_cluster::process::{Outcome, quorate, run_command};
 use tempfile::TempDir;
-
-use crate::support::process::{Outcome, quorate, run_command};
 
 /// The flags of a member, which each test makes invalid in one way.
 struct Settings {
@@ -15,7 +15,7 @@ struct Settings {
 
 impl Settings {
     fn valid() -> Self {
-        let (client, peer) = (quorate_ports::free(), quorate_ports::free());
+        let (client, peer) = (ports::free(), ports::free());
         let flags = vec![
             ("--name", "n1".into()),
             ("--listen-client-urls", format!("http://127.0.0.1:{client}")),
@@ -269,7 +269,7 @@ fn data_directories_that_are_files() {
     let file = directory.path().join("file");
     fs::write(&file, "precious").unwrap();
     for data_dir in [file.clone(), file.join("below")] {
-        let (client, peer) = (quorate_ports::free(), quorate_ports::free());
+        let (client, peer) = (ports::free(), ports::free());
         let mut command = quorate(&["serve", "--data-dir"]);
         command.arg(&data_dir);
         command.args(["--listen-client-urls", &format!("http://127.0.0.1:{client}")]);

@@ -6,10 +6,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, MemberListOptions, Options, PutOptions, RangeOptions};
+use quorate_cluster::process::{Outcome, Process, WAIT_MAX, quorate, run};
+use quorate_cluster::{READY, ports};
 use tempfile::TempDir;
-
-use crate::support::cluster::READY;
-use crate::support::process::{Outcome, Process, WAIT_MAX, quorate, run};
 
 /// Starts a member from a file, in the file's directory.
 fn serve(file: &Path, member: &str) -> Process {
@@ -45,10 +44,10 @@ async fn is_one_cluster(file: &Path, members: [&str; 3], clients: [u16; 3]) {
 #[tokio::test]
 async fn three_members_come_from_one_toml_file() {
     let dir = tempfile::tempdir().unwrap();
-    let clients: [u16; 3] = std::array::from_fn(|_| quorate_ports::free());
+    let clients: [u16; 3] = std::array::from_fn(|_| ports::free());
     let mut text = String::from("token = 'orders'\n");
     for (index, client) in clients.iter().enumerate() {
-        let peer = quorate_ports::free();
+        let peer = ports::free();
         text += &format!(
             "[[member]]\nname = 'n{index}'\npeer = '127.0.0.1:{peer}'\n\
              client = '127.0.0.1:{client}'\n"
@@ -66,11 +65,11 @@ async fn three_members_come_from_one_toml_file() {
 #[tokio::test]
 async fn three_members_come_from_one_json_file() {
     let dir = tempfile::tempdir().unwrap();
-    let clients: [u16; 3] = std::array::from_fn(|_| quorate_ports::free());
+    let clients: [u16; 3] = std::array::from_fn(|_| ports::free());
     let addresses: Vec<_> = clients
         .iter()
         .map(|port| {
-            let peer = quorate_ports::free();
+            let peer = ports::free();
             format!(r#"{{"ip": "127.0.0.1", "port": {port}, "internal_port": {peer}}}"#)
         })
         .collect();
@@ -82,7 +81,7 @@ async fn three_members_come_from_one_json_file() {
 /// Starts a single-member cluster from a file. Also returns its client port.
 fn single(timing: &str) -> (TempDir, Process, u16) {
     let dir = tempfile::tempdir().expect("the directory is writable");
-    let (client, peer) = (quorate_ports::free(), quorate_ports::free());
+    let (client, peer) = (ports::free(), ports::free());
     let file = dir.path().join("cluster.toml");
     let text = format!(
         "[[member]]\nname = 'only'\npeer = '127.0.0.1:{peer}'\nclient = '127.0.0.1:{client}'\n\
@@ -107,7 +106,7 @@ async fn the_only_member_leads_without_waiting_for_an_election() {
 /// Asserts that a listen URL set by `configure` overrides the file.
 async fn comes_before_the_file(configure: impl Fn(&mut Command, &str)) {
     let dir = tempfile::tempdir().expect("the directory is writable");
-    let [in_file, overridden, peer] = std::array::from_fn(|_| quorate_ports::free());
+    let [in_file, overridden, peer] = std::array::from_fn(|_| ports::free());
     let file = dir.path().join("cluster.toml");
     let text = format!(
         "[[member]]\nname = 'a'\npeer = '127.0.0.1:{peer}'\nclient = '127.0.0.1:{in_file}'\n"
@@ -179,7 +178,7 @@ fn a_file_error_is_one_line() {
 #[test]
 fn a_member_listens_for_the_others_at_several_urls() {
     let dir = tempfile::tempdir().unwrap();
-    let [client, one, two] = std::array::from_fn(|_| quorate_ports::free_address());
+    let [client, one, two] = std::array::from_fn(|_| ports::free_address());
     let mut command = quorate(&["serve"]);
     command.arg(format!("--listen-client-urls=http://{client}"));
     command.arg(format!("--listen-peer-urls=http://{one},http://{two}"));

@@ -5,9 +5,9 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use quorate_cluster::ports;
+use quorate_cluster::process::{Outcome, Process, WAIT_MAX, quorate, run};
 use rustix::process::Signal;
-
-use crate::support::process::{Outcome, Process, WAIT_MAX, quorate, run};
 
 /// The maximum time from the start until the cluster is ready.
 const READY_MAX: Duration = Duration::from_secs(3);
@@ -64,7 +64,7 @@ impl Dev {
 }
 
 fn three_ports() -> Vec<u16> {
-    (0..3).map(|_| quorate_ports::free_pair()).collect()
+    (0..3).map(|_| ports::free_pair()).collect()
 }
 
 #[test]
@@ -178,7 +178,7 @@ fn status_commands_and_common_errors() {
     let (host, port) = dev.endpoints[0].split_once(':').unwrap();
     let peer = format!("{host}:{}", port.parse::<u16>().unwrap() + 1);
     fails(&run(&["get", "k", "--endpoints", &peer]), &[&peer, "connect to its client port"]);
-    let nobody = format!("127.0.0.1:{}", quorate_ports::free());
+    let nobody = format!("127.0.0.1:{}", ports::free());
     fails(&run(&["get", "k", "--endpoints", &nobody]), &[&nobody, "is a member running there?"]);
     fails(&run(&["put", "k", "v", "--endpoints", "no/where"]), &["no/where"]);
     // A command needs only one working endpoint, but `status` reports the failed ones.
@@ -218,7 +218,7 @@ fn invalid_ports_are_rejected() {
         &dev(&["--client-ports", "1,2"]),
         &["lists 2 ports for 3 members", "specify one per member"],
     );
-    let port = quorate_ports::free_pair();
+    let port = ports::free_pair();
     let taken = std::net::TcpListener::bind(("127.0.0.1", port + 1)).unwrap();
     let outcome = dev(&["--members", "1", "--client-ports", &port.to_string()]);
     let in_use = format!("port {} is already in use", port + 1);
@@ -233,11 +233,11 @@ fn invalid_ports_are_rejected() {
 fn one_member() {
     let directory = tempfile::tempdir().unwrap();
     let data_dir = directory.path().display().to_string();
-    let port = quorate_ports::free_pair().to_string();
+    let port = ports::free_pair().to_string();
     let mut command = quorate(&["dev", "--members", "1", "--client-ports", &port, "--data-dir"]);
     let mut process = Process::spawn(command.arg(directory.path()));
     process.stdout.wait_for("ready after");
-    let other = quorate_ports::free_pair().to_string();
+    let other = ports::free_pair().to_string();
     let outcome =
         run(&["dev", "--members", "1", "--client-ports", &other, "--data-dir", &data_dir]);
     assert_eq!((outcome.code, outcome.stderr.lines().count()), (Some(1), 1), "{outcome:?}");

@@ -1,10 +1,10 @@
 //! Real members are added, promoted, moved and removed while clients work.
 
 use quorate_client::MemberListOptions;
+use quorate_cluster::process::{self, Outcome, WAIT_MAX};
+use quorate_cluster::{Cluster, Member, ports};
 use tokio::runtime::{Builder, Runtime};
 
-use crate::support::cluster::{Cluster, Member};
-use crate::support::process::{self, Outcome, WAIT_MAX};
 use crate::support::scenario::{ACKS_BETWEEN, Scenario};
 
 fn endpoints(members: &[Member]) -> String {
@@ -32,20 +32,9 @@ fn fails(members: &[Member], arguments: &[&str]) -> String {
 
 /// Returns a replacement for `old`, which has no data and has not been added yet.
 fn newcomer(name: &str, old: &Member) -> Member {
-    let port = quorate_ports::free();
-    Member {
-        name: name.into(),
-        client_port: quorate_ports::free(),
-        peer_port: port,
-        peer_listener_port: port,
-        data_dir: old.data_dir.with_file_name(name),
-        initial_cluster: String::new(),
-        token: old.token.clone(),
-        process: None,
-        wrapper: Vec::new(),
-        pki: None,
-        flags: vec!["--initial-cluster-state".into(), "existing".into()],
-    }
+    let mut new = Member::new(name, old.data_dir.parent().unwrap());
+    new.flags = vec!["--initial-cluster-state".into(), "existing".into()];
+    new
 }
 
 /// Adds a member and starts it with the settings that the command prints.
@@ -170,7 +159,7 @@ fn a_moved_member_keeps_its_id_with_updated_settings() {
     assert!(cluster.members[2].stop().success());
     let member = &mut cluster.members[2];
     let former = member.peer_url();
-    member.peer_port = quorate_ports::free();
+    member.peer_port = ports::free();
     member.peer_listener_port = member.peer_port;
     let moved = member.peer_url();
     member.initial_cluster = member.initial_cluster.replace(&former, &moved);
@@ -202,7 +191,7 @@ fn wrong_changes_are_rejected() {
     let error = runtime.block_on(client.member_remove(0xabc)).unwrap_err().to_string();
     assert!(error.contains("etcdserver: member not found"), "{error}");
     // Add a learner that never starts.
-    let url = format!("http://127.0.0.1:{}", quorate_ports::free());
+    let url = format!("http://127.0.0.1:{}", ports::free());
     let output = succeeds(members, &["member", "add", "n4", "--peer-urls", &url, "--learner"]);
     assert!(output.contains(&format!("n4={url}")), "{output}");
     let listed = runtime.block_on(client.member_list(MemberListOptions::new())).unwrap();
@@ -210,7 +199,7 @@ fn wrong_changes_are_rejected() {
     let id = format!("{:x}", learner.id);
     let error = fails(members, &["member", "promote", &id]);
     assert!(error.contains("which is in sync with leader"), "{error}");
-    let moved = format!("http://127.0.0.1:{}", quorate_ports::free());
+    let moved = format!("http://127.0.0.1:{}", ports::free());
     succeeds(members, &["member", "update", &id, "--peer-urls", &moved]);
     let text = succeeds(members, &["member", "list"]);
     assert!(text.contains(&format!("{id}, unstarted, , {moved}, , true")), "{text}");
@@ -230,7 +219,7 @@ fn a_member_moves() {
     let id = format!("{:x}", id.header.unwrap().member_id);
     assert!(cluster.members[index].stop().success());
     // The member listens on a new port, but its other settings still have the old one.
-    cluster.members[index].peer_listener_port = quorate_ports::free();
+    cluster.members[index].peer_listener_port = ports::free();
     let moved = format!("http://127.0.0.1:{}", cluster.members[index].peer_listener_port);
     succeeds(&cluster.members[leader..=leader], &["member", "update", &id, "--peer-urls", &moved]);
     cluster.members[index].start();
@@ -245,7 +234,7 @@ fn a_member_moves() {
 fn followers_still_reach_a_leader_that_is_about_to_move() {
     let mut cluster = Cluster::start(2);
     let mut leader = cluster.members.remove(runtime().block_on(cluster.leader()));
-    leader.peer_listener_port = quorate_ports::free();
+    leader.peer_listener_port = ports::free();
     let moved = format!("http://127.0.0.1:{}", leader.peer_listener_port);
     succeeds(&cluster.members, &["member", "update", &leader.name, "--peer-urls", &moved]);
     succeeds(&cluster.members, &["put", "a", "b"]);

@@ -8,6 +8,10 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use quorate_client::{PutOptions, RangeOptions};
+use quorate_cluster::clients::http::Request;
+use quorate_cluster::clients::metrics::{Page, page_where};
+use quorate_cluster::process::WAIT_MAX;
+use quorate_cluster::{Cluster, Member};
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
@@ -16,11 +20,6 @@ use quorate_proto::etcdserverpb::{
 };
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::Instant;
-
-use crate::support::cluster::{Cluster, Member};
-use crate::support::http::Request;
-use crate::support::metrics::{Page, page_where};
-use crate::support::process::WAIT_MAX;
 
 const PUT: &str = r#"{grpc_type="unary",grpc_service="etcdserverpb.KV",grpc_method="Put""#;
 

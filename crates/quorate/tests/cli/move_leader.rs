@@ -1,9 +1,8 @@
 //! `move-leader --from`, which the pre-stop hook of a pod runs.
 
+use quorate_cluster::process::{self, Outcome};
+use quorate_cluster::{Cluster, Member};
 use tokio::runtime::Builder;
-
-use crate::support::cluster::{Cluster, Member};
-use crate::support::process::{self, Outcome};
 
 fn move_leader(member: &Member, arguments: &[&str]) -> Outcome {
     let (url, all) = (member.client_url(), ["move-leader"]);

@@ -2,12 +2,11 @@
 
 use std::os::unix::net::UnixDatagram;
 
+use quorate_cluster::clients::screen::Screen;
+use quorate_cluster::process::{Process, WAIT_MAX, quorate};
+use quorate_cluster::{Cluster, READY, ports};
 use rustix::process::Signal;
 use tokio::runtime::Runtime;
-
-use crate::support::cluster::{Cluster, READY};
-use crate::support::process::{Process, WAIT_MAX, quorate};
-use crate::support::screen::Screen;
 
 /// The survivor of three members logs the loss of the quorum and its recovery.
 #[test]
@@ -48,7 +47,7 @@ fn the_supervisor_is_notified_of_readiness_and_shutdown() {
         let length = supervisor.recv(&mut buffer).unwrap();
         String::from_utf8_lossy(&buffer[..length]).into_owned()
     };
-    let port = quorate_ports::free_pair();
+    let port = ports::free_pair();
     let (client, peer) =
         (format!("http://127.0.0.1:{port}"), format!("http://127.0.0.1:{}", port + 1));
     let ports = port.to_string();
@@ -69,14 +68,14 @@ fn the_supervisor_is_notified_of_readiness_and_shutdown() {
 /// Container platforms often set variables to the empty string.
 #[test]
 fn an_empty_variable_is_not_set() {
-    let help = crate::support::process::run(&["serve", "--help"]).stdout;
+    let help = quorate_cluster::process::run(&["serve", "--help"]).stdout;
     // Undo the line wrapping.
     let help = help.split_whitespace().collect::<Vec<_>>().join(" ");
     let variables = help.split("[env: ").skip(1).map(|rest| rest.split('=').next().unwrap());
     let variables: Vec<_> = variables.collect();
     assert!(20 < variables.len() && variables.contains(&"QUORATE_MEMBER"), "{variables:?}");
     let directory = tempfile::tempdir().unwrap();
-    let port = quorate_ports::free_pair();
+    let port = ports::free_pair();
     let mut command = quorate(&["serve"]);
     command.arg(format!("--listen-client-urls=http://127.0.0.1:{port}"));
     command.arg(format!("--listen-peer-urls=http://127.0.0.1:{}", port + 1));
@@ -89,7 +88,7 @@ fn an_empty_variable_is_not_set() {
     let endpoint = format!("--endpoints=127.0.0.1:{port}");
     let mut client = quorate(&["put", "k", "v", &endpoint]);
     client.envs(["QUORATE_LOG_LEVEL", "QUORATE_LOG_FORMAT"].map(|variable| (variable, "")));
-    assert_eq!(crate::support::process::run_command(&mut client).stdout, "OK\n");
+    assert_eq!(quorate_cluster::process::run_command(&mut client).stdout, "OK\n");
 }
 
 /// On a terminal, lists are tables and a missing key is reported.

@@ -3,15 +3,15 @@
 use std::fs::{self, File};
 use std::net::TcpListener;
 
+use quorate_cluster::clients::http::Request;
+use quorate_cluster::process::{Process, quorate, run_command};
+use quorate_cluster::programs::program;
+use quorate_cluster::{Cluster, Member, READY, ports};
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
-
-use crate::support::cluster::{Cluster, Member, READY};
-use crate::support::http::Request;
-use crate::support::process::{PROGRAM, Process, quorate, run_command};
 
 /// Runs a client command that must succeed, and returns its output.
 fn client(url: &str, line: &str, input: &[u8]) -> String {
@@ -80,7 +80,7 @@ fn ipv6_is_served_and_wildcards_include_both_families() {
     }
     let both = ["[::1]", "127.0.0.1"];
     for (listen, hosts) in [("[::1]", &both[..1]), ("[::]", &both), ("0.0.0.0", &both)] {
-        let (directory, port) = (tempfile::tempdir().unwrap(), quorate_ports::free_pair());
+        let (directory, port) = (tempfile::tempdir().unwrap(), ports::free_pair());
         let mut command = quorate(&["serve"]);
         command.arg(format!("--listen-client-urls=http://{listen}:{port}"));
         command.arg(format!("--listen-peer-urls=http://[::1]:{}", port + 1));
@@ -99,7 +99,7 @@ fn a_backup_is_restored_into_a_mount_point() {
     let with_mount = |script: &str| {
         let script = format!("mount -t tmpfs tmpfs disk && mkdir disk/lost+found && {script}");
         let mut command = std::process::Command::new("unshare");
-        command.args(["-rm", "sh", "-c", &script, PROGRAM]).current_dir(&directory).output()
+        command.args(["-rm", "sh", "-c", &script, program()]).current_dir(&directory).output()
     };
     if !with_mount("true").is_ok_and(|output| output.status.success()) {
         println!("skipped: mounting failed; install unshare, and allow user namespaces");

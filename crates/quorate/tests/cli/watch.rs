@@ -1,13 +1,12 @@
 //! `quorate status --watch` on a terminal, while a leader dies.
 
+use quorate_cluster::clients::browser::{Browser, Screenshots};
+use quorate_cluster::clients::screen::{Palette, Screen};
+use quorate_cluster::clients::writer::Writer;
+use quorate_cluster::process::run;
+use quorate_cluster::{Cluster, Member, ports};
 use rustix::process::Signal;
 use tokio::runtime::Runtime;
-
-use crate::support::browser::{Browser, Screenshots};
-use crate::support::cluster::{Cluster, Member};
-use crate::support::load::writer::Writer;
-use crate::support::process::run;
-use crate::support::screen::{Palette, Screen};
 
 /// Starts the program on a terminal. Returns `None` if no pseudo-terminal is available.
 fn screen(arguments: &[&str], columns: u16, rows: u16) -> Option<Screen> {
@@ -110,7 +109,7 @@ fn keep(screenshots: &Screenshots, screen: &Screen, moment: &str) {
 
 #[test]
 fn an_unreachable_cluster_is_shown_and_the_terminal_restored() {
-    let endpoint = format!("127.0.0.1:{}", quorate_ports::free());
+    let endpoint = format!("127.0.0.1:{}", ports::free());
     let Some(mut screen) = screen(&["status", "--watch", "--endpoints", &endpoint], 100, 30) else {
         return;
     };

@@ -10,5 +10,3 @@ mod kubernetes;
 mod migration;
 mod monitoring;
 mod servers;
-#[path = "../support/mod.rs"]
-mod support;

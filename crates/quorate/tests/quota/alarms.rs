@@ -4,17 +4,16 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_client::{Client, DeleteOptions, Error, Operation, PutOptions, RangeOptions, Txn};
+use quorate_cluster::clients::http::Request;
+use quorate_cluster::clients::metrics::Page;
+use quorate_cluster::process::{Process, WAIT_MAX, run, run_command};
+use quorate_cluster::{Cluster, Member, wait_for};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, PutRequest};
 use tokio::time::timeout;
 
-use crate::support::cluster::{Cluster, Member};
-use crate::support::http::Request;
-use crate::support::metrics::Page;
-use crate::support::process::{Process, WAIT_MAX, run, run_command};
-use crate::support::wait_for;
 use crate::{NO_SPACE, delete_and_compact, is_no_space, wait_for_alarm};
 
 const SMALL: i64 = 30_000;

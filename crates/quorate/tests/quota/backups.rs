@@ -1,12 +1,12 @@
 //! Backups that retain memory while the quota is nearly used.
 
 use quorate_client::{Client, CompactOptions, PutOptions};
+use quorate_cluster::process::WAIT_MAX;
+use quorate_cluster::{Cluster, Member};
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use tonic::{Code, Status, Streaming};
 
-use crate::support::cluster::{Cluster, Member};
-use crate::support::process::WAIT_MAX;
 use crate::{is_no_space, wait_for_alarm};
 
 const VALUE_BYTES: usize = 1_000_000;

@@ -2,6 +2,9 @@
 
 use bytes::Bytes;
 use quorate_client::PutOptions;
+use quorate_cluster::Cluster;
+use quorate_cluster::clients::http::Request;
+use quorate_cluster::process::{Process, WAIT_MAX};
 use quorate_proto::etcdserverpb::cluster_client::ClusterClient;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{MemberAddRequest, RangeRequest, RequestOp, TxnRequest};
@@ -10,9 +13,6 @@ use quorate_proto::v1::queue_client::QueueClient;
 use tonic::Code;
 
 use crate::memory::checked_peak;
-use crate::support::cluster::Cluster;
-use crate::support::http::Request;
-use crate::support::process::{Process, WAIT_MAX};
 
 /// Starts a member with a budget of 8 MiB for bodies.
 fn start() -> Cluster {

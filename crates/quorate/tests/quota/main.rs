@@ -6,14 +6,10 @@ mod alarms;
 mod backups;
 mod bodies;
 mod memory;
-#[path = "../support/mod.rs"]
-mod support;
 
 use quorate_client::{Client, CompactOptions, DeleteOptions, Error};
+use quorate_cluster::{Member, wait_for};
 use tonic::Code;
-
-use crate::support::cluster::Member;
-use crate::support::wait_for;
 
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 

@@ -4,17 +4,16 @@
 //! compares the limit with the peak resident memory that the kernel records for each process.
 //! `QUORATE_BINARY` selects another build.
 
-use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use std::{env, fs};
 
 use futures_util::future::join_all;
 use quorate_client::{Client, Error, Operation, PutOptions, RangeOptions, Txn};
+use quorate_cluster::process::{Process, WAIT_MAX};
+use quorate_cluster::{Cluster, Member, Timing};
 use tokio::time::{sleep, timeout};
 
-use crate::support::cluster::{Cluster, ELECTION_MS, Member};
-use crate::support::process::{PROGRAM, Process, WAIT_MAX};
 use crate::{delete_and_compact, is_no_space, wait_for_alarm};
 
 const LIMIT: u64 = 512_000_000;
@@ -70,11 +69,9 @@ impl Load {
 }
 
 fn spawn(member: &mut Member) {
-    let (usual, election) = (member.command(), ELECTION_MS.to_string());
-    let arguments =
-        usual.get_args().map(|one| if *one == *election { "2000".as_ref() } else { one });
-    let mut command = Command::new(env::var_os("QUORATE_BINARY").unwrap_or(PROGRAM.into()));
-    command.args(arguments).env("QUORATE_MEMORY_LIMIT", LIMIT.to_string());
+    member.timing = Some(Timing::SLOW);
+    let mut command = member.command();
+    command.env("QUORATE_MEMORY_LIMIT", LIMIT.to_string());
     member.process = Some(Process::spawn(&mut command));
 }
 

@@ -2,10 +2,11 @@
 
 use std::io::Write;
 
+use quorate_cluster::Cluster;
+use quorate_cluster::clients::http::{Answer, Request, connect, read_answer};
+use quorate_cluster::process::WAIT_MAX;
+
 use crate::client::{DONE, ask, check};
-use crate::support::cluster::Cluster;
-use crate::support::http::{Answer, Request, connect, read_answer};
-use crate::support::process::WAIT_MAX;
 
 /// Returns a cross-site request that a browser sends without a preflight.
 fn of_a_page(method: &str, path: &str, host: &str) -> Request {

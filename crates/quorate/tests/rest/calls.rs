@@ -2,11 +2,11 @@
 
 use std::cell::Cell;
 
+use quorate_cluster::Cluster;
+use quorate_cluster::clients::http::{Answer, Request};
 use serde_json::{Value, json};
 
 use crate::client::{DONE, ask, check, leader, ports};
-use crate::support::cluster::Cluster;
-use crate::support::http::{Answer, Request};
 
 #[test]
 fn with_one_member() {

@@ -3,9 +3,9 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::cluster::Cluster;
-use crate::support::http::{Answer, Request};
-use crate::support::process::WAIT_MAX;
+use quorate_cluster::Cluster;
+use quorate_cluster::clients::http::{Answer, Request};
+use quorate_cluster::process::WAIT_MAX;
 
 /// Sends a well-formed HTTP request and returns the response.
 #[track_caller]

@@ -5,12 +5,12 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
+use quorate_cluster::Cluster;
+use quorate_cluster::clients::http::{Answer, Request, connect};
+use quorate_cluster::process::WAIT_MAX;
 use serde_json::{Value, json};
 
 use crate::client::{DONE, ask, check, leader, ports};
-use crate::support::cluster::Cluster;
-use crate::support::http::{Answer, Request, connect};
-use crate::support::process::WAIT_MAX;
 
 fn tag(answer: &Answer) -> String {
     answer.header("etag").unwrap_or_else(|| panic!("no ETag: {answer:?}")).to_owned()
@@ -263,7 +263,7 @@ fn a_watch_of_a_compacted_revision_is_rejected() {
 fn compact(port: u16, revision: i64) {
     let (revision, endpoint) = (revision.to_string(), format!("127.0.0.1:{port}"));
     let args = ["compact", &revision, "--endpoints", &endpoint];
-    let done = crate::support::process::quorate(&args).output().unwrap();
+    let done = quorate_cluster::process::quorate(&args).output().unwrap();
     assert!(done.status.success(), "{done:?}");
 }
 

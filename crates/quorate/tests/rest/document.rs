@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use quorate_cluster::Cluster;
+use quorate_cluster::clients::http::Request;
+
 use crate::client::ask;
-use crate::support::cluster::Cluster;
-use crate::support::http::Request;
 
 /// The methods to try. `OPTIONS` is excluded, because every path accepts it for load balancers.
 const METHODS: [&str; 7] = ["get", "head", "put", "post", "delete", "patch", "trace"];

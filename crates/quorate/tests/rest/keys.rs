@@ -1,8 +1,9 @@
 //! A request with an `Idempotency-Key` is applied exactly once.
 
+use quorate_cluster::Cluster;
+use quorate_cluster::clients::http::{Answer, Request, retry};
+
 use crate::client::{DONE, ask, check, leader, ports};
-use crate::support::cluster::Cluster;
-use crate::support::http::{Answer, Request, retry};
 
 fn with_key(method: &str, path: &str, key: &str, body: &str) -> Request {
     let request = Request::new(method, path).header("idempotency-key", key);

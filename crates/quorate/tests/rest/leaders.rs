@@ -7,10 +7,11 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use quorate_cluster::clients::http::{Request, retry};
+use quorate_cluster::process::WAIT_MAX;
+use quorate_cluster::{Cluster, ELECTION_MS};
+
 use crate::client::{DONE, ask, check, leader, ports};
-use crate::support::cluster::{Cluster, ELECTION_MS};
-use crate::support::http::{Request, retry};
-use crate::support::process::WAIT_MAX;
 
 /// The members that claimed to be the leader, by term.
 type Leaders = BTreeMap<u64, BTreeSet<String>>;

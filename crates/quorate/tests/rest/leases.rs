@@ -3,12 +3,12 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use quorate_cluster::Cluster;
+use quorate_cluster::clients::http::{Request, retry};
+use quorate_cluster::process::WAIT_MAX;
 use serde_json::{Value, json};
 
 use crate::client::{DONE, ask, check, leader, ports};
-use crate::support::cluster::Cluster;
-use crate::support::http::{Request, retry};
-use crate::support::process::WAIT_MAX;
 
 const VALUE: Option<&str> = Some(r#"{"value":1}"#);
 

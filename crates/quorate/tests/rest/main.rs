@@ -13,5 +13,3 @@ mod leaders;
 mod leases;
 mod rejected;
 mod repl;
-#[path = "../support/mod.rs"]
-mod support;

@@ -6,9 +6,10 @@ use std::net::Shutdown;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use quorate_cluster::Cluster;
+use quorate_cluster::clients::http::{Request, connect, read_answer};
+
 use crate::client::{DONE, ask, check, leader};
-use crate::support::cluster::Cluster;
-use crate::support::http::{Request, connect, read_answer};
 
 /// Invalid requests, each as call, body, expected status and a fragment of the error.
 const CASES: [(&str, &str, u16, &str); 56] = [

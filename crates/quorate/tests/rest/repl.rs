@@ -2,9 +2,10 @@
 
 use std::process::Stdio;
 
+use quorate_cluster::Cluster;
+use quorate_cluster::process::{Outcome, quorate, run_command};
+
 use crate::client::ask;
-use crate::support::cluster::Cluster;
-use crate::support::process::{Outcome, quorate, run_command};
 
 /// Runs `quorate repl` with these lines as input.
 fn repl(cluster: &Cluster, lines: &str) -> Outcome {

@@ -10,5 +10,3 @@ mod listeners;
 mod login;
 mod peers;
 mod recovery;
-#[path = "../support/mod.rs"]
-mod support;

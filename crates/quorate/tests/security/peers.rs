@@ -7,6 +7,9 @@ use std::process::Command;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use quorate_client::PutOptions;
+use quorate_cluster::pki::{Pki, Port, flags};
+use quorate_cluster::process::{Process, WAIT_MAX, quorate, run_command};
+use quorate_cluster::{Cluster, Member, Timing, ports, wait_for};
 use quorate_proto::METHODS;
 use quorate_tls::pki::{LIFETIME, Subject, Validity};
 use quorate_tls::{Connector, Tls, TlsConfig};
@@ -17,11 +20,6 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
-
-use crate::support::cluster::{Cluster, Member};
-use crate::support::pki::{Pki, Port, flags};
-use crate::support::process::{Process, WAIT_MAX, quorate, run_command};
-use crate::support::wait_for;
 
 const PROTOCOL: u64 = 7;
 const LIST: &str = "/quorate.peer.v1.Members/List";
@@ -296,7 +294,7 @@ async fn a_member_with_the_name_of_a_removed_one_is_elected_after_a_restart() {
 #[tokio::test]
 async fn a_running_cluster_moves_to_tls() {
     let (mut cluster, pki) = (Cluster::start(3), Pki::new(3));
-    let secure = [(); 3].map(|()| format!("https://{}", quorate_ports::free_address()));
+    let secure = [(); 3].map(|()| format!("https://{}", ports::free_address()));
     for (member, secure) in cluster.members.iter_mut().zip(&secure) {
         for (flag, file) in
             [("cert", "peer.crt"), ("key", "peer.key"), ("trusted-ca", "peer-ca.crt")]
@@ -378,10 +376,8 @@ async fn unidentified_connections_are_limited_in_number_and_size() {
     let mut cluster = Cluster::new(1);
     let member = &mut cluster.members[0];
     // The time limit grows with the election timeout, so it closes no connection in this test.
-    let usual = member.command();
-    let arguments = usual.get_args().take_while(|argument| *argument != "--election-timeout");
-    member.process =
-        Some(Process::spawn(quorate(&[]).args(arguments).arg("--election-timeout=40000")));
+    member.timing = Some(Timing { election_ms: 40_000, ..Timing::FAST });
+    member.start();
     member.wait_until_ready();
     let ignored_frames = b"\0\0\0\xff\0\0\0\0\0".repeat(8 * 1024);
     let noisy = stall(member.peer_port, &[OPENING, &ignored_frames].concat()).await;

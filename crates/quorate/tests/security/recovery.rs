@@ -5,10 +5,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use quorate_client::{Client, Options};
-
-use crate::support::cluster::{Cluster, Member};
-use crate::support::http::Request;
-use crate::support::process::{WAIT_MAX, quorate, run};
+use quorate_cluster::clients::http::Request;
+use quorate_cluster::process::{WAIT_MAX, quorate, run};
+use quorate_cluster::{Cluster, Member};
 
 const COMPLETED: &str = "completed the offline reset";
 

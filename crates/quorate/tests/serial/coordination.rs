@@ -2,6 +2,8 @@
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use quorate_client::{RangeOptions, WatchOptions};
+use quorate_cluster::process::WAIT_MAX;
+use quorate_cluster::{Cluster, Member, exclusive};
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest};
 use quorate_proto::v3lockpb::lock_client::LockClient;
@@ -12,10 +14,6 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::Code;
 use tonic::transport::Channel;
-
-use crate::support::cluster::{Cluster, Member};
-use crate::support::exclusive;
-use crate::support::process::WAIT_MAX;
 
 fn with_cluster(members: usize, test: impl AsyncFnOnce(Cluster)) {
     let _guard = exclusive();

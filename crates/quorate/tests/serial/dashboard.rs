@@ -4,18 +4,16 @@ use std::io::Write;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
+use quorate_cluster::clients::browser::{Browser, Screenshots};
+use quorate_cluster::clients::http::Request;
+use quorate_cluster::clients::writer::Writer;
+use quorate_cluster::process::WAIT_MAX;
+use quorate_cluster::{Cluster, Member, exclusive};
 use quorate_proto::etcdserverpb::LeaseGrantRequest;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use rustix::process::Signal;
 use serde_json::Value;
 use tokio::runtime::Runtime;
-
-use crate::support::browser::{Browser, Screenshots};
-use crate::support::cluster::{Cluster, Member};
-use crate::support::exclusive;
-use crate::support::http::Request;
-use crate::support::load::writer::Writer;
-use crate::support::process::WAIT_MAX;
 
 #[test]
 fn the_page_is_served_with_its_headers() {

@@ -10,12 +10,12 @@
 use std::time::{Duration, Instant};
 
 use quorate_client::RangeOptions;
+use quorate_cluster::process::WAIT_MAX;
 use rustix::process::Signal;
 use tokio::task::JoinSet;
 
 use crate::support::history::Outcome;
 use crate::support::load;
-use crate::support::process::WAIT_MAX;
 use crate::support::scenario::{ACKS_BETWEEN, Failovers, Scenario, rounds};
 
 /// Repeatedly kills the leader, waits for the failover, and restarts the member.

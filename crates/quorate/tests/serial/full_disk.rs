@@ -11,6 +11,9 @@ use std::process::Command;
 
 use futures_util::stream::{self, StreamExt};
 use quorate_client::{Client, CompactOptions, DeleteOptions, Options, PutOptions, RangeOptions};
+use quorate_cluster::clients::http::{Answer, Request, connect};
+use quorate_cluster::process::{WAIT_MAX, run};
+use quorate_cluster::{Cluster, Member, exclusive, wait_for};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
@@ -27,11 +30,6 @@ use tonic::transport::Endpoint;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
-
-use crate::support::cluster::{Cluster, Member};
-use crate::support::http::{Answer, Request, connect};
-use crate::support::process::{WAIT_MAX, run};
-use crate::support::{exclusive, wait_for};
 
 /// A script that mounts 64 MB at `$0`, fills most of it, and runs the remaining arguments.
 const ON_SMALL_DISK: &str = r#"

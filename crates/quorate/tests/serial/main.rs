@@ -1,7 +1,7 @@
 //! End-to-end tests that measure time or put the machine under load.
 //!
-//! They run one at a time: each test that starts members holds [`support::exclusive`], directly or
-//! through its fixture. Cargo runs no other test binary at the same time.
+//! They run one at a time: each test that starts members holds [`quorate_cluster::exclusive`],
+//! directly or through its fixture. Cargo runs no other test binary at the same time.
 
 #![cfg(test)]
 

@@ -8,9 +8,8 @@ use std::env;
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-use crate::support::cluster::Cluster;
-use crate::support::exclusive;
-use crate::support::http::Request;
+use quorate_cluster::clients::http::Request;
+use quorate_cluster::{Cluster, exclusive};
 
 #[test]
 fn fuzzed_responses_match_the_document() {

@@ -8,6 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_client::{Client, Error, Operation, Options, PutOptions, RangeOptions, Txn};
+use quorate_cluster::process::WAIT_MAX;
+use quorate_cluster::{Cluster, Member, exclusive};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{PutRequest, PutResponse};
 use tokio::runtime::{Builder, Runtime};
@@ -17,9 +19,6 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Response, Status};
 
-use crate::support::cluster::{Cluster, Member};
-use crate::support::exclusive;
-use crate::support::process::WAIT_MAX;
 use crate::support::scenario::rounds;
 
 const WRITERS: usize = 8;

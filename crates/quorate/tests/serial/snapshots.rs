@@ -6,12 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use quorate_client::{Client, CompactOptions, PutOptions, RangeOptions};
+use quorate_cluster::process::WAIT_MAX;
+use quorate_cluster::programs::program;
+use quorate_cluster::{Cluster, Member, exclusive};
 use quorate_server::backup::Backup;
 use tokio::runtime::{Builder, Runtime};
-
-use crate::support::cluster::{Cluster, Member};
-use crate::support::exclusive;
-use crate::support::process::WAIT_MAX;
 
 /// A few dozen values of this size fill a log segment.
 const VALUE_BYTES: usize = 1024 * 1024;
@@ -158,7 +157,7 @@ fn a_damaged_segment_is_not_backed_up_and_is_written_again() {
     // Returns whether the backup has a copied segment, and the hash of its content.
     let save = |name| {
         let file = directory.path().join(name);
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        let mut command = Command::new(program());
         command.args(["snapshot", "save", "--endpoints", &url]).arg(&file);
         assert!(command.output().unwrap().status.success());
         let is_copy = fs::read(&file).unwrap()[..1024].windows(7).any(|name| name == b"segment");

@@ -5,13 +5,13 @@ use std::sync::{Arc, MutexGuard};
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, RangeOptions};
+use quorate_cluster::process::WAIT_MAX;
+use quorate_cluster::{Cluster, ELECTION_MS};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 
-use super::cluster::{Cluster, ELECTION_MS};
 use super::history::{Action, Content, History, Outcome};
 use super::load::{self, COUNTERS, Load, counter};
-use super::process::WAIT_MAX;
 
 /// The request timeout of the load clients. It exceeds the time for which a member is paused.
 const CLIENT_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -64,7 +64,7 @@ impl Scenario {
     }
 
     fn prepare(seed: u64, flags: &[&str], start: impl FnOnce(&mut Cluster)) -> Self {
-        let guard = super::exclusive();
+        let guard = quorate_cluster::exclusive();
         let begun = Instant::now();
         let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let mut cluster = Cluster::new(3);

@@ -9,11 +9,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
+use quorate_cluster::process::Process;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use rustix::io::Errno;
 use rustix::process::Pid;
 
-use super::process::{self, Process, execute};
+use super::launch::{self, execute};
 
 /// The variable that is set after this program has entered its own mount namespace.
 const IN_NAMESPACE: &str = "QUORATE_FAULTS_IN_NAMESPACE";
@@ -93,12 +94,12 @@ pub(crate) struct Tracer {
 impl Tracer {
     /// Applies `action`, such as `error=EIO`, to the system calls in the list `calls`.
     pub(crate) fn attach(pid: Pid, calls: &str, action: &str, output: PathBuf) -> Result<Self> {
-        let mut strace = process::command("strace");
-        strace.args(["-f", "-p", &pid.as_raw_pid().to_string()]);
+        let wrapper = launch::wrapper();
+        let mut strace = Command::new(&wrapper[0]);
+        strace.args(&wrapper[1..]).args(["strace", "-f", "-p", &pid.as_raw_pid().to_string()]);
         strace.args(["-e", &format!("trace={calls}"), "-e", &format!("inject={calls}:{action}")]);
-        let file = File::create(&output)?;
-        strace.stdout(file.try_clone()?).stderr(file);
-        Ok(Self { process: Process::spawn(&mut strace)?, calls: calls.to_owned(), output })
+        let process = launch::spawn(&mut strace, File::create(&output)?)?;
+        Ok(Self { process, calls: calls.to_owned(), output })
     }
 
     /// Returns the number of traced calls, including those that have not returned.

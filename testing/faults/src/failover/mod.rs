@@ -46,7 +46,7 @@ impl Run<'_> {
         tasks.shutdown().await;
         let member = name(active.member);
         if recovery.is_err() {
-            let path = self.cluster.members[active.member].log.with_file_name("calls.txt");
+            let path = self.cluster.log(active.member).with_file_name("calls.txt");
             fs::write(path, list(&application.calls.borrow(), rule)?)?;
         }
         let recovery = recovery.with_context(|| format!("at {member}"))?;

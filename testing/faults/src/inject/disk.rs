@@ -91,7 +91,7 @@ impl Run<'_> {
                 (tracer, format!("waited {delay:?} for each of {syncs} syncs"))
             }
         };
-        tracer.process.signal(Signal::TERM)?;
+        tracer.process.signal(Signal::TERM);
         self.wait_for_exit(&mut tracer.process).await?;
         Ok(effect)
     }
@@ -108,12 +108,12 @@ impl Run<'_> {
         });
         let is_full = async |run: &mut Self| {
             run.volume(member)?.fill()?;
-            Ok((run.cluster.members[member].metric(DISK_FULL).await? == 1).then_some(()))
+            Ok((run.cluster.metric(member, DISK_FULL).await? == 1).then_some(()))
         };
         self.wait_for("the member to report a full disk", is_full).await
     }
 
     fn volume(&self, member: usize) -> Result<&Volume> {
-        self.cluster.members[member].volume.as_ref().context("the member has no volume")
+        self.cluster.volumes.get(member).context("the member has no volume")
     }
 }

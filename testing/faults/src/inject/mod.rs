@@ -13,13 +13,15 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures_util::future::join_all;
+use quorate_cluster::Server;
+use quorate_cluster::process::Process;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
 
 use crate::cluster::disk::Tracer;
+use crate::cluster::launch::is_stopped;
 use crate::cluster::name;
 use crate::cluster::network::Condition;
-use crate::cluster::process::{Process, is_stopped};
 use crate::load::history::Ack;
 use crate::run::Run;
 use crate::schedule::{Fault, Kind};
@@ -66,12 +68,16 @@ impl Run<'_> {
     /// Stops a member with SIGTERM, and starts it with another binary.
     pub(crate) async fn replace(&mut self, member: usize, binary: usize) -> Result<String> {
         let mut process = self.cluster.release(member);
-        process.signal(Signal::TERM)?;
+        process.signal(Signal::TERM);
         let status = self.wait_for_exit(&mut process).await?;
-        let stopped = &mut self.cluster.members[member];
-        ensure!(status.success(), "{} ended with {status}{}", name(member), stopped.excerpt());
-        let new = self.plan.binaries[binary].clone();
-        let old = std::mem::replace(&mut stopped.binary, new.clone());
+        ensure!(
+            status.success(),
+            "{} ended with {status}{}",
+            name(member),
+            self.cluster.excerpt(member)
+        );
+        let (old, new) = (&self.plan.binaries[1 - binary], &self.plan.binaries[binary]);
+        self.cluster.members[member].server = Server::Quorate(new.clone());
         self.wait_for_others(member).await?;
         self.cluster.start(member)?;
         self.recover().await.with_context(|| {
@@ -104,7 +110,7 @@ impl Run<'_> {
     async fn pause(&mut self, active: Active) -> Result<String> {
         let (member, load) = (active.member, self.load.clone());
         let pid = self.cluster.process(member).pid();
-        self.cluster.process(member).signal(Signal::STOP)?;
+        self.cluster.process(member).signal(Signal::STOP);
         self.wait_for("the process to stop", async |_| Ok(is_stopped(pid)?.then_some(()))).await?;
         let ack = self.hold(active).await?;
         ensure!(is_stopped(pid)?, "the fault had no effect: the process runs");
@@ -112,9 +118,9 @@ impl Run<'_> {
         let reads = join_all((0..4).map(|_| load.read(member, false)));
         let resume = async {
             sleep(RUN_INTERVAL).await;
-            self.cluster.process(member).signal(Signal::CONT)
+            self.cluster.process(member).signal(Signal::CONT);
         };
-        tokio::join!(reads, resume).1?;
+        tokio::join!(reads, resume);
         Ok(format!("was stopped while the others reached revision {}", ack.revision))
     }
 
@@ -140,13 +146,13 @@ impl Run<'_> {
 
     async fn fall_behind(&mut self, active: Active) -> Result<String> {
         let Active { member, other, .. } = active;
-        let count =
-            async |run: &mut Self| run.cluster.members[member].metric(SNAPSHOTS_INSTALLED).await;
+        let count = async |run: &mut Self| run.cluster.metric(member, SNAPSHOTS_INSTALLED).await;
         let before = self.wait_for("the metrics", async |run| count(run).await.map(Some)).await?;
         self.cluster.network.set(Condition::Isolated(member));
         self.wait_for_others(member).await?;
-        let others = self.cluster.members.iter().enumerate().filter(|(index, _)| *index != member);
-        let segments = others.map(|(_, it)| it.newest_segment()).collect::<Result<Vec<_>>>()?;
+        let others = (0..self.load.members()).filter(|other| *other != member);
+        let segments =
+            others.map(|it| self.cluster.newest_segment(it)).collect::<Result<Vec<_>>>()?;
         let pad = async |run: &mut Self| {
             run.load.pad(other).await;
             Ok(segments.iter().all(|segment| !segment.exists()).then_some(()))
@@ -172,7 +178,7 @@ impl Run<'_> {
             result = hold => result?,
             result = throttle(pid, stop, &stops) => result?,
         }
-        self.cluster.process(active.member).signal(Signal::CONT)?;
+        self.cluster.process(active.member).signal(Signal::CONT);
         Ok(format!("was stopped {} times for {} ms", stops.get(), stop.as_millis()))
     }
 
@@ -203,7 +209,7 @@ impl Run<'_> {
         let mut process = self.cluster.release(active.member);
         let status = self.wait_for_exit(&mut process).await?;
         self.wait_for_exit(&mut tracer.process).await?;
-        let (failed, log) = (tracer.injected()?, self.cluster.members[active.member].excerpt());
+        let (failed, log) = (tracer.injected()?, self.cluster.excerpt(active.member));
         ensure!(
             0 < failed && status.code() == Some(1),
             "the member ended with {status} after {failed} failed calls{log}"
@@ -236,7 +242,7 @@ impl Run<'_> {
     async fn kill_members(&mut self, members: &[usize]) -> Result<()> {
         self.cluster.check_running()?;
         let mut processes: Vec<_> = members.iter().map(|it| self.cluster.release(*it)).collect();
-        processes.iter_mut().try_for_each(|process| process.signal(Signal::KILL))?;
+        processes.iter_mut().for_each(|process| process.signal(Signal::KILL));
         for (member, process) in members.iter().zip(&mut processes) {
             let status = self.wait_for_exit(process).await?;
             let is_killed = status.signal() == Some(Signal::KILL.as_raw());
@@ -246,11 +252,11 @@ impl Run<'_> {
     }
 
     async fn wait_for_exit(&mut self, process: &mut Process) -> Result<ExitStatus> {
-        self.wait_for("the process to exit", async |_| process.exit_status()).await
+        self.wait_for("the process to exit", async |_| Ok(process.has_ended())).await
     }
 
     fn trace(&mut self, member: usize, calls: &str, action: &str) -> Result<Tracer> {
-        let output = self.cluster.members[member].log.with_extension("strace");
+        let output = self.cluster.log(member).with_extension("strace");
         Tracer::attach(self.cluster.process(member).pid(), calls, action, output)
     }
 

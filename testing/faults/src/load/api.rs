@@ -190,7 +190,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_request_without_effect_is_rejected() {
-        let url = crate::cluster::url(quorate_ports::free());
+        let url = crate::cluster::url(quorate_cluster::ports::free());
         let closed = Channel::from_shared(url).unwrap().connect_lazy();
         let unsent = send(closed, &Request::Put { key: 0, value: 1 }).await;
         assert!(matches!(unsent, Err(Failure::Rejected(_))), "{unsent:?}");

@@ -9,11 +9,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use quorate_client::{PutOptions, RangeOptions};
+use quorate_cluster::Cluster;
+use quorate_cluster::clients::http::Request;
+use quorate_cluster::process::WAIT_MAX;
 
 use self::http2::PREFACE;
-use crate::support::cluster::Cluster;
-use crate::support::http::Request;
-use crate::support::process::WAIT_MAX;
 
 /// The member's timeout for the start of a request, plus a margin for a busy machine.
 const BEGIN_MAX: Duration = Duration::from_secs(25);

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use quorate_client::{DeleteOptions, Election, Error, Lock, Loss, Txn, WatchOptions};
+use quorate_cluster::clients::http::Request;
 
 use super::{Fixture, in_time};
-use crate::support::http::Request;
 
 #[tokio::test]
 async fn a_lock_is_exclusive_fenced_and_safe_to_cancel() {

@@ -3,11 +3,12 @@
 use std::io::{self, Write};
 use std::process::Command;
 
+use quorate_cluster::process::{Process, WAIT_MAX};
+use quorate_cluster::programs::program;
 use rustix::process::Signal;
 use serde_json::Value;
 
 use super::{Fixture, assert_exit};
-use crate::support::process::{PROGRAM, Process, WAIT_MAX};
 
 #[tokio::test]
 async fn watch_txn_and_lease_report_results_and_errors() {
@@ -74,7 +75,7 @@ async fn signals_do_not_separate_a_command_from_its_lock() {
     let fixture = Fixture::start(1).await;
     // The child of a killed shell cannot acquire the lock, because it is still held.
     let script = "(kill $$; \"$0\" lock a --timeout 300ms -- true; echo $?) & wait";
-    let outcome = fixture.exits_with(143, &format!("lock a -- sh -c '{script}' '{PROGRAM}'"));
+    let outcome = fixture.exits_with(143, &format!("lock a -- sh -c '{script}' '{}'", program()));
     assert_eq!(outcome.stdout, "124\n");
 
     let mut holder = fixture.spawn("lock b -- sh -c 'echo started; exec sleep 100'");
@@ -95,7 +96,7 @@ async fn signals_do_not_separate_a_command_from_its_lock() {
     }
     // `script` provides a terminal, `set -m` enables Ctrl-Z, and `timeout` has its own group.
     let job = r#"echo started; read line; timeout 100 sh -c "echo resumed; exec sleep 100"; :"#;
-    let line = format!("set -m; '{PROGRAM}' lock c -- sh -c '{job}'; exit $?");
+    let line = format!("set -m; '{}' lock c -- sh -c '{job}'; exit $?", program());
     let (input, mut keyboard) = io::pipe().unwrap();
     let mut command = script();
     command.args(["-qec", &line, "/dev/null"]).env("SHELL", "/bin/sh").stdin(input);

@@ -7,9 +7,8 @@ mod failover;
 use std::process::Command;
 
 use quorate_client::{Client, Options, RangeOptions, WatchOptions};
-
-use crate::support::cluster::Cluster;
-use crate::support::process::{Outcome, Process, WAIT_MAX, quorate, run_command};
+use quorate_cluster::Cluster;
+use quorate_cluster::process::{Outcome, Process, WAIT_MAX, quorate, run_command};
 
 /// A cluster whose first endpoint is its initial leader.
 struct Fixture {

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
 use prost::Message;
+use quorate_cluster::{Cluster, Member, wait_for};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest};
@@ -10,9 +11,6 @@ use rustix::process::Signal;
 use tokio::net::TcpStream;
 use tonic::codegen::http;
 use tonic::{Request, Status};
-
-use crate::support::cluster::{Cluster, Member};
-use crate::support::wait_for;
 
 /// Reads the local state, which needs a leader only because of the metadata.
 async fn read(mut kv: KvClient<tonic::transport::Channel>, has_leader: &str) -> Result<(), Status> {

@@ -2,9 +2,10 @@
 
 use std::fs;
 
+use quorate_cluster::directory::{content, difference};
+use quorate_cluster::{READY, ports};
+
 use super::*;
-use crate::support::cluster::READY;
-use crate::support::directory::{content, difference};
 
 fn write(member: &Member, value: &str) {
     member.wait_until_ready();
@@ -131,7 +132,7 @@ fn a_sole_founder_rejoins_its_restored_cluster() {
 fn a_sole_founder_rejoins_after_a_change_of_its_url() {
     let mut cluster = grown();
     let first = &mut cluster.members[0];
-    first.peer_port = quorate_ports::free();
+    first.peer_port = ports::free();
     first.peer_listener_port = first.peer_port;
     let (url, endpoint) = (first.peer_url(), first.client_url());
     succeeds(&["member", "update", "n1", "--peer-urls", &url, "--endpoints", &endpoint]);

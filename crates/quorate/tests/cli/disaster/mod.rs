@@ -9,10 +9,9 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quorate_client::{Client, PutOptions, RangeOptions};
+use quorate_cluster::process::{WAIT_MAX, quorate, run_command};
+use quorate_cluster::{Cluster, Member};
 use tokio::runtime::{Builder, Runtime};
-
-use crate::support::cluster::{Cluster, Member};
-use crate::support::process::{WAIT_MAX, quorate, run_command};
 
 /// The number of keys written before the backup starts.
 const KEYS: usize = 60;

@@ -3,11 +3,11 @@
 use std::fs;
 use std::process::Command;
 
+use quorate_cluster::process::{Process, quorate, run, run_command};
+use quorate_cluster::{Cluster, Member};
 use tempfile::TempDir;
 
 use super::{restore, succeeds};
-use crate::support::cluster::{Cluster, Member};
-use crate::support::process::{Process, quorate, run, run_command};
 
 const OTHER_ID: &str = "it rejoins only with --initial-cluster-state existing";
 

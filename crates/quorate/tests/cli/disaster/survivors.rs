@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
+use quorate_cluster::clients::http::Request;
+use quorate_cluster::clients::metrics::Page;
+use quorate_cluster::process::{run, run_command};
+use quorate_cluster::{Cluster, Member, READY};
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{SnapshotRequest, StatusRequest};
 use serde_json::Value;
 use tonic::Code;
 
 use super::{runtime, succeeds};
-use crate::support::cluster::{Cluster, Member, READY};
-use crate::support::http::Request;
-use crate::support::metrics::Page;
-use crate::support::process::{run, run_command};
 
 const FORCE: &str = "--force-new-cluster";
 const REFUSAL: &str = "cannot force a new cluster";

@@ -3,15 +3,15 @@
 use std::fs;
 use std::os::unix::net::UnixDatagram;
 
+use quorate_cluster::clients::http::Request;
+use quorate_cluster::pki;
+use quorate_cluster::process::{Process, WAIT_MAX};
 use quorate_tls::TlsConfig;
 use quorate_tls::pki::{Authority, LIFETIME, Subject, Usage, Validity};
 use rustix::process::Signal;
 use yaml_rust2::{Yaml, YamlLoader};
 
 use super::{DEFAULT_URLS, READY, Site};
-use crate::support::http::Request;
-use crate::support::pki;
-use crate::support::process::{Process, WAIT_MAX};
 
 pub(super) fn yaml(text: &str) -> Yaml {
     YamlLoader::load_from_str(text).unwrap().remove(0)

@@ -4,13 +4,14 @@ use std::fs;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
+use quorate_cluster::process::{Outcome, Process, run_command};
+use quorate_cluster::programs::find_etcd;
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_server::API_VERSION;
 
 use super::{DEFAULT_URLS, READY, Site};
-use crate::servers::{channel, find_etcd};
-use crate::support::process::{Outcome, Process, run_command};
+use crate::servers::channel;
 
 fn run(site: &Site, line: &str) -> Outcome {
     run_command(&mut site.command("host", line, &DEFAULT_URLS))

@@ -12,11 +12,11 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use quorate_cluster::clients::http::Request;
+use quorate_cluster::ports;
+use quorate_cluster::process::{Outcome, Process, quorate, run_command, without_settings};
+use quorate_cluster::programs::{find_etcd, program};
 use tempfile::TempDir;
-
-use crate::servers::{find_etcd, without_settings};
-use crate::support::http::Request;
-use crate::support::process::{Outcome, PROGRAM, Process, quorate, run_command};
 
 const READY: &str = "ready to serve client requests";
 
@@ -38,12 +38,12 @@ struct Site {
 
 impl Site {
     fn quorate() -> Self {
-        Self::new(Path::new(PROGRAM))
+        Self::new(Path::new(program()))
     }
 
     /// Returns a site for quorate and, if it is installed, one for etcd.
     fn both() -> impl Iterator<Item = Self> {
-        [PROGRAM.into()].into_iter().chain(find_etcd()).map(|program| Self::new(&program))
+        [program().into()].into_iter().chain(find_etcd()).map(|program| Self::new(&program))
     }
 
     fn new(program: &Path) -> Self {
@@ -52,7 +52,7 @@ impl Site {
         Self {
             directory,
             ports: RefCell::default(),
-            is_quorate: program == Path::new(PROGRAM),
+            is_quorate: program == Path::new(self::program()),
             client_flags: Vec::new(),
         }
     }
@@ -66,7 +66,7 @@ impl Site {
 
     /// Returns the loopback port that stands for a port of a host.
     fn port(&self, host: &str, port: u16) -> u16 {
-        *self.ports.borrow_mut().entry((host.to_owned(), port)).or_insert_with(quorate_ports::free)
+        *self.ports.borrow_mut().entry((host.to_owned(), port)).or_insert_with(ports::free)
     }
 
     /// Replaces the addresses and data directories in a text that `host` reads.

@@ -4,6 +4,9 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::process::Command;
 
+use quorate_cluster::pki;
+use quorate_cluster::process::{Process, quorate, run_command};
+use quorate_cluster::programs::program;
 use quorate_tls::TlsConfig;
 use quorate_tls::pki::{Authority, LIFETIME, Subject, Usage, Validity};
 use yaml_rust2::{Yaml, YamlLoader};
@@ -11,8 +14,6 @@ use yaml_rust2::{Yaml, YamlLoader};
 use super::files::{strings, yaml};
 use super::{READY, Site};
 use crate::kubernetes::rendered;
-use crate::support::pki;
-use crate::support::process::{PROGRAM, Process, quorate, run_command};
 
 const IMAGE: &str = include_str!("../../../../../deploy/Dockerfile");
 const COMPOSE: &str = include_str!("../../../../../deploy/compose.yaml");
@@ -22,7 +23,7 @@ const START: &str = include_str!("../../../../../deploy/kubernetes/base/start.sh
 /// Starts members with the image's variables and their own, enables users, and runs the image's
 /// health check.
 fn start(site: &Site, hosts: [&str; 3], variables: impl Fn(&str) -> String) -> [Process; 3] {
-    symlink(PROGRAM, site.directory.path().join("quorate")).unwrap();
+    symlink(program(), site.directory.path().join("quorate")).unwrap();
     let command = |host, line: &str| {
         let text = format!("{IMAGE} {}", variables(host));
         let variables: Vec<_> =

@@ -6,9 +6,11 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use quorate_cluster::process::{Process, run_command, without_settings};
+use quorate_cluster::programs::{find_etcd, find_etcdctl, program};
+use quorate_cluster::{ports, print_line};
+
 use super::{READY, Site};
-use crate::servers::{find_etcd, find_etcdctl, print_line, without_settings};
-use crate::support::process::{PROGRAM, Process, run_command};
 
 const README: &str = include_str!("../../../../../README.md");
 const TOUR: &str = include_str!("../../../../../docs/using/tour.md");
@@ -23,9 +25,9 @@ fn blocks(document: &str, title: &str) -> Vec<String> {
 /// Installs the client programs. Without etcdctl, quorate replaces it, because it has the same
 /// syntax.
 fn install_clients(directory: &Path) {
-    let etcdctl = find_etcdctl().unwrap_or_else(|| PROGRAM.into());
+    let etcdctl = find_etcdctl().unwrap_or_else(|| program().into());
     symlink(etcdctl.canonicalize().unwrap(), directory.join("etcdctl")).unwrap();
-    symlink(PROGRAM, directory.join("quorate")).unwrap();
+    symlink(program(), directory.join("quorate")).unwrap();
 }
 
 /// Replaces the default client ports of `quorate dev`.
@@ -44,7 +46,7 @@ fn the_commands_of_try_it_and_the_tour_work() {
     install_clients(directory.path());
     // With this file, curl reports an HTTP error in its exit status.
     fs::write(directory.path().join(".curlrc"), "fail\nnoproxy = *\n").unwrap();
-    let ports = [(); 3].map(|()| quorate_ports::free_pair());
+    let ports = [(); 3].map(|()| ports::free_pair());
     let path = format!("{}:{}", directory.path().display(), std::env::var("PATH").unwrap());
     let shell = |line: &str| {
         let mut shell = Command::new("/bin/sh");
@@ -130,7 +132,7 @@ fn the_commands_of_replace_etcd_yield_one_cluster() {
 
     let installed = site.directory.path().join("etcd");
     fs::remove_file(&installed).unwrap();
-    symlink(PROGRAM, installed).unwrap();
+    symlink(program(), installed).unwrap();
     let snapshot = fs::read(site.home(HOSTS[0]).join("etcd.db")).unwrap();
     for (host, number) in HOSTS.into_iter().zip(1..) {
         if site.is_quorate {

@@ -22,10 +22,12 @@ mod users;
 use std::path::Path;
 use std::thread;
 
+use quorate_cluster::print_line;
+use quorate_cluster::programs::find_etcd;
+
 use self::random::Generator;
 use self::session::Session;
 use self::summary::Summary;
-use crate::servers::{find_etcd, print_line};
 
 #[tokio::test]
 async fn hand_written_requests_match_etcd() {

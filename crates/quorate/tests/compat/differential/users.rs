@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
 
+use quorate_cluster::print_line;
+use quorate_cluster::programs::{find_etcd, program};
 use quorate_proto::authpb::{Permission, UserAddOptions};
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
@@ -22,7 +24,7 @@ use super::random::Generator;
 use super::streams::{next, requests};
 use super::summary::Summary;
 use super::target::merge_chunks;
-use crate::servers::{Servers, channel, find_etcd, print_line};
+use crate::servers::{Servers, channel};
 
 /// An administrator that never changes and always has a current token.
 const ADMIN: &str = "admin";
@@ -48,11 +50,9 @@ async fn users_with_signed_tokens_match_etcd() {
 
 async fn run(tokens: &str) {
     let Some(etcd) = find_etcd() else { return };
-    let quorate =
-        std::env::var_os("QUORATE_BINARY").unwrap_or(env!("CARGO_BIN_EXE_quorate").into());
     let (theirs, ours) = tokio::join!(
         Side::start(&etcd, "--unsafe-no-fsync", 1, tokens),
-        Side::start(quorate.as_ref(), "serve", 3, tokens)
+        Side::start(program().as_ref(), "serve", 3, tokens)
     );
     let seed = number("QUORATE_DIFF_SEED", 1);
     let mut pair = Pair {

@@ -13,7 +13,7 @@ pub(crate) fn members(ctl: &Ctl, servers: &Servers) {
     let mut ids = Vec::new();
     for (number, url) in servers.urls.iter().enumerate() {
         let rest =
-            format!(", started, m{}, {}, {url}, false", number + 1, servers.peer_urls[number],);
+            format!(", started, n{}, {}, {url}, false", number + 1, servers.peer_urls[number],);
         let id = text.lines().find_map(|line| line.strip_suffix(&rest));
         let id = id.unwrap_or_else(|| panic!("no member{rest} in {text}"));
         ids.push(u64::from_str_radix(id, 16).unwrap());

@@ -4,11 +4,10 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use quorate_cluster::pki;
+use quorate_cluster::process::without_settings;
 use quorate_tls::TlsConfig;
 use serde_json::Value;
-
-use crate::servers::without_settings;
-use crate::support::pki;
 
 /// An etcdctl with fixed endpoints.
 #[derive(Clone)]

@@ -3,10 +3,12 @@
 use std::fs;
 use std::process::Command;
 
+use quorate_cluster::process::without_settings;
+use quorate_cluster::programs::program;
 use serde_json::Value;
 
 use super::ctl::Ctl;
-use crate::servers::{Servers, without_settings};
+use crate::servers::Servers;
 
 /// All members must return the same hash for a revision.
 pub(crate) fn hashes(ctl: &Ctl, servers: &Servers) {
@@ -56,7 +58,7 @@ pub(crate) fn snapshots(ctl: &Ctl, servers: &Servers, is_ours: bool) {
         assert!(text.contains(&format!("Snapshot saved at {path}")), "{text}");
         assert!(fs::metadata(&file).unwrap().len() % 512 == 32);
         if is_ours {
-            let mut quorate = Command::new(env!("CARGO_BIN_EXE_quorate"));
+            let mut quorate = Command::new(program());
             without_settings(&mut quorate);
             let output = quorate.args(["snapshot", "status", "-w", "json", path]).output().unwrap();
             let error = String::from_utf8_lossy(&output.stderr);

@@ -11,8 +11,10 @@ mod maintenance;
 mod tls;
 mod users;
 
+use quorate_cluster::programs::{find_etcd, find_etcdctl};
+
 use self::ctl::Ctl;
-use crate::servers::{Servers, find_etcd, find_etcdctl};
+use crate::servers::Servers;
 
 #[tokio::test]
 async fn etcdctl_works() {

@@ -1,17 +1,21 @@
 //! etcdctl against a cluster with mutual TLS.
 
+use std::sync::Arc;
+
+use quorate_cluster::Cluster;
+use quorate_cluster::pki::{Pki, Port};
+use quorate_cluster::process::Process;
+use quorate_cluster::programs::find_etcdctl;
+
 use super::ctl::Ctl;
 use super::try_all;
-use crate::servers::{Servers, find_etcdctl};
-use crate::support::cluster::Cluster;
-use crate::support::pki::{Pki, Port};
-use crate::support::process::Process;
+use crate::servers::Servers;
 
 #[tokio::test]
 async fn etcdctl_works_with_mutual_tls() {
     let Some(program) = find_etcdctl() else { return };
-    let pki = Pki::new(0);
-    let mut servers = Servers::quorate_with(3, Some(&pki)).await;
+    let pki = Arc::new(Pki::new(3));
+    let mut servers = Servers::quorate_with_tls(3, &pki).await;
     let ctl = Ctl::new(&program, &servers.urls).with_tls(&pki.client("root"));
     try_all(&ctl, &servers, true);
     coordination(&ctl);

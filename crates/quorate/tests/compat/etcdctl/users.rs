@@ -3,12 +3,14 @@
 use std::path::Path;
 use std::process::Command;
 
+use quorate_cluster::clients::http::Request;
+use quorate_cluster::print_line;
+use quorate_cluster::process::quorate;
+use quorate_cluster::programs::{find, find_etcd};
 use serde_json::{Value, json};
 
 use super::ctl::Ctl;
-use crate::servers::{Servers, find, find_etcd, print_line};
-use crate::support::http::Request;
-use crate::support::process::quorate;
+use crate::servers::Servers;
 
 /// Runs each command at another member than the previous one.
 pub(super) fn users_and_roles(all: &Ctl, servers: &Servers) {
@@ -60,7 +62,7 @@ async fn etcd_and_quorate_accept_each_others_json_web_tokens() {
         let directory = tempfile::tempdir().unwrap();
         generate_keys(&openssl, directory.path(), method);
         let start = async |command: &dyn Fn() -> Command, keys: &str| {
-            let prepare = |_: &[&str]| {
+            let prepare = |_: &[String]| {
                 let mut command = command();
                 command.current_dir(&directory).arg("--bcrypt-cost=4");
                 command.arg(format!("--auth-token=jwt,sign-method={method},{keys}"));

@@ -1,9 +1,10 @@
 //! Sends the requests in `cases.txt` to etcd and to quorate, and compares the responses.
 
+use quorate_cluster::programs::find_etcd;
 use serde_json::Value;
 
 use super::client::{Call, large_put};
-use crate::servers::{Servers, find_etcd};
+use crate::servers::Servers;
 
 /// The fields that depend on the process. Only their types are compared.
 const VARYING: [&str; 3] = ["cluster_id", "member_id", "raft_term"];

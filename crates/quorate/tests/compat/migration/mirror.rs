@@ -10,14 +10,13 @@ use quorate_client::{
     Client, CompactOptions, DeleteOptions, Operation, Options, PutOptions, RangeOptions, Txn,
     WatchOptions,
 };
+use quorate_cluster::process::{Lines, Process, WAIT_MAX, quorate, run, run_command};
+use quorate_cluster::programs::{find_etcd, find_etcdutl};
+use quorate_cluster::{Cluster, Server};
 use quorate_proto::etcdserverpb::HashKvRequest;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use rustix::process::Signal;
 use tokio::time::timeout;
-
-use crate::servers::{find_etcd, find_etcdutl};
-use crate::support::cluster::Cluster;
-use crate::support::process::{Lines, Process, WAIT_MAX, quorate, run, run_command};
 
 const SAFE: &str = "safe to switch";
 
@@ -275,10 +274,8 @@ fn etcd(count: usize) -> Cluster {
     let mut cluster = Cluster::new(count);
     let Some(program) = find_etcd() else { return cluster };
     for member in &mut cluster.members {
-        // The script replaces the words `quorate serve`.
-        let script = r#"shift 2; exec "$0" "$@" --unsafe-no-fsync"#;
-        member.wrapper = ["sh", "-c", script, program.to_str().unwrap()].map(String::from).into();
-        member.flags = vec!["--advertise-client-urls".into(), member.client_url()];
+        member.server = Server::Etcd(program.clone());
+        member.flags = vec!["--unsafe-no-fsync".into()];
     }
     cluster
 }

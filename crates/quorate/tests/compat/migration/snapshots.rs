@@ -5,6 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
+use quorate_cluster::print_line;
+use quorate_cluster::process::without_settings;
+use quorate_cluster::programs::{find_etcd, find_etcdctl, find_etcdutl, program};
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{
     CompactionRequest, HashKvRequest, PutRequest, RangeRequest, SnapshotRequest,
@@ -16,11 +19,8 @@ use crate::differential::build::{
     LONG_TTL, all, compact, delete, delete_range, grant, op, put, range, revoke, time_to_live,
 };
 use crate::differential::calls::{Answer, Request};
-use crate::servers::{
-    Servers, channel, find_etcd, find_etcdctl, find_etcdutl, print_line, without_settings,
-};
+use crate::servers::{Servers, channel};
 
-const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
 const LEASES: [i64; 3] = [1, 0xabc, i64::MAX - 1];
 
 /// The programs of one etcd release, and the directory in which commands run.
@@ -68,7 +68,7 @@ impl Tools {
     }
 
     async fn restore_etcd(&self, arguments: &str) -> Servers {
-        let prepare = |member: &[&str]| {
+        let prepare = |member: &[String]| {
             let arguments = format!("snapshot restore {arguments}");
             run(self.command(&self.etcdutl, &arguments).args(member)).unwrap();
             self.command(&self.etcd, "")
@@ -78,10 +78,10 @@ impl Tools {
 
     /// Starts a cluster that keeps the revisions of a file.
     async fn restore_quorate(&self, count: usize, arguments: &str) -> Servers {
-        let prepare = |member: &[&str]| {
+        let prepare = |member: &[String]| {
             let arguments = format!("snapshot restore --bump-revision 0 {arguments}");
-            run(self.command(QUORATE, &arguments).args(member)).unwrap();
-            self.command(QUORATE, "serve")
+            run(self.command(program(), &arguments).args(member)).unwrap();
+            self.command(program(), "serve")
         };
         Servers::prepared(count, prepare).await
     }
@@ -89,7 +89,7 @@ impl Tools {
     /// Asserts that a restore fails with one line, and writes nothing.
     fn assert_rejected(&self, arguments: &str, text: &str) {
         let arguments = format!("snapshot restore --data-dir rejected {arguments}");
-        let error = run(&mut self.command(QUORATE, &arguments)).unwrap_err();
+        let error = run(&mut self.command(program(), &arguments)).unwrap_err();
         assert!(error.contains(text) && error.lines().count() == 1, "{text}: {error}");
         assert!(!self.path("rejected").exists());
     }
@@ -178,9 +178,9 @@ async fn round_trip(tools: &Tools) {
     assert_same(&first, &ours, (compacted - 1..now).step_by(13)).await;
 
     let now = send(&ours, writes(2, 80)).await;
-    tools.client(QUORATE, &ours, "topic create jobs");
-    tools.client(QUORATE, &ours, "send jobs precious");
-    tools.client(QUORATE, &ours, "snapshot save --format etcd ours.db");
+    tools.client(program(), &ours, "topic create jobs");
+    tools.client(program(), &ours, "send jobs precious");
+    tools.client(program(), &ours, "snapshot save --format etcd ours.db");
     // This command runs bbolt's consistency check.
     assert_eq!(tools.json(&tools.etcdutl, "snapshot status ours.db")["revision"], now);
     let second = tools.restore_etcd("ours.db").await;
@@ -193,10 +193,10 @@ async fn round_trip(tools: &Tools) {
     }
     tools.save(&second, "second.db");
     tools.json(&tools.etcdutl, "snapshot status second.db");
-    assert_eq!(tools.json(QUORATE, "snapshot status second.db")["cluster"], Value::Null);
+    assert_eq!(tools.json(program(), "snapshot status second.db")["cluster"], Value::Null);
     let last = tools.restore_quorate(1, "second.db").await;
     assert_same(&ours, &last, now - 1..now + 22).await;
-    assert_eq!(tools.client(QUORATE, &last, "take jobs"), "precious\n");
+    assert_eq!(tools.client(program(), &last, "take jobs"), "precious\n");
 }
 
 #[tokio::test]
@@ -242,7 +242,7 @@ async fn revisions_are_bumped_by_default_and_a_bump_of_etcd_is_kept() {
     let etcd = tools.restore_etcd("empty.db --bump-revision 500 --mark-compacted").await;
     assert_eq!(send(&etcd, [put("k", "v")]).await, 501);
     tools.save(&etcd, "etcd.db");
-    let restored = tools.json(QUORATE, "snapshot restore etcd.db");
+    let restored = tools.json(program(), "snapshot restore etcd.db");
     assert_eq!([&restored["revision"], &restored["totalKey"]], [1_000_000_501, 1]);
     let warnings = restored["warnings"].to_string();
     assert!(warnings.contains("HashKV") && warnings.contains("--bump-revision 0"), "{warnings}");
@@ -262,7 +262,7 @@ async fn damaged_files_are_rejected() {
         fs::write(tools.path("damaged.db"), &bytes[..bytes.len() - cut]).unwrap();
         tools.assert_rejected("damaged.db", text);
     }
-    assert_eq!(tools.json(QUORATE, "snapshot status etcd.db")["totalKey"], 1);
+    assert_eq!(tools.json(program(), "snapshot status etcd.db")["totalKey"], 1);
 }
 
 /// Asserts the rights of `ann`, and returns a description of all users and roles.
@@ -306,7 +306,7 @@ async fn users_move_from_etcd_through_a_native_backup_and_back() {
     let ours = tools.restore_quorate(1, "first.db").await;
     assert_eq!(describe_users(&tools, &ours), describe_users(&tools, &first));
     for line in ["user add new:n", "user grant-role new app", "snapshot save native.snap"] {
-        tools.client(QUORATE, &ours, &format!("--user root:r {line}"));
+        tools.client(program(), &ours, &format!("--user root:r {line}"));
     }
     let restored = tools.restore_quorate(1, "native.snap").await;
     tools.client(&tools.etcdctl, &restored, "--user root:r snapshot save ours.db");

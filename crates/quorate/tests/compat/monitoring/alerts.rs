@@ -8,12 +8,11 @@ use std::process::Command;
 use std::time::Instant;
 
 use quorate_client::{PutOptions, RangeOptions};
+use quorate_cluster::clients::metrics::{Page, page_where};
+use quorate_cluster::process::{WAIT_MAX, run_command};
+use quorate_cluster::programs::find;
+use quorate_cluster::{Cluster, Member, print_line};
 use serde_json::{Value, json};
-
-use crate::servers::{find, print_line};
-use crate::support::cluster::{Cluster, Member};
-use crate::support::metrics::{Page, page_where};
-use crate::support::process::{WAIT_MAX, run_command};
 
 const ALERTS: &str = include_str!("../../fixtures/etcd/monitoring/alerts.yml");
 const DASHBOARD: &str = include_str!("../../fixtures/etcd/monitoring/dashboard.promql");

@@ -2,9 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::process::Command;
 
 use futures_util::{StreamExt, stream};
+use quorate_cluster::clients::http::Request;
+use quorate_cluster::clients::metrics::{Page, page_where};
+use quorate_cluster::programs::find_etcd;
+use quorate_cluster::{Cluster, Member, Server};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -14,12 +17,6 @@ use quorate_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, HashKvRequest, LeaseGrantRequest, LeaseKeepAliveRequest,
     PutRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest, request_op,
 };
-
-use crate::servers::{find_etcd, without_settings};
-use crate::support::cluster::{Cluster, Member};
-use crate::support::http::Request;
-use crate::support::metrics::{Page, page_where};
-use crate::support::process::Process;
 
 /// The series whose sums must be equal and positive: a name, and a part of the labels.
 const EQUAL: [(&str, &str); 25] = [
@@ -110,14 +107,10 @@ async fn metrics_and_probes_match_those_of_etcd() {
 fn start_etcd(program: &Path) -> Cluster {
     let mut cluster = Cluster::new(3);
     for member in &mut cluster.members {
-        let mut command = Command::new(program);
-        without_settings(&mut command);
-        command.args(member.command().get_args().skip(1));
-        command.args(["--advertise-client-urls", &member.client_url()]);
-        command.args(["--metrics=extensive", "--unsafe-no-fsync", "--election-timeout=2000"]);
-        member.process = Some(Process::spawn(&mut command));
+        member.server = Server::Etcd(program.to_owned());
+        member.flags = vec!["--metrics=extensive".into(), "--unsafe-no-fsync".into()];
     }
-    cluster.members.iter().for_each(Member::wait_until_ready);
+    cluster.start_all_slow();
     cluster
 }
 

@@ -1,15 +1,14 @@
 //! The log of slow requests. With a tiny threshold, every request is slow.
 
+use quorate_cluster::Member;
+use quorate_cluster::clients::http::Request;
+use quorate_cluster::clients::metrics::{Page, page_where};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest};
 use quorate_proto::v3lockpb::LockRequest;
 use quorate_proto::v3lockpb::lock_client::LockClient;
 use rustix::process::Signal;
 use serde_json::Value;
-
-use crate::support::cluster::Member;
-use crate::support::http::Request;
-use crate::support::metrics::{Page, page_where};
 
 const FLAGS: [&str; 2] = ["--warning-unary-request-duration=1us", "--log-format=json"];
 const SLOW_READS: &str = "etcd_server_slow_read_indexes_total";

@@ -5,11 +5,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use quorate_cluster::{Cluster, wait_for};
 use serde_json::{Value, json};
 
 use super::{ANONYMOUS, DENIED, PASSWORD, World};
-use crate::support::cluster::Cluster;
-use crate::support::wait_for;
 
 /// Waits for a line that has all `fields`.
 async fn expect(path: &Path, fields: Value) {

@@ -1,10 +1,10 @@
 //! The common name of a client certificate as the user.
 
+use quorate_cluster::Cluster;
 use serde_json::json;
 
 use super::wire::Caller;
 use super::{ANONYMOUS, BAD_TOKEN, DENIED, World};
-use crate::support::cluster::Cluster;
 
 #[tokio::test]
 async fn a_certificate_names_the_user_except_in_the_gateway_and_for_other_sites() {

@@ -8,10 +8,10 @@ mod revocation;
 mod sweep;
 mod wire;
 
+use quorate_cluster::Cluster;
 use serde_json::json;
 
 use self::wire::Caller;
-use crate::support::cluster::Cluster;
 
 const DENIED: &str = "etcdserver: permission denied";
 const ANONYMOUS: &str = "etcdserver: user name is empty";

@@ -1,15 +1,14 @@
 //! The diagnosis and backup of a cluster that has lost its quorum.
 
+use quorate_cluster::clients::http::Request;
+use quorate_cluster::process::run;
+use quorate_cluster::{Cluster, Member, wait_for};
 use rustix::process::Signal;
 use serde_json::json;
 use tonic::Code;
 
 use super::wire::Caller;
 use super::{ANONYMOUS, BAD_TOKEN, PASSWORD, World};
-use crate::support::cluster::{Cluster, Member};
-use crate::support::http::Request;
-use crate::support::process::run;
-use crate::support::wait_for;
 
 fn signal(members: &mut [Member], signal: Signal) {
     members.iter_mut().for_each(|member| member.process().signal(signal));

@@ -1,12 +1,11 @@
 //! The effect of changed permissions on open calls, and on members that are behind.
 
+use quorate_cluster::{Cluster, wait_for};
 use rustix::process::Signal;
 use serde_json::json;
 
 use super::wire::{Caller, silence};
 use super::{ANONYMOUS, DENIED, World};
-use crate::support::cluster::Cluster;
-use crate::support::wait_for;
 
 #[tokio::test]
 async fn a_revocation_ends_only_the_streams_that_need_the_permission() {
@@ -138,7 +137,7 @@ async fn a_restarted_member_without_a_quorum_serves_no_anonymous_caller() {
     let member = &mut world.cluster.members[0];
     member.flags.push("--client-timeout=100".to_owned());
     member.start();
-    let probe = crate::support::http::Request::new("GET", "/livez");
+    let probe = quorate_cluster::clients::http::Request::new("GET", "/livez");
     wait_for("the listener", async || probe.send(member.client_port).ok()).await;
     let nobody = Caller::new(member.channel());
     for name in ["Status", "MemberList", "Snapshot", "Defragment"] {

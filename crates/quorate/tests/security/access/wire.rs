@@ -10,6 +10,7 @@ use prost::Message;
 use prost_reflect::{
     DescriptorPool, DynamicMessage, Kind, MessageDescriptor, MethodDescriptor, Value as Field,
 };
+use quorate_cluster::process::WAIT_MAX;
 use quorate_proto::etcdserverpb::{AuthenticateResponse, WatchResponse};
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -17,8 +18,6 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
-
-use crate::support::process::WAIT_MAX;
 
 /// Returns all gRPC methods for clients.
 pub(super) fn methods() -> &'static [MethodDescriptor] {

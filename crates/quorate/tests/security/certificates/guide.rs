@@ -4,8 +4,9 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::support::cluster::READY;
-use crate::support::process::{PROGRAM, Process, run_command};
+use quorate_cluster::process::{Process, run_command};
+use quorate_cluster::programs::program;
+use quorate_cluster::{READY, ports};
 
 const GUIDE: &str = include_str!("../../../../../docs/operating/operations.md");
 
@@ -15,7 +16,7 @@ fn script() -> String {
     let mut script = blocks.collect::<String>().replace("\\\n", "");
     for host in ["10.0.0.1", "10.0.0.2", "10.0.0.3"] {
         for port in [2379, 2380] {
-            let local = format!("127.0.0.1:{}", quorate_ports::free());
+            let local = format!("127.0.0.1:{}", ports::free());
             script = script.replace(&format!("{host}:{port}"), &local);
         }
         script = script.replace(host, "127.0.0.1");
@@ -31,7 +32,10 @@ fn the_guide_leads_from_nothing_to_mutual_tls_and_users() {
     for line in script().lines() {
         let mut shell = Command::new("/bin/sh");
         shell.arg("-c").arg(format!("{exports}exec {line}")).stdin(Stdio::null());
-        shell.current_dir(&directory).env_clear().env("PATH", Path::new(PROGRAM).parent().unwrap());
+        shell
+            .current_dir(&directory)
+            .env_clear()
+            .env("PATH", Path::new(program()).parent().unwrap());
         if line.starts_with("export ") {
             exports += &format!("{line}\n");
         } else if line.starts_with("quorate serve ") {

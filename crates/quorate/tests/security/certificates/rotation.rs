@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::{fs, iter};
 
+use quorate_cluster::process::WAIT_MAX;
+use quorate_cluster::{Cluster, Member, wait_for};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest};
@@ -16,9 +18,6 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use super::certs;
-use crate::support::cluster::{Cluster, Member};
-use crate::support::process::WAIT_MAX;
-use crate::support::wait_for;
 
 const RELOADED: &str = "reloaded TLS files";
 const CLOSED: &str = "closed a TLS connection";

@@ -3,12 +3,12 @@
 use std::io::{self, Write};
 use std::process::Command;
 
+use quorate_cluster::clients::screen::Screen;
+use quorate_cluster::process::{Outcome, quorate, run_command};
+use quorate_cluster::{Cluster, ports};
 use serde_json::{Value, json};
 
 use super::start;
-use crate::support::cluster::Cluster;
-use crate::support::process::{Outcome, quorate, run_command};
-use crate::support::screen::Screen;
 
 /// Returns a command that runs in the folder of the certificates. Leading `NAME=VALUE` words are
 /// variables, as in a shell.
@@ -174,7 +174,7 @@ fn a_mirror_has_separate_credentials_for_each_side() {
 
 #[test]
 fn a_probe_needs_no_credentials_and_notices_a_lost_quorum() {
-    let (mut cluster, port) = (Cluster::new_tls(2), quorate_ports::free());
+    let (mut cluster, port) = (Cluster::new_tls(2), ports::free());
     cluster.members[0].flags.push(format!("--listen-metrics-urls=http://127.0.0.1:{port}"));
     cluster.start_all();
     succeed(&cluster, "user add root --no-password --certs root");

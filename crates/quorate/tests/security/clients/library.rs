@@ -8,12 +8,12 @@ use quorate_client::{
     Client, Code, Error, Keys, Lock, Loss, Options, PermissionType, PutOptions, RangeOptions,
     SnapshotFormat, Tls, WatchOptions,
 };
+use quorate_cluster::Cluster;
+use quorate_cluster::pki::Port;
+use quorate_cluster::process::{Process, WAIT_MAX};
 use tokio::time::timeout;
 
 use super::start;
-use crate::support::cluster::Cluster;
-use crate::support::pki::Port;
-use crate::support::process::{Process, WAIT_MAX};
 
 fn connect(cluster: &Cluster, options: Options) -> Client {
     let address = format!("127.0.0.1:{}", cluster.members[0].client_port);

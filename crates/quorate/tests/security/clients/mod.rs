@@ -3,7 +3,7 @@
 mod commands;
 mod library;
 
-use crate::support::cluster::Cluster;
+use quorate_cluster::Cluster;
 
 /// Starts members with mutual TLS and cheap password hashes.
 fn start(count: usize, flags: &[&str]) -> Cluster {

@@ -3,6 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_cluster::clients::flood::{Attack, Attacker, OPENING};
+use quorate_cluster::clients::metrics::Page;
+use quorate_cluster::process::WAIT_MAX;
+use quorate_cluster::{Cluster, Member, wait_for};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use socket2::SockRef;
@@ -11,12 +15,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::flood::{Attack, Attacker, OPENING};
 use super::{HOST, get, metrics, range, start};
-use crate::support::cluster::{Cluster, Member};
-use crate::support::metrics::Page;
-use crate::support::process::WAIT_MAX;
-use crate::support::wait_for;
 
 const SETTINGS_ACK: &[u8] = b"\0\0\0\x04\x01\0\0\0\0";
 const DISPLACED: &str = "quorate_client_connections_displaced_total";

@@ -1,12 +1,14 @@
 //! The client listeners with TLS, and their settings.
 
-#[path = "../../../benches/support/flood.rs"]
-mod flood;
 mod hostile;
 mod settings;
 
 use std::io;
 
+use quorate_cluster::clients::http::{Answer, Request, read_answer};
+use quorate_cluster::clients::metrics::Page;
+use quorate_cluster::pki::Port;
+use quorate_cluster::{Cluster, Member, ports};
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_tls::{Connector, Tls};
@@ -14,11 +16,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::Code;
 use tonic::transport::Channel;
-
-use crate::support::cluster::{Cluster, Member};
-use crate::support::http::{Answer, Request, read_answer};
-use crate::support::metrics::Page;
-use crate::support::pki::Port;
 
 const HOST: &str = "127.0.0.1";
 
@@ -54,7 +51,7 @@ fn range() -> tonic::Request<RangeRequest> {
 
 #[tokio::test]
 async fn only_an_http_metrics_url_serves_clients_without_a_certificate() {
-    let (clear, secure) = (quorate_ports::free(), quorate_ports::free());
+    let (clear, secure) = (ports::free(), ports::free());
     let cluster =
         start(&format!("--listen-metrics-urls http://{HOST}:{clear},https://{HOST}:{secure}"));
     let (pki, member) = (cluster.pki(), &cluster.members[0]);

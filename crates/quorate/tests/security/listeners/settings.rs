@@ -3,15 +3,15 @@
 use std::fs;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use quorate_cluster::clients::http::Request;
+use quorate_cluster::clients::metrics::Page;
+use quorate_cluster::pki::Port;
+use quorate_cluster::process::{Process, quorate, run, run_command};
+use quorate_cluster::{Cluster, READY, ports};
 use quorate_tls::pki::{LIFETIME, Subject, Validity};
 use quorate_tls::{Tls, TlsConfig, Version};
 
 use super::{HOST, get, metrics, send, start};
-use crate::support::cluster::{Cluster, READY};
-use crate::support::http::Request;
-use crate::support::metrics::Page;
-use crate::support::pki::Port;
-use crate::support::process::{Process, quorate, run, run_command};
 
 async fn admits(cluster: &Cluster, config: TlsConfig) -> bool {
     let (tls, port) = (Tls::load(config).unwrap(), cluster.members[0].client_port);
@@ -108,14 +108,14 @@ async fn a_certificate_causes_warnings_in_its_last_thirty_days() {
     assert_eq!(days_until(page.sum_where(EXPIRY, "/ca.crt")), 3650.0);
     renew(31).unwrap();
     let is_quiet = async || member.status().await.ok().filter(|it| it.quorate_warnings.is_empty());
-    crate::support::wait_for("the end of the warnings", is_quiet).await;
+    quorate_cluster::wait_for("the end of the warnings", is_quiet).await;
 }
 
 #[tokio::test]
 async fn unprotected_listeners_cause_warnings() {
     let mut cluster = Cluster::new(1);
     let member = &mut cluster.members[0];
-    let any = |scheme| format!("{scheme}://0.0.0.0:{}", quorate_ports::free());
+    let any = |scheme| format!("{scheme}://0.0.0.0:{}", ports::free());
     let (http, https) = (|| any("http"), || any("https"));
     member.flags = vec![
         format!("--listen-client-urls={},{},{}", member.client_url(), http(), https()),
@@ -159,7 +159,7 @@ fn a_restore_with_http_urls_and_a_start_with_https_cause_a_warning() {
 #[test]
 fn dev_creates_certificates_and_prints_a_working_command() {
     let directory = tempfile::tempdir().unwrap();
-    let port = quorate_ports::free_pair().to_string();
+    let port = ports::free_pair().to_string();
     let dev = |flags: &[&str]| {
         let mut command = quorate(&["dev", "--members=1", "--client-ports", &port]);
         Process::spawn(command.args(flags).current_dir(&directory))

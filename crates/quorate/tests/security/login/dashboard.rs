@@ -1,9 +1,9 @@
 //! The dashboard's login form in a real browser.
 
+use quorate_cluster::clients::browser::{Browser, Screenshots};
 use serde_json::json;
 
 use super::{PASSWORD, change, start, status, token};
-use crate::support::browser::{Browser, Screenshots};
 
 /// Clicks a link, cancels the navigation, and returns the generated document.
 const FOLLOW_LINK: &str = "new Promise((done) => {

@@ -5,13 +5,11 @@ mod dashboard;
 use std::sync::Barrier;
 use std::thread;
 
+use quorate_cluster::clients::http::{Answer, Request, retry};
+use quorate_cluster::process::run_command;
+use quorate_cluster::{Cluster, Member, wait_for};
 use rustix::process::Signal;
 use serde_json::{Value, json};
-
-use crate::support::cluster::{Cluster, Member};
-use crate::support::http::{Answer, Request, retry};
-use crate::support::process::run_command;
-use crate::support::wait_for;
 
 const PASSWORD: &str = "first secret";
 

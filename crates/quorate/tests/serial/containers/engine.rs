@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use crate::support::process::{PROGRAM, Process};
+use quorate_cluster::process::Process;
+use quorate_cluster::programs::program;
 
 /// The timeout of one engine command. It allows for a slow disk and other load.
 const STEP_MAX: Duration = Duration::from_secs(120);
@@ -93,7 +94,7 @@ impl Engine {
         };
         let context = tempfile::tempdir().unwrap();
         let binary = context.path().join("quorate");
-        std::fs::copy(PROGRAM, &binary).unwrap();
+        std::fs::copy(program(), &binary).unwrap();
         // Stripping shrinks the binary to a quarter. It is optional.
         drop(Command::new("strip").arg("--strip-debug").arg(&binary).output());
         let file = deploy().join("Dockerfile");

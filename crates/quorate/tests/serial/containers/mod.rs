@@ -14,14 +14,14 @@ use std::time::{Duration, Instant};
 
 use quorate_client::message::RangeResponse;
 use quorate_client::{Client, Options, PutOptions, RangeOptions};
+use quorate_cluster::process::WAIT_MAX;
+use quorate_cluster::{exclusive, ports};
 use tokio::runtime::{Builder, Runtime};
 
 use self::engine::{Engine, deploy, find_base, print_line, run};
 use self::pods::{FOUNDERS, Pods};
-use crate::support::exclusive;
 use crate::support::history::{Action, History};
 use crate::support::load::{self, Load};
-use crate::support::process::WAIT_MAX;
 
 /// The request timeout of the load clients.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -238,7 +238,7 @@ struct Project {
 
 impl Project {
     fn new(engine: &Engine) -> Self {
-        let ports = (0..3).map(|_| quorate_ports::free()).collect();
+        let ports = (0..3).map(|_| ports::free()).collect();
         Self { name: format!("{}-compose", engine.prefix), image: engine.image.clone(), ports }
     }
 

@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 
 use quorate_client::message::StatusResponse;
 use quorate_client::{Client, Endpoint, Options, RangeOptions};
+use quorate_cluster::ports;
+use quorate_cluster::process::WAIT_MAX;
 use tokio::runtime::Runtime;
 
 use super::engine::{Ended, Engine, deploy};
-use crate::support::process::WAIT_MAX;
 
 /// The number of founding members. Later pods join the cluster.
 pub(crate) const FOUNDERS: usize = 3;
@@ -42,7 +43,7 @@ impl<'a> Pods<'a> {
             runtime,
             members: engine.make("network", "members"),
             clients: engine.make("network", "clients"),
-            ports: (0..count).map(|_| quorate_ports::free()).collect(),
+            ports: (0..count).map(|_| ports::free()).collect(),
             joined: String::new(),
         }
     }

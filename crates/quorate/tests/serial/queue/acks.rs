@@ -3,10 +3,12 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use quorate_cluster::Cluster;
+use quorate_cluster::clients::http::Request;
+use quorate_cluster::process::{Process, WAIT_MAX, quorate};
+use quorate_cluster::programs::program;
+
 use super::{bodies, client, exclusive, runtime};
-use crate::support::cluster::Cluster;
-use crate::support::http::Request;
-use crate::support::process::{Process, WAIT_MAX, quorate};
 
 #[test]
 fn a_message_survives_its_consumer_and_the_leader() {
@@ -26,7 +28,7 @@ fn a_message_survives_its_consumer_and_the_leader() {
     // The first consumer dies while it processes the message.
     let begun = Instant::now();
     let script = r#""$0" take t --ack-within 1s --endpoints "$1" && exec sleep 60"#;
-    let arguments = ["-c", script, env!("CARGO_BIN_EXE_quorate"), &urls];
+    let arguments = ["-c", script, program(), &urls];
     let mut first = Process::spawn(Command::new("sh").args(arguments));
     first.stdout.wait_for("job");
     let mut second = spawn("take t --wait --ack-within 1h -w json");

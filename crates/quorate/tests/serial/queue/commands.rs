@@ -3,9 +3,10 @@
 use std::io::Write;
 use std::process::Stdio;
 
+use quorate_cluster::Cluster;
+use quorate_cluster::process::{Outcome, Process, quorate, run};
+
 use super::exclusive;
-use crate::support::cluster::Cluster;
-use crate::support::process::{Outcome, Process, quorate, run};
 
 struct Shell {
     cluster: Cluster,

@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_client::Client;
+use quorate_cluster::Cluster;
+use quorate_cluster::process::WAIT_MAX;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::{client, exclusive, runtime};
-use crate::support::cluster::Cluster;
-use crate::support::process::WAIT_MAX;
 
 const TOPIC: &str = "load";
 

@@ -15,11 +15,9 @@ use std::time::Duration;
 
 use quorate_client::message::Message;
 use quorate_client::{Client, Options};
+use quorate_cluster::process::WAIT_MAX;
+use quorate_cluster::{Cluster, exclusive};
 use tokio::runtime::{Builder, Runtime};
-
-use crate::support::cluster::Cluster;
-use crate::support::exclusive;
-use crate::support::process::WAIT_MAX;
 
 fn runtime() -> Runtime {
     Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap()

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
+use quorate_cluster::Cluster;
+use quorate_cluster::clients::http::{Request, retry};
 use tokio::sync::watch;
 
 use super::faults::{CONSUMERS, PRODUCERS, kill_leaders, messages};
 use super::{client, exclusive, runtime};
-use crate::support::cluster::Cluster;
-use crate::support::http::{Request, retry};
 
 const TOPIC: &str = "load";
 

@@ -1,12 +1,12 @@
 //! A retried request returns the same messages, even after members were killed.
 
+use quorate_cluster::{Cluster, Member};
 use quorate_proto::v1::queue_client::QueueClient;
 use quorate_proto::v1::{Message, TakeRequest, TakeResponse, TakeWaitRequest};
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Response, Status};
 
 use super::{client, exclusive, runtime};
-use crate::support::cluster::{Cluster, Member};
 
 fn stamped<T>(request: T, number: &'static str) -> Request<T> {
     let mut request = Request::new(request);

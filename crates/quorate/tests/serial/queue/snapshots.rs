@@ -1,8 +1,9 @@
 //! Topics in snapshots and backups.
 
+use quorate_cluster::Cluster;
+use quorate_cluster::process::{WAIT_MAX, run};
+
 use super::{bodies, client, exclusive, runtime};
-use crate::support::cluster::Cluster;
-use crate::support::process::{WAIT_MAX, run};
 
 /// A few dozen messages of this size fill a log segment.
 const MESSAGE_BYTES: usize = 900_000;

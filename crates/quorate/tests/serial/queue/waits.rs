@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use quorate_client::Error;
+use quorate_cluster::Cluster;
+use quorate_cluster::process::WAIT_MAX;
 use tokio::task::JoinHandle;
 
 use super::{bodies, client, exclusive, runtime};
-use crate::support::cluster::Cluster;
-use crate::support::process::WAIT_MAX;
 
 /// A task that waits for messages.
 type Waiter = JoinHandle<Result<Vec<String>, Error>>;

@@ -1,7 +1,5 @@
 //! Clients that continuously write and read through all members, and record a history.
 
-pub(crate) mod writer;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Hostile clients on loopback that stall or send one byte per second. The tests also use them.
+//! Hostile clients on loopback that stall or send one byte per second.
 
 use std::io;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio::time::sleep;
 const HOST: &str = "127.0.0.1";
 
 /// The HTTP/2 preface, and an empty SETTINGS frame.
-pub(crate) const OPENING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+pub const OPENING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
 /// The HEADERS frame of a put, and the header of a DATA frame with 4,096 bytes.
 const PUT: &[u8] = b"\0\0\x2b\x01\x04\0\0\0\x01\x83\x87\x04\x14/etcdserverpb.KV/Put\
@@ -19,15 +19,22 @@ const PUT: &[u8] = b"\0\0\x2b\x01\x04\0\0\0\x01\x83\x87\x04\x14/etcdserverpb.KV/
 
 /// The behaviour of a hostile client. The first four stall, and the others are slow.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Attack {
+pub enum Attack {
+    /// No byte at all.
     Silence,
+    /// A ClientHello without its last byte.
     PartialHello,
     /// An incomplete ClientHello, just below the size limit of a handshake.
     MaximalHello,
+    /// A ClientHello, and nothing after it.
     CompleteHello,
+    /// A ClientHello.
     SlowHello,
+    /// The head of an HTTP/1 request.
     SlowHttp1Head,
+    /// The body of an HTTP/1 request.
     SlowHttp1Body,
+    /// The headers of an HTTP/2 request.
     SlowHttp2Head,
     /// An invalid message, which the server rejects after five bytes.
     SlowHttp2Body,
@@ -37,14 +44,15 @@ pub(crate) enum Attack {
 
 /// The credentials of hostile clients.
 #[derive(Debug)]
-pub(crate) struct Attacker {
+pub struct Attacker {
     tls: Tls,
     /// The record with a valid ClientHello.
-    pub(crate) hello: Vec<u8>,
+    pub hello: Vec<u8>,
 }
 
 impl Attacker {
-    pub(crate) async fn new(tls: Tls) -> io::Result<Self> {
+    /// Creates an attacker with these credentials.
+    pub async fn new(tls: Tls) -> io::Result<Self> {
         let (near, mut far) = tokio::io::duplex(1 << 16);
         let mut hello = Vec::with_capacity(1 << 16);
         tokio::select! {
@@ -55,7 +63,7 @@ impl Attacker {
     }
 
     /// Attacks through one connection, until the server closes it.
-    pub(crate) async fn attack(&self, attack: Attack, port: u16) -> io::Result<()> {
+    pub async fn attack(&self, attack: Attack, port: u16) -> io::Result<()> {
         let (socket, text) = (TcpStream::connect((HOST, port)).await?, &[b'a'; 100]);
         let Self { tls, hello } = self;
         match attack {

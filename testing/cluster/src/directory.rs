@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Returns every file below a directory with its contents.
-pub(crate) fn content(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+pub fn content(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut files = BTreeMap::new();
     for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
@@ -19,7 +19,7 @@ pub(crate) fn content(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 /// Returns the name of a file that differs, if any. The contents are too large to print.
-pub(crate) fn difference(
+pub fn difference(
     before: &BTreeMap<PathBuf, Vec<u8>>,
     after: &BTreeMap<PathBuf, Vec<u8>>,
 ) -> Option<String> {
@@ -31,7 +31,7 @@ pub(crate) fn difference(
 }
 
 /// Returns the newest log segment that has been written to.
-pub(crate) fn newest_segment(directory: &Path) -> PathBuf {
+pub fn newest_segment(directory: &Path) -> PathBuf {
     let is_written = |path: &PathBuf| {
         let name = path.extension().is_some_and(|extension| extension == "seg");
         name && fs::read(path).unwrap().starts_with(b"quorlg\r\n")

@@ -10,10 +10,11 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::process::WAIT_MAX;
+use crate::process::WAIT_MAX;
 
 /// The environment variable with the path of Chromium. If it is unset, `PATH` is searched for
 /// [`NAMES`].
@@ -29,7 +30,7 @@ const START: &str = "exec \"$0\" --headless --no-sandbox --disable-gpu --hide-sc
 
 /// A browser with one page.
 #[derive(Debug)]
-pub(crate) struct Browser {
+pub struct Browser {
     child: Child,
     to: ChildStdin,
     from: Receiver<Value>,
@@ -52,7 +53,7 @@ fn program() -> Option<PathBuf> {
 
 impl Browser {
     /// Starts a browser. Returns `None` if Chromium is not installed.
-    pub(crate) fn start() -> Option<Self> {
+    pub fn start() -> Option<Self> {
         let program = program()?;
         let profile = tempfile::tempdir().unwrap();
         let mut child = Command::new("sh")
@@ -104,7 +105,7 @@ impl Browser {
     }
 
     /// Calls a method and waits for its result.
-    pub(crate) fn call(&mut self, method: &str, parameters: Value) -> Value {
+    pub fn call(&mut self, method: &str, parameters: Value) -> Value {
         self.count += 1;
         let mut message = json!({ "id": self.count, "method": method, "params": parameters });
         if let Some(session) = &self.session {
@@ -125,7 +126,7 @@ impl Browser {
     }
 
     /// Evaluates a JavaScript expression, and awaits it if it is a promise.
-    pub(crate) fn value(&mut self, expression: &str) -> Value {
+    pub fn value(&mut self, expression: &str) -> Value {
         let parameters = json!({
             "expression": expression, "returnByValue": true, "awaitPromise": true,
         });
@@ -135,13 +136,14 @@ impl Browser {
         result["result"]["value"].take()
     }
 
-    pub(crate) fn text(&mut self, expression: &str) -> String {
+    /// Evaluates a JavaScript expression whose value is a string.
+    pub fn text(&mut self, expression: &str) -> String {
         let value = self.value(expression);
         value.as_str().unwrap_or_else(|| panic!("{expression} is not a string: {value}")).to_owned()
     }
 
     /// Waits until an expression is true. It is evaluated after each change of the page.
-    pub(crate) fn wait_for(&mut self, expression: &str) {
+    pub fn wait_for(&mut self, expression: &str) {
         let promise = format!(
             "new Promise((done) => {{
                 const look = () => {{
@@ -164,7 +166,7 @@ impl Browser {
     }
 
     /// Opens a page and waits until its scripts have run.
-    pub(crate) fn open(&mut self, url: &str) {
+    pub fn open(&mut self, url: &str) {
         let gone = self.call("Page.navigate", json!({ "url": url }));
         assert!(gone.get("errorText").is_none(), "{url}: {gone}");
         self.value(
@@ -174,7 +176,7 @@ impl Browser {
     }
 
     /// Presses a non-printing key, such as `Tab`.
-    pub(crate) fn press(&mut self, key: &str) {
+    pub fn press(&mut self, key: &str) {
         let code = match key {
             "Tab" => 9,
             "Enter" => 13,
@@ -195,26 +197,27 @@ impl Browser {
     }
 
     /// Sets the colour scheme to `light` or `dark`.
-    pub(crate) fn colours(&mut self, scheme: &str) {
+    pub fn colours(&mut self, scheme: &str) {
         let features = json!([{ "name": "prefers-color-scheme", "value": scheme }]);
         self.call("Emulation.setEmulatedMedia", json!({ "features": features }));
     }
 
-    pub(crate) fn size(&mut self, width: u32, height: u32) {
+    /// Sets the size of the window, in pixels.
+    pub fn size(&mut self, width: u32, height: u32) {
         let metrics =
             json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": false });
         self.call("Emulation.setDeviceMetricsOverride", metrics);
     }
 
     /// Returns a screenshot as a base64-encoded PNG.
-    pub(crate) fn picture(&mut self) -> String {
+    pub fn picture(&mut self) -> String {
         let shot = json!({ "format": "png", "captureBeyondViewport": true });
         self.call("Page.captureScreenshot", shot)["data"].as_str().unwrap().to_owned()
     }
 
     /// Returns the page's exceptions, console output and policy violations. Network errors are
     /// excluded, because the tests kill members on purpose.
-    pub(crate) fn errors(&mut self) -> Vec<String> {
+    pub fn errors(&mut self) -> Vec<String> {
         // Events are collected only during a call, so make a dummy call to receive the pending
         // ones.
         self.value("null");
@@ -239,56 +242,35 @@ impl Drop for Browser {
 
 /// Screenshots for the documentation. `QUORATE_TEST_PICTURES` enables them and names their folder.
 #[derive(Debug)]
-pub(crate) struct Screenshots {
+pub struct Screenshots {
     folder: Option<PathBuf>,
 }
 
 impl Screenshots {
-    pub(crate) fn open() -> Self {
+    /// Reads the setting from the environment.
+    pub fn open() -> Self {
         Self { folder: env::var_os("QUORATE_TEST_PICTURES").map(PathBuf::from) }
     }
 
     /// Returns the folder, if screenshots are enabled. A relative path starts at the repository
     /// root.
-    pub(crate) fn folder(&self) -> Option<PathBuf> {
+    pub fn folder(&self) -> Option<PathBuf> {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         self.folder.as_ref().map(|folder| root.join(folder))
     }
 
     /// Waits for the charts to fill, if screenshots are enabled.
-    pub(crate) fn settle(&self, seconds: u64) {
+    pub fn settle(&self, seconds: u64) {
         if self.folder.is_some() {
             thread::sleep(std::time::Duration::from_secs(seconds));
         }
     }
 
     /// Saves a screenshot, if screenshots are enabled.
-    pub(crate) fn keep(&self, browser: &mut Browser, name: &str) {
+    pub fn keep(&self, browser: &mut Browser, name: &str) {
         if let Some(folder) = self.folder() {
-            let bytes = base64(&browser.picture());
+            let bytes = BASE64_STANDARD.decode(browser.picture()).unwrap();
             std::fs::write(folder.join(name).with_extension("png"), bytes).unwrap();
         }
     }
-}
-
-/// Decodes base64 that has no line breaks.
-fn base64(text: &str) -> Vec<u8> {
-    let digit = |letter: u8| -> u32 {
-        let index = match letter {
-            b'A'..=b'Z' => letter - b'A',
-            b'a'..=b'z' => letter - b'a' + 26,
-            b'0'..=b'9' => letter - b'0' + 52,
-            b'+' => 62,
-            b'/' => 63,
-            other => panic!("{other} is not a base64 digit"),
-        };
-        u32::from(index)
-    };
-    let digits: Vec<_> = text.trim_end_matches('=').bytes().map(digit).collect();
-    let group = |digits: &[u32]| {
-        let bits =
-            digits.iter().fold(0, |bits, digit| bits << 6 | digit) << (6 * (4 - digits.len()));
-        bits.to_be_bytes()[1..digits.len()].to_vec()
-    };
-    digits.chunks(4).flat_map(group).collect()
 }

@@ -9,11 +9,12 @@ use std::time::Instant;
 
 use vt100::{Color, Parser};
 
-use super::process::{PROGRAM, WAIT_MAX};
+use crate::process::WAIT_MAX;
+use crate::programs::program;
 
 /// A running program and its screen.
 #[derive(Debug)]
-pub(crate) struct Screen {
+pub struct Screen {
     child: Child,
     keyboard: ChildStdin,
     shown: Arc<(Mutex<Shown>, Condvar)>,
@@ -32,16 +33,16 @@ impl std::fmt::Debug for Shown {
 
 impl Screen {
     /// Returns true if `script` is installed.
-    pub(crate) fn is_available() -> bool {
+    pub fn is_available() -> bool {
         let known = Command::new("script").arg("--version").stdout(Stdio::null()).status();
         known.is_ok_and(|status| status.success())
     }
 
     /// Starts the program on a terminal of this size.
-    pub(crate) fn start(arguments: &[&str], columns: u16, rows: u16) -> Self {
+    pub fn start(arguments: &[&str], columns: u16, rows: u16) -> Self {
         // No argument in these tests needs shell quoting.
         let words = arguments.join(" ");
-        let run = format!("stty columns {columns} rows {rows}; exec {PROGRAM} {words}");
+        let run = format!("stty columns {columns} rows {rows}; exec {} {words}", program());
         let mut child = Command::new("script")
             .args(["--quiet", "--flush", "--return", "--command", &run, "/dev/null"])
             .env("TERM", "xterm-256color")
@@ -74,18 +75,18 @@ impl Screen {
     }
 
     /// Sends key presses.
-    pub(crate) fn press(&mut self, keys: &str) {
+    pub fn press(&mut self, keys: &str) {
         self.keyboard.write_all(keys.as_bytes()).unwrap();
         self.keyboard.flush().unwrap();
     }
 
     /// Returns the text on the screen.
-    pub(crate) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         self.shown.0.lock().unwrap().parser.screen().contents()
     }
 
     /// Waits until the text on the screen satisfies a condition.
-    pub(crate) fn wait_for(&self, what: &str, condition: impl Fn(&str) -> bool) {
+    pub fn wait_for(&self, what: &str, condition: impl Fn(&str) -> bool) {
         let is_shown = |shown: &Shown| condition(&shown.parser.screen().contents());
         let is_seen = self.wait_until(|shown| shown.has_ended || is_shown(shown));
         let text = self.text();
@@ -93,7 +94,7 @@ impl Screen {
     }
 
     /// Waits for the exit, and asserts that the terminal was restored.
-    pub(crate) fn end(mut self) -> ExitStatus {
+    pub fn end(mut self) -> ExitStatus {
         assert!(self.wait_until(|shown| shown.has_ended), "still running:\n{}", self.text());
         let shown = self.shown.0.lock().unwrap();
         let screen = shown.parser.screen();
@@ -118,7 +119,7 @@ impl Screen {
     }
 
     /// Renders the screen as HTML, for screenshots.
-    pub(crate) fn html(&self, palette: &Palette) -> String {
+    pub fn html(&self, palette: &Palette) -> String {
         let shown = self.shown.0.lock().unwrap();
         let screen = shown.parser.screen();
         let (rows, columns) = screen.size();
@@ -169,8 +170,9 @@ fn size(length: u16) -> NonZeroU16 {
 
 /// The colours of a terminal.
 #[derive(Debug)]
-pub(crate) struct Palette {
-    pub(crate) name: &'static str,
+pub struct Palette {
+    /// The name of the colour scheme.
+    pub name: &'static str,
     front: &'static str,
     back: &'static str,
     /// The eight ANSI colours, from black to white.
@@ -178,7 +180,8 @@ pub(crate) struct Palette {
 }
 
 impl Palette {
-    pub(crate) const DARK: Self = Self {
+    /// Light text on a dark background.
+    pub const DARK: Self = Self {
         name: "dark",
         front: "#e4e6eb",
         back: "#14171d",
@@ -186,7 +189,8 @@ impl Palette {
             "#2a2f3a", "#ff7b72", "#56c98d", "#e8b04b", "#79a8ff", "#d2a0ff", "#5bd0d6", "#e4e6eb",
         ],
     };
-    pub(crate) const LIGHT: Self = Self {
+    /// Dark text on a light background.
+    pub const LIGHT: Self = Self {
         name: "light",
         front: "#1c2029",
         back: "#ffffff",

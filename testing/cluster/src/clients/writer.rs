@@ -8,21 +8,22 @@ use quorate_client::{Client, Options, PutOptions};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
-use crate::support::cluster::Cluster;
+use crate::Cluster;
 
 /// The number of concurrent writers.
 const LANES: usize = 4;
 const PAUSE: Duration = Duration::from_millis(10);
 
+/// Running writers.
 #[derive(Debug)]
-pub(crate) struct Writer {
+pub struct Writer {
     stopping: Arc<AtomicBool>,
     lanes: Vec<JoinHandle<()>>,
 }
 
 impl Writer {
     /// Starts writing through all members. Errors are ignored.
-    pub(crate) fn start(runtime: &Runtime, cluster: &Cluster) -> Self {
+    pub fn start(runtime: &Runtime, cluster: &Cluster) -> Self {
         let stopping = Arc::new(AtomicBool::new(false));
         let urls: Vec<_> = cluster.members.iter().map(|member| member.client_url()).collect();
         let lane = |lane: usize| {
@@ -47,7 +48,7 @@ impl Writer {
     }
 
     /// Stops the writers after their current requests.
-    pub(crate) fn stop(self, runtime: &Runtime) {
+    pub fn stop(self, runtime: &Runtime) {
         self.stopping.store(true, Ordering::Relaxed);
         for lane in self.lanes {
             runtime.block_on(lane).unwrap();

@@ -3,22 +3,24 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-pub(crate) use quorate_tls::pki::Port;
+pub use quorate_tls::pki::Port;
 use quorate_tls::pki::{Authority, Directory, Issued, LIFETIME, ROOT, Subject, Validity};
 use quorate_tls::{Tls, TlsConfig};
 use tempfile::TempDir;
 
 /// The CAs, the members `n1`, `n2`, … on loopback, and the client `root`.
 #[derive(Debug)]
-pub(crate) struct Pki {
-    pub(crate) directory: Directory,
+pub struct Pki {
+    /// The authorities and their files.
+    pub directory: Directory,
     /// The loaded settings of the client `root`.
-    pub(crate) root: Tls,
+    pub root: Tls,
     temporary: TempDir,
 }
 
 impl Pki {
-    pub(crate) fn new(members: usize) -> Self {
+    /// Creates the certificates for this number of members.
+    pub fn new(members: usize) -> Self {
         let temporary = tempfile::tempdir().unwrap();
         let directory = Directory::create(temporary.path(), &[], LIFETIME).unwrap();
         // These are revoked before any member starts, so no test waits for a reload.
@@ -33,16 +35,18 @@ impl Pki {
         Self { directory, root, temporary }
     }
 
-    pub(crate) fn path(&self) -> &Path {
+    /// Returns the temporary directory.
+    pub fn path(&self) -> &Path {
         self.temporary.path()
     }
 
-    pub(crate) fn folder(&self, name: &str) -> PathBuf {
+    /// Returns the folder of a member or client.
+    pub fn folder(&self, name: &str) -> PathBuf {
         self.directory.folder(name)
     }
 
     /// Returns the settings of a client, and creates its folder if necessary.
-    pub(crate) fn client(&self, name: &str) -> TlsConfig {
+    pub fn client(&self, name: &str) -> TlsConfig {
         if !self.folder(name).exists() {
             self.directory.add_client(name, LIFETIME).unwrap();
         }
@@ -50,7 +54,7 @@ impl Pki {
     }
 
     /// Returns the settings of a member's peer port, and creates its folder if necessary.
-    pub(crate) fn peer(&self, name: &str) -> TlsConfig {
+    pub fn peer(&self, name: &str) -> TlsConfig {
         if !self.folder(name).exists() {
             self.directory.add_member(name, &[], LIFETIME).unwrap();
         }
@@ -58,12 +62,12 @@ impl Pki {
     }
 
     /// Revokes a member or client. Running members log `reloaded TLS files` for each port.
-    pub(crate) fn revoke(&self, name: &str) {
+    pub fn revoke(&self, name: &str) {
         self.directory.revoke(name).unwrap();
     }
 
     /// Returns settings with any certificate of the port's CA.
-    pub(crate) fn issue(&self, port: Port, subject: &Subject, validity: Validity) -> TlsConfig {
+    pub fn issue(&self, port: Port, subject: &Subject, validity: Validity) -> TlsConfig {
         self.config(
             port,
             &self.directory.authority(port).unwrap().issue(subject, validity).unwrap(),
@@ -71,7 +75,7 @@ impl Pki {
     }
 
     /// Returns labelled settings that trust the port, and that the port must refuse.
-    pub(crate) fn refused(&self, port: Port) -> [(&'static str, TlsConfig); 4] {
+    pub fn refused(&self, port: Port) -> [(&'static str, TlsConfig); 4] {
         let subject = match port {
             Port::Client => Subject::client(ROOT),
             Port::Peer => Subject::peer("n2", &["127.0.0.1"]),
@@ -104,7 +108,7 @@ impl Pki {
 }
 
 /// Returns the flags with which `quorate` and `etcdctl` use these settings.
-pub(crate) fn flags(config: &TlsConfig) -> Vec<String> {
+pub fn flags(config: &TlsConfig) -> Vec<String> {
     [("cacert", &config.trusted_ca_file), ("cert", &config.cert_file), ("key", &config.key_file)]
         .into_iter()
         .filter_map(|(flag, path)| Some(format!("--{flag}={}", path.as_ref()?.display())))

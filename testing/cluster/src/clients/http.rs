@@ -7,26 +7,29 @@ use std::time::{Duration, Instant};
 
 /// An HTTP response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Answer {
-    pub(crate) status: u16,
-    pub(crate) headers: Vec<(String, String)>,
-    pub(crate) body: String,
+pub struct Answer {
+    /// The status code.
+    pub status: u16,
+    /// The headers, with their names in lower case.
+    pub headers: Vec<(String, String)>,
+    /// The body.
+    pub body: String,
 }
 
 impl Answer {
     /// Returns the value of a header. `name` must be in lower case.
-    pub(crate) fn header(&self, name: &str) -> Option<&str> {
+    pub fn header(&self, name: &str) -> Option<&str> {
         let found = self.headers.iter().find(|(known, _)| known == name);
         found.map(|(_, value)| value.as_str())
     }
 
     /// Returns the status and the body without its trailing newline.
-    pub(crate) fn parts(&self) -> (u16, &str) {
+    pub fn parts(&self) -> (u16, &str) {
         (self.status, self.body.strip_suffix('\n').unwrap_or(&self.body))
     }
 
     /// Parses the body as JSON.
-    pub(crate) fn json(&self) -> serde_json::Value {
+    pub fn json(&self) -> serde_json::Value {
         let json = serde_json::from_str(&self.body);
         json.unwrap_or_else(|error| panic!("no JSON: {error}: {self:?}"))
     }
@@ -34,7 +37,7 @@ impl Answer {
 
 /// A request builder.
 #[derive(Clone, Debug)]
-pub(crate) struct Request {
+pub struct Request {
     head: String,
     body: Option<Vec<u8>>,
     timeout: Duration,
@@ -44,33 +47,37 @@ pub(crate) struct Request {
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Request {
-    pub(crate) fn new(method: &str, path: &str) -> Self {
+    /// Creates a request without a body.
+    pub fn new(method: &str, path: &str) -> Self {
         Self::to("test", method, path)
     }
 
     /// Creates a request with this `Host` header.
-    pub(crate) fn to(host: &str, method: &str, path: &str) -> Self {
+    pub fn to(host: &str, method: &str, path: &str) -> Self {
         let head = format!("{method} {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n");
         Self { head, body: None, timeout: RESPONSE_TIMEOUT }
     }
 
-    pub(crate) fn header(mut self, name: &str, value: &str) -> Self {
+    /// Adds a header.
+    pub fn header(mut self, name: &str, value: &str) -> Self {
         self.head.push_str(&format!("{name}: {value}\r\n"));
         self
     }
 
-    pub(crate) fn body(mut self, body: impl Into<Vec<u8>>) -> Self {
+    /// Sets the body.
+    pub fn body(mut self, body: impl Into<Vec<u8>>) -> Self {
         self.body = Some(body.into());
         self
     }
 
-    pub(crate) fn timeout(mut self, timeout: Duration) -> Self {
+    /// Sets the response timeout.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
     }
 
     /// Sends the request to a local port.
-    pub(crate) fn send(&self, port: u16) -> io::Result<Answer> {
+    pub fn send(&self, port: u16) -> io::Result<Answer> {
         let mut stream = connect(port, self.timeout)?;
         // The server may reject a large body and close the connection before the write ends.
         let sent = stream.write_all(&self.bytes());
@@ -79,11 +86,12 @@ impl Request {
     }
 
     /// Sends the request without waiting for a response.
-    pub(crate) fn abandon(&self, port: u16) -> io::Result<()> {
+    pub fn abandon(&self, port: u16) -> io::Result<()> {
         connect(port, self.timeout)?.write_all(&self.bytes())
     }
 
-    pub(crate) fn bytes(&self) -> Vec<u8> {
+    /// Returns the encoded request.
+    pub fn bytes(&self) -> Vec<u8> {
         let mut bytes = self.head.clone().into_bytes();
         if let Some(body) = &self.body {
             bytes.extend(format!("content-length: {}\r\n", body.len()).into_bytes());
@@ -95,7 +103,7 @@ impl Request {
 }
 
 /// Retries an idempotent request on each member in turn until it gets a final response.
-pub(crate) fn retry(ports: &[u16], first: usize, request: &Request) -> Answer {
+pub fn retry(ports: &[u16], first: usize, request: &Request) -> Answer {
     // The timeout is shorter than an election, so a retry can overtake the previous attempt.
     let request = request.clone().timeout(Duration::from_millis(150));
     let begun = Instant::now();
@@ -105,14 +113,15 @@ pub(crate) fn retry(ports: &[u16], first: usize, request: &Request) -> Answer {
             Ok(answer) if answer.status < 429 => return answer,
             Ok(_) | Err(_) => {}
         }
-        assert!(begun.elapsed() < super::process::WAIT_MAX, "no answer to {request:?}");
+        assert!(begun.elapsed() < crate::process::WAIT_MAX, "no answer to {request:?}");
         // Avoid a busy loop: connecting to a dead member fails immediately.
         thread::sleep(Duration::from_millis(5));
     }
     unreachable!("attempts have no end")
 }
 
-pub(crate) fn connect(port: u16, timeout: Duration) -> io::Result<TcpStream> {
+/// Connects to a local port, with a timeout for each read and write.
+pub fn connect(port: u16, timeout: Duration) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(("127.0.0.1", port))?;
     stream.set_read_timeout(Some(timeout))?;
     stream.set_write_timeout(Some(timeout))?;
@@ -120,7 +129,7 @@ pub(crate) fn connect(port: u16, timeout: Duration) -> io::Result<TcpStream> {
 }
 
 /// Reads one response. `is_bare` means that it has no body, as for HEAD.
-pub(crate) fn read_answer(stream: &mut impl Read, is_bare: bool) -> io::Result<Answer> {
+pub fn read_answer(stream: &mut impl Read, is_bare: bool) -> io::Result<Answer> {
     let other = |what: &str| io::Error::other(format!("invalid HTTP response: {what}"));
     let mut reader = BufReader::new(stream);
     let mut line = String::new();

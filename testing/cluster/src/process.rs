@@ -1,6 +1,6 @@
 //! Child processes with captured output. They are killed on drop.
 
-use std::io::{BufRead, BufReader, Read};
+use std::io::{self, BufRead, BufReader, Read};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Arc, Condvar, Mutex};
 use std::thread;
@@ -8,44 +8,53 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// The program under test.
-pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_quorate");
+use crate::programs::program;
 
 /// The timeout for steps whose duration is not under test. It is generous even on a busy machine.
-pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
+pub const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Returns a command for the program under test, without inherited settings.
-pub(crate) fn quorate(arguments: &[&str]) -> Command {
-    let mut command = Command::new(PROGRAM);
-    command.args(arguments).stdin(Stdio::null());
+pub fn quorate(arguments: &[&str]) -> Command {
+    let mut command = Command::new(program());
+    without_settings(&mut command).args(arguments).stdin(Stdio::null());
+    command
+}
+
+/// Removes the inherited variables of etcd and quorate from a command, and disables colours.
+pub fn without_settings(command: &mut Command) -> &mut Command {
     for (variable, _) in std::env::vars_os() {
         let name = variable.to_string_lossy();
         if name.starts_with("QUORATE_") || name.starts_with("ETCD") {
             command.env_remove(variable);
         }
     }
-    command.env("NO_COLOR", "1");
-    command
+    command.env("NO_COLOR", "1")
 }
 
 /// The exit code and output of a process.
 #[derive(Debug)]
-pub(crate) struct Outcome {
-    pub(crate) code: Option<i32>,
-    pub(crate) stdout: String,
-    pub(crate) stderr: String,
+pub struct Outcome {
+    /// The exit code, unless a signal ended the process.
+    pub code: Option<i32>,
+    /// The standard output.
+    pub stdout: String,
+    /// The standard error.
+    pub stderr: String,
 }
 
 /// Runs the program to completion.
-pub(crate) fn run(arguments: &[&str]) -> Outcome {
+pub fn run(arguments: &[&str]) -> Outcome {
     run_command(&mut quorate(arguments))
 }
+
+/// The length of [`Lines::tail`].
+const TAIL_LINES: usize = 20;
 
 /// The timeout of [`run_command`].
 const RUN_MAX: Duration = Duration::from_secs(20);
 
 /// Runs a short command to completion.
-pub(crate) fn run_command(command: &mut Command) -> Outcome {
+pub fn run_command(command: &mut Command) -> Outcome {
     let mut process = Process::spawn(command);
     let status = process.wait(RUN_MAX);
     Outcome {
@@ -57,48 +66,60 @@ pub(crate) fn run_command(command: &mut Command) -> Outcome {
 
 /// A running process.
 #[derive(Debug)]
-pub(crate) struct Process {
+pub struct Process {
     child: Child,
-    pub(crate) stdout: Lines,
-    pub(crate) stderr: Lines,
+    /// The standard output so far.
+    pub stdout: Lines,
+    /// The standard error so far.
+    pub stderr: Lines,
 }
 
 impl Process {
-    pub(crate) fn spawn(command: &mut Command) -> Self {
-        let mut child = command
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap_or_else(|error| panic!("{command:?} cannot be run: {error}"));
-        let stdout = Lines::of(child.stdout.take().unwrap());
-        let stderr = Lines::of(child.stderr.take().unwrap());
-        Self { child, stdout, stderr }
+    /// Starts a command, and captures its output.
+    pub fn spawn(command: &mut Command) -> Self {
+        let started = Self::try_spawn(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
+        started.unwrap_or_else(|error| panic!("{command:?} cannot be run: {error}"))
     }
 
-    pub(crate) fn id(&self) -> u32 {
+    /// Starts a command, and captures only the streams that it sends to a pipe.
+    pub fn try_spawn(command: &mut Command) -> io::Result<Self> {
+        let mut child = command.spawn()?;
+        let stdout = child.stdout.take().map_or_else(Lines::empty, Lines::of);
+        let stderr = child.stderr.take().map_or_else(Lines::empty, Lines::of);
+        Ok(Self { child, stdout, stderr })
+    }
+
+    /// Returns the process id as a number.
+    pub fn id(&self) -> u32 {
         self.child.id()
     }
 
+    /// Returns the process id, for system calls.
+    pub fn pid(&self) -> Pid {
+        Pid::from_child(&self.child)
+    }
+
     /// Sends a signal, unless the process has ended.
-    pub(crate) fn signal(&mut self, signal: Signal) {
+    pub fn signal(&mut self, signal: Signal) {
         if self.has_ended().is_none() {
             // The process has not been reaped, so its id cannot have been reused.
-            kill_process(Pid::from_child(&self.child), signal).unwrap();
+            kill_process(self.pid(), signal).unwrap();
         }
     }
 
     /// Kills the process with SIGKILL.
-    pub(crate) fn kill(&mut self) {
+    pub fn kill(&mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
     }
 
-    pub(crate) fn has_ended(&mut self) -> Option<ExitStatus> {
+    /// Returns the exit status, if the process has ended.
+    pub fn has_ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().unwrap()
     }
 
-    /// Waits until the process exits.
-    pub(crate) fn wait(&mut self, timeout: Duration) -> ExitStatus {
+    /// Waits until the captured streams end, and then until the process exits.
+    pub fn wait(&mut self, timeout: Duration) -> ExitStatus {
         let ended = self.stderr.wait_for_end(timeout) && self.stdout.wait_for_end(timeout);
         assert!(ended, "still running after {timeout:?}; stderr:\n{}", self.stderr.text());
         self.child.wait().unwrap()
@@ -106,7 +127,11 @@ impl Process {
 }
 
 impl Drop for Process {
+    #[expect(clippy::print_stderr, reason = "the test harness shows this with the failed test")]
     fn drop(&mut self) {
+        if thread::panicking() {
+            eprintln!("the log of process {} ends with:\n{}", self.id(), self.stderr.tail());
+        }
         // The process may already have exited.
         drop(self.child.kill());
         drop(self.child.wait());
@@ -115,7 +140,7 @@ impl Drop for Process {
 
 /// An output stream of a process, collected line by line in the background.
 #[derive(Clone, Debug)]
-pub(crate) struct Lines {
+pub struct Lines {
     inner: Arc<(Mutex<Captured>, Condvar)>,
 }
 
@@ -126,6 +151,11 @@ struct Captured {
 }
 
 impl Lines {
+    fn empty() -> Self {
+        let captured = Captured { lines: Vec::new(), ended: true };
+        Self { inner: Arc::new((Mutex::new(captured), Condvar::new())) }
+    }
+
     fn of(stream: impl Read + Send + 'static) -> Self {
         let inner = Arc::new((Mutex::new(Captured::default()), Condvar::new()));
         let lines = Self { inner: inner.clone() };
@@ -150,22 +180,28 @@ impl Lines {
     }
 
     /// Returns all lines so far.
-    pub(crate) fn lines(&self) -> Vec<String> {
+    pub fn lines(&self) -> Vec<String> {
         self.inner.0.lock().unwrap().lines.clone()
     }
 
     /// Returns all output so far.
-    pub(crate) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         self.lines().concat()
     }
 
+    /// Returns the last lines so far, for the message of a failed test.
+    pub fn tail(&self) -> String {
+        let lines = self.lines();
+        lines[lines.len().saturating_sub(TAIL_LINES)..].concat()
+    }
+
     /// Waits for a line with `text` in it, and returns it.
-    pub(crate) fn wait_for(&self, text: &str) -> String {
+    pub fn wait_for(&self, text: &str) -> String {
         self.wait_for_any(&[text])
     }
 
     /// Waits until `times` lines contain `text`.
-    pub(crate) fn wait_for_times(&self, text: &str, times: usize) {
+    pub fn wait_for_times(&self, text: &str, times: usize) {
         let count =
             |output: &Captured| output.lines.iter().filter(|line| line.contains(text)).count();
         let output = self.wait_until(WAIT_MAX, |output| output.ended || times <= count(output));
@@ -174,7 +210,7 @@ impl Lines {
     }
 
     /// Waits for a line with one of `texts` in it, and returns it.
-    pub(crate) fn wait_for_any(&self, texts: &[&str]) -> String {
+    pub fn wait_for_any(&self, texts: &[&str]) -> String {
         let find = |output: &Captured| {
             let has = |line: &&String| texts.iter().any(|text| line.contains(text));
             output.lines.iter().find(has).cloned()

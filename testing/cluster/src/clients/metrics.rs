@@ -7,20 +7,21 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::cluster::Member;
-use super::process::WAIT_MAX;
+use crate::Member;
+use crate::process::WAIT_MAX;
 
 /// A page of metrics.
 #[derive(Debug)]
-pub(crate) struct Page {
+pub struct Page {
     /// The type of each metric family.
-    pub(crate) kinds: BTreeMap<String, String>,
+    pub kinds: BTreeMap<String, String>,
     /// The values, keyed by name and labels.
-    pub(crate) values: BTreeMap<String, f64>,
+    pub values: BTreeMap<String, f64>,
 }
 
 impl Page {
-    pub(crate) fn of(member: &Member) -> Self {
+    /// Fetches the page of a member.
+    pub fn of(member: &Member) -> Self {
         let mut stream = TcpStream::connect(("127.0.0.1", member.client_port)).unwrap();
         stream.set_read_timeout(Some(WAIT_MAX)).unwrap();
         // With HTTP/1.0, etcd does not split the body into chunks.
@@ -34,7 +35,8 @@ impl Page {
         Self::parse(body)
     }
 
-    pub(crate) fn parse(text: &str) -> Self {
+    /// Parses Prometheus's text format.
+    pub fn parse(text: &str) -> Self {
         let mut page = Self { kinds: BTreeMap::new(), values: BTreeMap::new() };
         for line in text.lines() {
             if let Some(kind) = line.strip_prefix("# TYPE ") {
@@ -50,17 +52,18 @@ impl Page {
         page
     }
 
-    pub(crate) fn value(&self, name: &str) -> f64 {
+    /// Returns the value of a series, which must exist.
+    pub fn value(&self, name: &str) -> f64 {
         *self.values.get(name).unwrap_or_else(|| panic!("{name} is missing: {self:?}"))
     }
 
     /// Returns the sum over all labels.
-    pub(crate) fn sum(&self, name: &str) -> f64 {
+    pub fn sum(&self, name: &str) -> f64 {
         self.sum_where(name, "")
     }
 
     /// Returns the sum over the series whose labels contain `text`.
-    pub(crate) fn sum_where(&self, name: &str, text: &str) -> f64 {
+    pub fn sum_where(&self, name: &str, text: &str) -> f64 {
         let is_selected = |series: &str| {
             let (known, labels) = series.split_once('{').unwrap_or((series, ""));
             known == name && labels.contains(text)
@@ -69,23 +72,19 @@ impl Page {
     }
 
     /// Returns whether a series is a counter or a part of a histogram.
-    pub(crate) fn is_counter(&self, series: &str) -> bool {
+    pub fn is_counter(&self, series: &str) -> bool {
         self.kinds.get(series.split('{').next().unwrap()).is_none_or(|kind| kind == "counter")
     }
 
     /// Returns the values that must never decrease.
-    pub(crate) fn counters(&self) -> impl Iterator<Item = (&str, f64)> {
+    pub fn counters(&self) -> impl Iterator<Item = (&str, f64)> {
         let all = self.values.iter().map(|(name, value)| (name.as_str(), *value));
         all.filter(|(name, _)| self.is_counter(name))
     }
 }
 
 /// Polls the metrics of a member until a condition holds.
-pub(crate) async fn page_where(
-    member: &Member,
-    what: &str,
-    condition: impl Fn(&Page) -> bool,
-) -> Page {
+pub async fn page_where(member: &Member, what: &str, condition: impl Fn(&Page) -> bool) -> Page {
     let deadline = Instant::now() + WAIT_MAX;
     loop {
         let page = Page::of(member);
