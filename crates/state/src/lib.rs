@@ -32,5 +32,5 @@ pub use growth::REQUEST_BYTES_MAX;
 pub use machine::{Attributes, Changes, ServerState};
 pub use quorate_proto::entry::entry::Operation;
 pub use quorate_proto::entry::reply::Response;
-pub use reply::{Error, Reply};
+pub use reply::{Error, Reply, Saved};
 pub use request::{Request, TakeWait};

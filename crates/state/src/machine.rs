@@ -124,6 +124,7 @@ impl ServerState {
             Err(error) => return is_wanted.then_some(Err(error)),
         };
         let Decision { denial, session } = authorize(&entry, &data.auth, &data.store, sessions);
+        // No caller is denied a trim, and `execute` cannot reach the sessions.
         if let Operation::TrimSessions(trim) = entry.operation {
             sessions.trim(trim.bytes_max);
         }

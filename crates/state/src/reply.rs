@@ -39,7 +39,7 @@ pub enum Error {
 
 /// A reply that a session can save.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Saved(pub(crate) Reply);
+pub struct Saved(pub Reply);
 
 impl SavedReply for Saved {
     fn saved_len(&self) -> usize {

@@ -1,0 +1,169 @@
+//! The frozen encodings of entries and saved replies.
+//!
+//! Logs and snapshots contain these bytes, and members of different releases exchange them. Add a
+//! row for each new operation, and never change an existing row.
+
+use std::fmt::Write;
+
+use quorate_auth::{Command as Users, PasswordHash};
+use quorate_proto::authpb::Permission;
+use quorate_proto::entry::{
+    ActivateAlarm, ClearAlarm, DeactivateAlarm, Empty, LeasedTxn, LeasedTxnResponse, NewLease,
+    RaiseAlarm, TrimSessions,
+};
+use quorate_proto::etcdserverpb::{self as etcd, ResponseHeader};
+use quorate_proto::lessor::Expiry;
+use quorate_proto::v1;
+use quorate_raft::Index;
+use quorate_replica::sessions::{ClientId, RequestHeader, SavedReply};
+use quorate_state::{Entry, Error, Principal, Response, Saved, TakeWait};
+
+use crate::fixture::{put, user};
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().fold(String::new(), |mut text, byte| {
+        write!(text, "{byte:02x}").unwrap();
+        text
+    })
+}
+
+/// Returns an entry of each kind, with its encoding.
+pub(crate) fn entries() -> Vec<(Entry, &'static str)> {
+    let (topic, write) = (|| "t".to_owned(), || Entry::new(put("k", 0)));
+    let take = || v1::TakeRequest { topic: topic(), max: 7, ack_within_ms: 0 };
+    let key = RequestHeader::of_key(ClientId::new(1 << 64 | 2));
+    let session = RequestHeader { sequence: 5, acknowledged: 3, since: Some(Index::ZERO), ..key };
+    let append = v1::AppendRequest { topic: topic(), messages: vec!["m".into()] };
+    let leased = LeasedTxn { ttl: 5, txn: Default::default(), random: 1 };
+    let permission = Some(Permission { perm_type: 1, key: "k".into(), range_end: "".into() });
+    vec![
+        (write(), "2203 0a016b"),
+        (Entry { principal: Principal::System, ..write() }, "0a00 2203 0a016b"),
+        (
+            Entry { session: Some(key), ..write() },
+            "1a16 090100000000000000 110200000000000000 1800 2000  2203 0a016b",
+        ),
+        (
+            Entry { principal: user("ann", 9), session: Some(session), ..write() },
+            "1207 0a03616e6e 1009  1a18 090100000000000000 110200000000000000 1805 2003 2800  \
+             2203 0a016b",
+        ),
+        (Entry::new(etcd::DeleteRangeRequest::default()), "2a00"),
+        (Entry::new(etcd::TxnRequest::default()), "3200"),
+        (Entry::new(etcd::CompactionRequest { revision: 5, physical: false }), "3a02 0805"),
+        (Entry::new(etcd::LeaseGrantRequest { ttl: 5, id: 7 }), "4204 0805 1007"),
+        (Entry::new(NewLease { ttl: 5, random: 0 }), "4a0b 0805 790000000000000000"),
+        (Entry::new(leased), "520d 0805 1200 790100000000000000"),
+        (Entry::new(etcd::LeaseRevokeRequest { id: 7 }), "5a02 0807"),
+        (Entry::new(Expiry { term: 1, leases: vec![] }), "6202 0801"),
+        (Entry::new(v1::CreateTopicRequest { topic: topic() }), "a20103 0a0174"),
+        (Entry::new(append), "b20106 0a0174 12016d"),
+        (Entry::new(take()), "ba0105 0a0174 1007"),
+        (Entry::new(TakeWait(take())), "c20105 0a0174 1007"),
+        (
+            Entry::new(v1::AckRequest { topic: topic(), deliveries: vec![7] }),
+            "ca0106 0a0174 120107",
+        ),
+        (Entry::new(v1::Redelivery { deliveries: vec![7] }), "d20103 0a0107"),
+        (Entry::new(v1::DeleteTopicRequest { topic: topic() }), "aa0103 0a0174"),
+        (
+            Entry::new(Users::UserAdd {
+                user: "u".into(),
+                password_hash: Some(Default::default()),
+            }),
+            "f2010d 0803 120175 1a00 2200 3000 3800",
+        ),
+        (
+            Entry::new(Users::RoleGrantPermission { role: "r".into(), permission }),
+            "f20112 080a 1200 1a0172 2a05080112016b 3000 3800",
+        ),
+        (Entry::new(etcd::Member { id: 7, ..Default::default() }), "c20202 0807"),
+        (Entry::new(RaiseAlarm { member: 7, quota: 9 }), "ca0204 0807 1009"),
+        (Entry::new(ClearAlarm { member: 7 }), "d20202 0807"),
+        (Entry::new(ActivateAlarm { member: 7 }), "da0202 0807"),
+        (Entry::new(DeactivateAlarm { member: 7 }), "e20202 0807"),
+        (Entry::new(TrimSessions { bytes_max: 9 }), "ea0202 0809"),
+    ]
+}
+
+#[test]
+fn the_encoding_of_entries_is_frozen() {
+    for (entry, expected) in entries() {
+        assert_eq!(hex(&entry.encode()), expected.replace(' ', ""), "{entry:?}");
+        assert_eq!(Entry::decode(&entry.encode()), Ok(entry));
+    }
+}
+
+/// Returns the encoding of a reply in a session, and checks that it is loaded unchanged.
+fn saved(reply: Result<Response, Error>) -> String {
+    let (reply, mut bytes) = (Saved(reply), Vec::new());
+    reply.save(&mut bytes);
+    assert_eq!((reply.saved_len(), Saved::load(&bytes)), (bytes.len(), Some(reply)));
+    hex(&bytes)
+}
+
+#[test]
+fn the_encoding_of_saved_responses_is_frozen() {
+    let header = Some(ResponseHeader { revision: 7, ..Default::default() });
+    let leased = LeasedTxnResponse { lease: 1, txn: Default::default() };
+    for (response, expected) in [
+        (Response::Put(etcd::PutResponse { header, prev_kv: None }), "0a04 0a021807"),
+        (Response::DeleteRange(Default::default()), "1200"),
+        (Response::Txn(Default::default()), "1a00"),
+        (Response::Compact(Default::default()), "2200"),
+        (Response::LeaseGrant(Default::default()), "2a00"),
+        (Response::LeasedTxn(leased), "320b 090100000000000000 1200"),
+        (Response::LeaseRevoke(Default::default()), "3a00"),
+        (Response::CreateTopic(Default::default()), "4200"),
+        (Response::DeleteTopic(Default::default()), "4a00"),
+        (Response::Append(Default::default()), "5200"),
+        (Response::Take(Default::default()), "5a00"),
+        (Response::TakeWait(Default::default()), "6200"),
+        (Response::Ack(Default::default()), "6a00"),
+        (Response::Done(Empty {}), "7200"),
+    ] {
+        assert_eq!(saved(Ok(response)), expected.replace(' ', ""));
+    }
+}
+
+#[test]
+fn the_encoding_of_saved_errors_is_frozen() {
+    let store = "Compacted DuplicateKey EmptyKey FutureRevision InvalidSortOption KeyNotFound \
+        LeaseNotFound LeaseProvided Malformed TooManyOps ValueProvided WritesInRead ReplyTooLarge \
+        TooManyKeys TooDeep LeaseExists LeaseTtlTooLarge";
+    let queue = "Exists NotFound EmptyName LongName NoMessages TooManyMessages MessageTooLarge \
+        TooManyTopics AckTime AckCount TooManyInFlight";
+    let auth = "RootUserNotFound RootRoleNotGranted UserExists UserEmpty UserNotFound RoleExists \
+        RoleNotFound RoleEmpty AuthFailed NoPasswordUser PermissionNotGiven PermissionDenied \
+        RoleNotGranted PermissionNotGranted NotEnabled InvalidToken InvalidManagement OldRevision \
+        Full Malformed";
+    for (key, names, errors) in [
+        ("a001", store, &quorate_store::Error::ALL.map(Error::Store)[..]),
+        ("a801", queue, &quorate_queue::Error::ALL.map(Error::Queue)),
+        ("b001", auth, &quorate_auth::Error::ALL.map(Error::Auth)),
+        ("b801", auth, &quorate_auth::Error::ALL.map(Error::Denied)),
+    ] {
+        assert_eq!(names.split(' ').count(), errors.len());
+        for (number, (name, error)) in names.split(' ').zip(errors).enumerate() {
+            assert!(format!("{error:?}").ends_with(&format!("({name})")), "{error:?}");
+            assert_eq!(saved(Err(*error)), format!("{key}{number:02x}"));
+        }
+    }
+    assert_eq!(saved(Err(Error::NoSpace)), "c20100");
+}
+
+#[test]
+fn an_invalid_saved_reply_is_rejected() {
+    for bytes in
+        [&b""[..], b"\x0a", b"\x7a\0", b"\xa0\x01\x7f", b"\x72\0\xa0\x01\0", b"\x0a\x01\xff"]
+    {
+        assert_eq!(Saved::load(bytes), None, "{bytes:?}");
+    }
+}
+
+#[test]
+fn the_debug_output_of_an_entry_has_no_hash() {
+    let password_hash = PasswordHash::from_bcrypt(&b"$2".repeat(30));
+    let text = format!("{:?}", Entry::new(Users::ResetRoot { password_hash }));
+    assert!(text.contains("RESET_ROOT") && !text.contains("$2"), "{text}");
+}

@@ -1,0 +1,9 @@
+//! Integration tests of the server's state machine.
+
+#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
+
+mod access;
+mod apply;
+mod fixture;
+mod format;
+mod snapshot;

@@ -1,0 +1,55 @@
+//! Tests of snapshots and of the digest.
+
+use quorate_proto::entry::RaiseAlarm;
+use quorate_proto::etcdserverpb::Member;
+use quorate_replica::StateMachine;
+use quorate_state::ServerState;
+
+use crate::fixture::{apply, keyed, plain, put, with_messages, written};
+
+#[test]
+fn the_digest_covers_the_topics_and_the_alarms() {
+    let mut alarmed = ServerState::default();
+    apply(&mut alarmed, &[plain(RaiseAlarm { member: 1, quota: 1 })]);
+    let one = with_messages(vec!["a".into(), "b".into()]);
+    let other = with_messages(vec!["b".into(), "a".into()]);
+    let digests = [ServerState::default(), alarmed, one, other].map(|state| state.digest());
+    assert_eq!(std::collections::BTreeSet::from(digests).len(), digests.len());
+}
+
+#[test]
+fn a_snapshot_restores_the_whole_state_or_nothing() {
+    let mut state = with_messages(vec!["a".into(), "b".into()]);
+    let member = |id| plain(Member { id, name: format!("n{id}"), ..Member::default() });
+    let alarm = plain(RaiseAlarm { member: 7, quota: 1 });
+    apply(&mut state, &[member(7), member(8), keyed(1, put("k", 0)), alarm]);
+    let bytes = written(&state);
+    let mut other = with_messages(vec!["before".into()]);
+    let before = written(&other);
+    for length in 0..bytes.len() {
+        other.restore(&mut &bytes[..length]).unwrap_err();
+        assert_eq!(written(&other), before, "{length}");
+    }
+    other.restore(&mut &bytes[..]).unwrap();
+    assert_eq!((other.digest(), written(&other)), (state.digest(), bytes));
+}
+
+#[test]
+fn an_unknown_section_or_version_is_rejected_by_name() {
+    for (name, label) in [("future", b"\x06future\x01\0\0\0"), ("topics", b"\x06topics\x09\0\0\0")]
+    {
+        let mut bytes = written(&ServerState::default());
+        bytes.pop();
+        bytes.extend([&label[..], b"\x04\0data\0\0\0"].concat());
+        let error = ServerState::default().restore(&mut &bytes[..]).unwrap_err().to_string();
+        assert!(error.contains(name) && error.contains("upgrade quorate"), "{error}");
+    }
+}
+
+#[test]
+fn a_store_without_sections_is_rejected() {
+    let (mut state, mut bytes) = (ServerState::default(), Vec::new());
+    let store = state.store().snapshot();
+    state.sessions().followed_by(Box::new(move |out| store.write_to(out)))(&mut bytes).unwrap();
+    assert!(state.restore(&mut &bytes[..]).unwrap_err().to_string().contains("sections"));
+}
