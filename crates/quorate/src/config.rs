@@ -1,14 +1,13 @@
 //! `quorate config`: validates configuration files without starting a member.
 
-use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
+use quorate::settings::{Plan, Settings};
 use serde::Serialize;
 
 use crate::output;
-use crate::settings::{File, Plan, Settings};
 
 /// Validate configuration files.
 #[derive(Args, Debug)]
@@ -46,20 +45,12 @@ impl Config {
     /// Runs the command.
     pub(crate) fn run(self) -> Result<()> {
         let ConfigCommand::Check(Check { file, json }) = self.command;
-        let report = Report::new(&file, &plans(&file)?);
+        let plans = Settings::all_in_file(&file)?.into_iter().map(Settings::plan);
+        let report = Report::new(&file, &plans.collect::<Result<Vec<_>>>()?);
         let text = if json { serde_json::to_string(&report)? + "\n" } else { report.text() };
-        Ok(output::print(&text)?)
+        output::print(text)?;
+        Ok(())
     }
-}
-
-/// Returns the validated settings of each member in the file.
-fn plans(path: &Path) -> Result<Vec<Plan>> {
-    let names: Vec<_> = match File::read(path)? {
-        File::Member(settings) => return Ok(vec![settings.plan()?]),
-        File::Cluster(cluster) => cluster.names().map(str::to_owned).collect(),
-    };
-    let plan = |name: &String| Settings::default().or_file(path, Some(name))?.plan();
-    names.iter().map(plan).collect()
 }
 
 /// The result of `config check`.
@@ -89,14 +80,14 @@ struct Member {
 impl Report {
     /// Builds the report. `plans` must not be empty.
     fn new(file: &Path, plans: &[Plan]) -> Self {
-        let first = &plans[0];
+        let first = &plans[0].config;
         let member = |plan: &Plan| Member {
-            name: plan.name.clone(),
-            id: format!("{:x}", plan.cluster.member(&plan.name).map_or(0, |member| member.id)),
+            name: plan.config.name.clone(),
+            id: format!("{:x}", first.cluster.member(&plan.config.name).map_or(0, |it| it.id)),
             client_urls: plan.client_urls.clone(),
             peer_urls: plan.peer_urls.clone(),
-            data_dir: plan.data_dir.display().to_string(),
-            warnings: plan.security.warnings.clone(),
+            data_dir: plan.config.data_dir.display().to_string(),
+            warnings: plan.warnings().to_vec(),
         };
         let timing = first.timing;
         Self {
@@ -120,23 +111,15 @@ impl Report {
         );
         for Member { name, id, client_urls, peer_urls, data_dir, warnings } in &self.members {
             let (clients, peers) = (client_urls.join(","), peer_urls.join(","));
-            let line = format!("  {name:<10} {id:<17} {clients:<28} {peers:<28} {data_dir}");
-            text += &line;
-            text.push('\n');
+            text += &format!("  {name:<10} {id:<17} {clients:<28} {peers:<28} {data_dir}\n");
             text.extend(warnings.iter().map(|warning| format!("    warning: {warning}\n")));
         }
         let [from, to] = self.election_timeout_ms;
-        let lease = match self.lease_duration_ms {
-            Some(duration) => format!("{duration} ms"),
-            None => "off".to_owned(),
-        };
-        write!(
-            text,
-            "\n  heartbeat {} ms, election timeout {from} to {to} ms, lease {lease}, client \
+        let lease = self.lease_duration_ms.map_or("off".to_owned(), |ms| format!("{ms} ms"));
+        format!(
+            "{text}\n  heartbeat {} ms, election timeout {from} to {to} ms, lease {lease}, client \
              timeout {} ms\n",
             self.heartbeat_interval_ms, self.client_timeout_ms
         )
-        .expect("writing to a String cannot fail");
-        text
     }
 }

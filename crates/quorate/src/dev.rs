@@ -2,7 +2,6 @@
 
 use std::future::pending;
 use std::io::ErrorKind;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::{Duration, Instant};
@@ -10,16 +9,20 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use futures_util::future::select_all;
-use quorate_node::{Halted, SnapshotPolicy, StoredIdentity, Timing};
-use quorate_server::{AuthConfig, ClientListener, Cluster, Scope, Server, ServerConfig};
+use quorate::duration;
+use quorate::settings::{BindError, CompactionMode, Plan, Retention, Settings, address_of};
+use quorate_node::{Halted, StoredIdentity};
+use quorate_server::{Cluster, Server, ServerConfig};
 use quorate_tls::pki::{Directory, LIFETIME, ROOT};
-use quorate_tls::{Tls, TlsConfig};
 
-use crate::settings::{
-    CompactionMode, Retention, address_of, auto_compaction, listen, watch_progress_interval,
-    web_access,
-};
-use crate::{duration, output, supervisor};
+use crate::{output, supervisor};
+
+/// The token of the cluster, from which its ids are derived.
+const TOKEN: &str = "quorate-dev";
+
+/// The line of the banner in a build without optimisation.
+const UNOPTIMISED: &str =
+    "This build is unoptimised and slow. For an optimised one, run: cargo run --release -- dev\n";
 
 /// Run a durable cluster in this process.
 #[derive(Args, Debug)]
@@ -93,33 +96,25 @@ impl Dev {
     pub(crate) async fn run(self) -> Result<()> {
         let begun = Instant::now();
         let all = self.members()?;
-        let cluster = self.cluster(&all)?;
         let mut members = all.clone();
         members.retain(|member| !self.removed_dir(member).exists());
         self.ensure_any(&members)?;
-        // Bind all ports first, so that nothing is written if one is in use.
-        let mut configs = Vec::new();
-        for member in &members {
-            configs.push(self.config(member, &all, &cluster)?);
-        }
-        if let Some(certs) = &self.certs {
-            enable_tls(certs, &mut configs)?;
-        }
+        self.check_scheme(&members[0], &all)?;
         let mut servers = Vec::new();
-        for config in configs {
+        for config in self.configs(&members, &all)? {
             let directory = config.data_dir.display().to_string();
             let server = Server::start(config).await;
             servers
                 .push(server.with_context(|| format!("cannot start the member in {directory}"))?);
         }
-        output::print(&self.table(&members, &servers))?;
+        output::print(self.banner(&members, &servers))?;
         let signal = self.serve(&mut members, &mut servers, begun).await?;
         tracing::info!(signal, "stopping");
         supervisor::notify("STOPPING=1");
         stop(servers).await?;
         // The leading newline ends the line on which the terminal echoed `^C`.
-        let data_dir = self.data_dir.display();
-        Ok(output::print(&format!("\nstopped; data kept in {data_dir}\n"))?)
+        output::print(format!("\nstopped; data kept in {}\n", self.data_dir.display()))?;
+        Ok(())
     }
 
     /// Serves until a signal arrives, and returns the name of the signal.
@@ -136,7 +131,7 @@ impl Dev {
                     is_ready = true;
                     supervisor::notify("READY=1");
                     let certs = self.certs.as_deref();
-                    output::print(&advice(members, servers, begun.elapsed(), certs))?;
+                    output::print(advice(members, servers, begun.elapsed(), certs))?;
                 }
                 (position, halted) = first_to_stop(servers) => {
                     let is_removed = matches!(halted, Halted::Removed | Halted::NotAFounder);
@@ -157,13 +152,14 @@ impl Dev {
             .with_context(|| format!("cannot rename {} to {}", from.display(), to.display()))?;
         self.ensure_any(others)?;
         let urls: Vec<_> = others.iter().map(|other| other.client_url.as_str()).collect();
-        Ok(output::print(&format!(
+        output::print(format!(
             "\n{} was removed from the cluster, and has stopped. Its data is now in {}.\n\
              Still running: {}\n",
             member.name,
             to.display(),
             urls.join(","),
-        ))?)
+        ))?;
+        Ok(())
     }
 
     fn removed_dir(&self, member: &Member) -> PathBuf {
@@ -184,23 +180,19 @@ impl Dev {
         if self.certs.is_some() { ["https", "http"] } else { ["http", "https"] }
     }
 
-    /// Returns the initial cluster. Rejects data whose stored peer URLs have the other scheme.
-    fn cluster(&self, members: &[Member]) -> Result<Cluster> {
-        let [cluster, other] = self.schemes().map(|scheme| {
-            let pair = |it: &Member| format!("{}={scheme}://{}", it.name, address_of(&it.peer_url));
-            Cluster::parse(&Vec::from_iter(members.iter().map(pair)).join(","), "quorate-dev")
-        });
-        let (cluster, other) = (cluster?, other?);
-        let first = members.iter().find(|member| !self.removed_dir(member).exists());
-        let directory = self.data_dir.join(&first.unwrap_or(&members[0]).name);
-        let stored = StoredIdentity::load(&directory, Some(cluster.id));
+    /// Rejects the data of `member` if its stored peer URLs have the other scheme.
+    fn check_scheme(&self, member: &Member, all: &[Member]) -> Result<()> {
+        let [own, other] =
+            self.schemes().map(|it| Cluster::parse(&initial_cluster(all, it), TOKEN));
+        let (own, other) = (own?.id, other?.id);
+        let stored = StoredIdentity::load(&self.data_dir.join(&member.name), Some(own));
         ensure!(
-            !matches!(stored, Ok(Some(stored)) if stored.cluster == other.id),
+            !matches!(stored, Ok(Some(stored)) if stored.cluster == other),
             "the cluster in {} was created {} --certs; start it that way, or change --data-dir",
             self.data_dir.display(),
             if self.certs.is_some() { "without" } else { "with" },
         );
-        Ok(cluster)
+        Ok(())
     }
 
     fn members(&self) -> Result<Vec<Member>> {
@@ -237,62 +229,49 @@ impl Dev {
         ports.into_iter().enumerate().map(member).collect()
     }
 
-    fn config(&self, member: &Member, all: &[Member], cluster: &Cluster) -> Result<ServerConfig> {
-        Ok(ServerConfig {
-            quota_bytes: None,
-            members_in_process: all.len(),
-            slow_request_threshold: ServerConfig::SLOW_REQUEST_THRESHOLD,
-            enable_gateway: true,
-            name: member.name.clone(),
-            cluster: cluster.clone(),
-            joins: false,
-            force_new_cluster: false,
-            accept_data_loss: false,
-            keep_restored_members: false,
-            data_dir: self.data_dir.join(&member.name),
-            client_listeners: vec![ClientListener {
-                socket: bind(member.port, all)?,
-                scope: Scope::All,
-                is_tls: self.certs.is_some(),
-            }],
-            advertise_client_urls: vec![member.client_url.clone()],
-            advertise_peer_urls: vec![member.peer_url.clone()],
-            peer_listeners: vec![bind(member.port + 1, all)?],
-            peer_tls_listeners: Vec::new(),
-            peer_skip_client_san_verification: false,
-            client_tls: None,
-            peer_tls: None,
-            auth: AuthConfig::default(),
-            audit_log: None,
-            timing: Timing::default(),
-            snapshots: SnapshotPolicy::default(),
-            auto_compaction: auto_compaction(
-                self.auto_compaction_mode,
-                self.auto_compaction_retention,
-            )?,
-            watch_progress_interval: watch_progress_interval(self.watch_progress_notify_interval)?,
-            lease: None,
-            client_timeout: ServerConfig::CLIENT_TIMEOUT,
-            request_bytes_max: ServerConfig::REQUEST_BYTES_MAX,
-            txn_ops_max: ServerConfig::TXN_OPS_MAX,
-            range_bytes_max: ServerConfig::RANGE_BYTES_MAX,
-            web_access: web_access(self.host_whitelist.as_deref(), self.cors.as_deref())?,
-        })
+    /// Returns the configurations of the `members` that have not been removed from `all`.
+    fn configs(&self, members: &[Member], all: &[Member]) -> Result<Vec<ServerConfig>> {
+        // Bind all ports first, so that nothing is written if one is in use.
+        let mut plans = Vec::new();
+        for member in members {
+            let mut plan = self.settings(member, all).plan()?;
+            plan.config.members_in_process = all.len();
+            plan.bind().map_err(|error| explain(&error, all))?;
+            plans.push(plan);
+        }
+        if let Some(certs) = &self.certs {
+            prepare_certs(certs, members)?;
+        }
+        plans.into_iter().map(Plan::load).collect()
     }
 
-    fn table(&self, members: &[Member], servers: &[Server]) -> String {
-        let mut text = format!(
-            "quorate dev: {} in this process, data in {}\n\n  {:<8} {:<24} {:<24} id\n",
-            if members.len() == 1 {
-                "1 member".into()
-            } else {
-                format!("{} members", members.len())
-            },
-            self.data_dir.display(),
-            "member",
-            "clients",
-            "peers",
-        );
+    /// Returns the settings with which `quorate serve` would run a member.
+    fn settings(&self, member: &Member, all: &[Member]) -> Settings {
+        Settings {
+            name: Some(member.name.clone()),
+            data_dir: Some(self.data_dir.join(&member.name)),
+            listen_client_urls: Some(member.client_url.clone()),
+            listen_peer_urls: Some(member.peer_url.clone()),
+            initial_cluster: Some(initial_cluster(all, self.schemes()[0])),
+            initial_cluster_token: Some(TOKEN.to_owned()),
+            auto_compaction_mode: self.auto_compaction_mode,
+            auto_compaction_retention: self.auto_compaction_retention,
+            watch_progress_notify_interval: self.watch_progress_notify_interval,
+            host_whitelist: self.host_whitelist.clone(),
+            cors: self.cors.clone(),
+            certs: self.certs.as_ref().map(|certs| certs.join(&member.name)),
+            ..Settings::default()
+        }
+    }
+
+    fn banner(&self, members: &[Member], servers: &[Server]) -> String {
+        let (count, data_dir) = (members.len(), self.data_dir.display());
+        let noun = if count == 1 { "member" } else { "members" };
+        let mut text = format!("quorate dev: {count} {noun} in this process, data in {data_dir}\n");
+        if cfg!(debug_assertions) {
+            text += UNOPTIMISED;
+        }
+        text += &format!("\n  {:<8} {:<24} {:<24} id\n", "member", "clients", "peers");
         for (member, server) in members.iter().zip(servers) {
             let Member { name, client_url, peer_url, .. } = member;
             let id = server.id();
@@ -302,23 +281,24 @@ impl Dev {
     }
 }
 
-/// Loads the certificates of all members, after creating them if `certs` does not exist.
-fn enable_tls(certs: &Path, configs: &mut [ServerConfig]) -> Result<()> {
+/// Returns the value of `--initial-cluster`.
+fn initial_cluster(members: &[Member], scheme: &str) -> String {
+    let pair = |it: &Member| format!("{}={scheme}://{}", it.name, address_of(&it.peer_url));
+    Vec::from_iter(members.iter().map(pair)).join(",")
+}
+
+/// Creates `certs` if it does not exist, and checks that it has a folder for each member.
+fn prepare_certs(certs: &Path, members: &[Member]) -> Result<()> {
     if !certs.exists() {
-        let member = |config: &ServerConfig| (config.name.clone(), vec!["127.0.0.1".to_owned()]);
-        let members: Vec<_> = configs.iter().map(member).collect();
-        Directory::create(certs, &members, LIFETIME)?;
+        let hosts = members.iter().map(|it| (it.name.clone(), vec!["127.0.0.1".to_owned()]));
+        Directory::create(certs, &Vec::from_iter(hosts), LIFETIME)?;
     }
-    for config in configs {
-        let folder = certs.join(&config.name);
+    for folder in members.iter().map(|member| certs.join(&member.name)) {
         ensure!(
             folder.is_dir(),
             "{} does not exist; add that member with 'quorate certs', or name a new directory",
             folder.display()
         );
-        config.client_tls = Some(Tls::load(TlsConfig::client_port_folder(&folder))?);
-        config.peer_tls = Some(Tls::load(TlsConfig::peer_port_folder(&folder))?);
-        config.peer_tls_listeners.append(&mut config.peer_listeners);
     }
     Ok(())
 }
@@ -338,8 +318,7 @@ fn advice(members: &[Member], servers: &[Server], took: Duration, certs: Option<
     };
     let all: Vec<_> =
         members.iter().map(|member| member.client_url.trim_start_matches("http://")).collect();
-    let first = all.first().unwrap_or(&"127.0.0.1:2379");
-    let last = all.last().unwrap_or(&"127.0.0.1:2379");
+    let (first, last) = (all[0], all[all.len() - 1]);
     format!(
         "\nready after {:.2} s; {leader} is the leader. In another terminal:\n\n  \
          {program} put greeting hello --endpoints {first}\n  \
@@ -379,19 +358,17 @@ async fn stop(mut servers: Vec<Server>) -> Result<()> {
     Ok(())
 }
 
-/// Binds a port of a member. If the port is in use, the error suggests other ports.
-fn bind(port: u16, all: &[Member]) -> Result<TcpListener> {
-    listen(&format!("http://127.0.0.1:{port}")).map_err(|error| {
-        if error.kind() != ErrorKind::AddrInUse {
-            return anyhow!("cannot listen on port {port}: {error}; see --client-ports");
-        }
-        let others: Vec<_> = all.iter().map(|member| another(member.port).to_string()).collect();
-        let others = others.join(",");
-        anyhow!(
-            "port {port} is already in use; stop the process that uses it (another 'quorate \
-             dev'?), or choose other ports: quorate dev --client-ports {others}"
-        )
-    })
+/// Describes a failure to bind a port. If the port is in use, the error suggests other ports.
+fn explain(BindError { url, cause, .. }: &BindError, all: &[Member]) -> anyhow::Error {
+    let port = url.rsplit(':').next().unwrap_or_default();
+    if cause.kind() != ErrorKind::AddrInUse {
+        return anyhow!("cannot listen on port {port}: {cause}; see --client-ports");
+    }
+    let others = Vec::from_iter(all.iter().map(|it| another(it.port).to_string())).join(",");
+    anyhow!(
+        "port {port} is already in use; stop the process that uses it (another 'quorate dev'?), or \
+         choose other ports: quorate dev --client-ports {others}"
+    )
 }
 
 /// Returns an alternative to suggest for `port`.

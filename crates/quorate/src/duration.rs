@@ -11,7 +11,7 @@ const FORM: &str = "use a positive number and a unit, such as 500ms, 5s or 1m30s
 const LONGEST: Duration = Duration::from_secs(366 * 24 * 3600);
 
 /// Parses a positive duration.
-pub(crate) fn parse(text: &str) -> Result<Duration, String> {
+pub fn parse(text: &str) -> Result<Duration, String> {
     let duration = match text.parse() {
         Ok(millis) if is_number(text) => Duration::from_millis(millis),
         Ok(_) | Err(_) => with_units(text).ok_or_else(|| FORM.to_owned())?,
@@ -20,12 +20,12 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
 }
 
 /// Parses a positive duration for a flag whose plain number would be mistaken for seconds.
-pub(crate) fn parse_with_unit(text: &str) -> Result<Duration, String> {
+pub fn parse_with_unit(text: &str) -> Result<Duration, String> {
     if is_number(text) { Err(FORM.to_owned()) } else { parse(text) }
 }
 
 /// Parses a duration into milliseconds. The caller checks the range.
-pub(crate) fn parse_millis(text: &str) -> Result<u64, String> {
+pub fn parse_millis(text: &str) -> Result<u64, String> {
     if is_number(text) {
         return text.parse().map_err(|_| "the number is too large".to_owned());
     }

@@ -4,26 +4,22 @@ mod allocator;
 mod cli;
 mod config;
 mod dev;
-mod duration;
 mod output;
 mod serve;
-mod settings;
 mod supervisor;
 
 use std::env;
-use std::ffi::OsString;
-use std::io::{self, Write};
 use std::num::NonZero;
 use std::panic;
 use std::process::{self, ExitCode};
 use std::thread::available_parallelism;
 
 use anyhow::Result;
-use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use quorate::settings::etcd::{self, Invocation};
+use quorate::settings::{Logging, serve_flags};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tokio::runtime::{Builder, Runtime};
-
-use settings::etcd::{self, Invocation};
+use tokio::runtime::Builder;
 
 /// A replicated store that speaks etcd's API.
 #[derive(Debug, Parser)]
@@ -40,7 +36,7 @@ Examples:
 )]
 struct Arguments {
     #[command(flatten)]
-    logging: output::Logging,
+    logging: Logging,
 
     #[command(flatten)]
     client: cli::ClientOptions,
@@ -67,8 +63,7 @@ fn main() -> ExitCode {
         if let Some(usage) = error.downcast_ref::<clap::Error>() {
             usage.exit();
         }
-        // A failure to write to stderr cannot be reported.
-        drop(writeln!(io::stderr().lock(), "Error: {error:#}"));
+        output::note(&format!("Error: {error:#}"));
         ExitCode::FAILURE
     })
 }
@@ -79,11 +74,13 @@ fn run() -> Result<ExitCode> {
         Invocation::Command(line, compatibility) => (line, compatibility),
         Invocation::Version => {
             let (api, own) = (quorate_server::API_VERSION, env!("CARGO_PKG_VERSION"));
-            output::print(&format!("etcd Version: {api}\nquorate Version: {own}\n"))?;
+            output::print(format!("etcd Version: {api}\nquorate Version: {own}\n"))?;
             return Ok(ExitCode::SUCCESS);
         }
     };
-    let Arguments { logging, client, command } = arguments(line);
+    let matches = without_empty_variables(Arguments::command()).get_matches_from(line);
+    let Arguments { logging, client, command } = Arguments::from_arg_matches(&matches)
+        .map_err(|error| error.format(&mut Arguments::command()))?;
     match command {
         Command::Dev(dev) => {
             anyhow::ensure!(!client.has_certs(), "--certs is ignored here; write it after 'dev'");
@@ -91,30 +88,17 @@ fn run() -> Result<ExitCode> {
             serve(dev.run())
         }
         Command::Serve(member) => {
-            logging.start("info", &member.log_outputs)?;
-            serve(member.run(compatibility))
+            logging.start("info", &member.sources.log_outputs)?;
+            let flags = matches.subcommand_matches("serve").expect("the command is serve");
+            serve(member.run(flags, compatibility))
         }
         Command::Client(command) => {
-            let begin = || -> Result<Runtime> {
-                logging.start("warn", &[])?;
-                Ok(Builder::new_current_thread().enable_all().build()?)
-            };
-            begin().map(|runtime| runtime.block_on(cli::run(client, command)))
+            logging.start("warn", &[])?;
+            let runtime = Builder::new_current_thread().enable_all().build()?;
+            Ok(runtime.block_on(cli::run(client, command)))
         }
         Command::Config(config) => config.run().map(|()| ExitCode::SUCCESS),
     }
-}
-
-/// Returns a command with all flags that `serve` accepts.
-fn serve_flags() -> clap::Command {
-    output::Logging::augment_args(serve::Serve::augment_args(clap::Command::new("serve")))
-}
-
-/// Reads the command line and the environment.
-fn arguments(line: Vec<OsString>) -> Arguments {
-    let mut matches = without_empty_variables(Arguments::command()).get_matches_from(line);
-    Arguments::from_arg_matches_mut(&mut matches)
-        .unwrap_or_else(|error| error.format(&mut Arguments::command()).exit())
 }
 
 /// Makes a command and its subcommands treat empty environment variables as unset, as etcd does.

@@ -1,89 +1,18 @@
-//! Command output on standard output, and logging through `tracing`.
+//! The output of commands.
 
-use std::fs::File;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, Write};
 
-use anyhow::{Context, Result, anyhow};
-use clap::{Args, ValueEnum};
-use tracing_subscriber::EnvFilter;
-use tracing_subscriber::filter::LevelFilter;
-use tracing_subscriber::fmt::writer::{BoxMakeWriter, MakeWriterExt};
-
-/// The values of `--log-format`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-enum Format {
-    /// Human-readable lines.
-    #[default]
-    #[value(alias = "console")]
-    Text,
-    /// One JSON object per line.
-    Json,
-}
-
-/// The logging options.
-#[derive(Args, Debug)]
-#[command(next_help_heading = "Log options")]
-pub(crate) struct Logging {
-    /// Log level: error, warn, info, debug or trace; can be set per module, as in
-    /// info,quorate_node=debug
-    #[arg(long, value_name = "LEVEL", env = "QUORATE_LOG_LEVEL", global = true)]
-    log_level: Option<String>,
-
-    /// Log output format
-    #[arg(long, value_enum, default_value_t, env = "QUORATE_LOG_FORMAT", global = true)]
-    log_format: Format,
-}
-
-impl Logging {
-    /// Starts logging. `level` is the default for `--log-level`. If `outputs` is empty, the log
-    /// goes to standard error.
-    pub(crate) fn start(&self, level: &str, outputs: &[String]) -> Result<()> {
-        let level = match self.log_level.as_deref().unwrap_or(level) {
-            // The filter would read these levels of etcd as module names.
-            "dpanic" | "panic" | "fatal" => "error",
-            "warning" => "warn",
-            level => level,
-        };
-        // A misspelled level would be read as a module name, and disable the whole log.
-        let has_level = level.contains(['=', ',']) || level.parse::<LevelFilter>().is_ok();
-        let filter = EnvFilter::builder().parse(level).ok().filter(|_| has_level);
-        let filter = filter.with_context(|| {
-            format!("invalid --log-level '{level}'; use error, warn, info, debug or trace")
-        })?;
-        let writers =
-            outputs.iter().map(|output| log_writer(output)).collect::<Result<Vec<_>>>()?;
-        let writer = writers.into_iter().reduce(|all, next| BoxMakeWriter::new(all.and(next)));
-        let writer = writer.unwrap_or_else(|| BoxMakeWriter::new(io::stderr));
-        let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer);
-        let builder = builder.with_ansi(outputs.is_empty() && io::stderr().is_terminal());
-        match self.log_format {
-            Format::Text => builder.with_target(false).init(),
-            Format::Json => builder.json().init(),
-        }
-        Ok(())
-    }
-}
-
-/// Opens an item of `--log-outputs`.
-fn log_writer(output: &str) -> Result<BoxMakeWriter> {
-    Ok(match output {
-        // Under systemd, standard error goes to the journal.
-        "stderr" | "default" | "systemd/journal" => BoxMakeWriter::new(io::stderr),
-        "stdout" => BoxMakeWriter::new(io::stdout),
-        path => {
-            let file = File::options().create(true).append(true).open(path).map_err(|error| {
-                anyhow!("--log-outputs: cannot open {path}: {error}; choose a writable file")
-            })?;
-            BoxMakeWriter::new(file)
-        }
-    })
-}
-
-/// Prints text. A closed pipe is not an error.
-pub(crate) fn print(text: &str) -> io::Result<()> {
+/// Prints to standard output. A closed pipe, as with `| head`, is not an error. It returns false.
+pub(crate) fn print(bytes: impl AsRef<[u8]>) -> io::Result<bool> {
     let mut out = io::stdout().lock();
-    match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        written => written,
+    match out.write_all(bytes.as_ref()).and_then(|()| out.flush()) {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
+        written => written.map(|()| true),
     }
+}
+
+/// Prints a line to standard error.
+pub(crate) fn note(text: &str) {
+    // A failure to write to standard error cannot be reported.
+    drop(writeln!(io::stderr().lock(), "{text}"));
 }

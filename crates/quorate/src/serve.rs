@@ -1,15 +1,14 @@
 //! `quorate serve`: one member of a cluster.
 
 use std::cell::Cell;
-use std::path::PathBuf;
 
 use anyhow::{Result, bail};
-use clap::Args;
+use clap::{ArgMatches, Args};
+use quorate::settings::etcd::Compatibility;
+use quorate::settings::{Settings, Sources, address_of};
 use quorate_node::{Halted, has_lost_entries};
 use quorate_server::{API_VERSION, Server};
 
-use crate::settings::etcd::Compatibility;
-use crate::settings::{Settings, address_of};
 use crate::supervisor;
 
 /// Run one member of a cluster.
@@ -48,42 +47,24 @@ Examples:
 Exit status: 0 after a shutdown by signal or a removal from the cluster, 1 if the member fails or
 was removed before it started, 2 for a usage error.")]
 pub(crate) struct Serve {
-    /// Configuration file for this member or the whole cluster; flags and environment variables
-    /// override it. Validate it with 'quorate config check FILE'
-    #[arg(long, value_name = "FILE", env = "QUORATE_CONFIG")]
-    config: Option<PathBuf>,
-
-    /// The member of the cluster file to run, by name or by zero-based index
-    #[arg(long, value_name = "NAME|INDEX", env = "QUORATE_MEMBER", requires = "config")]
-    member: Option<String>,
-
-    /// Log destinations, comma-separated: stderr, stdout or files [default: stderr]
-    #[arg(long, value_name = "OUTPUTS", env = "QUORATE_LOG_OUTPUTS", value_delimiter = ',')]
-    pub(crate) log_outputs: Vec<String>,
-
     #[command(flatten)]
-    settings: Settings,
+    pub(crate) sources: Sources,
 }
 
 impl Serve {
-    /// Runs the member until a shutdown signal arrives.
-    pub(crate) async fn run(self, compatibility: Compatibility) -> Result<()> {
+    /// Runs the member until a shutdown signal arrives. `flags` are the matches of this command.
+    pub(crate) async fn run(self, flags: &ArgMatches, compatibility: Compatibility) -> Result<()> {
         let Compatibility { has_etcd_defaults, wal_dir, warnings } = compatibility;
         for warning in warnings {
             tracing::warn!("{warning}");
         }
-        let member = self.member.as_deref();
-        let mut settings = match &self.config {
-            Some(path) => self.settings.or_file(path, member)?,
-            None => self.settings,
-        };
-        settings.etcd_wal_dir = wal_dir;
-        let settings = if has_etcd_defaults { settings.with_etcd_defaults() } else { settings };
-        let plan = settings.plan()?;
-        for warning in &plan.security.warnings {
+        let settings = self.sources.read(flags)?;
+        let mut plan = Settings { has_etcd_defaults, etcd_wal_dir: wal_dir, ..settings }.plan()?;
+        for warning in plan.warnings() {
             tracing::warn!("{warning}");
         }
-        let config = plan.bind()?;
+        plan.bind()?;
+        let config = plan.load()?;
         if config.force_new_cluster {
             tracing::warn!(
                 "started with --force-new-cluster: remove this flag before the next start"

@@ -6,17 +6,10 @@
 
 mod allocator;
 mod corpus;
-#[path = "../../../crates/quorate/src/duration.rs"]
-#[expect(dead_code, reason = "only the parsers of the settings are used")]
-mod duration;
 #[cfg(feature = "libfuzzer")]
 mod libfuzzer;
 mod member;
 mod repair;
-// The crate `quorate` has no library, so its settings are compiled a second time.
-#[path = "../../../crates/quorate/src/settings/mod.rs"]
-#[expect(dead_code, unused_imports, reason = "no member is started")]
-mod settings;
 mod state;
 mod targets;
 

@@ -6,12 +6,12 @@
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use quorate::duration;
 use quorate_client::Options;
 
 use super::failure::Failure;
 use super::output::{Format, Style};
 use super::security::credentials::Credentials;
-use crate::duration;
 
 /// The prefixes of the environment variables, in descending order of precedence.
 pub(super) const VARIABLE_PREFIXES: [&str; 2] = ["QUORATE_", "ETCDCTL_"];

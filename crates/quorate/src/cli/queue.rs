@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
+use quorate::duration;
 use quorate_client::message::{Message as ApiMessage, Topic as ApiTopic};
 use serde::Serialize;
 
@@ -15,7 +16,6 @@ use super::kv::{self, put};
 use super::options::ClientOptions;
 use super::output::json::base64;
 use super::output::{Report, Style, Table, cell, line};
-use crate::duration;
 
 const CREATE_EXAMPLES: &str = "\
 Examples:

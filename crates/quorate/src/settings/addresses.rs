@@ -94,7 +94,7 @@ mod tests {
         assert_eq!(first.listen_peer_urls.as_deref(), Some("http://127.0.0.1:6000"));
         let last = member("2");
         assert_eq!(last.listen_peer_urls.as_deref(), Some("http://[::1]:15002"));
-        assert_eq!(last.plan().unwrap().cluster, first.plan().unwrap().cluster);
+        assert_eq!(last.plan().unwrap().config.cluster, first.plan().unwrap().config.cluster);
     }
 
     #[test]

@@ -29,13 +29,12 @@ use serde::Deserialize;
 use toml::Spanned;
 
 use super::file::{SEE_HELP, Text};
-use super::limits::{self, Timers};
-use super::{Settings, address_of};
+use super::{Settings, address_of, limits};
 
 /// A validated cluster file.
 #[derive(Debug)]
-pub(crate) struct ClusterFile {
-    members: Vec<Listed>,
+pub(super) struct ClusterFile {
+    pub(super) members: Vec<Listed>,
     /// The settings that apply to all members.
     common: Settings,
 }
@@ -129,7 +128,7 @@ pub(super) fn read(text: &Text<'_>) -> Result<ClusterFile> {
         None => Settings::default(),
     };
     if let Some(timing) = file.timing {
-        common = timing_settings(text, timing)?.or(common);
+        common = with_timing(text, timing, common)?;
     }
     common.initial_cluster_token = file.token;
     ClusterFile::new(text, members, common)
@@ -150,7 +149,7 @@ fn other_settings(text: &Text<'_>, settings: Spanned<toml::Table>) -> Result<Set
     })
 }
 
-fn timing_settings(text: &Text<'_>, timing: Spanned<TimingToml>) -> Result<Settings> {
+fn with_timing(text: &Text<'_>, timing: Spanned<TimingToml>, rest: Settings) -> Result<Settings> {
     let line = text.line(timing.span().start);
     let timing = timing.into_inner();
     let (from, to) = match timing.election_timeout {
@@ -158,12 +157,7 @@ fn timing_settings(text: &Text<'_>, timing: Spanned<TimingToml>) -> Result<Setti
         Some(ElectionTimeout::From(from)) => (Some(from), None),
         Some(ElectionTimeout::FromTo([from, to])) => (Some(from), Some(to)),
     };
-    let timers = Timers {
-        heartbeat_interval: timing.heartbeat_interval,
-        election_timeout: from,
-        election_timeout_max: to,
-    };
-    let checked = limits::timing(timers).and_then(|timers| {
+    let checked = limits::timing(timing.heartbeat_interval, from, to).and_then(|timers| {
         limits::lease(timing.lease_duration, timing.clock_drift_max, timers)?;
         limits::client_timeout(timing.client_timeout, timers)
     });
@@ -177,7 +171,7 @@ fn timing_settings(text: &Text<'_>, timing: Spanned<TimingToml>) -> Result<Setti
         lease_duration: timing.lease_duration,
         clock_drift_max: timing.clock_drift_max,
         client_timeout: timing.client_timeout,
-        ..Settings::default()
+        ..rest
     })
 }
 
@@ -225,13 +219,8 @@ impl ClusterFile {
         Ok(Self { members, common })
     }
 
-    /// Returns the settings of the member whose name or index is `chosen`.
-    pub(super) fn settings(
-        self,
-        path: &Path,
-        chosen: Option<&str>,
-        flags: &Settings,
-    ) -> Result<Settings> {
+    /// Returns the member whose name or index is `chosen`.
+    pub(super) fn find(&self, path: &Path, chosen: Option<&str>) -> Result<&Listed> {
         let names: Vec<_> = self.members.iter().map(|member| member.name.as_str()).collect();
         let (file, line) = (path.display(), self.members[0].line);
         let Some(chosen) = chosen else {
@@ -250,33 +239,28 @@ impl ClusterFile {
                 names.len() - 1
             );
         };
-        // All members must derive the same URLs, so the certificates of any member select https.
-        let has_certs =
-            self.common.certs.is_some() || self.members.iter().any(|member| member.certs.is_some());
-        let url = |address| url(if has_certs { "https" } else { flags.default_scheme() }, address);
-        let pairs: Vec<_> = self
-            .members
-            .iter()
-            .map(|member| format!("{}={}", member.name, url(&member.peer)))
-            .collect();
-        let member = &self.members[index];
-        let settings = Settings {
-            name: Some(member.name.clone()),
-            listen_client_urls: Some(url(&member.client)),
-            advertise_client_urls: Some(url(&member.client)),
-            listen_peer_urls: Some(url(&member.peer)),
-            initial_advertise_peer_urls: Some(url(&member.peer)),
-            initial_cluster: Some(pairs.join(",")),
-            certs: member.certs.clone(),
-            ..Settings::default()
-        };
-        let data_dir = member.data_dir.clone();
-        Ok(settings.or(self.common).with_data_dir(data_dir))
+        Ok(&self.members[index])
     }
 
-    /// Returns the member names in file order.
-    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
-        self.members.iter().map(|member| member.name.as_str())
+    /// Returns the settings of a member. `has_certs` is true if the flag `--certs` is set.
+    pub(super) fn settings(&self, member: &Listed, has_certs: bool) -> Settings {
+        let common = self.common.clone();
+        // All members must derive the same URLs, so the certificates of any member select https.
+        let has_certs =
+            has_certs || common.certs.is_some() || self.members.iter().any(|it| it.certs.is_some());
+        let url = |address| url(if has_certs { "https" } else { "http" }, address);
+        let pairs = self.members.iter().map(|it| format!("{}={}", it.name, url(&it.peer)));
+        Settings {
+            name: Some(member.name.clone()),
+            listen_client_urls: Some(url(&member.client)),
+            listen_peer_urls: Some(url(&member.peer)),
+            advertise_client_urls: Some(url(&member.client)),
+            initial_advertise_peer_urls: Some(url(&member.peer)),
+            initial_cluster: Some(Vec::from_iter(pairs).join(",")),
+            certs: member.certs.clone().or(common.certs),
+            data_dir: member.data_dir.clone().or(common.data_dir),
+            ..common
+        }
     }
 }
 
@@ -319,7 +303,7 @@ client = '10.0.0.3:2379'
             assert_eq!(settings.data_dir.as_deref(), Some("/srv/two".as_ref()));
             assert_eq!(settings.max_txn_ops, Some(5));
             let plan = settings.plan().unwrap();
-            assert_eq!(plan.cluster.members.len(), 3);
+            assert_eq!(plan.config.cluster.members.len(), 3);
         }
     }
 
@@ -327,14 +311,18 @@ client = '10.0.0.3:2379'
     fn certificates_make_the_addresses_https() {
         let text = THREE.replace("http://", "").replace("data-dir", "certs");
         let plan = |member| settings("c.toml", &text, Some(member)).unwrap().plan();
-        assert_eq!(plan("n2").unwrap().cluster.members[0].peer_urls, ["https://10.0.0.1:2380"]);
+        assert_eq!(
+            plan("n2").unwrap().config.cluster.members[0].peer_urls,
+            ["https://10.0.0.1:2380"]
+        );
         assert!(plan("n1").unwrap_err().to_string().contains("needs a certificate"));
     }
 
     #[test]
     fn all_members_find_the_same_cluster() {
-        let cluster =
-            |member| settings("c.toml", THREE, Some(member)).unwrap().plan().unwrap().cluster;
+        let cluster = |member| {
+            settings("c.toml", THREE, Some(member)).unwrap().plan().unwrap().config.cluster
+        };
         assert_eq!(cluster("n1"), cluster("n3"));
     }
 
@@ -345,13 +333,13 @@ client = '10.0.0.3:2379'
              lease-duration = 80\nclient-timeout = 900"
         );
         let plan = settings("c.toml", &text, Some("n1")).unwrap().plan().unwrap();
-        assert_eq!(plan.timing.election_timeout.as_millis(), 100);
-        assert_eq!(plan.timing.election_timeout_max.as_millis(), 150);
-        assert_eq!(plan.lease.unwrap().duration.as_millis(), 80);
-        assert_eq!(plan.client_timeout.as_millis(), 900);
+        assert_eq!(plan.config.timing.election_timeout.as_millis(), 100);
+        assert_eq!(plan.config.timing.election_timeout_max.as_millis(), 150);
+        assert_eq!(plan.config.lease.unwrap().duration.as_millis(), 80);
+        assert_eq!(plan.config.client_timeout.as_millis(), 900);
         let single = format!("{THREE}\n[timing]\nelection-timeout = 600");
         let plan = settings("c.toml", &single, Some("n1")).unwrap().plan().unwrap();
-        assert_eq!(plan.timing.election_timeout_max.as_millis(), 1200);
+        assert_eq!(plan.config.timing.election_timeout_max.as_millis(), 1200);
         for (timing, reason) in [
             ("heartbeat-interval = 500", "less than three times heartbeat-interval of 500 ms"),
             ("election-timeout = [300, 300]", "split the votes"),

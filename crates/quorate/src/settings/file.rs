@@ -8,6 +8,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Error, Result, anyhow, ensure};
+use clap::{ArgMatches, Args, FromArgMatches};
 use serde::de::DeserializeOwned;
 
 use super::cluster_file::{self, ClusterFile};
@@ -16,9 +17,39 @@ use super::{Settings, addresses};
 /// The hint for errors about keys.
 pub(super) const SEE_HELP: &str = "see 'quorate serve --help' for the keys";
 
+/// The arguments of `serve`, which are the settings and the file that has further ones.
+#[derive(Args, Debug)]
+pub struct Sources {
+    /// Configuration file for this member or the whole cluster; flags and environment variables
+    /// override it. Validate it with 'quorate config check FILE'
+    #[arg(long, value_name = "FILE", env = "QUORATE_CONFIG")]
+    config: Option<PathBuf>,
+
+    /// The member of the cluster file to run, by name or by zero-based index
+    #[arg(long, value_name = "NAME|INDEX", env = "QUORATE_MEMBER", requires = "config")]
+    member: Option<String>,
+
+    /// Log destinations, comma-separated: stderr, stdout or files [default: stderr]
+    #[arg(long, value_name = "OUTPUTS", env = "QUORATE_LOG_OUTPUTS", value_delimiter = ',')]
+    pub log_outputs: Vec<String>,
+
+    #[command(flatten)]
+    settings: Settings,
+}
+
+impl Sources {
+    /// Returns the settings of all sources. `flags` are the matches from which `self` was parsed.
+    pub fn read(self, flags: &ArgMatches) -> Result<Settings> {
+        match &self.config {
+            Some(path) => Settings::with_file(flags, path, self.member.as_deref()),
+            None => Ok(self.settings),
+        }
+    }
+}
+
 /// A parsed configuration file.
 #[derive(Debug)]
-pub(crate) enum File {
+enum File {
     /// The settings of one member.
     Member(Settings),
     /// A cluster.
@@ -31,7 +62,7 @@ impl File {
     /// # Errors
     /// Fails if the file is unreadable or invalid. The one-line message has the file name and, for
     /// an invalid file, the line number.
-    pub(crate) fn read(path: &Path) -> Result<Self> {
+    fn read(path: &Path) -> Result<Self> {
         let text = std::fs::read_to_string(path)
             .with_context(|| format!("the configuration file {} cannot be read", path.display()))?;
         let text = Text { path, text: &text };
@@ -52,41 +83,47 @@ fn is_json(extension: &std::ffi::OsStr) -> bool {
 }
 
 impl Settings {
-    /// Fills unset settings from a file. `member` selects a member of a cluster file.
-    ///
-    /// # Errors
-    /// Fails if [`File::read`] fails or the file does not list the member.
-    pub(crate) fn or_file(self, path: &Path, member: Option<&str>) -> Result<Self> {
+    /// Reads a file, and overrides it with the flags and variables in `flags`. `member` selects a
+    /// member of a cluster file.
+    pub fn with_file(flags: &ArgMatches, path: &Path, member: Option<&str>) -> Result<Self> {
         match File::read(path)? {
-            File::Member(rest) => {
+            File::Member(mut settings) => {
                 ensure!(
                     member.is_none(),
                     "--member requires a cluster file, but {} configures a single member; list the \
                      members under [[member]], or use --name",
                     path.display()
                 );
-                Ok(self.or(rest))
+                settings.update_from_arg_matches(flags)?;
+                Ok(settings)
             }
             File::Cluster(cluster) => {
-                let rest = cluster.settings(path, member.or(self.name.as_deref()), &self)?;
-                let (requested, found) = (self.name.as_deref(), rest.name.as_deref());
+                let given = Self::from_arg_matches(flags)?;
+                let requested = given.name.as_deref();
+                let listed = cluster.find(path, member.or(requested))?;
                 ensure!(
-                    member.is_none() || requested.is_none() || requested == found,
+                    member.is_none() || requested.is_none_or(|name| name == listed.name),
                     "--name is {}, but --member selects {} from {}; remove one of the flags",
                     requested.unwrap_or_default(),
-                    found.unwrap_or_default(),
+                    listed.name,
                     path.display()
                 );
-                // Without --member, --name selects the member and may be a list index. Replace it
-                // with the member's name from the file.
-                Ok(Self { name: None, ..self }.or(rest))
+                let mut settings = cluster.settings(listed, given.certs.is_some());
+                settings.update_from_arg_matches(flags)?;
+                // Without --member, --name selects the member and may be a list index.
+                Ok(Self { name: Some(listed.name.clone()), ..settings })
             }
         }
     }
 
-    /// Overrides the data directory if `data_dir` is set.
-    pub(super) fn with_data_dir(self, data_dir: Option<PathBuf>) -> Self {
-        Self { data_dir: data_dir.or(self.data_dir), ..self }
+    /// Returns the settings of each member in a file.
+    pub fn all_in_file(path: &Path) -> Result<Vec<Self>> {
+        Ok(match File::read(path)? {
+            File::Member(settings) => vec![settings],
+            File::Cluster(cluster) => {
+                cluster.members.iter().map(|listed| cluster.settings(listed, false)).collect()
+            }
+        })
     }
 }
 
@@ -122,12 +159,18 @@ impl Text<'_> {
 pub(super) mod tests {
     use super::*;
 
+    /// Parses the flags of `serve`, without the variables of this process.
+    fn flags(line: &[&str]) -> ArgMatches {
+        let command = Settings::augment_args(clap::Command::new("serve").no_binary_name(true));
+        command.mut_args(|flag| flag.env(None::<&str>)).get_matches_from(line)
+    }
+
     /// Writes a file with this name and text, and loads the settings of `member` from it.
     pub(crate) fn settings(name: &str, text: &str, member: Option<&str>) -> Result<Settings> {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(name);
         std::fs::write(&path, text).unwrap();
-        Settings::default().or_file(&path, member)
+        Settings::with_file(&flags(&[]), &path, member)
     }
 
     /// Returns the one-line error for an invalid file, without the directory of the path.
@@ -142,9 +185,21 @@ pub(super) mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("quorate.toml");
         std::fs::write(&path, "name = 'b'\nelection-timeout = 300").unwrap();
-        let flags = Settings { name: Some("a".into()), ..Settings::default() };
-        let both = flags.or_file(&path, None).unwrap();
+        let both = Settings::with_file(&flags(&["--name=a"]), &path, None).unwrap();
         assert_eq!((both.name.as_deref(), both.election_timeout), (Some("a"), Some(300)));
+    }
+
+    #[test]
+    fn flags_come_before_a_cluster_file_except_for_the_name() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let text = "[[member]]\nname = 'n1'\npeer = 'h:1'\nclient = 'h:2'\ndata-dir = 'a'\n\
+                    [settings]\nmax-txn-ops = 5";
+        std::fs::write(&file, text).unwrap();
+        let flags = flags(&["--name=0", "--data-dir=b", "--certs=c"]);
+        let both = Settings::with_file(&flags, file.path(), None).unwrap();
+        assert_eq!((both.name.as_deref(), both.max_txn_ops), (Some("n1"), Some(5)));
+        assert_eq!(both.data_dir, Some("b".into()));
+        assert_eq!(both.initial_cluster.as_deref(), Some("n1=https://h:1"));
     }
 
     #[test]

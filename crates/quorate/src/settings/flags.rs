@@ -17,7 +17,7 @@ const USERS: &str = "Users (docs/operating/users.md)";
 /// The values of `--initial-cluster-state`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum ClusterState {
+pub enum ClusterState {
     /// Found a new cluster.
     New,
     /// Join a running cluster that has added this member.
@@ -27,334 +27,305 @@ pub(crate) enum ClusterState {
 /// The flags of `serve`. Each is also a `QUORATE_…` environment variable and a file key.
 #[derive(Args, Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
-pub(crate) struct Settings {
+pub struct Settings {
     /// Name of this member, as listed in --initial-cluster [default: default]
     #[arg(long, env = "QUORATE_NAME")]
-    pub(super) name: Option<String>,
+    pub name: Option<String>,
 
     /// Data directory; created if missing [default: NAME.quorate; NAME.etcd if started as etcd]
     #[arg(long, value_name = "DIR", env = "QUORATE_DATA_DIR")]
-    pub(super) data_dir: Option<PathBuf>,
+    pub data_dir: Option<PathBuf>,
 
     /// URLs to listen on for clients, comma-separated [default: http://localhost:2379]
     #[arg(long, value_name = "URLS", env = "QUORATE_LISTEN_CLIENT_URLS")]
-    pub(super) listen_client_urls: Option<String>,
+    pub listen_client_urls: Option<String>,
 
     /// URLs to listen on for HTTP clients; if set, --listen-client-urls serves only gRPC
     #[arg(long, value_name = "URLS", env = "QUORATE_LISTEN_CLIENT_HTTP_URLS")]
-    pub(super) listen_client_http_urls: Option<String>,
+    pub listen_client_http_urls: Option<String>,
 
     /// Additional URLs that serve only /metrics, /health, /livez, /readyz and /version
     #[arg(long, value_name = "URLS", env = "QUORATE_LISTEN_METRICS_URLS")]
-    pub(super) listen_metrics_urls: Option<String>,
+    pub listen_metrics_urls: Option<String>,
 
     /// URLs to advertise to clients [default: the listen URLs]
     #[arg(long, value_name = "URLS", env = "QUORATE_ADVERTISE_CLIENT_URLS")]
-    pub(super) advertise_client_urls: Option<String>,
+    pub advertise_client_urls: Option<String>,
 
     /// URLs to listen on for peers, comma-separated [default: http://localhost:2380]
     #[arg(long, value_name = "URLS", env = "QUORATE_LISTEN_PEER_URLS")]
-    pub(super) listen_peer_urls: Option<String>,
+    pub listen_peer_urls: Option<String>,
 
     /// URLs to advertise to peers [default: the listen URLs]
     #[arg(long, value_name = "URLS", env = "QUORATE_INITIAL_ADVERTISE_PEER_URLS")]
-    pub(super) initial_advertise_peer_urls: Option<String>,
+    pub initial_advertise_peer_urls: Option<String>,
 
     /// The founding members, as NAME=PEER-URL,…; must be the same on each. To join a running
     /// cluster, list this member and some running members [default: only this member]
     #[arg(long, value_name = "MEMBERS", env = "QUORATE_INITIAL_CLUSTER")]
-    pub(super) initial_cluster: Option<String>,
+    pub initial_cluster: Option<String>,
 
     /// Start a new cluster, or join an existing one [default: new]
     #[arg(long, value_enum, env = "QUORATE_INITIAL_CLUSTER_STATE")]
-    pub(super) initial_cluster_state: Option<ClusterState>,
+    pub initial_cluster_state: Option<ClusterState>,
 
     /// Disaster recovery: keep this member's data and remove all other members, which must be
     /// permanently lost. Remove the flag before the next start
     #[arg(long, value_name = "BOOL", env = "QUORATE_FORCE_NEW_CLUSTER", num_args = 0..=1,
           require_equals = true, default_missing_value = "true")]
-    pub(super) force_new_cluster: Option<bool>,
+    pub force_new_cluster: Option<bool>,
 
     /// With --force-new-cluster: continue even if a reachable member has a newer log
     #[arg(long, value_name = "BOOL", env = "QUORATE_ACCEPT_DATA_LOSS", num_args = 0..=1,
           require_equals = true, default_missing_value = "true")]
-    pub(super) accept_data_loss: Option<bool>,
+    pub accept_data_loss: Option<bool>,
 
     /// Start a restored data directory even if --initial-cluster lists members that the restore
     /// lacks
     #[arg(long, value_name = "BOOL", env = "QUORATE_KEEP_RESTORED_MEMBERS", num_args = 0..=1,
           require_equals = true, default_missing_value = "true")]
-    pub(super) keep_restored_members: Option<bool>,
+    pub keep_restored_members: Option<bool>,
 
     /// Token that distinguishes clusters with the same URLs [default: etcd-cluster]
     #[arg(long, value_name = "TOKEN", env = "QUORATE_INITIAL_CLUSTER_TOKEN")]
-    pub(super) initial_cluster_token: Option<String>,
+    pub initial_cluster_token: Option<String>,
 
     /// Time between the leader's heartbeats; durations without a unit are in milliseconds [default:
     /// 100ms]
     #[arg(long, value_name = "DURATION", env = "QUORATE_HEARTBEAT_INTERVAL",
           value_parser = duration::parse_millis)]
-    pub(super) heartbeat_interval: Option<u64>,
+    pub heartbeat_interval: Option<u64>,
 
     /// Minimum time without a leader before a member starts an election. The actual timeout is
     /// random, up to --election-timeout-max [default: 1s]
     #[arg(long, value_name = "DURATION", env = "QUORATE_ELECTION_TIMEOUT",
           value_parser = duration::parse_millis)]
-    pub(super) election_timeout: Option<u64>,
+    pub election_timeout: Option<u64>,
 
     /// Maximum election timeout [default: twice --election-timeout]
     #[arg(long, value_name = "DURATION", env = "QUORATE_ELECTION_TIMEOUT_MAX",
           value_parser = duration::parse_millis)]
-    pub(super) election_timeout_max: Option<u64>,
+    pub election_timeout_max: Option<u64>,
 
     /// Timeout for client requests [default: 5s plus --election-timeout-max]
     #[arg(long, value_name = "DURATION", env = "QUORATE_CLIENT_TIMEOUT",
           value_parser = duration::parse_millis)]
-    pub(super) client_timeout: Option<u64>,
+    pub client_timeout: Option<u64>,
 
     /// Let the leader serve reads locally for this long after a heartbeat that a quorum
     /// acknowledged. Safe only if clock drift stays within --clock-drift-max. Must be the same on
     /// all members [default: off]
     #[arg(long, value_name = "DURATION", env = "QUORATE_LEASE_DURATION",
           value_parser = duration::parse_millis)]
-    pub(super) lease_duration: Option<u64>,
+    pub lease_duration: Option<u64>,
 
     /// Maximum difference between the members' clock rates, in thousandths; used with
     /// --lease-duration [default: 100]
     #[arg(long, value_name = "THOUSANDTHS", env = "QUORATE_CLOCK_DRIFT_MAX")]
-    pub(super) clock_drift_max: Option<u32>,
+    pub clock_drift_max: Option<u32>,
 
     /// Maximum size of a request [default: 1572864]
     #[arg(long, value_name = "BYTES", env = "QUORATE_MAX_REQUEST_BYTES")]
-    pub(super) max_request_bytes: Option<usize>,
+    pub max_request_bytes: Option<usize>,
 
     /// Maximum number of operations in a transaction, including nested ones [default: 128]
     #[arg(long, value_name = "COUNT", env = "QUORATE_MAX_TXN_OPS")]
-    pub(super) max_txn_ops: Option<usize>,
+    pub max_txn_ops: Option<usize>,
 
     /// Log growth that triggers a snapshot; half the size of the topics and sessions is used if
     /// that is larger [default: 67108864]
     #[arg(long, value_name = "BYTES", env = "QUORATE_SNAPSHOT_LOG_BYTES")]
-    pub(super) snapshot_log_bytes: Option<u64>,
+    pub snapshot_log_bytes: Option<u64>,
 
     /// Amount of log to retain after compaction, so that slow followers can catch up without a
     /// snapshot [default: 16777216]
     #[arg(long, value_name = "BYTES", env = "QUORATE_SNAPSHOT_TRAILING_BYTES")]
-    pub(super) snapshot_trailing_bytes: Option<u64>,
+    pub snapshot_trailing_bytes: Option<u64>,
 
     /// Maximum size of a read response; larger reads are rejected [default: 2147483648]
     #[arg(long, value_name = "BYTES", env = "QUORATE_MAX_RANGE_BYTES")]
-    pub(super) max_range_bytes: Option<usize>,
+    pub max_range_bytes: Option<usize>,
 
     /// Unit of --auto-compaction-retention [default: periodic]
     #[arg(long, value_enum, value_name = "MODE", env = "QUORATE_AUTO_COMPACTION_MODE")]
-    pub(super) auto_compaction_mode: Option<CompactionMode>,
+    pub auto_compaction_mode: Option<CompactionMode>,
 
     /// History to retain: a duration or a number of hours, or in revision mode a number of
     /// revisions; 0 disables automatic compaction [default: 1h; 0 if started as etcd]
     #[arg(long, value_name = "AMOUNT", env = "QUORATE_AUTO_COMPACTION_RETENTION")]
-    pub(super) auto_compaction_retention: Option<Retention>,
+    pub auto_compaction_retention: Option<Retention>,
 
     /// Time between progress notifications to idle watchers that request them [default: 10m]
     #[arg(long, value_name = "DURATION", env = "QUORATE_WATCH_PROGRESS_NOTIFY_INTERVAL",
           value_parser = duration::parse_millis)]
     #[serde(alias = "experimental-watch-progress-notify-interval")]
-    pub(super) watch_progress_notify_interval: Option<u64>,
+    pub watch_progress_notify_interval: Option<u64>,
 
     /// Host names allowed in HTTP requests, comma-separated; * allows all. IP addresses, private
     /// names and the hosts of the members' client URLs are always allowed
     #[arg(long, value_name = "HOSTS", env = "QUORATE_HOST_WHITELIST")]
-    pub(super) host_whitelist: Option<String>,
+    pub host_whitelist: Option<String>,
 
     /// Origins allowed to send cross-origin HTTP requests, comma-separated, each as https://HOST or
     /// http://HOST:PORT; * allows all [default: none]
     #[arg(long, value_name = "ORIGINS", env = "QUORATE_CORS")]
-    pub(super) cors: Option<String>,
+    pub cors: Option<String>,
 
     /// Size of the stored data above which writes are rejected; a negative number disables the
     /// quota [default: derived from the memory limit]
     #[arg(long, value_name = "BYTES", env = "QUORATE_QUOTA_BACKEND_BYTES")]
-    pub(super) quota_backend_bytes: Option<i64>,
+    pub quota_backend_bytes: Option<i64>,
 
     /// Duration above which a request is logged as slow [default: 300ms]
     #[arg(long, value_name = "DURATION", env = "QUORATE_WARNING_UNARY_REQUEST_DURATION",
           value_parser = duration::parse_exact)]
     #[serde(default, deserialize_with = "duration::deserialize_millis")]
-    pub(super) warning_unary_request_duration: Option<Duration>,
+    pub warning_unary_request_duration: Option<Duration>,
 
     /// Serve etcd's JSON gateway under /v3 [default: true]
     #[arg(long, value_name = "BOOL", env = "QUORATE_ENABLE_GRPC_GATEWAY", num_args = 0..=1,
           require_equals = true, default_missing_value = "true")]
-    pub(super) enable_grpc_gateway: Option<bool>,
+    pub enable_grpc_gateway: Option<bool>,
 
     /// This member's folder from 'quorate certs'; enables mutual TLS for clients and peers, and
     /// makes the default URLs https. The other TLS flags override its files
     #[arg(long, value_name = "DIR", env = "QUORATE_CERTS", help_heading = TLS)]
-    pub(super) certs: Option<PathBuf>,
+    pub certs: Option<PathBuf>,
 
     /// Certificate for https client URLs
     #[arg(long, value_name = "FILE", env = "QUORATE_CERT_FILE", help_heading = TLS)]
-    pub(super) cert_file: Option<PathBuf>,
+    pub cert_file: Option<PathBuf>,
 
     /// Private key of --cert-file
     #[arg(long, value_name = "FILE", env = "QUORATE_KEY_FILE", help_heading = TLS)]
-    pub(super) key_file: Option<PathBuf>,
+    pub key_file: Option<PathBuf>,
 
     /// CAs of the clients; every client then needs a certificate
     #[arg(long, value_name = "FILE", env = "QUORATE_TRUSTED_CA_FILE", help_heading = TLS)]
-    pub(super) trusted_ca_file: Option<PathBuf>,
+    pub trusted_ca_file: Option<PathBuf>,
 
     /// Require client certificates, and treat their common names as users
     #[arg(long, value_name = "BOOL", env = "QUORATE_CLIENT_CERT_AUTH", help_heading = TLS,
           num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    pub(super) client_cert_auth: Option<bool>,
+    pub client_cert_auth: Option<bool>,
 
     /// Revocation lists for client certificates
     #[arg(long, value_name = "FILE", env = "QUORATE_CLIENT_CRL_FILE", help_heading = TLS)]
-    pub(super) client_crl_file: Option<PathBuf>,
+    pub client_crl_file: Option<PathBuf>,
 
     /// Common names of the allowed client certificates, comma-separated
     #[arg(long, value_name = "NAMES", env = "QUORATE_CLIENT_CERT_ALLOWED_CN", help_heading = TLS)]
-    pub(super) client_cert_allowed_cn: Option<String>,
+    pub client_cert_allowed_cn: Option<String>,
 
     /// Host names of the allowed client certificates, comma-separated
     #[arg(long, value_name = "NAMES", env = "QUORATE_CLIENT_CERT_ALLOWED_HOSTNAME",
           help_heading = TLS)]
-    pub(super) client_cert_allowed_hostname: Option<String>,
+    pub client_cert_allowed_hostname: Option<String>,
 
     /// Create a self-signed certificate for https client URLs
     #[arg(long, value_name = "BOOL", env = "QUORATE_AUTO_TLS", help_heading = TLS,
           num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    pub(super) auto_tls: Option<bool>,
+    pub auto_tls: Option<bool>,
 
     /// Certificate for https peer URLs
     #[arg(long, value_name = "FILE", env = "QUORATE_PEER_CERT_FILE", help_heading = TLS)]
-    pub(super) peer_cert_file: Option<PathBuf>,
+    pub peer_cert_file: Option<PathBuf>,
 
     /// Private key of --peer-cert-file
     #[arg(long, value_name = "FILE", env = "QUORATE_PEER_KEY_FILE", help_heading = TLS)]
-    pub(super) peer_key_file: Option<PathBuf>,
+    pub peer_key_file: Option<PathBuf>,
 
     /// Certificate for connections to other members [default: --peer-cert-file]
     #[arg(long, value_name = "FILE", env = "QUORATE_PEER_CLIENT_CERT_FILE", help_heading = TLS)]
-    pub(super) peer_client_cert_file: Option<PathBuf>,
+    pub peer_client_cert_file: Option<PathBuf>,
 
     /// Private key of --peer-client-cert-file
     #[arg(long, value_name = "FILE", env = "QUORATE_PEER_CLIENT_KEY_FILE", help_heading = TLS)]
-    pub(super) peer_client_key_file: Option<PathBuf>,
+    pub peer_client_key_file: Option<PathBuf>,
 
     /// CAs of the members; every peer then needs a certificate
     #[arg(long, value_name = "FILE", env = "QUORATE_PEER_TRUSTED_CA_FILE", help_heading = TLS)]
-    pub(super) peer_trusted_ca_file: Option<PathBuf>,
+    pub peer_trusted_ca_file: Option<PathBuf>,
 
     /// Require peer certificates
     #[arg(long, value_name = "BOOL", env = "QUORATE_PEER_CLIENT_CERT_AUTH", help_heading = TLS,
           num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    pub(super) peer_client_cert_auth: Option<bool>,
+    pub peer_client_cert_auth: Option<bool>,
 
     /// Revocation lists for peer certificates
     #[arg(long, value_name = "FILE", env = "QUORATE_PEER_CRL_FILE", help_heading = TLS)]
-    pub(super) peer_crl_file: Option<PathBuf>,
+    pub peer_crl_file: Option<PathBuf>,
 
     /// Common names of the allowed peer certificates, comma-separated
     #[arg(long, value_name = "NAMES", env = "QUORATE_PEER_CERT_ALLOWED_CN", help_heading = TLS)]
-    pub(super) peer_cert_allowed_cn: Option<String>,
+    pub peer_cert_allowed_cn: Option<String>,
 
     /// Host names of the allowed peer certificates, comma-separated
     #[arg(long, value_name = "NAMES", env = "QUORATE_PEER_CERT_ALLOWED_HOSTNAME",
           help_heading = TLS)]
-    pub(super) peer_cert_allowed_hostname: Option<String>,
+    pub peer_cert_allowed_hostname: Option<String>,
 
     /// Accept a peer whose certificate does not name its address
     #[arg(long, value_name = "BOOL", env = "QUORATE_PEER_SKIP_CLIENT_SAN_VERIFICATION",
           help_heading = TLS, num_args = 0..=1, require_equals = true,
           default_missing_value = "true")]
-    pub(super) peer_skip_client_san_verification: Option<bool>,
+    pub peer_skip_client_san_verification: Option<bool>,
 
     /// Create a self-signed certificate for https peer URLs; peers are not authenticated
     #[arg(long, value_name = "BOOL", env = "QUORATE_PEER_AUTO_TLS", help_heading = TLS,
           num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    pub(super) peer_auto_tls: Option<bool>,
+    pub peer_auto_tls: Option<bool>,
 
     /// Lifetime of self-signed certificates [default: 1]
     #[arg(long, value_name = "YEARS", env = "QUORATE_SELF_SIGNED_CERT_VALIDITY",
           help_heading = TLS)]
-    pub(super) self_signed_cert_validity: Option<u32>,
+    pub self_signed_cert_validity: Option<u32>,
 
     /// Oldest allowed version: TLS1.2 or TLS1.3 [default: TLS1.2]
     #[arg(long, value_name = "VERSION", env = "QUORATE_TLS_MIN_VERSION", help_heading = TLS)]
-    pub(super) tls_min_version: Option<String>,
+    pub tls_min_version: Option<String>,
 
     /// Newest allowed version [default: TLS1.3]
     #[arg(long, value_name = "VERSION", env = "QUORATE_TLS_MAX_VERSION", help_heading = TLS)]
-    pub(super) tls_max_version: Option<String>,
+    pub tls_max_version: Option<String>,
 
     /// Allowed cipher suites of TLS 1.2, comma-separated [default: all supported ones]
     #[arg(long, value_name = "NAMES", env = "QUORATE_CIPHER_SUITES", help_heading = TLS)]
-    pub(super) cipher_suites: Option<String>,
+    pub cipher_suites: Option<String>,
 
     /// Kind of tokens: simple, or jwt,sign-method=METHOD,priv-key=FILE,… [default: simple]
     #[arg(long, value_name = "PROVIDER", env = "QUORATE_AUTH_TOKEN", help_heading = USERS)]
-    pub(super) auth_token: Option<String>,
+    pub auth_token: Option<String>,
 
     /// Time after which an unused simple token expires [default: 300]
     #[arg(long, value_name = "SECONDS", env = "QUORATE_AUTH_TOKEN_TTL", help_heading = USERS)]
-    pub(super) auth_token_ttl: Option<u32>,
+    pub auth_token_ttl: Option<u32>,
 
     /// Cost of new password hashes, from 4 to 31 [default: 10]
     #[arg(long, value_name = "COST", env = "QUORATE_BCRYPT_COST", help_heading = USERS)]
-    pub(super) bcrypt_cost: Option<u32>,
+    pub bcrypt_cost: Option<u32>,
 
     /// File to which the user, address, keys and result of each call are appended
     #[arg(long, value_name = "FILE", env = "QUORATE_AUDIT_LOG", help_heading = USERS)]
-    pub(super) audit_log: Option<PathBuf>,
+    pub audit_log: Option<PathBuf>,
 
     /// File with root's first password; enables users in a cluster that never had any.
     /// QUORATE_ROOT_PASSWORD may hold the password instead
     #[arg(long, value_name = "FILE", env = "QUORATE_ROOT_PASSWORD_FILE", help_heading = USERS)]
-    pub(super) root_password_file: Option<PathBuf>,
+    pub root_password_file: Option<PathBuf>,
 
     /// Only a variable may set this flag, because other users can read a command line.
     #[arg(long, env = "QUORATE_ROOT_PASSWORD", hide = true, hide_env_values = true)]
     #[serde(skip)]
-    pub(super) root_password: Option<Password>,
+    pub root_password: Option<Password>,
 
+    /// True if the member replaces etcd, whose defaults then apply.
     #[arg(skip)]
     #[serde(skip)]
-    pub(super) has_etcd_defaults: bool,
+    pub has_etcd_defaults: bool,
 
+    /// The directory of etcd's log, if it is outside the data directory.
     #[arg(skip)]
     #[serde(skip)]
-    pub(crate) etcd_wal_dir: Option<PathBuf>,
-}
-
-impl Settings {
-    /// Fills unset settings from `rest`.
-    pub(super) fn or(self, rest: Self) -> Self {
-        macro_rules! merged {
-            ($($field:ident)*) => {
-                Self {
-                    $($field: self.$field.or(rest.$field),)*
-                    has_etcd_defaults: self.has_etcd_defaults || rest.has_etcd_defaults,
-                }
-            };
-        }
-        merged! {
-            name data_dir listen_client_urls listen_client_http_urls listen_metrics_urls
-            advertise_client_urls listen_peer_urls initial_advertise_peer_urls initial_cluster
-            initial_cluster_state force_new_cluster initial_cluster_token heartbeat_interval
-            accept_data_loss keep_restored_members
-            election_timeout election_timeout_max client_timeout lease_duration clock_drift_max
-            max_request_bytes max_txn_ops snapshot_log_bytes snapshot_trailing_bytes max_range_bytes
-            auto_compaction_mode auto_compaction_retention watch_progress_notify_interval
-            host_whitelist cors quota_backend_bytes warning_unary_request_duration
-            enable_grpc_gateway certs cert_file key_file trusted_ca_file client_cert_auth
-            client_crl_file client_cert_allowed_cn client_cert_allowed_hostname auto_tls
-            peer_cert_file peer_key_file peer_client_cert_file peer_client_key_file
-            peer_trusted_ca_file peer_client_cert_auth peer_crl_file peer_cert_allowed_cn
-            peer_cert_allowed_hostname peer_skip_client_san_verification peer_auto_tls
-            self_signed_cert_validity tls_min_version tls_max_version cipher_suites auth_token
-            auth_token_ttl bcrypt_cost audit_log root_password_file root_password etcd_wal_dir
-        }
-    }
+    pub etcd_wal_dir: Option<PathBuf>,
 }

@@ -19,7 +19,7 @@ const PROGRESS_INTERVAL_MS_MAX: u64 = 86_400_000;
 /// The values of `--auto-compaction-mode`.
 #[derive(Clone, Copy, Debug, ValueEnum, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum CompactionMode {
+pub enum CompactionMode {
     /// Retain the history of a period.
     Periodic,
     /// Retain a number of revisions.
@@ -29,7 +29,7 @@ pub(crate) enum CompactionMode {
 /// The value of `--auto-compaction-retention`. A file may contain it as a number or a string.
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(try_from = "toml::Value")]
-pub(crate) enum Retention {
+pub enum Retention {
     /// A number of hours or revisions, depending on the mode.
     Number(u64),
     /// A duration with a unit.
@@ -59,7 +59,7 @@ impl TryFrom<toml::Value> for Retention {
 }
 
 /// Returns the history to retain, or `None` if automatic compaction is disabled.
-pub(crate) fn auto_compaction(
+pub(super) fn auto_compaction(
     mode: Option<CompactionMode>,
     retention: Option<Retention>,
 ) -> Result<Option<AutoCompaction>> {
@@ -80,7 +80,7 @@ pub(crate) fn auto_compaction(
 }
 
 /// Returns the time between progress notifications. Zero selects the default, as in etcd.
-pub(crate) fn watch_progress_interval(millis: Option<u64>) -> Result<Duration> {
+pub(super) fn watch_progress_interval(millis: Option<u64>) -> Result<Duration> {
     let Some(millis @ 1..) = millis else { return Ok(ServerConfig::WATCH_PROGRESS_INTERVAL) };
     ensure!(
         millis <= PROGRESS_INTERVAL_MS_MAX,
@@ -93,11 +93,11 @@ pub(crate) fn watch_progress_interval(millis: Option<u64>) -> Result<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::Plan;
+    use crate::settings::Settings;
     use crate::settings::file::tests::settings;
 
-    fn plan(text: &str) -> Plan {
-        settings("q.toml", text, None).unwrap().plan().unwrap()
+    fn plan(text: &str) -> ServerConfig {
+        settings("q.toml", text, None).unwrap().plan().unwrap().config
     }
 
     #[test]
@@ -122,9 +122,12 @@ mod tests {
 
     #[test]
     fn the_defaults_of_etcd_retain_all_history() {
-        let plan = |text| settings("q.toml", text, None).unwrap().with_etcd_defaults().plan();
-        assert_eq!(plan("").unwrap().auto_compaction, None);
-        assert!(plan("auto-compaction-retention = 1").unwrap().auto_compaction.is_some());
+        let auto_compaction = |text| {
+            let given = settings("q.toml", text, None).unwrap();
+            Settings { has_etcd_defaults: true, ..given }.plan().unwrap().config.auto_compaction
+        };
+        assert_eq!(auto_compaction(""), None);
+        assert!(auto_compaction("auto-compaction-retention = 1").is_some());
     }
 
     #[test]

@@ -23,28 +23,21 @@ const SNAPSHOT_LOG_BYTES_MIN: u64 = 4096;
 
 /// The valid range of `--max-range-bytes`. A response must be able to hold a large key-value pair,
 /// and etcd's clients reject responses above 2 GiB.
-pub(super) const RANGE_BYTES: RangeInclusive<usize> = 1024 * 1024..=1 << 31;
+const RANGE_BYTES: RangeInclusive<usize> = 1024 * 1024..=1 << 31;
 
 /// The valid range of `--client-timeout`. A value outside it was probably written in the wrong
 /// unit.
 const CLIENT_TIMEOUT_MS: RangeInclusive<u64> = 10..=3_600_000;
 
-/// The configured Raft timers, in milliseconds.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Timers {
-    pub(super) heartbeat_interval: Option<u64>,
-    pub(super) election_timeout: Option<u64>,
-    pub(super) election_timeout_max: Option<u64>,
+pub(super) fn request_bytes(given: Option<usize>) -> Result<usize> {
+    bytes("--max-request-bytes", given.unwrap_or(ServerConfig::REQUEST_BYTES_MAX), &REQUEST_BYTES)
 }
 
-/// Returns a configured size or its default, after checking the range.
-pub(super) fn bytes(
-    flag: &str,
-    given: Option<usize>,
-    default: usize,
-    within: &RangeInclusive<usize>,
-) -> Result<usize> {
-    let bytes = given.unwrap_or(default);
+pub(super) fn range_bytes(given: Option<usize>) -> Result<usize> {
+    bytes("--max-range-bytes", given.unwrap_or(ServerConfig::RANGE_BYTES_MAX), &RANGE_BYTES)
+}
+
+fn bytes(flag: &str, bytes: usize, within: &RangeInclusive<usize>) -> Result<usize> {
     ensure!(
         within.contains(&bytes),
         "{flag} is {bytes}; it must be between {} and {}",
@@ -74,13 +67,18 @@ pub(super) fn quota(given: Option<i64>) -> Option<u64> {
 }
 
 /// Returns the threshold for slow requests. As in etcd, 0 selects the default.
-pub(super) fn slow_request_threshold(given: Option<Duration>) -> Duration {
+pub(super) fn slow_threshold(given: Option<Duration>) -> Duration {
     given.filter(|given| !given.is_zero()).unwrap_or(ServerConfig::SLOW_REQUEST_THRESHOLD)
 }
 
-pub(super) fn timing(timers: Timers) -> Result<Timing> {
-    let heartbeat = timers.heartbeat_interval.unwrap_or(100);
-    let election = timers.election_timeout.unwrap_or(1000);
+/// Returns the Raft timers. The arguments are in milliseconds.
+pub(super) fn timing(
+    heartbeat: Option<u64>,
+    election: Option<u64>,
+    election_max: Option<u64>,
+) -> Result<Timing> {
+    let heartbeat = heartbeat.unwrap_or(100);
+    let election = election.unwrap_or(1000);
     ensure!(
         ELECTION_TIMEOUT_MS.contains(&election),
         "--election-timeout is {election} ms; it must be between {} and {} ms",
@@ -95,7 +93,7 @@ pub(super) fn timing(timers: Timers) -> Result<Timing> {
          leadership",
     );
     let timing = Timing::new(Duration::from_millis(heartbeat), Duration::from_millis(election));
-    let Some(max) = timers.election_timeout_max else { return Ok(timing) };
+    let Some(max) = election_max else { return Ok(timing) };
     ensure!(
         election < max,
         "--election-timeout-max is {max} ms, not above --election-timeout of {election} ms; set it \
@@ -174,17 +172,14 @@ mod tests {
     fn zero_and_negative_numbers_have_the_meanings_of_etcd() {
         assert_eq!([0, -1, 5].map(Some).map(quota), [None, Some(u64::MAX), Some(5)]);
         let given = [0, 5].map(Duration::from_millis).map(Some);
-        assert_eq!(given.map(|it| slow_request_threshold(it).as_millis()), [300, 5]);
+        assert_eq!(given.map(|it| slow_threshold(it).as_millis()), [300, 5]);
     }
 
     #[test]
     fn timers_that_contradict_each_other_are_rejected() {
-        let of = |heartbeat_interval, election_timeout, election_timeout_max| {
-            timing(Timers { heartbeat_interval, election_timeout, election_timeout_max })
-        };
-        assert_eq!(of(None, None, None).unwrap(), Timing::default());
+        assert_eq!(timing(None, None, None).unwrap(), Timing::default());
         let reason =
-            |heartbeat, election, max| of(heartbeat, election, max).unwrap_err().to_string();
+            |heartbeat, election, max| timing(heartbeat, election, max).unwrap_err().to_string();
         assert!(reason(Some(400), None, None).contains("less than three times"));
         assert!(reason(Some(0), None, None).contains("at least 1 ms"));
         assert!(reason(None, Some(60_000), None).contains("between 10 and 50000"));
@@ -195,12 +190,7 @@ mod tests {
     #[test]
     fn elections_from_100_ms_to_30_s_can_be_configured() {
         for (heartbeat, min, max) in [(30, 100, 200), (1000, 15_000, 30_000)] {
-            let timers = Timers {
-                heartbeat_interval: Some(heartbeat),
-                election_timeout: Some(min),
-                election_timeout_max: Some(max),
-            };
-            let timing = timing(timers).unwrap();
+            let timing = timing(Some(heartbeat), Some(min), Some(max)).unwrap();
             assert_eq!(timing.election_timeout, Duration::from_millis(min));
             assert_eq!(timing.election_timeout_max, Duration::from_millis(max));
             assert_eq!(timing.check(), Ok(()));

@@ -1,15 +1,42 @@
 //! Parsing of URL lists, and binding of their ports.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::io::{self, ErrorKind};
 use std::net::{Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 use quorate_server::check_url;
 use socket2::{Domain, Socket, Type};
 
 /// The length of the queue of connections that wait to be accepted.
 const BACKLOG: i32 = 1024;
+
+/// A port that cannot be bound.
+#[derive(Debug)]
+pub struct BindError {
+    flag: &'static str,
+    /// The URL of the listener.
+    pub url: String,
+    /// The error of the operating system.
+    pub cause: io::Error,
+}
+
+impl fmt::Display for BindError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { flag, url, cause } = self;
+        if cause.kind() != ErrorKind::AddrInUse {
+            return write!(f, "{flag} {url}: cannot listen there: {cause}; check host and port");
+        }
+        write!(
+            f,
+            "{flag} {url}: the port is already in use; stop the process that uses it (another \
+             member?), or choose another port"
+        )
+    }
+}
+
+impl std::error::Error for BindError {}
 
 /// Splits a comma-separated list of URLs and removes trailing slashes and duplicates.
 fn urls(list: &str) -> Vec<String> {
@@ -30,7 +57,7 @@ pub(super) fn is_https(url: &str) -> bool {
 }
 
 /// Returns a URL without its scheme.
-pub(crate) fn address_of(url: &str) -> &str {
+pub fn address_of(url: &str) -> &str {
     url.split_once("://").map_or(url, |(_, address)| address)
 }
 
@@ -48,22 +75,13 @@ fn resolve(url: &str) -> io::Result<Vec<SocketAddr>> {
 }
 
 /// Binds the port of a valid URL.
-pub(super) fn bind(flag: &str, url: &str) -> Result<TcpListener> {
-    listen(url).map_err(|error| {
-        if error.kind() == ErrorKind::AddrInUse {
-            anyhow!(
-                "{flag} {url}: the port is already in use; stop the process that uses it (another \
-                 member?), or choose another port"
-            )
-        } else {
-            anyhow!("{flag} {url}: cannot listen there: {error}; check host and port")
-        }
-    })
+pub(super) fn bind(flag: &'static str, url: &str) -> Result<TcpListener, BindError> {
+    listen(url).map_err(|cause| BindError { flag, url: url.to_owned(), cause })
 }
 
 /// Listens on the host and port of a URL. If the host resolves to several addresses, IPv4 is
 /// preferred, because clients expect to reach "localhost" at 127.0.0.1.
-pub(crate) fn listen(url: &str) -> io::Result<TcpListener> {
+fn listen(url: &str) -> io::Result<TcpListener> {
     let mut addresses = resolve(url)?;
     addresses.sort_by_key(SocketAddr::is_ipv6);
     // As in etcd, 0.0.0.0 includes IPv6 if the host supports it.

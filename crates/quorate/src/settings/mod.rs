@@ -1,81 +1,164 @@
 //! The settings of `serve`: flags, environment, file and defaults, in this order of precedence.
 //!
 //! Settings that etcd also has use etcd's names and meanings. A file describes either one member
-//! ([`mod@file`]) or a whole cluster ([`cluster_file`]). [`etcd`] translates etcd's own sources.
+//! (`file.rs`) or a whole cluster (`cluster_file.rs`). [`etcd`] translates etcd's own sources.
+//!
+//! A new setting needs a field in [`Settings`], a field in [`ServerConfig`], and one line that
+//! converts the first into the second.
 
 mod addresses;
 mod cluster_file;
 mod data_dir;
-pub(crate) mod etcd;
+pub mod etcd;
 mod file;
 mod flags;
 mod history;
 mod limits;
 mod listen;
+mod logging;
 mod security;
 mod web_access;
 
-use std::path::PathBuf;
-use std::time::Duration;
+use anyhow::{Result, ensure};
+use clap::Args;
+use quorate_node::is_vacant;
+use quorate_server::{AuthConfig, ClientListener, Cluster, Scope, ServerConfig};
 
-use anyhow::{Result, bail, ensure};
-use quorate_node::{LeaseConfig, SnapshotPolicy, Timing, is_vacant};
-use quorate_server::{AutoCompaction, ClientListener, Cluster, Scope, ServerConfig, WebAccess};
-
-pub(crate) use file::File;
-use flags::ClusterState;
-pub(crate) use flags::Settings;
-pub(crate) use history::{CompactionMode, Retention, auto_compaction, watch_progress_interval};
-use limits::Timers;
-pub(crate) use listen::{address_of, listen};
+pub use file::Sources;
+pub use flags::{ClusterState, Settings};
+pub use history::{CompactionMode, Retention};
+use history::{auto_compaction, watch_progress_interval};
+pub use listen::{BindError, address_of};
 use listen::{bind, checked_urls, is_https, is_same_address};
+pub use logging::Logging;
 use security::Security;
-pub(crate) use web_access::web_access;
+use web_access::web_access;
 
-/// Validated settings. No port is bound and nothing is written yet.
+/// Returns a command with all flags that `serve` accepts.
+pub fn serve_flags() -> clap::Command {
+    Logging::augment_args(Sources::augment_args(clap::Command::new("serve")))
+}
+
+/// Validated settings. To start a member, call [`Self::bind`] and then [`Self::load`].
 #[derive(Debug)]
-pub(crate) struct Plan {
-    pub(crate) name: String,
-    /// The founding members.
-    pub(crate) cluster: Cluster,
-    pub(crate) data_dir: PathBuf,
+pub struct Plan {
+    /// The configuration, which still lacks its listeners, certificates and keys.
+    pub config: ServerConfig,
     /// The URLs to listen on for clients.
-    pub(crate) client_urls: Vec<String>,
+    pub client_urls: Vec<String>,
     /// The URLs to listen on for peers.
-    pub(crate) peer_urls: Vec<String>,
-    pub(crate) timing: Timing,
-    /// The lease configuration, if lease reads are enabled.
-    pub(crate) lease: Option<LeaseConfig>,
-    /// The timeout of client requests.
-    pub(crate) client_timeout: Duration,
-    advertise_client_urls: Vec<String>,
-    advertise_peer_urls: Vec<String>,
-    joins: bool,
-    force_new_cluster: bool,
-    accept_data_loss: bool,
-    keep_restored_members: bool,
-    snapshots: SnapshotPolicy,
-    auto_compaction: Option<AutoCompaction>,
-    watch_progress_interval: Duration,
-    request_bytes_max: usize,
-    txn_ops_max: usize,
-    range_bytes_max: usize,
-    web_access: WebAccess,
+    pub peer_urls: Vec<String>,
     http_urls: Vec<String>,
     metrics_urls: Vec<String>,
-    quota_bytes: Option<u64>,
-    slow_request_threshold: Duration,
-    enable_gateway: bool,
-    pub(crate) security: Security,
+    security: Security,
+}
+
+impl Plan {
+    /// Returns the warnings about settings that have no effect on some listeners.
+    pub fn warnings(&self) -> &[String] {
+        &self.security.warnings
+    }
+
+    /// Binds the ports. Nothing is written yet.
+    pub fn bind(&mut self) -> Result<(), BindError> {
+        let config = &mut self.config;
+        let client_scope = if self.http_urls.is_empty() { Scope::All } else { Scope::Grpc };
+        for (flag, urls, scope) in [
+            ("--listen-client-urls", &self.client_urls, client_scope),
+            ("--listen-client-http-urls", &self.http_urls, Scope::Http),
+            ("--listen-metrics-urls", &self.metrics_urls, Scope::Probes),
+        ] {
+            for url in urls {
+                let (socket, is_tls) = (bind(flag, url)?, is_https(url));
+                config.client_listeners.push(ClientListener { socket, scope, is_tls });
+            }
+        }
+        for url in &self.peer_urls {
+            let socket = bind("--listen-peer-urls", url)?;
+            match is_https(url) {
+                true => config.peer_tls_listeners.push(socket),
+                false => config.peer_listeners.push(socket),
+            }
+        }
+        Ok(())
+    }
+
+    /// Loads the certificates and keys, and returns the complete configuration.
+    pub fn load(mut self) -> Result<ServerConfig> {
+        self.security.load(&mut self.config)?;
+        Ok(self.config)
+    }
 }
 
 impl Settings {
-    /// Selects etcd's defaults for the data directory, the advertised peer URLs and compaction.
-    pub(crate) fn with_etcd_defaults(self) -> Self {
-        self.or(Self {
-            has_etcd_defaults: true,
-            auto_compaction_retention: Some(Retention::Number(0)),
-            ..Self::default()
+    /// Applies the defaults and validates the settings, without binding ports or writing files.
+    pub fn plan(self) -> Result<Plan> {
+        let client_urls =
+            self.listen_urls("--listen-client-urls", self.listen_client_urls.as_deref(), 2379)?;
+        let peer_urls =
+            self.listen_urls("--listen-peer-urls", self.listen_peer_urls.as_deref(), 2380)?;
+        let http_urls =
+            checked_urls("--listen-client-http-urls", self.listen_client_http_urls.as_deref())?;
+        let metrics_urls =
+            checked_urls("--listen-metrics-urls", self.listen_metrics_urls.as_deref())?;
+        let mut config = self.config(&client_urls, &peer_urls)?;
+        check_start(&config)?;
+        for url in client_urls.iter().chain(&http_urls) {
+            config.web_access.add_url(url);
+        }
+        let security = Security::default();
+        let mut plan = Plan { config, client_urls, peer_urls, http_urls, metrics_urls, security };
+        plan.security = Security::new(self, &plan)?;
+        Ok(plan)
+    }
+
+    fn config(&self, client_urls: &[String], peer_urls: &[String]) -> Result<ServerConfig> {
+        let name = self.name.clone().unwrap_or_else(|| "default".into());
+        let data_dir = data_dir::choose(self, &name)?;
+        let (cluster, advertise_peer_urls) =
+            self.founding(&name, peer_urls, is_vacant(&data_dir))?;
+        let advertised = self.advertise_client_urls.clone().unwrap_or(client_urls.join(","));
+        let timing = limits::timing(
+            self.heartbeat_interval,
+            self.election_timeout,
+            self.election_timeout_max,
+        )?;
+        // By default, etcd retains all history.
+        let retain_all = self.has_etcd_defaults.then_some(Retention::Number(0));
+        let retention = self.auto_compaction_retention.or(retain_all);
+        Ok(ServerConfig {
+            name,
+            cluster,
+            data_dir,
+            advertise_peer_urls,
+            advertise_client_urls: checked_urls("--advertise-client-urls", Some(&advertised))?,
+            joins: self.initial_cluster_state == Some(ClusterState::Existing),
+            force_new_cluster: self.force_new_cluster.unwrap_or(false),
+            accept_data_loss: self.accept_data_loss.unwrap_or(false),
+            keep_restored_members: self.keep_restored_members.unwrap_or(false),
+            timing,
+            lease: limits::lease(self.lease_duration, self.clock_drift_max, timing)?,
+            client_timeout: limits::client_timeout(self.client_timeout, timing)?,
+            snapshots: limits::snapshots(self.snapshot_log_bytes, self.snapshot_trailing_bytes)?,
+            auto_compaction: auto_compaction(self.auto_compaction_mode, retention)?,
+            watch_progress_interval: watch_progress_interval(self.watch_progress_notify_interval)?,
+            request_bytes_max: limits::request_bytes(self.max_request_bytes)?,
+            txn_ops_max: self.max_txn_ops.unwrap_or(ServerConfig::TXN_OPS_MAX),
+            range_bytes_max: limits::range_bytes(self.max_range_bytes)?,
+            quota_bytes: limits::quota(self.quota_backend_bytes),
+            slow_request_threshold: limits::slow_threshold(self.warning_unary_request_duration),
+            web_access: web_access(self.host_whitelist.as_deref(), self.cors.as_deref())?,
+            enable_gateway: self.enable_grpc_gateway.unwrap_or(true),
+            peer_skip_client_san_verification: self.peer_skip_client_san_verification == Some(true),
+            audit_log: self.audit_log.clone(),
+            members_in_process: 1,
+            // `Plan::bind` and `Plan::load` set the remaining fields.
+            client_listeners: Vec::new(),
+            peer_listeners: Vec::new(),
+            peer_tls_listeners: Vec::new(),
+            client_tls: None,
+            peer_tls: None,
+            auth: AuthConfig::default(),
         })
     }
 
@@ -108,13 +191,6 @@ impl Settings {
         Ok((cluster, advertised))
     }
 
-    /// Applies the defaults and validates the settings, without binding ports or writing files.
-    pub(crate) fn plan(self) -> Result<Plan> {
-        let mut plan = self.plan_without_security()?;
-        plan.security = Security::new(self, &plan)?;
-        Ok(plan)
-    }
-
     /// Returns the URLs of a listener flag that has a default.
     fn listen_urls(
         &self,
@@ -122,102 +198,32 @@ impl Settings {
         list: Option<&str>,
         port: u16,
     ) -> Result<Vec<String>> {
-        let default = format!("{}://localhost:{port}", self.default_scheme());
+        let scheme = if self.certs.is_some() { "https" } else { "http" };
+        let default = format!("{scheme}://localhost:{port}");
         let urls = checked_urls(flag, list.or(Some(&default)))?;
         ensure!(!urls.is_empty(), "{flag} is empty; set at least one URL");
         Ok(urls)
     }
+}
 
-    fn default_scheme(&self) -> &'static str {
-        if self.certs.is_some() { "https" } else { "http" }
+/// Checks that the data directory allows the requested kind of start.
+fn check_start(config: &ServerConfig) -> Result<()> {
+    if !is_vacant(&config.data_dir) {
+        return Ok(());
     }
-
-    fn plan_without_security(&self) -> Result<Plan> {
-        let name = self.name.clone().unwrap_or_else(|| "default".into());
-        let data_dir = data_dir::choose(self, &name)?;
-        let client_urls =
-            self.listen_urls("--listen-client-urls", self.listen_client_urls.as_deref(), 2379)?;
-        let peer_urls =
-            self.listen_urls("--listen-peer-urls", self.listen_peer_urls.as_deref(), 2380)?;
-        let http_urls =
-            checked_urls("--listen-client-http-urls", self.listen_client_http_urls.as_deref())?;
-        let listen_client = client_urls.join(",");
-        let advertise_client = self.advertise_client_urls.as_deref().or(Some(&listen_client));
-        let empty = is_vacant(&data_dir);
-        let (cluster, advertise_peer_urls) = self.founding(&name, &peer_urls, empty)?;
-        let timing = limits::timing(Timers {
-            heartbeat_interval: self.heartbeat_interval,
-            election_timeout: self.election_timeout,
-            election_timeout_max: self.election_timeout_max,
-        })?;
-        let joins = self.initial_cluster_state == Some(ClusterState::Existing);
-        let force_new_cluster = self.force_new_cluster.unwrap_or(false);
-        ensure!(
-            !(force_new_cluster && empty),
-            "--force-new-cluster needs the data of a surviving member, but {} has no data; check \
-             --data-dir, or restore a backup ('quorate snapshot restore')",
-            data_dir.display()
-        );
-        if joins && empty && cluster.members.iter().all(|member| member.name == name) {
-            bail!(
-                "--initial-cluster-state is existing, but --initial-cluster lists no other member \
-                 and {} is empty; list running members, as printed by 'quorate member add', or use \
-                 'new' to start a new cluster",
-                data_dir.display()
-            );
-        }
-        let mut web_access = web_access(self.host_whitelist.as_deref(), self.cors.as_deref())?;
-        for url in client_urls.iter().chain(&http_urls) {
-            web_access.add_url(url);
-        }
-        Ok(Plan {
-            name,
-            cluster,
-            data_dir,
-            client_urls,
-            peer_urls,
-            timing,
-            lease: limits::lease(self.lease_duration, self.clock_drift_max, timing)?,
-            client_timeout: limits::client_timeout(self.client_timeout, timing)?,
-            advertise_client_urls: checked_urls("--advertise-client-urls", advertise_client)?,
-            advertise_peer_urls,
-            joins,
-            force_new_cluster,
-            accept_data_loss: self.accept_data_loss.unwrap_or(false),
-            keep_restored_members: self.keep_restored_members.unwrap_or(false),
-            snapshots: limits::snapshots(self.snapshot_log_bytes, self.snapshot_trailing_bytes)?,
-            auto_compaction: auto_compaction(
-                self.auto_compaction_mode,
-                self.auto_compaction_retention,
-            )?,
-            watch_progress_interval: watch_progress_interval(self.watch_progress_notify_interval)?,
-            request_bytes_max: limits::bytes(
-                "--max-request-bytes",
-                self.max_request_bytes,
-                ServerConfig::REQUEST_BYTES_MAX,
-                &limits::REQUEST_BYTES,
-            )?,
-            txn_ops_max: self.max_txn_ops.unwrap_or(ServerConfig::TXN_OPS_MAX),
-            range_bytes_max: limits::bytes(
-                "--max-range-bytes",
-                self.max_range_bytes,
-                ServerConfig::RANGE_BYTES_MAX,
-                &limits::RANGE_BYTES,
-            )?,
-            web_access,
-            http_urls,
-            metrics_urls: checked_urls(
-                "--listen-metrics-urls",
-                self.listen_metrics_urls.as_deref(),
-            )?,
-            quota_bytes: limits::quota(self.quota_backend_bytes),
-            slow_request_threshold: limits::slow_request_threshold(
-                self.warning_unary_request_duration,
-            ),
-            enable_gateway: self.enable_grpc_gateway.unwrap_or(true),
-            security: Security::default(),
-        })
-    }
+    let data_dir = config.data_dir.display();
+    ensure!(
+        !config.force_new_cluster,
+        "--force-new-cluster needs the data of a surviving member, but {data_dir} has no data; \
+         check --data-dir, or restore a backup ('quorate snapshot restore')"
+    );
+    ensure!(
+        !config.joins || config.cluster.members.iter().any(|member| member.name != config.name),
+        "--initial-cluster-state is existing, but --initial-cluster lists no other member and \
+         {data_dir} is empty; list running members, as printed by 'quorate member add', or use \
+         'new' to start a new cluster"
+    );
+    Ok(())
 }
 
 /// Checks that the advertised peer URLs match `--initial-cluster`, because the member id is derived
@@ -235,60 +241,4 @@ fn check_advertised(name: &str, listed: &[String], advertised: &[String]) -> Res
         advertised.join(","),
     );
     Ok(())
-}
-
-impl Plan {
-    /// Binds the ports, and loads the certificates and keys.
-    pub(crate) fn bind(self) -> Result<ServerConfig> {
-        self.security.check_folder(&self.name)?;
-        let client_scope = if self.http_urls.is_empty() { Scope::All } else { Scope::Grpc };
-        let mut client_listeners = Vec::new();
-        for (flag, urls, scope) in [
-            ("--listen-client-urls", &self.client_urls, client_scope),
-            ("--listen-client-http-urls", &self.http_urls, Scope::Http),
-            ("--listen-metrics-urls", &self.metrics_urls, Scope::Probes),
-        ] {
-            for url in urls {
-                let (socket, is_tls) = (bind(flag, url)?, is_https(url));
-                client_listeners.push(ClientListener { socket, scope, is_tls });
-            }
-        }
-        let bind_peers = |is_tls| -> Result<Vec<_>> {
-            let urls = self.peer_urls.iter().filter(|url| is_https(url) == is_tls);
-            urls.map(|url| bind("--listen-peer-urls", url)).collect()
-        };
-        Ok(ServerConfig {
-            client_listeners,
-            peer_listeners: bind_peers(false)?,
-            peer_tls_listeners: bind_peers(true)?,
-            auth: self.security.load_auth()?,
-            client_tls: self.security.client.load(&self.data_dir)?,
-            peer_tls: self.security.load_peer(&self.name, &self.data_dir)?,
-            peer_skip_client_san_verification: self.security.skips_peer_address_check(),
-            audit_log: self.security.audit_log(),
-            advertise_client_urls: self.advertise_client_urls,
-            advertise_peer_urls: self.advertise_peer_urls,
-            name: self.name,
-            cluster: self.cluster,
-            joins: self.joins,
-            force_new_cluster: self.force_new_cluster,
-            accept_data_loss: self.accept_data_loss,
-            keep_restored_members: self.keep_restored_members,
-            data_dir: self.data_dir,
-            timing: self.timing,
-            snapshots: self.snapshots,
-            auto_compaction: self.auto_compaction,
-            watch_progress_interval: self.watch_progress_interval,
-            lease: self.lease,
-            client_timeout: self.client_timeout,
-            request_bytes_max: self.request_bytes_max,
-            txn_ops_max: self.txn_ops_max,
-            range_bytes_max: self.range_bytes_max,
-            web_access: self.web_access,
-            quota_bytes: self.quota_bytes,
-            members_in_process: 1,
-            slow_request_threshold: self.slow_request_threshold,
-            enable_gateway: self.enable_gateway,
-        })
-    }
 }

@@ -4,12 +4,12 @@
 //! an error. Any other setting without an effect causes a warning.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use quorate_node::is_vacant;
-use quorate_server::{AuthConfig, Password};
+use quorate_server::{AuthConfig, Password, ServerConfig};
 use quorate_tls::{Tls, TlsConfig, Version};
 
 use super::listen::{address_of, is_https};
@@ -21,17 +21,17 @@ const SELF_SIGNED_YEARS_MAX: u32 = 1000;
 
 /// The validated settings. No file has been read yet.
 #[derive(Debug, Default)]
-pub(crate) struct Security {
-    pub(super) client: Port,
-    pub(super) peer: Port,
+pub(super) struct Security {
+    client: Port,
+    peer: Port,
     /// The warnings about settings that have no effect on some listeners.
-    pub(crate) warnings: Vec<String>,
+    pub(super) warnings: Vec<String>,
     settings: Settings,
 }
 
 /// The TLS settings for clients or for peers.
 #[derive(Debug, Default)]
-pub(super) struct Port {
+struct Port {
     /// The word `client` or `peer`.
     name: &'static str,
     /// The start of the flags for this port.
@@ -48,21 +48,23 @@ impl Security {
             settings.root_password.is_none() || settings.root_password_file.is_none(),
             "root's password is set both as a variable and as a file; remove one of them"
         );
+        let config = &plan.config;
         let data_urls = [&plan.client_urls[..], &plan.http_urls].concat();
         let client_urls = [&data_urls[..], &plan.metrics_urls].concat();
-        let mut client = Port::for_clients(&settings, [&client_urls, &plan.advertise_client_urls])?;
-        let mut peer = Port::for_peers(&settings, [&plan.peer_urls, &plan.advertise_peer_urls])?;
+        let mut client =
+            Port::for_clients(&settings, [&client_urls, &config.advertise_client_urls])?;
+        let mut peer = Port::for_peers(&settings, [&plan.peer_urls, &config.advertise_peer_urls])?;
         let mut warnings = Vec::new();
         client.check(&client_urls, &data_urls, &mut warnings)?;
         peer.check(&plan.peer_urls, &plan.peer_urls, &mut warnings)?;
-        check_schemes("--advertise-client-urls", &plan.advertise_client_urls, &data_urls)?;
+        check_schemes("--advertise-client-urls", &config.advertise_client_urls, &data_urls)?;
         ensure!(
             peer.self_signed.is_none() || peer.config.trusted_ca_file.is_none(),
             "no CA can verify the certificates of --peer-auto-tls; replace that flag with \
              --peer-cert-file and --peer-key-file, or remove --peer-trusted-ca-file"
         );
-        if is_vacant(&plan.data_dir) {
-            for member in &plan.cluster.members {
+        if is_vacant(&config.data_dir) {
+            for member in &config.cluster.members {
                 peer.check_certificate(&member.peer_urls)?;
                 check_schemes("--initial-cluster", &member.peer_urls, &plan.peer_urls)?;
             }
@@ -79,8 +81,17 @@ impl Security {
         Ok(Self { client, peer, warnings, settings })
     }
 
+    /// Loads the certificates, the keys and root's password into `config`.
+    pub(super) fn load(&self, config: &mut ServerConfig) -> Result<()> {
+        self.check_folder(&config.name)?;
+        config.auth = self.load_auth()?;
+        config.client_tls = self.client.load(&config.data_dir)?;
+        config.peer_tls = self.load_peer(&config.name, &config.data_dir)?;
+        Ok(())
+    }
+
     /// Rejects a `--certs` that names the whole directory or the folder of a client.
-    pub(super) fn check_folder(&self, name: &str) -> Result<()> {
+    fn check_folder(&self, name: &str) -> Result<()> {
         if let Some(folder) = &self.settings.certs {
             let missing = [&self.client, &self.peer]
                 .into_iter()
@@ -94,17 +105,9 @@ impl Security {
         Ok(())
     }
 
-    pub(super) fn skips_peer_address_check(&self) -> bool {
-        self.settings.peer_skip_client_san_verification.unwrap_or(false)
-    }
-
-    pub(super) fn audit_log(&self) -> Option<PathBuf> {
-        self.settings.audit_log.clone()
-    }
-
     /// Loads the peer port's files. With the certificate of another name, a member could join, but
     /// could not reconnect after it has published its own name.
-    pub(super) fn load_peer(&self, name: &str, data_dir: &Path) -> Result<Option<Tls>> {
+    fn load_peer(&self, name: &str, data_dir: &Path) -> Result<Option<Tls>> {
         let tls = self.peer.load(data_dir)?;
         if let Some(certificate) = tls.as_ref().and_then(Tls::certificate)
             && let Some(owner) = certificate.member_name().filter(|owner| *owner != name)
@@ -118,7 +121,7 @@ impl Security {
     }
 
     /// Reads the keys for tokens, and root's password.
-    pub(super) fn load_auth(&self) -> Result<AuthConfig> {
+    fn load_auth(&self) -> Result<AuthConfig> {
         let Settings { auth_token, auth_token_ttl, bcrypt_cost, .. } = &self.settings;
         let provider = auth_token.as_deref().unwrap_or("simple").parse();
         let ttl = auth_token_ttl.map(|seconds| Duration::from_secs(seconds.into()));
@@ -252,7 +255,7 @@ impl Port {
     }
 
     /// Loads the files. A self-signed certificate is kept in the data directory, as in etcd.
-    pub(super) fn load(&self, data_dir: &Path) -> Result<Option<Tls>> {
+    fn load(&self, data_dir: &Path) -> Result<Option<Tls>> {
         let context = || format!("the TLS settings for {}s cannot be used", self.name);
         let mut config = self.config.clone();
         if let Some((hosts, lifetime)) = &self.self_signed {

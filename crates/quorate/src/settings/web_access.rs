@@ -10,7 +10,7 @@ pub(super) fn items(list: Option<&str>) -> Vec<String> {
 }
 
 /// Reads the lists of `--host-whitelist` and `--cors`.
-pub(crate) fn web_access(hosts: Option<&str>, origins: Option<&str>) -> Result<WebAccess> {
+pub(super) fn web_access(hosts: Option<&str>, origins: Option<&str>) -> Result<WebAccess> {
     let (hosts, mut origins) = (items(hosts), items(origins));
     for host in &hosts {
         let is_name = !host.contains(['/', ':']) || host.starts_with('[');

@@ -228,7 +228,7 @@ fn invalid_ports_are_rejected() {
     assert!(!directory.path().join("data").exists(), "something was written");
 }
 
-/// A single member forms a cluster and locks its data directory.
+/// A single member forms a cluster, prints the banner, and locks its data directory.
 #[test]
 fn one_member() {
     let directory = tempfile::tempdir().unwrap();
@@ -237,6 +237,12 @@ fn one_member() {
     let mut command = quorate(&["dev", "--members", "1", "--client-ports", &port, "--data-dir"]);
     let mut process = Process::spawn(command.arg(directory.path()));
     process.stdout.wait_for("ready after");
+    let banner = process.stdout.text();
+    assert!(banner.starts_with("quorate dev: 1 member in this process"), "{banner}");
+    // The tests and the program have the same profile.
+    for text in ["unoptimised", "cargo run --release -- dev"] {
+        assert_eq!(banner.contains(text), cfg!(debug_assertions), "{banner}");
+    }
     let other = ports::free_pair().to_string();
     let outcome =
         run(&["dev", "--members", "1", "--client-ports", &other, "--data-dir", &data_dir]);

@@ -12,11 +12,11 @@ use std::sync::LazyLock;
 
 use anyhow::{Result, bail};
 use clap::{Args, Command, FromArgMatches};
+use quorate::settings::Settings;
+use quorate::settings::etcd::{self, Invocation};
 use quorate_server::check_url;
 
 use super::{tagged, with_directory};
-use crate::settings::Settings;
-use crate::settings::etcd::{self, Invocation};
 
 const MEMBER_FILE: u8 = b'm';
 const CLUSTER_FILE: u8 = b'c';
@@ -35,11 +35,11 @@ pub(super) fn run(input: &[u8]) -> bool {
     let Ok(plan) = with_directory(|directory| settings(input, directory)?.plan()) else {
         return false;
     };
-    let timing = plan.timing;
+    let timing = plan.config.timing;
     assert!(!timing.heartbeat_interval.is_zero(), "a timer never spins");
     assert!(timing.heartbeat_interval < timing.election_timeout, "a leader can stay in office");
     assert!(timing.election_timeout <= timing.election_timeout_max, "the range is not empty");
-    let members = plan.cluster.members.iter().flat_map(|member| &member.peer_urls);
+    let members = plan.config.cluster.members.iter().flat_map(|member| &member.peer_urls);
     for url in plan.client_urls.iter().chain(&plan.peer_urls).chain(members) {
         check_url(url).expect("every URL has been validated");
     }
@@ -51,19 +51,20 @@ fn settings(input: &[u8], directory: &Path) -> Result<Settings> {
     let file = directory.join("file");
     fs::write(&file, text)?;
     fs::write(directory.join(quorate_log::IDENTITY_FILE), "")?;
-    let parse = |flags: Vec<OsString>| -> Result<Settings> {
+    let matches = |flags: Vec<OsString>| {
         let line = [vec!["serve".into()], flags, vec!["--data-dir".into(), directory.into()]];
-        Ok(Settings::from_arg_matches(&SERVE.clone().try_get_matches_from(line.concat())?)?)
+        SERVE.clone().try_get_matches_from(line.concat())
     };
+    let parse = |words| Ok(Settings::from_arg_matches(&matches(translate(words)?)?)?);
     let lowercase = String::from_utf8_lossy(text).to_ascii_lowercase();
     match *source {
-        MEMBER_FILE => parse(Vec::new())?.or_file(&file, None),
-        CLUSTER_FILE => parse(Vec::new())?.or_file(&file, Some("0")),
-        ETCD_FILE => parse(translate(vec!["--config-file".into(), file.into()])?)
-            .map(Settings::with_etcd_defaults),
+        MEMBER_FILE => Settings::with_file(&matches(Vec::new())?, &file, None),
+        CLUSTER_FILE => Settings::with_file(&matches(Vec::new())?, &file, Some("0")),
+        ETCD_FILE => parse(vec!["--config-file".into(), file.into()])
+            .map(|settings| Settings { has_etcd_defaults: true, ..settings }),
         FLAGS if !lowercase.contains("config") => {
             let lines = text.split(|byte| *byte == b'\n');
-            parse(translate(lines.map(|line| OsString::from_vec(line.to_vec())).collect())?)
+            parse(lines.map(|line| OsString::from_vec(line.to_vec())).collect())
         }
         _ => bail!("the input is skipped"),
     }

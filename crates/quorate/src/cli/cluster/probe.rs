@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use clap::Args;
+use quorate::duration;
 use quorate_client::{Client, Endpoint, Error, Options, Tls, TlsConfig};
 
 use crate::cli::failure::Failure;
 use crate::cli::options::variable;
-use crate::duration;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -8,6 +8,7 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use clap::Args;
+use quorate::duration;
 use quorate_client::message::{Member, StatusResponse};
 use quorate_client::{Endpoint, Error, MemberListOptions};
 use serde::Serialize;
@@ -19,7 +20,6 @@ use crate::cli::failure::{Failure, NO_SPACE_HINT, TLS_HINT};
 use crate::cli::options::ClientOptions;
 use crate::cli::output::json::{Header, Id, is_zero};
 use crate::cli::output::{Format, Report, Style, Table, line};
-use crate::duration;
 
 const EXAMPLES: &str = "\
 Examples:

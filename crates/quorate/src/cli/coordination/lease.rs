@@ -1,6 +1,7 @@
 //! `lease`: grants, renews, inspects and revokes leases.
 
 use clap::{Args, Subcommand};
+use quorate::duration;
 use quorate_client::message::LeaseTimeToLiveResponse;
 use serde_json::{Value, json};
 
@@ -9,7 +10,6 @@ use crate::cli::failure::Failure;
 use crate::cli::options::ClientOptions;
 use crate::cli::output::json::{Id, base64};
 use crate::cli::output::{Report, Style, Table, cell, line};
-use crate::duration;
 
 const EXAMPLES: &str = "\
 Examples:

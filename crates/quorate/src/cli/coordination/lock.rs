@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use quorate::duration;
 use quorate_client::LockGuard;
 use rustix::process::Signal;
 use tokio::time::sleep;
@@ -16,7 +17,6 @@ use super::{Holder, LOST, hold, launcher, lease, lost, pair_of};
 use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::options::ClientOptions;
-use crate::duration;
 
 const EXAMPLES: &str = "\
 Examples:

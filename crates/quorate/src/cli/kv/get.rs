@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use quorate::duration;
 use quorate_client::message::RangeResponse;
 use quorate_client::{RangeOptions, SortBy, SortOrder};
 use serde::Serialize;
@@ -14,7 +15,6 @@ use crate::cli::options::ClientOptions;
 use crate::cli::output::json::{Header, Pair, is_zero};
 use crate::cli::output::{Report, Style, Table, line, pair, pairs_table};
 use crate::cli::{Session, kv};
-use crate::duration;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -102,6 +102,7 @@ async fn run_line(line: &str, cluster: &Cluster<'_>) -> Result<(), Failure> {
 /// Prints text unchanged. A closed pipe, as with `| head`, is not an error.
 fn print(text: &str) -> Result<(), Failure> {
     crate::output::print(text)
+        .map(drop)
         .map_err(|error| Failure::new(format!("cannot write the output: {error}")))
 }
 

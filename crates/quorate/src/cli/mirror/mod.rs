@@ -17,11 +17,11 @@ mod writer;
 use std::time::Duration;
 
 use clap::Args;
+use quorate::duration;
 use quorate_client::Client;
 
 use super::security::credentials::{Credentials, TargetCredentials};
 use super::{ClientOptions, Failure, Session};
-use crate::duration;
 use side::Side;
 
 /// The exit code if the target has data or writes that did not come from the source.

@@ -7,11 +7,11 @@ use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 
 use clap::Args;
+use quorate::settings::etcd::boolean;
 use quorate_client::{Options, Tls, TlsConfig};
 
 use crate::cli::failure::Failure;
 use crate::cli::options::{VARIABLE_PREFIXES, variable};
-use crate::settings::etcd::boolean;
 
 /// A text that `Debug` hides.
 #[derive(Clone)]

@@ -1,6 +1,6 @@
 //! The translation of etcd's flags, `ETCD_…` variables and YAML file into flags of `serve`.
 //!
-//! Settings from all three sources pass through one table ([`flags`]). `clap` then validates the
+//! Settings from all three sources pass through one table (`flags.rs`). `clap` then validates the
 //! honoured ones. Messages about the others never contain a value, which may be a secret.
 
 mod command_line;
@@ -21,11 +21,11 @@ use command_line::CommandLine;
 use flags::{Kind, Rule};
 
 /// The variables of a process.
-pub(crate) type Environment = BTreeMap<OsString, OsString>;
+pub type Environment = BTreeMap<OsString, OsString>;
 
 /// The action that a command line requests.
 #[derive(Debug)]
-pub(crate) enum Invocation {
+pub enum Invocation {
     /// A request for the version in etcd's format.
     Version,
     /// A command line for `clap`, including the program's name.
@@ -34,13 +34,13 @@ pub(crate) enum Invocation {
 
 /// The results of the translation that are not flags.
 #[derive(Debug, Default)]
-pub(crate) struct Compatibility {
+pub struct Compatibility {
     /// True if the member was started without `serve`, or with etcd's file.
-    pub(crate) has_etcd_defaults: bool,
+    pub has_etcd_defaults: bool,
     /// The value of `--wal-dir`, which is used only to detect etcd's data.
-    pub(crate) wal_dir: Option<PathBuf>,
+    pub wal_dir: Option<PathBuf>,
     /// The warnings to log once logging has started.
-    pub(crate) warnings: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 /// The value of a flag, a variable or a key.
@@ -62,7 +62,7 @@ impl Setting {
 
 /// Translates a command line that starts a member, and returns any other unchanged. `serve` has all
 /// flags of that subcommand.
-pub(crate) fn translate(
+pub fn translate(
     arguments: Vec<OsString>,
     mut environment: Environment,
     serve: &clap::Command,
@@ -258,7 +258,7 @@ fn apply(setting: Setting, compatibility: &mut Compatibility) -> Result<Option<O
 }
 
 /// Normalizes a boolean in Go's syntax.
-pub(crate) fn boolean(text: &str) -> Option<&'static str> {
+pub fn boolean(text: &str) -> Option<&'static str> {
     match text {
         "1" | "t" | "T" | "true" | "True" | "TRUE" => Some("true"),
         "0" | "f" | "F" | "false" | "False" | "FALSE" => Some("false"),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::serve_flags;
+use crate::settings::serve_flags;
 
 /// Translates a line as a shell would run it. Returns the arguments and the warnings.
 fn run(line: &str) -> Result<(String, Vec<String>)> {
