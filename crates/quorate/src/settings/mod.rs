@@ -1,13 +1,11 @@
 //! The settings of `serve`: flags, environment, file and defaults, in this order of precedence.
 //!
 //! Settings that etcd also has use etcd's names and meanings. A file describes either one member
-//! (`file.rs`) or a whole cluster (`cluster_file.rs`). [`etcd`] translates etcd's own sources.
+//! or a whole cluster (`file/`). [`etcd`] translates etcd's own sources.
 //!
 //! A new setting needs a field in [`Settings`], a field in [`ServerConfig`], and one line that
 //! converts the first into the second.
 
-mod addresses;
-mod cluster_file;
 mod data_dir;
 pub mod etcd;
 mod file;

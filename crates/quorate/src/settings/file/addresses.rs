@@ -8,9 +8,9 @@ use anyhow::{Error, Result};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::Settings;
+use super::Text;
 use super::cluster_file::{ClusterFile, Listed};
-use super::file::Text;
+use crate::settings::Settings;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -74,7 +74,7 @@ fn invalid(text: &Text<'_>, first: usize, error: &serde_json::Error) -> Error {
 
 #[cfg(test)]
 mod tests {
-    use super::super::file::tests::{load_error, settings};
+    use super::super::tests::{load_error, settings};
     use super::*;
 
     const THREE: &str = r#"{

@@ -5,17 +5,20 @@
 //! - A cluster as JSON: `{"addresses": [{"ip": …, "port": …, "internal_port": …}, …]}`
 //!   ([`addresses`]).
 
+mod addresses;
+mod cluster_file;
+
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Error, Result, anyhow, ensure};
 use clap::{ArgMatches, Args, FromArgMatches};
 use serde::de::DeserializeOwned;
 
-use super::cluster_file::{self, ClusterFile};
-use super::{Settings, addresses};
+use super::Settings;
+use cluster_file::ClusterFile;
 
 /// The hint for errors about keys.
-pub(super) const SEE_HELP: &str = "see 'quorate serve --help' for the keys";
+const SEE_HELP: &str = "see 'quorate serve --help' for the keys";
 
 /// The arguments of `serve`, which are the settings and the file that has further ones.
 #[derive(Args, Debug)]
@@ -129,25 +132,25 @@ impl Settings {
 
 /// The path and contents of a file, for errors with line numbers.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Text<'a> {
-    pub(super) path: &'a Path,
-    pub(super) text: &'a str,
+struct Text<'a> {
+    path: &'a Path,
+    text: &'a str,
 }
 
 impl Text<'_> {
     /// Returns the one-based line number of a byte offset.
-    pub(super) fn line(&self, at: usize) -> usize {
+    fn line(&self, at: usize) -> usize {
         let before = self.text.as_bytes().iter().take(at);
         1 + before.filter(|byte| **byte == b'\n').count()
     }
 
     /// Returns an error that is prefixed with the path and the line number.
-    pub(super) fn invalid(&self, line: usize, what: impl std::fmt::Display) -> Error {
+    fn invalid(&self, line: usize, what: impl std::fmt::Display) -> Error {
         anyhow!("{}, line {line}: {what}", self.path.display())
     }
 
     /// Parses the text as TOML. `help` is appended to an error.
-    pub(super) fn toml<T: DeserializeOwned>(&self, help: &str) -> Result<T> {
+    fn toml<T: DeserializeOwned>(&self, help: &str) -> Result<T> {
         toml::from_str(self.text).map_err(|error| {
             let line = error.span().map_or(1, |span| self.line(span.start));
             self.invalid(line, format!("{}; {help}", error.message().replace('\n', " ")))

@@ -28,8 +28,8 @@ use quorate_server::check_url;
 use serde::Deserialize;
 use toml::Spanned;
 
-use super::file::{SEE_HELP, Text};
-use super::{Settings, address_of, limits};
+use super::{SEE_HELP, Text};
+use crate::settings::{Settings, address_of, limits};
 
 /// A validated cluster file.
 #[derive(Debug)]
@@ -266,7 +266,7 @@ impl ClusterFile {
 
 #[cfg(test)]
 mod tests {
-    use super::super::file::tests::{load_error, settings};
+    use super::super::tests::{load_error, settings};
 
     const THREE: &str = "\
 token = 'orders'
