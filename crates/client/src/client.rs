@@ -31,9 +31,8 @@ use crate::message::{
 };
 use crate::pool::Pool;
 use crate::request::{
-    CompactOptions, DeleteOptions, MAX_STALENESS, MemberListOptions, PutOptions, RangeOptions,
+    CompactOptions, DeleteOptions, MAX_STALENESS, MemberListOptions, PutOptions, RangeOptions, ZERO,
 };
-use crate::retry::{self, Kind};
 use crate::txn::{Txn, is_read_only};
 
 /// The maximum size of a response, as in etcd's own client. The client does not otherwise limit the
@@ -93,14 +92,14 @@ impl Client {
     ) -> Result<RangeResponse, Error> {
         let staleness = options.staleness();
         let request = options.into_request(key.into());
-        retry::run(&self.pool, Kind::Read, |channel, header| {
-            let mut request = header.request(request.clone());
+        let read = |channel| {
+            let mut request = tonic::Request::new(request.clone());
             if let Some(staleness) = &staleness {
                 request.metadata_mut().insert(MAX_STALENESS, staleness.clone());
             }
             async move { kv(channel).range(request).await }
-        })
-        .await
+        };
+        self.pool.read(read).await
     }
 
     /// Sets a key.
@@ -116,11 +115,8 @@ impl Client {
         options: PutOptions,
     ) -> Result<PutResponse, Error> {
         let request = options.into_request(key.into(), value.into());
-        retry::run(&self.pool, Kind::Write, |channel, header| {
-            let request = header.request(request.clone());
-            async move { kv(channel).put(request).await }
-        })
-        .await
+        let call = |channel| async { kv(channel).put(request.clone()).await };
+        self.pool.write(call).await
     }
 
     /// Deletes `key`, or the range of keys that starts at `key` if `options` selects one.
@@ -135,11 +131,8 @@ impl Client {
         options: DeleteOptions,
     ) -> Result<DeleteRangeResponse, Error> {
         let request = options.into_request(key.into());
-        retry::run(&self.pool, Kind::Write, |channel, header| {
-            let request = header.request(request.clone());
-            async move { kv(channel).delete_range(request).await }
-        })
-        .await
+        let call = |channel| async { kv(channel).delete_range(request.clone()).await };
+        self.pool.write(call).await
     }
 
     /// Runs several operations atomically. A read-only transaction is retried like a read.
@@ -150,12 +143,11 @@ impl Client {
     /// applied either completely or not at all.
     pub async fn txn(&self, txn: Txn) -> Result<TxnResponse, Error> {
         let request = txn.into_request();
-        let kind = if is_read_only(&request) { Kind::Read } else { Kind::Write };
-        retry::run(&self.pool, kind, |channel, header| {
-            let request = header.request(request.clone());
-            async move { kv(channel).txn(request).await }
-        })
-        .await
+        let call = |channel| async { kv(channel).txn(request.clone()).await };
+        match is_read_only(&request) {
+            true => self.pool.read(call).await,
+            false => self.pool.write(call).await,
+        }
     }
 
     /// Discards the history before a revision.
@@ -170,10 +162,8 @@ impl Client {
         options: CompactOptions,
     ) -> Result<CompactionResponse, Error> {
         let request = options.into_request(revision);
-        retry::run(&self.pool, Kind::Write, |channel, header| async move {
-            kv(channel).compact(header.request(request)).await
-        })
-        .await
+        let call = |channel| async { kv(channel).compact(request).await };
+        self.pool.write(call).await
     }
 
     /// Returns the status of one member. This works without a quorum. If the member has not caught
@@ -183,11 +173,9 @@ impl Client {
     ///
     /// See [`Error`]. No other endpoint is tried.
     pub async fn status(&self, endpoint: &Endpoint) -> Result<StatusResponse, Error> {
-        let status = |channel, _| async move {
-            let mut client = MaintenanceClient::new(channel);
-            client.status(status_request()).await
-        };
-        retry::run_at(&self.pool, endpoint, status).await
+        let status =
+            |channel| async { MaintenanceClient::new(channel).status(status_request()).await };
+        self.pool.read_at(endpoint, status).await
     }
 
     /// Waits until one member has applied all writes that were acknowledged before the call. This
@@ -197,12 +185,7 @@ impl Client {
     ///
     /// See [`Error`]. No other endpoint is tried.
     pub async fn linearize(&self, endpoint: &Endpoint) -> Result<(), Error> {
-        let read = |channel, _| async move {
-            let key = Bytes::from_static(b"\0");
-            let range = RangeRequest { key, count_only: true, ..RangeRequest::default() };
-            KvClient::new(channel).range(range).await
-        };
-        retry::run_at(&self.pool, endpoint, read).await.map(drop)
+        self.pool.read_at(endpoint, |channel| count(channel, ZERO)).await.map(drop)
     }
 
     /// Fetches a document such as `/status` from one member with an HTTP GET request.
@@ -211,7 +194,7 @@ impl Client {
     ///
     /// See [`Error`]. Each HTTP status other than 200 is an error. No other endpoint is tried.
     pub async fn fetch(&self, endpoint: &Endpoint, path: &str) -> Result<Bytes, Error> {
-        retry::run_at(&self.pool, endpoint, |channel, _| fetch(channel, path)).await
+        self.pool.read_at(endpoint, |channel| fetch(channel, path)).await
     }
 
     /// Transfers the leadership from the member at `endpoint` to the member `target`. Returns once
@@ -224,8 +207,8 @@ impl Client {
     pub async fn move_leader(&self, endpoint: &Endpoint, target: u64) -> Result<(), Error> {
         let request = MoveLeaderRequest { target_id: target };
         let ask =
-            |channel, _| async move { MaintenanceClient::new(channel).move_leader(request).await };
-        retry::run_at(&self.pool, endpoint, ask).await.map(drop)
+            |channel| async move { MaintenanceClient::new(channel).move_leader(request).await };
+        self.pool.read_at(endpoint, ask).await.map(drop)
     }
 
     /// Starts to download a snapshot from one member. The request timeout applies to each chunk.
@@ -242,7 +225,7 @@ impl Client {
             SnapshotFormat::Native => "native",
             SnapshotFormat::Etcd => "etcd",
         };
-        let ask = |channel, _| async move {
+        let ask = |channel| async move {
             let mut request = tonic::Request::new(SnapshotRequest {});
             let format = MetadataValue::from_static(format);
             request.metadata_mut().insert("quorate-snapshot-format", format);
@@ -250,8 +233,8 @@ impl Client {
             // The rejection of a token may arrive instead of the first chunk.
             Ok(Response::new((chunks.message().await?, chunks)))
         };
-        let (first, chunks) = retry::run_at(&self.pool, endpoint, ask).await?;
-        let chunk_timeout = self.pool.options().request_timeout;
+        let (first, chunks) = self.pool.read_at(endpoint, ask).await?;
+        let chunk_timeout = self.pool.options.request_timeout;
         Ok(SnapshotStream { endpoint: endpoint.clone(), first, chunks, chunk_timeout })
     }
 
@@ -265,10 +248,8 @@ impl Client {
         options: MemberListOptions,
     ) -> Result<MemberListResponse, Error> {
         let request = options.into_request();
-        retry::run(&self.pool, Kind::Read, |channel, _| async move {
-            ClusterClient::new(channel).member_list(request).await
-        })
-        .await
+        let call = |channel| async { cluster(channel).member_list(request).await };
+        self.pool.read(call).await
     }
 
     /// Adds a member with these peer URLs. If `is_learner` is set, the member remains a learner.
@@ -284,11 +265,8 @@ impl Client {
         is_learner: bool,
     ) -> Result<MemberAddResponse, Error> {
         let request = MemberAddRequest { peer_ur_ls: peer_urls.to_vec(), is_learner };
-        retry::run_once(&self.pool, |channel, _| {
-            let request = request.clone();
-            async move { ClusterClient::new(channel).member_add(request).await }
-        })
-        .await
+        let call = |channel| async { cluster(channel).member_add(request.clone()).await };
+        self.pool.write_once(call).await
     }
 
     /// Removes a member.
@@ -298,10 +276,8 @@ impl Client {
     /// As for [`Self::member_add`].
     pub async fn member_remove(&self, id: u64) -> Result<MemberRemoveResponse, Error> {
         let request = MemberRemoveRequest { id };
-        retry::run_once(&self.pool, |channel, _| async move {
-            ClusterClient::new(channel).member_remove(request).await
-        })
-        .await
+        let call = |channel| async { cluster(channel).member_remove(request).await };
+        self.pool.write_once(call).await
     }
 
     /// Changes a member's peer URLs.
@@ -315,11 +291,8 @@ impl Client {
         peer_urls: &[String],
     ) -> Result<MemberUpdateResponse, Error> {
         let request = MemberUpdateRequest { id, peer_ur_ls: peer_urls.to_vec() };
-        retry::run_once(&self.pool, |channel, _| {
-            let request = request.clone();
-            async move { ClusterClient::new(channel).member_update(request).await }
-        })
-        .await
+        let call = |channel| async { cluster(channel).member_update(request.clone()).await };
+        self.pool.write_once(call).await
     }
 
     /// Promotes a learner to a voter.
@@ -329,15 +302,22 @@ impl Client {
     /// As for [`Self::member_add`].
     pub async fn member_promote(&self, id: u64) -> Result<MemberPromoteResponse, Error> {
         let request = MemberPromoteRequest { id };
-        retry::run_once(&self.pool, |channel, _| async move {
-            ClusterClient::new(channel).member_promote(request).await
-        })
-        .await
+        let call = |channel| async { cluster(channel).member_promote(request).await };
+        self.pool.write_once(call).await
     }
 }
 
 pub(crate) fn kv(channel: Channel) -> KvClient<Channel> {
     KvClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
+}
+
+fn cluster(channel: Channel) -> ClusterClient<Channel> {
+    ClusterClient::new(channel)
+}
+
+/// Counts a key with a linearizable read, which succeeds only at a member that is up to date.
+pub(crate) async fn count(channel: Channel, key: Bytes) -> Result<Response<RangeResponse>, Status> {
+    kv(channel).range(RangeRequest { key, count_only: true, ..RangeRequest::default() }).await
 }
 
 /// Makes one attempt of [`Client::fetch`].

@@ -12,8 +12,7 @@ use tokio::time::Instant;
 use tonic::{Code, ConnectError, Status};
 
 use crate::auth::login::{Channel, Login, LoginLock, is_token_error};
-use crate::client::status_request;
-use crate::client::{Choice, Options};
+use crate::client::{Choice, Options, status_request};
 use crate::endpoint::{Endpoint, EndpointError};
 use crate::session::{self, Sessions};
 
@@ -25,16 +24,22 @@ const PING_TIMEOUT: Duration = Duration::from_secs(10);
 /// default of 5 MiB would let three watches block all other responses.
 const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
 
+/// The codes with which a member reports that it cannot answer now.
+const BUSY: [Code; 4] =
+    [Code::Unavailable, Code::DeadlineExceeded, Code::Cancelled, Code::ResourceExhausted];
+
 /// All members that the client knows.
 ///
 /// **Invariant:** there is at least one.
+///
+/// The methods that send requests are in `retry.rs`.
 #[derive(Debug)]
 pub(crate) struct Pool {
     slots: Vec<Slot>,
-    options: Options,
+    pub(crate) options: Options,
     /// The slot to try first, modulo the number of slots.
     current: AtomicUsize,
-    sessions: Sessions,
+    pub(crate) sessions: Sessions,
     pub(crate) login: Option<Login>,
 }
 
@@ -70,14 +75,6 @@ impl Pool {
             return Err(endpoint.error("it would receive the credentials in clear text", fix));
         }
         Slot::new(endpoint, &mut self.options.tls.clone())
-    }
-
-    pub(crate) fn options(&self) -> &Options {
-        &self.options
-    }
-
-    pub(crate) fn sessions(&self) -> &Sessions {
-        &self.sessions
     }
 
     pub(crate) fn endpoints(&self) -> impl Iterator<Item = &Endpoint> {
@@ -262,28 +259,11 @@ async fn probe_sessions(channel: Channel, timeout: Duration) -> Result<Option<u6
         Err(_) => return Err(unconnected(&format!("no answer within {timeout:?}"))),
     };
     // If the status wraps a source error, the server did not send it: the connection broke.
-    if error.source().is_some() || is_token_error(error.message()) {
+    if error.source().is_some() || is_token_error(error.message()) || BUSY.contains(&error.code()) {
         return Err(error);
     }
-    match error.code() {
-        Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::ResourceExhausted => {
-            Err(error)
-        }
-        // Other servers may lack or forbid the status call, and have no sessions.
-        Code::Ok
-        | Code::Unknown
-        | Code::InvalidArgument
-        | Code::NotFound
-        | Code::AlreadyExists
-        | Code::PermissionDenied
-        | Code::FailedPrecondition
-        | Code::Aborted
-        | Code::OutOfRange
-        | Code::Unimplemented
-        | Code::Internal
-        | Code::DataLoss
-        | Code::Unauthenticated => Ok(session::index(error.metadata())),
-    }
+    // Other servers may lack or forbid the status call, and have no sessions.
+    Ok(session::index(error.metadata()))
 }
 
 /// Returns the status of a request that was never sent.

@@ -14,7 +14,6 @@ use crate::auth::login::Channel;
 use crate::client::{Client, RESPONSE_BYTES_MAX};
 use crate::error::Error;
 use crate::message::{Message, Topic};
-use crate::retry::{self, Kind};
 
 /// The longest time that one call waits for a message. A longer wait uses several calls, so that
 /// the client notices an unresponsive member.
@@ -30,11 +29,8 @@ impl Client {
     /// [`Code::AlreadyExists`](crate::Code::AlreadyExists).
     pub async fn create_topic(&self, topic: impl Into<String>) -> Result<u64, Error> {
         let request = CreateTopicRequest { topic: topic.into() };
-        let response = retry::run(&self.pool, Kind::Write, |channel, header| {
-            let request = header.request(request.clone());
-            async move { queue(channel).create_topic(request).await }
-        });
-        Ok(response.await?.created)
+        let call = |channel| async { queue(channel).create_topic(request.clone()).await };
+        Ok(self.pool.write(call).await?.created)
     }
 
     /// Returns the topics in creation order.
@@ -44,10 +40,8 @@ impl Client {
     /// See [`Error`].
     pub async fn topics(&self) -> Result<Vec<Topic>, Error> {
         let request = ListTopicsRequest { serializable: false };
-        let response = retry::run(&self.pool, Kind::Read, |channel, _| async move {
-            queue(channel).list_topics(request).await
-        });
-        Ok(response.await?.topics)
+        let call = |channel| async { queue(channel).list_topics(request).await };
+        Ok(self.pool.read(call).await?.topics)
     }
 
     /// Deletes a topic and returns the number of messages that it held.
@@ -59,11 +53,8 @@ impl Client {
     /// [`Code::NotFound`](crate::Code::NotFound).
     pub async fn delete_topic(&self, topic: impl Into<String>) -> Result<u64, Error> {
         let request = DeleteTopicRequest { topic: topic.into() };
-        let response = retry::run(&self.pool, Kind::Write, |channel, header| {
-            let request = header.request(request.clone());
-            async move { queue(channel).delete_topic(request).await }
-        });
-        Ok(response.await?.deleted)
+        let call = |channel| async { queue(channel).delete_topic(request.clone()).await };
+        Ok(self.pool.write(call).await?.deleted)
     }
 
     /// Appends messages to a topic atomically and returns the id of the first. The ids are
@@ -80,11 +71,8 @@ impl Client {
     {
         let messages = messages.into_iter().map(Into::into).collect();
         let request = AppendRequest { topic: topic.into(), messages };
-        let response = retry::run(&self.pool, Kind::Write, |channel, header| {
-            let request = header.request(request.clone());
-            async move { queue(channel).append(request).await }
-        });
-        Ok(response.await?.first_id)
+        let call = |channel| async { queue(channel).append(request.clone()).await };
+        Ok(self.pool.write(call).await?.first_id)
     }
 
     /// Removes and returns up to `max` messages from the front of a topic. No other consumer
@@ -96,11 +84,8 @@ impl Client {
     /// been removed without being delivered.
     pub async fn take(&self, topic: impl Into<String>, max: u32) -> Result<Vec<Message>, Error> {
         let request = TakeRequest { topic: topic.into(), max, ack_within_ms: 0 };
-        let response = retry::run(&self.pool, Kind::Write, |channel, header| {
-            let request = header.request(request.clone());
-            async move { queue(channel).take(request).await }
-        });
-        Ok(response.await?.messages)
+        let call = |channel| async { queue(channel).take(request.clone()).await };
+        Ok(self.pool.write(call).await?.messages)
     }
 
     /// Like [`Self::take`], but waits up to `wait` for a message, or forever if `wait` is `None`.
@@ -153,11 +138,8 @@ impl Client {
         deliveries: impl IntoIterator<Item = u64>,
     ) -> Result<Vec<u64>, Error> {
         let request = AckRequest { topic: topic.into(), deliveries: Vec::from_iter(deliveries) };
-        let response = retry::run(&self.pool, Kind::Write, |channel, header| {
-            let request = header.request(request.clone());
-            async move { queue(channel).ack(request).await }
-        });
-        Ok(response.await?.unknown)
+        let call = |channel| async { queue(channel).ack(request.clone()).await };
+        Ok(self.pool.write(call).await?.unknown)
     }
 
     /// Repeats a take until it returns messages or `wait` has passed.
@@ -180,16 +162,14 @@ impl Client {
     /// Makes one call that waits up to `hold` for a message.
     async fn take_held(&self, take: &TakeRequest, hold: Duration) -> Result<Vec<Message>, Error> {
         let until = Instant::now() + hold;
-        let response = retry::run_held(&self.pool, Kind::Write, hold, |channel, header| {
+        let call = |channel| async {
             // A retry waits only for the remaining time.
             let left = until.saturating_duration_since(Instant::now()).as_millis();
             let wait_ms = u64::try_from(left).unwrap_or(u64::MAX);
             let TakeRequest { topic, max, ack_within_ms } = take.clone();
-            let request = TakeWaitRequest { topic, max, wait_ms, ack_within_ms };
-            let request = header.request(request);
-            async move { queue(channel).take_wait(request).await }
-        });
-        Ok(response.await?.messages)
+            queue(channel).take_wait(TakeWaitRequest { topic, max, wait_ms, ack_within_ms }).await
+        };
+        Ok(self.pool.write_held(hold, call).await?.messages)
     }
 
     /// Returns up to `max` messages from the front of a topic, without removing them.
@@ -199,11 +179,8 @@ impl Client {
     /// See [`Error`].
     pub async fn peek(&self, topic: impl Into<String>, max: u32) -> Result<Vec<Message>, Error> {
         let request = PeekRequest { topic: topic.into(), max, serializable: false };
-        let response = retry::run(&self.pool, Kind::Read, |channel, _| {
-            let request = request.clone();
-            async move { queue(channel).peek(request).await }
-        });
-        Ok(response.await?.messages)
+        let call = |channel| async { queue(channel).peek(request.clone()).await };
+        Ok(self.pool.read(call).await?.messages)
     }
 
     /// Returns the number of messages in a topic.
@@ -213,11 +190,8 @@ impl Client {
     /// See [`Error`].
     pub async fn topic_length(&self, topic: impl Into<String>) -> Result<u64, Error> {
         let request = LenRequest { topic: topic.into(), serializable: false };
-        let response = retry::run(&self.pool, Kind::Read, |channel, _| {
-            let request = request.clone();
-            async move { queue(channel).len(request).await }
-        });
-        Ok(response.await?.length)
+        let call = |channel| async { queue(channel).len(request.clone()).await };
+        Ok(self.pool.read(call).await?.length)
     }
 }
 

@@ -14,7 +14,7 @@ use crate::auth::login::{Channel, NO_USER, is_denial, is_token_error};
 use crate::endpoint::Endpoint;
 use crate::error::{Attempt, Error};
 use crate::pool::{Pool, SessionSupport, Slot, text, unconnected};
-use crate::session::{self, SessionHeader, SessionOutcome, Ticket};
+use crate::session::{self, SessionOutcome, Ticket};
 
 /// The initial backoff after all endpoints have failed. It doubles up to [`BACKOFF_MAX`].
 pub(crate) const BACKOFF_MIN: Duration = Duration::from_millis(25);
@@ -28,7 +28,7 @@ const RENEWALS_MAX: u32 = 3;
 
 /// The effect of a request on the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+enum Kind {
     /// The request changes nothing and is safe to retry.
     Read,
     /// The request must not be applied twice.
@@ -62,6 +62,17 @@ const REJECTIONS: [&str; 5] = [
     "etcdserver: re-configuration failed due to not enough started members",
 ];
 
+/// The codes with which a failed write may have been applied, or may be applied later.
+const AMBIGUOUS: [Code; 7] = [
+    Code::Ok,
+    Code::Cancelled,
+    Code::Unknown,
+    Code::DeadlineExceeded,
+    Code::Aborted,
+    Code::Internal,
+    Code::Unavailable,
+];
+
 /// The metadata with which a member that cannot serve rejects a request before it has any effect.
 const DRAINING: &str = "quorate-draining";
 
@@ -79,7 +90,7 @@ fn classify(kind: Kind, status: &Status) -> FailureKind {
         (Kind::Read, false) => FailureKind::Rejected,
         (Kind::Write, false) if status.metadata().contains_key(DRAINING) => FailureKind::TryNext,
         (Kind::Write, false) if REJECTIONS.contains(&status.message()) => FailureKind::Rejected,
-        (Kind::Write, false) if is_ambiguous(status.code()) => FailureKind::Unknown,
+        (Kind::Write, false) if AMBIGUOUS.contains(&status.code()) => FailureKind::Unknown,
         (Kind::Write, false) => FailureKind::Rejected,
     }
 }
@@ -104,30 +115,6 @@ fn classify_in_session(may_be_applied: bool, status: &Status) -> FailureKind {
             let failure = classify(Kind::Write, status);
             if failure == FailureKind::Unknown { FailureKind::RetryInSession } else { failure }
         }
-    }
-}
-
-/// Returns whether a write that failed with this code may have been applied, or may be applied
-/// later.
-fn is_ambiguous(code: Code) -> bool {
-    match code {
-        Code::Ok
-        | Code::Cancelled
-        | Code::Unknown
-        | Code::DeadlineExceeded
-        | Code::Aborted
-        | Code::Internal
-        | Code::Unavailable => true,
-        Code::InvalidArgument
-        | Code::NotFound
-        | Code::AlreadyExists
-        | Code::PermissionDenied
-        | Code::ResourceExhausted
-        | Code::FailedPrecondition
-        | Code::OutOfRange
-        | Code::Unimplemented
-        | Code::DataLoss
-        | Code::Unauthenticated => false,
     }
 }
 
@@ -168,140 +155,103 @@ struct RetryState<'a> {
     unanswered: Option<Error>,
 }
 
-/// Runs `request` at one endpoint after another, following the rules in the crate documentation.
-pub(crate) async fn run<T, F, Fut>(pool: &Pool, kind: Kind, request: F) -> Result<T, Error>
-where
-    F: Fn(Channel, SessionHeader) -> Fut,
-    Fut: Future<Output = Result<Response<T>, Status>>,
-{
-    run_held(pool, kind, Duration::ZERO, request).await
-}
+/// The future of one attempt of a request.
+pub(crate) trait Call<T>: Future<Output = Result<Response<T>, Status>> {}
 
-/// Like [`run`], for a long poll that a member may answer after up to `hold`.
-pub(crate) async fn run_held<T, F, Fut>(
-    pool: &Pool,
-    kind: Kind,
-    hold: Duration,
-    request: F,
-) -> Result<T, Error>
-where
-    F: Fn(Channel, SessionHeader) -> Fut,
-    Fut: Future<Output = Result<Response<T>, Status>>,
-{
-    let ticket = (kind == Kind::Write && pool.options().sessions).then(|| pool.sessions().ticket());
-    let deadline = Instant::now() + hold + pool.options().request_timeout;
-    run_as(RetryState { ticket, hold, ..RetryState::new(pool, kind, deadline) }, request).await
-}
+impl<T, F: Future<Output = Result<Response<T>, Status>>> Call<T> for F {}
 
-/// Runs a write that the server cannot deduplicate. It is sent at most once.
-pub(crate) async fn run_once<T, F, Fut>(pool: &Pool, request: F) -> Result<T, Error>
-where
-    F: Fn(Channel, SessionHeader) -> Fut,
-    Fut: Future<Output = Result<Response<T>, Status>>,
-{
-    let deadline = Instant::now() + pool.options().request_timeout;
-    run_as(RetryState::new(pool, Kind::Write, deadline), request).await
-}
-
-async fn run_as<T, F, Fut>(mut retry: RetryState<'_>, request: F) -> Result<T, Error>
-where
-    F: Fn(Channel, SessionHeader) -> Fut,
-    Fut: Future<Output = Result<Response<T>, Status>>,
-{
-    let (pool, deadline) = (retry.pool, retry.deadline);
-    let slots = pool.order();
-    let mut backoff = BACKOFF_MIN;
-    loop {
-        for (position, slot) in slots.iter().enumerate() {
-            let is_last = position + 1 == slots.len();
-            if let Some(result) = retry.attempt(slot, is_last, &request).await {
-                return result;
-            }
-            if Instant::now() >= deadline {
-                return Err(retry.into_error());
-            }
-        }
-        if retry.unconnected.iter().filter(|it| it.is_tls_failure).count() == slots.len() {
-            retry.unanswered.take_if(|error| !error.is_outcome_unknown());
-            return Err(retry.into_error());
-        }
-        // No endpoint is reachable, so fail without waiting for the deadline.
-        if retry.unanswered.is_none() {
-            return Err(retry.into_error());
-        }
-        let wake = Instant::now() + backoff;
-        if wake >= deadline {
-            return Err(retry.into_error());
-        }
-        sleep_until(wake).await;
-        backoff = BACKOFF_MAX.min(backoff * 2);
-        retry.unconnected.clear();
+/// The ways to send a request, which follow the rules in the crate documentation.
+impl Pool {
+    /// Sends a read to one endpoint after another.
+    pub(crate) async fn read<T, C: Call<T>>(
+        &self,
+        request: impl Fn(Channel) -> C,
+    ) -> Result<T, Error> {
+        RetryState::new(self, Kind::Read, Duration::ZERO).run(request).await
     }
-}
 
-/// Runs `request` once at one endpoint, which need not be in the pool.
-pub(crate) async fn run_at<T, F, Fut>(
-    pool: &Pool,
-    endpoint: &Endpoint,
-    request: F,
-) -> Result<T, Error>
-where
-    F: Fn(Channel, SessionHeader) -> Fut,
-    Fut: Future<Output = Result<Response<T>, Status>>,
-{
-    match pool.find(endpoint) {
-        Some(slot) => run_at_slot(pool, slot, request).await,
-        None => run_at_slot(pool, &pool.discovered(endpoint)?, request).await,
+    /// Sends a write, which is retried only in a session.
+    pub(crate) async fn write<T, C: Call<T>>(
+        &self,
+        request: impl Fn(Channel) -> C,
+    ) -> Result<T, Error> {
+        self.write_held(Duration::ZERO, request).await
     }
-}
 
-async fn run_at_slot<T, F, Fut>(pool: &Pool, slot: &Slot, request: F) -> Result<T, Error>
-where
-    F: Fn(Channel, SessionHeader) -> Fut,
-    Fut: Future<Output = Result<Response<T>, Status>>,
-{
-    let deadline = Instant::now() + pool.options().request_timeout;
-    let mut retry = RetryState::new(pool, Kind::Read, deadline);
-    match retry.attempt(slot, true, &request).await {
-        Some(result) => result,
-        None => Err(retry.into_error()),
+    /// Like [`Self::write`], for a long poll that a member may answer after up to `hold`.
+    pub(crate) async fn write_held<T, C: Call<T>>(
+        &self,
+        hold: Duration,
+        request: impl Fn(Channel) -> C,
+    ) -> Result<T, Error> {
+        let ticket = self.options.sessions.then(|| self.sessions.ticket());
+        RetryState { ticket, ..RetryState::new(self, Kind::Write, hold) }.run(request).await
     }
-}
 
-/// Sends an idempotent request to the next endpoint after each `interval`, until one succeeds.
-/// Earlier attempts continue until the request timeout, so a slow member can still answer.
-/// Fails only if access is denied.
-pub(crate) async fn race<T, F, Fut>(pool: &Pool, interval: Duration, request: F) -> Result<T, Error>
-where
-    F: Fn(Channel, SessionHeader) -> Fut,
-    Fut: Future<Output = Result<Response<T>, Status>>,
-{
-    let slots = pool.order();
-    let mut attempts = FuturesUnordered::new();
-    // The endpoints whose latest attempt failed because of TLS.
-    let mut refused: Vec<Attempt> = Vec::new();
-    let mut is_second_round = false;
-    loop {
-        for slot in &slots {
-            attempts.push(run_at_slot(pool, slot, &request));
-            let next_at = Instant::now() + interval;
-            while let Ok(Some(result)) = timeout_at(next_at, attempts.next()).await {
-                let Err(error) = result else { return result };
-                refused.retain(|attempt| Some(&attempt.endpoint) != error.endpoint());
-                if error.is_access_denied() {
-                    let Error::NotConnected { attempts } = error else { return Err(error) };
-                    refused.extend(attempts);
-                }
-                if refused.len() == slots.len() {
-                    if is_second_round {
-                        return Err(Error::NotConnected { attempts: refused });
+    /// Sends a write that the server cannot deduplicate. It is sent at most once.
+    pub(crate) async fn write_once<T, C: Call<T>>(
+        &self,
+        request: impl Fn(Channel) -> C,
+    ) -> Result<T, Error> {
+        RetryState::new(self, Kind::Write, Duration::ZERO).run(request).await
+    }
+
+    /// Sends a request once to one endpoint, which need not be in the pool.
+    pub(crate) async fn read_at<T, C: Call<T>>(
+        &self,
+        endpoint: &Endpoint,
+        request: impl Fn(Channel) -> C,
+    ) -> Result<T, Error> {
+        match self.find(endpoint) {
+            Some(slot) => self.read_at_slot(slot, request).await,
+            None => self.read_at_slot(&self.discovered(endpoint)?, request).await,
+        }
+    }
+
+    async fn read_at_slot<T, C: Call<T>>(
+        &self,
+        slot: &Slot,
+        request: impl Fn(Channel) -> C,
+    ) -> Result<T, Error> {
+        let mut retry = RetryState::new(self, Kind::Read, Duration::ZERO);
+        retry.attempt(slot, true, &request).await.unwrap_or_else(|| Err(retry.into_error()))
+    }
+
+    /// Sends an idempotent request to the next endpoint after each `interval`, until one succeeds.
+    /// Earlier attempts continue until the request timeout, so a slow member can still answer.
+    /// Fails only if access is denied.
+    pub(crate) async fn race<T, C: Call<T>>(
+        &self,
+        interval: Duration,
+        request: impl Fn(Channel) -> C,
+    ) -> Result<T, Error> {
+        let slots = self.order();
+        let mut attempts = FuturesUnordered::new();
+        // The endpoints whose latest attempt failed because of TLS.
+        let mut refused: Vec<Attempt> = Vec::new();
+        let mut is_second_round = false;
+        loop {
+            for slot in &slots {
+                attempts.push(self.read_at_slot(slot, &request));
+                let next_at = Instant::now() + interval;
+                while let Ok(Some(result)) = timeout_at(next_at, attempts.next()).await {
+                    let Err(error) = result else { return result };
+                    refused.retain(|attempt| Some(&attempt.endpoint) != error.endpoint());
+                    if error.is_access_denied() {
+                        let Error::NotConnected { attempts } = error else { return Err(error) };
+                        refused.extend(attempts);
                     }
-                    // The failures may concern old connections with replaced certificates.
-                    is_second_round = true;
-                    refused.clear();
+                    if refused.len() == slots.len() {
+                        if is_second_round {
+                            return Err(Error::NotConnected { attempts: refused });
+                        }
+                        // The failures may concern old connections with replaced certificates.
+                        is_second_round = true;
+                        refused.clear();
+                    }
                 }
+                sleep_until(next_at).await;
             }
-            sleep_until(next_at).await;
         }
     }
 }
@@ -312,36 +262,61 @@ pub(crate) async fn first_message<T>(stream: &mut Streaming<T>) -> Result<T, Sta
 }
 
 impl<'a> RetryState<'a> {
-    fn new(pool: &'a Pool, kind: Kind, deadline: Instant) -> Self {
-        let (ticket, unconnected, unanswered) = (None, Vec::new(), None);
-        let hold = Duration::ZERO;
+    fn new(pool: &'a Pool, kind: Kind, hold: Duration) -> Self {
         Self {
             pool,
             kind,
-            deadline,
+            deadline: Instant::now() + hold + pool.options.request_timeout,
             hold,
-            ticket,
+            ticket: None,
             may_be_applied: false,
             has_discarded_token: false,
-            unconnected,
-            unanswered,
+            unconnected: Vec::new(),
+            unanswered: None,
+        }
+    }
+
+    /// Tries one endpoint after another, until the request has a final result or its time is over.
+    async fn run<T, C: Call<T>>(mut self, request: impl Fn(Channel) -> C) -> Result<T, Error> {
+        let (slots, deadline) = (self.pool.order(), self.deadline);
+        let mut backoff = BACKOFF_MIN;
+        loop {
+            for (position, slot) in slots.iter().enumerate() {
+                let is_last = position + 1 == slots.len();
+                if let Some(result) = self.attempt(slot, is_last, &request).await {
+                    return result;
+                }
+                if Instant::now() >= deadline {
+                    return Err(self.into_error());
+                }
+            }
+            if self.unconnected.iter().filter(|it| it.is_tls_failure).count() == slots.len() {
+                self.unanswered.take_if(|error| !error.is_outcome_unknown());
+                return Err(self.into_error());
+            }
+            // No endpoint is reachable, so fail without waiting for the deadline.
+            if self.unanswered.is_none() {
+                return Err(self.into_error());
+            }
+            let wake = Instant::now() + backoff;
+            if wake >= deadline {
+                return Err(self.into_error());
+            }
+            sleep_until(wake).await;
+            backoff = BACKOFF_MAX.min(backoff * 2);
+            self.unconnected.clear();
         }
     }
 
     /// Makes one attempt. Returns `None` if the next endpoint may be tried.
-    async fn attempt<T, F, Fut>(
+    async fn attempt<T, C: Call<T>>(
         &mut self,
         slot: &Slot,
         is_last: bool,
-        request: &F,
-    ) -> Option<Result<T, Error>>
-    where
-        F: Fn(Channel, SessionHeader) -> Fut,
-        Fut: Future<Output = Result<Response<T>, Status>>,
-    {
+        request: &impl Fn(Channel) -> C,
+    ) -> Option<Result<T, Error>> {
         let started_at = Instant::now();
-        let connected =
-            timeout_at(self.deadline, slot.channel(self.pool.options().connect_timeout));
+        let connected = timeout_at(self.deadline, slot.channel(self.pool.options.connect_timeout));
         let (mut channel, support) = match connected.await {
             Ok(Ok(connected)) => connected,
             Ok(Err(status)) => return self.not_connected(slot, started_at, text(&status)),
@@ -361,10 +336,9 @@ impl<'a> RetryState<'a> {
             }
             let numbered = self.ticket.as_mut().filter(|_| supports_sessions);
             let may_retry = self.kind == Kind::Read || numbered.is_some();
-            let header =
-                numbered.map_or(SessionHeader::NONE, |ticket| ticket.header(self.pool.sessions()));
+            let header = numbered.map(|ticket| ticket.header(&self.pool.sessions));
             let until = self.attempt_deadline(is_last || !may_retry);
-            let status = match timeout_at(until, request(channel.clone(), header)).await {
+            let status = match timeout_at(until, request(channel.for_attempt(header))).await {
                 Ok(Ok(response)) => {
                     self.pool.answered(slot);
                     return Some(Ok(response.into_inner()));
@@ -386,7 +360,7 @@ impl<'a> RetryState<'a> {
             if let (Some(ticket), Some(index)) =
                 (&mut self.ticket, session::index(status.metadata()))
             {
-                self.pool.sessions().learn(index);
+                self.pool.sessions.learn(index);
                 ticket.renew();
             }
             self.record_no_answer(slot, &status);
@@ -413,12 +387,12 @@ impl<'a> RetryState<'a> {
         let needs_probe =
             self.ticket.is_some() || (self.kind == Kind::Write && slot.endpoint.is_tls());
         if needs_probe && support == SessionSupport::Unknown {
-            let probe = slot.probe(channel.clone(), self.pool.options().connect_timeout);
+            let probe = slot.probe(channel.clone(), self.pool.options.connect_timeout);
             let probe = timeout_at(self.deadline, probe).await;
             support = probe.map_err(|_| unconnected(&self.out_of_time()))??;
         }
         let SessionSupport::Present(index) = support else { return Ok(false) };
-        self.pool.sessions().learn(index);
+        self.pool.sessions.learn(index);
         Ok(true)
     }
 
@@ -515,7 +489,7 @@ impl<'a> RetryState<'a> {
     }
 
     fn out_of_time(&self) -> String {
-        format!("no answer within {:?}", self.hold + self.pool.options().request_timeout)
+        format!("no answer within {:?}", self.hold + self.pool.options.request_timeout)
     }
 
     fn into_error(self) -> Error {

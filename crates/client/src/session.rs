@@ -13,11 +13,12 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use tonic::metadata::{AsciiMetadataValue, MetadataMap, MetadataValue};
-use tonic::{Request, Status};
+use tonic::Status;
+use tonic::codegen::http::HeaderValue;
+use tonic::metadata::MetadataMap;
 
 /// The request metadata: client id, sequence, acknowledged sequence, and `since`.
-const REQUEST: &str = "quorate-request";
+pub(crate) const REQUEST: &str = "quorate-request";
 /// The response metadata keys for a committed log index and for the session outcome of an error.
 const INDEX: &str = "quorate-index";
 const OUTCOME: &str = "quorate-session";
@@ -105,15 +106,15 @@ pub(crate) struct Ticket {
 
 impl Ticket {
     /// Returns the session header for an attempt.
-    pub(crate) fn header(&mut self, sessions: &Sessions) -> SessionHeader {
+    pub(crate) fn header(&mut self, sessions: &Sessions) -> HeaderValue {
         let since = *self.since.get_or_insert_with(|| sessions.index());
         let Self { session, sequence, acknowledged, .. } = self;
         let value = format!("{}-{sequence}-{acknowledged}-{since}", session.name);
-        let mut value = MetadataValue::try_from(value).expect("digits are ASCII");
+        let mut value = HeaderValue::try_from(value).expect("digits are ASCII");
         // The value is unique, so keep it out of the HPACK table, where it would evict useful
         // headers.
         value.set_sensitive(true);
-        SessionHeader(Some(value))
+        value
     }
 
     /// Makes the next attempt use a newer `since`. This is safe only if no earlier attempt can have
@@ -127,23 +128,6 @@ impl Drop for Ticket {
     fn drop(&mut self) {
         let mut numbers = self.session.numbers.lock().unwrap_or_else(PoisonError::into_inner);
         numbers.in_flight.remove(&self.sequence);
-    }
-}
-
-/// The session header of one attempt. It is empty for a request without a session.
-#[derive(Clone, Debug)]
-pub(crate) struct SessionHeader(Option<AsciiMetadataValue>);
-
-impl SessionHeader {
-    pub(crate) const NONE: Self = Self(None);
-
-    /// Builds a request with this header.
-    pub(crate) fn request<T>(self, message: T) -> Request<T> {
-        let mut request = Request::new(message);
-        if let Self(Some(value)) = self {
-            request.metadata_mut().insert(REQUEST, value);
-        }
-        request
     }
 }
 
@@ -228,10 +212,7 @@ mod tests {
         let sessions = Sessions::new();
         sessions.learn(7);
         let mut ticket = sessions.ticket();
-        let mut header = || {
-            let request = ticket.header(&sessions).request(());
-            request.metadata().get(REQUEST).unwrap().to_str().unwrap().to_owned()
-        };
+        let mut header = || ticket.header(&sessions).to_str().unwrap().to_owned();
         let first = header();
         sessions.learn(9);
         sessions.learn(8);
@@ -239,9 +220,7 @@ mod tests {
         let client = first.strip_suffix("-1-0-7").unwrap();
         assert_eq!(client.len(), 32);
         ticket.renew();
-        let renewed = ticket.header(&sessions).request(());
-        assert_eq!(renewed.metadata().get(REQUEST).unwrap(), &format!("{client}-1-0-9"));
-        assert!(SessionHeader::NONE.request(()).metadata().is_empty());
+        assert_eq!(ticket.header(&sessions), format!("{client}-1-0-9"));
     }
 
     #[test]

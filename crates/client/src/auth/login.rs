@@ -16,6 +16,8 @@ use tonic::codegen::Service;
 use tonic::codegen::http::{HeaderValue, Request, Response};
 use tonic::{Code, Status, transport};
 
+use crate::session;
+
 pub(crate) const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
 pub(crate) const NO_USER: &str = "etcdserver: user name is empty";
 const OLD_REVISION: &str = "etcdserver: revision of auth store is old";
@@ -133,16 +135,24 @@ async fn is_old_etcd(channel: Channel) -> bool {
     status.is_ok_and(|status| matches!(status.get_ref().version.get(..4), Some("3.4." | "3.5.")))
 }
 
-/// A connection that adds a token to each request.
+/// A connection that adds a token and a session header to each request.
 #[derive(Clone, Debug)]
 pub(crate) struct Channel {
     transport: transport::Channel,
     token: Option<Token>,
+    session: Option<HeaderValue>,
+}
+
+impl Channel {
+    /// Returns a channel for one attempt of a request, with its session header if it has one.
+    pub(crate) fn for_attempt(&self, session: Option<HeaderValue>) -> Self {
+        Self { session, ..self.clone() }
+    }
 }
 
 impl From<transport::Channel> for Channel {
     fn from(transport: transport::Channel) -> Self {
-        Self { transport, token: None }
+        Self { transport, token: None, session: None }
     }
 }
 
@@ -158,6 +168,9 @@ impl Service<Request<Body>> for Channel {
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         if let Some(Some(token)) = self.token.as_deref() {
             request.headers_mut().insert("token", token.clone());
+        }
+        if let Some(header) = &self.session {
+            request.headers_mut().insert(session::REQUEST, header.clone());
         }
         self.transport.call(request)
     }

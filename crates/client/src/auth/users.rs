@@ -7,7 +7,6 @@ use quorate_proto::etcdserverpb::auth_client::AuthClient;
 
 use crate::message::Permission;
 use crate::request::Span;
-use crate::retry::{self, Kind};
 use crate::{Client, Error, PermissionType};
 
 /// The keys that a permission covers.
@@ -62,10 +61,7 @@ impl Keys {
 /// Creates the closure that makes one attempt of a method.
 macro_rules! attempt {
     ($method:ident, $request:ident) => {
-        |channel, _| {
-            let request = Clone::clone(&$request);
-            async move { AuthClient::new(channel).$method(request).await }
-        }
+        |channel| async { AuthClient::new(channel).$method(Clone::clone(&$request)).await }
     };
 }
 
@@ -77,25 +73,25 @@ impl Client {
     /// Exchanges a password for a token. This does not change the user of this client.
     pub async fn authenticate(&self, name: &str, password: &str) -> Result<String, Error> {
         let request = api::AuthenticateRequest { name: name.into(), password: password.into() };
-        Ok(retry::run(&self.pool, Kind::Read, attempt!(authenticate, request)).await?.token)
+        Ok(self.pool.read(attempt!(authenticate, request)).await?.token)
     }
 
     /// Enables access control. The user `root` must exist and have the role `root`.
     pub async fn auth_enable(&self) -> Result<api::AuthEnableResponse, Error> {
         let request = api::AuthEnableRequest {};
-        retry::run_once(&self.pool, attempt!(auth_enable, request)).await
+        self.pool.write_once(attempt!(auth_enable, request)).await
     }
 
     /// Disables access control.
     pub async fn auth_disable(&self) -> Result<api::AuthDisableResponse, Error> {
         let request = api::AuthDisableRequest {};
-        retry::run_once(&self.pool, attempt!(auth_disable, request)).await
+        self.pool.write_once(attempt!(auth_disable, request)).await
     }
 
     /// Returns the state of access control.
     pub async fn auth_status(&self) -> Result<api::AuthStatusResponse, Error> {
         let request = api::AuthStatusRequest {};
-        retry::run(&self.pool, Kind::Read, attempt!(auth_status, request)).await
+        self.pool.read(attempt!(auth_status, request)).await
     }
 
     /// Adds a user. Without a password, only a certificate can authenticate the user.
@@ -110,25 +106,25 @@ impl Client {
             options: Some(UserAddOptions { no_password: password.is_none() }),
             hashed_password: String::new(),
         };
-        retry::run_once(&self.pool, attempt!(user_add, request)).await
+        self.pool.write_once(attempt!(user_add, request)).await
     }
 
     /// Returns the roles of a user.
     pub async fn user_get(&self, name: &str) -> Result<api::AuthUserGetResponse, Error> {
         let request = api::AuthUserGetRequest { name: name.into() };
-        retry::run(&self.pool, Kind::Read, attempt!(user_get, request)).await
+        self.pool.read(attempt!(user_get, request)).await
     }
 
     /// Lists all users.
     pub async fn user_list(&self) -> Result<api::AuthUserListResponse, Error> {
         let request = api::AuthUserListRequest {};
-        retry::run(&self.pool, Kind::Read, attempt!(user_list, request)).await
+        self.pool.read(attempt!(user_list, request)).await
     }
 
     /// Deletes a user.
     pub async fn user_delete(&self, name: &str) -> Result<api::AuthUserDeleteResponse, Error> {
         let request = api::AuthUserDeleteRequest { name: name.into() };
-        retry::run_once(&self.pool, attempt!(user_delete, request)).await
+        self.pool.write_once(attempt!(user_delete, request)).await
     }
 
     /// Changes a password. Clients with the old password, including this one, lose their access.
@@ -142,7 +138,7 @@ impl Client {
             password: password.into(),
             hashed_password: String::new(),
         };
-        retry::run_once(&self.pool, attempt!(user_change_password, request)).await
+        self.pool.write_once(attempt!(user_change_password, request)).await
     }
 
     /// Grants a role to a user.
@@ -152,7 +148,7 @@ impl Client {
         role: &str,
     ) -> Result<api::AuthUserGrantRoleResponse, Error> {
         let request = api::AuthUserGrantRoleRequest { user: user.into(), role: role.into() };
-        retry::run_once(&self.pool, attempt!(user_grant_role, request)).await
+        self.pool.write_once(attempt!(user_grant_role, request)).await
     }
 
     /// Revokes a role from a user.
@@ -162,31 +158,31 @@ impl Client {
         role: &str,
     ) -> Result<api::AuthUserRevokeRoleResponse, Error> {
         let request = api::AuthUserRevokeRoleRequest { name: user.into(), role: role.into() };
-        retry::run_once(&self.pool, attempt!(user_revoke_role, request)).await
+        self.pool.write_once(attempt!(user_revoke_role, request)).await
     }
 
     /// Adds a role without permissions.
     pub async fn role_add(&self, name: &str) -> Result<api::AuthRoleAddResponse, Error> {
         let request = api::AuthRoleAddRequest { name: name.into() };
-        retry::run_once(&self.pool, attempt!(role_add, request)).await
+        self.pool.write_once(attempt!(role_add, request)).await
     }
 
     /// Returns the permissions of a role.
     pub async fn role_get(&self, name: &str) -> Result<api::AuthRoleGetResponse, Error> {
         let request = api::AuthRoleGetRequest { role: name.into() };
-        retry::run(&self.pool, Kind::Read, attempt!(role_get, request)).await
+        self.pool.read(attempt!(role_get, request)).await
     }
 
     /// Lists all roles.
     pub async fn role_list(&self) -> Result<api::AuthRoleListResponse, Error> {
         let request = api::AuthRoleListRequest {};
-        retry::run(&self.pool, Kind::Read, attempt!(role_list, request)).await
+        self.pool.read(attempt!(role_list, request)).await
     }
 
     /// Deletes a role, and revokes it from all users.
     pub async fn role_delete(&self, name: &str) -> Result<api::AuthRoleDeleteResponse, Error> {
         let request = api::AuthRoleDeleteRequest { role: name.into() };
-        retry::run_once(&self.pool, attempt!(role_delete, request)).await
+        self.pool.write_once(attempt!(role_delete, request)).await
     }
 
     /// Grants a permission to a role. It replaces a permission for the same keys.
@@ -200,7 +196,7 @@ impl Client {
             name: role.into(),
             perm: Some(Permission { perm_type: kind.into(), key: keys.start, range_end: keys.end }),
         };
-        retry::run_once(&self.pool, attempt!(role_grant_permission, request)).await
+        self.pool.write_once(attempt!(role_grant_permission, request)).await
     }
 
     /// Revokes the permission that was granted for exactly these keys.
@@ -214,6 +210,6 @@ impl Client {
             key: keys.start,
             range_end: keys.end,
         };
-        retry::run_once(&self.pool, attempt!(role_revoke_permission, request)).await
+        self.pool.write_once(attempt!(role_revoke_permission, request)).await
     }
 }

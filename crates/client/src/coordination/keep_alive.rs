@@ -14,7 +14,7 @@ use super::lease;
 use crate::auth::login::Channel;
 use crate::client::Client;
 use crate::error::{Error, Loss};
-use crate::retry::{self, BACKOFF_MAX, Kind};
+use crate::retry::BACKOFF_MAX;
 
 /// The number of renewals within one time to live.
 const RENEWALS_PER_TTL: u32 = 3;
@@ -41,13 +41,13 @@ impl Client {
     /// See [`Error`]. [`Error::Lost`] if the lease does not exist.
     pub async fn keep_alive(&self, id: i64) -> Result<KeepAlive, Error> {
         // The time to live is unknown, so a silent member must not delay the other attempts.
-        let renew = |channel, _| renew(channel, id);
+        let renew = |channel| renew(channel, id);
         let others = async {
             sleep(BACKOFF_MAX).await;
-            retry::race(&self.pool, BACKOFF_MAX, renew).await
+            self.pool.race(BACKOFF_MAX, renew).await
         };
         let first = tokio::select! {
-            state = retry::run(&self.pool, Kind::Read, renew) => state?,
+            state = self.pool.read(renew) => state?,
             state = others => state?,
         }?;
         let state = watch::Sender::new(Ok(first));
@@ -155,7 +155,7 @@ async fn renew_until_lost(client: Client, id: i64, state: watch::Sender<State>) 
         let Ok(Renewal { sent_at, ttl }) = *state.borrow() else { return };
         sleep_until(sent_at + ttl / RENEWALS_PER_TTL).await;
         let interval = BACKOFF_MAX.min(ttl / ATTEMPTS_PER_TTL);
-        let renewal = retry::race(&client.pool, interval, |channel, _| renew(channel, id));
+        let renewal = client.pool.race(interval, |channel| renew(channel, id));
         let next = match timeout_at(sent_at + ttl, renewal).await {
             Ok(renewal) => renewal.unwrap_or(Err(Loss::AccessDenied)),
             Err(_) => Err(Loss::NotRenewed),

@@ -14,7 +14,7 @@ use crate::error::Error;
 use crate::message::{
     LeaseGrantResponse, LeaseLeasesResponse, LeaseRevokeResponse, LeaseTimeToLiveResponse,
 };
-use crate::retry::{self, BACKOFF_MAX, Kind};
+use crate::retry::{self, BACKOFF_MAX};
 
 impl Client {
     /// Creates a lease that expires after `ttl` seconds, unless it is [renewed](Self::keep_alive).
@@ -38,10 +38,9 @@ impl Client {
         id: i64,
         ttl: i64,
     ) -> Result<LeaseGrantResponse, Error> {
-        retry::run(&self.pool, Kind::Write, |channel, header| async move {
-            leases(channel).lease_grant(header.request(LeaseGrantRequest { ttl, id })).await
-        })
-        .await
+        let call =
+            |channel| async { leases(channel).lease_grant(LeaseGrantRequest { ttl, id }).await };
+        self.pool.write(call).await
     }
 
     /// Ends a lease and deletes its keys.
@@ -50,10 +49,9 @@ impl Client {
     ///
     /// See [`Error`]. If the lease does not exist, the code is `NotFound`.
     pub async fn lease_revoke(&self, id: i64) -> Result<LeaseRevokeResponse, Error> {
-        retry::run(&self.pool, Kind::Write, |channel, header| async move {
-            leases(channel).lease_revoke(header.request(LeaseRevokeRequest { id })).await
-        })
-        .await
+        let call =
+            |channel| async { leases(channel).lease_revoke(LeaseRevokeRequest { id }).await };
+        self.pool.write(call).await
     }
 
     /// Returns the remaining time of a lease, which is -1 if the lease does not exist. If `keys` is
@@ -67,10 +65,10 @@ impl Client {
         id: i64,
         keys: bool,
     ) -> Result<LeaseTimeToLiveResponse, Error> {
-        retry::run(&self.pool, Kind::Read, |channel, _| async move {
+        let call = |channel| async {
             leases(channel).lease_time_to_live(LeaseTimeToLiveRequest { id, keys }).await
-        })
-        .await
+        };
+        self.pool.read(call).await
     }
 
     /// Renews several leases once, with one call. Returns pairs of an id and its time to live,
@@ -80,10 +78,8 @@ impl Client {
     ///
     /// Fails only if [access is denied](Error::is_access_denied).
     pub async fn lease_renew(&self, ids: &[i64]) -> Result<Vec<(i64, i64)>, Error> {
-        retry::race(&self.pool, BACKOFF_MAX, |channel, _| async move {
-            renew(channel, ids).await.map(Response::new)
-        })
-        .await
+        let call = |channel| async { renew(channel, ids).await.map(Response::new) };
+        self.pool.race(BACKOFF_MAX, call).await
     }
 
     /// Lists all leases.
@@ -92,10 +88,8 @@ impl Client {
     ///
     /// See [`Error`].
     pub async fn lease_list(&self) -> Result<LeaseLeasesResponse, Error> {
-        retry::run(&self.pool, Kind::Read, |channel, _| async move {
-            leases(channel).lease_leases(LeaseLeasesRequest {}).await
-        })
-        .await
+        let call = |channel| async { leases(channel).lease_leases(LeaseLeasesRequest {}).await };
+        self.pool.read(call).await
     }
 }
 

@@ -12,7 +12,7 @@ use quorate_proto::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{
-    RangeRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+    WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -20,11 +20,11 @@ use tokio::time::{sleep, timeout};
 use tonic::{Response, Status, Streaming};
 
 use crate::auth::login::{Channel, cancel_status};
-use crate::client::{Client, RESPONSE_BYTES_MAX, kv};
+use crate::client::{Client, RESPONSE_BYTES_MAX, count};
 use crate::error::Error;
 use crate::message::Event;
 use crate::request::{Span, ZERO};
-use crate::retry::{self, BACKOFF_MAX, BACKOFF_MIN, Kind};
+use crate::retry::{self, BACKOFF_MAX, BACKOFF_MIN};
 
 /// The maximum number of revisions that wait for [`Watch::next`].
 const BUFFERED_REVISIONS_MAX: usize = 16;
@@ -56,8 +56,8 @@ impl Client {
     ) -> Result<Watch, Error> {
         let (key, range_end) = options.span.bounds(key.into());
         let mut request = WatchCreateRequest { key, range_end, ..options.rest };
-        let open = |channel, _| Stream::open(channel, request.clone(), self.probe_interval());
-        let stream = retry::run(&self.pool, Kind::Read, open).await?;
+        let open = |channel| Stream::open(channel, request.clone(), self.probe_interval());
+        let stream = self.pool.read(open).await?;
         if request.start_revision == 0 {
             request.start_revision = stream.created_revision.saturating_add(1);
         }
@@ -69,7 +69,7 @@ impl Client {
 
     /// Returns the time between two probes of a member, which is also the timeout of a probe.
     fn probe_interval(&self) -> Duration {
-        self.pool.options().request_timeout / 2
+        self.pool.options.request_timeout / 2
     }
 }
 
@@ -196,8 +196,8 @@ impl Cursor {
                 Some(_) | None => {
                     drop(stream);
                     sleep(BACKOFF_MIN).await;
-                    let open = |channel, _| Stream::open(channel, self.request.clone(), interval);
-                    stream = retry::race(&self.client.pool, BACKOFF_MAX, open).await?;
+                    let open = |channel| Stream::open(channel, self.request.clone(), interval);
+                    stream = self.client.pool.race(BACKOFF_MAX, open).await?;
                 }
             }
         }
@@ -242,7 +242,7 @@ impl Stream {
     ) -> Result<Response<Self>, Status> {
         // The user may have no permission for any other key.
         let key = if request.key.is_empty() { ZERO } else { request.key.clone() };
-        probe(channel.clone(), key.clone()).await?;
+        count(channel.clone(), key.clone()).await?;
         // The member keeps the watcher until the requests end, which dropping `sender` ensures.
         let (sender, mut receiver) = mpsc::channel(1);
         let requests = stream::iter([RequestUnion::CreateRequest(request)])
@@ -271,7 +271,8 @@ impl Stream {
     }
 }
 
-/// Probes a member periodically, and returns once a probe fails.
+/// Probes a member periodically with a linearizable read, and returns once a probe fails. Progress
+/// notifications are no substitute, because a partitioned member sends them too.
 async fn probe_until_failure(
     channel: Channel,
     key: Bytes,
@@ -283,15 +284,8 @@ async fn probe_until_failure(
         // Progress notifications keep an idle watch ahead of compactions. One pending request is
         // enough.
         drop(requests.try_send(RequestUnion::ProgressRequest(WatchProgressRequest {})));
-        if !matches!(timeout(interval, probe(channel.clone(), key.clone())).await, Ok(Ok(()))) {
+        if !matches!(timeout(interval, count(channel.clone(), key.clone())).await, Ok(Ok(_))) {
             return;
         }
     }
-}
-
-/// Checks with a linearizable read that a member is up to date. Progress notifications cannot
-/// prove this, because a partitioned member sends them too.
-async fn probe(channel: Channel, key: Bytes) -> Result<(), Status> {
-    let request = RangeRequest { key, count_only: true, ..RangeRequest::default() };
-    kv(channel).range(request).await.map(drop)
 }
