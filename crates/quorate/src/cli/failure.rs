@@ -1,10 +1,11 @@
 //! Errors of client commands.
 
 use std::fmt;
-use std::io::{self, Write};
 use std::process::ExitCode;
 
 use quorate_client::{Code, Error, Loss};
+
+use crate::output::note;
 
 pub(super) const TLS_HINT: &str = "check --certs, or --cacert, --cert and --key";
 /// A full disk and an exceeded quota have the same error and alarm, but need different fixes.
@@ -12,6 +13,40 @@ pub(super) const NO_SPACE_HINT: &str = "if a member's disk is full, free space o
     deleting keys does not help; if the quota is exceeded, delete keys and run 'quorate compact', \
     or raise --quota-backend-bytes";
 const PERMISSION_HINT: &str = "check the user's roles with 'quorate user get NAME --detail'";
+const TOKEN_HINT: &str = "use --user, or a new token";
+
+/// The ends of the server's messages, each with its suggested fix.
+const HINTS: &[(&str, &str)] = &[
+    ("required revision has been compacted", "use a later revision"),
+    ("required revision is a future revision", "use an earlier revision"),
+    ("key is not provided", "specify a non-empty key, or use --prefix for all keys"),
+    ("too many operations in txn request", "send fewer pairs per request"),
+    ("request is too large", "split it into smaller requests"),
+    ("database space exceeded", NO_SPACE_HINT),
+    ("the topic already exists", "use it, or choose another name"),
+    (
+        "requested lease not found",
+        "it may have expired; see 'quorate lease list' and 'quorate lease grant'",
+    ),
+    ("too many requests", "the cluster is overloaded; retry later"),
+    (
+        "given member URLs are invalid",
+        "use https://HOST:PORT if the members use TLS, and http://HOST:PORT otherwise",
+    ),
+    ("no leader", "is a majority of the members running? Check with 'quorate status --cluster'"),
+    ("user name is empty", "access control is enabled, so use --user or a client certificate"),
+    ("invalid user ID or password", "check --user and the password"),
+    ("invalid auth token", TOKEN_HINT),
+    ("revision of auth store is old", TOKEN_HINT),
+    ("root user does not exist", "run 'quorate user add root' first"),
+    ("user name not found", "see 'quorate user list'"),
+    ("role name not found", "see 'quorate role list'"),
+    (
+        "permission is not granted to the role",
+        "specify the keys exactly as 'quorate role get' shows them",
+    ),
+    ("permission denied", PERMISSION_HINT),
+];
 
 /// A one-line error message with the cause and a suggested fix, and an exit code.
 #[derive(Debug)]
@@ -21,12 +56,12 @@ pub(super) struct Failure {
 }
 
 impl Failure {
-    pub(super) fn new(text: impl Into<String>) -> Self {
-        Self { text: text.into(), code: 1 }
+    pub(super) fn new(text: impl ToString) -> Self {
+        Self { text: text.to_string(), code: 1 }
     }
 
     /// Reports invalid arguments, with the exit code that `clap` uses.
-    pub(super) fn usage(text: impl Into<String>) -> Self {
+    pub(super) fn usage(text: impl ToString) -> Self {
         Self::new(text).with_code(2)
     }
 
@@ -42,8 +77,7 @@ impl Failure {
     /// Prints the message, if there is one, and returns the exit code.
     pub(super) fn report(&self) -> ExitCode {
         if !self.text.is_empty() {
-            // A failure to write to stderr cannot be reported.
-            drop(writeln!(io::stderr().lock(), "Error: {self}"));
+            note(&format!("Error: {self}"));
         }
         ExitCode::from(self.code)
     }
@@ -100,50 +134,9 @@ fn hint(error: &Error) -> Option<&'static str> {
 }
 
 fn hint_for_rejection(code: Code, message: &str) -> Option<&'static str> {
-    let has = |text| message.ends_with(text);
-    if has("required revision has been compacted") {
-        Some("use a later revision")
-    } else if has("required revision is a future revision") {
-        Some("use an earlier revision")
-    } else if has("key is not provided") {
-        Some("specify a non-empty key, or use --prefix for all keys")
-    } else if has("too many operations in txn request") {
-        Some("send fewer pairs per request")
-    } else if has("request is too large") {
-        Some("split it into smaller requests")
-    } else if has("database space exceeded") {
-        Some(NO_SPACE_HINT)
-    } else if has("the topic already exists") {
-        Some("use it, or choose another name")
-    } else if has("requested lease not found") {
-        Some("it may have expired; see 'quorate lease list' and 'quorate lease grant'")
-    } else if has("too many requests") {
-        Some("the cluster is overloaded; retry later")
-    } else if has("given member URLs are invalid") {
-        Some("use https://HOST:PORT if the members use TLS, and http://HOST:PORT otherwise")
-    } else if has("no leader") {
-        Some("is a majority of the members running? Check with 'quorate status --cluster'")
-    } else if has("user name is empty") {
-        Some("access control is enabled, so use --user or a client certificate")
-    } else if has("invalid user ID or password") {
-        Some("check --user and the password")
-    } else if has("invalid auth token") || has("revision of auth store is old") {
-        Some("use --user, or a new token")
-    } else if has("root user does not exist") {
-        Some("run 'quorate user add root' first")
-    } else if has("user name not found") {
-        Some("see 'quorate user list'")
-    } else if has("role name not found") {
-        Some("see 'quorate role list'")
-    } else if has("permission is not granted to the role") {
-        Some("specify the keys exactly as 'quorate role get' shows them")
-    } else if has("permission denied") {
-        Some(PERMISSION_HINT)
-    } else if code == Code::Unimplemented {
-        Some("the server at this endpoint does not support this call")
-    } else {
-        None
-    }
+    let hint = HINTS.iter().find(|(end, _)| message.ends_with(end)).map(|(_, hint)| *hint);
+    let unsupported = "the server at this endpoint does not support this call";
+    hint.or((code == Code::Unimplemented).then_some(unsupported))
 }
 
 #[cfg(test)]

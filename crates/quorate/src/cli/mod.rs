@@ -17,11 +17,10 @@ mod queue;
 mod security;
 mod snapshot;
 
-use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
 
-use clap::Subcommand;
-use quorate_client::Client;
+use clap::{Arg, Subcommand};
+use quorate_client::{Client, Options};
 
 use cluster::{member, move_leader, probe, status};
 pub(crate) use coordination::launcher::launch_if_requested;
@@ -29,49 +28,53 @@ use coordination::{elect, lease, lock};
 use failure::Failure;
 use kv::{compact, delete, get, put};
 pub(crate) use options::ClientOptions;
-use options::Settings;
-use output::Report;
+use options::WithOptions;
+use output::{Printer, Report};
 
 /// The commands that talk to running members.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClientCommand {
     /// Set a key, or several keys atomically
-    Put(put::Put),
+    Put(WithOptions<put::Put>),
     /// Read a key or a range of keys
-    Get(get::Get),
+    Get(WithOptions<get::Get>),
     /// Delete a key or a range of keys
-    Del(delete::Delete),
+    Del(WithOptions<delete::Delete>),
     /// Run several operations atomically, depending on conditions
-    Txn(kv::txn::Txn),
+    Txn(WithOptions<kv::txn::Txn>),
     /// Print the changes of a key or a range of keys
-    Watch(kv::watch::Watch),
+    Watch(WithOptions<kv::watch::Watch>),
     /// Grant, renew and revoke leases, which make keys expire
-    Lease(lease::Lease),
+    #[command(mut_args = global)]
+    Lease(WithOptions<lease::Lease>),
     /// Hold a lock while a command runs
-    Lock(lock::Lock),
+    Lock(WithOptions<lock::Lock>),
     /// Campaign in an election, or print its leaders
-    Elect(elect::Elect),
+    Elect(WithOptions<elect::Elect>),
     /// Discard history before a revision
-    Compact(compact::Compact),
+    Compact(WithOptions<compact::Compact>),
     /// Create, list and delete topics (message queues)
-    Topic(queue::Topic),
+    #[command(mut_args = global)]
+    Topic(WithOptions<queue::Topic>),
     /// Append messages to a topic
-    Send(queue::Send),
+    Send(WithOptions<queue::Send>),
     /// Remove and print the oldest message of a topic
-    Take(queue::Take),
+    Take(WithOptions<queue::Take>),
     /// Acknowledge messages that were taken with --ack-within
-    Ack(queue::Ack),
+    Ack(WithOptions<queue::Ack>),
     /// Print the oldest message of a topic without removing it
-    Peek(queue::Peek),
-    Repl(kv::repl::Repl),
+    Peek(WithOptions<queue::Peek>),
+    /// Run commands line by line: SET, GET, DEL, CREATE, APPEND, POP, HELP
+    Repl(WithOptions<kv::repl::Repl>),
     /// Show the status of each endpoint
-    Status(status::Status),
+    Status(WithOptions<status::Status>),
     /// Check that the local member is ready, without credentials
     Probe(probe::Probe),
     /// List, add and remove members
-    Member(member::Member),
+    #[command(mut_args = global)]
+    Member(WithOptions<member::Member>),
     /// Transfer leadership to another member
-    MoveLeader(move_leader::MoveLeader),
+    MoveLeader(WithOptions<move_leader::MoveLeader>),
     /// Back up and restore the cluster
     Snapshot(snapshot::Snapshot),
     /// Keep another cluster equal to a running one, and report when to switch
@@ -79,55 +82,19 @@ pub(crate) enum ClientCommand {
     /// Create, renew and revoke the certificates for mutual TLS
     Certs(security::certs::Certs),
     /// Add, list and delete users, and grant roles to them
+    #[command(mut_args = global)]
     User(security::user::User),
     /// Add, list and delete roles, and grant permissions to them
+    #[command(mut_args = global)]
     Role(security::role::Role),
     /// Enable or disable access control
+    #[command(mut_args = global)]
     Auth(security::auth::Auth),
 }
 
-impl ClientCommand {
-    /// Returns the options that follow the command name.
-    fn options(&self) -> ClientOptions {
-        match self {
-            Self::Put(put) => put.options.clone(),
-            Self::Get(get) => get.options.clone(),
-            Self::Del(delete) => delete.options.clone(),
-            Self::Txn(txn) => txn.options.clone(),
-            Self::Watch(watch) => watch.options.clone(),
-            Self::Lease(lease) => lease.options(),
-            Self::Lock(lock) => lock.options.clone(),
-            Self::Elect(elect) => elect.options.clone(),
-            Self::Compact(compact) => compact.options.clone(),
-            Self::Topic(topic) => topic.options(),
-            Self::Send(send) => send.options.clone(),
-            Self::Take(take) => take.options.clone(),
-            Self::Ack(ack) => ack.options.clone(),
-            Self::Peek(peek) => peek.options.clone(),
-            Self::Repl(repl) => repl.options.clone(),
-            Self::Status(status) => status.options.clone(),
-            Self::Member(member) => member.options(),
-            Self::MoveLeader(mover) => mover.options.clone(),
-            Self::Snapshot(snapshot) => snapshot.options(),
-            Self::Mirror(mirror) => mirror.options(),
-            Self::Probe(_) => ClientOptions::default(),
-            Self::Certs(certs) => certs.options(),
-            Self::User(user) => user.options.client(),
-            Self::Role(role) => role.options.client(),
-            Self::Auth(auth) => auth.options.client(),
-        }
-    }
-
-    /// Returns whether the command uses the endpoints and the credentials.
-    fn needs_client(&self) -> bool {
-        if let Self::Snapshot(snapshot) = self {
-            return snapshot.needs_client();
-        }
-        if let Self::Auth(auth) = self {
-            return auth.needs_client();
-        }
-        !matches!(self, Self::Certs(_) | Self::Probe(_))
-    }
+/// Lets an option of a command also follow the name of its subcommand.
+fn global(option: Arg) -> Arg {
+    option.global(true)
 }
 
 /// Runs a command, prints any error, and returns the exit code.
@@ -141,72 +108,48 @@ pub(crate) async fn run(before: ClientOptions, command: ClientCommand) -> ExitCo
 }
 
 async fn try_run(before: ClientOptions, command: ClientCommand) -> Result<(), Failure> {
-    let settings = command.options().or(before).resolve()?;
-    let options = settings.client.clone();
-    let client = if command.needs_client() {
-        Client::connect(&settings.endpoints, settings.credentials.clone().apply("", options)?)?
-    } else {
-        // A restore must not prompt for a password, or fail because a certificate is missing.
-        Client::connect([options::ENDPOINTS_DEFAULT], options)?
-    };
-    let session = Session { client, settings };
+    let connect = |options: ClientOptions| options.or(before.clone()).connect();
     match command {
-        ClientCommand::Put(put) => put.run(&session).await,
-        ClientCommand::Get(get) => get.run(&session).await,
-        ClientCommand::Del(delete) => delete.run(&session).await,
-        ClientCommand::Txn(txn) => txn.run(&session).await,
-        ClientCommand::Watch(watch) => watch.run(&session).await,
-        ClientCommand::Lease(lease) => lease.run(&session).await,
-        ClientCommand::Lock(lock) => lock.run(&session).await,
-        ClientCommand::Elect(elect) => elect.run(&session).await,
-        ClientCommand::Compact(compact) => compact.run(&session).await,
-        ClientCommand::Topic(topic) => topic.run(&session).await,
-        ClientCommand::Send(send) => send.run(&session).await,
-        ClientCommand::Take(take) => take.run(&session).await,
-        ClientCommand::Ack(ack) => ack.run(&session).await,
-        ClientCommand::Peek(peek) => peek.run(&session).await,
-        ClientCommand::Repl(repl) => repl.run(&session).await,
-        ClientCommand::Status(status) => status.run(&session).await,
-        ClientCommand::Member(member) => member.run(&session).await,
-        ClientCommand::MoveLeader(mover) => mover.run(&session).await,
-        ClientCommand::Snapshot(snapshot) => snapshot.run(&session).await,
-        ClientCommand::Mirror(mirror) => mirror.run(&session).await,
+        ClientCommand::Put(it) => it.command.run(&connect(it.options)?).await,
+        ClientCommand::Get(it) => it.command.run(&connect(it.options)?).await,
+        ClientCommand::Del(it) => it.command.run(&connect(it.options)?).await,
+        ClientCommand::Txn(it) => it.command.run(&connect(it.options)?).await,
+        ClientCommand::Watch(it) => it.command.run(&connect(it.options)?).await,
+        ClientCommand::Lease(it) => it.command.run(&connect(it.options)?).await,
+        ClientCommand::Lock(it) => it.command.run(&connect(it.options)?).await,
+        ClientCommand::Elect(it) => it.command.run(&connect(it.options)?).await,
+        ClientCommand::Compact(it) => it.command.run(&connect(it.options)?).await,
+        ClientCommand::Topic(it) => it.command.run(&connect(it.options)?).await,
+        ClientCommand::Send(it) => it.command.run(&connect(it.options)?).await,
+        ClientCommand::Take(it) => it.command.run(&connect(it.options)?).await,
+        ClientCommand::Ack(it) => it.command.run(&connect(it.options)?).await,
+        ClientCommand::Peek(it) => it.command.run(&connect(it.options)?).await,
+        ClientCommand::Repl(it) => it.command.run(&connect(it.options)?).await,
+        ClientCommand::Status(it) => it.command.run(&connect(it.options)?).await,
+        ClientCommand::Member(it) => it.command.run(&connect(it.options)?).await,
+        ClientCommand::MoveLeader(it) => it.command.run(&connect(it.options)?).await,
+        ClientCommand::Mirror(mirror) => mirror.run(&connect(mirror.options())?).await,
+        ClientCommand::User(user) => user.command.run(&connect(user.options.client())?).await,
+        ClientCommand::Role(role) => role.command.run(&connect(role.options.client())?).await,
+        // These commands may work offline. They then need no password and no certificate.
+        ClientCommand::Auth(auth) => auth.run(before).await,
+        ClientCommand::Snapshot(snapshot) => snapshot.run(before).await,
+        ClientCommand::Certs(certs) => certs.run(before),
         ClientCommand::Probe(probe) => probe.run().await,
-        ClientCommand::Certs(certs) => certs.run(&session),
-        ClientCommand::User(user) => user.run(&session).await,
-        ClientCommand::Role(role) => role.run(&session).await,
-        ClientCommand::Auth(auth) => auth.run(&session).await,
     }
 }
 
-/// The client and settings that a command runs with.
+/// The client and the printer that a command runs with.
 struct Session {
     client: Client,
-    settings: Settings,
+    printer: Printer,
+    /// The client's options, without TLS and credentials.
+    timeouts: Options,
 }
 
 impl Session {
-    /// Prints a report in the requested format. A closed pipe, as with `| head`, is not an error.
-    fn print<R: Report>(&self, report: &R) -> Result<(), Failure> {
-        self.write(report).map(drop)
-    }
-
-    /// Prints one report of an endless sequence. If the pipe is closed, the command ends.
-    fn print_or_exit<R: Report>(&self, report: &R) -> Result<(), Failure> {
-        if self.write(report)? { Ok(()) } else { Err(Failure::silent(0)) }
-    }
-
-    /// Writes a report, and returns false if the pipe is closed.
-    fn write<R: Report>(&self, report: &R) -> Result<bool, Failure> {
-        let mut stdout = io::stdout().lock();
-        let format = output::choose::<R>(self.settings.format, stdout.is_terminal());
-        let bytes = output::render(report, format, self.settings.style)?;
-        match stdout.write_all(&bytes).and_then(|()| stdout.flush()) {
-            Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-                Err(Failure::new(format!("cannot write the output: {error}")))
-            }
-            written => Ok(written.is_ok()),
-        }
+    fn print(&self, report: &impl Report) -> Result<(), Failure> {
+        self.printer.print(report)
     }
 }
 
@@ -225,11 +168,9 @@ mod tests {
         command: ClientCommand,
     }
 
-    fn parse(line: &str) -> Result<Settings, ErrorKind> {
+    fn parse(line: &str) -> Result<Arguments, ErrorKind> {
         let words = std::iter::once("quorate").chain(line.split(' '));
-        let Arguments { before, command } =
-            Arguments::try_parse_from(words).map_err(|error| error.kind())?;
-        Ok(command.options().or(before).resolve().expect("the environment is UTF-8"))
+        Arguments::try_parse_from(words).map_err(|error| error.kind())
     }
 
     #[test]
@@ -245,8 +186,15 @@ mod tests {
             "--endpoints other:9 get --endpoints n1:1,n2:2 a",
             "member --endpoints n1:1,n2:2 list",
             "member list --endpoints n1:1,n2:2",
+            "member --endpoints other:9 list --endpoints n1:1,n2:2",
         ] {
-            assert_eq!(parse(line).expect(line).endpoints, ["n1:1", "n2:2"], "{line}");
+            let Arguments { before, command } = parse(line).expect(line);
+            let (ClientCommand::Get(WithOptions { options, .. })
+            | ClientCommand::Member(WithOptions { options, .. })) = command
+            else {
+                panic!("{line} is another command");
+            };
+            assert_eq!(options.or(before).endpoints(None), ["n1:1", "n2:2"], "{line}");
         }
     }
 

@@ -1,22 +1,23 @@
 //! The options that all client commands have in common.
 //!
 //! An option may precede or follow the command name, and the later one wins. Every field is
-//! therefore optional, and [`ClientOptions::resolve`] applies the defaults.
+//! therefore optional, and [`ClientOptions::connect`] applies the defaults.
 
 use std::time::Duration;
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 use quorate::duration;
-use quorate_client::Options;
+use quorate_client::{Client, Options};
 
+use super::Session;
 use super::failure::Failure;
-use super::output::{Format, Style};
+use super::output::{Format, Printer, Style};
 use super::security::credentials::Credentials;
 
 /// The prefixes of the environment variables, in descending order of precedence.
 pub(super) const VARIABLE_PREFIXES: [&str; 2] = ["QUORATE_", "ETCDCTL_"];
 /// The default client address of a member.
-pub(super) const ENDPOINTS_DEFAULT: &str = "127.0.0.1:2379";
+const ENDPOINTS_DEFAULT: &str = "127.0.0.1:2379";
 
 /// The options that all client commands have in common.
 #[derive(Args, Clone, Debug, Default)]
@@ -29,7 +30,7 @@ pub(crate) struct ClientOptions {
 
     /// Output format [default: simple; table for lists on a terminal]
     #[arg(short = 'w', long = "write-out", value_name = "FORMAT", value_enum)]
-    format: Option<FormatName>,
+    format: Option<Format>,
 
     /// Print keys and values as hexadecimal bytes; in JSON, write ids in hexadecimal
     #[arg(long)]
@@ -47,15 +48,31 @@ pub(crate) struct ClientOptions {
     credentials: Box<Credentials>,
 }
 
-/// The values of `--write-out`.
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum FormatName {
-    /// Lines, as etcdctl prints them
-    Simple,
-    /// One line of JSON, as etcdctl prints it: keys and values in base64
-    Json,
-    /// A table with a heading
-    Table,
+/// The arguments of a command, followed by the client options.
+#[derive(Args, Debug)]
+pub(crate) struct WithOptions<T: Args> {
+    #[command(flatten)]
+    pub(super) command: T,
+
+    #[command(flatten)]
+    pub(super) options: ClientOptions,
+}
+
+/// The flag `--json` of `user`, `role` and `auth`, followed by the client options.
+#[derive(Args, Debug)]
+pub(super) struct JsonOptions {
+    /// Print JSON, like --write-out json
+    #[arg(long)]
+    json: bool,
+
+    #[command(flatten)]
+    options: ClientOptions,
+}
+
+impl JsonOptions {
+    pub(super) fn client(&self) -> ClientOptions {
+        self.options.clone().with_json(self.json)
+    }
 }
 
 impl ClientOptions {
@@ -75,54 +92,39 @@ impl ClientOptions {
         self.credentials.certs.is_some()
     }
 
-    pub(super) fn with_json(self) -> Self {
-        Self { format: Some(FormatName::Json), ..self }
+    /// Applies a command's own flag `--json`.
+    pub(super) fn with_json(self, is_json: bool) -> Self {
+        Self { format: is_json.then_some(Format::Json).or(self.format), ..self }
     }
 
     pub(super) fn with_endpoints(self, endpoints: &str) -> Self {
         Self { endpoints: Some(endpoints.to_owned()), ..self }
     }
 
-    /// Fills unset options from the environment and the defaults.
-    pub(super) fn resolve(self) -> Result<Settings, Failure> {
-        let [own, etcdctl] = VARIABLE_PREFIXES.map(|it| variable(&format!("{it}ENDPOINTS")));
-        Ok(self.resolve_with(own?.or(etcdctl?)))
+    pub(super) fn printer(&self) -> Printer {
+        Printer { format: self.format, style: if self.hex { Style::Hex } else { Style::Plain } }
     }
 
-    fn resolve_with(self, variable: Option<String>) -> Settings {
-        let endpoints = self.endpoints.or(variable).unwrap_or(ENDPOINTS_DEFAULT.to_owned());
-        let format = self.format.map(|name| match name {
-            FormatName::Simple => Format::Simple,
-            FormatName::Json => Format::Json,
-            FormatName::Table => Format::Table,
-        });
-        let mut client = Options::new();
+    /// Fills unset options from the environment and the defaults, and creates the client. This
+    /// reads the certificates, and may prompt for a password.
+    pub(super) fn connect(self) -> Result<Session, Failure> {
+        let [own, etcdctl] = VARIABLE_PREFIXES.map(|it| variable(&format!("{it}ENDPOINTS")));
+        let (endpoints, printer) = (self.endpoints(own?.or(etcdctl?)), self.printer());
+        let mut timeouts = Options::new();
         if let Some(timeout) = self.dial_timeout {
-            client = client.connect_timeout(timeout);
+            timeouts = timeouts.connect_timeout(timeout);
         }
         if let Some(timeout) = self.command_timeout {
-            client = client.request_timeout(timeout);
+            timeouts = timeouts.request_timeout(timeout);
         }
-        Settings {
-            endpoints: endpoints.split(',').map(|text| text.trim().to_owned()).collect(),
-            client,
-            credentials: *self.credentials,
-            format,
-            style: if self.hex { Style::Hex } else { Style::Plain },
-        }
+        let client = Client::connect(endpoints, self.credentials.apply("", timeouts.clone())?)?;
+        Ok(Session { client, printer, timeouts })
     }
-}
 
-/// The resolved client options.
-pub(super) struct Settings {
-    /// The unparsed endpoints. The client parses them.
-    pub(super) endpoints: Vec<String>,
-    /// The client's options, without TLS and credentials.
-    pub(super) client: Options,
-    pub(super) credentials: Credentials,
-    /// `None` selects the default format of the report.
-    pub(super) format: Option<Format>,
-    pub(super) style: Style,
+    pub(super) fn endpoints(&self, variable: Option<String>) -> Vec<String> {
+        let list = self.endpoints.clone().or(variable).unwrap_or(ENDPOINTS_DEFAULT.to_owned());
+        list.split(',').map(|text| text.trim().to_owned()).collect()
+    }
 }
 
 /// Returns the value of an environment variable, unless it is unset or empty.
@@ -141,19 +143,19 @@ mod tests {
         let after = ClientOptions { endpoints: Some("b:1".into()), ..Default::default() };
         let before = ClientOptions {
             endpoints: Some("a:1".into()),
-            format: Some(FormatName::Json),
+            format: Some(Format::Json),
             ..Default::default()
         };
-        let settings = after.or(before).resolve_with(Some("c:1".into()));
-        assert_eq!(settings.endpoints, ["b:1"]);
-        assert_eq!(settings.format, Some(Format::Json));
+        let options = after.or(before);
+        assert_eq!(options.endpoints(Some("c:1".into())), ["b:1"]);
+        assert_eq!(options.format, Some(Format::Json));
     }
 
     #[test]
     fn the_environment_comes_before_the_default() {
         let none = ClientOptions::default;
-        assert_eq!(none().resolve_with(None).endpoints, ["127.0.0.1:2379"]);
+        assert_eq!(none().endpoints(None), ["127.0.0.1:2379"]);
         let variable = Some("a:1, b:1".to_owned());
-        assert_eq!(none().resolve_with(variable).endpoints, ["a:1", "b:1"]);
+        assert_eq!(none().endpoints(variable), ["a:1", "b:1"]);
     }
 }

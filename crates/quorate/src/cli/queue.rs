@@ -1,7 +1,6 @@
 //! The queue commands: `topic`, `send`, `take`, `ack` and `peek`.
 
 use std::ffi::OsString;
-use std::num::{NonZeroU32, NonZeroU64};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,9 +12,8 @@ use serde::Serialize;
 use super::Session;
 use super::failure::Failure;
 use super::kv::{self, put};
-use super::options::ClientOptions;
-use super::output::json::base64;
-use super::output::{Report, Style, Table, cell, line};
+use super::output::json::{Object, base64};
+use super::output::{Outcome, Report, Style, Table, cell, line, text};
 
 const CREATE_EXAMPLES: &str = "\
 Examples:
@@ -43,9 +41,6 @@ Examples:
 pub(crate) struct Topic {
     #[command(subcommand)]
     command: TopicCommand,
-
-    #[command(flatten)]
-    options: ClientOptions,
 }
 
 #[derive(Debug, Subcommand)]
@@ -55,10 +50,7 @@ enum TopicCommand {
     Create(Named),
     /// List the topics in order of creation
     #[command(after_help = LIST_EXAMPLES)]
-    List {
-        #[command(flatten)]
-        options: ClientOptions,
-    },
+    List,
     /// Delete a topic with all its messages
     #[command(after_help = DELETE_EXAMPLES)]
     Delete(Named),
@@ -73,168 +65,60 @@ struct Named {
     /// The topic
     #[arg(value_name = "TOPIC")]
     topic: String,
-
-    #[command(flatten)]
-    options: ClientOptions,
 }
 
 impl Topic {
-    /// Merges the options before and after the subcommand name.
-    pub(super) fn options(&self) -> ClientOptions {
-        let inner = match &self.command {
-            TopicCommand::List { options } => options,
-            TopicCommand::Create(named)
-            | TopicCommand::Delete(named)
-            | TopicCommand::Len(named) => &named.options,
-        };
-        inner.clone().or(self.options.clone())
-    }
-
     pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
         let client = &session.client;
+        let number = |name, heading, number: u64| {
+            let outcome = Outcome::new(None, [number.to_string()]).field(name, number);
+            session.print(&outcome.with_table(Table::single(heading, number)))
+        };
         match self.command {
-            TopicCommand::Create(Named { topic, .. }) => {
+            TopicCommand::Create(Named { topic }) => {
                 let created = client.create_topic(topic).await?;
-                session.print(&Created(CreatedJson { created }))
+                session.print(&Outcome::new(None, ["OK".into()]).field("created", created))
             }
-            TopicCommand::List { .. } => session.print(&Topics(client.topics().await?)),
-            TopicCommand::Delete(Named { topic, .. }) => {
-                let deleted = client.delete_topic(topic).await?;
-                session.print(&Deleted(DeletedJson { deleted }))
+            TopicCommand::List => session.print(&Topics(client.topics().await?)),
+            TopicCommand::Delete(Named { topic }) => {
+                number("deleted", "DELETED", client.delete_topic(topic).await?)
             }
-            TopicCommand::Len(Named { topic, .. }) => {
-                let length = client.topic_length(topic).await?;
-                session.print(&Length(LengthJson { length }))
+            TopicCommand::Len(Named { topic }) => {
+                number("length", "MESSAGES", client.topic_length(topic).await?)
             }
         }
-    }
-}
-
-/// The result of `topic create`.
-struct Created(CreatedJson);
-
-#[derive(Clone, Serialize)]
-struct CreatedJson {
-    created: u64,
-}
-
-impl Report for Created {
-    type Json = CreatedJson;
-
-    fn simple(&self, _: Style, out: &mut Vec<u8>) {
-        line(out, b"OK", Style::Plain);
-    }
-
-    fn json(&self, _: Style) -> CreatedJson {
-        self.0.clone()
-    }
-
-    fn table(&self, _: Style) -> Option<Table> {
-        None
     }
 }
 
 /// The result of `topic list`.
 struct Topics(Vec<ApiTopic>);
 
-#[derive(Serialize)]
-struct TopicsJson {
-    topics: Vec<TopicJson>,
-}
-
-#[derive(Serialize)]
-struct TopicJson {
-    name: String,
-    created: u64,
-    length: u64,
-    bytes: u64,
-    in_flight: u64,
-}
-
 impl Report for Topics {
-    type Json = TopicsJson;
-
     const IS_TABLE_ON_TERMINAL: bool = true;
 
     fn simple(&self, style: Style, out: &mut Vec<u8>) {
         self.0.iter().for_each(|topic| line(out, topic.name.as_bytes(), style));
     }
 
-    fn json(&self, _: Style) -> TopicsJson {
-        let topic = |topic: &ApiTopic| TopicJson {
-            name: topic.name.clone(),
-            created: topic.created,
-            length: topic.length,
-            bytes: topic.bytes,
-            in_flight: topic.in_flight,
-        };
-        TopicsJson { topics: self.0.iter().map(topic).collect() }
+    fn json(&self, _: Style) -> impl Serialize {
+        let topics = self.0.iter().map(|topic| {
+            Object::new()
+                .field("name", &topic.name)
+                .field("created", topic.created)
+                .field("length", topic.length)
+                .field("bytes", topic.bytes)
+                .field("in_flight", topic.in_flight)
+        });
+        Object::new().field("topics", Vec::from_iter(topics))
     }
 
     fn table(&self, style: Style) -> Option<Table> {
-        let mut table = Table::new(["TOPIC", "MESSAGES", "BYTES", "CREATED", "IN FLIGHT"]);
-        for topic in &self.0 {
-            table.row([
-                cell(topic.name.as_bytes(), style),
-                topic.length.to_string(),
-                topic.bytes.to_string(),
-                topic.created.to_string(),
-                topic.in_flight.to_string(),
-            ]);
-        }
-        Some(table)
-    }
-}
-
-/// The result of `topic delete`.
-struct Deleted(DeletedJson);
-
-#[derive(Clone, Serialize)]
-struct DeletedJson {
-    deleted: u64,
-}
-
-impl Report for Deleted {
-    type Json = DeletedJson;
-
-    fn simple(&self, _: Style, out: &mut Vec<u8>) {
-        line(out, self.0.deleted.to_string().as_bytes(), Style::Plain);
-    }
-
-    fn json(&self, _: Style) -> DeletedJson {
-        self.0.clone()
-    }
-
-    fn table(&self, _: Style) -> Option<Table> {
-        let mut table = Table::new(["DELETED"]);
-        table.row([self.0.deleted.to_string()]);
-        Some(table)
-    }
-}
-
-/// The result of `topic len`.
-struct Length(LengthJson);
-
-#[derive(Clone, Serialize)]
-struct LengthJson {
-    length: u64,
-}
-
-impl Report for Length {
-    type Json = LengthJson;
-
-    fn simple(&self, _: Style, out: &mut Vec<u8>) {
-        line(out, self.0.length.to_string().as_bytes(), Style::Plain);
-    }
-
-    fn json(&self, _: Style) -> LengthJson {
-        self.0.clone()
-    }
-
-    fn table(&self, _: Style) -> Option<Table> {
-        let mut table = Table::new(["MESSAGES"]);
-        table.row([self.0.length.to_string()]);
-        Some(table)
+        let rows = self.0.iter().map(|topic| {
+            let numbers = [topic.length, topic.bytes, topic.created, topic.in_flight];
+            let [length, bytes, created, in_flight] = numbers.map(|number| number.to_string());
+            [cell(topic.name.as_bytes(), style), length, bytes, created, in_flight]
+        });
+        Some(Table::new(["TOPIC", "MESSAGES", "BYTES", "CREATED", "IN FLIGHT"], rows))
     }
 }
 
@@ -258,9 +142,6 @@ pub(crate) struct Send {
     /// One or more messages; read from standard input if omitted
     #[arg(value_name = "MESSAGE", allow_negative_numbers = true)]
     messages: Vec<OsString>,
-
-    #[command(flatten)]
-    pub(super) options: ClientOptions,
 }
 
 impl Send {
@@ -269,33 +150,12 @@ impl Send {
             true => vec![put::stdin("the message")?.into()],
             false => self.messages.into_iter().map(kv::bytes).collect(),
         };
-        let ids = u64::try_from(messages.len()).map_err(|error| Failure::new(error.to_string()))?;
+        let count = messages.len();
         let first = session.client.append(self.topic, messages).await?;
-        session.print(&Sent { ids: (first..first + ids).collect() })
-    }
-}
-
-/// The result of `send`.
-#[derive(Clone, Serialize)]
-pub(super) struct Sent {
-    ids: Vec<u64>,
-}
-
-impl Report for Sent {
-    type Json = Self;
-
-    fn simple(&self, _: Style, out: &mut Vec<u8>) {
-        self.ids.iter().for_each(|id| line(out, id.to_string().as_bytes(), Style::Plain));
-    }
-
-    fn json(&self, _: Style) -> Self {
-        self.clone()
-    }
-
-    fn table(&self, _: Style) -> Option<Table> {
-        let mut table = Table::new(["ID"]);
-        self.ids.iter().for_each(|id| table.row([id.to_string()]));
-        Some(table)
+        let ids = Vec::from_iter((first..).take(count));
+        let lines = Vec::from_iter(ids.iter().map(u64::to_string));
+        let table = Table::new(["ID"], lines.iter().map(|id| [id.clone()]));
+        session.print(&Outcome::new(None, lines).field("ids", ids).with_table(table))
     }
 }
 
@@ -342,9 +202,6 @@ pub(crate) struct Take {
     #[arg(long, value_name = "COUNT", default_value_t = 1)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000))]
     max: u32,
-
-    #[command(flatten)]
-    pub(super) options: ClientOptions,
 }
 
 /// Print the oldest message of a topic without removing it
@@ -358,9 +215,6 @@ pub(crate) struct Peek {
     #[arg(long, value_name = "COUNT", default_value_t = 1)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=10_000))]
     max: u32,
-
-    #[command(flatten)]
-    pub(super) options: ClientOptions,
 }
 
 impl Take {
@@ -402,61 +256,35 @@ fn show(
 /// The result of `take` or `peek`.
 struct Messages(Vec<ApiMessage>);
 
-#[derive(Serialize)]
-struct MessagesJson {
-    messages: Vec<MessageJson>,
-}
-
-#[derive(Serialize)]
-struct MessageJson {
-    id: u64,
-    body: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    delivery: Option<NonZeroU64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    delivery_count: Option<NonZeroU32>,
-}
-
 impl Report for Messages {
-    type Json = MessagesJson;
-
     fn simple(&self, style: Style, out: &mut Vec<u8>) {
         for message in &self.0 {
             if message.delivery != 0 {
-                line(out, message.delivery.to_string().as_bytes(), Style::Plain);
+                text(out, message.delivery);
             }
             line(out, &message.body, style);
         }
     }
 
-    fn json(&self, _: Style) -> MessagesJson {
-        let message = |message: &ApiMessage| MessageJson {
-            id: message.id,
-            body: base64(&message.body),
-            delivery: NonZeroU64::new(message.delivery),
-            delivery_count: NonZeroU32::new(message.delivery_count),
-        };
-        MessagesJson { messages: self.0.iter().map(message).collect() }
+    fn json(&self, _: Style) -> impl Serialize {
+        let messages = self.0.iter().map(|message| {
+            Object::new()
+                .field("id", message.id)
+                .field("body", base64(&message.body))
+                .optional("delivery", message.delivery)
+                .optional("delivery_count", message.delivery_count)
+        });
+        Object::new().field("messages", Vec::from_iter(messages))
     }
 
     fn table(&self, style: Style) -> Option<Table> {
-        if self.0.iter().any(|message| message.delivery != 0) {
-            let mut table = Table::new(["ID", "DELIVERY", "DELIVERY COUNT", "MESSAGE"]);
-            for ApiMessage { id, body, delivery, delivery_count: count } in &self.0 {
-                table.row([
-                    id.to_string(),
-                    delivery.to_string(),
-                    count.to_string(),
-                    cell(body, style),
-                ]);
-            }
-            return Some(table);
-        }
-        let mut table = Table::new(["ID", "MESSAGE"]);
-        for message in &self.0 {
-            table.row([message.id.to_string(), cell(&message.body, style)]);
-        }
-        Some(table)
+        let rows = self.0.iter().map(|ApiMessage { id, body, delivery, delivery_count: count }| {
+            [id.to_string(), delivery.to_string(), count.to_string(), cell(body, style)]
+        });
+        Some(match self.0.iter().any(|message| message.delivery != 0) {
+            true => Table::new(["ID", "DELIVERY", "DELIVERY COUNT", "MESSAGE"], rows),
+            false => Table::new(["ID", "MESSAGE"], rows.map(|[id, _, _, body]| [id, body])),
+        })
     }
 }
 
@@ -479,14 +307,11 @@ pub(crate) struct Ack {
     /// One or more delivery numbers, as printed by `take --ack-within`
     #[arg(value_name = "DELIVERY", required = true)]
     deliveries: Vec<u64>,
-
-    #[command(flatten)]
-    pub(super) options: ClientOptions,
 }
 
 impl Ack {
     pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let Self { topic, deliveries, .. } = self;
+        let Self { topic, deliveries } = self;
         let unknown = session.client.ack(&topic, deliveries.clone()).await?;
         if !unknown.is_empty() {
             return Err(Failure::new(format!(
@@ -494,28 +319,6 @@ impl Ack {
                  delivery once, before --ack-within has passed"
             )));
         }
-        session.print(&Acknowledged { deliveries })
-    }
-}
-
-/// The result of `ack`.
-#[derive(Clone, Serialize)]
-struct Acknowledged {
-    deliveries: Vec<u64>,
-}
-
-impl Report for Acknowledged {
-    type Json = Self;
-
-    fn simple(&self, _: Style, out: &mut Vec<u8>) {
-        line(out, b"OK", Style::Plain);
-    }
-
-    fn json(&self, _: Style) -> Self {
-        self.clone()
-    }
-
-    fn table(&self, _: Style) -> Option<Table> {
-        None
+        session.print(&Outcome::new(None, ["OK".into()]).field("deliveries", deliveries))
     }
 }

@@ -8,9 +8,8 @@ use serde::Serialize;
 use super::move_leader::find;
 use crate::cli::Session;
 use crate::cli::failure::Failure;
-use crate::cli::options::ClientOptions;
-use crate::cli::output::json::{Header, Id, is_zero};
-use crate::cli::output::{Report, Style, Table, line};
+use crate::cli::output::json::Object;
+use crate::cli::output::{Outcome, Report, Style, Table, text};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -59,19 +58,13 @@ The other members switch to the new URLs immediately. Restart the member at the 
 pub(crate) struct Member {
     #[command(subcommand)]
     command: MemberCommand,
-
-    #[command(flatten)]
-    options: ClientOptions,
 }
 
 #[derive(Debug, Subcommand)]
 enum MemberCommand {
     /// List the members
     #[command(after_help = EXAMPLES)]
-    List {
-        #[command(flatten)]
-        options: ClientOptions,
-    },
+    List,
     /// Add a member
     #[command(after_help = ADD_EXAMPLES)]
     Add {
@@ -86,9 +79,6 @@ enum MemberCommand {
         /// Add the member as a learner (non-voting)
         #[arg(long)]
         learner: bool,
-
-        #[command(flatten)]
-        options: ClientOptions,
     },
     /// Remove a member
     #[command(after_help = REMOVE_EXAMPLES)]
@@ -96,9 +86,6 @@ enum MemberCommand {
         /// The member's name, its peer URL, or its id in hexadecimal
         #[arg(value_name = "MEMBER")]
         target: String,
-
-        #[command(flatten)]
-        options: ClientOptions,
     },
     /// Promote a learner to a voter
     #[command(after_help = PROMOTE_EXAMPLES)]
@@ -106,9 +93,6 @@ enum MemberCommand {
         /// The member's name, its peer URL, or its id in hexadecimal
         #[arg(value_name = "MEMBER")]
         target: String,
-
-        #[command(flatten)]
-        options: ClientOptions,
     },
     /// Change a member's peer URLs
     #[command(after_help = UPDATE_EXAMPLES)]
@@ -120,58 +104,48 @@ enum MemberCommand {
         /// New peer URLs of the member, comma-separated
         #[arg(long, value_name = "URLS", value_delimiter = ',', required = true)]
         peer_urls: Vec<String>,
-
-        #[command(flatten)]
-        options: ClientOptions,
     },
 }
 
 impl Member {
-    pub(in crate::cli) fn options(&self) -> ClientOptions {
-        let (MemberCommand::List { options }
-        | MemberCommand::Add { options, .. }
-        | MemberCommand::Remove { options, .. }
-        | MemberCommand::Promote { options, .. }
-        | MemberCommand::Update { options, .. }) = &self.command;
-        options.clone().or(self.options.clone())
-    }
-
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let client = &session.client;
-        match self.command {
-            MemberCommand::List { .. } => {
-                let response = client.member_list(MemberListOptions::new()).await?;
-                session.print(&Members { response })
+        let (client, style) = (&session.client, session.printer.style);
+        let changed = |id, change, header| Outcome::new(header, [describe(id, change, header)]);
+        let (outcome, members) = match self.command {
+            MemberCommand::List => {
+                return session.print(&client.member_list(MemberListOptions::new()).await?);
             }
-            MemberCommand::Add { name, peer_urls, learner, .. } => {
-                let added = client.member_add(&peer_urls, learner).await?;
-                let member = added.member.unwrap_or_default();
-                session.print(&Done {
-                    id: member.id,
-                    what: "added to",
-                    start_with: Some(start_with(&name, &member, &added.members)),
-                    header: added.header,
-                    member: Some(member),
-                    members: added.members,
-                })
+            MemberCommand::Add { name, peer_urls, learner } => {
+                let done = client.member_add(&peer_urls, learner).await?;
+                let member = done.member.unwrap_or_default();
+                let settings = start_with(&name, &member, &done.members);
+                let lines = [describe(member.id, "added to", done.header), String::new(), settings];
+                let outcome = Outcome::new(done.header, lines);
+                (outcome.field("member", json(&member, style)), done.members)
             }
-            MemberCommand::Remove { target, .. } => {
+            MemberCommand::Remove { target } => {
                 let id = id_of(session, &target).await?;
                 let done = client.member_remove(id).await?;
-                session.print(&Done::new(id, "removed from", done.header, done.members))
+                (changed(id, "removed from", done.header), done.members)
             }
-            MemberCommand::Promote { target, .. } => {
+            MemberCommand::Promote { target } => {
                 let id = id_of(session, &target).await?;
                 let done = client.member_promote(id).await?;
-                session.print(&Done::new(id, "promoted in", done.header, done.members))
+                (changed(id, "promoted in", done.header), done.members)
             }
-            MemberCommand::Update { target, peer_urls, .. } => {
+            MemberCommand::Update { target, peer_urls } => {
                 let id = id_of(session, &target).await?;
                 let done = client.member_update(id, &peer_urls).await?;
-                session.print(&Done::new(id, "updated in", done.header, done.members))
+                (changed(id, "updated in", done.header), done.members)
             }
-        }
+        };
+        session.print(&outcome.optional("members", json_list(&members, style)))
     }
+}
+
+/// Describes a membership change. `change` is a verb phrase, such as "added to".
+fn describe(id: u64, change: &str, header: Option<ResponseHeader>) -> String {
+    format!("Member {id:x} {change} cluster {:x}", header.unwrap_or_default().cluster_id)
 }
 
 /// Returns the id of the member with this name, peer URL or id.
@@ -198,106 +172,18 @@ fn start_with(name: &str, new: &ApiMember, members: &[ApiMember]) -> String {
     )
 }
 
-/// The result of a membership change.
-struct Done {
-    id: u64,
-    /// The verb phrase for the output, such as "added to".
-    what: &'static str,
-    /// The environment variables with which to start an added member.
-    start_with: Option<String>,
-    header: Option<ResponseHeader>,
-    /// The added member.
-    member: Option<ApiMember>,
-    members: Vec<ApiMember>,
+/// Returns etcd's `Member`.
+fn json(member: &ApiMember, style: Style) -> Object {
+    Object::new()
+        .id("ID", member.id, style)
+        .optional("name", &member.name)
+        .optional("peerURLs", &member.peer_ur_ls)
+        .optional("clientURLs", &member.client_ur_ls)
+        .optional("isLearner", member.is_learner)
 }
 
-impl Done {
-    fn new(
-        id: u64,
-        what: &'static str,
-        header: Option<ResponseHeader>,
-        members: Vec<ApiMember>,
-    ) -> Self {
-        Self { id, what, start_with: None, header, member: None, members }
-    }
-}
-
-/// etcd's response to a membership change.
-#[derive(Serialize)]
-struct DoneJson {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    header: Option<Header>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    member: Option<MemberJson>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    members: Vec<MemberJson>,
-}
-
-impl Report for Done {
-    type Json = DoneJson;
-
-    fn simple(&self, _: Style, out: &mut Vec<u8>) {
-        let cluster = self.header.as_ref().map_or(0, |header| header.cluster_id);
-        let text = format!("Member {:x} {} cluster {cluster:x}", self.id, self.what);
-        line(out, text.as_bytes(), Style::Plain);
-        if let Some(settings) = &self.start_with {
-            line(out, b"", Style::Plain);
-            line(out, settings.as_bytes(), Style::Plain);
-        }
-    }
-
-    fn json(&self, style: Style) -> DoneJson {
-        DoneJson {
-            header: Header::of(self.header.as_ref(), style),
-            member: self.member.as_ref().map(|member| MemberJson::of(member, style)),
-            members: self.members.iter().map(|member| MemberJson::of(member, style)).collect(),
-        }
-    }
-
-    fn table(&self, _: Style) -> Option<Table> {
-        None
-    }
-}
-
-/// The result of `member list`.
-struct Members {
-    response: MemberListResponse,
-}
-
-/// etcd's `MemberListResponse`.
-#[derive(Serialize)]
-pub(super) struct MembersJson {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    header: Option<Header>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    members: Vec<MemberJson>,
-}
-
-/// etcd's `Member`.
-#[derive(Serialize)]
-struct MemberJson {
-    #[serde(rename = "ID", skip_serializing_if = "is_zero")]
-    id: Id,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    name: String,
-    #[serde(rename = "peerURLs", skip_serializing_if = "Vec::is_empty")]
-    peer_urls: Vec<String>,
-    #[serde(rename = "clientURLs", skip_serializing_if = "Vec::is_empty")]
-    client_urls: Vec<String>,
-    #[serde(rename = "isLearner", skip_serializing_if = "is_zero")]
-    is_learner: bool,
-}
-
-impl MemberJson {
-    fn of(member: &ApiMember, style: Style) -> Self {
-        Self {
-            id: Id::of(member.id, style),
-            name: member.name.clone(),
-            peer_urls: member.peer_ur_ls.clone(),
-            client_urls: member.client_ur_ls.clone(),
-            is_learner: member.is_learner,
-        }
-    }
+fn json_list(members: &[ApiMember], style: Style) -> Vec<Object> {
+    members.iter().map(|member| json(member, style)).collect()
 }
 
 /// Returns the table cells of a member, in column order.
@@ -313,35 +199,19 @@ fn cells(member: &ApiMember) -> [String; 6] {
     ]
 }
 
-impl Report for Members {
-    type Json = MembersJson;
-
+impl Report for MemberListResponse {
     const IS_TABLE_ON_TERMINAL: bool = true;
 
     fn simple(&self, _: Style, out: &mut Vec<u8>) {
-        for member in &self.response.members {
-            line(out, cells(member).join(", ").as_bytes(), Style::Plain);
-        }
+        self.members.iter().for_each(|member| text(out, cells(member).join(", ")));
     }
 
-    fn json(&self, style: Style) -> MembersJson {
-        MembersJson {
-            header: Header::of(self.response.header.as_ref(), style),
-            members: self
-                .response
-                .members
-                .iter()
-                .map(|member| MemberJson::of(member, style))
-                .collect(),
-        }
+    fn json(&self, style: Style) -> impl Serialize {
+        Object::response(self.header, style).optional("members", json_list(&self.members, style))
     }
 
     fn table(&self, _: Style) -> Option<Table> {
         let heading = ["ID", "STATUS", "NAME", "PEER ADDRS", "CLIENT ADDRS", "IS LEARNER"];
-        let mut table = Table::new(heading);
-        for member in &self.response.members {
-            table.row(cells(member));
-        }
-        Some(table)
+        Some(Table::new(heading, self.members.iter().map(cells)))
     }
 }

@@ -4,15 +4,13 @@
 //! therefore first searches all members for the leader.
 
 use clap::Args;
-use quorate_client::message::{Member, StatusResponse};
-use quorate_client::{Endpoint, MemberListOptions};
-use serde::Serialize;
+use quorate_client::MemberListOptions;
+use quorate_client::message::Member;
 
-use super::status::{endpoints_of, fetch_statuses};
+use super::status::{State, endpoints_of, fetch_statuses};
 use crate::cli::Session;
 use crate::cli::failure::Failure;
-use crate::cli::options::ClientOptions;
-use crate::cli::output::{Report, Style, Table, line};
+use crate::cli::output::Outcome;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -36,9 +34,6 @@ pub(crate) struct MoveLeader {
     /// Transfer only if this member is the leader; the target defaults to the most up-to-date voter
     #[arg(long, value_name = "MEMBER")]
     from: Option<String>,
-
-    #[command(flatten)]
-    pub(in crate::cli) options: ClientOptions,
 }
 
 impl MoveLeader {
@@ -48,21 +43,31 @@ impl MoveLeader {
         let members = session.client.member_list(options).await?.members;
         let wanted = self.target.as_deref().map(|target| find(&members, target)).transpose()?;
         let only_from = self.from.as_deref().map(|from| find(&members, from)).transpose()?;
-        let states = states(session, &members).await?;
-        let (from, endpoint) = leader(&states)?;
+        let mut endpoints = Vec::from_iter(session.client.endpoints().cloned());
+        endpoints.extend(endpoints_of(&members)?);
+        let (states, failures) = fetch_statuses(session, endpoints).await;
+        let leader = states.iter().find(|state| state.is_leader()).ok_or_else(|| {
+            Failure::new(format!(
+                "no leader found among {} endpoints; check `quorate status --cluster`, and pass \
+                 the leader's address with --endpoints",
+                states.len() + failures.len()
+            ))
+        })?;
+        let print = |text: &str| session.print(&Outcome::new(None, [text.to_owned()]));
+        let from = leader.id();
         if only_from.is_some_and(|only_from| only_from != from) {
-            return session.print(&Outcome::NotNeeded("The member is not the leader"));
+            return print("The member is not the leader: nothing to do");
         }
         let Some(to) = wanted.or_else(|| most_up_to_date(&members, &states, from)) else {
-            let voters = members.iter().filter(|member| !member.is_learner).count();
-            if voters <= 1 {
-                return session.print(&Outcome::NotNeeded("There is no other voter"));
+            if members.iter().filter(|member| !member.is_learner).count() <= 1 {
+                return print("There is no other voter: nothing to do");
             }
-            let reason = "no other voter is reachable; see `quorate status --cluster`";
-            return Err(Failure::new(reason.to_owned()));
+            return Err(Failure::new(
+                "no other voter is reachable; see `quorate status --cluster`",
+            ));
         };
-        session.client.move_leader(endpoint, to).await?;
-        session.print(&Outcome::Moved { from, to })
+        session.client.move_leader(&leader.endpoint, to).await?;
+        print(&format!("Leadership transferred from {from:x} to {to:x}"))
     }
 }
 
@@ -87,87 +92,18 @@ pub(super) fn find(members: &[Member], target: &str) -> Result<u64, Failure> {
     })
 }
 
-/// An endpoint and its status.
-struct State {
-    endpoint: Endpoint,
-    /// `None` if the status request failed. Such an endpoint is never chosen.
-    status: Option<StatusResponse>,
-}
-
-impl State {
-    fn id(&self) -> u64 {
-        let header = self.status.as_ref().and_then(|status| status.header.as_ref());
-        header.map_or(0, |header| header.member_id)
-    }
-}
-
-async fn states(session: &Session, members: &[Member]) -> Result<Vec<State>, Failure> {
-    let mut endpoints: Vec<Endpoint> = session.client.endpoints().cloned().collect();
-    endpoints.extend(endpoints_of(members)?);
-    let answers = fetch_statuses(session, endpoints).await.into_iter();
-    Ok(answers.map(|(endpoint, status)| State { endpoint, status: status.ok() }).collect())
-}
-
-/// Returns the id and endpoint of the leader.
-fn leader(states: &[State]) -> Result<(u64, &Endpoint), Failure> {
-    let leads = |state: &&State| {
-        state.id() != 0 && state.status.as_ref().is_some_and(|status| status.leader == state.id())
-    };
-    let leader = states.iter().find(leads).map(|state| (state.id(), &state.endpoint));
-    leader.ok_or_else(|| {
-        Failure::new(format!(
-            "no leader found among {} endpoints; check `quorate status --cluster`, and pass the \
-             leader's address with --endpoints",
-            states.len()
-        ))
-    })
-}
-
 /// Returns the responding voter with the highest applied index, excluding the leader. This voter
 /// needs the least time to catch up.
 fn most_up_to_date(members: &[Member], states: &[State], leader: u64) -> Option<u64> {
     let is_voter = |id| members.iter().any(|member| member.id == id && !member.is_learner);
     let others = states.iter().filter(|state| state.id() != leader && is_voter(state.id()));
-    let applied = |state: &&State| state.status.as_ref().map(|status| status.raft_applied_index);
-    others.max_by_key(applied).map(State::id)
-}
-
-/// The result of `move-leader`.
-enum Outcome {
-    Moved {
-        from: u64,
-        to: u64,
-    },
-    /// No transfer was needed, for this reason.
-    NotNeeded(&'static str),
-}
-
-/// etcd's `MoveLeaderResponse`, which is empty.
-#[derive(Serialize)]
-pub(super) struct MovedJson {}
-
-impl Report for Outcome {
-    type Json = MovedJson;
-
-    fn simple(&self, _: Style, out: &mut Vec<u8>) {
-        let text = match self {
-            Self::Moved { from, to } => format!("Leadership transferred from {from:x} to {to:x}"),
-            Self::NotNeeded(why) => format!("{why}: nothing to do"),
-        };
-        line(out, text.as_bytes(), Style::Plain);
-    }
-
-    fn json(&self, _: Style) -> MovedJson {
-        MovedJson {}
-    }
-
-    fn table(&self, _: Style) -> Option<Table> {
-        None
-    }
+    others.max_by_key(|state| state.status.raft_applied_index).map(State::id)
 }
 
 #[cfg(test)]
 mod tests {
+    use quorate_client::message::StatusResponse;
+
     use super::*;
 
     fn member(id: u64, name: &str) -> Member {
@@ -183,19 +119,17 @@ mod tests {
             raft_applied_index: applied,
             ..StatusResponse::default()
         };
-        State { endpoint: format!("127.0.0.1:{id}").parse().unwrap(), status: Some(status) }
+        State { endpoint: format!("127.0.0.1:{id}").parse().unwrap(), status }
     }
 
     #[test]
     fn the_default_target_is_the_most_up_to_date_voter() {
         let learner = Member { is_learner: true, ..member(4, "n4") };
         let members = [member(1, "n1"), member(2, "n2"), member(3, "n3"), learner];
-        let silent = State { endpoint: "127.0.0.1:9".parse().unwrap(), status: None };
-        let states = [silent, state(1, 1, 9), state(2, 1, 5), state(3, 1, 7), state(4, 1, 9)];
-        assert_eq!(leader(&states).map(|(id, _)| id).ok(), Some(1));
+        let states = [state(1, 1, 9), state(2, 1, 5), state(3, 1, 7), state(4, 1, 9)];
+        assert_eq!(states.each_ref().map(State::is_leader), [true, false, false, false]);
         assert_eq!(most_up_to_date(&members, &states, 1), Some(3));
-        assert_eq!(most_up_to_date(&members, &states[..2], 1), None);
-        assert!(leader(&states[2..]).is_err(), "the leader does not answer");
+        assert_eq!(most_up_to_date(&members, &states[..1], 1), None);
     }
 
     #[test]

@@ -43,7 +43,7 @@ impl Probe {
             Options::new().connect_timeout(self.timeout).request_timeout(self.timeout);
         if endpoint.is_tls() {
             let tls = Tls::load(TlsConfig { insecure_skip_verify: true, ..TlsConfig::default() });
-            options = options.tls(tls.map_err(|error| Failure::new(error.to_string()))?);
+            options = options.tls(tls.map_err(Failure::new)?);
         }
         let path = if self.live { "/livez" } else { "/readyz" };
         match Client::connect([url], options)?.fetch(&endpoint, path).await {
@@ -51,7 +51,7 @@ impl Probe {
             Err(error) if error.is_access_denied() => Err(Failure::new(format!(
                 "{error}; set QUORATE_LISTEN_METRICS_URLS to an http:// URL, also for the member"
             ))),
-            Err(error) => Err(Failure::new(error.to_string())),
+            Err(error) => Err(Failure::new(error)),
         }
     }
 }

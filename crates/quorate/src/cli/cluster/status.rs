@@ -4,22 +4,21 @@
 //! If some endpoints fail, the command prints the rest and exits with an error. With `--watch` it
 //! shows a live display instead ([`display`]).
 
-use std::io::{self, Write};
 use std::time::Duration;
 
 use clap::Args;
+use futures_util::future::join_all;
 use quorate::duration;
 use quorate_client::message::{Member, StatusResponse};
 use quorate_client::{Endpoint, Error, MemberListOptions};
 use serde::Serialize;
-use tokio::task::JoinSet;
 
 use super::display;
 use crate::cli::Session;
 use crate::cli::failure::{Failure, NO_SPACE_HINT, TLS_HINT};
-use crate::cli::options::ClientOptions;
-use crate::cli::output::json::{Header, Id, is_zero};
-use crate::cli::output::{Format, Report, Style, Table, line};
+use crate::cli::output::json::Object;
+use crate::cli::output::{Format, Report, Style, Table, text};
+use crate::output::note;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -54,15 +53,12 @@ pub(crate) struct Status {
     #[arg(long, value_name = "DURATION", value_parser = duration::parse, default_value = "500ms",
           requires = "watch")]
     interval: Duration,
-
-    #[command(flatten)]
-    pub(in crate::cli) options: ClientOptions,
 }
 
 impl Status {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         if self.watch {
-            if session.settings.format.is_some_and(|format| format != Format::Simple) {
+            if session.printer.format.is_some_and(|format| format != Format::Simple) {
                 let text = "--watch draws a live display and cannot use -w; remove one of them";
                 return Err(Failure::new(text));
             }
@@ -72,14 +68,7 @@ impl Status {
             true => members(session).await?,
             false => session.client.endpoints().cloned().collect(),
         };
-        let mut rows = Vec::new();
-        let mut failures = Vec::new();
-        for (endpoint, answer) in fetch_statuses(session, endpoints).await {
-            match answer {
-                Ok(status) => rows.push(Row { endpoint, status }),
-                Err(error) => failures.push(error),
-            }
-        }
+        let (rows, failures) = fetch_statuses(session, endpoints).await;
         let all = rows.len() + failures.len();
         if !rows.is_empty() {
             let rows = Rows { rows };
@@ -126,7 +115,7 @@ async fn members(session: &Session) -> Result<Vec<Endpoint>, Failure> {
     if !list.members.iter().any(|it| it.id == responder && !it.client_ur_ls.is_empty()) {
         let text = "the member has not caught up, so its member list is incomplete; list all \
                     members in --endpoints";
-        drop(writeln!(io::stderr(), "Warning: {text}"));
+        note(&format!("Warning: {text}"));
         let given = session.client.endpoints().filter(|given| !endpoints.contains(given));
         endpoints.extend(given.cloned().collect::<Vec<_>>());
     }
@@ -140,27 +129,26 @@ pub(super) fn endpoints_of(members: &[Member]) -> Result<Vec<Endpoint>, Failure>
     Ok(parsed)
 }
 
-/// Requests the status of all endpoints concurrently. Returns the results in endpoint order.
+/// Requests the status of all endpoints concurrently. Returns the answers and the errors, both in
+/// endpoint order.
 pub(in crate::cli) async fn fetch_statuses(
     session: &Session,
     endpoints: Vec<Endpoint>,
-) -> Vec<(Endpoint, Result<StatusResponse, Error>)> {
-    let mut tasks = JoinSet::new();
-    for (position, endpoint) in endpoints.into_iter().enumerate() {
-        let client = session.client.clone();
-        tasks.spawn(async move {
-            let answer = client.status(&endpoint).await;
-            (position, endpoint, answer)
-        });
+) -> (Vec<State>, Vec<Error>) {
+    let answers = join_all(endpoints.iter().map(|it| session.client.status(it))).await;
+    let (mut states, mut errors) = (Vec::new(), Vec::new());
+    for (endpoint, answer) in endpoints.into_iter().zip(answers) {
+        match answer {
+            Ok(status) => states.push(State { endpoint, status }),
+            Err(error) => errors.push(error),
+        }
     }
-    let mut answers = tasks.join_all().await;
-    answers.sort_by_key(|(position, ..)| *position);
-    answers.into_iter().map(|(_, endpoint, answer)| (endpoint, answer)).collect()
+    (states, errors)
 }
 
 /// The endpoints that responded.
 struct Rows {
-    rows: Vec<Row>,
+    rows: Vec<State>,
 }
 
 impl Rows {
@@ -182,15 +170,14 @@ impl Rows {
 
     /// Prints the members' warnings to stderr, so that scripts still find their fields in stdout.
     fn print_warnings(&self) {
-        for Row { endpoint, status } in &self.rows {
+        for State { endpoint, status } in &self.rows {
             for warning in &status.quorate_warnings {
-                // A failure to write to stderr cannot be reported.
-                drop(writeln!(io::stderr(), "Warning: {}: {warning}", endpoint.as_given()));
+                note(&format!("Warning: {}: {warning}", endpoint.as_given()));
             }
         }
         let mut errors = self.rows.iter().flat_map(|row| &row.status.errors);
         if errors.any(|error| member_without_space(error).is_some()) {
-            drop(writeln!(io::stderr(), "Warning: alarm NOSPACE rejects writes; {NO_SPACE_HINT}"));
+            note(&format!("Warning: alarm NOSPACE rejects writes; {NO_SPACE_HINT}"));
         }
     }
 }
@@ -209,69 +196,18 @@ fn describe(error: &str) -> String {
     }
 }
 
-struct Row {
-    endpoint: Endpoint,
-    status: StatusResponse,
+/// An endpoint and its status.
+pub(in crate::cli) struct State {
+    pub(in crate::cli) endpoint: Endpoint,
+    pub(in crate::cli) status: StatusResponse,
 }
 
-/// etcdctl's endpoint status.
-#[derive(Serialize)]
-pub(super) struct RowJson {
-    #[serde(rename = "Endpoint")]
-    endpoint: String,
-    #[serde(rename = "Status")]
-    status: StatusJson,
-}
-
-/// etcd's `StatusResponse`.
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-struct StatusJson {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    header: Option<Header>,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    version: String,
-    #[serde(skip_serializing_if = "is_zero")]
-    db_size: i64,
-    #[serde(skip_serializing_if = "is_zero")]
-    leader: Id,
-    #[serde(skip_serializing_if = "is_zero")]
-    raft_index: u64,
-    #[serde(skip_serializing_if = "is_zero")]
-    raft_term: u64,
-    #[serde(skip_serializing_if = "is_zero")]
-    raft_applied_index: u64,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    errors: Vec<String>,
-    #[serde(skip_serializing_if = "is_zero")]
-    db_size_in_use: i64,
-    #[serde(skip_serializing_if = "is_zero")]
-    is_learner: bool,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    storage_version: String,
-    #[serde(skip_serializing_if = "is_zero")]
-    db_size_quota: i64,
-    /// This field and the following ones are extensions, which etcd does not have.
-    #[serde(skip_serializing_if = "str::is_empty")]
-    quorate_version: String,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    quorate_warnings: Vec<String>,
-    #[serde(skip_serializing_if = "is_zero")]
-    quorate_last_term: u64,
-    #[serde(skip_serializing_if = "is_zero")]
-    quorate_last_index: u64,
-    #[serde(skip_serializing_if = "is_zero")]
-    quorate_is_stale: bool,
-    #[serde(skip_serializing_if = "is_zero")]
-    quorate_history: Id,
-}
-
-impl Row {
-    fn id(&self) -> u64 {
+impl State {
+    pub(super) fn id(&self) -> u64 {
         self.status.header.map_or(0, |header| header.member_id)
     }
 
-    fn is_leader(&self) -> bool {
+    pub(super) fn is_leader(&self) -> bool {
         self.id() != 0 && self.status.leader == self.id()
     }
 
@@ -310,51 +246,55 @@ impl Row {
         ]
     }
 
-    fn json(&self, style: Style) -> RowJson {
+    /// Returns etcdctl's endpoint status. The fields `quorate…` are extensions.
+    fn json(&self, style: Style) -> Object {
         let status = &self.status;
-        RowJson {
-            endpoint: self.endpoint.as_given().to_owned(),
-            status: StatusJson {
-                header: Header::of(status.header.as_ref(), style),
-                version: status.version.clone(),
-                db_size: status.db_size,
-                leader: Id::of(status.leader, style),
-                raft_index: status.raft_index,
-                raft_term: status.raft_term,
-                raft_applied_index: status.raft_applied_index,
-                errors: status.errors.clone(),
-                db_size_in_use: status.db_size_in_use,
-                is_learner: status.is_learner,
-                storage_version: status.storage_version.clone(),
-                db_size_quota: status.db_size_quota,
-                quorate_version: status.quorate_version.clone(),
-                quorate_warnings: status.quorate_warnings.clone(),
-                quorate_last_term: status.quorate_last_term,
-                quorate_last_index: status.quorate_last_index,
-                quorate_is_stale: status.quorate_is_stale,
-                quorate_history: Id::of(status.quorate_history, style),
-            },
-        }
+        let status = Object::response(status.header, style)
+            .optional("version", &status.version)
+            .optional("dbSize", status.db_size)
+            .id("leader", status.leader, style)
+            .optional("raftIndex", status.raft_index)
+            .optional("raftTerm", status.raft_term)
+            .optional("raftAppliedIndex", status.raft_applied_index)
+            .optional("errors", &status.errors)
+            .optional("dbSizeInUse", status.db_size_in_use)
+            .optional("isLearner", status.is_learner)
+            .optional("storageVersion", &status.storage_version)
+            .optional("dbSizeQuota", status.db_size_quota)
+            .optional("quorateVersion", &status.quorate_version)
+            .optional("quorateWarnings", &status.quorate_warnings)
+            .optional("quorateLastTerm", status.quorate_last_term)
+            .optional("quorateLastIndex", status.quorate_last_index)
+            .optional("quorateIsStale", status.quorate_is_stale)
+            .id("quorateHistory", status.quorate_history, style);
+        Object::new().field("Endpoint", self.endpoint.as_given()).field("Status", status)
+    }
+
+    /// Returns the cells of the table, which has two more columns than the plain lines.
+    fn table_cells(&self) -> [String; 12] {
+        let [endpoint, id, api, size, leads, learns, term, index, applied, errors] = self.cells();
+        let (version, last_term) = match self.status.quorate_version.as_str() {
+            // The endpoint is an etcd server.
+            "" => ("-".to_owned(), "-".to_owned()),
+            version => (version.to_owned(), self.status.quorate_last_term.to_string()),
+        };
+        [endpoint, id, version, api, size, leads, learns, term, last_term, index, applied, errors]
     }
 }
 
 impl Report for Rows {
-    type Json = Vec<RowJson>;
-
     const IS_TABLE_ON_TERMINAL: bool = true;
 
     fn simple(&self, _: Style, out: &mut Vec<u8>) {
-        for row in &self.rows {
-            line(out, row.cells().join(", ").as_bytes(), Style::Plain);
-        }
+        self.rows.iter().for_each(|row| text(out, row.cells().join(", ")));
     }
 
-    fn json(&self, style: Style) -> Vec<RowJson> {
-        self.rows.iter().map(|row| row.json(style)).collect()
+    fn json(&self, style: Style) -> impl Serialize {
+        Vec::from_iter(self.rows.iter().map(|row| row.json(style)))
     }
 
     fn table(&self, _: Style) -> Option<Table> {
-        let mut table = Table::new([
+        let heading = [
             "ENDPOINT",
             "ID",
             "QUORATE",
@@ -367,21 +307,8 @@ impl Report for Rows {
             "LAST INDEX",
             "APPLIED INDEX",
             "ERRORS",
-        ]);
-        for row in &self.rows {
-            let [endpoint, id, api, rest @ ..] = row.cells();
-            let [size, leads, learns, term, index, applied, errors] = rest;
-            let (version, last_term) = match row.status.quorate_version.as_str() {
-                // The endpoint is an etcd server.
-                "" => ("-".to_owned(), "-".to_owned()),
-                version => (version.to_owned(), row.status.quorate_last_term.to_string()),
-            };
-            table.row([
-                endpoint, id, version, api, size, leads, learns, term, last_term, index, applied,
-                errors,
-            ]);
-        }
-        Some(table)
+        ];
+        Some(Table::new(heading, self.rows.iter().map(State::table_cells)))
     }
 }
 
@@ -410,8 +337,8 @@ pub(in crate::cli) fn size(bytes: i64) -> String {
 mod tests {
     use quorate_client::message::{ResponseHeader, StatusResponse};
 
-    use super::{Row, Rows, size};
-    use crate::cli::output::{Format, Style, choose, render};
+    use super::{Rows, State, size};
+    use crate::cli::output::{Format, Printer, Style};
 
     /// Scripts rely on the field positions of the simple format, so that format must not gain a
     /// field for the quorate version.
@@ -422,17 +349,17 @@ mod tests {
             quorate_version: "0.1.0".to_owned(),
             ..StatusResponse::default()
         };
-        let rows = vec![Row { endpoint: "h:1".parse().unwrap(), status }];
+        let rows = vec![State { endpoint: "h:1".parse().unwrap(), status }];
         let report = Rows { rows };
-        let shown = |is_terminal| {
-            let format = choose::<Rows>(None, is_terminal);
-            String::from_utf8(render(&report, format, Style::Plain).unwrap()).unwrap()
+        let shown = |format, is_terminal| {
+            let printer = Printer { format, style: Style::Plain };
+            String::from_utf8(printer.render(&report, is_terminal)).unwrap()
         };
-        assert_eq!(shown(false), "h:1, 0, 3.6.4, 0 B, false, false, 0, 0, 0, \n");
-        let table = shown(true);
+        assert_eq!(shown(None, false), "h:1, 0, 3.6.4, 0 B, false, false, 0, 0, 0, \n");
+        let table = shown(None, true);
         assert!(table.contains("| ENDPOINT | ID | QUORATE | ETCD API | DB SIZE |"), "{table}");
         assert!(table.contains("| h:1      | 0  | 0.1.0   | 3.6.4    | 0 B     |"), "{table}");
-        assert_eq!(choose::<Rows>(Some(Format::Simple), true), Format::Simple);
+        assert_eq!(shown(Some(Format::Simple), true), shown(None, false));
     }
 
     #[test]
@@ -441,7 +368,7 @@ mod tests {
             let header = Some(ResponseHeader { cluster_id, member_id, ..Default::default() });
             let status =
                 StatusResponse { header, leader: member_id, raft_term, ..Default::default() };
-            Row { endpoint: "h:1".parse().unwrap(), status }
+            State { endpoint: "h:1".parse().unwrap(), status }
         };
         let first = leader(7, 1, 2);
         assert_eq!(first.conflict(&leader(7, 2, 2)).unwrap(), "both lead in term 2");

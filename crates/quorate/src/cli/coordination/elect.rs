@@ -11,7 +11,6 @@ use quorate_client::{Election, Lock};
 use super::signals::Signals;
 use super::{Holder, hold, lease, lost, pair_of};
 use crate::cli::failure::Failure;
-use crate::cli::options::ClientOptions;
 use crate::cli::{Session, kv};
 
 const EXAMPLES: &str = "\
@@ -42,9 +41,6 @@ pub(crate) struct Elect {
     /// Time after which an unreachable leader is replaced, in seconds or with a unit
     #[arg(long, value_parser = lease::parse_ttl, default_value_t = Lock::TTL_DEFAULT)]
     ttl: i64,
-
-    #[command(flatten)]
-    pub(in crate::cli) options: ClientOptions,
 }
 
 impl Elect {
@@ -56,7 +52,7 @@ impl Elect {
         let mut observer = election.observe().await?;
         loop {
             if let Some(leader) = observer.next().await? {
-                session.print_or_exit(&Holder::Leader(leader))?;
+                session.printer.print_or_exit(&Holder::Leader(leader))?;
             }
         }
     }

@@ -2,14 +2,12 @@
 
 use clap::{Args, Subcommand};
 use quorate::duration;
-use quorate_client::message::LeaseTimeToLiveResponse;
-use serde_json::{Value, json};
+use quorate_client::message::{LeaseGrantResponse, LeaseTimeToLiveResponse};
 
 use crate::cli::Session;
 use crate::cli::failure::Failure;
-use crate::cli::options::ClientOptions;
-use crate::cli::output::json::{Id, base64};
-use crate::cli::output::{Report, Style, Table, cell, line};
+use crate::cli::output::json::{self, Object, base64};
+use crate::cli::output::{Outcome, Style, cell};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -29,9 +27,6 @@ keep-alive exits with status 1 once the lease has ended or may have expired.";
 pub(crate) struct Lease {
     #[command(subcommand)]
     command: LeaseCommand,
-
-    #[command(flatten)]
-    options: ClientOptions,
 }
 
 #[derive(Debug, Subcommand)]
@@ -42,8 +37,6 @@ enum LeaseCommand {
         /// The time to live, in seconds or with a unit, such as 60 or 5m
         #[arg(value_parser = parse_ttl)]
         ttl: i64,
-        #[command(flatten)]
-        options: ClientOptions,
     },
     /// End a lease and delete its keys
     #[command(after_help = EXAMPLES)]
@@ -68,10 +61,7 @@ enum LeaseCommand {
     },
     /// List all leases
     #[command(after_help = EXAMPLES)]
-    List {
-        #[command(flatten)]
-        options: ClientOptions,
-    },
+    List,
 }
 
 #[derive(Args, Debug)]
@@ -79,37 +69,29 @@ struct Target {
     /// The id of the lease, in hexadecimal
     #[arg(value_parser = parse_id)]
     id: i64,
-
-    #[command(flatten)]
-    options: ClientOptions,
 }
 
 impl Lease {
-    /// Merges the options before and after the subcommand name.
-    pub(in crate::cli) fn options(&self) -> ClientOptions {
-        let inner = match &self.command {
-            LeaseCommand::Grant { options, .. } | LeaseCommand::List { options } => options,
-            LeaseCommand::Revoke(target)
-            | LeaseCommand::KeepAlive { target, .. }
-            | LeaseCommand::Ttl { target, .. } => &target.options,
-        };
-        inner.clone().or(self.options.clone())
-    }
-
+    // Scripts for etcdctl parse these lines, so they have the same format.
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let client = &session.client;
-        let outcome = match self.command {
-            LeaseCommand::Grant { ttl, .. } => {
-                let granted = client.lease_grant(ttl).await?;
-                Outcome::Granted { id: granted.id, ttl: granted.ttl }
+        let (client, style) = (&session.client, session.printer.style);
+        let changed = |id: i64, change: &str| {
+            Outcome::new(None, [format!("lease {} {change}", format_id(id))])
+                .field("ID", json::id(id.cast_unsigned(), style))
+        };
+        session.print(&match self.command {
+            LeaseCommand::Grant { ttl } => {
+                let LeaseGrantResponse { id, ttl, .. } = client.lease_grant(ttl).await?;
+                changed(id, &format!("granted with TTL({ttl}s)")).field("TTL", ttl)
             }
-            LeaseCommand::Revoke(Target { id, .. }) => {
+            LeaseCommand::Revoke(Target { id }) => {
                 client.lease_revoke(id).await?;
-                Outcome::Revoked { id }
+                changed(id, "revoked")
             }
-            LeaseCommand::KeepAlive { once, target } => {
-                let lease = client.keep_alive(target.id).await?;
-                let renewed = Outcome::Renewed { id: target.id, ttl: lease.ttl().as_secs() };
+            LeaseCommand::KeepAlive { once, target: Target { id } } => {
+                let lease = client.keep_alive(id).await?;
+                let ttl = lease.ttl().as_secs();
+                let renewed = changed(id, &format!("keepalived with TTL({ttl})")).field("TTL", ttl);
                 loop {
                     session.print(&renewed)?;
                     if once {
@@ -119,15 +101,35 @@ impl Lease {
                 }
             }
             LeaseCommand::Ttl { keys, target } => {
-                Outcome::Found { lease: client.lease_time_to_live(target.id, keys).await?, keys }
+                found(&client.lease_time_to_live(target.id, keys).await?, keys, style)
             }
-            LeaseCommand::List { .. } => {
+            LeaseCommand::List => {
                 let leases = client.lease_list().await?.leases;
-                Outcome::Listed(leases.iter().map(|lease| lease.id).collect())
+                let mut lines = vec![format!("found {} leases", leases.len())];
+                lines.extend(leases.iter().map(|lease| format_id(lease.id)));
+                let ids = leases.iter().map(|lease| json::id(lease.id.cast_unsigned(), style));
+                let objects = ids.map(|id| Object::new().field("id", id));
+                Outcome::new(None, lines).field("leases", Vec::from_iter(objects))
             }
-        };
-        session.print(&outcome)
+        })
     }
+}
+
+/// Returns the result of `lease ttl`.
+fn found(lease: &LeaseTimeToLiveResponse, shows_keys: bool, style: Style) -> Outcome {
+    let LeaseTimeToLiveResponse { id, ttl, granted_ttl, keys, .. } = lease;
+    let mut state = format!("granted with TTL({granted_ttl}s), remaining({ttl}s)");
+    if *ttl < 0 {
+        state = "already expired".to_owned();
+    } else if shows_keys {
+        let keys = Vec::from_iter(keys.iter().map(|key| cell(key, style)));
+        state += &format!(", attached keys([{}])", keys.join(" "));
+    }
+    Outcome::new(None, [format!("lease {} {state}", format_id(*id))])
+        .field("granted-ttl", granted_ttl)
+        .field("id", json::id(id.cast_unsigned(), style))
+        .field("keys", Vec::from_iter(keys.iter().map(|key| base64(key))))
+        .field("ttl", ttl)
 }
 
 /// Parses a hexadecimal lease id.
@@ -148,67 +150,6 @@ pub(in crate::cli) fn parse_ttl(text: &str) -> Result<i64, String> {
     };
     let seconds = text.parse().ok().or_else(with_unit).filter(|seconds| *seconds > 0);
     seconds.ok_or_else(|| "use a positive number of whole seconds, such as 30, 30s or 5m".into())
-}
-
-/// The result of a subcommand.
-enum Outcome {
-    Granted { id: i64, ttl: i64 },
-    Revoked { id: i64 },
-    Renewed { id: i64, ttl: u64 },
-    Found { lease: LeaseTimeToLiveResponse, keys: bool },
-    Listed(Vec<i64>),
-}
-
-impl Report for Outcome {
-    type Json = Value;
-
-    // Scripts for etcdctl parse these lines, so they have the same format.
-    fn simple(&self, style: Style, out: &mut Vec<u8>) {
-        let (id, state) = match self {
-            Self::Granted { id, ttl } => (id, format!("granted with TTL({ttl}s)")),
-            Self::Revoked { id } => (id, "revoked".to_owned()),
-            Self::Renewed { id, ttl } => (id, format!("keepalived with TTL({ttl})")),
-            Self::Found { lease, .. } if lease.ttl < 0 => (&lease.id, "already expired".to_owned()),
-            Self::Found { lease, keys } => {
-                let LeaseTimeToLiveResponse { id, ttl, granted_ttl, .. } = lease;
-                let mut state = format!("granted with TTL({granted_ttl}s), remaining({ttl}s)");
-                if *keys {
-                    let keys: Vec<_> = lease.keys.iter().map(|key| cell(key, style)).collect();
-                    state += &format!(", attached keys([{}])", keys.join(" "));
-                }
-                (id, state)
-            }
-            Self::Listed(ids) => {
-                line(out, format!("found {} leases", ids.len()).as_bytes(), Style::Plain);
-                ids.iter().for_each(|id| line(out, format_id(*id).as_bytes(), Style::Plain));
-                return;
-            }
-        };
-        line(out, format!("lease {} {state}", format_id(*id)).as_bytes(), Style::Plain);
-    }
-
-    fn json(&self, style: Style) -> Value {
-        let styled = |id: &i64| Id::of(id.cast_unsigned(), style);
-        match self {
-            Self::Granted { id, ttl } => json!({ "ID": styled(id), "TTL": ttl }),
-            Self::Revoked { id } => json!({ "ID": styled(id) }),
-            Self::Renewed { id, ttl } => json!({ "ID": styled(id), "TTL": ttl }),
-            Self::Found { lease, .. } => json!({
-                "id": styled(&lease.id),
-                "ttl": lease.ttl,
-                "granted-ttl": lease.granted_ttl,
-                "keys": lease.keys.iter().map(|key| base64(key)).collect::<Value>(),
-            }),
-            Self::Listed(ids) => {
-                let leases: Value = ids.iter().map(|id| json!({ "id": styled(id) })).collect();
-                json!({ "leases": leases })
-            }
-        }
-    }
-
-    fn table(&self, _: Style) -> Option<Table> {
-        None
-    }
 }
 
 #[cfg(test)]

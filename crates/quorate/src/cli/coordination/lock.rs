@@ -16,7 +16,6 @@ use super::signals::{self, Signals};
 use super::{Holder, LOST, hold, launcher, lease, lost, pair_of};
 use crate::cli::Session;
 use crate::cli::failure::Failure;
-use crate::cli::options::ClientOptions;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -63,9 +62,6 @@ pub(crate) struct Lock {
     /// Fail at once if the lock is held
     #[arg(long, conflicts_with = "timeout")]
     no_wait: bool,
-
-    #[command(flatten)]
-    pub(in crate::cli) options: ClientOptions,
 }
 
 impl Lock {

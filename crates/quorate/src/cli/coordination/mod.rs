@@ -9,10 +9,10 @@ mod signals;
 
 use quorate_client::message::KeyValue;
 use quorate_client::{LockGuard, Loss};
+use serde::Serialize;
 
 use super::failure::Failure;
-use super::output::json::Pair;
-use super::output::{Report, Style, Table, line, pair};
+use super::output::{Report, Style, json, line, pair};
 use signals::Signals;
 
 /// The exit code after the loss of a lock or a leadership.
@@ -25,8 +25,6 @@ enum Holder {
 }
 
 impl Report for Holder {
-    type Json = Pair;
-
     fn simple(&self, style: Style, out: &mut Vec<u8>) {
         match self {
             Self::Lock(kv) => line(out, &kv.key, style),
@@ -34,13 +32,9 @@ impl Report for Holder {
         }
     }
 
-    fn json(&self, _: Style) -> Pair {
+    fn json(&self, _: Style) -> impl Serialize {
         let (Self::Lock(kv) | Self::Leader(kv)) = self;
-        Pair::of(kv)
-    }
-
-    fn table(&self, _: Style) -> Option<Table> {
-        None
+        json::pair(kv)
     }
 }
 

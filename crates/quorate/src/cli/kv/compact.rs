@@ -2,14 +2,10 @@
 
 use clap::Args;
 use quorate_client::CompactOptions;
-use quorate_client::message::CompactionResponse;
-use serde::Serialize;
 
 use crate::cli::Session;
 use crate::cli::failure::Failure;
-use crate::cli::options::ClientOptions;
-use crate::cli::output::json::Header;
-use crate::cli::output::{Report, Style, Table, line};
+use crate::cli::output::Outcome;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -30,9 +26,6 @@ pub(crate) struct Compact {
     /// Wait until the memory has been freed
     #[arg(long)]
     physical: bool,
-
-    #[command(flatten)]
-    pub(in crate::cli) options: ClientOptions,
 }
 
 impl Compact {
@@ -41,36 +34,7 @@ impl Compact {
             true => CompactOptions::new().physical(),
             false => CompactOptions::new(),
         };
-        let response = session.client.compact(self.revision, options).await?;
-        session.print(&Compacted { response, revision: self.revision })
-    }
-}
-
-/// The result of `compact`.
-struct Compacted {
-    response: CompactionResponse,
-    revision: i64,
-}
-
-/// etcd's `CompactionResponse`.
-#[derive(Serialize)]
-pub(super) struct CompactedJson {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    header: Option<Header>,
-}
-
-impl Report for Compacted {
-    type Json = CompactedJson;
-
-    fn simple(&self, _: Style, out: &mut Vec<u8>) {
-        line(out, format!("compacted revision {}", self.revision).as_bytes(), Style::Plain);
-    }
-
-    fn json(&self, style: Style) -> CompactedJson {
-        CompactedJson { header: Header::of(self.response.header.as_ref(), style) }
-    }
-
-    fn table(&self, _: Style) -> Option<Table> {
-        None
+        let header = session.client.compact(self.revision, options).await?.header;
+        session.print(&Outcome::new(header, [format!("compacted revision {}", self.revision)]))
     }
 }

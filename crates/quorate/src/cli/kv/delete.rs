@@ -8,9 +8,8 @@ use quorate_client::message::DeleteRangeResponse;
 use serde::Serialize;
 
 use crate::cli::failure::Failure;
-use crate::cli::options::ClientOptions;
-use crate::cli::output::json::{Header, Pair, is_zero};
-use crate::cli::output::{Report, Style, Table, line, pair, pairs_table};
+use crate::cli::output::json::{self, Object};
+use crate::cli::output::{Report, Style, Table, pair, pairs_table, text};
 use crate::cli::{Session, kv};
 
 const EXAMPLES: &str = "\
@@ -45,9 +44,6 @@ pub(crate) struct Delete {
     /// Print the deleted key-value pairs
     #[arg(long)]
     prev_kv: bool,
-
-    #[command(flatten)]
-    pub(in crate::cli) options: ClientOptions,
 }
 
 impl Delete {
@@ -65,49 +61,26 @@ impl Delete {
         if self.prev_kv {
             options = options.prev_kv();
         }
-        let response = session.client.delete(kv::bytes(self.key), options).await?;
-        session.print(&Deleted { response })
+        session.print(&session.client.delete(kv::bytes(self.key), options).await?)
     }
 }
 
-/// The result of `del`.
-pub(super) struct Deleted {
-    pub(super) response: DeleteRangeResponse,
-}
-
-/// etcd's `DeleteRangeResponse`.
-#[derive(Serialize)]
-pub(super) struct DeletedJson {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    header: Option<Header>,
-    #[serde(skip_serializing_if = "is_zero")]
-    deleted: i64,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    prev_kvs: Vec<Pair>,
-}
-
-impl Report for Deleted {
-    type Json = DeletedJson;
-
+impl Report for DeleteRangeResponse {
     fn simple(&self, style: Style, out: &mut Vec<u8>) {
-        line(out, self.response.deleted.to_string().as_bytes(), Style::Plain);
-        self.response.prev_kvs.iter().for_each(|kv| pair(out, kv, style));
+        text(out, self.deleted);
+        self.prev_kvs.iter().for_each(|kv| pair(out, kv, style));
     }
 
-    fn json(&self, style: Style) -> DeletedJson {
-        DeletedJson {
-            header: Header::of(self.response.header.as_ref(), style),
-            deleted: self.response.deleted,
-            prev_kvs: Pair::all(&self.response.prev_kvs),
-        }
+    fn json(&self, style: Style) -> impl Serialize {
+        Object::response(self.header, style)
+            .optional("deleted", self.deleted)
+            .optional("prev_kvs", json::pairs(&self.prev_kvs))
     }
 
     fn table(&self, style: Style) -> Option<Table> {
-        if !self.response.prev_kvs.is_empty() {
-            return Some(pairs_table(&self.response.prev_kvs, style));
-        }
-        let mut table = Table::new(["DELETED"]);
-        table.row([self.response.deleted.to_string()]);
-        Some(table)
+        Some(match self.prev_kvs.is_empty() {
+            true => Table::single("DELETED", self.deleted),
+            false => pairs_table(&self.prev_kvs, style),
+        })
     }
 }

@@ -1,7 +1,7 @@
 //! `get`: reads a key or a range of keys.
 
 use std::ffi::OsString;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
@@ -11,10 +11,10 @@ use quorate_client::{RangeOptions, SortBy, SortOrder};
 use serde::Serialize;
 
 use crate::cli::failure::Failure;
-use crate::cli::options::ClientOptions;
-use crate::cli::output::json::{Header, Pair, is_zero};
-use crate::cli::output::{Report, Style, Table, line, pair, pairs_table};
+use crate::cli::output::json::{self, Object};
+use crate::cli::output::{Report, Style, Table, line, pair, pairs_table, text};
 use crate::cli::{Session, kv};
+use crate::output::note;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -91,9 +91,6 @@ pub(crate) struct Get {
     /// Consistency level, as in etcdctl: l for linearizable, s for serializable
     #[arg(long, value_enum, hide = true, conflicts_with_all = ["serializable", "max_staleness"])]
     consistency: Option<Consistency>,
-
-    #[command(flatten)]
-    pub(in crate::cli) options: ClientOptions,
 }
 
 /// The values of `--order`.
@@ -143,8 +140,7 @@ impl Get {
         };
         if response.kvs.is_empty() && !self.count_only && io::stderr().is_terminal() {
             // The hint is for interactive use. Scripts get no output, as with etcdctl.
-            let hint = if is_range { "no keys found" } else { "key not found" };
-            drop(writeln!(io::stderr().lock(), "{hint}"));
+            note(if is_range { "no keys found" } else { "key not found" });
         }
         session.print(&Found { response, show })
     }
@@ -217,48 +213,27 @@ impl Found {
     }
 }
 
-/// etcd's `RangeResponse`.
-#[derive(Serialize)]
-pub(super) struct FoundJson {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    header: Option<Header>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    kvs: Vec<Pair>,
-    #[serde(skip_serializing_if = "is_zero")]
-    more: bool,
-    #[serde(skip_serializing_if = "is_zero")]
-    count: i64,
-}
-
 impl Report for Found {
-    type Json = FoundJson;
-
     fn simple(&self, style: Style, out: &mut Vec<u8>) {
         match self.show {
             Show::Pairs => self.response.kvs.iter().for_each(|kv| pair(out, kv, style)),
             Show::Values => self.response.kvs.iter().for_each(|kv| line(out, &kv.value, style)),
-            Show::Count => line(out, self.response.count.to_string().as_bytes(), Style::Plain),
+            Show::Count => text(out, self.response.count),
         }
     }
 
-    fn json(&self, style: Style) -> FoundJson {
-        FoundJson {
-            header: Header::of(self.response.header.as_ref(), style),
-            kvs: Pair::all(&self.response.kvs),
-            more: self.response.more,
-            count: self.response.count,
-        }
+    fn json(&self, style: Style) -> impl Serialize {
+        Object::response(self.response.header, style)
+            .optional("kvs", json::pairs(&self.response.kvs))
+            .optional("more", self.response.more)
+            .optional("count", self.response.count)
     }
 
     fn table(&self, style: Style) -> Option<Table> {
-        match self.show {
-            Show::Pairs | Show::Values => Some(pairs_table(&self.response.kvs, style)),
-            Show::Count => {
-                let mut table = Table::new(["COUNT"]);
-                table.row([self.response.count.to_string()]);
-                Some(table)
-            }
-        }
+        Some(match self.show {
+            Show::Pairs | Show::Values => pairs_table(&self.response.kvs, style),
+            Show::Count => Table::single("COUNT", self.response.count),
+        })
     }
 }
 
@@ -267,7 +242,7 @@ mod tests {
     use quorate_client::message::{KeyValue, ResponseHeader};
 
     use super::*;
-    use crate::cli::output::{Format, render};
+    use crate::cli::output::{Format, Printer};
 
     /// Returns a truncated response: two keys matched, but only one is included. Its cluster id
     /// exceeds `i64::MAX`.
@@ -291,7 +266,8 @@ mod tests {
     }
 
     fn rendered(show: Show, format: Format, style: Style) -> String {
-        String::from_utf8(render(&found(show), format, style).unwrap()).unwrap()
+        let printer = Printer { format: Some(format), style };
+        String::from_utf8(printer.render(&found(show), false)).unwrap()
     }
 
     #[test]

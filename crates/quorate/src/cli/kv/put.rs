@@ -1,7 +1,7 @@
 //! `put`: sets a key, or with `--json` several keys atomically.
 
 use std::ffi::OsString;
-use std::io::{self, IsTerminal, Read, Write};
+use std::io::{self, IsTerminal, Read};
 
 use bytes::Bytes;
 use clap::Args;
@@ -10,13 +10,12 @@ use quorate_client::{Operation, PutOptions, Txn};
 use quorate_command::json::{self, JsonError};
 use serde::Serialize;
 
-use super::txn::TxnJson;
 use crate::cli::coordination::lease;
 use crate::cli::failure::Failure;
-use crate::cli::options::ClientOptions;
-use crate::cli::output::json::{Header, Pair};
-use crate::cli::output::{Report, Style, Table, line, pair, pairs_table};
+use crate::cli::output::json::Object;
+use crate::cli::output::{self, Report, Style, Table, pair, pairs_table, text};
 use crate::cli::{Session, kv};
+use crate::output::note;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -54,9 +53,6 @@ pub(crate) struct Put {
 
     #[command(flatten)]
     expiry: Expiry,
-
-    #[command(flatten)]
-    pub(in crate::cli) options: ClientOptions,
 }
 
 #[derive(Args, Debug)]
@@ -95,8 +91,7 @@ impl Put {
         };
         let options = self.expiry.options(session).await?;
         let options = if self.prev_kv { options.prev_kv() } else { options };
-        let response = session.client.put(key, value, options).await?;
-        session.print(&Done { response })
+        session.print(&session.client.put(key, value, options).await?)
     }
 }
 
@@ -114,8 +109,7 @@ fn value_from_stdin() -> Result<Bytes, Failure> {
 /// Reads all of standard input, including a trailing newline.
 pub(in crate::cli) fn stdin(what: &str) -> Result<Vec<u8>, Failure> {
     if io::stdin().is_terminal() {
-        // The prompt is optional, so a write error is ignored.
-        drop(writeln!(io::stderr().lock(), "Type {what}, then press Ctrl-D."));
+        note(&format!("Type {what}, then press Ctrl-D."));
     }
     let mut bytes = Vec::new();
     io::stdin().lock().read_to_end(&mut bytes).map_err(|error| {
@@ -130,8 +124,7 @@ async fn put_all(session: &Session, json: String, expiry: &Expiry) -> Result<(),
     let pairs = parse(&object)?;
     let options = expiry.options(session).await?;
     let puts = pairs.into_iter().map(|(k, v)| Operation::put(k, v, options.clone()));
-    let response = session.client.txn(Txn::new().and_then(puts)).await?;
-    session.print(&AllDone { response })
+    session.print(&AllDone(session.client.txn(Txn::new().and_then(puts)).await?))
 }
 
 /// Parses a JSON object into the key-value pairs to store, in order.
@@ -144,66 +137,32 @@ fn parse(json: &[u8]) -> Result<Vec<(String, String)>, Failure> {
     pairs.into_iter().map(|(key, raw)| Ok((key, json::stored(&raw).map_err(fail)?))).collect()
 }
 
-/// The result of `put`.
-pub(super) struct Done {
-    pub(super) response: PutResponse,
-}
-
-/// etcd's `PutResponse`.
-#[derive(Serialize)]
-pub(super) struct DoneJson {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    header: Option<Header>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    prev_kv: Option<Pair>,
-}
-
-impl DoneJson {
-    fn of(response: &PutResponse, style: Style) -> Self {
-        Self {
-            header: Header::of(response.header.as_ref(), style),
-            prev_kv: response.prev_kv.as_ref().map(Pair::of),
-        }
-    }
-}
-
-impl Report for Done {
-    type Json = DoneJson;
-
+impl Report for PutResponse {
     fn simple(&self, style: Style, out: &mut Vec<u8>) {
-        line(out, b"OK", Style::Plain);
-        if let Some(kv) = &self.response.prev_kv {
-            pair(out, kv, style);
-        }
+        text(out, "OK");
+        self.prev_kv.iter().for_each(|kv| pair(out, kv, style));
     }
 
-    fn json(&self, style: Style) -> DoneJson {
-        DoneJson::of(&self.response, style)
+    fn json(&self, style: Style) -> impl Serialize {
+        let previous = self.prev_kv.as_ref().map(output::json::pair);
+        Object::response(self.header, style).optional("prev_kv", previous)
     }
 
     fn table(&self, style: Style) -> Option<Table> {
-        self.response.prev_kv.as_ref().map(|kv| pairs_table(std::slice::from_ref(kv), style))
+        self.prev_kv.is_some().then(|| pairs_table(self.prev_kv.as_slice(), style))
     }
 }
 
 /// The result of `put --json`.
-struct AllDone {
-    response: TxnResponse,
-}
+struct AllDone(TxnResponse);
 
 impl Report for AllDone {
-    type Json = TxnJson;
-
     fn simple(&self, _: Style, out: &mut Vec<u8>) {
-        line(out, b"OK", Style::Plain);
+        text(out, "OK");
     }
 
-    fn json(&self, style: Style) -> TxnJson {
-        self.response.json(style)
-    }
-
-    fn table(&self, _: Style) -> Option<Table> {
-        None
+    fn json(&self, style: Style) -> impl Serialize {
+        self.0.json(style)
     }
 }
 

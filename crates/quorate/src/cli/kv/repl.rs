@@ -1,15 +1,16 @@
 //! `repl`: runs lines of the same command language as `POST /executeCommand`.
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal};
 
 use bytes::Bytes;
 use clap::Args;
-use quorate_client::{Client, Code, DeleteOptions, Error, PutOptions, RangeOptions};
+use quorate_client::{Code, DeleteOptions, Error, PutOptions, RangeOptions};
 use quorate_command::{Command, Outcome, Target, execute};
 
 use crate::cli::Session;
 use crate::cli::failure::Failure;
-use crate::cli::options::ClientOptions;
+use crate::cli::output::write;
+use crate::output::note;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -25,19 +26,15 @@ const PROMPT: &str = "quorate> ";
 /// Run commands line by line: SET, GET, DEL, CREATE, APPEND, POP, HELP
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
-pub(crate) struct Repl {
-    #[command(flatten)]
-    pub(crate) options: ClientOptions,
-}
+pub(crate) struct Repl {}
 
 impl Repl {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         let is_terminal = io::stdin().is_terminal();
-        let cluster = Cluster { client: &session.client };
         let (mut number, mut failed) = (0, 0);
         loop {
             if is_terminal {
-                print(PROMPT)?;
+                write(PROMPT)?;
             }
             // Read on a separate thread, so that the connections are polled while waiting for
             // input.
@@ -48,7 +45,7 @@ impl Repl {
                 Ok(Err(error)) => {
                     return Err(Failure::new(format!("cannot read line {}: {error}", number + 1)));
                 }
-                Err(error) => return Err(Failure::new(error.to_string())),
+                Err(error) => return Err(Failure::new(error)),
             };
             number += 1;
             match classify(&line) {
@@ -56,11 +53,10 @@ impl Repl {
                 LineKind::Quit => break,
                 LineKind::Command => {}
             }
-            if let Err(failure) = run_line(&line, &cluster).await {
+            if let Err(failure) = run_line(&line, session).await {
                 failed += 1;
                 let prefix = if is_terminal { String::new() } else { format!("line {number}: ") };
-                // A failure to write to stderr cannot be reported.
-                drop(writeln!(io::stderr().lock(), "Error: {prefix}{failure}"));
+                note(&format!("Error: {prefix}{failure}"));
             }
         }
         match failed {
@@ -90,28 +86,16 @@ fn classify(line: &str) -> LineKind {
     if ends { LineKind::Quit } else { LineKind::Command }
 }
 
-async fn run_line(line: &str, cluster: &Cluster<'_>) -> Result<(), Failure> {
-    let command: Command = line.parse().map_err(|error| Failure::new(format!("{error}")))?;
-    match execute(&command, cluster).await? {
-        Outcome::Done => print("OK\n"),
-        Outcome::Text(text) => print(&format!("{text}\n")),
-        Outcome::Failed(failure) => Err(Failure::new(failure.to_string())),
+async fn run_line(line: &str, session: &Session) -> Result<(), Failure> {
+    let command: Command = line.parse().map_err(Failure::new)?;
+    match execute(&command, session).await? {
+        Outcome::Done => write("OK\n").map(drop),
+        Outcome::Text(text) => write(text + "\n").map(drop),
+        Outcome::Failed(failure) => Err(Failure::new(failure)),
     }
 }
 
-/// Prints text unchanged. A closed pipe, as with `| head`, is not an error.
-fn print(text: &str) -> Result<(), Failure> {
-    crate::output::print(text)
-        .map(drop)
-        .map_err(|error| Failure::new(format!("cannot write the output: {error}")))
-}
-
-/// A command target that sends requests through a client.
-struct Cluster<'a> {
-    client: &'a Client,
-}
-
-impl Target for Cluster<'_> {
+impl Target for Session {
     type Error = Failure;
 
     async fn set(&self, key: &str, value: &str) -> Result<(), Failure> {

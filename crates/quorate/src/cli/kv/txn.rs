@@ -9,15 +9,13 @@ use quorate_client::{
 use quorate_command::words;
 use serde::Serialize;
 
-use super::delete::{Deleted, DeletedJson};
-use super::get::{Found, FoundJson};
-use super::put::{self, Done, DoneJson};
+use super::get::Found;
+use super::put;
 use crate::cli::Session;
 use crate::cli::coordination::lease;
 use crate::cli::failure::Failure;
-use crate::cli::options::ClientOptions;
-use crate::cli::output::json::Header;
-use crate::cli::output::{Report, Style, Table, line};
+use crate::cli::output::json::Object;
+use crate::cli::output::{Report, Style, text};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -56,9 +54,6 @@ pub(crate) struct Txn {
     /// Exit with status 3 if a condition does not hold
     #[arg(long)]
     check: bool,
-
-    #[command(flatten)]
-    pub(in crate::cli) options: ClientOptions,
 }
 
 impl Txn {
@@ -172,72 +167,42 @@ fn operation(text: &str) -> Result<Operation, String> {
     })
 }
 
-/// etcd's `TxnResponse`.
-#[derive(Serialize)]
-pub(in crate::cli) struct TxnJson {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    header: Option<Header>,
-    succeeded: bool,
-    responses: Vec<OperationJson>,
-}
-
-/// etcd's `ResponseOp`, with the extra wrapper that Go generates for a `oneof`.
-#[derive(Serialize)]
-struct OperationJson {
-    #[serde(rename = "Response")]
-    response: OperationKindJson,
-}
-
-#[derive(Serialize)]
-enum OperationKindJson {
-    #[serde(rename = "response_put")]
-    Put(DoneJson),
-    #[serde(rename = "response_range")]
-    Range(FoundJson),
-    #[serde(rename = "response_delete_range")]
-    Delete(DeletedJson),
-    #[serde(rename = "response_txn")]
-    Txn(TxnJson),
-}
-
 fn results(response: &TxnResponse) -> impl Iterator<Item = Response> {
     response.responses.iter().filter_map(|operation| operation.response.clone())
 }
 
 impl Report for TxnResponse {
-    type Json = TxnJson;
-
     fn simple(&self, style: Style, out: &mut Vec<u8>) {
-        line(out, if self.succeeded { b"SUCCESS" } else { b"FAILURE" }, Style::Plain);
+        text(out, if self.succeeded { "SUCCESS" } else { "FAILURE" });
         for result in results(self) {
             out.push(b'\n');
             match result {
-                Response::ResponsePut(response) => Done { response }.simple(style, out),
-                Response::ResponseRange(response) => Found::pairs(response).simple(style, out),
-                Response::ResponseDeleteRange(response) => Deleted { response }.simple(style, out),
-                Response::ResponseTxn(response) => response.simple(style, out),
+                Response::ResponsePut(put) => put.simple(style, out),
+                Response::ResponseRange(range) => Found::pairs(range).simple(style, out),
+                Response::ResponseDeleteRange(delete) => delete.simple(style, out),
+                Response::ResponseTxn(txn) => txn.simple(style, out),
             }
         }
     }
 
-    fn json(&self, style: Style) -> TxnJson {
-        use OperationKindJson::{Delete, Put, Range, Txn};
-        let kinds = results(self).map(|result| match result {
-            Response::ResponsePut(response) => Put(Done { response }.json(style)),
-            Response::ResponseRange(response) => Range(Found::pairs(response).json(style)),
-            Response::ResponseDeleteRange(response) => Delete(Deleted { response }.json(style)),
-            Response::ResponseTxn(response) => Txn(response.json(style)),
-        });
-        TxnJson {
-            header: Header::of(self.header.as_ref(), style),
-            succeeded: self.succeeded,
-            responses: kinds.map(|response| OperationJson { response }).collect(),
-        }
+    fn json(&self, style: Style) -> impl Serialize {
+        let responses = results(self).map(|result| operation_json(result, style));
+        Object::response(self.header, style)
+            .field("succeeded", self.succeeded)
+            .field("responses", Vec::from_iter(responses))
     }
+}
 
-    fn table(&self, _: Style) -> Option<Table> {
-        None
-    }
+/// Returns etcd's `ResponseOp`, with the extra wrapper that Go generates for a `oneof`.
+fn operation_json(result: Response, style: Style) -> Object {
+    let kind = Object::new();
+    let kind = match result {
+        Response::ResponsePut(it) => kind.field("response_put", it.json(style)),
+        Response::ResponseRange(it) => kind.field("response_range", Found::pairs(it).json(style)),
+        Response::ResponseDeleteRange(it) => kind.field("response_delete_range", it.json(style)),
+        Response::ResponseTxn(it) => kind.field("response_txn", it.json(style)),
+    };
+    Object::new().field("Response", kind)
 }
 
 #[cfg(test)]

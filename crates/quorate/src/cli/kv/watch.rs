@@ -12,9 +12,8 @@ use serde::Serialize;
 use tokio::task::spawn_blocking;
 
 use crate::cli::failure::Failure;
-use crate::cli::options::ClientOptions;
-use crate::cli::output::json::{Header, Pair, is_zero};
-use crate::cli::output::{Report, Style, Table, line, pair};
+use crate::cli::output::json::{self, Object};
+use crate::cli::output::{Report, Style, pair, text};
 use crate::cli::{Session, kv};
 
 const EXAMPLES: &str = "\
@@ -63,9 +62,6 @@ pub(crate) struct Watch {
     /// Run this shell command for each event, one at a time, instead of printing the event
     #[arg(long, value_name = "COMMAND", conflicts_with = "prev_kv")]
     exec: Option<OsString>,
-
-    #[command(flatten)]
-    pub(in crate::cli) options: ClientOptions,
 }
 
 impl Watch {
@@ -88,7 +84,7 @@ impl Watch {
             let changes = watch.next().await?;
             match &self.exec {
                 Some(script) => execute_all(script.clone(), changes).await?,
-                None => session.print_or_exit(&changes)?,
+                None => session.printer.print_or_exit(&changes)?,
             }
         }
     }
@@ -122,45 +118,24 @@ fn execute(script: &OsStr, event: Event) -> io::Result<()> {
     if status.success() { Ok(()) } else { Err(io::Error::other(status.to_string())) }
 }
 
-/// The fields of etcdctl's watch response that describe events.
-#[derive(Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub(in crate::cli) struct ChangesJson {
-    header: Option<Header>,
-    events: Vec<EventJson>,
-}
-
-/// etcd's `Event`.
-#[derive(Serialize)]
-struct EventJson {
-    #[serde(skip_serializing_if = "is_zero")]
-    r#type: i64,
-    kv: Option<Pair>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    prev_kv: Option<Pair>,
-}
-
 impl Report for Changes {
-    type Json = ChangesJson;
-
     fn simple(&self, style: Style, out: &mut Vec<u8>) {
         for event in &self.events {
-            line(out, event.r#type().as_str_name().as_bytes(), Style::Plain);
+            text(out, event.r#type().as_str_name());
             event.prev_kv.iter().chain(&event.kv).for_each(|kv| pair(out, kv, style));
         }
     }
 
-    fn json(&self, style: Style) -> ChangesJson {
+    /// Returns the fields of etcdctl's watch response that describe events.
+    fn json(&self, style: Style) -> impl Serialize {
         let header = ResponseHeader { revision: self.revision, ..ResponseHeader::default() };
-        let events = self.events.iter().map(|event| EventJson {
-            r#type: event.r#type.into(),
-            kv: event.kv.as_ref().map(Pair::of),
-            prev_kv: event.prev_kv.as_ref().map(Pair::of),
+        let events = self.events.iter().map(|event| {
+            Object::new()
+                .optional("type", event.r#type)
+                .field("kv", event.kv.as_ref().map(json::pair))
+                .optional("prev_kv", event.prev_kv.as_ref().map(json::pair))
         });
-        ChangesJson { header: Header::of(Some(&header), style), events: events.collect() }
-    }
-
-    fn table(&self, _: Style) -> Option<Table> {
-        None
+        let header = json::header(header, style);
+        Object::new().field("Header", header).field("Events", Vec::from_iter(events))
     }
 }

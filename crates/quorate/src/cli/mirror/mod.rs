@@ -94,16 +94,15 @@ pub(crate) struct Mirror {
 impl Mirror {
     /// Returns the options of the source.
     pub(super) fn options(&self) -> ClientOptions {
-        let options = self.options.clone().with_endpoints(&self.from);
-        if self.json { options.with_json() } else { options }
+        self.options.clone().with_endpoints(&self.from).with_json(self.json)
     }
 
-    pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(super) async fn run(&self, session: &Session) -> Result<(), Failure> {
         let credentials = Credentials::from(*self.target.clone());
-        let options = credentials.apply("dest-", session.settings.client.clone())?;
+        let options = credentials.apply("dest-", session.timeouts.clone())?;
         let source = Side::new("source", session.client.clone());
         let target = Side::new("target", Client::connect(self.to.split(','), options)?);
-        Ok(run::run(&self, session, &source, &target).await?)
+        Ok(run::run(self, session, &source, &target).await?)
     }
 }
 

@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::Revisions;
-use crate::cli::output::{Report, Style, Table, line};
+use crate::cli::output::{Report, Style, text};
 
 /// Corresponding revisions of both sides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -35,8 +35,6 @@ pub(super) struct Progress {
 }
 
 impl Report for Progress {
-    type Json = Self;
-
     fn simple(&self, _: Style, out: &mut Vec<u8>) {
         let Position { source_revision: source, target_revision: target } = self.position;
         let revisions = match self.revisions {
@@ -45,7 +43,7 @@ impl Report for Progress {
                 "revisions differ in a plain copy, so clients must release their locks and restart"
             }
         };
-        let text = match self.state {
+        let line = match self.state {
             State::Started => format!("started at revision {source}; {revisions}"),
             State::Copying { keys } => format!("copying revision {source}: {keys} keys are done"),
             State::Compacted => "the next revision was compacted; copying the differences".into(),
@@ -64,14 +62,10 @@ impl Report for Progress {
                     .into()
             }
         };
-        line(out, text.as_bytes(), Style::Plain);
+        text(out, line);
     }
 
-    fn json(&self, _: Style) -> Self {
-        *self
-    }
-
-    fn table(&self, _: Style) -> Option<Table> {
-        None
+    fn json(&self, _: Style) -> impl Serialize {
+        self
     }
 }

@@ -1,169 +1,115 @@
 //! JSON output, with the same field names and field order as etcdctl.
-//!
-//! Fields that are zero, empty or false are omitted. Bytes are encoded as base64.
 
-use quorate_client::message::{self as api, KeyValue};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use quorate_client::message::{KeyValue, ResponseHeader};
 use serde::{Serialize, Serializer};
+use serde_json::Value;
+use serde_json::value::{RawValue, to_raw_value};
 
 use super::Style;
 
-/// etcd's `ResponseHeader`.
-#[derive(Serialize)]
-pub(in crate::cli) struct Header {
-    #[serde(skip_serializing_if = "is_zero")]
-    cluster_id: Id,
-    #[serde(skip_serializing_if = "is_zero")]
-    member_id: Id,
-    #[serde(skip_serializing_if = "is_zero")]
-    revision: i64,
-    #[serde(skip_serializing_if = "is_zero")]
-    raft_term: u64,
-}
+/// The values that etcdctl omits, as Go's `omitempty` does.
+const EMPTY: [&str; 5] = ["0", "false", "\"\"", "[]", "null"];
 
-impl Header {
-    /// Converts a response header. etcd omits the header from some responses.
-    pub(in crate::cli) fn of(header: Option<&api::ResponseHeader>, style: Style) -> Option<Self> {
-        header.map(|header| Self {
-            cluster_id: Id::of(header.cluster_id, style),
-            member_id: Id::of(header.member_id, style),
-            revision: header.revision,
-            raft_term: header.raft_term,
-        })
+/// A JSON object whose fields keep their order.
+#[derive(Clone, Debug, Default)]
+pub(in crate::cli) struct Object(Vec<(&'static str, Box<RawValue>)>);
+
+impl Object {
+    pub(in crate::cli) fn new() -> Self {
+        Self::default()
+    }
+
+    /// Begins a response with its header. etcd omits the header from some responses.
+    pub(in crate::cli) fn response(header: Option<ResponseHeader>, style: Style) -> Self {
+        Self::new().optional("header", header.map(|header| self::header(header, style)))
+    }
+
+    /// Adds a field.
+    pub(in crate::cli) fn field(mut self, name: &'static str, value: impl Serialize) -> Self {
+        self.0.push((name, to_raw_value(&value).expect("all keys in the output are strings")));
+        self
+    }
+
+    /// Adds a field, unless it is zero, false, empty or `None`.
+    pub(in crate::cli) fn optional(self, name: &'static str, value: impl Serialize) -> Self {
+        let mut object = self.field(name, value);
+        object.0.pop_if(|(_, value)| EMPTY.contains(&value.get()));
+        object
+    }
+
+    /// Adds an id, unless it is zero.
+    pub(in crate::cli) fn id(self, name: &'static str, number: u64, style: Style) -> Self {
+        self.optional(name, (number != 0).then(|| id(number, style)))
+    }
+
+    /// Adds all fields of another object.
+    pub(super) fn extend(mut self, other: Self) -> Self {
+        self.0.extend(other.0);
+        self
     }
 }
 
-/// etcd's `KeyValue`.
-#[derive(Serialize)]
-pub(in crate::cli) struct Pair {
-    #[serde(skip_serializing_if = "str::is_empty")]
-    key: String,
-    #[serde(skip_serializing_if = "is_zero")]
-    create_revision: i64,
-    #[serde(skip_serializing_if = "is_zero")]
-    mod_revision: i64,
-    #[serde(skip_serializing_if = "is_zero")]
-    version: i64,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    value: String,
-    #[serde(skip_serializing_if = "is_zero")]
-    lease: i64,
-}
-
-impl Pair {
-    pub(in crate::cli) fn of(kv: &KeyValue) -> Self {
-        Self {
-            key: base64(&kv.key),
-            create_revision: kv.create_revision,
-            mod_revision: kv.mod_revision,
-            version: kv.version,
-            value: base64(&kv.value),
-            lease: kv.lease,
-        }
-    }
-
-    pub(in crate::cli) fn all(kvs: &[KeyValue]) -> Vec<Self> {
-        kvs.iter().map(Self::of).collect()
-    }
-}
-
-/// An id, serialized as a number or, with `--hex`, as a hexadecimal string.
-#[derive(Clone, Copy)]
-pub(in crate::cli) enum Id {
-    Number(u64),
-    Hex(u64),
-}
-
-impl Id {
-    pub(in crate::cli) fn of(id: u64, style: Style) -> Self {
-        match style {
-            Style::Plain => Self::Number(id),
-            Style::Hex => Self::Hex(id),
-        }
-    }
-}
-
-impl Serialize for Id {
+impl Serialize for Object {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self {
-            Self::Number(id) => serializer.serialize_u64(*id),
-            Self::Hex(id) => serializer.serialize_str(&format!("{id:x}")),
-        }
+        serializer.collect_map(self.0.iter().map(|(name, value)| (name, value)))
     }
 }
 
-/// A type whose zero value is omitted from JSON.
-pub(in crate::cli) trait Zero {
-    fn is_zero(&self) -> bool;
+/// Returns etcd's `ResponseHeader`.
+pub(in crate::cli) fn header(header: ResponseHeader, style: Style) -> Object {
+    Object::new()
+        .id("cluster_id", header.cluster_id, style)
+        .id("member_id", header.member_id, style)
+        .optional("revision", header.revision)
+        .optional("raft_term", header.raft_term)
 }
 
-impl Zero for Id {
-    fn is_zero(&self) -> bool {
-        matches!(self, Self::Number(0) | Self::Hex(0))
+/// Returns etcd's `KeyValue`.
+pub(in crate::cli) fn pair(kv: &KeyValue) -> Object {
+    Object::new()
+        .optional("key", base64(&kv.key))
+        .optional("create_revision", kv.create_revision)
+        .optional("mod_revision", kv.mod_revision)
+        .optional("version", kv.version)
+        .optional("value", base64(&kv.value))
+        .optional("lease", kv.lease)
+}
+
+pub(in crate::cli) fn pairs(kvs: &[KeyValue]) -> Vec<Object> {
+    kvs.iter().map(pair).collect()
+}
+
+/// Returns an id as a number or, with `--hex`, as a hexadecimal string.
+pub(in crate::cli) fn id(id: u64, style: Style) -> Value {
+    match style {
+        Style::Plain => id.into(),
+        Style::Hex => format!("{id:x}").into(),
     }
 }
 
-impl Zero for u64 {
-    fn is_zero(&self) -> bool {
-        *self == 0
-    }
-}
-
-impl Zero for i64 {
-    fn is_zero(&self) -> bool {
-        *self == 0
-    }
-}
-
-impl Zero for bool {
-    fn is_zero(&self) -> bool {
-        !*self
-    }
-}
-
-/// Returns true for a zero value. Used with `skip_serializing_if`.
-pub(in crate::cli) fn is_zero(value: &impl Zero) -> bool {
-    value.is_zero()
-}
-
-const BASE64_ALPHABET: &[u8; 64] =
-    b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-
-/// Encodes bytes as base64 with padding (RFC 4648 §4).
 pub(in crate::cli) fn base64(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for chunk in bytes.chunks(3) {
-        let byte = |at: usize| usize::from(chunk.get(at).copied().unwrap_or(0));
-        let group = byte(0) << 16 | byte(1) << 8 | byte(2);
-        for position in 0..4 {
-            if position <= chunk.len() {
-                let letter = group >> (18 - 6 * position) & 0x3f;
-                text.push(char::from(BASE64_ALPHABET[letter]));
-            } else {
-                text.push('=');
-            }
-        }
-    }
-    text
+    BASE64_STANDARD.encode(bytes)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::base64;
+    use super::*;
 
     #[test]
-    fn base64_matches_the_rfc_vectors() {
-        let vectors = [
-            ("", ""),
-            ("f", "Zg=="),
-            ("fo", "Zm8="),
-            ("foo", "Zm9v"),
-            ("foob", "Zm9vYg=="),
-            ("fooba", "Zm9vYmE="),
-            ("foobar", "Zm9vYmFy"),
-        ];
-        for (plain, encoded) in vectors {
-            assert_eq!(base64(plain.as_bytes()), encoded);
-        }
-        assert_eq!(base64(&[0xfb, 0xff, 0xfe]), "+//+");
+    fn fields_keep_their_order_and_only_optional_ones_are_omitted() {
+        let object = Object::response(Some(ResponseHeader::default()), Style::Hex)
+            .field("z", 0)
+            .optional("zero", 0)
+            .optional("false", false)
+            .optional("text", "")
+            .optional("list", pairs(&[]))
+            .optional("none", None::<u8>)
+            .id("id", 0, Style::Hex)
+            .optional("b", "0")
+            .optional("a", base64(&[0xfb, 0xff, 0xfe, 0]));
+        let text = serde_json::to_string(&object).unwrap();
+        assert_eq!(text, r#"{"header":{},"z":0,"b":"0","a":"+//+AA=="}"#);
     }
 }

@@ -1,23 +1,27 @@
 //! Output formats: plain lines, JSON and tables.
 //!
-//! The result of each command implements [`Report`]. Reports are rendered in memory, so that tests
-//! can inspect them.
+//! The result of each command is an [`Outcome`], or another type that implements [`Report`].
+//! Reports are rendered in memory, so that tests can inspect them.
 
 pub(super) mod json;
 
-use quorate_client::message::KeyValue;
+use std::io::{self, IsTerminal};
+
+use clap::ValueEnum;
+use quorate_client::message::{KeyValue, ResponseHeader};
 use serde::Serialize;
 
 use super::failure::Failure;
+use json::Object;
 
-/// An output format.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The values of `--write-out`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Format {
-    /// Plain lines.
+    /// Lines, as etcdctl prints them
     Simple,
-    /// One line of JSON.
+    /// One line of JSON, as etcdctl prints it: keys and values in base64
     Json,
-    /// A table with a heading.
+    /// A table with a heading
     Table,
 }
 
@@ -32,9 +36,6 @@ pub(super) enum Style {
 
 /// A command result that can be printed in every format.
 pub(super) trait Report {
-    /// The type that is serialized as JSON.
-    type Json: Serialize;
-
     /// True if the default format on a terminal is a table. In a pipe the default is plain lines.
     const IS_TABLE_ON_TERMINAL: bool = false;
 
@@ -42,38 +43,105 @@ pub(super) trait Report {
     fn simple(&self, style: Style, out: &mut Vec<u8>);
 
     /// Returns the JSON value, in etcdctl's shape.
-    fn json(&self, style: Style) -> Self::Json;
+    fn json(&self, style: Style) -> impl Serialize;
 
     /// Returns the table, or `None` to fall back to plain lines.
-    fn table(&self, style: Style) -> Option<Table>;
-}
-
-/// Returns the requested format, or the default.
-pub(super) fn choose<R: Report>(requested: Option<Format>, is_terminal: bool) -> Format {
-    let is_table = R::IS_TABLE_ON_TERMINAL && is_terminal;
-    requested.unwrap_or(if is_table { Format::Table } else { Format::Simple })
-}
-
-pub(super) fn render(
-    report: &impl Report,
-    format: Format,
-    style: Style,
-) -> Result<Vec<u8>, Failure> {
-    let mut out = Vec::new();
-    match format {
-        Format::Simple => report.simple(style, &mut out),
-        Format::Json => {
-            out = serde_json::to_vec(&report.json(style)).map_err(|error| {
-                Failure::new(format!("cannot encode the response as JSON: {error}"))
-            })?;
-            out.push(b'\n');
-        }
-        Format::Table => match report.table(style) {
-            Some(table) => out = table.render().into_bytes(),
-            None => report.simple(style, &mut out),
-        },
+    fn table(&self, _: Style) -> Option<Table> {
+        None
     }
-    Ok(out)
+}
+
+/// A small result, whose formats are all prepared at once.
+pub(super) struct Outcome {
+    header: Option<ResponseHeader>,
+    lines: Vec<String>,
+    fields: Object,
+    table: Option<Table>,
+}
+
+impl Outcome {
+    /// Returns an outcome whose JSON has only the header, if there is one.
+    pub(super) fn new(header: Option<ResponseHeader>, lines: impl Into<Vec<String>>) -> Self {
+        Self { header, lines: lines.into(), fields: Object::new(), table: None }
+    }
+
+    /// Adds a field to the JSON.
+    pub(super) fn field(self, name: &'static str, value: impl Serialize) -> Self {
+        Self { fields: self.fields.field(name, value), ..self }
+    }
+
+    /// Adds a field to the JSON, as [`Object::optional`] does.
+    pub(super) fn optional(self, name: &'static str, value: impl Serialize) -> Self {
+        Self { fields: self.fields.optional(name, value), ..self }
+    }
+
+    pub(super) fn with_table(self, table: Table) -> Self {
+        Self { table: Some(table), ..self }
+    }
+}
+
+impl Report for Outcome {
+    fn simple(&self, _: Style, out: &mut Vec<u8>) {
+        self.lines.iter().for_each(|it| text(out, it));
+    }
+
+    fn json(&self, style: Style) -> impl Serialize {
+        Object::response(self.header, style).extend(self.fields.clone())
+    }
+
+    fn table(&self, _: Style) -> Option<Table> {
+        self.table.clone()
+    }
+}
+
+/// The format and the style in which a command prints its reports.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Printer {
+    /// `None` selects the default format of the report.
+    pub(super) format: Option<Format>,
+    pub(super) style: Style,
+}
+
+impl Printer {
+    /// Prints a report. A closed pipe, as with `| head`, is not an error.
+    pub(super) fn print(self, report: &impl Report) -> Result<(), Failure> {
+        write(self.render(report, io::stdout().is_terminal())).map(drop)
+    }
+
+    /// Prints one report of an endless sequence. If the pipe is closed, the command ends.
+    pub(super) fn print_or_exit(self, report: &impl Report) -> Result<(), Failure> {
+        let is_open = write(self.render(report, io::stdout().is_terminal()))?;
+        if is_open { Ok(()) } else { Err(Failure::silent(0)) }
+    }
+
+    pub(super) fn render<R: Report>(self, report: &R, is_terminal: bool) -> Vec<u8> {
+        let is_table = R::IS_TABLE_ON_TERMINAL && is_terminal;
+        let mut out = Vec::new();
+        match self.format.unwrap_or(if is_table { Format::Table } else { Format::Simple }) {
+            Format::Simple => report.simple(self.style, &mut out),
+            Format::Json => {
+                serde_json::to_writer(&mut out, &report.json(self.style))
+                    .expect("all keys in the output are strings");
+                out.push(b'\n');
+            }
+            Format::Table => match report.table(self.style) {
+                Some(table) => out = table.render().into_bytes(),
+                None => report.simple(self.style, &mut out),
+            },
+        }
+        out
+    }
+}
+
+/// Writes to standard output, and returns false if the pipe is closed.
+pub(super) fn write(bytes: impl AsRef<[u8]>) -> Result<bool, Failure> {
+    crate::output::print(bytes)
+        .map_err(|error| Failure::new(format!("cannot write the output: {error}")))
+}
+
+/// Writes a line of text, which `--hex` does not change.
+pub(super) fn text(out: &mut Vec<u8>, text: impl ToString) {
+    line(out, text.to_string().as_bytes(), Style::Plain);
 }
 
 /// Writes bytes and a newline.
@@ -108,35 +176,33 @@ pub(super) fn pair(out: &mut Vec<u8>, kv: &KeyValue, style: Style) {
 
 /// Returns a table of key-value pairs with their revisions and versions.
 pub(super) fn pairs_table(pairs: &[KeyValue], style: Style) -> Table {
-    let mut table = Table::new(["KEY", "VALUE", "CREATED", "MODIFIED", "VERSION"]);
-    for kv in pairs {
-        table.row([
-            cell(&kv.key, style),
-            cell(&kv.value, style),
-            kv.create_revision.to_string(),
-            kv.mod_revision.to_string(),
-            kv.version.to_string(),
-        ]);
-    }
-    table
+    let row = |kv: &KeyValue| {
+        let numbers = [kv.create_revision, kv.mod_revision, kv.version];
+        let [created, modified, version] = numbers.map(|number| number.to_string());
+        [cell(&kv.key, style), cell(&kv.value, style), created, modified, version]
+    };
+    Table::new(["KEY", "VALUE", "CREATED", "MODIFIED", "VERSION"], pairs.iter().map(row))
 }
 
 /// Rows under a heading.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Table {
     heading: Vec<String>,
     rows: Vec<Vec<String>>,
 }
 
 impl Table {
-    pub(super) fn new<const N: usize>(heading: [&str; N]) -> Self {
-        Self { heading: heading.map(str::to_owned).to_vec(), rows: Vec::new() }
+    pub(super) fn new<const N: usize>(
+        heading: [&str; N],
+        rows: impl IntoIterator<Item = [String; N]>,
+    ) -> Self {
+        let rows = rows.into_iter().map(Vec::from).collect();
+        Self { heading: heading.map(str::to_owned).into(), rows }
     }
 
-    /// Adds a row, which must have as many cells as the heading.
-    pub(super) fn row<const N: usize>(&mut self, cells: [String; N]) {
-        assert_eq!(N, self.heading.len(), "a row must have as many cells as the heading");
-        self.rows.push(cells.to_vec());
+    /// Returns a table with one cell.
+    pub(super) fn single(heading: &str, value: impl ToString) -> Self {
+        Self::new([heading], [[value.to_string()]])
     }
 
     fn render(&self) -> String {
@@ -170,8 +236,7 @@ mod tests {
 
     #[test]
     fn a_table_is_as_wide_as_its_widest_cells() {
-        let mut table = Table::new(["KEY", "V"]);
-        table.row(["ä".to_owned(), "long".to_owned()]);
+        let table = Table::new(["KEY", "V"], [["ä".to_owned(), "long".to_owned()]]);
         let expected = "\
             +-----+------+\n\
             | KEY | V    |\n\
@@ -179,7 +244,7 @@ mod tests {
             | ä   | long |\n\
             +-----+------+\n";
         assert_eq!(table.render(), expected);
-        assert_eq!(Table::new(["A"]).render(), "+---+\n| A |\n+---+\n");
+        assert_eq!(Table::new(["A"], []).render(), "+---+\n| A |\n+---+\n");
     }
 
     #[test]

@@ -3,11 +3,11 @@
 use clap::{Args, Subcommand};
 use quorate_client::message::AuthEnableResponse;
 use quorate_client::{Client, Error};
-use serde_json::json;
 
-use super::report::{EXIT_CODES, GroupOptions, Outcome};
-use crate::cli::Session;
+use super::EXIT_CODES;
 use crate::cli::failure::Failure;
+use crate::cli::options::{ClientOptions, JsonOptions};
+use crate::cli::output::Outcome;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -23,7 +23,7 @@ pub(crate) struct Auth {
     command: Command,
 
     #[command(flatten)]
-    pub(in crate::cli) options: GroupOptions,
+    options: JsonOptions,
 }
 
 #[derive(Debug, Subcommand)]
@@ -39,29 +39,27 @@ enum Command {
 }
 
 impl Auth {
-    pub(in crate::cli) fn needs_client(&self) -> bool {
-        !matches!(self.command, Command::ResetRoot(_))
-    }
-
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let client = &session.client;
-        session.print(&match self.command {
+    pub(in crate::cli) async fn run(self, before: ClientOptions) -> Result<(), Failure> {
+        let options = self.options.client().or(before);
+        options.printer().print(&match self.command {
             Command::Enable => {
-                Outcome::new(enable(client).await?.header, ["Authentication Enabled".into()])
+                let header = enable(&options.connect()?.client).await?.header;
+                Outcome::new(header, ["Authentication Enabled".into()])
             }
-            Command::Disable => Outcome::new(
-                client.auth_disable().await?.header,
-                ["Authentication Disabled".into()],
-            ),
+            Command::Disable => {
+                let header = options.connect()?.client.auth_disable().await?.header;
+                Outcome::new(header, ["Authentication Disabled".into()])
+            }
             Command::ResetRoot(reset) => reset.run()?,
             Command::Status => {
-                let status = client.auth_status().await?;
+                let status = options.connect()?.client.auth_status().await?;
                 let lines = [
                     format!("Authentication Status: {}", status.enabled),
                     format!("AuthRevision: {}", status.auth_revision),
                 ];
                 Outcome::new(status.header, lines)
-                    .with(json!({"enabled": status.enabled, "authRevision": status.auth_revision}))
+                    .optional("authRevision", status.auth_revision)
+                    .optional("enabled", status.enabled)
             }
         })
     }

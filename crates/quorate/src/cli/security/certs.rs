@@ -8,9 +8,9 @@ use quorate_tls::pki::{Directory, Listing, ROOT, Step};
 use quorate_tls::{EXPIRY_WARNING, Error, format_time};
 use serde::Serialize;
 
+use crate::cli::ClientOptions;
 use crate::cli::failure::Failure;
-use crate::cli::output::{Report, Style, Table};
-use crate::cli::{ClientOptions, Session};
+use crate::cli::output::{Report, Style, Table, text};
 
 /// The arguments of `quorate certs`.
 #[derive(Args, Debug)]
@@ -123,17 +123,11 @@ impl Lifetime {
 }
 
 impl Certs {
-    pub(in crate::cli) fn options(&self) -> ClientOptions {
-        let options = ClientOptions::default();
-        if self.json { options.with_json() } else { options }
-    }
-
-    pub(in crate::cli) fn run(&self, session: &Session) -> Result<(), Failure> {
-        let failure = |error: Error| Failure::new(error.to_string());
-        let message = self.change().map_err(failure)?;
+    pub(in crate::cli) fn run(&self, options: ClientOptions) -> Result<(), Failure> {
+        let message = self.change().map_err(Failure::new)?;
         let listings = Directory::open(&self.dir).and_then(|directory| directory.list());
-        let certificates = listings.map_err(failure)?.into_iter().map(Row::new).collect();
-        session.print(&Summary { message, certificates })
+        let certificates = listings.map_err(Failure::new)?.into_iter().map(Row::new).collect();
+        options.with_json(self.json).printer().print(&Summary { message, certificates })
     }
 
     /// Makes the requested change, and returns its description with the next step.
@@ -205,14 +199,14 @@ fn parse_member(text: &str) -> (String, Vec<String>) {
 }
 
 /// The description of a change, and the certificates after it.
-#[derive(Clone, Serialize)]
+#[derive(Serialize)]
 struct Summary {
     #[serde(skip_serializing_if = "Option::is_none")]
     message: Option<String>,
     certificates: Vec<Row>,
 }
 
-#[derive(Clone, Serialize)]
+#[derive(Serialize)]
 struct Row {
     name: String,
     file: String,
@@ -247,25 +241,19 @@ impl Row {
 }
 
 impl Report for Summary {
-    type Json = Self;
-
     const IS_TABLE_ON_TERMINAL: bool = true;
 
     fn simple(&self, _: Style, out: &mut Vec<u8>) {
         let rows: Vec<_> = self.certificates.iter().map(|row| row.cells().join(", ")).collect();
-        out.extend(self.message.clone().unwrap_or(rows.join("\n")).bytes());
-        out.push(b'\n');
+        text(out, self.message.clone().unwrap_or(rows.join("\n")));
     }
 
-    fn json(&self, _: Style) -> Self {
-        self.clone()
+    fn json(&self, _: Style) -> impl Serialize {
+        self
     }
 
     fn table(&self, _: Style) -> Option<Table> {
-        let mut table = Table::new(["FILE", "STATE", "EXPIRES", "HOSTS"]);
-        for row in &self.certificates {
-            table.row(row.cells());
-        }
-        self.message.is_none().then_some(table)
+        let rows = self.certificates.iter().map(Row::cells);
+        self.message.is_none().then(|| Table::new(["FILE", "STATE", "EXPIRES", "HOSTS"], rows))
     }
 }

@@ -111,8 +111,7 @@ impl Credentials {
             self = self.or(Self::from_variables(&format!("{prefix}{side}"))?);
         }
         if let Some(config) = self.tls_config(side)? {
-            options =
-                options.tls(Tls::load(config).map_err(|error| Failure::new(error.to_string()))?);
+            options = options.tls(Tls::load(config).map_err(Failure::new)?);
         }
         match (self.user, self.password, self.auth_jwt_token) {
             (None, None, None) => Ok(options),

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::report::Outcome;
 use super::user::PasswordInput;
 use crate::cli::failure::Failure;
+use crate::cli::output::Outcome;
 
 #[derive(Args, Debug)]
 pub(super) struct ResetRoot {
@@ -21,7 +21,7 @@ pub(super) struct ResetRoot {
 impl ResetRoot {
     pub(super) fn run(self) -> Result<Outcome, Failure> {
         quorate_server::reset_root(&self.data_dir, &self.input.read("root")?)
-            .map_err(|error| Failure::new(error.to_string()))?;
+            .map_err(Failure::new)?;
         let text = "Reset prepared; start the member to set root's password in the whole cluster";
         Ok(Outcome::new(None, [text.into()]))
     }

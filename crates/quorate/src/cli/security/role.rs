@@ -6,13 +6,13 @@ use std::os::unix::ffi::OsStringExt;
 use clap::{Args, Subcommand, ValueEnum};
 use quorate_client::message::Permission;
 use quorate_client::{Keys, PermissionType, prefix_end};
-use serde_json::{Value, json};
 
-use super::report::{EXIT_CODES, GroupOptions, Outcome, without_defaults};
+use super::EXIT_CODES;
 use crate::cli::Session;
 use crate::cli::failure::Failure;
-use crate::cli::output::json::base64;
-use crate::cli::output::{Style, cell};
+use crate::cli::options::JsonOptions;
+use crate::cli::output::json::{Object, base64};
+use crate::cli::output::{Outcome, Style, cell};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -30,14 +30,14 @@ A lock or an election needs readwrite on the prefix NAME/.";
 #[command(after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
 pub(crate) struct Role {
     #[command(subcommand)]
-    command: Command,
+    pub(in crate::cli) command: Command,
 
     #[command(flatten)]
-    pub(in crate::cli) options: GroupOptions,
+    pub(in crate::cli) options: JsonOptions,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+pub(in crate::cli) enum Command {
     /// Add a role without permissions
     Add { role: String },
     /// Delete a role, and revoke it from all users
@@ -67,14 +67,14 @@ enum Command {
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Access {
+pub(in crate::cli) enum Access {
     Read,
     Write,
     Readwrite,
 }
 
 #[derive(Args, Debug)]
-struct Selection {
+pub(in crate::cli) struct Selection {
     /// The key, or the start of the range
     #[arg(required_unless_present = "topic")]
     key: Option<OsString>,
@@ -111,27 +111,27 @@ impl Selection {
     }
 }
 
-impl Role {
+impl Command {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let (client, style) = (&session.client, session.settings.style);
-        session.print(&match self.command {
-            Command::Add { role } => {
+        let (client, style) = (&session.client, session.printer.style);
+        session.print(&match self {
+            Self::Add { role } => {
                 Outcome::new(client.role_add(&role).await?.header, [format!("Role {role} created")])
             }
-            Command::Delete { role } => {
+            Self::Delete { role } => {
                 let header = client.role_delete(&role).await?.header;
                 Outcome::new(header, [format!("Role {role} deleted")])
             }
-            Command::Get { role } => {
+            Self::Get { role } => {
                 let found = client.role_get(&role).await?;
                 Outcome::new(found.header, lines(&role, &found.perm, style))
-                    .with(json!({"perm": json(&found.perm)}))
+                    .optional("perm", json(&found.perm))
             }
-            Command::List => {
+            Self::List => {
                 let list = client.role_list().await?;
-                Outcome::new(list.header, list.roles.clone()).with(json!({"roles": list.roles}))
+                Outcome::new(list.header, list.roles.clone()).optional("roles", list.roles)
             }
-            Command::GrantPermission { role, access, selection } => {
+            Self::GrantPermission { role, access, selection } => {
                 let kind = match access {
                     Access::Read => PermissionType::Read,
                     Access::Write => PermissionType::Write,
@@ -140,7 +140,7 @@ impl Role {
                 let done = client.role_grant_permission(&role, kind, selection.keys()).await?;
                 Outcome::new(done.header, [format!("Role {role} updated")])
             }
-            Command::RevokePermission { role, selection } => {
+            Self::RevokePermission { role, selection } => {
                 let keys = selection.keys();
                 let (key, end) = keys.bounds();
                 let noun = if end.is_empty() { "key" } else { "range" };
@@ -174,10 +174,12 @@ pub(super) fn lines(name: &str, permissions: &[Permission], style: Style) -> Vec
     lines
 }
 
-pub(super) fn json(permissions: &[Permission]) -> Value {
+pub(super) fn json(permissions: &[Permission]) -> Vec<Object> {
     let object = |permission: &Permission| {
-        let (key, end) = (base64(&permission.key), base64(&permission.range_end));
-        without_defaults(json!({"permType": permission.perm_type, "key": key, "range_end": end}))
+        Object::new()
+            .optional("key", base64(&permission.key))
+            .optional("permType", permission.perm_type)
+            .optional("range_end", base64(&permission.range_end))
     };
     permissions.iter().map(object).collect()
 }

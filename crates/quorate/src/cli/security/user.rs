@@ -4,13 +4,15 @@ use std::io;
 
 use clap::{Args, Subcommand};
 use quorate_client::Client;
-use serde_json::json;
 
+use super::EXIT_CODES;
 use super::credentials::{Secret, parse_boolean, prompt};
-use super::report::{EXIT_CODES, GroupOptions, Outcome};
 use super::role;
 use crate::cli::Session;
 use crate::cli::failure::Failure;
+use crate::cli::options::JsonOptions;
+use crate::cli::output::Outcome;
+use crate::cli::output::json::Object;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -26,14 +28,14 @@ While access control is enabled, changes need the role root: add --user root or 
 #[command(after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
 pub(crate) struct User {
     #[command(subcommand)]
-    command: Command,
+    pub(in crate::cli) command: Command,
 
     #[command(flatten)]
-    pub(in crate::cli) options: GroupOptions,
+    pub(in crate::cli) options: JsonOptions,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+pub(in crate::cli) enum Command {
     /// Add a user
     Add(Add),
     /// Delete a user
@@ -61,29 +63,29 @@ enum Command {
     RevokeRole { user: String, role: String },
 }
 
-impl User {
+impl Command {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         let client = &session.client;
-        session.print(&match self.command {
-            Command::Add(add) => add.run(client).await?,
-            Command::Delete { name } => {
+        session.print(&match self {
+            Self::Add(add) => add.run(client).await?,
+            Self::Delete { name } => {
                 let header = client.user_delete(&name).await?.header;
                 Outcome::new(header, [format!("User {name} deleted")])
             }
-            Command::Get { name, detail } => get(session, &name, detail).await?,
-            Command::List => {
+            Self::Get { name, detail } => get(session, &name, detail).await?,
+            Self::List => {
                 let list = client.user_list().await?;
-                Outcome::new(list.header, list.users.clone()).with(json!({"users": list.users}))
+                Outcome::new(list.header, list.users.clone()).optional("users", list.users)
             }
-            Command::Passwd { name, input } => {
+            Self::Passwd { name, input } => {
                 let header = client.user_change_password(&name, &input.read(&name)?).await?.header;
                 Outcome::new(header, ["Password updated".into()])
             }
-            Command::GrantRole { user, role } => {
+            Self::GrantRole { user, role } => {
                 let header = client.user_grant_role(&user, &role).await?.header;
                 Outcome::new(header, [format!("Role {role} is granted to user {user}")])
             }
-            Command::RevokeRole { user, role } => {
+            Self::RevokeRole { user, role } => {
                 let header = client.user_revoke_role(&user, &role).await?.header;
                 Outcome::new(header, [format!("Role {role} is revoked from user {user}")])
             }
@@ -102,17 +104,17 @@ async fn get(session: &Session, name: &str, has_detail: bool) -> Result<Outcome,
                 name => session.client.role_get(name).await?.perm,
             };
             lines.push(String::new());
-            lines.extend(role::lines(name, &permissions, session.settings.style));
-            details.push(json!({"role": name, "perm": role::json(&permissions)}));
+            lines.extend(role::lines(name, &permissions, session.printer.style));
+            details.push(Object::new().field("perm", role::json(&permissions)).field("role", name));
         }
     } else {
         lines.push(format!("Roles: {}", user.roles.join(" ")).trim_end().to_owned());
     }
-    Ok(Outcome::new(user.header, lines).with(json!({"roles": user.roles, "details": details})))
+    Ok(Outcome::new(user.header, lines).optional("details", details).optional("roles", user.roles))
 }
 
 #[derive(Args, Debug)]
-struct Add {
+pub(in crate::cli) struct Add {
     #[arg(value_name = "NAME[:PASSWORD]")]
     name: Secret,
 
@@ -146,7 +148,7 @@ impl Add {
 }
 
 #[derive(Args, Debug)]
-pub(super) struct PasswordInput {
+pub(in crate::cli) struct PasswordInput {
     /// If false, read the new password from the first line of standard input [default: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", value_parser = parse_boolean)]

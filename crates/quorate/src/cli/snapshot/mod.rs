@@ -9,9 +9,8 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use quorate_server::backup::{Backup, HashCheck};
 
-use super::Session;
 use super::failure::Failure;
-use super::options::ClientOptions;
+use super::options::{ClientOptions, WithOptions};
 
 /// Back up and restore the cluster
 #[derive(Args, Debug)]
@@ -23,11 +22,11 @@ pub(crate) struct Snapshot {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Save all keys, history, leases, topics and users to a file
-    Save(save::Save),
+    Save(WithOptions<save::Save>),
     /// Verify a backup file and summarize its contents
-    Status(status::Status),
+    Status(WithOptions<status::Status>),
     /// Restore a backup into a data directory for a new cluster
-    Restore(Box<restore::Restore>),
+    Restore(Box<WithOptions<restore::Restore>>),
 }
 
 #[derive(Args, Debug)]
@@ -46,28 +45,16 @@ impl BackupFile {
     fn load(&self) -> Result<Backup, Failure> {
         let is_skipped = self.skip_hash_check == Some(true);
         let check = if is_skipped { HashCheck::Skip } else { HashCheck::Verify };
-        Backup::load_with(&self.file, check).map_err(|error| Failure::new(error.to_string()))
+        Backup::load_with(&self.file, check).map_err(Failure::new)
     }
 }
 
 impl Snapshot {
-    pub(super) fn options(&self) -> ClientOptions {
-        match &self.command {
-            Command::Save(save) => save.options.clone(),
-            Command::Status(status) => status.options.clone(),
-            Command::Restore(restore) => restore.options.clone(),
-        }
-    }
-
-    pub(super) fn needs_client(&self) -> bool {
-        matches!(self.command, Command::Save(_))
-    }
-
-    pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(super) async fn run(self, before: ClientOptions) -> Result<(), Failure> {
         match self.command {
-            Command::Save(save) => save.run(session).await,
-            Command::Status(status) => status.run(session),
-            Command::Restore(restore) => restore.run(session),
+            Command::Save(it) => it.command.run(&it.options.or(before).connect()?).await,
+            Command::Status(it) => it.options.or(before).printer().print(&it.command.run()?),
+            Command::Restore(it) => it.options.or(before).printer().print(&it.command.run()?),
         }
     }
 }

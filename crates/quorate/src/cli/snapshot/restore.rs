@@ -5,13 +5,10 @@ use std::path::PathBuf;
 use clap::Args;
 use quorate_server::Cluster;
 use quorate_server::backup::{self, Backup, RestoreOptions};
-use serde::Serialize;
 
 use super::BackupFile;
-use crate::cli::Session;
 use crate::cli::failure::Failure;
-use crate::cli::options::ClientOptions;
-use crate::cli::output::{Report, Style, Table, line};
+use crate::cli::output::Outcome;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -77,20 +74,16 @@ pub(super) struct Restore {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true")]
     mark_compacted: Option<bool>,
-
-    #[command(flatten)]
-    pub(super) options: ClientOptions,
 }
 
 impl Restore {
-    pub(super) fn run(self, session: &Session) -> Result<(), Failure> {
-        let failure = |error: &dyn std::error::Error| Failure::new(error.to_string());
+    pub(super) fn run(self) -> Result<Outcome, Failure> {
         if self.mark_compacted == Some(true) && self.bump_revision == 0 {
             let text = "--mark-compacted requires a --bump-revision above 0; remove one of them";
             return Err(Failure::new(text));
         }
         let cluster = Cluster::parse(&self.initial_cluster, &self.initial_cluster_token)
-            .map_err(|error| failure(&error))?;
+            .map_err(Failure::new)?;
         self.check_peer_urls(&cluster)?;
         let backup = self.file.load()?;
         let warnings = self.warnings(&backup);
@@ -102,14 +95,22 @@ impl Restore {
             data_dir,
             revision_bump: self.bump_revision,
         };
-        let status = backup::restore_member(backup, &options).map_err(|error| failure(&error))?;
-        session.print(&Restored {
-            data_dir: options.data_dir.display().to_string(),
-            cluster: format!("{:x}", options.cluster.id),
-            revision: status.revision,
-            total_key: status.keys,
-            warnings,
-        })
+        let status = backup::restore_member(backup, &options).map_err(Failure::new)?;
+        let data_dir = options.data_dir.display().to_string();
+        let cluster = format!("{:x}", options.cluster.id);
+        let (keys, revision) = (status.keys, status.revision);
+        let noun = if keys == 1 { "key" } else { "keys" };
+        let mut lines = vec![
+            format!("Snapshot restored to {data_dir}"),
+            format!("{keys} {noun}, revision {revision}, new cluster {cluster}"),
+        ];
+        lines.extend(warnings.iter().map(|warning| format!("Warning: {warning}")));
+        Ok(Outcome::new(None, lines)
+            .field("dataDir", data_dir)
+            .field("cluster", cluster)
+            .field("revision", revision)
+            .field("totalKey", keys)
+            .field("warnings", warnings))
     }
 
     fn check_peer_urls(&self, cluster: &Cluster) -> Result<(), Failure> {
@@ -141,41 +142,5 @@ impl Restore {
             warnings.push("--wal-dir is ignored; the log is in the data directory".into());
         }
         warnings
-    }
-}
-
-/// The result of `snapshot restore`.
-#[derive(Clone, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct Restored {
-    data_dir: String,
-    cluster: String,
-    revision: i64,
-    total_key: i64,
-    warnings: Vec<String>,
-}
-
-impl Report for Restored {
-    type Json = Self;
-
-    fn simple(&self, _: Style, out: &mut Vec<u8>) {
-        let Self { data_dir, cluster, revision, total_key, warnings } = self;
-        let keys = if *total_key == 1 { "key" } else { "keys" };
-        let text = format!(
-            "Snapshot restored to {data_dir}\n{total_key} {keys}, revision {revision}, new cluster \
-             {cluster}"
-        );
-        line(out, text.as_bytes(), Style::Plain);
-        for warning in warnings {
-            line(out, format!("Warning: {warning}").as_bytes(), Style::Plain);
-        }
-    }
-
-    fn json(&self, _: Style) -> Self {
-        self.clone()
-    }
-
-    fn table(&self, _: Style) -> Option<Table> {
-        None
     }
 }

@@ -4,21 +4,20 @@
 //! never holds a partial backup.
 
 use std::fs::{self, File};
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::{ProgressBar, ProgressStyle};
 use quorate_client::{Endpoint, Error, SnapshotFormat, SnapshotStream};
-use serde::Serialize;
 use sha2::{Digest, Sha256};
 
 use crate::cli::Session;
-use crate::cli::cluster::status::{cause, fetch_statuses, size};
+use crate::cli::cluster::status::{State, cause, fetch_statuses, size};
 use crate::cli::failure::Failure;
-use crate::cli::options::ClientOptions;
-use crate::cli::output::{Report, Style, Table, line};
+use crate::cli::output::Outcome;
+use crate::output::note;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -50,9 +49,6 @@ pub(super) struct Save {
     /// Format of the file
     #[arg(long = "format", value_name = "FORMAT", value_enum, default_value = "native")]
     file_format: Format,
-
-    #[command(flatten)]
-    pub(super) options: ClientOptions,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -117,20 +113,16 @@ async fn choose_endpoint(session: &Session, allow_stale: bool) -> Result<Endpoin
             causes.join(", ")
         )));
     }
-    let statuses = fetch_statuses(session, unconfirmed).await.into_iter();
-    let statuses = statuses.filter_map(|(endpoint, status)| Some((endpoint, status.ok()?)));
-    let usable = statuses.filter(|(_, status)| !status.quorate_is_stale);
-    let (endpoint, _) = usable.max_by_key(|(_, status)| status.raft_applied_index).ok_or_else(|| {
+    let (states, _) = fetch_statuses(session, unconfirmed).await;
+    let usable = states.into_iter().filter(|it| !it.status.quorate_is_stale);
+    let newest = usable.max_by_key(|it| it.status.raft_applied_index);
+    let State { endpoint, .. } = newest.ok_or_else(|| {
         Failure::new(
             "no endpoint can send a backup; if a member has restarted without a quorum, stop it \
              and copy its data directory",
         )
     })?;
-    // A failure to write to stderr cannot be reported.
-    drop(writeln!(
-        io::stderr(),
-        "Warning: {endpoint} may be behind, so the backup may lack writes"
-    ));
+    note(&format!("Warning: {endpoint} may be behind, so the backup may lack writes"));
     Ok(endpoint)
 }
 
@@ -140,7 +132,7 @@ async fn download(
     format: SnapshotFormat,
     part: &Path,
     file: &Path,
-) -> Result<Saved, Failure> {
+) -> Result<Outcome, Failure> {
     let failed = |error: io::Error| {
         let part = part.display();
         Failure::new(format!("cannot write {part}: {error}; check the path and the disk"))
@@ -180,20 +172,22 @@ async fn download(
     fs::rename(part, file).map_err(failed)?;
     let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
     File::open(folder.unwrap_or(Path::new("."))).and_then(|it| it.sync_all()).map_err(failed)?;
-    let endpoint = snapshot.endpoint().as_given().to_owned();
-    Ok(Saved { file: file.display().to_string(), endpoint, revision, bytes, sha256 })
+    let (file, endpoint) = (file.display().to_string(), snapshot.endpoint().as_given());
+    let size = size(i64::try_from(bytes).unwrap_or(i64::MAX));
+    let text = format!("Snapshot saved at {file}\n{size}, revision {revision}, from {endpoint}");
+    Ok(Outcome::new(None, [text])
+        .field("file", file)
+        .field("endpoint", endpoint)
+        .field("revision", revision)
+        .field("totalSize", bytes)
+        .field("sha256", sha256))
 }
 
 /// Returns a progress bar, which is hidden unless stderr is a terminal.
 fn bar() -> ProgressBar {
-    if !io::stderr().is_terminal() {
-        return ProgressBar::hidden();
-    }
-    let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
-    match ProgressStyle::with_template("{bar:24} {bytes} of about {total_bytes}, {bytes_per_sec}") {
-        Ok(style) => bar.with_style(style),
-        Err(_) => bar,
-    }
+    let template = "{bar:24} {bytes} of about {total_bytes}, {bytes_per_sec}";
+    let style = ProgressStyle::with_template(template).expect("the template is valid");
+    ProgressBar::no_length().with_style(style)
 }
 
 /// The length of a SHA-256 digest.
@@ -222,48 +216,6 @@ impl Checksum {
         let hex = || sum.iter().map(|byte| format!("{byte:02x}")).collect();
         (sum.as_slice() == self.last).then(hex)
     }
-}
-
-/// The result of `snapshot save`.
-struct Saved {
-    file: String,
-    endpoint: String,
-    revision: i64,
-    bytes: u64,
-    sha256: String,
-}
-
-impl Report for Saved {
-    type Json = SavedJson;
-
-    fn simple(&self, _: Style, out: &mut Vec<u8>) {
-        let Self { file, endpoint, revision, bytes, .. } = self;
-        let size = size(i64::try_from(*bytes).unwrap_or(i64::MAX));
-        let text =
-            format!("Snapshot saved at {file}\n{size}, revision {revision}, from {endpoint}");
-        line(out, text.as_bytes(), Style::Plain);
-    }
-
-    fn json(&self, _: Style) -> SavedJson {
-        let Self { file, endpoint, revision, bytes, sha256 } = self;
-        let (file, endpoint, sha256) = (file.clone(), endpoint.clone(), sha256.clone());
-        SavedJson { file, endpoint, revision: *revision, total_size: *bytes, sha256 }
-    }
-
-    fn table(&self, _: Style) -> Option<Table> {
-        None
-    }
-}
-
-/// The JSON form of [`Saved`].
-#[derive(Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct SavedJson {
-    file: String,
-    endpoint: String,
-    revision: i64,
-    total_size: u64,
-    sha256: String,
 }
 
 #[cfg(test)]

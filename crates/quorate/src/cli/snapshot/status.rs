@@ -2,14 +2,11 @@
 
 use clap::Args;
 use quorate_server::backup::hash_kv;
-use serde::Serialize;
 
 use super::BackupFile;
-use crate::cli::Session;
 use crate::cli::cluster::status::size;
 use crate::cli::failure::Failure;
-use crate::cli::options::ClientOptions;
-use crate::cli::output::{Report, Style, Table, line};
+use crate::cli::output::{Outcome, Table};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -29,16 +26,13 @@ Exit status: 0 if the file is valid, 1 if it is not.";
 pub(super) struct Status {
     #[command(flatten)]
     file: BackupFile,
-
-    #[command(flatten)]
-    pub(super) options: ClientOptions,
 }
 
 impl Status {
-    pub(super) fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(super) fn run(self) -> Result<Outcome, Failure> {
         let backup = self.file.load()?;
         let view = backup.store.reader().view();
-        let hash = hash_kv(&view, 0).map_err(|error| Failure::new(error.to_string()))?;
+        let hash = hash_kv(&view, 0).map_err(Failure::new)?;
         let status = view.status();
         let topics = backup.topics.status();
         let source = backup.source.as_ref();
@@ -48,71 +42,29 @@ impl Status {
             .map(|member| format!("{}={}", member.name, member.peer_ur_ls.join(",")))
             .collect();
         members.sort();
-        session.print(&Content(ContentJson {
-            hash,
-            revision: status.revision,
-            total_key: status.keys,
-            total_size: backup.bytes,
-            version: backup.written_by,
-            compacted: status.compacted,
-            topics: topics.topics,
-            messages: topics.messages,
-            cluster: source.map(|source| format!("{:x}", source.cluster)),
-            member: source.map(|source| format!("{:x}", source.member)),
-            members,
-            warnings: backup.warnings,
-        }))
-    }
-}
-
-/// The result of `snapshot status`.
-struct Content(ContentJson);
-
-/// etcdctl's snapshot status, with additional fields.
-#[derive(Clone, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct ContentJson {
-    hash: u32,
-    revision: i64,
-    total_key: i64,
-    total_size: u64,
-    version: String,
-    compacted: i64,
-    topics: u64,
-    messages: u64,
-    cluster: Option<String>,
-    member: Option<String>,
-    members: Vec<String>,
-    warnings: Vec<String>,
-}
-
-impl Content {
-    fn cells(&self) -> [String; 5] {
-        let content = &self.0;
-        [
-            format!("{:x}", content.hash),
-            content.revision.to_string(),
-            content.total_key.to_string(),
-            size(i64::try_from(content.total_size).unwrap_or(i64::MAX)),
-            content.cluster.clone().unwrap_or_else(|| "-".into()),
-        ]
-    }
-}
-
-impl Report for Content {
-    type Json = ContentJson;
-
-    fn simple(&self, _: Style, out: &mut Vec<u8>) {
-        line(out, self.cells().join(", ").as_bytes(), Style::Plain);
-    }
-
-    fn json(&self, _: Style) -> ContentJson {
-        self.0.clone()
-    }
-
-    fn table(&self, _: Style) -> Option<Table> {
-        let mut table = Table::new(["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "CLUSTER"]);
-        table.row(self.cells());
-        Some(table)
+        let cluster = source.map(|source| format!("{:x}", source.cluster));
+        let cells = [
+            format!("{hash:x}"),
+            status.revision.to_string(),
+            status.keys.to_string(),
+            size(i64::try_from(backup.bytes).unwrap_or(i64::MAX)),
+            cluster.clone().unwrap_or_else(|| "-".into()),
+        ];
+        let heading = ["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "CLUSTER"];
+        // The first five fields are those of etcdctl.
+        Ok(Outcome::new(None, [cells.join(", ")])
+            .with_table(Table::new(heading, [cells]))
+            .field("hash", hash)
+            .field("revision", status.revision)
+            .field("totalKey", status.keys)
+            .field("totalSize", backup.bytes)
+            .field("version", &backup.written_by)
+            .field("compacted", status.compacted)
+            .field("topics", topics.topics)
+            .field("messages", topics.messages)
+            .field("cluster", cluster)
+            .field("member", source.map(|source| format!("{:x}", source.member)))
+            .field("members", members)
+            .field("warnings", &backup.warnings))
     }
 }

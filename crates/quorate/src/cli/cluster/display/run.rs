@@ -54,7 +54,7 @@ pub(in crate::cli) async fn run(client: Client, interval: Duration) -> Result<()
         outcome = send_samples(client, interval, sender) => outcome.map_err(Failure::from),
         // Catch signals, so that the terminal is restored.
         signal = supervisor::shutdown_signal() => {
-            signal.map(drop).map_err(io::Error::other).map_err(fail)
+            signal.map(drop).map_err(fail)
         }
     };
     ratatui::restore();
