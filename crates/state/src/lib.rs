@@ -5,6 +5,8 @@
 //! session, checks the alarms, and executes the operation. The trait [`Request`] gives each kind
 //! of operation its type of response.
 //!
+//! [`tasks`] and [`locks`] decide which entries a member proposes without a client's direct request.
+//!
 //! # Invariants
 //!
 //! - The result of an entry depends only on earlier entries. It never depends on a clock, on a
@@ -21,10 +23,12 @@ mod alarms;
 mod authorize;
 mod entry;
 mod growth;
+pub mod locks;
 mod machine;
 mod reply;
 mod request;
 pub mod snapshot;
+pub mod tasks;
 
 pub use alarms::{ALARMS_MAX, Alarms, Cause};
 pub use entry::{Entry, Principal};

@@ -1,0 +1,168 @@
+//! The two users of the leader's lease timers: the task that ends leases, and the queries of
+//! clients. The guarantee and its proof are at [`Lessor`].
+
+use std::time::Duration;
+
+use quorate_proto::lessor::{TimerQuery, TimerState};
+use quorate_store::Lessor;
+
+use super::{Context, Event, Step, Task};
+use crate::Operation;
+
+/// The interval at which the leader checks the timers. A lease ends about three intervals late.
+const TICK: Duration = Duration::from_millis(50);
+
+/// The task that proposes the expiry of leases while this member is the leader.
+#[derive(Debug, Default)]
+pub struct LeaseExpiry {
+    /// The term of the leadership that the other fields belong to.
+    term: Option<u64>,
+    has_timers: bool,
+    /// The reading of the clock at which a timer was found due.
+    due: Option<Duration>,
+    paused_until: Duration,
+}
+
+impl Task for LeaseExpiry {
+    fn step(&mut self, event: Event, context: &Context<'_>) -> Step {
+        let Context { clock, lessor, leader_term, .. } = *context;
+        if self.term != leader_term {
+            let ended = std::mem::replace(self, Self { term: leader_term, ..Self::default() });
+            return ended.term.map_or(Step::Linearize, Step::FreeTimers);
+        }
+        let Some(term) = self.term else { return Step::Sleep(None) };
+        match event {
+            Event::Linearized => self.has_timers = lessor.answer(term, clock, &[]).is_some(),
+            // The pause lets the followers send their renewals too.
+            Event::RenewalsAnswered => self.paused_until = clock() + TICK,
+            Event::Failed => (self.due, self.paused_until) = (None, clock() + TICK),
+            Event::Woken | Event::Applied | Event::NoBackups | Event::Members(_) => {}
+        }
+        if clock() < self.paused_until {
+            return Step::Sleep(Some(self.paused_until));
+        }
+        if !self.has_timers {
+            return Step::Linearize;
+        }
+        match self.due.and_then(|due| lessor.expire(due)) {
+            // This batch had only renewed leases. Other tasks may run before the next one.
+            Some(expiry) if expiry.leases.is_empty() => return Step::Sleep(Some(clock())),
+            Some(expiry) => return Step::Propose(Operation::Expire(expiry)),
+            None => self.due = lessor.tick(clock),
+        }
+        if self.due.is_some() {
+            // A slow read may have delayed renewals that arrived in time.
+            return Step::AnswerRenewals;
+        }
+        self.paused_until = clock() + TICK;
+        Step::Sleep(Some(self.paused_until))
+    }
+}
+
+/// A batch of queries that waits for the confirmation of a leadership. The caller must complete a
+/// linearizable read between [`Self::begin`] and [`Self::finish`].
+#[derive(Debug)]
+pub struct TimerRound {
+    term: u64,
+    queries: Vec<TimerQuery>,
+}
+
+impl TimerRound {
+    /// Accepts queries that have just arrived at the leader of `term`.
+    #[must_use]
+    pub fn begin(lessor: &Lessor, term: u64, now: Duration, queries: Vec<TimerQuery>) -> Self {
+        lessor.on_received(now, &queries);
+        Self { term, queries }
+    }
+
+    /// Answers the queries, unless the leadership has ended. `leader_term` must be sampled after
+    /// the read, because a follower can complete a read too.
+    pub fn finish(
+        self,
+        lessor: &Lessor,
+        leader_term: Option<u64>,
+        clock: impl FnOnce() -> Duration,
+    ) -> Option<Vec<TimerState>> {
+        let term = leader_term.filter(|term| *term == self.term)?;
+        lessor.answer(term, clock, &self.queries)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::etcdserverpb::LeaseGrantRequest;
+
+    use super::super::fixture::{Member, sleep_until};
+    use super::*;
+
+    /// Returns a leader whose timers started at 0, with lease 7 of one second.
+    fn leader_with_lease() -> (Member, LeaseExpiry) {
+        let (mut member, mut task) = (Member::leader(), LeaseExpiry::default());
+        member.apply(Operation::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 1 }));
+        assert_eq!(member.step(&mut task, Event::Woken), Step::Linearize);
+        assert_eq!(member.step(&mut task, Event::Linearized), sleep_until(50));
+        (member, task)
+    }
+
+    fn step_at(member: &mut Member, task: &mut LeaseExpiry, ms: u64, event: Event) -> Step {
+        member.now = Duration::from_millis(ms);
+        member.step(task, event)
+    }
+
+    fn begin_renewal(member: &Member) -> TimerRound {
+        TimerRound::begin(&member.lessor(), 1, member.now, vec![TimerQuery { id: 7, renews: true }])
+    }
+
+    #[test]
+    fn a_lease_expires_after_the_renewals_and_a_pause_and_a_failure_is_retried() {
+        let (mut member, mut task) = leader_with_lease();
+        assert_eq!(step_at(&mut member, &mut task, 999, Event::Woken), sleep_until(1049));
+        for start in [1049, 1149] {
+            let mut step = |ms, event| step_at(&mut member, &mut task, start + ms, event);
+            assert_eq!(step(0, Event::Woken), Step::AnswerRenewals);
+            assert_eq!(step(0, Event::RenewalsAnswered), sleep_until(start + 50));
+            assert_eq!(step(49, Event::Woken), sleep_until(start + 50));
+            let Step::Propose(expiry) = step(50, Event::Woken) else { panic!("no expiry") };
+            if start == 1049 {
+                assert_eq!(step(50, Event::Failed), sleep_until(start + 100));
+            } else {
+                member.apply(expiry);
+            }
+        }
+        assert!(member.state.store().reader().leases().is_empty());
+        assert_eq!(member.step(&mut task, Event::Applied), sleep_until(1249));
+    }
+
+    #[test]
+    fn a_renewal_that_arrives_during_the_pause_saves_a_due_lease() {
+        let (mut member, mut task) = leader_with_lease();
+        assert_eq!(step_at(&mut member, &mut task, 1000, Event::Woken), Step::AnswerRenewals);
+        assert_eq!(member.step(&mut task, Event::RenewalsAnswered), sleep_until(1050));
+        let round = begin_renewal(&member);
+        assert_eq!(step_at(&mut member, &mut task, 1050, Event::Woken), sleep_until(1100));
+        assert_eq!(round.finish(&member.lessor(), Some(1), || member.now).unwrap()[0].ttl, 1);
+    }
+
+    #[test]
+    fn a_new_term_frees_the_timers_and_starts_them_only_after_a_read() {
+        let (mut member, mut task) = leader_with_lease();
+        member.leader_term = Some(3);
+        assert_eq!(step_at(&mut member, &mut task, 5000, Event::Linearized), Step::FreeTimers(1));
+        assert_eq!(member.step(&mut task, Event::Woken), Step::Linearize);
+        assert_eq!(member.step(&mut task, Event::Failed), sleep_until(5050));
+        assert_eq!(step_at(&mut member, &mut task, 5050, Event::Woken), Step::Linearize);
+        assert_eq!(member.step(&mut task, Event::Linearized), sleep_until(5100));
+        member.leader_term = None;
+        assert_eq!(member.step(&mut task, Event::Woken), Step::FreeTimers(3));
+        assert_eq!(member.step(&mut task, Event::Woken), Step::Sleep(None));
+    }
+
+    #[test]
+    fn a_renewal_is_not_answered_after_its_leadership() {
+        let (member, _) = leader_with_lease();
+        for leader_term in [None, Some(2)] {
+            let round = begin_renewal(&member);
+            assert_eq!(round.finish(&member.lessor(), leader_term, || member.now), None);
+        }
+    }
+}

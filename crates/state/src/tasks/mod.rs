@@ -1,0 +1,148 @@
+//! The decisions of a member's background tasks.
+//!
+//! A [`Task`] performs no I/O and has no clock of its own. It returns one [`Step`] at a time. Its
+//! *runner* performs the step, and reports the result as an [`Event`]. The server has one runner
+//! for all tasks, and the simulator has another.
+
+mod compaction;
+mod expiry;
+mod quota;
+mod redelivery;
+
+use std::fmt;
+use std::time::Duration;
+
+use quorate_store::Lessor;
+
+pub use self::compaction::{AutoCompaction, Compaction};
+pub use self::expiry::{LeaseExpiry, TimerRound};
+pub use self::quota::{MemberHealth, QuotaCheck, Usage};
+pub use self::redelivery::Redelivery;
+use crate::{Alarms, Operation};
+
+/// A background task of one member.
+pub trait Task {
+    /// Handles the result of the previous step, and returns the next one. The first event is
+    /// [`Event::Woken`].
+    fn step(&mut self, event: Event, context: &Context<'_>) -> Step;
+}
+
+/// The local member, as a task sees it during one call.
+#[derive(Clone, Copy)]
+pub struct Context<'a> {
+    /// The monotonic clock. A task reads it after the state, so that no timer starts too early.
+    pub clock: &'a dyn Fn() -> Duration,
+    /// The member's term, if it considers itself the leader.
+    pub leader_term: Option<u64>,
+    /// The keys.
+    pub store: &'a quorate_store::Reader,
+    /// The topics.
+    pub topics: &'a quorate_queue::Reader,
+    /// The lease timers.
+    pub lessor: &'a Lessor,
+    /// The cluster's alarms.
+    pub alarms: &'a Alarms,
+    /// The member's quota and usage.
+    pub usage: Usage,
+}
+
+impl fmt::Debug for Context<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Context").field("leader_term", &self.leader_term).finish_non_exhaustive()
+    }
+}
+
+/// The work that a task requests. A change of the leadership may interrupt it with
+/// [`Event::Failed`].
+#[derive(Clone, Debug, PartialEq)]
+pub enum Step {
+    /// Waits until the deadline, if there is one. The runner may wake the task earlier, and must do
+    /// so when the leadership changes.
+    Sleep(Option<Duration>),
+    /// Completes a linearizable read.
+    Linearize,
+    /// Proposes an operation as the member itself, and waits until it is applied.
+    Propose(Operation),
+    /// Waits until the renewals that have arrived at this member are answered.
+    AnswerRenewals,
+    /// Calls [`Lessor::step_down`] with this term. The call is slow, so it may finish later.
+    FreeTimers(u64),
+    /// Aborts the backups that delay a compaction, and waits until their memory is free.
+    AbortBackups,
+    /// Lists the members as the leader sees them.
+    ListMembers,
+    /// Starts a snapshot, without waiting for it.
+    TakeSnapshot,
+}
+
+/// The result of a [`Step`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Event {
+    /// The sleep has ended, or a step without a result of its own has finished.
+    Woken,
+    /// The local state includes everything that was committed before the step.
+    Linearized,
+    /// The operation was applied.
+    Applied,
+    /// The earlier renewals were answered.
+    RenewalsAnswered,
+    /// No backup delays a compaction, so none was aborted.
+    NoBackups,
+    /// The current members.
+    Members(Vec<MemberHealth>),
+    /// The step failed or was interrupted. A proposal may still be applied.
+    Failed,
+}
+
+/// A member for the tests of the tasks.
+#[cfg(test)]
+mod fixture {
+    use quorate_raft::{Index, Term};
+    use quorate_replica::{Command, ReplyMode, StateMachine};
+
+    use super::*;
+    use crate::{Entry, ServerState};
+
+    pub(super) struct Member {
+        pub(super) state: ServerState,
+        pub(super) now: Duration,
+        pub(super) leader_term: Option<u64>,
+        pub(super) usage: Usage,
+    }
+
+    impl Member {
+        /// Returns the leader of term 1, with an empty state and no quota.
+        pub(super) fn leader() -> Self {
+            let usage = Usage { limit: u64::MAX, data: 0, sessions: 0 };
+            Self { state: ServerState::default(), now: Duration::ZERO, leader_term: Some(1), usage }
+        }
+
+        pub(super) fn lessor(&self) -> Lessor {
+            self.state.store().lessor(Duration::ZERO)
+        }
+
+        pub(super) fn step(&self, task: &mut impl Task, event: Event) -> Step {
+            let context = Context {
+                clock: &|| self.now,
+                leader_term: self.leader_term,
+                store: &self.state.store().reader(),
+                topics: &self.state.topics().reader(),
+                lessor: &self.lessor(),
+                alarms: self.state.alarms(),
+                usage: self.usage,
+            };
+            task.step(event, &context)
+        }
+
+        pub(super) fn apply(&mut self, operation: Operation) {
+            let (index, term) = (Index::new(1), Term::new(self.leader_term.unwrap_or(1)));
+            let body = Entry::from(operation).encode();
+            let command = Command { index, term, body, reply_mode: ReplyMode::NoReply };
+            self.state.apply(&[command], &mut Vec::new());
+        }
+    }
+
+    pub(super) fn sleep_until(milliseconds: u64) -> Step {
+        Step::Sleep(Some(Duration::from_millis(milliseconds)))
+    }
+}

@@ -1,0 +1,282 @@
+//! A member's quota, and the task that raises and clears alarms (`docs/operating/quota.md`).
+//!
+//! Every proposal follows a linearizable read. A member that lags or replays its log would
+//! otherwise act on an old usage or an old alarm.
+//!
+//! **Invariant:** the limit and the usage are local, so they never influence apply. They only
+//! decide which operations this member proposes.
+
+use std::time::Duration;
+
+use quorate_proto::entry::{ClearAlarm, RaiseAlarm, TrimSessions};
+
+use super::{Context, Event, Step, Task};
+use crate::{Cause, Operation};
+
+/// The time between two checks of the usage.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The time after which a full member repeats its alarm. Only an applied entry resumes a compaction
+/// that a reader has delayed, and a full cluster may have no other entries.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The number of election timeouts after which the leader manages a silent member's alarm.
+const SILENCE_MAX: u32 = 3;
+
+/// The usage of an empty state. It is not 0, because tools divide by it.
+const EMPTY_BYTES: u64 = 4096;
+
+/// The divisor of the quota that yields the share of the sessions.
+const SESSIONS_DIVISOR: u64 = 4;
+
+/// The memory that sessions may use under any quota, so that retries stay safe.
+const SESSION_BYTES_MIN: u64 = 16 << 20;
+
+/// A member's quota, and the estimated memory of its state. All fields are in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Usage {
+    /// The quota.
+    pub limit: u64,
+    /// The memory of the store, the topics and the users.
+    pub data: u64,
+    /// The memory of the sessions.
+    pub sessions: u64,
+}
+
+impl Usage {
+    /// Returns the bytes that count against the quota. Clients cannot delete sessions, so sessions
+    /// alone never sustain an alarm.
+    #[must_use]
+    pub fn used(self) -> u64 {
+        EMPTY_BYTES + self.data + self.sessions.min(self.limit / SESSIONS_DIVISOR)
+    }
+
+    /// Returns whether the state exceeds the quota.
+    #[must_use]
+    pub fn is_exceeded(self) -> bool {
+        self.limit < self.used()
+    }
+
+    /// Returns the request that trims the sessions, if they exceed their share.
+    #[must_use]
+    pub fn trim(self) -> Option<TrimSessions> {
+        let share = SESSION_BYTES_MIN.max(self.limit / SESSIONS_DIVISOR);
+        (share < self.sessions).then_some(TrimSessions { bytes_max: share - share / 16 })
+    }
+
+    /// Returns whether a tenth of `quota` is free. The margin prevents a flapping alarm.
+    fn can_clear(self, quota: u64) -> bool {
+        self.used() <= quota - quota / 10
+    }
+}
+
+/// A member, as its leader sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemberHealth {
+    /// The member's id.
+    pub id: u64,
+    /// The time since its last message, or [`Duration::MAX`] if the leader does not know it.
+    pub silence: Duration,
+    /// False if its disk is full. It then cannot propose.
+    pub has_disk_space: bool,
+}
+
+/// The task that manages the alarms and the size of the sessions. Each check proposes at most one
+/// operation. Its runner should wake it as soon as an alarm or a trim is due.
+#[derive(Debug)]
+pub struct QuotaCheck {
+    member: u64,
+    silence_max: Duration,
+    /// The time at which this member repeats its alarm.
+    repeat_at: Duration,
+    /// The compacted revision at the end of the previous check.
+    compacted: Option<i64>,
+}
+
+impl Task for QuotaCheck {
+    fn step(&mut self, event: Event, context: &Context<'_>) -> Step {
+        let Context { usage, alarms, .. } = *context;
+        let step = match event {
+            Event::Woken => {
+                let is_due = !alarms.is_empty() || usage.is_exceeded() || usage.trim().is_some();
+                is_due.then_some(Step::Linearize)
+            }
+            Event::Linearized => match usage.trim() {
+                Some(trim) => Some(Step::Propose(Operation::TrimSessions(trim))),
+                // An alarm stops the writes of the whole cluster, so the backups must go first.
+                None if usage.is_exceeded() => Some(Step::AbortBackups),
+                None => self.check_alarms(context),
+            },
+            Event::NoBackups => self.check_alarms(context),
+            Event::Members(members) => self.clear_for_absent(context, &members),
+            Event::Applied | Event::RenewalsAnswered | Event::Failed => None,
+        };
+        step.unwrap_or_else(|| self.finish_check(context))
+    }
+}
+
+impl QuotaCheck {
+    /// Returns the task of the member with this id.
+    #[must_use]
+    pub fn new(member: u64, election_timeout: Duration) -> Self {
+        let silence_max = SILENCE_MAX * election_timeout;
+        Self { member, silence_max, repeat_at: Duration::ZERO, compacted: None }
+    }
+
+    fn check_alarms(&mut self, context: &Context<'_>) -> Option<Step> {
+        let (Context { usage, alarms, .. }, member) = (*context, self.member);
+        let now = (context.clock)();
+        let must_raise = match alarms.of(member) {
+            None => usage.is_exceeded(),
+            Some(Cause::Operator) => false,
+            Some(Cause::Quota(_)) if usage.can_clear(usage.limit) => return Some(clear(member)),
+            Some(Cause::Quota(_)) => self.repeat_at <= now,
+        };
+        if must_raise {
+            self.repeat_at = now + REPEAT_INTERVAL;
+            let raise = RaiseAlarm { member, quota: usage.limit };
+            return Some(Step::Propose(Operation::RaiseAlarm(raise)));
+        }
+        let has_others = self.alarms_of_others(context).next().is_some();
+        (has_others && context.leader_term.is_some()).then_some(Step::ListMembers)
+    }
+
+    /// Clears the alarm of a removed member, or that of a silent member whose quota the state fits.
+    /// A member with a full disk is treated as silent.
+    fn clear_for_absent(&self, context: &Context<'_>, members: &[MemberHealth]) -> Option<Step> {
+        let is_obsolete = |&(id, quota): &(u64, u64)| {
+            members.iter().find(|member| member.id == id).is_none_or(|member| {
+                let is_silent = self.silence_max <= member.silence || !member.has_disk_space;
+                is_silent && context.usage.can_clear(quota)
+            })
+        };
+        self.alarms_of_others(context).find(is_obsolete).map(|(id, _)| clear(id))
+    }
+
+    /// Returns the id and the quota of each other member that has raised an alarm.
+    fn alarms_of_others(&self, context: &Context<'_>) -> impl Iterator<Item = (u64, u64)> {
+        context.alarms.iter().filter_map(|(id, cause)| match cause {
+            Cause::Quota(quota) => (id != self.member).then_some((id, quota)),
+            Cause::Operator => None,
+        })
+    }
+
+    fn finish_check(&mut self, context: &Context<'_>) -> Step {
+        let store = context.store.status();
+        let has_compacted =
+            self.compacted.replace(store.compacted).is_some_and(|old| old < store.compacted);
+        // The usage omits tombstones, and only checkpoints release the compacted ones.
+        if has_compacted && context.usage.limit / 4 < store.usage.tombstones {
+            return Step::TakeSnapshot;
+        }
+        Step::Sleep(Some((context.clock)() + CHECK_INTERVAL))
+    }
+}
+
+fn clear(member: u64) -> Step {
+    Step::Propose(Operation::ClearAlarm(ClearAlarm { member }))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::entry::ActivateAlarm;
+    use quorate_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest};
+
+    use super::super::fixture::{Member, sleep_until};
+    use super::*;
+
+    const QUOTA: u64 = 100_000;
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn member_using(used: u64) -> (Member, QuotaCheck) {
+        let usage = Usage { limit: QUOTA, data: used - EMPTY_BYTES, sessions: 0 };
+        (Member { usage, ..Member::leader() }, QuotaCheck::new(1, SECOND))
+    }
+
+    fn raise(member: u64) -> Operation {
+        Operation::RaiseAlarm(RaiseAlarm { member, quota: QUOTA })
+    }
+
+    /// Returns the step that follows the read of a check.
+    fn check(member: &Member, task: &mut QuotaCheck) -> Step {
+        assert_eq!(member.step(task, Event::Woken), Step::Linearize);
+        member.step(task, Event::Linearized)
+    }
+
+    #[test]
+    fn an_alarm_is_raised_above_the_quota_after_a_read_and_the_backups() {
+        let (member, mut task) = member_using(QUOTA);
+        assert_eq!(member.step(&mut task, Event::Woken), sleep_until(100));
+        let (member, mut task) = member_using(QUOTA + 1);
+        assert_eq!(check(&member, &mut task), Step::AbortBackups);
+        assert_eq!(check(&member, &mut task), Step::AbortBackups, "an abort restarts the check");
+        assert_eq!(member.step(&mut task, Event::NoBackups), Step::Propose(raise(1)));
+        assert_eq!(member.step(&mut task, Event::Failed), sleep_until(100));
+    }
+
+    #[test]
+    fn an_alarm_is_repeated_until_a_tenth_is_free() {
+        let (mut member, mut task) = member_using(90_001);
+        member.apply(raise(1));
+        assert_eq!(check(&member, &mut task), Step::Propose(raise(1)));
+        member.now = SECOND;
+        assert_eq!(check(&member, &mut task), sleep_until(1100));
+        member.now = REPEAT_INTERVAL;
+        assert_eq!(check(&member, &mut task), Step::Propose(raise(1)));
+        member.usage.data -= 1;
+        assert_eq!(check(&member, &mut task), clear(1));
+        assert!(Usage { limit: u64::MAX, data: 1 << 60, sessions: 0 }.can_clear(u64::MAX));
+    }
+
+    #[test]
+    fn the_alarms_of_an_operator_are_left_alone() {
+        let (mut member, mut task) = member_using(EMPTY_BYTES);
+        for id in [1, 2] {
+            member.apply(Operation::ActivateAlarm(ActivateAlarm { member: id }));
+        }
+        assert_eq!(check(&member, &mut task), sleep_until(100));
+    }
+
+    #[test]
+    fn the_leader_clears_the_alarm_of_a_member_that_cannot_do_so() {
+        let healthy = MemberHealth { id: 2, silence: 2 * SECOND, has_disk_space: true };
+        let silent = MemberHealth { silence: 3 * SECOND, ..healthy };
+        for (used, other, is_cleared) in [
+            (90_000, healthy, false),
+            (90_000, silent, true),
+            (90_000, MemberHealth { has_disk_space: false, ..healthy }, true),
+            (90_001, silent, false),
+            (90_001, MemberHealth { id: 3, ..healthy }, true),
+        ] {
+            let (mut member, mut task) = member_using(used);
+            member.apply(raise(2));
+            assert_eq!(check(&member, &mut task), Step::ListMembers);
+            let step = member.step(&mut task, Event::Members(vec![other]));
+            assert_eq!(step, if is_cleared { clear(2) } else { sleep_until(100) }, "{other:?}");
+            member.leader_term = None;
+            assert_eq!(check(&member, &mut task), sleep_until(100));
+        }
+    }
+
+    #[test]
+    fn sessions_are_trimmed_and_never_sustain_an_alarm() {
+        let (mut member, mut task) = member_using(EMPTY_BYTES);
+        member.usage.sessions = SESSION_BYTES_MIN;
+        assert_eq!(member.step(&mut task, Event::Woken), sleep_until(100));
+        member.usage.sessions += 1;
+        let trim = Operation::TrimSessions(TrimSessions { bytes_max: 15 << 20 });
+        assert_eq!(check(&member, &mut task), Step::Propose(trim));
+    }
+
+    #[test]
+    fn a_compaction_of_many_tombstones_starts_one_snapshot() {
+        let (mut member, mut task) = member_using(EMPTY_BYTES);
+        let key = bytes::Bytes::from(vec![b'k'; 30_000]);
+        member.apply(Operation::Put(PutRequest { key: key.clone(), ..Default::default() }));
+        member.apply(Operation::DeleteRange(DeleteRangeRequest { key, ..Default::default() }));
+        assert_eq!(member.step(&mut task, Event::Woken), sleep_until(100));
+        member.apply(Operation::Compact(CompactionRequest { revision: 3, physical: false }));
+        assert_eq!(member.step(&mut task, Event::Woken), Step::TakeSnapshot);
+        assert_eq!(member.step(&mut task, Event::Woken), sleep_until(100));
+    }
+}

@@ -1,0 +1,160 @@
+//! The task that redelivers unacknowledged messages (`docs/using/queue.md`).
+//!
+//! Every member starts a timer when it sees a new delivery, so a change of leaders restarts no
+//! timer. Only the leader proposes redeliveries.
+//!
+//! **Invariant:** no redelivery is early. A timer starts after its take was committed, and nothing
+//! can extend a delivery. A late proposal by a former leader is therefore correct or has no effect.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_proto::v1;
+use quorate_queue::Reader;
+use quorate_queue::check::MESSAGES_MAX;
+
+use super::{Context, Event, Step, Task};
+use crate::Operation;
+
+/// The delay after a failed proposal.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The number of timers that never cause a sweep.
+const SWEEP_TIMERS_MIN: usize = 1024;
+
+/// The task that redelivers expired messages. Its runner must wake it after each new delivery.
+///
+/// An acknowledgement leaves its timer behind. Whenever the number of timers has doubled, a sweep
+/// removes such timers. The limit on messages in flight therefore also bounds the timers.
+#[derive(Debug, Default)]
+pub struct Redelivery {
+    deadlines: BTreeSet<(Duration, u64)>,
+    /// The highest delivery number that received a timer.
+    last_delivery: u64,
+    /// The number of timers after the last sweep.
+    kept: usize,
+    paused_until: Duration,
+}
+
+impl Task for Redelivery {
+    fn step(&mut self, event: Event, context: &Context<'_>) -> Step {
+        self.start_timers(context.topics, context.clock);
+        if context.leader_term.is_none() {
+            return Step::Sleep(None);
+        }
+        let now = (context.clock)();
+        if event == Event::Failed {
+            self.paused_until = now + RETRY_DELAY;
+        }
+        if now < self.paused_until {
+            return Step::Sleep(Some(self.paused_until));
+        }
+        let deliveries = self.due(context.topics, now);
+        if deliveries.is_empty() {
+            return Step::Sleep(self.deadlines.first().map(|(deadline, _)| *deadline));
+        }
+        Step::Propose(Operation::Redeliver(v1::Redelivery { deliveries }))
+    }
+}
+
+impl Redelivery {
+    /// Starts a timer for each new delivery.
+    fn start_timers(&mut self, topics: &Reader, clock: impl FnOnce() -> Duration) {
+        let deliveries = topics.deliveries_after(self.last_delivery);
+        // Read the clock afterwards, so that no timer starts before its delivery.
+        let now = clock();
+        for (delivery, ack_within) in deliveries {
+            self.deadlines.insert((now + ack_within, delivery));
+            self.last_delivery = delivery;
+        }
+        if self.deadlines.len() > SWEEP_TIMERS_MIN.max(2 * self.kept) {
+            self.deadlines.retain(|(_, delivery)| topics.is_in_flight(*delivery));
+            self.kept = self.deadlines.len();
+        }
+    }
+
+    /// Returns a batch of expired deliveries. A timer remains until its delivery is no longer in
+    /// flight, so a failed proposal is repeated.
+    fn due(&mut self, topics: &Reader, now: Duration) -> Vec<u64> {
+        let expired = self.deadlines.range(..=(now, u64::MAX)).take(MESSAGES_MAX).copied();
+        let (due, finished): (Vec<_>, _) =
+            expired.partition(|(_, delivery)| topics.is_in_flight(*delivery));
+        for timer in &finished {
+            self.deadlines.remove(timer);
+        }
+        due.into_iter().map(|(_, delivery)| delivery).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_proto::v1::{AckRequest, AppendRequest, CreateTopicRequest, TakeRequest};
+
+    use super::super::fixture::{Member, sleep_until};
+    use super::*;
+
+    fn deliver(member: &mut Member, ack_within_ms: u64) {
+        let topic = || "t".to_owned();
+        member.apply(Operation::CreateTopic(CreateTopicRequest { topic: topic() }));
+        let messages = vec!["m".into()];
+        member.apply(Operation::Append(AppendRequest { topic: topic(), messages }));
+        member.apply(Operation::Take(TakeRequest { topic: topic(), max: 1, ack_within_ms }));
+    }
+
+    fn ack(member: &mut Member, delivery: u64) {
+        member.apply(Operation::Ack(AckRequest { topic: "t".into(), deliveries: vec![delivery] }));
+    }
+
+    fn step_at(member: &mut Member, task: &mut Redelivery, ms: u64, event: Event) -> Step {
+        member.now = Duration::from_millis(ms);
+        member.step(task, event)
+    }
+
+    fn redeliver(deliveries: &[u64]) -> Step {
+        Step::Propose(Operation::Redeliver(v1::Redelivery { deliveries: deliveries.to_vec() }))
+    }
+
+    #[test]
+    fn a_delivery_is_due_from_its_deadline_until_it_ends() {
+        let (mut member, mut task) = (Member::leader(), Redelivery::default());
+        deliver(&mut member, 100);
+        assert_eq!(step_at(&mut member, &mut task, 0, Event::Woken), sleep_until(100));
+        deliver(&mut member, 20);
+        let mut step = |ms, event| step_at(&mut member, &mut task, ms, event);
+        assert_eq!(step(10, Event::Woken), sleep_until(30));
+        assert_eq!(step(29, Event::Woken), sleep_until(30));
+        assert_eq!(step(30, Event::Woken), redeliver(&[2]));
+        assert_eq!(step(40, Event::Failed), sleep_until(140));
+        assert_eq!(step(139, Event::Woken), sleep_until(140));
+        assert_eq!(step(140, Event::Woken), redeliver(&[2, 1]));
+        ack(&mut member, 2);
+        assert_eq!(member.step(&mut task, Event::Applied), redeliver(&[1]));
+        ack(&mut member, 1);
+        assert_eq!(member.step(&mut task, Event::Applied), Step::Sleep(None));
+    }
+
+    #[test]
+    fn a_new_leader_keeps_the_timers_that_it_started_as_a_follower() {
+        let mut member = Member { leader_term: None, ..Member::leader() };
+        let mut task = Redelivery::default();
+        deliver(&mut member, 100);
+        for ms in [0, 100] {
+            assert_eq!(step_at(&mut member, &mut task, ms, Event::Woken), Step::Sleep(None));
+        }
+        member.leader_term = Some(2);
+        assert_eq!(member.step(&mut task, Event::Woken), redeliver(&[1]));
+    }
+
+    #[test]
+    fn timers_of_acknowledged_deliveries_do_not_accumulate() {
+        let (mut member, mut task) = (Member::leader(), Redelivery::default());
+        deliver(&mut member, 1000);
+        for delivery in (2..).take(3 * SWEEP_TIMERS_MIN) {
+            deliver(&mut member, 1000);
+            member.step(&mut task, Event::Woken);
+            ack(&mut member, delivery);
+            assert!(task.deadlines.len() <= SWEEP_TIMERS_MIN);
+        }
+        assert_eq!(step_at(&mut member, &mut task, 1000, Event::Woken), redeliver(&[1]));
+    }
+}
