@@ -18,6 +18,7 @@ Usage: cargo xtask <COMMAND>
 Commands:
   ci       the lints: fmt, clippy, doc, tidy and package; stops at the first failure
   tidy     checks crate dependencies, names, comments, folders and links
+  lines    counts the product's lines of code, without blanks, comments, tests and test tools
   explore  checks all runs of the Raft core within small bounds; see --help
   faults   injects faults into real members under load, and checks the history; see --help
   fuzz     searches for inputs that break a decoder; see --help
@@ -31,6 +32,7 @@ fn main() -> ExitCode {
     let result = match arguments[..] {
         ["ci"] => ci::run(&root()),
         ["tidy"] => tidy::run(&root()),
+        ["lines"] => tidy::print_lines(&root()),
         ["faults", ref rest @ ..] => faults::run(&root(), rest),
         ["explore", ref rest @ ..] => explore::run(&root(), rest),
         ["fuzz", "help" | "--help" | "-h"] => print(fuzz::USAGE),

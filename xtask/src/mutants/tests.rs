@@ -39,8 +39,9 @@ fn workspace(name: &str, raft: &str) -> PathBuf {
     let package = |name| {
         format!("[package]\nname = 'quorate-{name}'\nedition = '2024'\n[lib]\ndoctest = false\n")
     };
-    let dependency = "[dependencies]\nquorate-raft.path = '../raft'\n";
-    let manifest = "[workspace]\nmembers = ['crates/*']\n[profile.mutants]\ninherits = 'dev'\n";
+    let dependency = "[dependencies]\nquorate-raft.path = '../../crates/raft'\n";
+    let manifest =
+        "[workspace]\nmembers = ['crates/*', 'testing/sim']\n[profile.mutants]\ninherits = 'dev'\n";
     for (path, text) in [
         (".gitignore", "/target"),
         ("Cargo.toml", manifest),

@@ -79,7 +79,7 @@ impl Results {
         let crates = arguments.crates.iter().map(|name| Ok((*name, hash_crate(name)? ^ quick)));
         let simulator = match arguments.sim_seeds {
             0 => None,
-            seeds => Some(hash_crate(&"sim")?.wrapping_add(seeds)),
+            seeds => Some(hash_folder(&root.join("testing/sim"))?.wrapping_add(seeds)),
         };
         let survivors = fs::read_to_string(root.join(SURVIVORS));
         let explained = parse_survivors(&survivors.context(format!("cannot read {SURVIVORS}"))?)?;

@@ -43,8 +43,9 @@ fn workspace(name: &str) -> PathBuf {
         fs::remove_dir_all(&root).unwrap();
     }
     let package = |name| format!("[package]\nname = 'quorate-{name}'\nedition = '2024'\n");
-    let dependency = "[dependencies]\nquorate-raft.path = '../raft'\n";
-    let manifest = "[workspace]\nmembers = ['crates/*']\n[profile.mutants]\ninherits = 'dev'\n";
+    let dependency = "[dependencies]\nquorate-raft.path = '../../crates/raft'\n";
+    let manifest =
+        "[workspace]\nmembers = ['crates/*', 'testing/sim']\n[profile.mutants]\ninherits = 'dev'\n";
     let explained = format!(
         "Nothing calls it.\n{FILE}: replace + with * | {}\n",
         SOURCE.lines().nth(6).unwrap()

@@ -50,10 +50,11 @@ struct Crate<'a> {
     text: &'a str,
 }
 
-/// Returns the crates under `crates/`.
+/// Returns the crates under `crates/` and `testing/`.
 fn crates(tree: &Tree) -> impl Iterator<Item = Crate<'_>> {
     tree.ending("/Cargo.toml").filter_map(|(path, text)| {
-        let name = path.strip_prefix("crates/")?.strip_suffix("/Cargo.toml")?;
+        let folder = path.strip_prefix("crates/").or_else(|| path.strip_prefix("testing/"))?;
+        let name = folder.strip_suffix("/Cargo.toml")?;
         (!name.contains('/')).then_some(Crate { name, path, text })
     })
 }
@@ -69,7 +70,7 @@ impl<'a> Crate<'a> {
     }
 }
 
-/// Checks that each crate depends only on lower layers.
+/// Checks that each crate depends only on lower layers, and the product on no test tool.
 pub(super) fn arrows(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
     for member in crates(tree) {
@@ -80,7 +81,9 @@ pub(super) fn arrows(tree: &Tree) -> Vec<Finding> {
         };
         for dependency in member.dependencies(&[Role::Normal, Role::Build]) {
             let Some(ours) = dependency.name.strip_prefix("quorate-") else { continue };
-            if !allowed.contains(&"*") && !allowed.contains(&ours) {
+            let is_test_tool = tree.text(&format!("testing/{ours}/Cargo.toml")).is_some();
+            let is_allowed = allowed.contains(&"*") || allowed.contains(&ours);
+            if !is_allowed || is_test_tool && member.path.starts_with("crates/") {
                 let cause = format!("{} must not depend on {}", member.name, dependency.name);
                 let fix = "move the code to the crate that may, or pass it in as a value or trait";
                 findings.push(member.finding(dependency.line, cause, fix));
@@ -230,6 +233,16 @@ mod tests {
         let grpc = "[dependencies]\nquorate-proto = { workspace = true, features = [\"grpc\"] }\n";
         is_good(asynchronous, "crates/client/Cargo.toml", grpc);
         is_bad(asynchronous, "crates/store/Cargo.toml", grpc, "feature grpc");
+    }
+
+    #[test]
+    fn the_product_depends_on_no_test_tool() {
+        let findings = |manifest| {
+            let files = [("testing/sim/Cargo.toml", ""), ("crates/quorate/Cargo.toml", manifest)];
+            arrows(&Tree::sample(files)).len()
+        };
+        assert_eq!(findings("[dependencies]\nquorate-sim.workspace = true\n"), 1);
+        assert_eq!(findings("[dev-dependencies]\nquorate-sim.workspace = true\n"), 0);
     }
 
     #[test]

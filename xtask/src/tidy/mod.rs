@@ -5,6 +5,7 @@
 
 mod crates;
 mod layout;
+mod lines;
 mod links;
 mod manifest;
 mod names;
@@ -18,6 +19,7 @@ use std::path::Path;
 use anyhow::bail;
 
 use crate::print;
+pub(crate) use lines::print_lines;
 use tree::Tree;
 
 /// A violation of a rule.

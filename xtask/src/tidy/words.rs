@@ -51,12 +51,16 @@ pub(super) fn forbidden(tree: &Tree) -> Vec<Finding> {
     findings
 }
 
-/// Finds clocks, sleeps and hash order below the node. Benchmarks are exempt.
+/// Finds clocks, sleeps and hash order below the node. Benchmarks and programs are exempt.
 pub(super) fn impure(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
     let is_pure = |path: &str| {
-        let below = |name: &str| path.starts_with(&format!("crates/{name}/"));
-        PURE.iter().any(|name| below(name)) && !path.contains("/benches/")
+        let below = |name: &str| {
+            ["crates", "testing"].iter().any(|top| path.starts_with(&format!("{top}/{name}/")))
+        };
+        PURE.iter().any(|name| below(name))
+            && !path.contains("/benches/")
+            && !path.starts_with("testing/sim/cli/")
     };
     for (path, text) in tree.ending(".rs").filter(|(path, _)| is_pure(path)) {
         for (position, line) in text.lines().enumerate() {
