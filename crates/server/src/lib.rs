@@ -29,11 +29,12 @@ mod tasks;
 pub use common::duration::parse_duration;
 pub use common::initial_cluster::{Cluster, ClusterError, InitialMember, check_url};
 pub use member::auth::config::{AuthConfig, Password, TokenProvider};
+pub use net::cors::WebAccess;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub use net::fuzzing;
 pub use net::listen::{ClientListener, Scope};
-pub use rest::WebAccess;
+pub use server::first_start::FirstStartError;
 pub use server::{Server, ServerConfig, ServerError};
 pub use tasks::compaction::AutoCompaction;
 pub use tasks::root_reset::{ResetError, reset_root};

@@ -11,16 +11,15 @@
 
 mod error;
 pub(crate) mod etcd;
-pub(crate) mod first_start;
 mod load;
 mod restore;
+pub(crate) mod restored;
 #[cfg(test)]
 mod tests;
 mod write;
 
 pub use error::BackupError;
 pub use etcd::hash_kv;
-pub use first_start::FirstStartError;
 pub use load::{Backup, HashCheck};
 pub use restore::{RestoreError, RestoreOptions, restore, restore_member};
 pub use write::{BackupInfo, write};

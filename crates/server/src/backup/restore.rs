@@ -22,8 +22,8 @@ use quorate_replica::{Members, StateMachine, WriteSnapshot};
 use quorate_store::{AdvanceError, Status};
 
 use super::Backup;
-use super::first_start::FirstStart;
-use crate::common::initial_cluster::{Cluster, InitialMember};
+use super::restored::Restored;
+use crate::common::initial_cluster::{Cluster, ClusterError, InitialMember};
 use crate::state_machine::{Attributes, ServerState};
 
 /// The subdirectory for incomplete files. A data directory that holds only this subdirectory is
@@ -53,16 +53,8 @@ impl RestoreOptions {
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// The member's name is not in the initial cluster.
-    #[error(
-        "'{name}' is not in the initial cluster ({known}); add it there, or set the name to one of \
-         these"
-    )]
-    UnknownName {
-        /// The name.
-        name: String,
-        /// The names in the initial cluster.
-        known: String,
-    },
+    #[error(transparent)]
+    Cluster(#[from] ClusterError),
     /// The data directory already holds a member's data.
     #[error(
         "{path} already holds the data of a quorate member; choose a new directory, or stop that \
@@ -103,10 +95,7 @@ pub fn restore(
     bootstrap: impl FnOnce(&RealDisk, Identity, Members, WriteSnapshot) -> io::Result<()>,
 ) -> Result<Status, RestoreError> {
     let RestoreOptions { name, cluster, data_dir, revision_bump } = options;
-    let member = cluster.member(name).ok_or_else(|| {
-        let known: Vec<_> = cluster.members.iter().map(|member| member.name.as_str()).collect();
-        RestoreError::UnknownName { name: name.clone(), known: known.join(", ") }
-    })?;
+    let member = cluster.require(name)?;
     let failed = |error| RestoreError::Write { path: data_dir.clone(), error };
     if !is_free(data_dir).map_err(failed)? {
         let has_etcd_data = data_dir.join("member").is_dir();
@@ -131,7 +120,7 @@ pub fn restore(
     let staging = data_dir.join(STAGING);
     let made = make(&staging, data_dir, |disk| {
         bootstrap(disk, identity, members, body)?;
-        FirstStart::prepare(&staging, member, cluster)
+        Restored::write(&staging, member, cluster)
     });
     if let Err(error) = made {
         // Report the original error. If the cleanup fails, the next attempt repeats it.

@@ -272,7 +272,7 @@ fn a_rejected_restore_changes_nothing() {
         error
     };
     let unknown_name = RestoreOptions { name: "n3".into(), ..options(&directory, "new") };
-    assert!(matches!(rejected(&unknown_name), RestoreError::UnknownName { .. }));
+    assert!(matches!(rejected(&unknown_name), RestoreError::Cluster(_)));
     for revision_bump in [-1, i64::MAX] {
         let error = rejected(&RestoreOptions { revision_bump, ..options(&directory, "new") });
         assert!(

@@ -44,6 +44,17 @@ pub enum ClusterError {
     /// A URL appears more than once.
     #[error("{0} appears twice in the initial cluster; each member needs its own peer URL")]
     DuplicateUrl(String),
+    /// A member's name is not in the list.
+    #[error(
+        "'{name}' is not in the initial cluster ({known}); add it there, or set the name to one of \
+         these"
+    )]
+    UnknownName {
+        /// The name.
+        name: String,
+        /// The names in the list.
+        known: String,
+    },
     /// The list is empty.
     #[error("the initial cluster has no members; use n1=http://host:2380,…")]
     Empty,
@@ -80,10 +91,26 @@ impl Cluster {
         Ok(Self { id, token: member_id(&[], token), members })
     }
 
+    /// Formats the members for [`Self::parse`].
+    pub(crate) fn list(&self) -> String {
+        let pairs = self.members.iter().flat_map(|InitialMember { name, peer_urls, .. }| {
+            peer_urls.iter().map(move |url| format!("{name}={url}"))
+        });
+        pairs.collect::<Vec<_>>().join(",")
+    }
+
     /// Returns the member with this name.
     #[must_use]
     pub fn member(&self, name: &str) -> Option<&InitialMember> {
         self.members.iter().find(|member| member.name == name)
+    }
+
+    /// Returns the member with this name, or an error that lists the known names.
+    pub(crate) fn require(&self, name: &str) -> Result<&InitialMember, ClusterError> {
+        self.member(name).ok_or_else(|| {
+            let known: Vec<_> = self.members.iter().map(|member| member.name.as_str()).collect();
+            ClusterError::UnknownName { name: name.to_owned(), known: known.join(", ") }
+        })
     }
 }
 

@@ -1,14 +1,102 @@
-//! The rule of each gRPC method and HTTP route (`docs/operating/users.md`).
+//! The table of gRPC methods, from which the router, the gateway and the metrics work.
 //!
-//! The router applies a rule before it reads the request's body. The keys in the body are checked
-//! later, where the request reaches the data. A call without a rule is denied.
+//! A new method needs a row here, a function in `api/`, and its adapter in `grpc/`. A method
+//! without a row is not served. The schema states whether a method streams.
 
 use std::collections::HashMap;
+use std::iter::repeat;
 use std::sync::LazyLock;
 
-use http::Method;
+use self::Class::{Operator, Plain, Waiting};
+use self::Rule::{Admin, Diagnostic, Login, Optional, User, Watchers};
+use self::Size::{Data, Kib};
 
-use self::Rule::{Admin, Diagnostic, Login, Optional, Public, User, Watchers};
+/// A method's name, access rule, size limit, class and gateway paths.
+type Columns = (&'static str, Rule, Size, Class, &'static [&'static str]);
+
+/// The methods of each service.
+///
+/// Three limits must stay small. Keep-alives bypass the memory budget, decoding inflates the URLs
+/// of a member, and any client can make a login wait.
+#[rustfmt::skip]
+const TABLE: &[(&str, &[Columns])] = &[
+    ("etcdserverpb.KV", &[
+        ("Range",       User,  Data, Plain, &["kv/range"]),
+        ("RangeStream", User,  Data, Plain, &["kv/rangestream"]),
+        ("Put",         User,  Data, Plain, &["kv/put"]),
+        ("DeleteRange", User,  Data, Plain, &["kv/deleterange"]),
+        ("Txn",         User,  Data, Plain, &["kv/txn"]),
+        ("Compact",     Admin, Data, Plain, &["kv/compaction"]),
+    ]),
+    ("etcdserverpb.Watch", &[
+        ("Watch", Watchers, Data, Plain, &["watch"]),
+    ]),
+    ("etcdserverpb.Lease", &[
+        ("LeaseGrant",      User, Kib(1), Plain, &["lease/grant"]),
+        ("LeaseRevoke",     User, Kib(1), Plain, &["lease/revoke", "kv/lease/revoke"]),
+        ("LeaseKeepAlive",  User, Kib(1), Plain, &["lease/keepalive"]),
+        ("LeaseTimeToLive", User, Kib(1), Plain, &["lease/timetolive", "kv/lease/timetolive"]),
+        ("LeaseLeases",     User, Kib(1), Plain, &["lease/leases", "kv/lease/leases"]),
+    ]),
+    ("etcdserverpb.Cluster", &[
+        ("MemberList",    Diagnostic, Kib(16), Operator, &["cluster/member/list"]),
+        ("MemberAdd",     Admin,      Kib(16), Plain,    &["cluster/member/add"]),
+        ("MemberRemove",  Admin,      Kib(16), Plain,    &["cluster/member/remove"]),
+        ("MemberUpdate",  Admin,      Kib(16), Plain,    &["cluster/member/update"]),
+        ("MemberPromote", Admin,      Kib(16), Plain,    &["cluster/member/promote"]),
+    ]),
+    ("etcdserverpb.Maintenance", &[
+        ("Status",     Diagnostic, Kib(4096), Operator, &["maintenance/status"]),
+        ("Alarm",      User,       Kib(4096), Operator, &["maintenance/alarm"]),
+        ("Defragment", Admin,      Kib(4096), Operator, &["maintenance/defragment"]),
+        ("Hash",       Admin,      Kib(4096), Operator, &["maintenance/hash"]),
+        ("HashKV",     Admin,      Kib(4096), Operator, &["maintenance/hashkv"]),
+        ("Snapshot",   Admin,      Kib(4096), Operator, &["maintenance/snapshot"]),
+        ("MoveLeader", Admin,      Kib(4096), Operator, &["maintenance/transfer-leadership"]),
+        ("Downgrade",  Admin,      Kib(4096), Operator, &["maintenance/downgrade"]),
+    ]),
+    ("etcdserverpb.Auth", &[
+        ("Authenticate",         Login,    Kib(8),  Operator, &["auth/authenticate"]),
+        ("AuthStatus",           Optional, Kib(64), Plain,    &["auth/status"]),
+        ("UserGet",              User,     Kib(64), Plain,    &["auth/user/get"]),
+        ("RoleGet",              User,     Kib(64), Plain,    &["auth/role/get"]),
+        ("AuthEnable",           Admin,    Kib(64), Plain,    &["auth/enable"]),
+        ("AuthDisable",          Admin,    Kib(64), Plain,    &["auth/disable"]),
+        ("UserAdd",              Admin,    Kib(64), Plain,    &["auth/user/add"]),
+        ("UserList",             Admin,    Kib(64), Plain,    &["auth/user/list"]),
+        ("UserDelete",           Admin,    Kib(64), Plain,    &["auth/user/delete"]),
+        ("UserChangePassword",   Admin,    Kib(64), Plain,    &["auth/user/changepw"]),
+        ("UserGrantRole",        Admin,    Kib(64), Plain,    &["auth/user/grant"]),
+        ("UserRevokeRole",       Admin,    Kib(64), Plain,    &["auth/user/revoke"]),
+        ("RoleAdd",              Admin,    Kib(64), Plain,    &["auth/role/add"]),
+        ("RoleList",             Admin,    Kib(64), Plain,    &["auth/role/list"]),
+        ("RoleDelete",           Admin,    Kib(64), Plain,    &["auth/role/delete"]),
+        ("RoleGrantPermission",  Admin,    Kib(64), Plain,    &["auth/role/grant"]),
+        ("RoleRevokePermission", Admin,    Kib(64), Plain,    &["auth/role/revoke"]),
+    ]),
+    ("v3lockpb.Lock", &[
+        ("Lock",   User, Data, Waiting, &["lock/lock"]),
+        ("Unlock", User, Data, Plain,   &["lock/unlock"]),
+    ]),
+    ("v3electionpb.Election", &[
+        ("Campaign", User, Data, Waiting, &["election/campaign"]),
+        ("Proclaim", User, Data, Plain,   &["election/proclaim"]),
+        ("Leader",   User, Data, Plain,   &["election/leader"]),
+        ("Observe",  User, Data, Waiting, &["election/observe"]),
+        ("Resign",   User, Data, Plain,   &["election/resign"]),
+    ]),
+    ("quorate.v1.Queue", &[
+        ("CreateTopic", User, Data, Plain,   &[]),
+        ("ListTopics",  User, Data, Plain,   &[]),
+        ("DeleteTopic", User, Data, Plain,   &[]),
+        ("Append",      User, Data, Plain,   &[]),
+        ("Take",        User, Data, Plain,   &[]),
+        ("TakeWait",    User, Data, Waiting, &[]),
+        ("Ack",         User, Data, Plain,   &[]),
+        ("Peek",        User, Data, Plain,   &[]),
+        ("Len",         User, Data, Plain,   &[]),
+    ]),
+];
 
 /// The callers that may begin a call while users are enabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,167 +119,115 @@ pub(crate) enum Rule {
     Deny,
 }
 
-/// The name of a call, and its rule.
+/// The name of a method or an HTTP route, and its rule (`docs/operating/users.md`).
 pub(crate) type Row = (&'static str, Rule);
 
-/// The row of a call that the table lacks. Its path could contain a secret, so it has no name.
-const UNKNOWN: Row = ("unknown", Rule::Deny);
+/// The row of a call that the tables lack. Its path could contain a secret, so it has no name.
+pub(crate) const UNKNOWN: Row = ("unknown", Rule::Deny);
 
-/// The gRPC methods and the HTTP routes. The gateway uses the rows of the gRPC methods.
-const TABLE: &[Row] = &[
-    ("/etcdserverpb.KV/Range", User),
-    ("/etcdserverpb.KV/RangeStream", User),
-    ("/etcdserverpb.KV/Put", User),
-    ("/etcdserverpb.KV/DeleteRange", User),
-    ("/etcdserverpb.KV/Txn", User),
-    ("/etcdserverpb.KV/Compact", Admin),
-    ("/etcdserverpb.Watch/Watch", Watchers),
-    ("/etcdserverpb.Lease/LeaseGrant", User),
-    ("/etcdserverpb.Lease/LeaseRevoke", User),
-    ("/etcdserverpb.Lease/LeaseKeepAlive", User),
-    ("/etcdserverpb.Lease/LeaseTimeToLive", User),
-    ("/etcdserverpb.Lease/LeaseLeases", User),
-    ("/etcdserverpb.Cluster/MemberList", Diagnostic),
-    ("/etcdserverpb.Cluster/MemberAdd", Admin),
-    ("/etcdserverpb.Cluster/MemberRemove", Admin),
-    ("/etcdserverpb.Cluster/MemberUpdate", Admin),
-    ("/etcdserverpb.Cluster/MemberPromote", Admin),
-    ("/etcdserverpb.Maintenance/Status", Diagnostic),
-    ("/etcdserverpb.Maintenance/Alarm", User),
-    ("/etcdserverpb.Maintenance/Defragment", Admin),
-    ("/etcdserverpb.Maintenance/Hash", Admin),
-    ("/etcdserverpb.Maintenance/HashKV", Admin),
-    ("/etcdserverpb.Maintenance/Snapshot", Admin),
-    ("/etcdserverpb.Maintenance/MoveLeader", Admin),
-    ("/etcdserverpb.Maintenance/Downgrade", Admin),
-    ("/etcdserverpb.Auth/Authenticate", Login),
-    ("/etcdserverpb.Auth/AuthStatus", Optional),
-    ("/etcdserverpb.Auth/UserGet", User),
-    ("/etcdserverpb.Auth/RoleGet", User),
-    ("/etcdserverpb.Auth/AuthEnable", Admin),
-    ("/etcdserverpb.Auth/AuthDisable", Admin),
-    ("/etcdserverpb.Auth/UserAdd", Admin),
-    ("/etcdserverpb.Auth/UserList", Admin),
-    ("/etcdserverpb.Auth/UserDelete", Admin),
-    ("/etcdserverpb.Auth/UserChangePassword", Admin),
-    ("/etcdserverpb.Auth/UserGrantRole", Admin),
-    ("/etcdserverpb.Auth/UserRevokeRole", Admin),
-    ("/etcdserverpb.Auth/RoleAdd", Admin),
-    ("/etcdserverpb.Auth/RoleList", Admin),
-    ("/etcdserverpb.Auth/RoleDelete", Admin),
-    ("/etcdserverpb.Auth/RoleGrantPermission", Admin),
-    ("/etcdserverpb.Auth/RoleRevokePermission", Admin),
-    ("/v3lockpb.Lock/Lock", User),
-    ("/v3lockpb.Lock/Unlock", User),
-    ("/v3electionpb.Election/Campaign", User),
-    ("/v3electionpb.Election/Proclaim", User),
-    ("/v3electionpb.Election/Leader", User),
-    ("/v3electionpb.Election/Observe", User),
-    ("/v3electionpb.Election/Resign", User),
-    ("/quorate.v1.Queue/CreateTopic", User),
-    ("/quorate.v1.Queue/ListTopics", User),
-    ("/quorate.v1.Queue/DeleteTopic", User),
-    ("/quorate.v1.Queue/Append", User),
-    ("/quorate.v1.Queue/Take", User),
-    ("/quorate.v1.Queue/TakeWait", User),
-    ("/quorate.v1.Queue/Ack", User),
-    ("/quorate.v1.Queue/Peek", User),
-    ("/quorate.v1.Queue/Len", User),
-    ("/grpc.health.v1.Health/Check", Public),
-    ("/grpc.health.v1.Health/Watch", Public),
-    ("GET /kv/{*key}", User),
-    ("PUT /kv/{*key}", User),
-    ("DELETE /kv/{*key}", User),
-    ("GET /kv", User),
-    ("PUT /kv", User),
-    ("DELETE /kv", User),
-    ("GET /watch", User),
-    ("GET /topic", User),
-    ("PUT /topic", User),
-    ("GET /topic/{*topic}", User),
-    ("PUT /message", User),
-    ("GET /message/{*topic}", User),
-    ("POST /ack", User),
-    ("GET /lease", User),
-    ("POST /lease", User),
-    ("GET /lease/{id}", User),
-    ("DELETE /lease/{id}", User),
-    ("POST /lease/{id}/keep-alive", User),
-    ("GET /lock/{*name}", User),
-    ("POST /lock/{*name}", User),
-    ("DELETE /lock/{*name}", User),
-    ("POST /executeCommand", User),
-    ("POST /logout", User),
-    ("POST /login", Login),
-    ("GET /login", Diagnostic),
-    ("GET /status", Diagnostic),
-    ("GET /cluster", Diagnostic),
-    ("GET /version", Public),
-    ("GET /health", Public),
-    ("GET /metrics", Public),
-    ("GET /livez", Public),
-    ("GET /livez/{check}", Public),
-    ("GET /readyz", Public),
-    ("GET /readyz/{check}", Public),
-    ("GET /openapi.json", Public),
-    ("GET /", Public),
-    ("GET /dashboard/{file}", Public),
-];
-
-/// Returns the row for the path of a gRPC method.
-pub(crate) fn of_grpc(path: &str) -> Row {
-    static ROWS: LazyLock<HashMap<&str, Row>> =
-        LazyLock::new(|| TABLE.iter().map(|row| (row.0, *row)).collect());
-    ROWS.get(path).copied().unwrap_or(UNKNOWN)
+/// The size limit of a request message.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Size {
+    /// The configured limit for requests with keys and values.
+    Data,
+    /// A fixed number of kibibytes.
+    Kib(usize),
 }
 
-/// Returns the row for an HTTP request.
-pub(crate) fn of_http(method: &Method, path: &str) -> Row {
-    let method = if method == Method::HEAD { "GET" } else { method.as_str() };
-    let route = |name: &'static str| name.strip_prefix(method)?.strip_prefix(' ');
-    let found = TABLE.iter().find(|row| route(row.0).is_some_and(|route| is_match(route, path)));
-    found.copied().unwrap_or(UNKNOWN)
+/// The treatment of a call by a member that is busy or draining.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Class {
+    /// A call that depends only on the cluster.
+    Plain,
+    /// A call that waits for another client. It must leave streams and memory for that client's
+    /// call, so it is charged only until it is decoded. The limits on waiters bound its memory.
+    Waiting,
+    /// A call that an operator needs to inspect or back up a member, even while it is draining.
+    Operator,
 }
 
-/// Returns true if a route matches a path. `{name}` is one segment, and `{*name}` is the rest.
-fn is_match(route: &str, path: &str) -> bool {
-    let Some((prefix, variable)) = route.split_once('{') else { return route == path };
-    let (name, suffix) = variable.split_once('}').expect("the table closes each brace");
-    let value = path.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(suffix));
-    value.is_some_and(|value| !value.is_empty() && (name.starts_with('*') || !value.contains('/')))
+/// A gRPC method for clients.
+#[derive(Debug)]
+pub(crate) struct Method {
+    /// The position in [`Self::all`].
+    pub(crate) index: usize,
+    /// The request path, `/service/method`.
+    pub(crate) path: String,
+    /// The names and the kind of streaming, which are also the labels of the metrics.
+    pub(crate) schema: quorate_proto::Method,
+    pub(crate) rule: Rule,
+    pub(crate) size: Size,
+    pub(crate) class: Class,
+    /// The paths in the JSON gateway, without their prefix.
+    pub(crate) gateway_paths: &'static [&'static str],
+}
+
+impl Method {
+    /// Returns all methods.
+    pub(crate) fn all() -> &'static [Self] {
+        static ALL: LazyLock<Vec<Method>> = LazyLock::new(|| {
+            let rows = TABLE.iter().flat_map(|(service, rows)| repeat(*service).zip(*rows));
+            rows.enumerate()
+                .map(|(index, (service, row))| Method::new(index, service, *row))
+                .collect()
+        });
+        &ALL
+    }
+
+    /// Returns the method with this request path.
+    pub(crate) fn find(path: &str) -> Option<&'static Self> {
+        static BY_PATH: LazyLock<HashMap<&str, &Method>> =
+            LazyLock::new(|| Method::all().iter().map(|method| (&*method.path, method)).collect());
+        BY_PATH.get(path).copied()
+    }
+
+    fn new(index: usize, service: &str, (name, rule, size, class, gateway_paths): Columns) -> Self {
+        let schema =
+            quorate_proto::METHODS.iter().find(|it| (it.service, it.name) == (service, name));
+        let schema = *schema.expect("each row names a method of the schema");
+        Self { index, path: format!("/{service}/{name}"), schema, rule, size, class, gateway_paths }
+    }
+
+    pub(crate) fn row(&'static self) -> Row {
+        (&self.path, self.rule)
+    }
+
+    /// Returns true if the call has one request and one response.
+    pub(crate) fn is_unary(&self) -> bool {
+        self.schema.kind == "unary"
+    }
+
+    /// Returns true if the requests are a stream, which may be idle indefinitely.
+    pub(crate) fn has_request_stream(&self) -> bool {
+        matches!(self.schema.kind, "bidi_stream" | "client_stream")
+    }
+
+    /// Returns true if a long duration of the call means that the cluster is slow.
+    pub(crate) fn is_prompt(&self) -> bool {
+        self.is_unary() && self.class != Waiting
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
 
     #[test]
-    fn every_method_and_route_of_the_schemas_has_exactly_one_rule() {
-        let methods = quorate_proto::METHODS.iter().filter(|it| !it.service.contains(".peer."));
-        let mut calls = Vec::from_iter(methods.map(|it| format!("/{}/{}", it.service, it.name)));
-        calls.extend(["Check", "Watch"].map(|name| format!("/grpc.health.v1.Health/{name}")));
-        calls.extend(["GET /", "GET /dashboard/{file}"].map(str::to_owned));
-        let document: serde_json::Value =
-            serde_json::from_str(include_str!("../rest/openapi.json")).unwrap();
-        for (path, item) in document["paths"].as_object().unwrap() {
-            let methods = item.as_object().unwrap().keys().filter(|key| *key != "parameters");
-            calls.extend(methods.map(|method| format!("{} {path}", method.to_uppercase())));
+    fn every_client_method_of_the_schema_has_exactly_one_row() {
+        for schema in quorate_proto::METHODS {
+            let rows = Method::all().iter().filter(|method| method.schema == *schema).count();
+            assert_eq!(rows, usize::from(!schema.service.contains(".peer.")), "{schema:?}");
         }
-        let rules = BTreeSet::from_iter(TABLE.iter().map(|row| row.0.replace("{*", "{")));
-        assert_eq!(rules.len(), TABLE.len());
-        let calls = BTreeSet::from_iter(calls);
-        assert_eq!(calls.symmetric_difference(&rules).next(), None);
     }
 
     #[test]
-    fn a_call_without_a_rule_is_denied() {
-        assert_eq!(of_grpc("/etcdserverpb.KV/Other"), UNKNOWN);
-        assert_eq!(of_http(&Method::POST, "/health"), UNKNOWN);
-        for path in ["/livez/../kv/a", "/dashboard/", "/health/", "//", "/etcdserverpb.KV/Put"] {
-            assert_eq!(of_http(&Method::GET, path), UNKNOWN, "{path}");
+    fn only_an_exact_path_has_a_row() {
+        assert_eq!(
+            Method::find("/etcdserverpb.KV/Put").unwrap().row(),
+            ("/etcdserverpb.KV/Put", User)
+        );
+        for path in ["/etcdserverpb.KV/Other", "/etcdserverpb.KV/Put/", "etcdserverpb.KV/Put", ""] {
+            assert!(Method::find(path).is_none(), "{path}");
         }
-        assert_eq!(of_http(&Method::HEAD, "/kv/a/b"), ("GET /kv/{*key}", User));
     }
 }

@@ -1,5 +1,5 @@
 //! etcd's JSON gateway (docs/using/gateway.md). It converts each HTTP request to a gRPC call, and
-//! passes that call to the [router](crate::net::router), which applies all limits and records all
+//! passes that call to the router, which applies all limits and records all
 //! metrics.
 //!
 //! Invariants:
@@ -30,10 +30,10 @@ use tonic::Status;
 use tonic::body::Body;
 
 use self::responses::Responses;
-pub(crate) use self::routes::is_gateway_path;
-use crate::grpc::error::{stopped, too_many_requests};
+pub(crate) use self::routes::{Route, is_gateway_path};
+use crate::common::{ResponseFuture, methods};
+use crate::grpc::error::stopped;
 use crate::limits::budget::Budget;
-use crate::net::router::ResponseFuture;
 
 /// The size of a gRPC message's prefix: a compression flag and a big-endian length.
 const PREFIX_BYTES: usize = 5;
@@ -43,9 +43,6 @@ const INLINE_BYTES_MAX: usize = 32 * 1024;
 
 /// The number of large messages that are converted at a time. Their output is not charged yet.
 const CONVERSIONS_MAX: usize = 2;
-
-/// The size limit of a JSON request as a multiple of the gRPC limit, to allow for base64 and names.
-const JSON_PER_MESSAGE: usize = 2;
 
 /// The prefix of the HTTP headers that carry gRPC metadata.
 const METADATA_PREFIX: &str = "grpc-metadata-";
@@ -59,55 +56,52 @@ pub(crate) struct Gateway {
 }
 
 impl Gateway {
-    pub(crate) fn new(budget: Arc<Budget>, message_bytes_max: usize) -> Self {
-        Self {
-            budget,
-            conversions: Arc::new(Semaphore::new(CONVERSIONS_MAX)),
-            json_bytes_max: message_bytes_max.saturating_mul(JSON_PER_MESSAGE),
-        }
+    pub(crate) fn new(budget: Arc<Budget>, json_bytes_max: usize) -> Self {
+        Self { budget, conversions: Arc::new(Semaphore::new(CONVERSIONS_MAX)), json_bytes_max }
     }
 
     /// Returns this gateway with another memory budget.
-    pub(crate) fn charging(&self, budget: &Arc<Budget>) -> Self {
-        Self { budget: budget.clone(), ..self.clone() }
+    pub(crate) fn charging(self, budget: &Arc<Budget>) -> Self {
+        Self { budget: budget.clone(), ..self }
     }
 
     /// Serves a request with the gRPC services behind `dispatch`.
     pub(crate) async fn respond(
         &self,
+        route: Option<&'static Route>,
         request: Request,
-        dispatch: impl FnOnce(Request<Body>) -> ResponseFuture,
+        dispatch: impl FnOnce(&'static methods::Method, Request<Body>) -> ResponseFuture,
     ) -> Response {
         if request.method() != Method::POST {
             return error::method_not_allowed();
         }
-        self.call(request, dispatch).await.unwrap_or_else(|status| error::unary(&status))
+        self.call(route, request, dispatch).await.unwrap_or_else(|status| error::unary(&status))
     }
 
     async fn call(
         &self,
+        route: Option<&'static Route>,
         request: Request,
-        dispatch: impl FnOnce(Request<Body>) -> ResponseFuture,
+        dispatch: impl FnOnce(&'static methods::Method, Request<Body>) -> ResponseFuture,
     ) -> Result<Response, Status> {
         let (mut head, body) = request.into_parts();
         let mut deadline = deadline(&head.headers)?;
-        let route = match routes::find(head.uri.path()) {
-            Ok(route) => route,
+        let Some(Route { method, uri, descriptor }) = route else {
             // An unread body would close the connection.
-            Err(status) => return requests::read(self, body).await.and(Err(status)),
+            return requests::read(self, body).await.and(Err(Status::not_found("Not Found")));
         };
-        head.uri = route.uri.clone();
+        head.uri = uri.clone();
         head.headers = metadata(&head.headers);
         let start = async {
-            let body = match route.method.is_client_streaming() {
-                true => requests::stream(self.clone(), body, route.method.input()).await?,
-                false => requests::single(self, body, route.method.input()).await?,
+            let body = match descriptor.is_client_streaming() {
+                true => requests::stream(self.clone(), body, descriptor.input()).await?,
+                false => requests::single(self, body, descriptor.input()).await?,
             };
-            let Ok(response) = dispatch(Request::from_parts(head, body)).await;
-            Ok::<_, Status>(Responses::new(self.clone(), &route.method, response))
+            let Ok(response) = dispatch(method, Request::from_parts(head, body)).await;
+            Ok::<_, Status>(Responses::new(self.clone(), descriptor, response))
         };
         let responses = before(&mut deadline, start).await?;
-        match route.method.is_server_streaming() {
+        match descriptor.is_server_streaming() {
             true => Ok(responses.into_stream(deadline).await),
             false => before(&mut deadline, responses.into_single()).await,
         }
@@ -143,19 +137,9 @@ impl Gateway {
     }
 }
 
-/// Returns the error for a request on a connection that serves only probes.
-pub(crate) fn too_many_connections() -> Response {
-    error::unary(&too_many_requests())
-}
-
-/// Returns the path of the gRPC method behind a gateway path, or an empty string.
-pub(crate) fn method_of(path: &str) -> &'static str {
-    routes::find(path).map_or("", |route| route.uri.path())
-}
-
 /// Returns the error for a request that was rejected before its body was read.
-pub(crate) fn rejection(path: &str, status: &Status) -> Response {
-    let is_stream = routes::find(path).is_ok_and(|route| route.method.is_server_streaming());
+pub(crate) fn rejection(route: Option<&Route>, status: &Status) -> Response {
+    let is_stream = route.is_some_and(|route| route.descriptor.is_server_streaming());
     if is_stream { error::stream(status) } else { error::unary(status) }
 }
 

@@ -17,7 +17,7 @@ use tonic::{Code, Status};
 use super::{Gateway, from_json};
 use crate::grpc::error;
 use crate::limits::budget::{Charge, Waiting};
-use crate::limits::metered_body::{Metered, ReceiveLimits};
+use crate::limits::metered_body::Metered;
 
 /// The size up to which a request in a stream bypasses the budget, as keep-alives do in gRPC.
 const UNCHARGED_BYTES_MAX: usize = 1024;
@@ -60,7 +60,7 @@ pub(super) async fn single(
 pub(super) async fn read(gateway: &Gateway, body: HttpBody) -> Result<Json, Status> {
     let (charge, bytes_max) = (Charge::new(&gateway.budget), gateway.json_bytes_max);
     let body = body.map_err(unreadable);
-    let mut body = Metered::request(body, charge.clone(), ReceiveLimits::DEFAULT, None);
+    let mut body = Metered::request(body, charge.clone(), None);
     let mut text = Vec::new();
     // A client may miss an error that arrives while it sends, so read beyond the limit.
     while text.len() / 2 <= bytes_max
@@ -198,15 +198,15 @@ mod tests {
 
     use futures_util::FutureExt;
 
-    use super::super::routes;
+    use super::super::Route;
     use super::*;
     use crate::limits::budget::Budget;
 
     /// Opens a keep-alive stream whose client sends `text` and then pauses.
     async fn open(budget: &Arc<Budget>, text: String) -> Result<Body, Status> {
         let body = stream::iter([Ok::<_, Status>(text)]).chain(stream::pending());
-        let input = routes::find("/v3/lease/keepalive")?.method.input();
-        stream(Gateway::new(budget.clone(), 10_000), HttpBody::from_stream(body), input).await
+        let input = Route::find("/v3/lease/keepalive").unwrap().descriptor.input();
+        stream(Gateway::new(budget.clone(), 20_000), HttpBody::from_stream(body), input).await
     }
 
     #[tokio::test]

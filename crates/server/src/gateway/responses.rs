@@ -178,14 +178,14 @@ mod tests {
     use prost::Message;
     use quorate_proto::etcdserverpb::SnapshotResponse;
 
-    use super::super::routes;
+    use super::super::Route;
     use super::*;
     use crate::limits::budget::Budget;
 
     #[tokio::test]
     async fn unread_json_is_charged_and_only_large_responses_are_rejected() {
         let gateway = Gateway::new(Budget::new(120_000), 0);
-        let method = &routes::find("/v3/maintenance/snapshot").unwrap().method;
+        let method = &Route::find("/v3/maintenance/snapshot").unwrap().descriptor;
         let open = |bytes| {
             let message = SnapshotResponse { blob: vec![0; bytes].into(), ..Default::default() };
             let length = u32::try_from(message.encoded_len()).unwrap().to_be_bytes();

@@ -8,31 +8,21 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use quorate_auth::{Access, Command, Error, PasswordHash, View};
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::etcdserverpb::auth_server::{Auth, AuthServer};
+use quorate_proto::etcdserverpb::auth_server::Auth;
 use tonic::{Request, Response, Status};
 
 use crate::grpc::error::of_auth;
 use crate::member::LocalMember;
 use crate::member::auth::{audit, login};
 
-/// The maximum size of a request other than a login.
-const REQUEST_BYTES_MAX: usize = 64 * 1024;
-
 const INVALID_HASH: &str = "quorate: hashedPassword is invalid; send a bcrypt hash in base64";
 
 type Reply<T> = Result<Response<T>, Status>;
 
 #[derive(Debug)]
-pub(crate) struct AuthService(Arc<LocalMember>);
+pub(crate) struct AuthService(pub(crate) Arc<LocalMember>);
 
 impl AuthService {
-    /// Returns a server with the size limit of the method at `path`.
-    pub(crate) fn server(member: Arc<LocalMember>, path: &str) -> AuthServer<Self> {
-        let is_login = path.ends_with("/Authenticate");
-        let bytes_max = if is_login { login::LOGIN_BYTES_MAX } else { REQUEST_BYTES_MAX };
-        AuthServer::new(Self(member)).max_decoding_message_size(bytes_max)
-    }
-
     fn accept<T>(&self, request: Request<T>) -> Result<T, Status> {
         Ok(request.into_inner())
     }

@@ -280,19 +280,22 @@ mod tests {
     use std::task::{Context, Poll};
 
     use bytes::Bytes;
-    use http::Response;
+    use http::{HeaderMap, Response};
     use hyper::body::{Body, Frame};
     use tonic::Status;
 
     use super::*;
+    use crate::common::methods::Method;
     use crate::limits::metered_body::Metered;
+    use crate::metrics::calls::Calls;
 
     /// A body that yields the given frames.
     struct Parts(VecDeque<&'static [u8]>);
 
     fn response(budget: &Arc<Budget>, parts: &[&'static [u8]]) -> Metered<Parts> {
         let response = Response::new(Parts(parts.iter().copied().collect()));
-        Metered::grpc_response(response, budget.clone(), None, Arc::default()).into_body()
+        let call = Calls::new().begin(&Method::all()[0], &HeaderMap::new());
+        Metered::grpc_response(response, budget.clone(), call, Arc::default()).into_body()
     }
 
     impl Body for Parts {

@@ -29,13 +29,18 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
-use quorate_tls::Certificate;
 use rustix::process::{Resource, getrlimit};
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, SetOnce, oneshot};
 use tokio::time::{timeout, timeout_at};
 
 /// The maximum number of connections to client URLs. Further connections wait to be accepted.
 const CONNECTIONS_MAX: usize = 16_000;
+
+/// The maximum number of concurrent calls on one connection.
+pub(crate) const STREAMS_MAX: u32 = 1_000;
+
+/// The number of concurrent calls above which a connection accepts no call that waits.
+pub(crate) const WAITING_CALLS_MAX: usize = STREAMS_MAX as usize * 9 / 10;
 
 /// The bounds on the number of connections to metrics URLs.
 const METRICS_CONNECTIONS_MIN: usize = 16;
@@ -112,7 +117,7 @@ struct Open {
 #[derive(Debug)]
 pub(crate) struct Connection {
     epoch: Instant,
-    address: IpAddr,
+    pub(crate) address: SocketAddr,
     /// The number of active calls.
     calls: AtomicUsize,
     is_anonymous: AtomicBool,
@@ -125,7 +130,7 @@ pub(crate) struct Connection {
     is_ending: AtomicBool,
     /// True if the client has stopped reading, so the connection closes despite active calls.
     is_stalled: AtomicBool,
-    /// A flag that is set once the connection is no longer pending ([`crate::net::listen`]).
+    /// A flag that is set once the connection is no longer pending (`net::listen`).
     established: SetOnce<()>,
     /// True if the connection lost its permit while it was pending.
     has_lost_permit: AtomicBool,
@@ -166,12 +171,12 @@ impl Connections {
     }
 
     /// Registers an accepted connection. If too many are open, closes some others.
-    pub(crate) fn open<'c>(&'c self, permit: SemaphorePermit<'c>, address: IpAddr) -> Slot<'c> {
+    pub(crate) fn open<'c>(&'c self, permit: SemaphorePermit<'c>, address: SocketAddr) -> Slot<'c> {
         let mut open = self.lock();
         let connection = Arc::new(Connection {
             epoch: self.epoch,
             calls: AtomicUsize::new(0),
-            address,
+            address: SocketAddr::new(address.ip().to_canonical(), address.port()),
             is_anonymous: AtomicBool::new(true),
             idle_since: AtomicU64::new(milliseconds(self.epoch)),
             unread: Mutex::default(),
@@ -228,12 +233,12 @@ impl Open {
         let open = self.connections.values().filter(|it| !it.is_ending.load(Ordering::Relaxed));
         let mut anonymous = BTreeMap::<IpAddr, usize>::new();
         for connection in open.clone().filter(|connection| connection.is_anonymous()) {
-            *anonymous.entry(connection.address).or_default() += 1;
+            *anonymous.entry(connection.address.ip()).or_default() += 1;
         }
         let mut ranked: Vec<_> = (open.filter(|it| it.is_anonymous() || it.is_idle()))
             .map(|connection| {
                 let crowd =
-                    anonymous.get(&connection.address).filter(|_| connection.is_anonymous());
+                    anonymous.get(&connection.address.ip()).filter(|_| connection.is_anonymous());
                 ((Reverse(crowd), connection.idle_since.load(Ordering::Relaxed)), connection)
             })
             .collect();
@@ -360,7 +365,7 @@ impl Connection {
             // Close the connection after this call, to free the slot for the next probe.
             self.end.notify_one();
         }
-        Call { connection: self.clone(), client: None, certificate: None, is_tls: false }
+        Call { connection: self.clone() }
     }
 }
 
@@ -368,12 +373,6 @@ impl Connection {
 #[derive(Debug)]
 pub(crate) struct Call {
     pub(crate) connection: Arc<Connection>,
-    /// The client's address, for the log.
-    pub(crate) client: Option<SocketAddr>,
-    /// The client's verified certificate, if its common name may act as a user.
-    pub(crate) certificate: Option<Arc<Certificate>>,
-    /// True if the connection uses TLS.
-    pub(crate) is_tls: bool,
 }
 
 impl Call {
@@ -528,7 +527,7 @@ mod tests {
 
     use super::*;
 
-    const HOST: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
+    const HOST: SocketAddr = SocketAddr::new(IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 1);
 
     fn user_call(slot: &Slot<'_>) -> Call {
         slot.connection.on_identified();
@@ -618,7 +617,7 @@ mod tests {
         let connections = Connections::new(100, FIRST_CALL_MAX);
         let user = open(&connections, 1).await;
         has_been_idle_since(&user[0], 0);
-        let probe = connections.open(connections.reserve().await, [10, 0, 0, 1].into());
+        let probe = connections.open(connections.reserve().await, ([10, 0, 0, 1], 1).into());
         let mut attackers: Vec<(Call, Slot<'_>)> = Vec::new();
         for _ in 0..500 {
             let new = connections.open(connections.reserve().await, HOST);

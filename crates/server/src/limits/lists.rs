@@ -20,8 +20,8 @@ use tonic_prost::ProstCodec;
 
 use super::budget::Charge;
 use super::metered_body::Metered;
+use crate::common::ResponseFuture;
 use crate::grpc::error;
-use crate::net::router::ResponseFuture;
 
 /// The size up to which a request can be neither long nor deep enough to need counting.
 const UNCOUNTED_BYTES_MAX: usize = 192;

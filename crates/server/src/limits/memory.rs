@@ -7,8 +7,6 @@ use procfs::process::{MountInfo, Process};
 use procfs::{Current, Meminfo, ProcessCGroup};
 use quorate_store::WatchLimits;
 
-use crate::{ServerConfig, ServerError};
-
 /// The variable that replaces the detected limit of the process.
 const VARIABLE: &str = "QUORATE_MEMORY_LIMIT";
 
@@ -26,19 +24,19 @@ const LONG_READ_BYTES: u64 = 512 << 20;
 pub(crate) struct Memory(u64);
 
 impl Memory {
-    /// Determines this member's share of the process's limit.
-    pub(crate) fn detect(config: &ServerConfig) -> Result<Self, ServerError> {
+    /// Determines this member's share of the process's limit. The error is the invalid variable.
+    pub(crate) fn detect(members_in_process: usize) -> Result<Self, String> {
         let limit = match env::var(VARIABLE).ok().filter(|text| !text.is_empty()) {
             Some(text) => {
                 let limit = text.parse().ok().filter(|limit| FIXED_BYTES <= *limit);
-                limit.ok_or(ServerError::MemoryLimit(text))?
+                limit.ok_or(text)?
             }
             None => system_limit().unwrap_or_else(|| {
                 tracing::warn!("the memory limit is unknown and 2 GiB is assumed; set {VARIABLE}");
                 ASSUMED_BYTES
             }),
         };
-        Ok(Self(limit / config.members_in_process.max(1) as u64))
+        Ok(Self(limit / members_in_process.max(1) as u64))
     }
 
     /// Returns the configured or the default quota, and warns if it does not fit.

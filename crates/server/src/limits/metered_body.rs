@@ -43,12 +43,8 @@ type NextFrame = Option<Result<Frame<Bytes>, StdError>>;
 
 impl<B> Metered<B> {
     /// Wraps a request body. Only gRPC requests have `traffic` metrics.
-    pub(crate) fn request(
-        body: B,
-        charge: Arc<Charge>,
-        limits: ReceiveLimits,
-        traffic: Option<Arc<Traffic>>,
-    ) -> Self {
+    pub(crate) fn request(body: B, charge: Arc<Charge>, traffic: Option<Arc<Traffic>>) -> Self {
+        let limits = ReceiveLimits::DEFAULT;
         let meter = RequestMeter { charge, limits, traffic, received: 0, wait: None };
         Self { body, meter: Meter::Request(meter) }
     }
@@ -63,12 +59,10 @@ impl<B> Metered<B> {
     pub(crate) fn grpc_response(
         response: Response<B>,
         budget: Arc<Budget>,
-        mut call: Option<CallMetrics>,
+        mut call: CallMetrics,
         traffic: Arc<Traffic>,
     ) -> Response<Self> {
-        if let Some(call) = &mut call {
-            call.maybe_end(response.headers());
-        }
+        call.maybe_end(response.headers());
         let charge = FrameCharge::new(budget);
         let meter = ResponseMeter { charge, call, traffic, is_rejected: false };
         response.map(|body| Self { body, meter: Meter::GrpcResponse(meter) })
@@ -127,7 +121,7 @@ fn data_len(frame: &NextFrame) -> usize {
 
 /// The time limits for receiving a request body.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ReceiveLimits {
+struct ReceiveLimits {
     /// The longest allowed pause between frames.
     silence_max: Duration,
     /// The grace period, during which any rate is accepted.
@@ -138,7 +132,7 @@ pub(crate) struct ReceiveLimits {
 }
 
 impl ReceiveLimits {
-    pub(crate) const DEFAULT: Self = Self {
+    const DEFAULT: Self = Self {
         silence_max: Duration::from_secs(5),
         time_min: Duration::from_secs(30),
         rate_min: 1024,
@@ -211,7 +205,7 @@ impl RequestMeter {
 #[derive(Debug)]
 struct ResponseMeter {
     charge: FrameCharge,
-    call: Option<CallMetrics>,
+    call: CallMetrics,
     traffic: Arc<Traffic>,
     is_rejected: bool,
 }
@@ -228,7 +222,7 @@ impl ResponseMeter {
         } else if length > 0 {
             self.traffic.sent.fetch_add(length as u64, Ordering::Relaxed);
         }
-        let Some(call) = &mut self.call else { return frame };
+        let call = &mut self.call;
         match &frame {
             Some(Ok(frame)) => {
                 if let Some(trailers) = frame.trailers_ref() {
@@ -290,7 +284,14 @@ mod tests {
     ) -> Metered<Parts> {
         let timer = Box::pin(sleep_until(Instant::now() + pause));
         let parts = Parts { parts: parts.iter().copied().collect(), pause, timer };
-        Metered::request(parts, Charge::new(budget), limits, None)
+        let meter = RequestMeter {
+            charge: Charge::new(budget),
+            limits,
+            traffic: None,
+            received: 0,
+            wait: None,
+        };
+        Metered { body: parts, meter: Meter::Request(meter) }
     }
 
     /// Returns the next data frame, or the code of the error.

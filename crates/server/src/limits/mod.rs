@@ -6,3 +6,4 @@ pub(crate) mod lists;
 pub(crate) mod memory;
 pub(crate) mod metered_body;
 pub(crate) mod reservations;
+pub(crate) mod sizes;

@@ -20,6 +20,7 @@ use tonic::metadata::MetadataMap;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
+use crate::common::methods::{Class, Method};
 use crate::grpc::error;
 use crate::member::LocalMember;
 
@@ -38,12 +39,8 @@ pub(crate) struct Needs {
 }
 
 impl Needs {
-    pub(crate) fn of(path: &str, headers: &HeaderMap) -> Self {
-        let is_diagnostic = path.starts_with("/etcdserverpb.Maintenance/")
-            || matches!(
-                path,
-                "/etcdserverpb.Auth/Authenticate" | "/etcdserverpb.Cluster/MemberList"
-            );
+    pub(crate) fn of(method: &Method, headers: &HeaderMap) -> Self {
+        let is_diagnostic = method.class == Class::Operator;
         Self { requires_leader: requires_leader(headers), is_diagnostic }
     }
 }

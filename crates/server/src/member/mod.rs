@@ -29,6 +29,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tonic::Status;
 
+use crate::common::security::Security;
 use crate::common::session;
 use crate::grpc::error;
 use crate::limits::budget::Budget;
@@ -44,7 +45,6 @@ use crate::metrics::calls::Calls;
 use crate::metrics::operations::Operations;
 use crate::metrics::probes::Probes;
 use crate::metrics::slow::{self, Part, SlowLog, Span};
-use crate::server::security::Security;
 use crate::state_machine::caller::Principal;
 use crate::state_machine::quota::{MeasuredState, Quota};
 use crate::state_machine::{Attributes, Encode, Reply};

@@ -1,22 +1,17 @@
 //! gRPC metrics: the number, status codes and durations of calls for each method.
 //!
-//! All methods are known at startup, so a call costs one lookup in an immutable table and a few
-//! atomic additions.
+//! All methods are known at startup, so a call costs only a few atomic additions.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use http::{HeaderMap, HeaderName};
 use quorate_node::{DurationHistogram, Durations};
-use quorate_proto::{METHODS, Method};
 use tonic::{Code, Status};
 
 use super::page::Labels;
-
-/// The package prefix of the peer services, which have no call metrics.
-const PEERS: &str = "quorate.peer.";
+use crate::common::methods::Method;
 
 /// The gRPC status codes, indexed by number.
 const CODES: [(Code, &str); 17] = [
@@ -73,8 +68,8 @@ pub(super) const CLIENT_VERSIONS: [&str; 8] =
 /// The metrics of all client methods.
 #[derive(Debug)]
 pub(crate) struct Calls {
-    /// The counters, by request path.
-    methods: HashMap<String, Arc<MethodMetrics>>,
+    /// The counters, by [`Method::index`].
+    methods: Vec<Arc<MethodMetrics>>,
     traffic: Arc<Traffic>,
 }
 
@@ -88,7 +83,7 @@ pub(crate) struct Traffic {
 /// The counters of one method.
 #[derive(Debug)]
 pub(crate) struct MethodMetrics {
-    method: Method,
+    method: &'static Method,
     started: AtomicU64,
     handled: [AtomicU64; CODES.len()],
     handling: DurationHistogram,
@@ -102,9 +97,8 @@ pub(crate) struct MethodMetrics {
 
 impl Calls {
     pub(crate) fn new() -> Self {
-        let for_clients = METHODS.iter().filter(|method| !method.service.starts_with(PEERS));
-        let methods = for_clients.map(|&method| {
-            let counts = MethodMetrics {
+        let methods = Method::all().iter().map(|method| {
+            Arc::new(MethodMetrics {
                 method,
                 started: AtomicU64::new(0),
                 handled: [const { AtomicU64::new(0) }; CODES.len()],
@@ -113,35 +107,38 @@ impl Calls {
                 clients: Default::default(),
                 streamed: AtomicU64::new(0),
                 sent: AtomicU64::new(0),
-            };
-            (format!("/{}/{}", method.service, method.name), Arc::new(counts))
+            })
         });
         Self { methods: methods.collect(), traffic: Arc::default() }
     }
 
-    /// Records the start of a call. Returns `None` if the method is unknown.
-    pub(crate) fn begin(&self, path: &str) -> Option<CallMetrics> {
-        let counts = self.methods.get(path)?.clone();
+    /// Records the start of a call, and its client's version.
+    pub(crate) fn begin(&self, method: &Method, headers: &HeaderMap) -> CallMetrics {
+        let counts = self.methods[method.index].clone();
         counts.started.fetch_add(1, Ordering::Relaxed);
-        Some(CallMetrics { counts, begun: Instant::now(), has_ended: false, unsent: 0 })
+        let version = headers.get(const { HeaderName::from_static("client-api-version") });
+        let index =
+            version.and_then(|version| CLIENT_VERSIONS.iter().position(|known| version == known));
+        counts.clients[index.unwrap_or(0)].fetch_add(1, Ordering::Relaxed);
+        CallMetrics { counts, begun: Instant::now(), has_ended: false, unsent: 0 }
     }
 
     /// Records one message on a request stream.
     pub(crate) fn on_streamed(&self, path: &str) {
-        if let Some(counts) = self.methods.get(path) {
-            counts.streamed.fetch_add(1, Ordering::Relaxed);
+        if let Some(method) = Method::find(path) {
+            self.methods[method.index].streamed.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     /// Returns the durations of the successful or the failed calls of one of etcd's methods.
     pub(super) fn durations(&self, method: &str, is_success: bool) -> Option<Durations> {
-        let counts = self.methods.get(&format!("/etcdserverpb.{method}"))?;
+        let counts = &self.methods[Method::find(&format!("/etcdserverpb.{method}"))?.index];
         Some(counts.outcomes[usize::from(is_success)].read())
     }
 
     /// Returns the number of calls from clients with this index in [`CLIENT_VERSIONS`].
     pub(super) fn by_client(&self, version: usize, is_unary: bool) -> u64 {
-        let methods = self.methods.values().filter(|counts| counts.is_unary() == is_unary);
+        let methods = self.methods.iter().filter(|counts| counts.method.is_unary() == is_unary);
         methods.map(|counts| counts.clients[version].load(Ordering::Relaxed)).sum()
     }
 
@@ -151,8 +148,8 @@ impl Calls {
 
     /// Returns the counters, sorted by service and method.
     pub(super) fn methods(&self) -> impl Iterator<Item = &MethodMetrics> {
-        let mut all: Vec<_> = self.methods.values().map(Arc::as_ref).collect();
-        all.sort_unstable_by_key(|counts| (counts.method.service, counts.method.name));
+        let mut all: Vec<_> = self.methods.iter().map(Arc::as_ref).collect();
+        all.sort_unstable_by_key(|counts| &counts.method.path);
         all.into_iter()
     }
 
@@ -167,18 +164,14 @@ impl Calls {
 
 impl MethodMetrics {
     pub(super) fn labels(&self) -> Labels {
-        let Method { service, name, kind } = self.method;
+        let quorate_proto::Method { service, name, kind } = self.method.schema;
         [("grpc_type", kind), ("grpc_service", service), ("grpc_method", name)]
             .map(|(label, value)| (label, value.to_owned()))
             .to_vec()
     }
 
-    fn is_unary(&self) -> bool {
-        self.method.kind == "unary"
-    }
-
     pub(super) fn received(&self) -> u64 {
-        let has_stream = matches!(self.method.kind, "bidi_stream" | "client_stream");
+        let has_stream = self.method.has_request_stream();
         if has_stream { self.streamed.load(Ordering::Relaxed) } else { self.started() }
     }
 
@@ -212,20 +205,6 @@ pub(crate) struct CallMetrics {
 }
 
 impl CallMetrics {
-    /// Returns whether the call has a single response, and does not wait for other clients.
-    pub(crate) fn is_prompt(&self) -> bool {
-        self.counts.is_unary()
-            && !matches!(self.counts.method.name, "Lock" | "Campaign" | "TakeWait")
-    }
-
-    /// Records the client's version.
-    pub(crate) fn on_headers(&self, headers: &HeaderMap) {
-        let version = headers.get(const { HeaderName::from_static("client-api-version") });
-        let index =
-            version.and_then(|version| CLIENT_VERSIONS.iter().position(|known| version == known));
-        self.counts.clients[index.unwrap_or(0)].fetch_add(1, Ordering::Relaxed);
-    }
-
     /// Counts the messages that begin in a response frame. No encoder splits a message's prefix.
     pub(crate) fn on_data(&mut self, mut data: &[u8]) {
         while let Some((&[_, length @ ..], rest)) =
@@ -275,7 +254,11 @@ mod tests {
     use crate::limits::budget::Budget;
     use crate::limits::metered_body::Metered;
 
-    const PUT: &str = "/etcdserverpb.KV/Put";
+    const FIRST: usize = 0;
+
+    fn begin(calls: &Calls) -> CallMetrics {
+        calls.begin(&Method::all()[FIRST], &HeaderMap::new())
+    }
 
     /// A body that yields the given frames.
     struct Frames(VecDeque<Result<Frame<Bytes>, Status>>);
@@ -294,7 +277,7 @@ mod tests {
 
     fn metered<B>(calls: &Calls, response: Response<B>) -> Metered<B> {
         let (budget, traffic) = (Budget::new(usize::MAX), calls.traffic().clone());
-        Metered::grpc_response(response, budget, calls.begin(PUT), traffic).into_body()
+        Metered::grpc_response(response, budget, begin(calls), traffic).into_body()
     }
 
     fn answer(calls: &Calls, frames: Vec<Result<Frame<Bytes>, Status>>) -> Metered<Frames> {
@@ -314,7 +297,7 @@ mod tests {
     }
 
     fn handled(calls: &Calls) -> Vec<(Code, u64)> {
-        calls.methods[PUT]
+        calls.methods[FIRST]
             .handled()
             .filter(|(code, count)| *code == Code::Ok || 0 < *count)
             .collect()
@@ -341,24 +324,24 @@ mod tests {
         assert_eq!(calls.sent_bytes(), 5);
         next(&mut answer(&calls, vec![trailers(Code::Unavailable)]));
         assert_eq!(handled(&calls), [(Code::Ok, 1), (Code::Unavailable, 1)]);
-        assert_eq!(calls.methods[PUT].started(), 2);
-        assert_eq!(calls.methods[PUT].handling().count, 2);
+        assert_eq!(calls.methods[FIRST].started(), 2);
+        assert_eq!(calls.methods[FIRST].handling().count, 2);
     }
 
     #[test]
     fn messages_are_counted_across_frames() {
         let calls = Calls::new();
-        let mut call = calls.begin(PUT).unwrap();
+        let mut call = begin(&calls);
         for frame in [&[0, 0, 0, 0, 0, 0, 0, 0, 0, 8, 0][..], &[0; 6], &[0, 0, 0, 0, 0, 1, 7]] {
             call.on_data(frame);
         }
-        assert_eq!(calls.methods[PUT].sent(), 3);
+        assert_eq!(calls.methods[FIRST].sent(), 3);
     }
 
     #[test]
     fn a_dropped_call_is_recorded_as_cancelled() {
         let calls = Calls::new();
-        drop(calls.begin(PUT));
+        drop(begin(&calls));
         drop(answer(&calls, vec![trailers(Code::Ok)]));
         assert_eq!(handled(&calls), [(Code::Ok, 0), (Code::Cancelled, 2)]);
     }
@@ -369,13 +352,5 @@ mod tests {
         let rejected = Status::resource_exhausted("").into_http::<()>();
         drop(metered(&calls, rejected));
         assert_eq!(handled(&calls), [(Code::Ok, 0), (Code::ResourceExhausted, 1)]);
-    }
-
-    #[test]
-    fn only_methods_for_clients_are_counted() {
-        let calls = Calls::new();
-        assert!(calls.begin("/etcdserverpb.KV/Nothing").is_none());
-        assert!(calls.begin("/quorate.peer.v1.Raft/AppendEntries").is_none());
-        assert!(calls.methods().all(|counts| !counts.method.service.contains("peer")));
     }
 }

@@ -6,7 +6,7 @@ use std::time::UNIX_EPOCH;
 use quorate_tls::Tls;
 
 use super::page::{Page, number};
-use crate::server::security::Security;
+use crate::common::security::Security;
 
 pub(super) fn add(page: &mut Page, security: &Security) {
     let expiries = security.ports.iter().flat_map(|(port, tls)| {

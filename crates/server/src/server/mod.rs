@@ -1,13 +1,13 @@
 //! The configuration, startup and shutdown of a server.
 
-pub(crate) mod security;
+pub(crate) mod first_start;
 
-use std::mem;
 use std::net::TcpListener as StdListener;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
+use std::{io, mem};
 
 use quorate_node::{
     Error as NodeError, Halted, Impairment, Joined, LeadershipTransferError, LeaseConfig, Names,
@@ -23,13 +23,13 @@ use quorate_tls::Tls;
 use tokio::sync::SetOnce;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use tonic_health::pb::health_server::HealthServer;
-use tonic_health::server::HealthService;
 
-use crate::backup::first_start::{FirstStart, FirstStartError};
-use crate::common::initial_cluster::{Cluster, InitialMember};
+use self::first_start::{FirstStart, FirstStartError};
+use crate::common::initial_cluster::{Cluster, ClusterError, InitialMember};
+use crate::common::security::Security;
 use crate::limits::budget::{ANONYMOUS_BYTES_MAX, Budget};
 use crate::limits::memory::Memory;
+use crate::limits::sizes;
 use crate::member::auth::audit::AuditLog;
 use crate::member::auth::passwords::Passwords;
 use crate::member::auth::tokens::Tokens;
@@ -42,10 +42,9 @@ use crate::member::{LocalMember, LongReads};
 use crate::metrics::calls::Calls;
 use crate::metrics::probes::Probes;
 use crate::metrics::slow::SlowLog;
-use crate::net::listen::{self, ClientListener};
-use crate::net::router::{self, Router};
-use crate::rest::WebAccess;
-use crate::server::security::Security;
+use crate::net::cors::WebAccess;
+use crate::net::listen::{self, ClientListener, Scope};
+use crate::net::router::Router;
 use crate::state_machine::quota::MeasuredState;
 use crate::state_machine::{Attributes, ServerState, publish};
 use crate::tasks::compaction::{self, AutoCompaction};
@@ -147,28 +146,20 @@ pub enum ServerError {
     #[error(transparent)]
     FirstStart(#[from] FirstStartError),
     /// The member's name is not in the initial cluster.
-    #[error(
-        "'{name}' is not in the initial cluster ({known}); add it there, or set the name to one of \
-         these"
-    )]
-    UnknownName {
-        /// The name.
-        name: String,
-        /// The names in the initial cluster.
-        known: String,
-    },
+    #[error(transparent)]
+    Cluster(#[from] ClusterError),
     /// The variable for the memory limit is invalid.
     #[error("QUORATE_MEMORY_LIMIT: '{0}' is invalid; use a number of bytes, at least 134217728")]
     MemoryLimit(String),
     /// The audit log cannot be opened.
     #[error("--audit-log: cannot open {0}: {1}; choose a file that this user may write")]
-    AuditLog(PathBuf, std::io::Error),
+    AuditLog(PathBuf, io::Error),
     /// The root password is empty or too long.
     #[error("the root password has an invalid length; use 1 to 72 bytes")]
     RootPassword,
     /// A listener cannot be used.
     #[error("the client URL cannot be served: {0}")]
-    Listen(#[from] std::io::Error),
+    Listen(#[from] io::Error),
 }
 
 /// A running server.
@@ -199,13 +190,21 @@ impl Server {
     }
 
     async fn open(mut config: ServerConfig) -> Result<Self, ServerError> {
-        config.auth.check()?;
+        if !config.auth.has_valid_root_password() {
+            return Err(ServerError::RootPassword);
+        }
         let first_start = FirstStart::check(&config)?;
-        let memory = Memory::detect(&config)?;
+        let memory = Memory::detect(config.members_in_process).map_err(ServerError::MemoryLimit)?;
         let expects_users =
             config.auth.root_password.is_some() || marker::may_exist(&config.data_dir);
-        let audit_log = config.audit_log.as_deref().map(AuditLog::open).transpose()?;
-        let security = Security::new(&config)?;
+        let open =
+            |path: PathBuf| AuditLog::open(&path).map_err(|it| ServerError::AuditLog(path, it));
+        let audit_log = config.audit_log.take().map(open).transpose()?;
+        let security = Security::new(
+            config.client_tls.as_ref(),
+            config.peer_tls.as_ref(),
+            exposures(&config)?,
+        );
         let store = Store::new().with_watch_limits(memory.watch_limits());
         let lessor = store.lessor(config.timing.election_timeout);
         let reader = store.reader().with_read_bytes_max(config.range_bytes_max);
@@ -251,7 +250,11 @@ impl Server {
             request_bytes_max: config.request_bytes_max,
             limits: Limits { txn_ops_max: config.txn_ops_max },
             long_reads: LongReads::new(memory.long_reads()),
-            budget: router::budget(config.request_bytes_max, config.range_bytes_max, memory),
+            budget: Budget::new(sizes::budget(
+                config.request_bytes_max,
+                config.range_bytes_max,
+                memory,
+            )),
             anonymous_budget: Budget::new(ANONYMOUS_BYTES_MAX),
             caught_up: SetOnce::new(),
             availability: Default::default(),
@@ -291,7 +294,7 @@ impl Server {
             first_start,
         ));
         tasks.spawn(marker::maintain(member.clone(), config.data_dir.clone()));
-        tasks.spawn(crate::tasks::peer_calls::run(member.clone()));
+        tasks.spawn(crate::net::peer_calls::run(member.clone()));
         tasks.spawn(crate::tasks::redelivery::run(member.clone()));
         tasks.spawn(crate::tasks::quota::run(member.clone()));
         tasks.spawn(crate::tasks::root_reset::run(member.clone(), config.data_dir));
@@ -299,15 +302,13 @@ impl Server {
             tasks.spawn(compaction::run(member.clone(), mode));
         }
         let (reporter, _) = tonic_health::server::health_reporter();
-        let health = HealthService::from_health_reporter(reporter.clone());
-        let health = HealthServer::new(health).max_decoding_message_size(HEALTH_REQUEST_MAX);
         let (node, published) = (member.node.clone(), member.availability.clone());
         tasks.spawn(availability::track(node, published, member.election_timeout));
-        tasks.spawn(availability::report(member.clone(), reporter));
-        let router = Router::new(&member, health, access, config.enable_gateway);
+        tasks.spawn(availability::report(member.clone(), reporter.clone()));
+        let router = Router::new(&member, reporter, access, config.enable_gateway);
         for listener in config.client_listeners {
             let tls = config.client_tls.as_ref();
-            tasks.spawn(listen::serve(listener, tls, router.clone(), member.security.clone())?);
+            tasks.spawn(listen::serve(listener, tls, router.clone())?);
         }
         tasks.spawn(member.security.clone().log_expiries());
         Ok(Self { member, tasks, stop_step_timeout: config.timing.election_timeout_max })
@@ -459,7 +460,7 @@ impl Identity {
             let founds = initial.is_some_and(owns_directory);
             return Ok(Self { cluster: owned, member, founds, joined: None });
         }
-        let initial = initial.ok_or_else(|| unknown_name(config))?;
+        let initial = config.cluster.require(&config.name)?;
         let mut urls = quorate_node::rejoin_urls(&config.data_dir);
         if !config.joins && urls.is_empty() {
             let member = NodeId::new(initial.id);
@@ -480,6 +481,35 @@ impl Identity {
     }
 }
 
+/// Describes the unprotected listeners that other hosts can reach. Metrics and probes reveal no
+/// keys, so their listeners need no protection.
+fn exposures(config: &ServerConfig) -> io::Result<Vec<String>> {
+    let mut warnings = Vec::new();
+    let mut add = |listener: &StdListener, risk: &str| {
+        let address = listener.local_addr()?;
+        if !address.ip().to_canonical().is_loopback() {
+            warnings.push(format!("the listener at {address} {risk} (docs/operating/tls.md)"));
+        }
+        io::Result::Ok(())
+    };
+    for client in &config.client_listeners {
+        if !client.is_tls && client.scope != Scope::Probes {
+            add(&client.socket, "serves clients in clear text; use an https URL")?;
+        }
+    }
+    for peer in &config.peer_listeners {
+        add(peer, "serves peers in clear text, so anyone can act as a member; use an https URL")?;
+    }
+    if !config.peer_tls.as_ref().is_some_and(Tls::requires_client_certificate) {
+        for peer in &config.peer_tls_listeners {
+            let risk = "does not authenticate peers, so anyone can act as a member; use --certs \
+                        or --peer-trusted-ca-file";
+            add(peer, risk)?;
+        }
+    }
+    Ok(warnings)
+}
+
 /// Returns the member names for log messages. Published names override those of the initial
 /// cluster.
 fn names(attributes: &Attributes, cluster: &Cluster) -> Names {
@@ -492,18 +522,8 @@ fn names(attributes: &Attributes, cluster: &Cluster) -> Names {
     })
 }
 
-fn unknown_name(config: &ServerConfig) -> ServerError {
-    let known: Vec<_> =
-        config.cluster.members.iter().map(|initial| initial.name.as_str()).collect();
-    ServerError::UnknownName { name: config.name.clone(), known: known.join(", ") }
-}
-
 /// The pause before retrying to publish this member's attributes.
 const PUBLISH_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The maximum size of a gRPC health request. It must be small, because these requests bypass the
-/// memory budget.
-const HEALTH_REQUEST_MAX: usize = 1024;
 
 /// Waits until the member has caught up, then publishes its name and client URLs if they changed.
 async fn publish_attributes(

@@ -6,6 +6,7 @@
 //!
 //! The statuses travel over the peer connections, so a member needs no client credentials.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
@@ -19,9 +20,9 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
+use super::Shared;
 use crate::common::initial_cluster::hex_id;
 use crate::member::LocalMember;
-use crate::rest::Web;
 use crate::rest::error::ApiError;
 
 /// The peer call that requests a status. No protobuf message begins with a zero byte.
@@ -62,12 +63,12 @@ struct Row {
 }
 
 /// Handles `GET /cluster`, which needs no leader.
-pub(crate) async fn show(State(web): State<Web>) -> Result<Response, ApiError> {
-    let mut last = web.cluster_cache.0.lock().await;
+pub(crate) async fn show(State(shared): State<Arc<Shared>>) -> Result<Response, ApiError> {
+    let mut last = shared.cluster.0.lock().await;
     let bytes = match &*last {
         Some((made_at, bytes)) if made_at.elapsed() < AGE_MAX => bytes.clone(),
         Some(_) | None => {
-            let body = gather(&web).await?;
+            let body = gather(&shared.member).await?;
             let mut bytes = serde_json::to_vec(&body).expect("a response serializes to JSON");
             bytes.push(b'\n');
             let bytes = Bytes::from(bytes);
@@ -76,11 +77,10 @@ pub(crate) async fn show(State(web): State<Web>) -> Result<Response, ApiError> {
         }
     };
     drop(last);
-    super::redaction::redact(&web.member, &bytes).await
+    super::redaction::redact(&shared.member, &bytes).await
 }
 
-async fn gather(web: &Web) -> Result<Body, ApiError> {
-    let member = &web.member;
+async fn gather(member: &Arc<LocalMember>) -> Result<Body, ApiError> {
     let members = member.members().await.map_err(|status| {
         ApiError::unavailable(format!("cannot read the membership: {}", status.message()))
     })?;

@@ -5,47 +5,17 @@ use axum::http::{HeaderName, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get};
 
-use crate::rest::Web;
+const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
 
-/// A file of the page.
-struct Asset {
-    path: &'static str,
-    kind: &'static str,
-    text: &'static str,
-}
-
-const ASSETS: [Asset; 7] = [
-    Asset { path: "/", kind: "text/html; charset=utf-8", text: include_str!("assets/index.html") },
-    Asset {
-        path: "/dashboard/app.js",
-        kind: "text/javascript; charset=utf-8",
-        text: include_str!("assets/app.js"),
-    },
-    Asset {
-        path: "/dashboard/login.js",
-        kind: "text/javascript; charset=utf-8",
-        text: include_str!("assets/login.js"),
-    },
-    Asset {
-        path: "/dashboard/model.js",
-        kind: "text/javascript; charset=utf-8",
-        text: include_str!("assets/model.js"),
-    },
-    Asset {
-        path: "/dashboard/charts.js",
-        kind: "text/javascript; charset=utf-8",
-        text: include_str!("assets/charts.js"),
-    },
-    Asset {
-        path: "/dashboard/style.css",
-        kind: "text/css; charset=utf-8",
-        text: include_str!("assets/style.css"),
-    },
-    Asset {
-        path: "/dashboard/icon.svg",
-        kind: "image/svg+xml",
-        text: include_str!("assets/icon.svg"),
-    },
+/// The path, the type and the content of each file.
+const ASSETS: [(&str, &str, &str); 7] = [
+    ("/", "text/html; charset=utf-8", include_str!("assets/index.html")),
+    ("/dashboard/app.js", JAVASCRIPT, include_str!("assets/app.js")),
+    ("/dashboard/login.js", JAVASCRIPT, include_str!("assets/login.js")),
+    ("/dashboard/model.js", JAVASCRIPT, include_str!("assets/model.js")),
+    ("/dashboard/charts.js", JAVASCRIPT, include_str!("assets/charts.js")),
+    ("/dashboard/style.css", "text/css; charset=utf-8", include_str!("assets/style.css")),
+    ("/dashboard/icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
 ];
 
 /// The content security policy. The page may load only its own assets, and may not be framed. It
@@ -55,17 +25,17 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
                       frame-ancestors 'none'";
 
 /// Returns the dashboard's routes, which are not part of the OpenAPI document.
-pub(crate) fn table() -> Vec<(&'static str, MethodRouter<Web>)> {
-    ASSETS.iter().map(|asset| (asset.path, get(async || response(asset)))).collect()
+pub(crate) fn routes() -> [(&'static str, MethodRouter); ASSETS.len()] {
+    ASSETS.map(|(path, kind, text)| (path, get(async move || response(kind, text))))
 }
 
 pub(crate) fn is_asset(path: &str) -> bool {
-    ASSETS.iter().any(|asset| asset.path == path)
+    ASSETS.iter().any(|(known, ..)| *known == path)
 }
 
-fn response(asset: &Asset) -> Response {
+fn response(kind: &'static str, text: &'static str) -> Response {
     let headers: [(HeaderName, &'static str); 5] = [
-        (header::CONTENT_TYPE, asset.kind),
+        (header::CONTENT_TYPE, kind),
         // Browsers must not reuse a cached file, because an upgrade of the binary may change it.
         (header::CACHE_CONTROL, "no-cache"),
         (header::CONTENT_SECURITY_POLICY, POLICY),
@@ -73,7 +43,7 @@ fn response(asset: &Asset) -> Response {
         (header::REFERRER_POLICY, "no-referrer"),
     ];
     let headers = headers.map(|(name, value)| (name, HeaderValue::from_static(value)));
-    (headers, asset.text).into_response()
+    (headers, text).into_response()
 }
 
 #[cfg(test)]
@@ -83,7 +53,7 @@ mod tests {
     use super::*;
 
     fn text(path: &str) -> &'static str {
-        ASSETS.iter().find(|asset| asset.path == path).unwrap().text
+        ASSETS.iter().find(|(known, ..)| *known == path).unwrap().2
     }
 
     /// Returns the quoted file names in `text`, without their directories.
@@ -95,8 +65,8 @@ mod tests {
 
     #[test]
     fn embedded_and_referenced_assets_match() {
-        let used: BTreeSet<_> = ASSETS.iter().flat_map(|asset| named(asset.text)).collect();
-        let there = ASSETS.iter().filter_map(|asset| asset.path.strip_prefix("/dashboard/"));
+        let used: BTreeSet<_> = ASSETS.iter().flat_map(|(.., text)| named(text)).collect();
+        let there = ASSETS.iter().filter_map(|(path, ..)| path.strip_prefix("/dashboard/"));
         assert_eq!(used, there.collect());
     }
 
@@ -104,9 +74,9 @@ mod tests {
     /// the page must not use them.
     #[test]
     fn nothing_is_inline_or_from_elsewhere() {
-        for asset in &ASSETS {
+        for (path, _, text) in ASSETS {
             for bad in [" style=", "<style", " onclick=", "javascript:", "//cdn", "https://"] {
-                assert!(!asset.text.contains(bad), "{bad} is in {}", asset.path);
+                assert!(!text.contains(bad), "{bad} is in {path}");
             }
         }
         assert_eq!(text("/").matches("<script").count(), 1);
@@ -114,7 +84,7 @@ mod tests {
 
     #[test]
     fn the_page_is_small() {
-        let bytes: usize = ASSETS.iter().map(|asset| asset.text.len()).sum();
+        let bytes: usize = ASSETS.iter().map(|(.., text)| text.len()).sum();
         assert!(bytes < 60_000, "{bytes} bytes");
     }
 }

@@ -1,12 +1,15 @@
 //! The monitoring endpoints: version, health, metrics, and the liveness and readiness probes.
 
+use std::sync::Arc;
+
 use axum::extract::State;
 use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Json, Response};
 use quorate_node::{Availability, Halted, Impairment, MemberKind};
 use serde_json::json;
 
-use crate::rest::Web;
+use super::Shared;
+use crate::member::LocalMember;
 use crate::rest::error::ApiError;
 use crate::{API_VERSION, metrics};
 
@@ -30,14 +33,14 @@ fn has_param(uri: &Uri, name: &str, value: &str) -> bool {
 /// As in etcd, `?exclude=NOSPACE` ignores that alarm, and `?serializable=true` skips the quorum
 /// check. Liveness probes must skip that check. Otherwise an orchestrator would restart members
 /// that have no leader, which could prevent an election.
-pub(crate) async fn health(State(web): State<Web>, uri: Uri) -> Response {
-    let member = &web.member;
+pub(crate) async fn health(State(shared): State<Arc<Shared>>, uri: Uri) -> Response {
+    let member = &shared.member;
     let answer = |code: StatusCode, health: &str, reason: &str| {
         member.probes.on_health(code.is_success());
         (code, Json(json!({ "health": health, "reason": reason }))).into_response()
     };
     let unhealthy = |reason: &str| answer(StatusCode::SERVICE_UNAVAILABLE, "false", reason);
-    if let Some(reason) = failure(&web, Condition::Running).await {
+    if let Some(reason) = failure(&shared.member, Condition::Running).await {
         return unhealthy(&reason);
     }
     let status = member.node.status();
@@ -64,8 +67,8 @@ pub(crate) async fn health(State(web): State<Web>, uri: Uri) -> Response {
 }
 
 /// Handles `GET /metrics`, regardless of the member's state.
-pub(crate) async fn metrics(State(web): State<Web>) -> Response {
-    metrics::answer(&web.member, &web.scrapes).await
+pub(crate) async fn metrics(State(shared): State<Arc<Shared>>) -> Response {
+    metrics::answer(&shared.member, &shared.scrapes).await
 }
 
 /// The name of a check, and the reason if it failed.
@@ -95,18 +98,18 @@ const READY: [(&str, Condition); 6] = [
 
 /// Handles `GET /livez`, which fails only if a restart would help: the member has stopped, or its
 /// driver thread is stuck.
-pub(crate) async fn livez(State(web): State<Web>, uri: Uri) -> Response {
-    run(&web, &uri, "livez", &[("serializable_read", Condition::Running)]).await
+pub(crate) async fn livez(State(shared): State<Arc<Shared>>, uri: Uri) -> Response {
+    run(&shared.member, &uri, "livez", &[("serializable_read", Condition::Running)]).await
 }
 
 /// Handles `GET /readyz`. It ignores the quota, because clients must reach a member to delete keys.
-pub(crate) async fn readyz(State(web): State<Web>, uri: Uri) -> Response {
-    run(&web, &uri, "readyz", &READY).await
+pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, uri: Uri) -> Response {
+    run(&shared.member, &uri, "readyz", &READY).await
 }
 
 /// Runs the check that the path names, or else all checks that are not excluded.
 async fn run(
-    web: &Web,
+    member: &LocalMember,
     uri: &Uri,
     kind: &'static str,
     all: &[(&'static str, Condition)],
@@ -115,8 +118,8 @@ async fn run(
     let mut checks = Vec::new();
     for &(name, condition) in all {
         if only.map_or_else(|| !has_param(uri, "exclude", name), |only| only == name) {
-            let failure = failure(web, condition).await;
-            web.member.probes.on_check(kind, name, failure.is_none());
+            let failure = failure(member, condition).await;
+            member.probes.on_check(kind, name, failure.is_none());
             checks.push((name, failure));
         }
     }
@@ -128,8 +131,7 @@ async fn run(
 }
 
 /// Returns the reason why a condition does not hold.
-async fn failure(web: &Web, condition: Condition) -> Option<String> {
-    let member = &web.member;
+async fn failure(member: &LocalMember, condition: Condition) -> Option<String> {
     let (status, halted) = (member.node.status(), member.node.halted());
     let stopped = halted.as_ref().map(Halted::to_string);
     let fail_if = |fails: bool, reason: &str| fails.then(|| reason.to_owned());
@@ -144,7 +146,7 @@ async fn failure(web: &Web, condition: Condition) -> Option<String> {
         Condition::CaughtUp => {
             stopped.or(fail_if(member.caught_up.get().is_none(), "the log is still being applied"))
         }
-        Condition::Quorum if status.leader.is_none() => Some(no_leader(web)),
+        Condition::Quorum if status.leader.is_none() => Some(no_leader(member)),
         // The read would wait until it times out.
         Condition::Quorum if member.problem().is_some() => member.problem(),
         Condition::Quorum => {
@@ -161,12 +163,12 @@ async fn failure(web: &Web, condition: Condition) -> Option<String> {
 }
 
 /// Returns why there is no leader, if that is known.
-fn no_leader(web: &Web) -> String {
-    let missing = web.member.node.founders_missing();
+fn no_leader(member: &LocalMember) -> String {
+    let missing = member.node.founders_missing();
     if missing.is_empty() {
         return "no leader is known".to_owned();
     }
-    let missing: Vec<_> = missing.iter().map(|id| web.member.names.of(*id)).collect();
+    let missing: Vec<_> = missing.iter().map(|id| member.names.of(*id)).collect();
     let missing = missing.join(", ");
     format!("waiting for {missing}: a new cluster starts once all initial members are running")
 }

@@ -1,17 +1,20 @@
-//! `GET /status`: the state of this member, for dashboards.
+//! The HTTP routes for operators: the status, the probes, the metrics page and the dashboard.
+//!
+//! This file has the routes and `GET /status`.
 
 pub(crate) mod cluster;
 pub(crate) mod dashboard;
-pub(crate) mod health;
+mod health;
 mod log_entries;
 mod redaction;
 
 use std::collections::BTreeMap;
-use std::sync::PoisonError;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use axum::extract::State;
 use axum::response::Response;
+use axum::routing::{MethodRouter, get};
 use quorate_node::{
     Availability, Error as NodeError, MemberKind, NodeDetail, NodeId, PeerDetail, ReplicationState,
     RoleName, TimerDetail,
@@ -23,8 +26,9 @@ use self::log_entries::Entry;
 use crate::API_VERSION;
 use crate::common::initial_cluster::hex_id;
 use crate::member::{LocalMember, RequestError};
+use crate::metrics::scrapes::Scrapes;
 use crate::rest::error::ApiError;
-use crate::rest::{Web, response};
+use crate::rest::response;
 use crate::state_machine::alarms::Cause;
 
 /// The number of recent log entries to show.
@@ -33,6 +37,35 @@ const ENTRIES_MAX: u64 = 10;
 /// The timeout for querying the node's driver thread, which normally responds within one iteration
 /// of its loop.
 const DRIVER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The state that the handlers share.
+pub(crate) struct Shared {
+    member: Arc<LocalMember>,
+    /// The latest response to `GET /cluster`.
+    cluster: cluster::Cache,
+    scrapes: Scrapes,
+}
+
+/// Returns every path with its handlers, except those of the dashboard.
+pub(crate) fn routes(member: &Arc<LocalMember>) -> [(&'static str, MethodRouter); 9] {
+    let (cluster, scrapes) = Default::default();
+    let shared = Arc::new(Shared { member: member.clone(), cluster, scrapes });
+    table().map(|(path, methods)| (path, methods.with_state(shared.clone())))
+}
+
+pub(crate) fn table() -> [(&'static str, MethodRouter<Arc<Shared>>); 9] {
+    [
+        ("/status", get(show)),
+        ("/cluster", get(cluster::show)),
+        ("/version", get(health::version)),
+        ("/health", get(health::health)),
+        ("/metrics", get(health::metrics)),
+        ("/livez", get(health::livez)),
+        ("/livez/{check}", get(health::livez)),
+        ("/readyz", get(health::readyz)),
+        ("/readyz/{check}", get(health::readyz)),
+    ]
+}
 
 /// The response body.
 #[derive(Serialize)]
@@ -94,10 +127,10 @@ struct Peer {
 }
 
 /// Handles `GET /status`, which needs no leader.
-pub(crate) async fn show(State(web): State<Web>) -> Result<Response, ApiError> {
-    let mut bytes = response::bytes_of(&body(&web.member).await?);
+async fn show(State(shared): State<Arc<Shared>>) -> Result<Response, ApiError> {
+    let mut bytes = response::bytes_of(&body(&shared.member).await?);
     bytes.push(b'\n');
-    redaction::redact(&web.member, &bytes).await
+    redaction::redact(&shared.member, &bytes).await
 }
 
 /// Collects this member's status.

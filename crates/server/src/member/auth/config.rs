@@ -9,7 +9,6 @@ use std::time::{Duration, SystemTime};
 use super::passwords::PASSWORD_BYTES_MAX;
 use super::tokens::jwt::Jwt;
 use super::tokens::simple;
-use crate::ServerError;
 
 /// The settings for tokens and passwords. They should be the same on all members.
 #[derive(Clone, Debug)]
@@ -32,12 +31,10 @@ impl AuthConfig {
     /// The costs that bcrypt supports.
     pub const BCRYPT_COSTS: RangeInclusive<u32> = 4..=31;
 
-    /// Rejects a root password that bcrypt would truncate, or that protects nothing.
-    pub(crate) fn check(&self) -> Result<(), ServerError> {
-        match self.root_password.as_ref().map(|password| password.0.len()) {
-            None | Some(1..=PASSWORD_BYTES_MAX) => Ok(()),
-            Some(_) => Err(ServerError::RootPassword),
-        }
+    /// Returns false for a root password that bcrypt would truncate, or that protects nothing.
+    pub(crate) fn has_valid_root_password(&self) -> bool {
+        let length = self.root_password.as_ref().map(|password| password.0.len());
+        matches!(length, None | Some(1..=PASSWORD_BYTES_MAX))
     }
 }
 

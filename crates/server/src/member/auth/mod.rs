@@ -1,7 +1,7 @@
 //! The identification of callers, and the enforcement of their permissions
 //! (`docs/operating/users.md`).
 //!
-//! The router passes each call through a [`Gate`], which applies the call's [rule](rules) and sets
+//! The router authenticates each call: it applies the rule in the call's row, and sets
 //! the current [`Caller`]. The shared paths of writes, reads and watches then check the keys.
 //!
 //! Invariants:

@@ -122,6 +122,18 @@ impl<S> AuthorityFilter<S> {
     }
 }
 
+/// Returns true if the first bytes of an HTTP/2 connection include the start of a request.
+pub(super) fn has_request(received: &[u8]) -> bool {
+    let mut offset = PREFACE_LEN;
+    while let Some(frame) = received.get(offset..).and_then(Frame::read) {
+        if frame.kind == HEADERS {
+            return true;
+        }
+        offset += frame.length;
+    }
+    false
+}
+
 /// The next unit in a client's byte stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Unit {

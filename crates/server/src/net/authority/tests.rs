@@ -305,3 +305,13 @@ async fn a_header_block_without_an_end_is_not_collected_for_ever() {
     }
     answer(&frames).await;
 }
+
+#[test]
+fn only_a_frame_of_headers_is_a_request() {
+    let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+    // The payload of these settings resembles the start of a request.
+    bytes.extend([0, 0, 6, 4, 0, 0, 0, 0, 0, 0, 4, 0, HEADERS, 0, 0]);
+    bytes.extend([0, 0, 40, HEADERS, 0, 0, 0, 0, 1]);
+    assert!(has_request(&bytes));
+    assert!((0..bytes.len()).all(|length| !has_request(&bytes[..length])));
+}

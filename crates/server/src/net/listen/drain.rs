@@ -7,20 +7,14 @@
 //! draining member withholds that frame, so they use the other members until it recovers. Browsers
 //! and quorate's tools send a request without waiting. They are served, and can read the status.
 
-use std::io::{self, Cursor, ErrorKind};
+use std::io::{self, ErrorKind};
 
 use tokio::io::AsyncReadExt;
 use tokio::sync::watch;
 
-use super::Stream;
+use super::{Stream, rewind};
 use crate::member::LocalMember;
-
-/// The sizes of the HTTP/2 connection preface and of a frame header (RFC 9113, 3.4 and 4.1).
-const PREFACE_BYTES: usize = 24;
-const FRAME_HEADER_BYTES: usize = 9;
-
-/// The frame type that begins a request.
-const HEADERS: u8 = 1;
+use crate::net::authority::has_request;
 
 /// The maximum number of bytes that are read in search of a request.
 const BYTES_MAX: usize = 1024;
@@ -65,36 +59,7 @@ pub(super) async fn admit(
                 () = member.until(|now| !now.is_draining()) => was_draining = false,
             }
         }
-        let (reader, writer) = tokio::io::split(stream);
-        stream = Box::new(tokio::io::join(Cursor::new(received).chain(reader), writer));
+        stream = rewind(stream, received);
     }
     Ok((stream, Dismissal { is_stopping: member.is_stopping.subscribe(), was_draining }))
-}
-
-/// Returns true if the first bytes of an HTTP/2 connection include the start of a request.
-fn has_request(received: &[u8]) -> bool {
-    let mut offset = PREFACE_BYTES;
-    while let Some(&[high, middle, low, kind, ..]) = received.get(offset..) {
-        if kind == HEADERS {
-            return true;
-        }
-        let length = usize::from(high) << 16 | usize::from(middle) << 8 | usize::from(low);
-        offset += FRAME_HEADER_BYTES + length;
-    }
-    false
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_frame_of_headers_is_a_request() {
-        let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
-        // The payload of these settings resembles the start of a request.
-        bytes.extend([0, 0, 6, 4, 0, 0, 0, 0, 0, 0, 4, 0, HEADERS, 0, 0]);
-        bytes.extend([0, 0, 40, HEADERS]);
-        assert!(has_request(&bytes));
-        assert!((0..bytes.len()).all(|length| !has_request(&bytes[..length])));
-    }
 }

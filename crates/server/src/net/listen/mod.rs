@@ -12,7 +12,7 @@ mod socket;
 use std::convert::Infallible;
 use std::future::{self, Future};
 use std::io::{self, Cursor};
-use std::net::{SocketAddr, TcpListener as StdListener};
+use std::net::TcpListener as StdListener;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,32 +20,28 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
-use http::{Method, Request, Response, header};
+use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
 use hyper::service::Service;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use quorate_tls::{Certificate, Tls};
+use quorate_tls::Tls;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 use tonic::body::Body;
 
 use self::handshake::Acceptor;
-pub(crate) use self::pending::RequestBody;
+pub(super) use self::pending::RequestBody;
 use self::pending::{CLIENTS, PROBES};
 use self::socket::Socket;
 use super::authority::AuthorityFilter;
-use super::router::{ResponseFuture, Router, is_grpc, with_call};
-use crate::common::methods::{self, Rule};
+use super::cors::Via;
+use super::router::{Client, Router};
+use crate::common::ResponseFuture;
 use crate::limits::connections::{
-    CONNECTIONS, Connection, FIRST_CALL_MAX, METRICS_CONNECTIONS, Slot,
+    CONNECTIONS, FIRST_CALL_MAX, METRICS_CONNECTIONS, STREAMS_MAX, Slot,
 };
-use crate::rest::{OverTls, Via, is_probe, wrong_listener, wrong_method};
-use crate::server::security::Security;
-
-/// The maximum number of concurrent calls on one connection.
-pub(super) const STREAMS_MAX: u32 = 1_000;
 
 /// The HTTP/2 receive windows, in bytes.
 const STREAM_WINDOW: u32 = 1024 * 1024;
@@ -99,32 +95,11 @@ pub enum Scope {
     Probes,
 }
 
-impl Scope {
-    /// Returns the error text for a request outside this scope.
-    fn rejection(self, request: &Request<RequestBody>) -> Option<&'static str> {
-        match self {
-            Self::All => None,
-            Self::Grpc => (!is_grpc(request)
-                && !matches!(request.uri().path(), "/status" | "/cluster"))
-            .then_some("this URL serves only gRPC; use one of --listen-client-http-urls"),
-            Self::Http => is_grpc(request)
-                .then_some("this URL does not serve gRPC; use one of --listen-client-urls"),
-            Self::Probes => {
-                // Any other rule would check the caller's password.
-                let path = request.uri().path();
-                (!is_probe(path) || methods::of_http(&Method::GET, path).1 != Rule::Public)
-                    .then_some("this URL serves only metrics and probes; use a client URL")
-            }
-        }
-    }
-}
-
 /// Returns a future that accepts and serves connections until it is dropped, or the member stops.
 pub(crate) fn serve(
     ClientListener { socket, scope, is_tls }: ClientListener,
     tls: Option<&Tls>,
-    router: Router,
-    security: Arc<Security>,
+    router: Arc<Router>,
 ) -> io::Result<impl Future<Output = ()> + use<>> {
     let acceptor = is_tls.then(|| Acceptor::new(tls)).transpose()?;
     let mut http1 = http1::Builder::new();
@@ -143,9 +118,9 @@ pub(crate) fn serve(
             .max_concurrent_streams(METRICS_STREAMS_MAX)
             .initial_connection_window_size(u32::from(METRICS_INPUT_BYTES_MAX));
     }
-    let listener = Arc::new(Listener { router, scope, acceptor, security, http1, http2 });
+    let listener = Arc::new(Listener { router, scope, acceptor, http1, http2 });
     socket.set_nonblocking(true)?;
-    let mut is_stopping = listener.router.member().is_stopping.subscribe();
+    let mut is_stopping = listener.router.member.is_stopping.subscribe();
     let accepting = listener.accept_all(TcpListener::from_std(socket)?);
     Ok(async move {
         tokio::select! {
@@ -157,10 +132,9 @@ pub(crate) fn serve(
 
 /// The state that the connections of one listener share.
 struct Listener {
-    router: Router,
+    router: Arc<Router>,
     scope: Scope,
     acceptor: Option<Acceptor>,
-    security: Arc<Security>,
     http1: http1::Builder,
     http2: http2::Builder<TokioExecutor>,
 }
@@ -169,6 +143,12 @@ struct Listener {
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
+/// Returns a stream that delivers the `consumed` bytes again.
+fn rewind(stream: impl Stream + 'static, consumed: Vec<u8>) -> Box<dyn Stream> {
+    let (reader, writer) = tokio::io::split(stream);
+    Box::new(tokio::io::join(Cursor::new(consumed).chain(reader), writer))
+}
 
 /// A connection that is ready for HTTP.
 struct Transport {
@@ -192,7 +172,7 @@ impl Listener {
                     continue;
                 }
             };
-            let slot = connections.open(permit, address.ip());
+            let slot = connections.open(permit, address);
             if let Err(error) = stream.set_nodelay(true) {
                 tracing::debug!(%error, "failed to set TCP_NODELAY; closing the connection");
                 continue;
@@ -201,9 +181,8 @@ impl Listener {
                 Ok(address) if address.ip().to_canonical().is_loopback() => Via::Loopback,
                 Ok(_) | Err(_) => Via::Network,
             };
-            let address = SocketAddr::new(address.ip().to_canonical(), address.port());
-            let (listener, connection) = (self.clone(), slot.connection().clone());
-            let client = Client { listener, connection, via, address, certificate: None };
+            let (connection, is_tls) = (slot.connection().clone(), self.acceptor.is_some());
+            let client = Client { connection, scope: self.scope, via, is_tls, certificate: None };
             tokio::spawn(self.clone().serve(Socket::new(stream), client, slot));
         }
     }
@@ -238,7 +217,7 @@ impl Listener {
             () = hold_permit => {}
         }
         if connection.is_displaced() {
-            self.security.displaced_connections.fetch_add(1, Ordering::Relaxed);
+            self.router.member.security.displaced_connections.fetch_add(1, Ordering::Relaxed);
             // The socket stays open until its deadline. Otherwise, slow clients that
             // reconnect would displace each other in an endless series of handshakes.
             connection.forget_calls();
@@ -253,9 +232,10 @@ impl Listener {
             return Ok(Transport { stream: Box::new(socket), is_http2, outdated });
         };
         let accepted = acceptor.accept(socket).await;
-        let mut stream = accepted
-            .inspect_err(|error| self.security.on_failed_handshake(client.address, error))?;
-        self.security.handshakes.fetch_add(1, Ordering::Relaxed);
+        let (security, address) = (&self.router.member.security, client.connection.address);
+        let mut stream =
+            accepted.inspect_err(|error| security.on_failed_handshake(address, error))?;
+        security.handshakes.fetch_add(1, Ordering::Relaxed);
         client.certificate =
             stream.certificate().filter(|_| acceptor.tls.config().client_cert_auth);
         let outdated = stream.outdated().boxed();
@@ -265,25 +245,24 @@ impl Listener {
         // Some clients and proxies use HTTP/2 without announcing it through ALPN.
         let mut first = [0; PREFACE.len()];
         stream.read_exact(&mut first).await?;
-        let (reader, writer) = tokio::io::split(stream);
-        let stream = Box::new(tokio::io::join(Cursor::new(first).chain(reader), writer));
-        Ok(Transport { stream, is_http2: first == PREFACE, outdated })
+        Ok(Transport { stream: rewind(stream, first.into()), is_http2: first == PREFACE, outdated })
     }
 
     /// Serves a connection until either side closes it.
     async fn serve_http(&self, socket: &Socket, mut client: Client, slot: &Slot<'_>) {
         let opened = slot.unless_ended(self.open(socket.clone(), &mut client)).await;
         let Some(Ok(Transport { stream, is_http2, outdated })) = opened else { return };
-        let member = self.router.member();
+        let member = &*self.router.member;
         let admitted = slot.unless_ended(drain::admit(member, stream, is_http2)).await;
         let Some(Ok((stream, mut dismissal))) = admitted else { return };
         let dismissed = dismissal.wait(member);
+        let service = ClientService { router: self.router.clone(), client };
         let served = if is_http2 {
             let stream = AuthorityFilter::new(stream).establishing(slot.connection().clone());
-            let served = pin!(self.http2.serve_connection(TokioIo::new(stream), client));
+            let served = pin!(self.http2.serve_connection(TokioIo::new(stream), service));
             until_end(slot, outdated, dismissed, served, |served| served.graceful_shutdown()).await
         } else {
-            let served = pin!(self.http1.serve_connection(TokioIo::new(stream), client));
+            let served = pin!(self.http1.serve_connection(TokioIo::new(stream), service));
             let served = until_end(slot, outdated, dismissed, served, |served| {
                 // HTTP/1 has no GOAWAY, and hyper would close the socket.
                 if !slot.connection().is_displaced() {
@@ -335,64 +314,25 @@ async fn until_end<S: Future<Output = hyper::Result<()>>>(
 }
 
 /// The hyper service of one connection.
-struct Client {
-    listener: Arc<Listener>,
-    connection: Arc<Connection>,
-    via: Via,
-    address: SocketAddr,
-    certificate: Option<Arc<Certificate>>,
+struct ClientService {
+    router: Arc<Router>,
+    client: Client,
 }
 
-impl Client {
-    fn respond(&self, mut request: Request<RequestBody>) -> ResponseFuture {
-        let Listener { router, scope, acceptor, .. } = &*self.listener;
-        let mut call = self.connection.begin_call();
-        call.client = Some(self.address);
-        call.certificate.clone_from(&self.certificate);
-        call.is_tls = acceptor.is_some();
-        if let Some(advice) = scope.rejection(&request) {
-            let response = match is_grpc(&request) {
-                true => with_call(tonic::Status::unimplemented(advice).into_http::<Body>(), call),
-                false => with_call(wrong_listener(advice), call),
-            };
-            return Box::pin(async { Ok(response) });
-        }
-        if *scope == Scope::Probes {
-            if ![Method::GET, Method::HEAD, Method::OPTIONS].contains(request.method()) {
-                return Box::pin(async { Ok(with_call(wrong_method(), call)) });
-            }
-        } else if !router.member().auth.is_enabled() {
-            self.connection.on_identified();
-        }
-        if request.headers().contains_key(header::ORIGIN) {
-            if call.is_tls {
-                request.extensions_mut().insert(OverTls);
-            }
-            // With TLS, a browser uses HTTP/2 and presents its user's certificate for any page.
-            call.certificate.take_if(|_| crate::rest::is_cross_origin(&request));
-            if is_grpc(&request) && !router.web_state().allows(&request) {
-                let advice =
-                    "this web page may not use this member; see --cors and --host-whitelist";
-                let rejected = tonic::Status::permission_denied(advice).into_http::<Body>();
-                return Box::pin(async { Ok(with_call(rejected, call)) });
-            }
-        }
-        router.respond(request, call, self.via)
-    }
-}
-
-impl Service<Request<Incoming>> for Client {
+impl Service<Request<Incoming>> for ClientService {
     type Response = Response<Body>;
     type Error = Infallible;
     type Future = ResponseFuture;
 
     fn call(&self, request: Request<Incoming>) -> ResponseFuture {
-        let response = self.respond(request.map(|body| RequestBody::new(body, &self.connection)));
-        if self.connection.is_established() {
+        let connection = &self.client.connection;
+        let request = request.map(|body| RequestBody::new(body, connection));
+        let response = self.router.respond(request, &self.client);
+        if connection.is_established() {
             return response;
         }
         // The request of a stream never ends, so its acceptance also establishes the connection.
-        let connection = self.connection.clone();
+        let connection = connection.clone();
         Box::pin(response.inspect_ok(move |response| {
             if response.status().is_success() && !response.headers().contains_key("grpc-status") {
                 connection.establish();

@@ -1,10 +1,9 @@
 //! Parsing of requests. This module reads the JSON body and limits its size, and the submodules
 //! parse headers and parameters. [`crate::limits::metered_body`] enforces the time limits.
 
-pub(super) mod access;
 pub(super) mod encoding;
-pub(super) mod idempotency;
-pub(super) mod parameters;
+pub(crate) mod idempotency;
+pub(crate) mod parameters;
 
 use std::time::Duration;
 
@@ -77,7 +76,7 @@ pub(super) async fn read(request: Request, bytes_max: usize) -> Result<Bytes, Ap
 
 /// Discards up to `bytes_max` of an oversized body. If the connection closed while the client was
 /// still sending, the client could miss the response.
-async fn discard(body: &mut Body, bytes_max: usize) {
+pub(crate) async fn discard(body: &mut Body, bytes_max: usize) {
     let end = Instant::now() + DISCARD_TIMEOUT;
     let mut left = bytes_max;
     while let Ok(Some(Ok(frame))) = timeout_at(end, body.frame()).await {

@@ -14,8 +14,9 @@ use axum::http::Uri;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+use crate::common::routes::is_probe;
+use crate::rest::OPENAPI;
 use crate::rest::error::ApiError;
-use crate::rest::{OPENAPI, is_probe};
 
 /// The length to which an error shortens a name.
 const NAME_CHARS_MAX: usize = 64;
@@ -69,7 +70,7 @@ fn expected_form(name: &str) -> &'static str {
 }
 
 /// Rejects a query with a repeated parameter, or with one that `route` lacks. Probes are exempt.
-pub(super) fn check(route: &str, uri: &Uri) -> Result<(), ApiError> {
+pub(crate) fn check(route: &str, uri: &Uri) -> Result<(), ApiError> {
     // Without a route, the error should concern the path or the method.
     if uri.query().is_none() || !route.contains('/') || is_probe(uri.path()) {
         return Ok(());

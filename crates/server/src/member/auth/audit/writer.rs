@@ -19,7 +19,6 @@ use time::format_description::well_known::Rfc3339;
 use tokio::sync::oneshot;
 
 use super::Record;
-use crate::ServerError;
 
 /// The maximum number of unwritten lines.
 const QUEUED_MAX: usize = 16_384;
@@ -45,12 +44,11 @@ enum Item {
 
 impl AuditLog {
     /// Creates the file if necessary, and starts the thread.
-    pub(crate) fn open(path: &Path) -> Result<Self, ServerError> {
-        let failed = |error| ServerError::AuditLog(path.to_owned(), error);
-        open(path).map_err(failed)?;
+    pub(crate) fn open(path: &Path) -> io::Result<Self> {
+        open(path)?;
         let (log, mut writer) = Self::new(path, QUEUED_MAX);
         let builder = thread::Builder::new().name("quorate-audit".into());
-        builder.spawn(move || while writer.step() {}).map_err(failed)?;
+        builder.spawn(move || while writer.step() {})?;
         Ok(log)
     }
 

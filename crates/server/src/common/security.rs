@@ -3,15 +3,12 @@
 //! A warning never makes a member unhealthy, so it is not among the errors in etcd's status.
 
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use quorate_tls::Tls;
-
-use super::ServerConfig;
-use crate::net::listen::Scope;
 
 /// The interval between checks of the certificates, and between repetitions of their warnings.
 const CHECK_INTERVAL: Duration = Duration::from_mins(1);
@@ -36,22 +33,25 @@ pub(crate) struct Security {
 }
 
 impl Security {
-    /// Examines the listeners, and logs a warning for each unprotected one.
-    pub(super) fn new(config: &ServerConfig) -> io::Result<Arc<Self>> {
-        let ports = [("client", &config.client_tls), ("peer", &config.peer_tls)];
-        let ports = ports.into_iter().filter_map(|(port, tls)| Some((port, tls.clone()?)));
-        let exposures = exposures(config)?;
+    /// Logs a warning for each unprotected listener.
+    pub(crate) fn new(
+        client: Option<&Tls>,
+        peer: Option<&Tls>,
+        exposures: Vec<String>,
+    ) -> Arc<Self> {
+        let ports = [("client", client), ("peer", peer)].into_iter();
+        let ports = ports.filter_map(|(port, tls)| Some((port, tls?.clone())));
         for warning in &exposures {
             tracing::warn!("{warning}");
         }
-        Ok(Arc::new(Self {
+        Arc::new(Self {
             ports: ports.collect(),
             exposures,
             handshakes: AtomicU64::new(0),
             failed_handshakes: AtomicU64::new(0),
             displaced_connections: AtomicU64::new(0),
             window: Mutex::new((Instant::now(), 0)),
-        }))
+        })
     }
 
     /// Returns all current warnings.
@@ -70,7 +70,7 @@ impl Security {
     }
 
     /// Logs each warning about a certificate when it appears or changes, and then daily.
-    pub(super) async fn log_expiries(self: Arc<Self>) {
+    pub(crate) async fn log_expiries(self: Arc<Self>) {
         let mut logged: Vec<(String, Instant)> = Vec::new();
         while !self.ports.is_empty() {
             logged.retain(|(_, time)| time.elapsed() < REPEAT_INTERVAL);
@@ -100,33 +100,4 @@ impl Security {
             tracing::warn!(%client, %error, total, "a client's TLS handshake failed");
         }
     }
-}
-
-/// Describes the unprotected listeners that other hosts can reach. Metrics and probes reveal no
-/// keys, so their listeners need no protection.
-fn exposures(config: &ServerConfig) -> io::Result<Vec<String>> {
-    let mut warnings = Vec::new();
-    let mut add = |listener: &TcpListener, risk: &str| {
-        let address = listener.local_addr()?;
-        if !address.ip().to_canonical().is_loopback() {
-            warnings.push(format!("the listener at {address} {risk} (docs/operating/tls.md)"));
-        }
-        io::Result::Ok(())
-    };
-    for client in &config.client_listeners {
-        if !client.is_tls && client.scope != Scope::Probes {
-            add(&client.socket, "serves clients in clear text; use an https URL")?;
-        }
-    }
-    for peer in &config.peer_listeners {
-        add(peer, "serves peers in clear text, so anyone can act as a member; use an https URL")?;
-    }
-    if !config.peer_tls.as_ref().is_some_and(Tls::requires_client_certificate) {
-        for peer in &config.peer_tls_listeners {
-            let risk = "does not authenticate peers, so anyone can act as a member; use --certs \
-                        or --peer-trusted-ca-file";
-            add(peer, risk)?;
-        }
-    }
-    Ok(warnings)
 }

@@ -8,18 +8,15 @@
 //! and has adopted its URLs.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use quorate_node::{Change, NodeId};
 
-use crate::ServerConfig;
-use crate::common::initial_cluster::{Cluster, InitialMember, hex_id};
+use super::ServerConfig;
+use crate::backup::restored::Restored;
+use crate::common::initial_cluster::{Cluster, InitialMember};
 use crate::member::LocalMember;
-
-/// The file name. Its three lines hold the member's name, its id, and the list of all members.
-const NAME: &str = "restored";
 
 /// The reason why a restored data directory does not start.
 #[derive(Debug, thiserror::Error)]
@@ -67,24 +64,11 @@ pub(crate) struct FirstStart {
 }
 
 impl FirstStart {
-    /// Durably records the settings of a restore in `directory`.
-    pub(super) fn prepare(
-        directory: &Path,
-        own: &InitialMember,
-        cluster: &Cluster,
-    ) -> io::Result<()> {
-        let mut options = File::options();
-        let mut file =
-            options.write(true).create_new(true).mode(0o600).open(directory.join(NAME))?;
-        writeln!(file, "{}\n{}\n{}", own.name, hex_id(own.id), list(cluster))?;
-        file.sync_all()
-    }
-
     /// Compares the settings with those of the restore. Returns `None` unless this is the first
     /// start of a restored directory.
     pub(crate) fn check(config: &ServerConfig) -> Result<Option<Self>, FirstStartError> {
-        let path = config.data_dir.join(NAME);
-        let (name, id, restored) = match read(&path) {
+        let path = config.data_dir.join(Restored::FILE);
+        let Restored { name, id, cluster: restored } = match Restored::read(&path) {
             Ok(found) => found,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(FirstStartError::Unreadable { path, error }),
@@ -94,7 +78,7 @@ impl FirstStart {
         }
         let missing = missing(&restored, &config.cluster, &config.name);
         if !missing.is_empty() && !config.keep_restored_members {
-            let (missing, restored) = (missing.join(", "), list(&restored));
+            let (missing, restored) = (missing.join(", "), restored.list());
             return Err(FirstStartError::MembersMissing { missing, restored });
         }
         let own = config.cluster.member(&config.name);
@@ -127,25 +111,6 @@ impl FirstStart {
             tracing::warn!(%error, "cannot remove {}; remove it manually", self.path.display());
         }
     }
-}
-
-fn read(path: &Path) -> io::Result<(String, u64, Cluster)> {
-    let text = fs::read_to_string(path)?;
-    let parse = || {
-        let (name, rest) = text.split_once('\n')?;
-        let (id, members) = rest.split_once('\n')?;
-        let id = u64::from_str_radix(id, 16).ok()?;
-        Some((name.to_owned(), id, Cluster::parse(members, "").ok()?))
-    };
-    parse().ok_or_else(|| io::Error::other("it is damaged"))
-}
-
-/// Formats the members as in `--initial-cluster`.
-fn list(cluster: &Cluster) -> String {
-    let pairs = cluster.members.iter().flat_map(|InitialMember { name, peer_urls, .. }| {
-        peer_urls.iter().map(move |url| format!("{name}={url}"))
-    });
-    pairs.collect::<Vec<_>>().join(",")
 }
 
 /// Returns the names of the other configured members that the restore lacks. A restored member

@@ -15,19 +15,19 @@
 //! without `Origin`.
 
 use std::net::IpAddr;
-use std::sync::PoisonError;
+use std::sync::{Arc, PoisonError};
 
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Version, header};
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
-use super::error::ApiError;
-use super::request::{access, idempotency};
-use super::{Web, is_probe};
+use crate::common::routes::is_probe;
 use crate::common::session;
 use crate::gateway::is_gateway_path;
+use crate::member::LocalMember;
+use crate::rest::error::ApiError;
+use crate::rest::request::idempotency;
 
 /// The additional host names and origins that a member accepts.
 #[derive(Clone, Debug, Default)]
@@ -47,7 +47,7 @@ impl WebAccess {
 
 /// The network path of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Via {
+pub(super) enum Via {
     /// A connection from this host, possibly from a local browser.
     Loopback,
     /// Any other connection.
@@ -56,7 +56,7 @@ pub(crate) enum Via {
 
 /// The extension of a request that has an `Origin` and arrived over TLS.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct OverTls;
+pub(super) struct OverTls;
 
 /// The paths that the dashboards of other members may use.
 const FOR_MEMBERS_PAGES: [&str; 5] = ["/cluster", "/status", "/health", "/login", "/logout"];
@@ -76,60 +76,50 @@ const CORS_REQUEST: HeaderValue = HeaderValue::from_static(
 );
 const CORS_RESPONSE: HeaderValue = HeaderValue::from_static("etag, quorate-index, quorate-session");
 
-pub(super) async fn guard(State(web): State<Web>, request: Request, next: Next) -> Response {
-    let web = &web;
-    let serve = move |request: Request| async move {
-        if super::is_diagnostic(request.uri().path()) {
-            return access::serve(web, request, next).await;
-        }
-        if let Err(status) = web.member.check_draining() {
-            access::skip_body(web, request).await;
-            return ApiError::from(status).into_response();
-        }
-        let response = web.member.unless_draining(access::serve(web, request, next)).await;
-        response.unwrap_or_else(|status| ApiError::from(status).into_response())
-    };
-    guarded(web, request, serve).await
+/// The check of web pages for one member.
+pub(super) struct Cors {
+    pub(super) member: Arc<LocalMember>,
+    pub(super) access: WebAccess,
 }
 
-/// Rejects requests that may come from a disallowed page, and adds CORS headers. Also adds a
-/// committed index and `nosniff` to every response.
-pub(crate) async fn guarded<F: Future<Output = Response>>(
-    web: &Web,
-    request: Request,
-    respond: impl FnOnce(Request) -> F,
-) -> Response {
-    let origin = request.headers().get(header::ORIGIN).cloned();
-    let is_preflight = request.method() == Method::OPTIONS;
-    let reader = origin.filter(|origin| web.may_read(origin, request.uri().path()));
-    let mut response = if is_preflight {
-        // Load balancers also use `OPTIONS` as a probe.
-        StatusCode::OK.into_response()
-    } else {
-        match check(&request, reader.is_some(), |host| web.is_own(host)) {
-            Ok(()) => respond(request).await,
-            Err(failure) => failure.into_response(),
+impl Cors {
+    /// Rejects requests that may come from a disallowed page, and adds CORS headers. Also adds a
+    /// committed index and `nosniff` to every response.
+    pub(super) async fn guard<F: Future<Output = Response>>(
+        &self,
+        request: Request,
+        respond: impl FnOnce(Request) -> F,
+    ) -> Response {
+        let origin = request.headers().get(header::ORIGIN).cloned();
+        let is_preflight = request.method() == Method::OPTIONS;
+        let reader = origin.filter(|origin| self.may_read(origin, request.uri().path()));
+        let mut response = if is_preflight {
+            // Load balancers also use `OPTIONS` as a probe.
+            StatusCode::OK.into_response()
+        } else {
+            match check(&request, reader.is_some(), |host| self.is_own(host)) {
+                Ok(()) => respond(request).await,
+                Err(failure) => failure.into_response(),
+            }
+        };
+        let index = HeaderValue::from(self.member.node.status().applied_index);
+        let headers = response.headers_mut();
+        headers.entry(session::INDEX).or_insert(index);
+        headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        headers.append(header::VARY, HeaderValue::from_static("origin"));
+        if let Some(origin) = reader {
+            headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+            headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, CORS_RESPONSE);
+            if is_preflight {
+                headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, CORS_METHODS);
+                headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, CORS_REQUEST);
+            }
         }
-    };
-    let index = HeaderValue::from(web.member.node.status().applied_index);
-    let headers = response.headers_mut();
-    headers.entry(session::INDEX).or_insert(index);
-    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    headers.append(header::VARY, HeaderValue::from_static("origin"));
-    if let Some(origin) = reader {
-        headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-        headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, CORS_RESPONSE);
-        if is_preflight {
-            headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, CORS_METHODS);
-            headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, CORS_REQUEST);
-        }
+        response
     }
-    response
-}
 
-impl Web {
     /// Returns true unless a gRPC call comes from a disallowed page.
-    pub(crate) fn allows<B>(&self, request: &Request<B>) -> bool {
+    pub(super) fn allows<B>(&self, request: &Request<B>) -> bool {
         let Some(origin) = request.headers().get(header::ORIGIN) else { return true };
         let is_allowed = self.may_read(origin, request.uri().path());
         check(request, is_allowed, |host| self.is_own(host)).is_ok()
@@ -216,7 +206,7 @@ fn host_of<B>(request: &Request<B>) -> Option<Authority> {
 }
 
 /// Returns true if a request has an `Origin` other than the requested host.
-pub(crate) fn is_cross_origin<B>(request: &Request<B>) -> bool {
+pub(super) fn is_cross_origin<B>(request: &Request<B>) -> bool {
     let Some(origin) = request.headers().get(header::ORIGIN) else { return false };
     // Anyone on the network can forge a page that was loaded in clear text.
     let is_weaker = request.extensions().get::<OverTls>().is_some()

@@ -1,0 +1,111 @@
+//! The steps of a request to REST or to the status. The route's row controls the check.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::http::Version;
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+
+use super::authenticate::Authentication;
+use super::cors::Cors;
+use crate::common::methods::Rule;
+use crate::common::routes::{self, is_probe};
+use crate::limits::budget::Charge;
+use crate::limits::metered_body::Metered;
+use crate::limits::sizes;
+use crate::member::LocalMember;
+use crate::member::auth::Source;
+use crate::rest::error::ApiError;
+use crate::rest::request::{discard, parameters};
+use crate::rest::{self, response};
+use crate::status::{self, dashboard};
+
+/// Joins the routes of REST and of the status behind the common steps.
+pub(super) fn router(cors: &Arc<Cors>) -> axum::Router {
+    let routes = rest::routes(&cors.member).into_iter().chain(status::routes(&cors.member));
+    (routes.chain(dashboard::routes()))
+        .fold(axum::Router::new(), |router, (path, methods)| router.route(path, methods))
+        .fallback(async || {
+            ApiError::not_found("not found; see /openapi.json for the available paths")
+        })
+        .method_not_allowed_fallback(async || ApiError::method_not_allowed())
+        .layer(from_fn_with_state(cors.clone(), serve))
+}
+
+async fn serve(State(cors): State<Arc<Cors>>, request: Request, next: Next) -> Response {
+    cors.guard(request, |request| admit(&cors.member, request, next)).await
+}
+
+/// Runs a request, unless the member is draining.
+async fn admit(member: &LocalMember, request: Request, next: Next) -> Response {
+    if is_diagnostic(request.uri().path()) {
+        return run(member, request, next).await;
+    }
+    if let Err(error) = member.check_draining() {
+        skip_body(member, request).await;
+        return ApiError::from(error).into_response();
+    }
+    let response = member.unless_draining(run(member, request, next)).await;
+    response.unwrap_or_else(|error| ApiError::from(error).into_response())
+}
+
+/// Checks the caller and the parameters, meters both bodies, and calls the handler.
+async fn run(member: &LocalMember, request: Request, next: Next) -> Response {
+    let row @ (route, rule) = routes::find(request.method(), request.uri().path());
+    let authentication = Authentication::new(member, row, request.headers(), Source::current());
+    let checked = authentication.check(member).await.map_err(ApiError::from);
+    if let Err(error) = checked.and_then(|()| parameters::check(route, request.uri())) {
+        let response = authentication.finish(error.into_response());
+        skip_body(member, request).await;
+        return response;
+    }
+    // A public route reads no body, and its response is small or shared.
+    if rule == Rule::Public {
+        return next.run(request).await;
+    }
+    let charge = Charge::new(authentication.budget(member));
+    let request = request.map(|body| Body::new(Metered::request(body, charge.clone(), None)));
+    let response = authentication.caller.scope(next.run(request)).await;
+    authentication.finish(response::metered(response, charge).map(Body::new))
+}
+
+/// Discards the body of a rejected request. In HTTP/1, the client could otherwise miss the error.
+pub(super) async fn skip_body(member: &LocalMember, request: Request) {
+    if request.version() < Version::HTTP_2 {
+        discard(&mut request.into_body(), sizes::rest_body(member.request_bytes_max)).await;
+    }
+}
+
+/// Returns true for a path that shows the state of a member, and so must work while it is draining.
+fn is_diagnostic(path: &str) -> bool {
+    is_probe(path)
+        || matches!(path, "/status" | "/cluster" | "/login" | "/logout" | "/openapi.json")
+        || dashboard::is_asset(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    /// An integration test also compares the methods of each path, on a running member.
+    #[test]
+    fn the_document_has_exactly_the_served_paths() {
+        let document: serde_json::Value = serde_json::from_str(rest::OPENAPI).unwrap();
+        let documented =
+            BTreeSet::from_iter(document["paths"].as_object().unwrap().keys().cloned());
+        let of_rest = rest::table().into_iter().map(|(path, _)| path);
+        let served = of_rest.chain(status::table().map(|(path, _)| path));
+        assert_eq!(documented, served.map(|path| path.replace("{*", "{")).collect());
+    }
+
+    #[test]
+    fn every_file_of_the_dashboard_is_public() {
+        for (path, _) in dashboard::routes() {
+            assert_eq!(routes::find(&http::Method::GET, path).1, Rule::Public, "{path}");
+        }
+    }
+}
