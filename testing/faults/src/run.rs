@@ -11,12 +11,12 @@ use fastrand::Rng;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::Plan;
 use crate::cluster::{Cluster, name};
 use crate::load::Load;
-use crate::load::history::{Ack, History};
+use crate::load::history::Ack;
 use crate::report::{Completed, Report, Verdict, progress};
 use crate::schedule::Step;
-use crate::{Plan, check};
 
 /// The time between two tests of a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -38,7 +38,8 @@ pub(crate) async fn run(plan: &Plan) -> Result<Report> {
         futures_util::future::select_all(signals.iter_mut().map(|it| Box::pin(it.recv())));
     let mut directory = tempfile::Builder::new().prefix("quorate-faults-").tempdir()?;
     let cluster = Cluster::new(plan, directory.path()).await?;
-    let load = Load::new(&cluster)?;
+    let ports: Vec<_> = cluster.members.iter().map(|member| member.client_port).collect();
+    let load = Load::new(&ports)?;
     let mut run = Run { plan, cluster, load, completed: Vec::new() };
     let (seed, steps) = (plan.seed, plan.steps.len());
     progress(format_args!("seed {seed}: {steps} steps in {}", directory.path().display()));
@@ -80,13 +81,11 @@ impl Run<'_> {
         let mut failures = Vec::from_iter(self.run_under_load(loaded).await.err());
         // A wrong answer often explains why a step failed, so the history is checked in any case.
         if self.resolve_all().await {
-            let History { operations, streams, .. } = &mut *self.load.history.borrow_mut();
-            failures.extend(check::check(operations, streams).err());
+            failures.extend(self.load.history.borrow_mut().check().err());
         } else {
             failures.push(anyhow!("the history was not checked, because no member serves reads"));
         }
-        let malformed = self.load.history.borrow_mut().malformed.take();
-        failures.extend(malformed.map(|message| anyhow!("a response is malformed: {message}")));
+        failures.extend(self.load.history.borrow().check_responses().err());
         if failures.is_empty() {
             failures.extend(self.run_steps(failovers).await.err());
         }
@@ -101,7 +100,8 @@ impl Run<'_> {
         self.recover().await.context("the cluster did not start")?;
         self.run_steps(steps).await?;
         clients.shutdown().await;
-        let revision = self.converge().await?;
+        let converge = async |run: &mut Self| Ok(run.load.common_revision().await);
+        let revision = self.wait_for("all members to reach the same revision", converge).await?;
         self.wait_for_watchers(revision).await?;
         watchers.shutdown().await;
         self.cluster.check_running()
@@ -145,16 +145,11 @@ impl Run<'_> {
     /// Waits until `member` acknowledges a write that was invoked after `since`.
     pub(crate) async fn wait_for_ack(&mut self, member: usize, since: u64) -> Result<Ack> {
         let event = format!("{} to acknowledge a write", name(member));
-        let ack = self.wait_for(&event, async |run| Ok(run.ack(member, since))).await;
+        let ack = self.wait_for(&event, async |run| Ok(run.load.ack(member, since))).await;
         ack.map_err(|error| match error.is::<Timeout>() {
             true => anyhow!("{error}{}", self.cluster.excerpt(member)),
             false => error,
         })
-    }
-
-    /// Returns a write that was invoked after `since`, and that `member` has acknowledged.
-    pub(crate) fn ack(&self, member: usize, since: u64) -> Option<Ack> {
-        self.load.history.borrow().observed[member].ack.filter(|ack| since < ack.invoked)
     }
 
     async fn wait_for_watchers(&mut self, revision: i64) -> Result<()> {
@@ -164,21 +159,6 @@ impl Run<'_> {
             self.wait_for(&event, async |run| Ok(has_watched(run).then_some(()))).await?;
         }
         Ok(())
-    }
-
-    /// Waits until all members have the same local revision. The reads are part of the history, so
-    /// the check compares their contents.
-    async fn converge(&mut self) -> Result<i64> {
-        let compare = async |run: &mut Self| {
-            let revision = run.load.read(0, false).await;
-            for member in 0..run.load.members() {
-                if run.load.read(member, true).await != revision {
-                    return Ok(None);
-                }
-            }
-            Ok(revision)
-        };
-        self.wait_for("all members to reach the same revision", compare).await
     }
 
     /// Completes the history after the clients have stopped. Returns false if that is impossible.

@@ -11,6 +11,4 @@ mod metrics;
 mod move_leader;
 mod reports;
 mod single_member;
-#[path = "../support/mod.rs"]
-mod support;
 mod watch;

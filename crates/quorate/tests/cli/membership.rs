@@ -3,9 +3,8 @@
 use quorate_client::MemberListOptions;
 use quorate_cluster::process::{self, Outcome, WAIT_MAX};
 use quorate_cluster::{Cluster, Member, ports};
+use quorate_faults::scenario::{NO_AUTO_COMPACTION, Scenario};
 use tokio::runtime::{Builder, Runtime};
-
-use crate::support::scenario::{ACKS_BETWEEN, Scenario};
 
 fn endpoints(members: &[Member]) -> String {
     members.iter().map(Member::client_url).collect::<Vec<_>>().join(",")
@@ -67,9 +66,10 @@ fn all_members_are_replaced_under_load() {
         let old = &scenario.cluster.members[index];
         let (old_name, old_port) = (old.name.clone(), old.client_port);
         let mut new = newcomer(&format!("n{}", index + 4), old);
+        new.flags.push(NO_AUTO_COMPACTION.to_owned());
         add(&scenario.cluster.members, &mut new);
         scenario.runtime.block_on(new.votes());
-        scenario.work(ACKS_BETWEEN / 4);
+        scenario.work();
         let others: Vec<_> = (0..3).filter(|other| *other != index).collect();
         let queried = &scenario.cluster.members[others[0]..=others[0]];
         succeeds(queried, &["member", "remove", &old_name]);
@@ -85,14 +85,14 @@ fn all_members_are_replaced_under_load() {
         new.start();
         new.wait_until_ready();
         scenario.cluster.members[index] = new;
-        scenario.work(ACKS_BETWEEN);
+        scenario.work();
     }
     let text = succeeds(&scenario.cluster.members, &["member", "list"]);
     for name in ["n4", "n5", "n6"] {
         assert!(text.contains(&format!(", started, {name}, ")), "{text}");
     }
     assert_eq!(text.lines().count(), 3, "{text}");
-    scenario.end("all members replaced");
+    scenario.end();
 }
 
 /// A follower that lost its data directory regains its vote automatically. A later start with the

@@ -15,5 +15,11 @@ mod openapi;
 mod queue;
 mod sessions;
 mod snapshots;
-#[path = "../support/mod.rs"]
-mod support;
+
+/// Returns the number of faults in a test: `QUORATE_FAULT_ROUNDS` (10) divided by `share`, but at
+/// least 1.
+fn rounds(share: usize) -> usize {
+    let setting = std::env::var("QUORATE_FAULT_ROUNDS").ok();
+    let rounds = setting.map_or(10, |text| text.parse().expect("a number of rounds"));
+    (rounds / share).max(1)
+}

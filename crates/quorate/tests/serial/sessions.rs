@@ -1,7 +1,7 @@
 //! End-to-end tests of exactly-once requests. While leaders are killed, every request is applied
 //! once and gets a response. A stored reply survives a restart of all members.
 //!
-//! The number of killed leaders is a quarter of `QUORATE_FAULT_ROUNDS` (20).
+//! The number of killed leaders is half of `QUORATE_FAULT_ROUNDS`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,7 +19,7 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Response, Status};
 
-use crate::support::scenario::rounds;
+use crate::rounds;
 
 const WRITERS: usize = 8;
 
@@ -98,7 +98,7 @@ fn leaders_die_and_each_request_is_applied_once_and_answered() {
         assert!(waited, "the cluster serves");
     };
     work();
-    for _ in 0..rounds(4) {
+    for _ in 0..rounds(2) {
         let leader = runtime.block_on(cluster.leader());
         cluster.members[leader].kill();
         work();

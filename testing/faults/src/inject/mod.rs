@@ -233,9 +233,8 @@ impl Run<'_> {
 
     /// Waits until a member other than `member` acknowledges a new write.
     async fn wait_for_others(&mut self, member: usize) -> Result<Ack> {
-        let (since, members) = (self.load.now(), self.load.members());
-        let others = (0..members).filter(|other| *other != member);
-        let ack = async |run: &mut Self| Ok(others.clone().find_map(|it| run.ack(it, since)));
+        let since = self.load.now();
+        let ack = async |run: &mut Self| Ok(run.load.ack_of_others(member, since));
         self.wait_for("another member to acknowledge a write", ack).await
     }
 

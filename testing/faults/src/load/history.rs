@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
+use anyhow::{Result, bail};
 use quorate_sim::history::{Operation, Outcome, Request, Response};
 
 use super::api::Failure;
@@ -18,13 +19,13 @@ pub(crate) struct History {
     /// The operations in the order of their invocation. Each `client` is the index of a member.
     pub(crate) operations: Vec<Operation>,
     /// The error message of each operation, or an empty text.
-    errors: Vec<String>,
+    pub(crate) errors: Vec<String>,
     pub(crate) streams: Vec<Stream>,
     /// The first response that could not be decoded.
     pub(crate) malformed: Option<String>,
     pub(crate) observed: Vec<Observed>,
     /// The revisions that acknowledged writes created.
-    pub(super) acknowledged: BTreeSet<i64>,
+    pub(crate) acknowledged: BTreeSet<i64>,
     /// The highest revision in a response.
     pub(super) revision: i64,
 }
@@ -87,6 +88,19 @@ impl History {
     /// Returns true if the watcher that stays at `member` has received `revision`.
     pub(crate) fn has_watched(&self, member: usize, revision: i64) -> bool {
         self.observed[member].stream.is_some_and(|stream| revision < self.streams[stream].next())
+    }
+
+    /// Checks the operations and the watches. Every revision must have been resolved.
+    pub(crate) fn check(&mut self) -> Result<()> {
+        check::check(&mut self.operations, &self.streams)
+    }
+
+    /// Fails if a response could not be decoded.
+    pub(crate) fn check_responses(&self) -> Result<()> {
+        match &self.malformed {
+            Some(message) => bail!("a response is malformed: {message}"),
+            None => Ok(()),
+        }
     }
 
     pub(crate) fn totals(&self) -> Totals {

@@ -22,9 +22,9 @@ use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 
 use self::api::Failure;
-use self::history::History;
+use self::history::{Ack, History};
 use crate::check::{self, DELETED_KEYS, KEYS, Stream};
-use crate::cluster::{Cluster, url};
+use crate::cluster::url;
 
 /// The time after which a client abandons a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -51,11 +51,11 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    pub(crate) fn new(cluster: &Cluster) -> Result<Rc<Self>> {
+    pub(crate) fn new(ports: &[u16]) -> Result<Rc<Self>> {
         let connect = |port| Ok(Channel::from_shared(url(port))?.connect_lazy());
-        let channels = cluster.members.iter().map(|member| connect(member.client_port));
+        let channels = ports.iter().copied().map(connect);
         Ok(Rc::new(Self {
-            history: RefCell::new(History::new(cluster.members.len())),
+            history: RefCell::new(History::new(ports.len())),
             channels: channels.collect::<Result<_>>()?,
             begun: Instant::now(),
             resolved: Cell::new(1),
@@ -99,6 +99,26 @@ impl Load {
     pub(crate) async fn read(&self, member: usize, serializable: bool) -> Option<i64> {
         let request = Request::Range { first: 0, end: KEYS, at: None, serializable };
         check::revision(&self.send(member, request).await?)
+    }
+
+    /// Returns the revision of the cluster, if all members have reached it. The reads are part of
+    /// the history, so the check compares their contents.
+    pub(crate) async fn common_revision(&self) -> Option<i64> {
+        let revision = self.read(0, false).await?;
+        for member in 0..self.members() {
+            self.read(member, true).await.filter(|own| *own == revision)?;
+        }
+        Some(revision)
+    }
+
+    /// Returns a write that was invoked after `since`, and that `member` has acknowledged.
+    pub(crate) fn ack(&self, member: usize, since: u64) -> Option<Ack> {
+        self.history.borrow().observed[member].ack.filter(|ack| since < ack.invoked)
+    }
+
+    /// Returns such a write of any member but `member`.
+    pub(crate) fn ack_of_others(&self, member: usize, since: u64) -> Option<Ack> {
+        (0..self.members()).filter(|other| *other != member).find_map(|it| self.ack(it, since))
     }
 
     /// Reads each revision that no acknowledged write created, and returns the last revision that

@@ -9,24 +9,19 @@ mod engine;
 mod pods;
 
 use std::process::Command;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_client::message::RangeResponse;
 use quorate_client::{Client, Options, PutOptions, RangeOptions};
 use quorate_cluster::process::WAIT_MAX;
 use quorate_cluster::{exclusive, ports};
+use quorate_faults::scenario::{Clients, WRITES_BETWEEN};
 use tokio::runtime::{Builder, Runtime};
 
 use self::engine::{Engine, deploy, find_base, print_line, run};
 use self::pods::{FOUNDERS, Pods};
-use crate::support::history::{Action, History};
-use crate::support::load::{self, Load};
 
-/// The request timeout of the load clients.
+/// The request timeout of a read that must fail.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Acknowledged writes between two events.
-const ACKS_BETWEEN: u64 = 200;
 /// The timeout of one `docker-compose` command.
 const COMPOSE_MAX: Duration = Duration::from_secs(180);
 
@@ -46,67 +41,6 @@ fn members_in_containers() {
     composed(&engine, &runtime);
 }
 
-/// A load on the pods, and its recorded history.
-struct Workload<'a> {
-    runtime: &'a Runtime,
-    history: Arc<History>,
-    load: Load,
-}
-
-impl<'a> Workload<'a> {
-    fn begin(runtime: &'a Runtime, pods: &Pods<'_>) -> Self {
-        let history = Arc::new(History::new());
-        let load = runtime.block_on(async {
-            let clients: Vec<_> =
-                (0..FOUNDERS).map(|pod| pods.client(pod, CLIENT_TIMEOUT)).collect();
-            Load::start(&clients, &history, 1)
-        });
-        Self { runtime, history, load }
-    }
-
-    /// Asserts that more writes are acknowledged.
-    fn assert_progress(&self, after: &str) {
-        let acks =
-            async { tokio::time::timeout(WAIT_MAX, self.history.more_acks(ACKS_BETWEEN)).await };
-        assert!(self.runtime.block_on(acks).is_ok(), "the cluster serves after {after}");
-    }
-
-    /// Stops the load and checks its history against the data of all members.
-    fn end(self, pods: &Pods<'_>, all: &[usize]) {
-        self.runtime.block_on(self.load.stop());
-        let read = |pod: usize| -> Option<RangeResponse> {
-            let client = pods.client(pod, CLIENT_TIMEOUT);
-            self.runtime.block_on(client.get("\0", RangeOptions::new().from_key())).ok()
-        };
-        let contents =
-            || -> Option<Vec<RangeResponse>> { all.iter().map(|pod| read(*pod)).collect() };
-        let revision = |answer: &RangeResponse| answer.header.as_ref().unwrap().revision;
-        let are_one = || {
-            contents().is_some_and(|contents| {
-                contents.iter().all(|content| revision(content) == revision(&contents[0]))
-            })
-        };
-        // Writes that timed out may still be applied for a while.
-        pods.wait_until("all members are at one revision", are_one);
-        let contents = contents().unwrap();
-        for content in &contents {
-            assert_eq!(load::content(content), load::content(&contents[0]), "members differ");
-        }
-        let content = load::content(&contents[0]);
-        for key in self.history.keys() {
-            let seen = content.get(&key).copied();
-            let action = Action::Read { key, seen, revision: revision(&contents[0]) };
-            self.history.record(0, Instant::now(), action);
-        }
-        self.history.check();
-        let summary = self.history.summary();
-        print_line(&format!(
-            "  writes: {} acknowledged, {} unknown, {} failed; reads: {}, {} unanswered",
-            summary.acked, summary.unknown, summary.failed, summary.reads, summary.unanswered
-        ));
-    }
-}
-
 fn pods_come_and_go(engine: &Engine, runtime: &Runtime) {
     let begun = Instant::now();
     let print_line =
@@ -115,23 +49,23 @@ fn pods_come_and_go(engine: &Engine, runtime: &Runtime) {
     let mut pods = Pods::new(engine, runtime, FOUNDERS + 1);
     founders.iter().for_each(|pod| pods.start(*pod));
     founders.iter().for_each(|pod| pods.wait_until_ready(*pod));
-    let story = Workload::begin(runtime, &pods);
-    story.assert_progress("its founding");
+    let clients = Clients::start(pods.ports.clone(), 1);
+    clients.wait_for_writes(WRITES_BETWEEN);
     print_line("founded");
 
-    one_is_cut_off(&pods, runtime, &story, &founders);
+    one_is_cut_off(&pods, runtime, &clients, &founders);
     print_line("a member was cut off, and is back with another address");
 
     let killed = pods.leader(&founders);
     pods.kill(killed);
-    story.assert_progress("the loss of a member");
+    clients.wait_for_writes(WRITES_BETWEEN);
     pods.start(killed);
     pods.wait_until_ready(killed);
     print_line("a member was killed, and is back in a new container");
 
     for pod in &founders {
         pods.stop(*pod);
-        story.assert_progress("the shutdown of a member");
+        clients.wait_for_writes(WRITES_BETWEEN);
         pods.start(*pod);
         pods.wait_until_ready(*pod);
     }
@@ -143,7 +77,7 @@ fn pods_come_and_go(engine: &Engine, runtime: &Runtime) {
     pods.lose(1);
     pods.start(1);
     votes(&pods, 1);
-    story.assert_progress("the loss of a volume");
+    clients.wait_for_writes(WRITES_BETWEEN);
     print_line("a member lost its volume, and votes again");
 
     let removed = pods.exec(0, &["member", "remove", &Pods::name(2)]);
@@ -151,20 +85,20 @@ fn pods_come_and_go(engine: &Engine, runtime: &Runtime) {
     pods.lose(2);
     pods.joined = "2".to_owned();
     joins(&pods, 2);
-    story.assert_progress("a replacement");
+    clients.wait_for_writes(WRITES_BETWEEN);
     print_line("a member was removed, and added again");
-    story.end(&pods, &[0, 1, 2, 3]);
+    clients.check();
 }
 
 /// Partitions the leader from its peers, but not from its clients.
-fn one_is_cut_off(pods: &Pods<'_>, runtime: &Runtime, story: &Workload<'_>, founders: &[usize]) {
+fn one_is_cut_off(pods: &Pods<'_>, runtime: &Runtime, clients: &Clients, founders: &[usize]) {
     let cut = pods.leader(founders);
     let others: Vec<_> = founders.iter().copied().filter(|pod| *pod != cut).collect();
     let before = pods.status(cut).expect("the member responds");
     let address = pods.cut_off(cut);
     let leader = pods.leader(&others);
     assert_ne!(leader, cut);
-    story.assert_progress("a member was cut off");
+    clients.wait_for_writes(WRITES_BETWEEN);
     let knows_none = || pods.status(cut).is_some_and(|status| status.leader == 0);
     pods.wait_until("the partitioned leader steps down", knows_none);
     let client = pods.client(cut, CLIENT_TIMEOUT);
@@ -177,7 +111,7 @@ fn one_is_cut_off(pods: &Pods<'_>, runtime: &Runtime, story: &Workload<'_>, foun
     pods.connect(cut);
     assert_ne!(pods.address(cut), address, "another container has the old address");
     pods.wait_until_ready(cut);
-    story.assert_progress("it came back");
+    clients.wait_for_writes(WRITES_BETWEEN);
     let after = pods.status(cut).expect("the member responds").raft_term;
     assert!(after <= term + 2, "its return causes no elections: {term}, then {after}");
 }

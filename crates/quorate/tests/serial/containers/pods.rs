@@ -26,7 +26,7 @@ pub(crate) struct Pods<'a> {
     runtime: &'a Runtime,
     members: String,
     clients: String,
-    ports: Vec<u16>,
+    pub(crate) ports: Vec<u16>,
     /// The start script's `JOINED` variable: the ordinals of founding pods whose members were
     /// removed and added again.
     pub(crate) joined: String,
@@ -78,6 +78,8 @@ impl<'a> Pods<'a> {
             format!("POD_NAMESPACE={NAMESPACE}"),
             format!("FOUNDERS={FOUNDERS}"),
             format!("JOINED={}", self.joined),
+            // The history of the load must contain every compaction.
+            "QUORATE_AUTO_COMPACTION_RETENTION=0".to_owned(),
         ];
         let alias = Self::dns_name(pod);
         let mut arguments = vec!["--read-only", "--cap-drop", "ALL", "--publish", &port];
