@@ -10,8 +10,9 @@
 //!   misses the cache.
 //! - [`Log::append`] only changes memory. [`Log::begin_sync`] returns all pending writes as one
 //!   [`SyncJob`], which any thread may run. [`Log::finish_sync`] records the job's success.
-//! - [`Disk`] is the file system interface. [`RealDisk`] implements it with real files. [`MemDisk`]
-//!   simulates crashes, torn writes, bit rot and I/O errors in memory.
+//! - [`Disk`] is the file system interface. [`RealDisk`] implements it with real files.
+//!   With the feature `memory-disk`, `MemDisk` simulates crashes, torn writes, bit rot and I/O
+//!   errors in memory.
 //!
 //! **Invariants.**
 //! - Data that `finish_sync` has reported as durable survives every crash.
@@ -38,9 +39,12 @@ mod segments;
 mod snapshot;
 
 pub use block::{Block, BlockBuilder, Entries, Entry, EntryKind, Malformed};
-pub use disk::memory::crash::Choices;
-pub use disk::memory::fault::{Fault, Operation, OperationKind};
-pub use disk::memory::{MemDisk, MemFile, MemLock};
+#[cfg(feature = "memory-disk")]
+pub use disk::memory::{
+    MemDisk, MemFile, MemLock,
+    crash::Choices,
+    fault::{Fault, Operation, OperationKind},
+};
 pub use disk::real::{RealDisk, RealFile, RealLock};
 pub use disk::{Disk, DiskFile};
 pub use error::{CloseError, FormatError, OpenError, ReadError, SyncFailure, is_full};

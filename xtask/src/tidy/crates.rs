@@ -136,7 +136,9 @@ pub(super) fn reasons(tree: &Tree) -> Vec<Finding> {
     for (path, text) in tree.ending("/Cargo.toml").filter(|(_, text)| is_member(text)) {
         for dependency in dependencies(text) {
             let name = dependency.name;
-            if !dependency.is_workspace {
+            // A crate depends on itself to enable a feature for its tests.
+            let is_itself = dependency.value.contains("path = \".\"");
+            if !dependency.is_workspace && !is_itself {
                 let cause = format!("{name} does not come from the workspace");
                 let fix =
                     format!("list it in the root's Cargo.toml, and write {name}.workspace = true");

@@ -8,6 +8,7 @@
 //!   or loses each change independently.
 //! - If `sync_data` or `sync_dir` fails, durability is unknown, even if a later call succeeds.
 
+#[cfg(feature = "memory-disk")]
 pub(crate) mod memory;
 pub(crate) mod real;
 
