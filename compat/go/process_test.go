@@ -38,7 +38,7 @@ func program(t *testing.T, variable string) string {
 	return path
 }
 
-// freeAddress reserves a TCP port until the test ends, by the protocol of the crate quorate-cluster.
+// freeAddress reserves a TCP port until the test ends, as the crate quorate-cluster does.
 // It holds the UDP port with the same number, which is below the ephemeral range.
 func freeAddress(t *testing.T) string {
 	for range 1000 {

@@ -23,8 +23,18 @@ const SERVER_ENTRIES_MAX: usize = 15;
 const REASON: &str = "// tidy: long file: ";
 
 /// The suffixes of handwritten files, in which trailing whitespace has no meaning.
-const CLEAN: [&str; 9] =
-    [".rs", ".toml", ".md", ".proto", ".py", ".yml", ".yaml", ".ci/run", ".ci/nightly"];
+const CLEAN: [&str; 10] = [
+    ".rs",
+    ".toml",
+    ".md",
+    ".proto",
+    ".py",
+    ".yml",
+    ".yaml",
+    ".ci/run",
+    ".ci/nightly",
+    ".ci/tools",
+];
 
 /// Finds long lines, tabs and trailing whitespace.
 pub(super) fn lines(tree: &Tree) -> Vec<Finding> {
