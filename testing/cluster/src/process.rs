@@ -68,9 +68,9 @@ pub fn run_command(command: &mut Command) -> Outcome {
 #[derive(Debug)]
 pub struct Process {
     child: Child,
-    /// The standard output so far.
+    /// The captured standard output.
     pub stdout: Lines,
-    /// The standard error so far.
+    /// The captured standard error.
     pub stderr: Lines,
 }
 
@@ -189,7 +189,7 @@ impl Lines {
         self.lines().concat()
     }
 
-    /// Returns the last lines so far, for the message of a failed test.
+    /// Returns the last captured lines, for the message of a failed test.
     pub fn tail(&self) -> String {
         let lines = self.lines();
         lines[lines.len().saturating_sub(TAIL_LINES)..].concat()

@@ -84,7 +84,7 @@ impl Clients {
         });
     }
 
-    /// Returns the errors of all requests that have failed or timed out so far.
+    /// Returns the errors of all requests that have failed or timed out.
     pub fn errors(&self) -> Vec<String> {
         self.run(async |Running { load, .. }| {
             load.history.borrow().errors.iter().filter(|it| !it.is_empty()).cloned().collect()
