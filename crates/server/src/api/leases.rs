@@ -4,20 +4,20 @@ use std::time::Duration;
 
 use quorate_auth::Access;
 use quorate_proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse,
-    LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest,
-    LeaseTimeToLiveResponse, TxnRequest,
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesRequest,
+    LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, TxnRequest,
 };
 use quorate_proto::lessor::{TimerQuery, TimerState};
 use quorate_replica::sessions::RequestHeader;
-use quorate_store::{Command, NewLease, Reply};
+use quorate_store::{LeasedTxnResponse, check};
 use tokio::task::coop::consume_budget;
-use tokio::time::{sleep, timeout};
-use tonic::Status;
+use tokio::time::sleep;
 
-use crate::grpc::error;
-use crate::grpc::kv::final_error;
+use crate::common::Error;
 use crate::member::LocalMember;
+use crate::member::auth::tokens;
+use crate::member::request::{LeasedTxn, NewLease};
 use crate::member::timers::RETRY_PAUSE;
 use crate::metrics::slow::{Part, Span};
 
@@ -27,36 +27,40 @@ const CHECKED_LEASES_MAX: usize = 64;
 /// Creates a lease.
 pub(crate) async fn grant(
     member: &LocalMember,
-    head: Option<&RequestHeader>,
+    session: Option<RequestHeader>,
     LeaseGrantRequest { id, ttl }: LeaseGrantRequest,
-) -> Result<LeaseGrantResponse, Status> {
-    let command = match id {
-        0 => new_lease(member, ttl, None),
-        id => Command::LeaseGrant(LeaseGrantRequest { id, ttl: granted_ttl(member, ttl) }),
+) -> Result<LeaseGrantResponse, Error> {
+    let ttl = granted_ttl(member, ttl);
+    let mut response = match id {
+        0 => member.propose(session, NewLease { ttl, random: random() }).await?,
+        id => member.propose(session, LeaseGrantRequest { id, ttl }).await?,
     };
-    let Reply::LeaseGrant(reply) = member.propose_to_store(head, command).await? else {
-        return Err(error::mismatch());
-    };
-    let mut response = reply.map_err(|error| final_error(head, error))?;
     record_grant(member, ttl);
     member.complete(&mut response.header);
     Ok(response)
 }
 
-/// Returns the command that creates a lease with a generated id, and runs `txn` with that lease.
-///
-/// A lease has no owner, so its id must be unguessable. A retry in a session draws another id, but
-/// receives the saved reply with the first one.
-pub(crate) fn new_lease(member: &LocalMember, ttl: i64, txn: Option<TxnRequest>) -> Command {
-    let mut random = [0; size_of::<u64>()];
-    aws_lc_rs::rand::fill(&mut random).expect("the operating system provides random bytes");
-    let (ttl, random) = (granted_ttl(member, ttl), u64::from_le_bytes(random));
-    Command::NewLease(NewLease { ttl, txn, random })
+/// Creates a lease, and executes a transaction whose puts use that lease.
+pub(crate) async fn grant_for_txn(
+    member: &LocalMember,
+    session: Option<RequestHeader>,
+    ttl: i64,
+    txn: TxnRequest,
+) -> Result<LeasedTxnResponse, Error> {
+    check::txn(&txn, member.limits)?;
+    let ttl = granted_ttl(member, ttl);
+    let response = member.propose(session, LeasedTxn { ttl, txn: Some(txn), random: random() });
+    response.await.inspect(|_| record_grant(member, ttl))
 }
 
-/// Adds a lease with the requested `ttl` to the metrics.
-pub(crate) fn record_grant(member: &LocalMember, ttl: i64) {
-    member.operations.lease_ttls.add(Duration::from_secs(granted_ttl(member, ttl).unsigned_abs()));
+/// Returns the seed of a lease's id. A lease has no owner, so its id must be unguessable. A retry
+/// in a session draws another id, but receives the saved reply with the first one.
+fn random() -> u64 {
+    u64::from_le_bytes(tokens::random())
+}
+
+fn record_grant(member: &LocalMember, ttl: i64) {
+    member.operations.lease_ttls.add(Duration::from_secs(ttl.unsigned_abs()));
 }
 
 /// Raises a time to live to at least one and a half election timeouts, as in etcd.
@@ -68,32 +72,25 @@ fn granted_ttl(member: &LocalMember, ttl: i64) -> i64 {
 /// Ends a lease, and deletes its keys.
 pub(crate) async fn revoke(
     member: &LocalMember,
-    head: Option<&RequestHeader>,
-    id: i64,
-) -> Result<LeaseRevokeResponse, Status> {
-    let command = Command::LeaseRevoke(LeaseRevokeRequest { id });
-    let Reply::LeaseRevoke(reply) = member.propose_to_store(head, command).await? else {
-        return Err(error::mismatch());
-    };
-    let mut response = reply.map_err(|error| final_error(head, error))?;
+    session: Option<RequestHeader>,
+    request: LeaseRevokeRequest,
+) -> Result<LeaseRevokeResponse, Error> {
+    let mut response = member.propose(session, request).await?;
     member.complete(&mut response.header);
     Ok(response)
 }
 
-/// Renews leases. The time to live in a response is 0 if its lease does not exist.
-pub(crate) async fn keep_alive(
-    member: &LocalMember,
-    ids: &[i64],
-) -> Result<Vec<LeaseKeepAliveResponse>, Status> {
-    let outcome = async {
+/// Renews a lease. Returns its time to live, which is 0 if the lease does not exist.
+pub(crate) async fn keep_alive(member: &LocalMember, id: i64) -> Result<i64, Error> {
+    let renewal = async {
         loop {
-            match try_keep_alive(member, ids).await? {
-                (responses, expiring) if expiring.is_empty() => return Ok(responses),
-                _ => sleep(RETRY_PAUSE).await,
+            match try_keep_alive(member, &[id]).await?.0.first() {
+                Some(renewed) => return Ok(renewed.ttl),
+                None => sleep(RETRY_PAUSE).await,
             }
         }
     };
-    timeout(member.request_timeout, outcome).await.map_err(|_| error::timed_out())?
+    member.in_time(renewal).await?
 }
 
 /// Renews leases like [`keep_alive`], but returns the expiring ones separately. The caller must
@@ -101,7 +98,7 @@ pub(crate) async fn keep_alive(
 pub(crate) async fn try_keep_alive(
     member: &LocalMember,
     ids: &[i64],
-) -> Result<(Vec<LeaseKeepAliveResponse>, Vec<i64>), Status> {
+) -> Result<(Vec<LeaseKeepAliveResponse>, Vec<i64>), Error> {
     // The leader does not know the caller, so this member needs the current keys of the leases.
     if member.auth.is_enabled() || !member.caught_up.initialized() {
         Box::pin(member.await_permissions()).await?;
@@ -110,7 +107,7 @@ pub(crate) async fn try_keep_alive(
         member.authorize_read(Access::WriteLease(id)).await?;
     }
     // The revision is read first, so a renewed lease had not ended at that revision.
-    let header = Some(member.header(member.reader.revision()));
+    let header = member.current_header();
     let (mut responses, mut expiring) = (Vec::with_capacity(ids.len()), Vec::new());
     for (&id, state) in ids.iter().zip(query(member, ids, true).await?) {
         match state.is_expiring {
@@ -125,7 +122,7 @@ pub(crate) async fn try_keep_alive(
 pub(crate) async fn time_to_live(
     member: &LocalMember,
     LeaseTimeToLiveRequest { id, keys: wants_keys }: LeaseTimeToLiveRequest,
-) -> Result<LeaseTimeToLiveResponse, Status> {
+) -> Result<LeaseTimeToLiveResponse, Error> {
     if !member.caught_up.initialized() {
         member.await_permissions().await?;
     }
@@ -148,12 +145,15 @@ pub(crate) async fn time_to_live(
             }
         }
     }
-    let header = Some(member.header(member.reader.revision()));
+    let header = member.current_header();
     Ok(LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys })
 }
 
 /// Returns all leases, sorted by id.
-pub(crate) async fn list(member: &LocalMember) -> Result<LeaseLeasesResponse, Status> {
+pub(crate) async fn list(
+    member: &LocalMember,
+    _: LeaseLeasesRequest,
+) -> Result<LeaseLeasesResponse, Error> {
     member.linearize().await?;
     let reader = member.reader.clone();
     let ids = member.run_long(move || reader.leases()).await?;
@@ -163,13 +163,13 @@ pub(crate) async fn list(member: &LocalMember) -> Result<LeaseLeasesResponse, St
         consume_budget().await;
     }
     let leases = ids.into_iter().map(|id| LeaseStatus { id }).collect();
-    Ok(LeaseLeasesResponse { header: Some(member.header(member.reader.revision())), leases })
+    Ok(LeaseLeasesResponse { header: member.current_header(), leases })
 }
 
 /// Returns the leader's timer of each lease.
-async fn query(member: &LocalMember, ids: &[i64], renews: bool) -> Result<Vec<TimerState>, Status> {
+async fn query(member: &LocalMember, ids: &[i64], renews: bool) -> Result<Vec<TimerState>, Error> {
     let states =
         member.lease_timers.query(ids.iter().map(|&id| TimerQuery { id, renews }).collect());
     let _span = Span::of(Part::Leader);
-    timeout(member.request_timeout, states).await.map_err(|_| error::timed_out())?
+    member.in_time(states).await?
 }

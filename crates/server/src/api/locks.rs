@@ -18,11 +18,11 @@ use quorate_proto::etcdserverpb::{
     WatchCreateRequest,
 };
 use quorate_proto::mvccpb::KeyValue;
-use quorate_store::{Command, Event, Notification, Reply, check};
+use quorate_store::{Event, Notification};
 use tokio::sync::oneshot;
-use tonic::{Code, Status};
 
-use crate::grpc::error;
+use super::kv;
+use crate::common::Error;
 use crate::member::LocalMember;
 use crate::member::auth::Caller;
 use crate::member::watches::Watch;
@@ -45,7 +45,7 @@ pub(crate) fn key(name: &[u8], lease: i64) -> Bytes {
 }
 
 /// Checks that the current caller may read all claims of a lock.
-pub(crate) async fn authorize_queue(member: &LocalMember, name: &[u8]) -> Result<(), Status> {
+pub(crate) async fn authorize_queue(member: &LocalMember, name: &[u8]) -> Result<(), Error> {
     let RangeRequest { key, range_end, .. } = oldest(name);
     member.authorize(Access::Read(&key, &range_end)).await?;
     Ok(())
@@ -57,14 +57,11 @@ pub(crate) async fn enqueue(
     name: &[u8],
     lease: i64,
     value: Bytes,
-) -> Result<Claim, Status> {
+) -> Result<Claim, Error> {
     authorize_queue(member, name).await?;
     let key = key(name, lease);
     let put = PutRequest { key: key.clone(), value, lease, prev_kv: true, ..Default::default() };
-    let Reply::Put(reply) = member.propose_to_store(None, Command::Put(put)).await? else {
-        return Err(error::mismatch());
-    };
-    let reply = reply.map_err(error::of_store)?;
+    let reply = member.propose(None, put).await?;
     let revision = reply.header.unwrap_or_default().revision;
     let token = reply.prev_kv.map_or(revision, |pair| pair.create_revision);
     Ok(Claim { key, token, revision, name: Bytes::copy_from_slice(name) })
@@ -75,7 +72,7 @@ pub(crate) async fn find(
     member: &LocalMember,
     name: &[u8],
     lease: i64,
-) -> Result<Option<Claim>, Status> {
+) -> Result<Option<Claim>, Error> {
     member.linearize().await?;
     let key = key(name, lease);
     member.authorize_read(Access::Write(&key, &[])).await?;
@@ -90,17 +87,17 @@ pub(crate) async fn find(
 
 /// Waits until the claim holds the lock, and returns a revision at which it did. Returns `None` if
 /// the claim has ended. The local state must include the claim.
-pub(crate) async fn wait(member: &Arc<LocalMember>, claim: &Claim) -> Result<Option<i64>, Status> {
+pub(crate) async fn wait(member: &Arc<LocalMember>, claim: &Claim) -> Result<Option<i64>, Error> {
     let RangeRequest { key, range_end, .. } = oldest(&claim.name);
     tokio::select! {
         biased;
-        error = member.revocation(Access::Write(&claim.key, &[])) => Err(error.into()),
-        error = member.revocation(Access::Read(&key, &range_end)) => Err(error.into()),
+        error = member.revocation(Access::Write(&claim.key, &[])) => Err(error),
+        error = member.revocation(Access::Read(&key, &range_end)) => Err(error),
         held = wait_in_queue(member, claim) => held,
     }
 }
 
-async fn wait_in_queue(member: &Arc<LocalMember>, claim: &Claim) -> Result<Option<i64>, Status> {
+async fn wait_in_queue(member: &Arc<LocalMember>, claim: &Claim) -> Result<Option<i64>, Error> {
     loop {
         let earlier = RangeRequest {
             sort_order: SortOrder::Descend.into(),
@@ -132,7 +129,7 @@ pub(crate) async fn acquire(
     name: Bytes,
     lease: i64,
     value: Bytes,
-) -> Result<Option<(Claim, i64)>, Status> {
+) -> Result<Option<(Claim, i64)>, Error> {
     let (sender, enqueued) = oneshot::channel();
     let (keep, is_kept) = oneshot::channel();
     // A proposal cannot be cancelled, so its own task waits for it and then cleans up.
@@ -146,7 +143,7 @@ pub(crate) async fn acquire(
             tracing::debug!(%error, "an abandoned claim remains until its lease ends");
         }
     }));
-    let claim = enqueued.await.map_err(|_| error::stopped())??;
+    let claim = enqueued.await.map_err(|_| Error::Stopped)??;
     let held = wait(&member, &claim).await?;
     keep.send(()).ok();
     Ok(held.map(|revision| (claim, revision)))
@@ -157,7 +154,7 @@ pub(crate) const WITHDRAW_CALL: &[u8] = b"\0withdraw";
 
 /// Withdraws the claim of an abandoned call. A draining member asks the leader, because it may be
 /// unable to write. The claim would otherwise block the lock for as long as its lease is renewed.
-async fn withdraw(member: &LocalMember, claim: Claim) -> Result<(), Status> {
+async fn withdraw(member: &LocalMember, claim: Claim) -> Result<(), Error> {
     let Leadership { leader, is_leader, .. } = *member.node.leadership().borrow();
     let Some(leader) = leader.filter(|_| !is_leader && member.check_draining().is_err()) else {
         return delete_claim(member, claim).await;
@@ -166,7 +163,7 @@ async fn withdraw(member: &LocalMember, claim: Claim) -> Result<(), Status> {
     let pair = KeyValue { key, create_revision, mod_revision, value, ..KeyValue::default() };
     let request = [WITHDRAW_CALL, &pair.encode_to_vec()].concat();
     let reply = member.node.call_large(leader, request.into()).await;
-    reply.map(drop).map_err(|error| Status::unavailable(error.to_string()))
+    reply.map(drop).map_err(|error| Error::Unavailable(error.to_string()))
 }
 
 /// Answers [`WITHDRAW_CALL`], whose prefix the caller has removed.
@@ -179,7 +176,7 @@ pub(crate) async fn withdraw_for_peer(member: &LocalMember, request: &[u8]) -> O
 }
 
 /// Deletes a claim, unless another call may have returned it to the client.
-async fn delete_claim(member: &LocalMember, claim: Claim) -> Result<(), Status> {
+async fn delete_claim(member: &LocalMember, claim: Claim) -> Result<(), Error> {
     let Claim { key, token, revision, name } = claim;
     // A later call with the same lease has changed the key.
     let mut conditions = vec![Compare {
@@ -193,14 +190,14 @@ async fn delete_claim(member: &LocalMember, claim: Claim) -> Result<(), Status> 
         // The read needs no permission, because no client receives its result.
         let reader = member.reader.clone();
         let found = member.run_long(move || reader.range(&oldest(&name))).await?;
-        let holder = found.map_err(error::of_store)?.kvs.into_iter().next();
+        let holder = found?.kvs.into_iter().next();
         let Some(holder) = holder.filter(|holder| holder.key != key) else { return Ok(()) };
         conditions.push(is_claimed(holder.key, holder.create_revision));
     }
     // The caller may have lost its permission, and its claim must not block the lock.
     let success = vec![RequestOp { request: Some(deletion(key)) }];
     let txn = TxnRequest { compare: conditions, success, failure: Vec::new() };
-    Ok(member.propose_as_system(&Command::Txn(txn)).await.map(drop)?)
+    member.propose_as_system(txn).await.map(drop)
 }
 
 /// Returns the condition that the claim with this key and token exists.
@@ -218,23 +215,17 @@ pub(crate) async fn change_if(
     member: &LocalMember,
     compare: Vec<Compare>,
     change: Request,
-) -> Result<TxnResponse, Status> {
+) -> Result<TxnResponse, Error> {
     let success = vec![RequestOp { request: Some(change) }];
     let txn = TxnRequest { compare, success, failure: Vec::new() };
-    check::txn(&txn, check::Limits::default()).map_err(error::of_store)?;
-    let Reply::Txn(reply) = member.propose_to_store(None, Command::Txn(txn)).await? else {
-        return Err(error::mismatch());
-    };
-    let mut response = reply.map_err(error::of_store)?;
-    member.complete(&mut response.header);
-    Ok(response)
+    kv::write_txn(member, None, txn).await
 }
 
 /// Returns the current revision, and the claim that holds the lock.
 pub(crate) async fn holder(
     member: &LocalMember,
     name: &[u8],
-) -> Result<(i64, Option<KeyValue>), Status> {
+) -> Result<(i64, Option<KeyValue>), Error> {
     member.linearize().await?;
     first(member, oldest(name)).await
 }
@@ -254,7 +245,7 @@ impl Observer {
     }
 
     /// Waits for the next holder or value, and returns it with a revision at which it was current.
-    pub(crate) async fn next(&mut self) -> Result<(i64, KeyValue), Status> {
+    pub(crate) async fn next(&mut self) -> Result<(i64, KeyValue), Error> {
         loop {
             let (revision, holder) = self.advance().await?;
             let previous = std::mem::replace(&mut self.holder, holder.clone());
@@ -265,13 +256,13 @@ impl Observer {
     }
 
     /// Returns the next revision at which the holder may have changed, and that holder.
-    async fn advance(&mut self) -> Result<(i64, Option<KeyValue>), Status> {
+    async fn advance(&mut self) -> Result<(i64, Option<KeyValue>), Error> {
         while let Some((watch, events)) = &mut self.watch {
             let matters =
                 |event: &Event| self.holder.as_ref().is_none_or(|it| it.key == event.key());
             if let Some(revision) = events.find(matters).map(|event| event.revision()) {
                 match first(&self.member, RangeRequest { revision, ..oldest(&self.name) }).await {
-                    Err(compacted) if compacted.code() == Code::OutOfRange => break,
+                    Err(Error::Store(quorate_store::Error::Compacted)) => break,
                     found => return Ok((revision, found?.1)),
                 }
             }
@@ -307,7 +298,7 @@ fn single(key: Bytes) -> RangeRequest {
 async fn first(
     member: &LocalMember,
     request: RangeRequest,
-) -> Result<(i64, Option<KeyValue>), Status> {
-    let found = member.range(&member.reader, request).await?.map_err(error::of_store)?;
+) -> Result<(i64, Option<KeyValue>), Error> {
+    let found = member.range(&member.reader, request).await?;
     Ok((found.header.unwrap_or_default().revision, found.kvs.into_iter().next()))
 }

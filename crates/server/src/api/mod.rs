@@ -1,4 +1,41 @@
-//! The operations that clients can request, independent of any protocol.
+//! The operations that clients can request, with one function for each.
+//!
+//! A function validates its request, proposes it or reads the local state, and fills in the header
+//! of the response. It knows no protocol: gRPC and REST call the same functions.
 
+pub(crate) mod cluster;
+pub(crate) mod elections;
+pub(crate) mod keep_alive;
+pub(crate) mod kv;
 pub(crate) mod leases;
 pub(crate) mod locks;
+pub(crate) mod maintenance;
+pub(crate) mod queue;
+pub(crate) mod snapshot;
+pub(crate) mod users;
+pub(crate) mod watch;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream, Stream};
+use futures_util::{FutureExt, StreamExt};
+
+use crate::common::Error;
+use crate::member::auth::Caller;
+
+/// The responses of an operation that has several.
+pub(crate) type Responses<T, E = Error> = BoxStream<'static, Result<T, E>>;
+
+/// Runs a stream of responses as the current caller, and fails it once `interruption` completes.
+fn interruptible<T: 'static, E: From<Error> + 'static>(
+    responses: impl Stream<Item = Result<T, E>> + Send + 'static,
+    interruption: BoxFuture<'static, Error>,
+) -> Responses<T, E> {
+    let (mut responses, mut interruption) = (responses.boxed(), interruption.fuse());
+    let caller = Caller::current();
+    Box::pin(stream::poll_fn(move |context| {
+        caller.enter(|| match responses.poll_next_unpin(context) {
+            next if next.is_ready() => next,
+            _ => interruption.poll_unpin(context).map(|error| Some(Err(error.into()))),
+        })
+    }))
+}

@@ -1,6 +1,8 @@
 //! Definitions that all layers share.
 
 pub(crate) mod duration;
+mod error;
+mod grpc_status;
 pub(crate) mod initial_cluster;
 pub(crate) mod methods;
 pub(crate) mod routes;
@@ -10,7 +12,9 @@ pub(crate) mod session;
 use std::convert::Infallible;
 
 use futures_util::future::BoxFuture;
+use tonic::body::Body;
 
-/// The future of a response in any protocol. Its errors are responses too.
-pub(crate) type ResponseFuture =
-    BoxFuture<'static, Result<http::Response<tonic::body::Body>, Infallible>>;
+pub(crate) use self::error::Error;
+
+/// The pending response to a request. A failure is a response too.
+pub(crate) type ResponseFuture = BoxFuture<'static, Result<http::Response<Body>, Infallible>>;

@@ -7,9 +7,8 @@ use bytes::{Bytes, BytesMut};
 use http::HeaderMap;
 use quorate_raft::Index;
 use quorate_replica::sessions::{ClientId, RequestHeader, SessionError, plain};
-use tonic::metadata::{MetadataMap, MetadataValue};
-use tonic::{Code, Status};
 
+use super::Error;
 use crate::state_machine::Encode;
 use crate::state_machine::caller::Principal;
 
@@ -24,26 +23,19 @@ pub(crate) const INDEX: &str = "quorate-index";
 /// The response header that marks an error as the result of a committed entry; see [`outcome`].
 pub(crate) const OUTCOME: &str = "quorate-session";
 
-/// Parses the session header from gRPC metadata. Returns `None` if the header is absent.
+/// Parses the session header, if it is present.
 ///
 /// # Errors
 /// Fails if the header is malformed or repeated.
-pub(crate) fn head(metadata: &MetadataMap) -> Result<Option<RequestHeader>, Status> {
-    head_of(metadata.as_ref())
-}
-
-/// Parses the session header from HTTP headers, like [`head`].
-pub(crate) fn head_of(metadata: &HeaderMap) -> Result<Option<RequestHeader>, Status> {
-    let mut values = metadata.get_all(REQUEST).iter();
-    match (values.next(), values.next()) {
-        (None, _) => Ok(None),
-        (Some(value), None) => read(value.as_bytes()).map(Some).map_err(|wrong| {
-            Status::invalid_argument(format!("quorate: {REQUEST}: {wrong}; use {FORM}"))
-        }),
-        (Some(_), Some(_)) => {
-            Err(Status::invalid_argument(format!("quorate: {REQUEST}: the header is repeated")))
-        }
-    }
+pub(crate) fn of(headers: &HeaderMap) -> Result<Option<RequestHeader>, Error> {
+    let mut values = headers.get_all(REQUEST).iter();
+    let problem = match (values.next().map(|value| read(value.as_bytes())), values.next()) {
+        (None, _) => return Ok(None),
+        (Some(Ok(session)), None) => return Ok(Some(session)),
+        (Some(Err(wrong)), None) => format!("{wrong}; use {FORM}"),
+        (Some(_), Some(_)) => "the header is repeated".to_owned(),
+    };
+    Err(Error::Invalid(format!("quorate: {REQUEST}: {problem}")))
 }
 
 /// Parses a value of [`REQUEST`].
@@ -56,11 +48,11 @@ fn read(value: &[u8]) -> Result<RequestHeader, &'static str> {
     let sequence = sequence.ok_or("the sequence is missing")?;
     let acknowledged = next("acknowledged must be a number of at most 64 bits")?.unwrap_or(0);
     let since = next("since must be a number of at most 64 bits")?.map(Index::new);
-    let head = RequestHeader { client, sequence, acknowledged, since };
+    let session = RequestHeader { client, sequence, acknowledged, since };
     match (parts.next(), sequence) {
         (Some(_), _) => Err("it has more than four parts"),
         (None, 0) => Err("sequences begin with 1"),
-        (None, _) if head.is_valid() => Ok(head),
+        (None, _) if session.is_valid() => Ok(session),
         (None, _) => Err("acknowledged must be below the sequence"),
     }
 }
@@ -77,14 +69,14 @@ fn number(digits: &[u8]) -> Option<u64> {
 }
 
 /// Encodes a command and its optional session header for the log.
-pub(crate) fn command(head: Option<&RequestHeader>, command: &impl Encode) -> Bytes {
-    let Some(head) = head else {
+pub(crate) fn command(session: Option<&RequestHeader>, command: &impl Encode) -> Bytes {
+    let Some(session) = session else {
         let mut bytes = BytesMut::with_capacity(command.encoded_len());
         command.encode_to(&mut bytes);
         return plain(bytes.freeze());
     };
     let mut bytes = BytesMut::with_capacity(RequestHeader::BYTES_MAX + command.encoded_len());
-    head.put(&mut bytes);
+    session.put(&mut bytes);
     command.encode_to(&mut bytes);
     bytes.freeze()
 }
@@ -92,52 +84,17 @@ pub(crate) fn command(head: Option<&RequestHeader>, command: &impl Encode) -> By
 /// Encodes a command like [`command`], inside the envelope of its caller.
 pub(crate) fn command_of(
     principal: &Principal,
-    head: Option<&RequestHeader>,
+    session: Option<&RequestHeader>,
     command: &impl Encode,
 ) -> Bytes {
     let length = principal.encoded_len() + RequestHeader::BYTES_MAX + command.encoded_len();
     let mut bytes = BytesMut::with_capacity(length);
     principal.put(&mut bytes);
-    if let Some(head) = head {
-        head.put(&mut bytes);
+    if let Some(session) = session {
+        session.put(&mut bytes);
     }
     command.encode_to(&mut bytes);
     bytes.freeze()
-}
-
-/// Converts a session error to a gRPC status.
-pub(crate) fn status(error: SessionError) -> Status {
-    let code = match error {
-        SessionError::Malformed => Code::Internal,
-        SessionError::Full => Code::ResourceExhausted,
-        SessionError::WentBack { .. }
-        | SessionError::Expired { .. }
-        | SessionError::Reused { .. }
-        | SessionError::ReplyTooLarge { .. } => Code::FailedPrecondition,
-    };
-    let mut status = Status::new(code, error.to_string());
-    let metadata = status.metadata_mut();
-    metadata.insert(OUTCOME, MetadataValue::from_static(outcome(&error)));
-    if let SessionError::Expired { at } = error {
-        set_index(metadata, at.value());
-    }
-    status
-}
-
-/// Marks a state machine error as final: every retry in the session returns the same error.
-pub(crate) fn mark_final(head: Option<&RequestHeader>, status: Status) -> Status {
-    if head.is_some() { mark_saved(status) } else { status }
-}
-
-/// Marks an error that a session has saved.
-pub(crate) fn mark_saved(mut status: Status) -> Status {
-    status.metadata_mut().insert(OUTCOME, MetadataValue::from_static("decided"));
-    status
-}
-
-/// Adds a committed index to the response metadata.
-pub(crate) fn set_index(metadata: &mut MetadataMap, index: u64) {
-    metadata.insert(INDEX, MetadataValue::from(index));
 }
 
 /// Returns the machine-readable name of a session error.
@@ -156,23 +113,23 @@ pub(crate) fn outcome(error: &SessionError) -> &'static str {
 mod tests {
     use super::*;
 
-    fn of(values: &[&'static str]) -> Result<Option<RequestHeader>, Status> {
-        let mut metadata = MetadataMap::new();
+    fn parse(values: &[&'static str]) -> Result<Option<RequestHeader>, Error> {
+        let mut headers = HeaderMap::new();
         for value in values {
-            metadata.append(REQUEST, MetadataValue::from_static(value));
+            headers.append(REQUEST, http::HeaderValue::from_static(value));
         }
-        head(&metadata)
+        of(&headers)
     }
 
     #[test]
-    fn a_head_is_read() {
-        assert_eq!(of(&[]).unwrap(), None);
+    fn a_session_header_is_read() {
+        assert_eq!(parse(&[]).unwrap(), None);
         let client = ClientId::new(0xff);
         let expected = RequestHeader { client, sequence: 3, acknowledged: 0, since: None };
-        assert_eq!(of(&["fF-3"]).unwrap(), Some(expected));
-        assert_eq!(of(&["ff-3-0"]).unwrap(), Some(expected));
+        assert_eq!(parse(&["fF-3"]).unwrap(), Some(expected));
+        assert_eq!(parse(&["ff-3-0"]).unwrap(), Some(expected));
         let expected = RequestHeader { acknowledged: 2, since: Some(Index::new(9)), ..expected };
-        assert_eq!(of(&["000000000000000000000000000000ff-3-2-9"]).unwrap(), Some(expected));
+        assert_eq!(parse(&["000000000000000000000000000000ff-3-2-9"]).unwrap(), Some(expected));
     }
 
     #[test]
@@ -194,21 +151,8 @@ mod tests {
             (&["8e03978e-40d5-43e8-bc93-6894a57f9324"], "the sequence must be a number"),
         ];
         for (values, what) in wrong {
-            let status = of(values).unwrap_err();
-            assert_eq!(status.code(), Code::InvalidArgument, "{values:?}");
-            let begin = format!("quorate: {REQUEST}: {what}");
-            assert!(status.message().starts_with(&begin), "{status}");
+            let Err(Error::Invalid(text)) = parse(values) else { panic!("{values:?}") };
+            assert!(text.starts_with(&format!("quorate: {REQUEST}: {what}")), "{text}");
         }
-    }
-
-    #[test]
-    fn session_errors_carry_their_outcome() {
-        let expired = status(SessionError::Expired { at: Index::new(7) });
-        assert_eq!(expired.code(), Code::FailedPrecondition);
-        assert_eq!(expired.metadata().get(OUTCOME).unwrap(), "expired");
-        assert_eq!(expired.metadata().get(INDEX).unwrap(), "7");
-        let back = status(SessionError::WentBack { sequence: 1, acknowledged: 2 });
-        assert_eq!(back.code(), Code::FailedPrecondition);
-        assert_eq!(back.metadata().get(OUTCOME).unwrap(), "went-back");
     }
 }

@@ -31,8 +31,7 @@ use tonic::body::Body;
 
 use self::responses::Responses;
 pub(crate) use self::routes::{Route, is_gateway_path};
-use crate::common::{ResponseFuture, methods};
-use crate::grpc::error::stopped;
+use crate::common::{Error, ResponseFuture, methods};
 use crate::limits::budget::Budget;
 
 /// The size of a gRPC message's prefix: a compression flag and a big-endian length.
@@ -131,9 +130,9 @@ impl Gateway {
                 let _permit = permit;
                 conversion()
             });
-            converted.await.map_err(|_| stopped())?
+            converted.await.map_err(|_| Status::from(Error::Stopped))?
         });
-        task.join_next().await.and_then(Result::ok).ok_or_else(stopped)?
+        task.join_next().await.and_then(Result::ok).ok_or(Error::Stopped)?
     }
 }
 

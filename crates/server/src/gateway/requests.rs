@@ -15,7 +15,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::{Gateway, from_json};
-use crate::grpc::error;
+use crate::common::Error;
 use crate::limits::budget::{Charge, Waiting};
 use crate::limits::metered_body::Metered;
 
@@ -40,7 +40,7 @@ impl Json {
             let _charge = charge;
             let message = from_json::message(&input, &text);
             let message = message.map_err(|error| invalid(&error.to_string()))?;
-            let length = u32::try_from(message.len()).map_err(|_| error::too_large())?;
+            let length = u32::try_from(message.len()).map_err(|_| Status::from(Error::TooLarge))?;
             Ok([&[0][..], &length.to_be_bytes(), &message].concat().into())
         };
         gateway.convert(bytes, async { Ok(conversion) }).await
@@ -69,7 +69,7 @@ pub(super) async fn read(gateway: &Gateway, body: HttpBody) -> Result<Json, Stat
         text.extend_from_slice(&frame.map_err(Status::from_error)?.into_data().unwrap_or_default());
     }
     if bytes_max < text.len() {
-        return Err(error::message_too_large(text.len(), bytes_max));
+        return Err(Error::MessageTooLarge { bytes: text.len(), limit: bytes_max }.into());
     }
     Ok(Json { text, charge })
 }
@@ -131,10 +131,10 @@ impl Requests {
             let part = self.unread.split_to(end.unwrap_or(self.unread.len()));
             text.extend_from_slice(&part);
             if bytes_max < text.len() {
-                return Err(error::message_too_large(text.len(), bytes_max));
+                return Err(Error::MessageTooLarge { bytes: text.len(), limit: bytes_max }.into());
             }
             if UNCHARGED_BYTES_MAX < text.len() && !charge.try_add(part.len()) {
-                return Err(error::stream_overloaded());
+                return Err(Error::StreamOverloaded.into());
             }
             if end.is_some() {
                 return Ok(Json { text, charge });
@@ -142,7 +142,7 @@ impl Requests {
             let data = poll_fn(|context| {
                 waiting.wait(context.waker());
                 match charge.is_evicted() {
-                    true => Poll::Ready(Some(Err(error::stream_overloaded()))),
+                    true => Poll::Ready(Some(Err(Error::StreamOverloaded.into()))),
                     false => self.body.poll_next_unpin(context).map_err(unreadable),
                 }
             });

@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 use super::{
     Deadline, Gateway, INLINE_BYTES_MAX, METADATA_PREFIX, PREFIX_BYTES, before, error, to_json,
 };
-use crate::grpc::error::{mismatch, response_dropped};
+use crate::common::Error;
 use crate::limits::budget::Charge;
 use crate::limits::metered_body::Metered;
 
@@ -45,11 +45,11 @@ impl Responses {
     }
 
     pub(super) async fn into_single(self: Box<Self>) -> Result<Response, Status> {
-        let (json, mut rest) = self.next().await?.ok_or_else(mismatch)?;
+        let (json, mut rest) = self.next().await?.ok_or(Error::Mismatch)?;
         // The call has succeeded only once its trailers confirm it. Reading them also releases the
         // gRPC message, which may not fit into the budget together with its JSON.
         if rest.fill().await? {
-            return Err(mismatch());
+            return Err(Error::Mismatch.into());
         }
         let charge = rest.reserve(json.len())?;
         let body = HttpBody::new(Metered::http_response(Full::new(json), charge));
@@ -105,7 +105,7 @@ impl Responses {
         let (open, close) = if is_stream { (r#"{"result":"#, "}\n") } else { ("", "") };
         let mut json = String::with_capacity(message.len().saturating_mul(2));
         json.push_str(open);
-        to_json::message(&self.method.output(), message, &mut json).ok_or_else(mismatch)?;
+        to_json::message(&self.method.output(), message, &mut json).ok_or(Error::Mismatch)?;
         json.push_str(close);
         Ok(json.into())
     }
@@ -121,7 +121,7 @@ impl Responses {
                     "the member lacks the memory for a response of {bytes} bytes; retry, and set \
                      \"fragment\" if this is a watch"
                 )),
-                false => response_dropped(),
+                false => Status::from(Error::ResponseDropped),
             });
         }
         Ok(charge)
@@ -147,7 +147,7 @@ impl Responses {
         let mut whole = Vec::with_capacity(length);
         while whole.len() < length {
             if !self.fill().await? {
-                return Err(mismatch());
+                return Err(Error::Mismatch.into());
             }
             let part = self.unread.len().min(length - whole.len());
             whole.extend_from_slice(&self.unread.split_to(part));

@@ -5,7 +5,7 @@
 //! bytes are therefore charged to one budget. Anonymous callers have a second, small one.
 //!
 //! If the budget is exhausted, an old, partly received request is evicted: it fails with
-//! [`too_many_requests`](crate::grpc::error::too_many_requests). If there is no such request, the
+//! [`TooManyRequests`](crate::common::Error::TooManyRequests). If there is no such request, the
 //! new request or response is rejected instead. In that case, the server also disconnects clients
 //! that have stopped reading their responses.
 //!

@@ -3,30 +3,15 @@
 //! The elements are counted before the request is decoded. A request with too many is rejected, and
 //! the memory for the others is charged to the budget.
 
-use std::sync::Arc;
-
-use bytes::{Buf, Bytes};
-use futures_util::future::BoxFuture;
+use bytes::Bytes;
+use prost::DecodeError;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
-use prost::{DecodeError, Message};
 use quorate_proto::etcdserverpb::RequestOp;
 use quorate_queue::check::MESSAGES_MAX;
 use quorate_store::check::{Limits, TXN_DEPTH_MAX};
-use tonic::body::Body;
-use tonic::codec::{Codec, DecodeBuf, Decoder};
-use tonic::server::Grpc;
-use tonic::{Request, Response, Status};
-use tonic_prost::ProstCodec;
+use tonic::Status;
 
-use super::budget::Charge;
-use super::metered_body::Metered;
-use crate::common::ResponseFuture;
-use crate::grpc::error;
-
-/// The size up to which a request can be neither long nor deep enough to need counting.
-const UNCOUNTED_BYTES_MAX: usize = 192;
-
-type Method<S, In, Out> = fn(&S, Request<In>) -> BoxFuture<'_, Result<Response<Out>, Status>>;
+use crate::common::Error;
 
 /// A type of request with lists.
 #[derive(Clone, Copy)]
@@ -37,40 +22,18 @@ pub(crate) enum Lists {
 }
 
 impl Lists {
-    /// Serves a unary call as the generated services do, but counts the elements first.
-    pub(crate) fn serve<S, In, Out>(
-        self,
-        request: http::Request<Metered<Body>>,
-        bytes_max: usize,
-        service: S,
-        method: Method<S, In, Out>,
-    ) -> ResponseFuture
-    where
-        In: Message + Default + 'static,
-        Out: Message + 'static,
-        S: Send + Sync + 'static,
-    {
-        let charge = request.body().request_charge();
-        let codec = Counting { inner: ProstCodec::<Out, In>::default(), lists: self, charge };
-        let mut grpc = Grpc::new(codec).max_decoding_message_size(bytes_max);
-        Box::pin(async move {
-            let call = tower::service_fn(|request| method(&service, request));
-            Ok(grpc.unary(call, request).await)
-        })
-    }
-
     /// Returns the memory for the decoded elements, or the error for too many of them.
     pub(crate) fn decoded_bytes(self, message: &[u8]) -> Result<usize, Status> {
         let of_queue = |count, size, too_many| match count <= MESSAGES_MAX {
             true => Ok(count * size),
-            false => Err(error::of_queue(too_many)),
+            false => Err(Error::Queue(too_many).into()),
         };
         match self {
             Self::Txn(limits) => {
                 let count = count_txn(message, 1)?;
                 // The limit applies to the longest of three lists.
                 if limits.txn_ops_max < count.div_ceil(3) {
-                    return Err(error::of_store(quorate_store::Error::TooManyOps));
+                    return Err(Error::Store(quorate_store::Error::TooManyOps).into());
                 }
                 Ok(count * size_of::<RequestOp>())
             }
@@ -95,7 +58,7 @@ fn count_txn(txn: &[u8], depth: usize) -> Result<usize, Status> {
     const FAILURE: u32 = 3;
     const REQUEST_TXN: u32 = 4;
     if TXN_DEPTH_MAX < depth {
-        return Err(error::of_store(quorate_store::Error::TooDeep));
+        return Err(Error::Store(quorate_store::Error::TooDeep).into());
     }
     let nested = |number, value: &[u8]| match number {
         REQUEST_TXN => count_txn(value, depth + 1),
@@ -132,44 +95,6 @@ fn next_field<'m>(message: &mut &'m [u8]) -> Result<(u32, &'m [u8]), DecodeError
         decode_varint(&mut value)?;
     }
     Ok((number, value))
-}
-
-/// A codec, or its decoder, that counts before it decodes.
-struct Counting<T> {
-    inner: T,
-    lists: Lists,
-    charge: Option<Arc<Charge>>,
-}
-
-impl<C: Codec> Codec for Counting<C> {
-    type Encode = C::Encode;
-    type Decode = C::Decode;
-    type Encoder = C::Encoder;
-    type Decoder = Counting<C::Decoder>;
-
-    fn encoder(&mut self) -> Self::Encoder {
-        self.inner.encoder()
-    }
-
-    fn decoder(&mut self) -> Self::Decoder {
-        Counting { inner: self.inner.decoder(), lists: self.lists, charge: self.charge.clone() }
-    }
-}
-
-impl<D: Decoder<Error = Status>> Decoder for Counting<D> {
-    type Item = D::Item;
-    type Error = Status;
-
-    fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<D::Item>, Status> {
-        if UNCOUNTED_BYTES_MAX < message.remaining() {
-            // tonic collects each message in one chunk.
-            let bytes = self.lists.decoded_bytes(message.chunk())?;
-            if self.charge.as_ref().is_some_and(|charge| !charge.try_add(bytes)) {
-                return Err(error::too_many_requests());
-            }
-        }
-        self.inner.decode(message)
-    }
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use tonic::codegen::StdError;
 use tonic::{Code, Status};
 
 use super::budget::{Budget, Charge, FrameCharge, Waiting};
-use crate::grpc::error;
+use crate::common::Error;
 use crate::metrics::calls::{CallMetrics, Traffic};
 
 /// A request or response body whose bytes are charged to the budget.
@@ -82,7 +82,9 @@ impl<B: Body<Data = Bytes, Error: Into<StdError>> + Unpin> Body for Metered<B> {
         let Self { body, meter } = self.get_mut();
         let mut poll = || Pin::new(&mut *body).poll_frame(context).map_err(Into::into);
         Poll::Ready(match meter {
-            Meter::Request(meter) if meter.charge.is_evicted() => fail(error::too_many_requests()),
+            Meter::Request(meter) if meter.charge.is_evicted() => {
+                fail(Error::TooManyRequests.into())
+            }
             Meter::Request(meter) => match poll() {
                 Poll::Ready(frame) => meter.record(frame),
                 Poll::Pending => fail(ready!(meter.poll_deadline(context))),
@@ -175,7 +177,7 @@ impl RequestMeter {
             wait.has_progressed = true;
         }
         if length > 0 && !self.charge.try_add(length) {
-            return fail(error::too_many_requests());
+            return fail(Error::TooManyRequests.into());
         }
         frame
     }
@@ -198,7 +200,7 @@ impl RequestMeter {
         }
         wait.waiting.wait(context.waker());
         ready!(wait.timer.as_mut().poll(context));
-        Poll::Ready(error::too_slow(self.received))
+        Poll::Ready(Error::TooSlow { received: self.received }.into())
     }
 }
 
@@ -217,7 +219,7 @@ impl ResponseMeter {
         if !self.charge.try_replace(length) {
             self.is_rejected = true;
             let mut trailers = HeaderMap::new();
-            let written = error::response_dropped().add_header(&mut trailers);
+            let written = Status::from(Error::ResponseDropped).add_header(&mut trailers);
             frame = Some(written.map(|()| Frame::trailers(trailers)).map_err(Into::into));
         } else if length > 0 {
             self.traffic.sent.fetch_add(length as u64, Ordering::Relaxed);

@@ -15,13 +15,11 @@ use http::HeaderMap;
 use quorate_node::{Availability, Impairment, Node, StateMachine};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-use tonic::Status;
-use tonic::metadata::MetadataMap;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
+use crate::common::Error;
 use crate::common::methods::{Class, Method};
-use crate::grpc::error;
 use crate::member::LocalMember;
 
 /// The number of election timeouts without a response after which the driver thread is stuck.
@@ -69,11 +67,7 @@ impl LocalMember {
     }
 
     /// Runs a gRPC call, unless its needs are not met.
-    pub(crate) async fn serve<F: Future>(
-        &self,
-        needs: Needs,
-        call: F,
-    ) -> Result<F::Output, Status> {
+    pub(crate) async fn serve<F: Future>(&self, needs: Needs, call: F) -> Result<F::Output, Error> {
         if needs.requires_leader && self.node.status().leader.is_none() {
             Box::pin(self.await_leader()).await?;
         }
@@ -85,47 +79,47 @@ impl LocalMember {
     }
 
     /// Waits for the result of an election. Fails once there has been no leader for too long.
-    async fn await_leader(&self) -> Result<(), Status> {
+    async fn await_leader(&self) -> Result<(), Error> {
         let mut leadership = self.node.leadership();
         let is_hopeless = |now: Availability| now == LEADERLESS || now.is_draining();
         tokio::select! {
             biased;
             Ok(_) = leadership.wait_for(|now| now.leader.is_some()) => Ok(()),
-            () = self.until(is_hopeless) => self.check_draining().and(Err(error::no_leader())),
+            () = self.until(is_hopeless) => self.check_draining().and(Err(Error::NoLeader)),
         }
     }
 
     /// Fails if the member rejects new calls.
-    pub(crate) fn check_draining(&self) -> Result<(), Status> {
-        fault(self.availability()).map_or(Ok(()), |impairment| Err(error::draining(impairment)))
+    pub(crate) fn check_draining(&self) -> Result<(), Error> {
+        fault(self.availability()).map_or(Ok(()), |impairment| Err(Error::Draining(impairment)))
     }
 
     /// Runs a call, and cancels it if the member drains because of a fault.
-    pub(crate) async fn unless_draining<F: Future>(&self, call: F) -> Result<F::Output, Status> {
+    pub(crate) async fn unless_draining<F: Future>(&self, call: F) -> Result<F::Output, Error> {
         tokio::select! {
             biased;
             output = call => Ok(output),
             impairment = async { first(self.availability.subscribe(), fault).await } => {
-                Err(error::cannot_serve(impairment))
+                Err(Error::CannotServe(impairment))
             }
         }
     }
 
     /// Waits until the member drains, and returns the error for a stream or a waiting call.
-    pub(crate) async fn drained(&self) -> Status {
-        self.interruption(&MetadataMap::new()).await
+    pub(crate) async fn drained(&self) -> Error {
+        self.interruption(&HeaderMap::new()).await
     }
 
     /// Returns a future like [`Self::drained`]. With etcd's `hasleader` metadata, it also completes
     /// once there has been no leader for longer than an ordinary election.
-    pub(crate) fn interruption(&self, metadata: &MetadataMap) -> BoxFuture<'static, Status> {
-        let requires_leader = requires_leader(metadata.as_ref());
+    pub(crate) fn interruption(&self, headers: &HeaderMap) -> BoxFuture<'static, Error> {
+        let requires_leader = requires_leader(headers);
         let leadership = self.node.leadership();
         Box::pin(first(self.availability.subscribe(), move |now| match now {
-            Availability::Draining(impairment) => Some(error::cannot_serve(impairment)),
+            Availability::Draining(impairment) => Some(Error::CannotServe(impairment)),
             // The news of a leader may arrive before the availability changes.
             LEADERLESS if requires_leader && leadership.borrow().leader.is_none() => {
-                Some(error::no_leader())
+                Some(Error::NoLeader)
             }
             Availability::Serving | Availability::Impaired(_) => None,
         }))

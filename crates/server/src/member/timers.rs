@@ -14,9 +14,8 @@ use quorate_store::{Command, Lessor};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinSet, spawn_blocking, yield_now};
 use tokio::time::{Instant, sleep};
-use tonic::Status;
 
-use crate::grpc::error;
+use crate::common::Error;
 use crate::state_machine::quota::MeasuredState;
 
 /// The interval at which the leader checks the timers. A lease ends about three intervals late.
@@ -60,10 +59,10 @@ impl LeaseTimers {
     }
 
     /// Returns the leader's reply to each query. The call waits while there is no leader.
-    pub(crate) async fn query(&self, queries: Vec<TimerQuery>) -> Result<Vec<TimerState>, Status> {
+    pub(crate) async fn query(&self, queries: Vec<TimerQuery>) -> Result<Vec<TimerState>, Error> {
         let (reply, replied) = oneshot::channel();
-        self.queue.send((queries, reply)).await.map_err(|_| error::stopped())?;
-        replied.await.map_err(|_| error::stopped())
+        self.queue.send((queries, reply)).await.map_err(|_| Error::Stopped)?;
+        replied.await.map_err(|_| Error::Stopped)
     }
 }
 

@@ -13,8 +13,8 @@ use quorate_store::{Notification, Reader, Search, SearchResult, WatchStep, Watch
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
 use tokio::task::{spawn_blocking, yield_now};
 use tokio::time::sleep;
-use tonic::Status;
 
+use crate::common::Error;
 use crate::limits::budget::Charge;
 use crate::member::LocalMember;
 use crate::member::auth::Caller;
@@ -94,18 +94,18 @@ impl Watch {
     }
 
     /// Adds a watcher that the server itself has specified, so it is valid.
-    pub(crate) fn with(mut self, request: &WatchCreateRequest) -> Result<Self, Status> {
+    pub(crate) fn with(mut self, request: &WatchCreateRequest) -> Result<Self, Error> {
         self.caller.check(&self.member, Access::Read(&request.key, &request.range_end))?;
         match self.stream.create(request) {
             Ok(_) => Ok(self),
-            Err(error) => Err(Status::resource_exhausted(error.to_string())),
+            Err(error) => Err(Error::Exhausted(error.to_string())),
         }
     }
 
     /// Waits for the next notification. Dropping the future loses nothing.
-    pub(crate) async fn next(&mut self) -> Result<Notification, Status> {
+    pub(crate) async fn next(&mut self) -> Result<Notification, Error> {
         let next = poll_fn(|context| self.poll_next(context)).await;
-        next.map_err(|(_, error)| crate::grpc::error::of_auth(error))
+        next.map_err(|(_, error)| error.into())
     }
 
     pub(crate) fn poll_next(

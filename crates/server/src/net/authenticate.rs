@@ -6,9 +6,9 @@
 use std::sync::Arc;
 
 use http::{HeaderMap, Response};
-use quorate_auth::{Access, Error};
-use tonic::Status;
+use quorate_auth::{Access, Error as Denial};
 
+use crate::common::Error;
 use crate::common::methods::{Row, Rule};
 use crate::limits::budget::Budget;
 use crate::member::LocalMember;
@@ -44,7 +44,7 @@ impl Authentication {
     }
 
     /// Fails unless the rule allows the caller.
-    pub(super) async fn check(&self, member: &LocalMember) -> Result<(), Status> {
+    pub(super) async fn check(&self, member: &LocalMember) -> Result<(), Error> {
         if self.rule == Rule::Public {
             return Ok(());
         }
@@ -67,7 +67,7 @@ impl Authentication {
         response
     }
 
-    async fn apply_rule(&self, member: &LocalMember) -> Result<(), Status> {
+    async fn apply_rule(&self, member: &LocalMember) -> Result<(), Error> {
         let (caller, rule) = (&self.caller, self.rule);
         if is_awaiting_users(member) && !(rule == Rule::Diagnostic && member.auth.is_enabled()) {
             member.catch_up().await?;
@@ -77,14 +77,14 @@ impl Authentication {
         }
         let access = match rule {
             Rule::Public | Rule::Login => return Ok(()),
-            Rule::Watchers => return Ok(caller.scope(caller.identify(member)).await?),
+            Rule::Watchers => return caller.scope(caller.identify(member)).await,
             Rule::Optional => Access::Public,
             Rule::Diagnostic | Rule::User | Rule::Deny => Access::AnyUser,
             Rule::Admin => Access::Admin,
         };
         caller.scope(member.authorize(access)).await?;
         if rule == Rule::Deny {
-            return Err(caller.denial(Error::PermissionDenied).into());
+            return Err(caller.denial(Denial::PermissionDenied));
         }
         Ok(())
     }

@@ -85,7 +85,7 @@ pub fn to_json(descriptor: &MessageDescriptor, message: &[u8]) -> Option<String>
 
 /// Reads the session of a request.
 pub fn session(headers: &HeaderMap) -> Option<RequestHeader> {
-    crate::common::session::head_of(headers).ok()?
+    crate::common::session::of(headers).ok()?
 }
 
 /// Wraps an HTTP/2 connection in the filter for `:authority`.

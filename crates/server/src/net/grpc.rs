@@ -12,9 +12,9 @@ use tonic::body::Body;
 use tonic::codegen::StdError;
 
 use super::authenticate::Authentication;
-use super::services;
+use crate::common::Error;
 use crate::common::methods::{Class, Method, Rule};
-use crate::grpc::error;
+use crate::grpc;
 use crate::limits::budget::{Budget, Charge};
 use crate::limits::connections::{Call, WAITING_CALLS_MAX};
 use crate::limits::metered_body::Metered;
@@ -62,7 +62,7 @@ async fn run(
     let (budget, is_waiting) = (budget(member, method), method.class == Class::Waiting);
     let is_crowded = is_waiting && WAITING_CALLS_MAX < concurrent;
     if !method.has_request_stream() && (!budget.has_capacity() || is_crowded) {
-        return Err(error::too_many_requests());
+        return Err(Error::TooManyRequests.into());
     }
 
     // Meter. The charge lasts until the response, or for a waiting call until it is decoded.
@@ -74,12 +74,12 @@ async fn run(
     let needs = Needs::of(method, request.headers());
     let checked_call = pin!(async {
         // Check.
-        authentication.check(member).await.map_err(|status| denial(method, status))?;
+        authentication.check(member).await.map_err(|error| denial(method, error))?;
 
         // Call.
         let response = match method.has_request_stream() {
-            true => services::serve_stream(member.clone(), request, bytes_max),
-            false => services::serve(member.clone(), request.map(meter), bytes_max),
+            true => grpc::serve_stream(member.clone(), request, bytes_max),
+            false => grpc::serve(member.clone(), request.map(meter), bytes_max),
         };
         let Ok(response) = authentication.caller.scope(response).await;
         Ok::<_, Status>(response)
@@ -94,9 +94,9 @@ fn budget<'m>(member: &'m LocalMember, method: &Method) -> &'m Arc<Budget> {
 }
 
 /// Returns a failed check in the form that the method's service uses.
-pub(super) fn denial(method: &Method, status: Status) -> Status {
+pub(super) fn denial(method: &Method, error: Error) -> Status {
     match method.schema.service {
-        "v3lockpb.Lock" | "v3electionpb.Election" => crate::grpc::lock::without_code(status),
-        _ => status,
+        "v3lockpb.Lock" | "v3electionpb.Election" => grpc::without_code(error),
+        _ => error.into(),
     }
 }

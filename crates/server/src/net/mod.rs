@@ -14,4 +14,3 @@ mod http;
 pub(crate) mod listen;
 pub(crate) mod peer_calls;
 pub(crate) mod router;
-mod services;

@@ -20,11 +20,12 @@ use super::authenticate::Authentication;
 use super::cors::{Cors, OverTls, Via, WebAccess, is_cross_origin};
 use super::grpc;
 use super::listen::{RequestBody, Scope};
+use crate::common::Error;
 use crate::common::ResponseFuture;
 use crate::common::methods::{Method, Rule, UNKNOWN};
 use crate::common::routes::{self, is_probe};
 use crate::gateway::{self, Gateway, Route, is_gateway_path};
-use crate::grpc::error;
+use crate::grpc::{no_method, no_service};
 use crate::limits::connections::{Call, CallBody, Connection, READ_TIME_MAX};
 use crate::limits::sizes;
 use crate::member::LocalMember;
@@ -129,12 +130,12 @@ impl Router {
             return self.health.clone().call(request);
         }
         if call.is_for_probes() {
-            return reject_grpc(error::too_many_requests(), call);
+            return reject_grpc(Error::TooManyRequests.into(), call);
         }
         let Some(method) = Method::find(path) else {
             return match Method::all().iter().any(|method| method.schema.service == service) {
-                true => reject_grpc(error::no_method(path), call),
-                false => reject_grpc(error::no_service(service), call),
+                true => reject_grpc(no_method(path), call),
+                false => reject_grpc(no_service(service), call),
             };
         };
         let authentication =
@@ -170,7 +171,7 @@ impl Router {
         source: Source,
     ) -> Result<Response<Body>, Infallible> {
         if call.is_for_probes() {
-            return Ok(with_call(gateway::rejection(None, &error::too_many_requests()), call));
+            return Ok(with_call(gateway::rejection(None, &Error::TooManyRequests.into()), call));
         }
         let is_http1 = request.version() < Version::HTTP_2;
         let respond = |request| self.call_as_json(gateway, request, &call, source);
@@ -195,10 +196,10 @@ impl Router {
         let source = Source { certificate: None, ..source };
         let authentication =
             Authentication::new(member, row, &gateway::credentials(request.headers()), source);
-        if let Err(status) = authentication.check(member).await {
+        if let Err(error) = authentication.check(member).await {
             let status = match route {
-                Some(route) => grpc::denial(route.method, status),
-                None => status,
+                Some(route) => grpc::denial(route.method, error),
+                None => error.into(),
             };
             let response = gateway::rejection(route, &status);
             authentication.finish(status.into_http::<()>());

@@ -1,18 +1,13 @@
 //! HTTP error responses.
 
-use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use quorate_node::Error as NodeError;
 use quorate_proto::Code;
-use quorate_replica::EnqueueError;
 use quorate_replica::sessions::SessionError;
 use serde::Serialize;
-use tonic::{Code as GrpcCode, Status};
 
 use super::response::{exact, json};
-use crate::common::session;
-use crate::grpc::{self};
-use crate::member::RequestError;
+use crate::common::{Error, session};
 
 /// The error response to a request.
 #[derive(Debug)]
@@ -75,11 +70,6 @@ impl ApiError {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, error)
     }
 
-    /// Returns the error for a reply whose type does not match its command, which indicates a bug.
-    pub(crate) fn mismatch() -> Self {
-        Self::new(StatusCode::INTERNAL_SERVER_ERROR, grpc::error::mismatch().message())
-    }
-
     /// Returns a 405 error that allows only `GET`. It is used where `HEAD` would consume a message
     /// without delivering it.
     pub(crate) fn get_only() -> Self {
@@ -111,38 +101,60 @@ impl IntoResponse for ApiError {
     }
 }
 
-impl From<RequestError> for ApiError {
-    fn from(error: RequestError) -> Self {
-        match error {
-            RequestError::TooLarge | RequestError::Node(NodeError::TooLarge { .. }) => {
-                Self::too_large("the request is too large; --max-request-bytes is the limit")
+impl From<Error> for ApiError {
+    fn from(error: Error) -> Self {
+        let status = match error {
+            Error::Store(error) => return error.into(),
+            Error::Queue(error) => return error.into(),
+            Error::Auth(error) => return error.into(),
+            Error::Session(error) => return Self::of_session(error),
+            Error::Saved(error) => return (*error).into(),
+            Error::QuotaExceeded => {
+                let text = format!(
+                    "{error}: nothing was changed; delete data and compact the history, or raise \
+                     the quota"
+                );
+                return Self::new(StatusCode::INSUFFICIENT_STORAGE, text);
             }
-            RequestError::TimedOut | RequestError::Node(NodeError::Unknown) => Self::unavailable(
-                "timed out: the cluster may have no leader. The change may still be applied. Retry \
-                 with an Idempotency-Key header to avoid applying it twice.",
-            ),
-            RequestError::Node(NodeError::Rejected(EnqueueError::Overloaded)) => {
-                Self::too_many_requests()
+            Error::DiskFull => {
+                return Self::unavailable("the disk is full: nothing was changed; free some space");
             }
-            RequestError::Node(NodeError::Rejected(EnqueueError::DiskFull)) => {
-                Self::unavailable("the disk is full: nothing was changed; free some space")
+            Error::TooLarge | Error::MessageTooLarge { .. } => {
+                let text = "the request is too large; --max-request-bytes is the limit";
+                return Self::too_large(text);
             }
-            RequestError::Node(NodeError::Stopped) => {
-                Self::unavailable("this member has stopped; try another one")
+            Error::TooManyRequests | Error::StreamOverloaded => return Self::too_many_requests(),
+            Error::TimedOut => {
+                return Self::unavailable(
+                    "timed out: the cluster may have no leader. The change may still be applied. \
+                     Retry with an Idempotency-Key header to avoid applying it twice.",
+                );
             }
-            RequestError::Denied(error) => error.into(),
-            RequestError::Session(error) => Self::of_session(error),
-            RequestError::NoSpace { .. } => Self::quota_exceeded(),
-        }
+            Error::Stopped => return Self::unavailable("this member has stopped; try another one"),
+            Error::CannotSign => {
+                let text = "this member cannot sign tokens; add priv-key to --auth-token";
+                return Self::new(StatusCode::CONFLICT, text);
+            }
+            Error::NoLeader
+            | Error::CannotServe(_)
+            | Error::Draining(_)
+            | Error::ResponseDropped
+            | Error::SnapshotAborted
+            | Error::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
+            Error::TooSlow { .. } => StatusCode::REQUEST_TIMEOUT,
+            Error::Invalid(_) => StatusCode::BAD_REQUEST,
+            Error::NotFound(_) => StatusCode::NOT_FOUND,
+            Error::Conflict(_) => StatusCode::CONFLICT,
+            Error::Exhausted(_) => StatusCode::TOO_MANY_REQUESTS,
+            Error::Mismatch | Error::Unsupported(_) | Error::Other(_) => {
+                StatusCode::INTERNAL_SERVER_ERROR
+            }
+        };
+        Self::new(status, error.to_string())
     }
 }
 
 impl ApiError {
-    fn quota_exceeded() -> Self {
-        let fix = "nothing was changed; delete data and compact the history, or raise the quota";
-        Self::new(StatusCode::INSUFFICIENT_STORAGE, format!("{}: {fix}", grpc::error::NO_SPACE))
-    }
-
     /// Converts a session error, and names its kind in a header for session clients.
     fn of_session(error: SessionError) -> Self {
         let outcome = HeaderValue::from_static(session::outcome(&error));
@@ -163,60 +175,6 @@ impl ApiError {
         };
         let outcome = (HeaderName::from_static(session::OUTCOME), outcome);
         Self { header: Some(outcome), ..failure }
-    }
-}
-
-impl ApiError {
-    /// Converts a gRPC status.
-    pub(crate) fn of_status(status: &Status) -> Self {
-        if grpc::error::is_quota_exceeded(status) {
-            return Self::quota_exceeded();
-        }
-        if let Some(error) = crate::member::auth::error_of(status) {
-            return error.into();
-        }
-        let metadata: &HeaderMap = status.metadata().as_ref();
-        let outcome = metadata.get(session::OUTCOME);
-        let code = match status.code() {
-            GrpcCode::FailedPrecondition if outcome.is_some_and(|outcome| outcome == "reused") => {
-                StatusCode::UNPROCESSABLE_ENTITY
-            }
-            GrpcCode::FailedPrecondition
-                if outcome.is_some_and(|outcome| outcome == "reply-too-large") =>
-            {
-                StatusCode::GONE
-            }
-            GrpcCode::FailedPrecondition | GrpcCode::AlreadyExists => StatusCode::CONFLICT,
-            GrpcCode::InvalidArgument | GrpcCode::OutOfRange => StatusCode::BAD_REQUEST,
-            GrpcCode::NotFound => StatusCode::NOT_FOUND,
-            GrpcCode::ResourceExhausted if outcome.is_some_and(|outcome| outcome == "full") => {
-                StatusCode::CONFLICT
-            }
-            GrpcCode::ResourceExhausted if status.message() == grpc::error::NO_SPACE => {
-                StatusCode::SERVICE_UNAVAILABLE
-            }
-            GrpcCode::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
-            GrpcCode::Unavailable
-            | GrpcCode::DeadlineExceeded
-            | GrpcCode::Cancelled
-            | GrpcCode::Aborted => StatusCode::SERVICE_UNAVAILABLE,
-            GrpcCode::Ok
-            | GrpcCode::Unknown
-            | GrpcCode::PermissionDenied
-            | GrpcCode::Unimplemented
-            | GrpcCode::Internal
-            | GrpcCode::DataLoss
-            | GrpcCode::Unauthenticated => StatusCode::INTERNAL_SERVER_ERROR,
-        };
-        let outcome = outcome.filter(|outcome| *outcome != "decided").cloned();
-        let header = outcome.map(|outcome| (HeaderName::from_static(session::OUTCOME), outcome));
-        Self { header, ..Self::new(code, status.message()) }
-    }
-}
-
-impl From<Status> for ApiError {
-    fn from(status: Status) -> Self {
-        Self::of_status(&status)
     }
 }
 

@@ -5,11 +5,14 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
 use quorate_command::{Command, Failure as CommandFailure, Outcome, Target, execute};
+use quorate_proto::etcdserverpb::PutRequest;
+use quorate_proto::v1::TakeRequest;
 use quorate_replica::sessions::RequestHeader;
 use serde::{Deserialize, Serialize};
 
 use super::error::ApiError;
 use super::{Parsed, Web, kv, queue, request, response};
+use crate::api;
 
 const EXAMPLE: &str = r#"{"command":"SET x 1"}; {"command":"HELP"} lists the commands"#;
 
@@ -26,10 +29,10 @@ struct CommandResponse<'a> {
 
 /// Handles `POST /executeCommand`.
 pub(super) async fn run(State(web): State<Web>, request: Request) -> Result<Response, ApiError> {
-    let Parsed { head, body, .. } = Parsed::of(&web, request).await?;
+    let Parsed { session, body, .. } = Parsed::of(&web, request).await?;
     let Line { command } = request::json(&body, EXAMPLE)?;
     let command: Command = command.parse()?;
-    let target = LocalTarget { web: &web, head: head.as_ref() };
+    let target = LocalTarget { web: &web, session };
     let result = match execute(&command, &target).await? {
         Outcome::Done => "OK".to_owned(),
         Outcome::Text(text) => text,
@@ -54,7 +57,7 @@ impl From<CommandFailure> for ApiError {
 /// The target that executes one request on the local member.
 struct LocalTarget<'a> {
     web: &'a Web,
-    head: Option<&'a RequestHeader>,
+    session: Option<RequestHeader>,
 }
 
 impl Target for LocalTarget<'_> {
@@ -62,26 +65,30 @@ impl Target for LocalTarget<'_> {
 
     async fn set(&self, key: &str, value: &str) -> Result<(), ApiError> {
         let value = Bytes::copy_from_slice(value.as_bytes());
-        kv::set(self.web, self.head, key.to_owned(), value).await
+        let put = PutRequest { key: key.to_owned().into(), value, ..PutRequest::default() };
+        Ok(api::kv::put(&self.web.member, self.session, put).await.map(drop)?)
     }
 
     async fn get(&self, key: &str) -> Result<Option<Bytes>, ApiError> {
-        kv::find(self.web, key).await
+        Ok(kv::find(self.web, key).await?.map(|pair| pair.value))
     }
 
     async fn delete(&self, key: &str) -> Result<bool, ApiError> {
-        kv::remove(self.web, self.head, key).await
+        let removed = api::kv::delete_range(&self.web.member, self.session, kv::delete_one(key));
+        Ok(removed.await?.deleted > 0)
     }
 
     async fn create(&self, topic: &str) -> Result<bool, ApiError> {
-        queue::create(self.web, self.head, topic.to_owned()).await
+        queue::create(self.web, self.session, topic.to_owned()).await
     }
 
     async fn append(&self, topic: &str, message: Bytes) -> Result<bool, ApiError> {
-        queue::append(self.web, self.head, topic.to_owned(), message).await
+        queue::append(self.web, self.session, topic.to_owned(), message).await
     }
 
     async fn pop(&self, topic: &str) -> Result<Option<Bytes>, ApiError> {
-        queue::take(self.web, self.head, topic.to_owned()).await
+        let request = TakeRequest { topic: topic.to_owned(), max: 1, ack_within_ms: 0 };
+        let taken = api::queue::take(&self.web.member, self.session, request).await;
+        Ok(queue::message_of(taken)?.map(|message| message.body))
     }
 }

@@ -3,7 +3,9 @@
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::Response;
-use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest};
+use quorate_proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
+};
 use serde::{Deserialize, Serialize};
 
 use super::error::ApiError;
@@ -75,9 +77,9 @@ struct Granted {
 
 /// Handles `POST /lease`.
 pub(super) async fn grant(State(web): State<Web>, request: Request) -> Result<Response, ApiError> {
-    let Parsed { head, body, .. } = Parsed::of(&web, request).await?;
+    let Parsed { session, body, .. } = Parsed::of(&web, request).await?;
     let NewLease { ttl: Ttl(ttl) } = request::json(&body, EXAMPLE)?;
-    let lease = leases::grant(&web.member, head.as_ref(), LeaseGrantRequest { ttl, id: 0 }).await?;
+    let lease = leases::grant(&web.member, session, LeaseGrantRequest { ttl, id: 0 }).await?;
     let granted = Granted { success: true, lease: LeaseId(lease.id), ttl: lease.ttl };
     Ok(response::json(StatusCode::OK, &granted))
 }
@@ -85,8 +87,7 @@ pub(super) async fn grant(State(web): State<Web>, request: Request) -> Result<Re
 /// Handles `POST /lease/ID/keep-alive`.
 pub(super) async fn keep_alive(State(web): State<Web>, id: PathTail) -> Result<Response, ApiError> {
     let lease = LeaseId::of_path(id)?;
-    let renewed = leases::keep_alive(&web.member, &[lease.0]).await?;
-    match renewed.first().ok_or_else(ApiError::mismatch)?.ttl {
+    match leases::keep_alive(&web.member, lease.0).await? {
         ..=0 => Err(quorate_store::Error::LeaseNotFound.into()),
         ttl => Ok(response::json(StatusCode::OK, &Granted { success: true, lease, ttl })),
     }
@@ -137,7 +138,7 @@ struct Listed {
 
 /// Handles `GET /lease`.
 pub(super) async fn list(State(web): State<Web>) -> Result<Response, ApiError> {
-    let found = leases::list(&web.member).await?;
+    let found = leases::list(&web.member, LeaseLeasesRequest {}).await?;
     let leases = found.leases.iter().map(|lease| LeaseId(lease.id)).collect();
     Ok(response::of_read(&Listed { success: true, leases }))
 }
@@ -148,7 +149,8 @@ pub(super) async fn revoke(
     id: PathTail,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
-    let head = idempotency::head(&headers)?;
-    leases::revoke(&web.member, head.as_ref(), LeaseId::of_path(id)?.0).await?;
+    let session = idempotency::session(&headers)?;
+    let request = LeaseRevokeRequest { id: LeaseId::of_path(id)?.0 };
+    leases::revoke(&web.member, session, request).await?;
     Ok(response::done())
 }

@@ -20,7 +20,7 @@ use super::request::encoding::Encoding;
 use super::request::parameters::query;
 use super::request::{self, idempotency};
 use super::{Parsed, PathTail, Web, kv, response};
-use crate::api::locks;
+use crate::api::{self, locks};
 
 /// The query parameter that identifies a claim.
 #[derive(Deserialize)]
@@ -68,7 +68,7 @@ pub(super) async fn acquire(
     let held = async {
         tokio::select! {
             held = locks::wait(member, &claim) => held,
-            status = member.drained() => Err(status),
+            error = member.drained() => Err(error),
         }
     };
     if wait > Duration::ZERO
@@ -108,11 +108,11 @@ pub(super) async fn release(
     PathTail(name): PathTail,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let head = idempotency::head(request.headers())?;
+    let session = idempotency::session(request.headers())?;
     let Params { lease } = query(request.uri())?;
     let key = locks::key(name.as_bytes(), lease.0);
     let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
-    match kv::delete_range(&web, head.as_ref(), None, delete).await?.deleted {
+    match api::kv::delete_range(&web.member, session, delete).await?.deleted {
         0 => Err(ApiError::not_found("the lease neither holds the lock nor waits for it")),
         _ => Ok(response::done()),
     }

@@ -5,13 +5,13 @@
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use quorate_auth::{Access, Error};
+use quorate_auth::{Access, Error as Denial};
 use serde::Deserialize;
 use serde_json::json;
-use tonic::{Code, Status};
 
+use crate::common::Error;
 use crate::member::auth::login::{self, Credentials, LOGIN_BYTES_MAX};
-use crate::member::auth::{error_of, tokens};
+use crate::member::auth::tokens;
 use crate::rest::error::ApiError;
 use crate::rest::{Web, request, response};
 
@@ -42,16 +42,11 @@ pub(crate) async fn log_in(State(web): State<Web>, request: Request) -> Result<R
     Ok(([(header::CACHE_CONTROL, "no-store")], response).into_response())
 }
 
-fn failure(status: Status) -> ApiError {
-    match error_of(&status) {
-        Some(Error::AuthFailed | Error::NoPasswordUser) => {
-            ApiError::unauthorized("the user name or the password is wrong")
-        }
-        None if status.code() == Code::Unknown => ApiError::new(
-            StatusCode::CONFLICT,
-            "this member cannot sign tokens; add priv-key to --auth-token",
-        ),
-        Some(_) | None => status.into(),
+/// Converts the error of a login, without revealing whether the user has a password.
+fn failure(error: Error) -> ApiError {
+    match error.is(Denial::AuthFailed) || error.is(Denial::NoPasswordUser) {
+        true => ApiError::unauthorized("the user name or the password is wrong"),
+        false => error.into(),
     }
 }
 

@@ -99,17 +99,17 @@ impl<S: Send + Sync> FromRequestParts<S> for PathTail {
 
 /// The common parts of a write request, in the order in which they are validated.
 struct Parsed {
-    head: Option<quorate_replica::sessions::RequestHeader>,
+    session: Option<quorate_replica::sessions::RequestHeader>,
     encoding: encoding::Encoding,
     body: bytes::Bytes,
 }
 
 impl Parsed {
     async fn of(web: &Web, request: Request) -> Result<Self, ApiError> {
-        let head = idempotency::head(request.headers())?;
+        let session = idempotency::session(request.headers())?;
         let encoding = encoding::Encoding::of(request.uri())?;
         let body = request::read(request, web.body_max).await?;
-        Ok(Self { head, encoding, body })
+        Ok(Self { session, encoding, body })
     }
 }
 

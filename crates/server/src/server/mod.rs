@@ -38,7 +38,7 @@ use crate::member::availability;
 use crate::member::timers::LeaseTimers;
 use crate::member::waiters::Waiters;
 use crate::member::watches::{self, Watches};
-use crate::member::{LocalMember, LongReads};
+use crate::member::{LocalMember, LongReads, Scans};
 use crate::metrics::calls::Calls;
 use crate::metrics::probes::Probes;
 use crate::metrics::slow::SlowLog;
@@ -250,6 +250,7 @@ impl Server {
             request_bytes_max: config.request_bytes_max,
             limits: Limits { txn_ops_max: config.txn_ops_max },
             long_reads: LongReads::new(memory.long_reads()),
+            scans: Scans::default(),
             budget: Budget::new(sizes::budget(
                 config.request_bytes_max,
                 config.range_bytes_max,

@@ -81,9 +81,10 @@ pub(crate) async fn show(State(shared): State<Arc<Shared>>) -> Result<Response, 
 }
 
 async fn gather(member: &Arc<LocalMember>) -> Result<Body, ApiError> {
-    let members = member.members().await.map_err(|status| {
-        ApiError::unavailable(format!("cannot read the membership: {}", status.message()))
-    })?;
+    let members = member
+        .members()
+        .await
+        .map_err(|error| ApiError::unavailable(format!("cannot read the membership: {error}")))?;
     let mut fetches = JoinSet::new();
     for record in members {
         let member = member.clone();

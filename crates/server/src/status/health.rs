@@ -60,8 +60,8 @@ pub(crate) async fn health(State(shared): State<Arc<Shared>>, uri: Uri) -> Respo
     {
         return unhealthy(&reason);
     }
-    if let Err(status) = member.linearize().await.map_err(tonic::Status::from) {
-        return unhealthy(status.message());
+    if let Err(error) = member.linearize().await {
+        return unhealthy(&error.to_string());
     }
     answer(StatusCode::OK, "true", "")
 }
@@ -151,7 +151,7 @@ async fn failure(member: &LocalMember, condition: Condition) -> Option<String> {
         Condition::Quorum if member.problem().is_some() => member.problem(),
         Condition::Quorum => {
             let error = member.linearize().await.err()?;
-            Some(tonic::Status::from(error).message().to_owned())
+            Some(error.to_string())
         }
         Condition::Voter => {
             fail_if(status.member_kind != MemberKind::Voter, "the member is not a voter")

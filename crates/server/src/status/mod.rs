@@ -16,16 +16,17 @@ use axum::extract::State;
 use axum::response::Response;
 use axum::routing::{MethodRouter, get};
 use quorate_node::{
-    Availability, Error as NodeError, MemberKind, NodeDetail, NodeId, PeerDetail, ReplicationState,
-    RoleName, TimerDetail,
+    Availability, MemberKind, NodeDetail, NodeId, PeerDetail, ReplicationState, RoleName,
+    TimerDetail,
 };
 use serde::Serialize;
 use tokio::time::timeout;
 
 use self::log_entries::Entry;
 use crate::API_VERSION;
+use crate::common::Error;
 use crate::common::initial_cluster::hex_id;
-use crate::member::{LocalMember, RequestError};
+use crate::member::LocalMember;
 use crate::metrics::scrapes::Scrapes;
 use crate::rest::error::ApiError;
 use crate::rest::response;
@@ -136,11 +137,11 @@ async fn show(State(shared): State<Arc<Shared>>) -> Result<Response, ApiError> {
 /// Collects this member's status.
 pub(crate) async fn body(member: &LocalMember) -> Result<Body, ApiError> {
     let detail = match timeout(DRIVER_TIMEOUT, member.node.detail(ENTRIES_MAX)).await {
-        Ok(detail) => detail.map_err(RequestError::Node)?,
+        Ok(detail) => detail.map_err(Error::from)?,
         Err(_) => return Err(ApiError::unavailable("the member is busy; retry later")),
     };
     if member.node.halted().is_some() {
-        return Err(RequestError::Node(NodeError::Stopped).into());
+        return Err(Error::Stopped.into());
     }
     let names = names(member);
     let peers = detail.peers.iter().map(|detail| peer(detail, &names)).collect();

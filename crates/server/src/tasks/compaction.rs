@@ -11,11 +11,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_proto::etcdserverpb::CompactionRequest;
-use quorate_store::Command;
-use tonic::Status;
 
+use crate::common::Error;
 use crate::member::LocalMember;
-use crate::state_machine::Reply;
 
 /// The number of samples, and of compactions, within one retention period.
 const SAMPLES_PER_RETENTION: u32 = 10;
@@ -62,16 +60,12 @@ pub(crate) async fn run(member: Arc<LocalMember>, mode: AutoCompaction) {
 }
 
 async fn compact(member: &LocalMember, revision: i64) {
-    let command = Command::Compact(CompactionRequest { revision, physical: false });
-    match member.propose_as_system(&command).await.map_err(Status::from) {
-        Ok(Reply::Store(quorate_store::Reply::Compact(Ok(_)))) => {
-            tracing::info!(revision, "compacted the history");
-        }
+    match member.propose_as_system(CompactionRequest { revision, physical: false }).await {
+        Ok(_) => tracing::info!(revision, "compacted the history"),
         // A client or a former leader has already compacted this revision.
-        Ok(_) => {}
-        Err(status) => {
-            let error = status.message();
-            tracing::warn!(revision, error, "automatic compaction failed and will be retried");
+        Err(Error::Store(_)) => {}
+        Err(error) => {
+            tracing::warn!(revision, %error, "automatic compaction failed and will be retried");
         }
     }
 }

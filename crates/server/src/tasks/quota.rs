@@ -1,5 +1,4 @@
-//! The enforcement of the quota: the admission of writes, and the task that raises and clears
-//! alarms (`docs/operating/quota.md`).
+//! The task that raises and clears alarms (`docs/operating/quota.md`).
 //!
 //! Every decision follows a linearizable read. A member that lags or replays its log would
 //! otherwise act on an old usage or an old alarm.
@@ -7,14 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_node::Error as NodeError;
 use tokio::time::{Instant, timeout};
 
-use crate::limits::reservations::Reservation;
-use crate::member::{LocalMember, RequestError};
-use crate::state_machine::Encode;
+use crate::common::Error;
+use crate::member::LocalMember;
+use crate::member::quota::{free_backups, propose, raise};
 use crate::state_machine::alarms::{Alarms, Cause, QuotaCommand};
-use crate::state_machine::quota::BackupTasks;
 
 /// The time between two checks of the usage.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -25,68 +22,6 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The number of election timeouts after which the leader manages a silent member's alarm.
 const SILENCE_MAX: u32 = 3;
-
-/// Admits a command. The caller releases the reservations once it has the reply.
-///
-/// A request in a session may be a retry of an applied write, which only apply can detect. Such a
-/// request is therefore admitted during an alarm, and apply rejects it if it is new.
-pub(crate) async fn admit<'a>(
-    member: &'a LocalMember,
-    command: &impl Encode,
-    has_session: bool,
-) -> Result<[Reservation<'a>; 2], RequestError> {
-    let (quota, growth) = (&member.quota, command.growth());
-    let pairs = quota.reply_pairs.reserve(command.reply_pairs(&member.reader)).await;
-    let reserved = [pairs, quota.growth.reserve(growth).await];
-    if 0 < growth && (quota.has_alarm() || quota.is_exceeded()) {
-        // The box keeps the future of every other write small.
-        let is_full = Box::pin(confirm_full(member)).await?;
-        if is_full && !has_session {
-            return Err(RequestError::NoSpace { is_saved: false });
-        }
-    }
-    Ok(reserved)
-}
-
-/// Returns whether an alarm is active, after raising one if this member exceeds its quota.
-async fn confirm_full(member: &LocalMember) -> Result<bool, RequestError> {
-    member.linearize().await?;
-    while member.quota.is_exceeded() && !member.quota.has_alarm() {
-        if !free_backups(member).await? && member.quota.is_exceeded() {
-            propose(member, raise(member)).await?;
-        }
-    }
-    Ok(member.quota.has_alarm())
-}
-
-/// Aborts the backups that delay a compaction, and waits until their versions are freed. Returns
-/// false if there was no such backup. An alarm would stop the writes of the whole cluster instead.
-async fn free_backups(member: &LocalMember) -> Result<bool, RequestError> {
-    let mut backups = member.quota.backups.lock().await;
-    let compacted = member.reader.compacted();
-    let is_delaying = |backup: &BackupTasks| backup.compacted < compacted;
-    if !backups.iter().any(is_delaying) {
-        return Ok(false);
-    }
-    for backup in backups.iter_mut().filter(|it| is_delaying(it) && !it.writer.is_finished()) {
-        tracing::warn!("snapshot download aborted: the history that it retains exceeds the quota");
-        backup.sender.abort();
-        (&mut backup.writer).await.ok();
-    }
-    // This command changes nothing, but only an applied entry resumes the compaction.
-    propose(member, QuotaCommand::TrimSessions { bytes_max: u64::MAX }).await?;
-    let mut is_freeing = member.is_freeing.clone();
-    timeout(member.request_timeout, is_freeing.wait_for(|is_freeing| !is_freeing)).await.ok();
-    // If the caller is cancelled before this point, the next caller finishes the work.
-    backups.retain(|backup| !is_delaying(backup));
-    Ok(true)
-}
-
-/// Proposes a command and waits until it is applied.
-async fn propose(member: &LocalMember, command: QuotaCommand) -> Result<(), RequestError> {
-    let applied = timeout(member.request_timeout, member.node.propose(command.encode())).await;
-    applied.map_err(|_| RequestError::TimedOut)?.map(drop).map_err(RequestError::Node)
-}
 
 /// Enforces the quota until the task is aborted.
 pub(crate) async fn run(member: Arc<LocalMember>) {
@@ -102,7 +37,7 @@ async fn manage(member: &LocalMember) {
     loop {
         match check(member, &mut repeat_at).await {
             Ok(()) => {}
-            Err(RequestError::Node(NodeError::Stopped)) => return,
+            Err(Error::Stopped) => return,
             Err(error) => tracing::debug!(?error, "the quota check failed and will be retried"),
         }
         let alarms = member.quota.alarms();
@@ -118,7 +53,7 @@ async fn manage(member: &LocalMember) {
     }
 }
 
-async fn check(member: &LocalMember, repeat_at: &mut Instant) -> Result<(), RequestError> {
+async fn check(member: &LocalMember, repeat_at: &mut Instant) -> Result<(), Error> {
     let quota = &member.quota;
     if !quota.has_alarm() && !quota.is_exceeded() && quota.trim().is_none() {
         return Ok(());
@@ -150,16 +85,16 @@ async fn check(member: &LocalMember, repeat_at: &mut Instant) -> Result<(), Requ
 
 /// Clears the alarms of removed members, and those of silent members whose quota the state fits.
 /// A member with a full disk is treated as silent, because it cannot propose.
-async fn clear_for_absent(leader: &LocalMember) -> Result<(), RequestError> {
+async fn clear_for_absent(leader: &LocalMember) -> Result<(), Error> {
     for (member, cause) in leader.quota.alarms().iter().filter(|(id, _)| *id != leader.id) {
         let Cause::Quota(quota) = cause else { continue };
         let is_obsolete = if can_clear(leader.quota.used(), quota) {
-            let peers = leader.node.detail(0).await.map_err(RequestError::Node)?.peers;
+            let peers = leader.node.detail(0).await?.peers;
             let silence_max = SILENCE_MAX * leader.election_timeout;
             leader.node.members_without_space().iter().any(|id| id.value() == member)
                 || !peers.iter().any(|peer| peer.id.value() == member && peer.silence < silence_max)
         } else {
-            let members = leader.node.members().await.map_err(RequestError::Node)?;
+            let members = leader.node.members().await?;
             !members.iter().any(|known| known.id.value() == member)
         };
         if is_obsolete {
@@ -167,10 +102,6 @@ async fn clear_for_absent(leader: &LocalMember) -> Result<(), RequestError> {
         }
     }
     Ok(())
-}
-
-fn raise(member: &LocalMember) -> QuotaCommand {
-    QuotaCommand::Raise { member: member.id, quota: member.quota.limit() }
 }
 
 /// Returns whether a tenth of the quota is free. The margin prevents a flapping alarm.

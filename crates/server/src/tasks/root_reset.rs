@@ -12,12 +12,11 @@ use std::sync::Arc;
 
 use quorate_auth::{Command, PasswordHash};
 use quorate_log::{Disk, IDENTITY_FILE, RealDisk};
-use quorate_node::Error as NodeError;
 
 use crate::AuthConfig;
+use crate::common::Error;
+use crate::member::LocalMember;
 use crate::member::auth::passwords::{self, PASSWORD_BYTES_MAX};
-use crate::member::{LocalMember, RequestError};
-use crate::state_machine::Reply;
 
 const FILE: &str = "root-reset";
 /// The name of [`FILE`] while it is being written.
@@ -92,10 +91,10 @@ async fn complete(member: &LocalMember, file: &Path) -> io::Result<()> {
     let command = Command::ResetRoot { password_hash };
     member.caught_up.wait().await;
     let reply = loop {
-        match member.propose_as_system(&command).await {
-            Ok(Reply::Auth(reply)) => break reply,
-            Err(RequestError::Node(NodeError::Stopped)) => return Ok(()),
-            Ok(_) | Err(_) => tokio::time::sleep(member.election_timeout).await,
+        match member.propose_as_system(command.clone()).await {
+            reply @ (Ok(()) | Err(Error::Auth(_))) => break reply,
+            Err(Error::Stopped) => return Ok(()),
+            Err(_) => tokio::time::sleep(member.election_timeout).await,
         }
     };
     let removed = fs::remove_file(file);

@@ -1,6 +1,6 @@
 //! The decoder of a watch stream's requests. An incomplete request is charged to the budget.
 
-use std::error::Error;
+use std::error::Error as _;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,7 +13,7 @@ use quorate_proto::etcdserverpb::WatchRequest;
 use tonic::Status;
 use tonic::body::Body;
 
-use crate::grpc::error;
+use crate::common::Error;
 use crate::limits::budget::{Budget, Charge, Waiting};
 use crate::metrics::calls::Traffic;
 
@@ -51,7 +51,7 @@ impl Requests {
             if let Some((charge, waiting)) = &mut self.charge {
                 waiting.wait(context.waker());
                 if charge.is_evicted() {
-                    return Poll::Ready(Err(error::stream_overloaded()));
+                    return Poll::Ready(Err(Error::StreamOverloaded.into()));
                 }
             }
             match ready!(Pin::new(&mut self.body).poll_frame(context)) {
@@ -72,7 +72,7 @@ impl Requests {
             let charge = Charge::new(&self.budget);
             (charge.clone(), Waiting::new(charge))
         });
-        if charge.try_add(data.len()) { Ok(()) } else { Err(error::stream_overloaded()) }
+        if charge.try_add(data.len()) { Ok(()) } else { Err(Error::StreamOverloaded.into()) }
     }
 
     /// Removes the first request from the buffer, if it is complete.
@@ -84,7 +84,7 @@ impl Requests {
         };
         let length = u32::from_be_bytes(*length) as usize;
         if self.bytes_max < length {
-            return Err(error::message_too_large(length, self.bytes_max));
+            return Err(Error::MessageTooLarge { bytes: length, limit: self.bytes_max }.into());
         }
         if flag != 0 {
             let text = "grpc: compressed flag set with identity or empty encoding";

@@ -10,6 +10,7 @@ use quorate_store::Event;
 
 use super::CHUNK_BYTES;
 use super::requests::PREFIX_BYTES;
+use crate::api::watch::Outbox;
 
 /// The unsent responses.
 pub(super) struct Responses {
@@ -23,26 +24,6 @@ pub(super) struct Responses {
 impl Responses {
     pub(super) fn new(fragment_bytes_max: usize) -> Self {
         Self { fragment_bytes_max, queue: VecDeque::with_capacity(1), events: Default::default() }
-    }
-
-    pub(super) fn push(&mut self, response: WatchResponse) {
-        self.push_events(response, Vec::new(), false);
-    }
-
-    /// Queues a response with events. Returns false if they exceed the size of a protobuf message.
-    pub(super) fn push_events(
-        &mut self,
-        response: WatchResponse,
-        events: Vec<Event>,
-        allows_fragments: bool,
-    ) -> bool {
-        let length = response.encoded_len() + events.iter().map(Event::encoded_len).sum::<usize>();
-        if allows_fragments && self.fragment_bytes_max <= length {
-            return self.push_fragments(response, events);
-        }
-        let fits = i32::try_from(length).is_ok();
-        self.queue.extend(fits.then_some((response, events, length)));
-        fits
     }
 
     fn push_fragments(&mut self, last: WatchResponse, events: Vec<Event>) -> bool {
@@ -82,5 +63,22 @@ impl Responses {
             self.queue.shrink_to(1);
         }
         is_empty
+    }
+}
+
+impl Outbox for Responses {
+    fn push_events(
+        &mut self,
+        response: WatchResponse,
+        events: Vec<Event>,
+        allows_fragments: bool,
+    ) -> bool {
+        let length = response.encoded_len() + events.iter().map(Event::encoded_len).sum::<usize>();
+        if allows_fragments && self.fragment_bytes_max <= length {
+            return self.push_fragments(response, events);
+        }
+        let fits = i32::try_from(length).is_ok();
+        self.queue.extend(fits.then_some((response, events, length)));
+        fits
     }
 }

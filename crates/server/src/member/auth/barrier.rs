@@ -8,8 +8,9 @@ use bytes::Bytes;
 use quorate_node::{Availability, Impairment};
 use tokio::time::sleep;
 
+use crate::common::Error;
+use crate::member::LocalMember;
 use crate::member::timers::RETRY_PAUSE;
-use crate::member::{LocalMember, RequestError};
 
 /// The peer call that asks whether users are disabled. A member confirms it by an echo.
 pub(crate) const NO_USERS_CALL: Bytes = Bytes::from_static(b"\0no users");
@@ -17,7 +18,7 @@ pub(crate) const NO_USERS_CALL: Bytes = Bytes::from_static(b"\0no users");
 impl LocalMember {
     /// Waits until the local permissions are current. Without users, the leader's confirmation is
     /// enough. The local state alone is not, because this member may have missed the enabling.
-    pub(crate) async fn await_permissions(&self) -> Result<(), RequestError> {
+    pub(crate) async fn await_permissions(&self) -> Result<(), Error> {
         let confirmation = async {
             loop {
                 // A healthy member passes the barrier during this pause.
@@ -48,7 +49,7 @@ impl LocalMember {
 
     /// Passes the read barrier, unless this member has users and is stalled. Returns true if the
     /// local state is current.
-    pub(super) async fn linearize_unless_stalled(&self) -> Result<bool, RequestError> {
+    pub(super) async fn linearize_unless_stalled(&self) -> Result<bool, Error> {
         let stall = async {
             self.availability.subscribe().wait_for(is_stalled).await.ok();
         };

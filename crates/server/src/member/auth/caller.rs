@@ -8,19 +8,17 @@ use std::sync::Arc;
 
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderName};
-use quorate_auth::{Access, Error, Identity};
-use quorate_node::Error as NodeError;
-use quorate_replica::EnqueueError;
+use quorate_auth::{Access, Error as Denial, Identity};
 use quorate_tls::Certificate;
 use tokio::sync::OnceCell;
 use tokio::task::futures::TaskLocalFuture;
-use tonic::Code;
 
 use super::audit::Audit;
-use super::{error_of, login};
+use super::login;
+use crate::common::Error;
 use crate::common::methods::Row;
 use crate::limits::connections::Connection;
-use crate::member::{LocalMember, RequestError};
+use crate::member::LocalMember;
 
 /// The headers that carry credentials.
 static CREDENTIALS: [HeaderName; 2] = [HeaderName::from_static("token"), AUTHORIZATION];
@@ -61,7 +59,7 @@ struct Context {
     source: Source,
     credentials: HeaderMap,
     /// The result of verifying `credentials`.
-    verified: OnceCell<Result<Option<Identity>, Error>>,
+    verified: OnceCell<Result<Option<Identity>, Denial>>,
     audit: Option<Audit>,
 }
 
@@ -126,18 +124,16 @@ impl Caller {
     }
 
     /// Verifies the credentials. Fails only for a temporary cause; a check reports invalid ones.
-    pub(crate) async fn identify(&self, member: &LocalMember) -> Result<(), RequestError> {
+    pub(crate) async fn identify(&self, member: &LocalMember) -> Result<(), Error> {
         let Some(context) = &self.0 else { return Ok(()) };
         let verify = || async {
             let verified =
                 login::identify(member, &context.credentials, context.source.address, context.call);
-            match verified.await.map_err(|status| (error_of(&status), status.code())) {
+            match verified.await {
                 Ok(identity) => Ok(Ok(identity)),
-                Err((Some(error), _)) => Ok(Err(error)),
-                Err((None, Code::ResourceExhausted)) => {
-                    Err(RequestError::Node(NodeError::Rejected(EnqueueError::Overloaded)))
-                }
-                Err((None, _)) => Err(RequestError::TimedOut),
+                Err(Error::Auth(denial)) => Ok(Err(denial)),
+                Err(Error::TooManyRequests) => Err(Error::TooManyRequests),
+                Err(_) => Err(Error::TimedOut),
             }
         };
         context.verified.get_or_try_init(verify).await.map(drop)
@@ -148,12 +144,12 @@ impl Caller {
         &self,
         member: &LocalMember,
         access: Access<'_>,
-    ) -> Result<(), RequestError> {
+    ) -> Result<(), Error> {
         self.identify(member).await?;
         match self.evaluate(member, access) {
-            Err(Error::PermissionDenied | Error::UserNotFound) => member.linearize().await?,
+            Err(Denial::PermissionDenied | Denial::UserNotFound) => member.linearize().await?,
             // Users may have been disabled. This is rare, so the denial needs no quorum.
-            Err(Error::UserEmpty) if member.node.status().leader.is_some() => {
+            Err(Denial::UserEmpty) if member.node.status().leader.is_some() => {
                 member.linearize().await.ok();
             }
             Ok(_) | Err(_) => {}
@@ -166,14 +162,14 @@ impl Caller {
         &self,
         member: &LocalMember,
         access: Access<'_>,
-    ) -> Result<Option<Identity>, RequestError> {
+    ) -> Result<Option<Identity>, Error> {
         self.evaluate(member, access).map_err(|error| self.denial(error))
     }
 
     /// Records a denial in the audit log, and returns it.
-    pub(crate) fn denial(&self, error: Error) -> RequestError {
+    pub(crate) fn denial(&self, error: Denial) -> Error {
         self.audit(|audit| audit.on_denial(error));
-        RequestError::Denied(error)
+        Error::Auth(error)
     }
 
     /// Evaluates an access by the local state. Returns the identity if users are enabled.
@@ -181,7 +177,7 @@ impl Caller {
         &self,
         member: &LocalMember,
         access: Access<'_>,
-    ) -> Result<Option<Identity>, Error> {
+    ) -> Result<Option<Identity>, Denial> {
         if !member.auth.is_enabled() {
             return Ok(None);
         }
@@ -193,9 +189,9 @@ impl Caller {
         member.auth.view().check(identity.as_ref(), access, lease_key).map(|()| identity)
     }
 
-    fn identity(&self) -> Result<Option<Identity>, Error> {
+    fn identity(&self) -> Result<Option<Identity>, Denial> {
         let Some(context) = &self.0 else { return Ok(None) };
-        let verified = context.verified.get().ok_or(Error::InvalidToken)?.clone()?;
+        let verified = context.verified.get().ok_or(Denial::InvalidToken)?.clone()?;
         Ok(verified.or_else(|| {
             let name = context.source.certificate.as_ref()?.common_name()?;
             // A certificate does not depend on a password, so no revision outdates it.

@@ -7,14 +7,13 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
-use quorate_auth::{Command, Error, Identity, PasswordHash, ROOT};
-use tonic::Status;
+use quorate_auth::{Command, Error as Denial, Identity, PasswordHash, ROOT};
 
+use super::config::Password;
 use super::passwords::Guess;
-use super::{Caller, audit, error_of};
-use crate::Password;
+use super::{Caller, audit};
+use crate::common::Error;
 use crate::common::methods::Row;
-use crate::grpc::error::of_auth;
 use crate::member::LocalMember;
 
 /// The maximum size of a login or a token. It is small, because any client can make one wait.
@@ -51,14 +50,14 @@ pub(crate) async fn identify(
     headers: &HeaderMap,
     client: Option<SocketAddr>,
     call: Row,
-) -> Result<Option<Identity>, Status> {
+) -> Result<Option<Identity>, Error> {
     let identity = match Credentials::of(headers) {
         None => return Ok(None),
         Some(Credentials::Token(token)) => member.tokens.identify(member, token, call).await,
         Some(Credentials::Basic(pair)) => {
             let pair = BASE64.decode(pair).unwrap_or_default();
             let pair = str::from_utf8(&pair).ok().and_then(|pair| pair.split_once(':'));
-            let (user, password) = pair.ok_or_else(|| of_auth(Error::AuthFailed))?;
+            let (user, password) = pair.ok_or(Denial::AuthFailed)?;
             verify(member, user, password, client).await
         }
     };
@@ -70,12 +69,12 @@ pub(crate) async fn log_in(
     member: &LocalMember,
     user: &str,
     password: &str,
-) -> Result<String, Status> {
+) -> Result<String, Error> {
     loop {
         let identity = verify(member, user, password, Caller::current().address()).await?;
         match member.tokens.issue(member, identity).await {
             // An administrator changed the password meanwhile, possibly to the same one.
-            Err(status) if error_of(&status) == Some(Error::OldRevision) => {}
+            Err(Error::Auth(Denial::OldRevision)) => {}
             token => return token,
         }
     }
@@ -86,17 +85,17 @@ async fn verify(
     user: &str,
     password: &str,
     client: Option<SocketAddr>,
-) -> Result<Identity, Status> {
+) -> Result<Identity, Error> {
     let is_current = member.linearize_unless_stalled().await?;
     let (stored, revision) = {
         let view = member.auth.view();
         (view.password_hash(user).cloned(), view.revision())
     };
     let (hash, failure) = match stored {
-        Ok(hash) => (Some(hash), Error::AuthFailed),
-        Err(error @ Error::AuthFailed) => (None, error),
-        Err(error @ Error::NoPasswordUser) => (Some(PasswordHash::default()), error),
-        Err(error) => return Err(of_auth(error)),
+        Ok(hash) => (Some(hash), Denial::AuthFailed),
+        Err(error @ Denial::AuthFailed) => (None, error),
+        Err(error @ Denial::NoPasswordUser) => (Some(PasswordHash::default()), error),
+        Err(error) => return Err(error.into()),
     };
     // An unknown name may be a password that was typed into the wrong field.
     if hash.is_some() {
@@ -110,7 +109,7 @@ async fn verify(
     }
     let denial = Caller::current().denial(failure);
     // The password may be newer than the local state, so the client should try another member.
-    Err(if is_current { denial.into() } else { Status::unavailable(UNCONFIRMED) })
+    Err(if is_current { denial } else { Error::Unavailable(UNCONFIRMED.into()) })
 }
 
 /// Creates root and enables users, unless the cluster ever had a user or a role. One log entry does
@@ -119,16 +118,13 @@ pub(crate) async fn bootstrap(member: &LocalMember, password: Password) -> bool 
     while member.auth.view().is_untouched() {
         let proposal = async {
             let password_hash = member.passwords.hash(ROOT, password.0.clone()).await?;
-            member
-                .propose_to_auth(None, Command::Bootstrap { password_hash })
-                .await?
-                .map_err(of_auth)
+            member.propose(None, Command::Bootstrap { password_hash }).await
         };
-        let Err(status) = proposal.await else { break };
+        let Err(error) = proposal.await else { break };
         if member.node.halted().is_some() {
             return false;
         }
-        tracing::warn!(error = status.message(), "failed to create the user root; retrying");
+        tracing::warn!(%error, "failed to create the user root; retrying");
         tokio::time::sleep(BOOTSTRAP_RETRY_INTERVAL).await;
     }
     if !member.auth.is_enabled() {

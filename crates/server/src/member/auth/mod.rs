@@ -19,19 +19,17 @@ pub(crate) mod marker;
 pub(crate) mod passwords;
 pub(crate) mod tokens;
 
-use quorate_auth::{Access, Error, Identity};
+use quorate_auth::{Access, Identity};
 use quorate_proto::v1::Topic;
 
 pub(crate) use self::caller::{Caller, Source};
-use crate::member::{LocalMember, RequestError};
+use crate::common::Error;
+use crate::member::LocalMember;
 
 impl LocalMember {
     /// Checks the current caller, and returns its identity if users are enabled. This member may
     /// be behind, so it catches up before it denies the access.
-    pub(crate) async fn authorize(
-        &self,
-        access: Access<'_>,
-    ) -> Result<Option<Identity>, RequestError> {
+    pub(crate) async fn authorize(&self, access: Access<'_>) -> Result<Option<Identity>, Error> {
         let caller = Caller::current();
         caller.audit(|audit| audit.on_access(access));
         if self.auth.is_enabled() {
@@ -41,7 +39,7 @@ impl LocalMember {
     }
 
     /// Checks the current caller against the local state, which the read has already waited for.
-    pub(crate) async fn authorize_read(&self, access: Access<'_>) -> Result<(), RequestError> {
+    pub(crate) async fn authorize_read(&self, access: Access<'_>) -> Result<(), Error> {
         let caller = Caller::current();
         caller.audit(|audit| audit.on_access(access));
         if self.auth.is_enabled() && caller.is_unidentified() {
@@ -51,14 +49,14 @@ impl LocalMember {
     }
 
     /// Waits until the current caller lacks an access.
-    pub(crate) async fn revocation(&self, access: Access<'_>) -> RequestError {
+    pub(crate) async fn revocation(&self, access: Access<'_>) -> Error {
         let mut changes = self.auth_changes.clone();
         loop {
             if let Err(error) = self.authorize_read(access).await {
                 return error;
             }
             if changes.changed().await.is_err() {
-                return RequestError::Node(quorate_node::Error::Stopped);
+                return Error::Stopped;
             }
         }
     }
@@ -74,15 +72,10 @@ impl LocalMember {
     }
 
     /// Returns the topics that the current caller may read.
-    pub(crate) async fn readable_topics(&self) -> Result<Vec<Topic>, RequestError> {
+    pub(crate) async fn readable_topics(&self) -> Result<Vec<Topic>, Error> {
         let mut topics = self.topics.topics();
         self.authorize_read(Access::AnyUser).await?;
         topics.retain(|topic| self.is_allowed(Access::ReadTopic(&topic.name)));
         Ok(topics)
     }
-}
-
-/// Returns the error from which [`crate::grpc::error::of_auth`] created a status.
-pub(crate) fn error_of(status: &tonic::Status) -> Option<Error> {
-    Error::ALL.into_iter().find(|error| error.to_string() == status.message())
 }

@@ -11,6 +11,7 @@ use quorate_proto::etcdserverpb::{RangeRequest, TxnRequest, TxnResponse, request
 use serde::Deserialize;
 
 use crate::api::locks;
+use crate::common::Error;
 use crate::rest::error::ApiError;
 use crate::rest::request::parameters::query;
 
@@ -58,7 +59,7 @@ impl FencingToken {
         }
         let last = reply.responses.last().and_then(|op| op.response.as_ref());
         let Some(response_op::Response::ResponseRange(found)) = last else {
-            return Err(ApiError::mismatch());
+            return Err(Error::Mismatch.into());
         };
         if found.kvs.iter().any(|pair| pair.create_revision == self.token) {
             return Ok(());

@@ -12,12 +12,13 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, RangeResponse};
 use quorate_proto::mvccpb::KeyValue;
-use quorate_store::{Error, check};
 use serde::{Deserialize, Serialize};
 
 use super::etag::with_etag;
 use super::fence::FencingToken;
 use super::watch;
+use crate::api::kv;
+use crate::common::Error;
 use crate::rest::error::ApiError;
 use crate::rest::lease::LeaseId;
 use crate::rest::request::encoding::{self, Encoding, Value};
@@ -79,24 +80,9 @@ pub(crate) async fn list(State(web): State<Web>, uri: Uri) -> Result<Response, A
     let params: Params = query(&uri)?;
     let encoding = Encoding::of(&uri)?;
     let page = params.page.as_deref().map(Cursor::of_token).transpose()?;
-    let mut request = range(&params, page.as_ref())?;
-    check::range(&request)?;
-    web.member.linearize().await?;
-    let reader = web.member.reader.clone().with_read_bytes_max(PAGE_BYTES);
-    let response = loop {
-        let answer = match request.limit {
-            // A single pair is exempt from the page size limit.
-            1 => web.member.range(&web.member.reader, request.clone()).await?,
-            _ => web.member.range(&reader, request.clone()).await?,
-        };
-        match answer {
-            // Retry with fewer keys, and leave the rest for the next page.
-            Err(Error::ReadTooLarge { .. }) if request.limit > 1 => {
-                request.limit = (request.limit / 4).max(1);
-            }
-            Err(Error::Compacted) => return Ok(watch::compacted(&web)),
-            answer => break answer?,
-        }
+    let response = match kv::page(&web.member, range(&params, page.as_ref())?, PAGE_BYTES).await {
+        Err(Error::Store(quorate_store::Error::Compacted)) => return Ok(watch::compacted(&web)),
+        response => response?,
     };
     let revision = page.map_or_else(|| super::revision(&response.header), |page| page.revision);
     Ok(with_etag(response::of_read(&listed(&params, &response, revision, encoding)), revision))
@@ -133,14 +119,14 @@ struct Removed {
 
 /// Handles `DELETE /kv`, which deletes atomically. The prefix is required, but may be empty.
 pub(crate) async fn remove(State(web): State<Web>, request: Request) -> Result<Response, ApiError> {
-    let head = idempotency::head(request.headers())?;
+    let session = idempotency::session(request.headers())?;
     let fence = FencingToken::of(request.uri())?;
     let DeleteParams { prefix } = query(request.uri())?;
     let hint = "a prefix is required: use ?prefix=P, or ?prefix= for all keys";
     let prefix = prefix.ok_or_else(|| ApiError::bad_request(hint))?;
     let (key, range_end) = prefix_range(prefix.as_bytes());
     let delete = DeleteRangeRequest { key, range_end, prev_kv: false };
-    let reply = super::delete_range(&web, head.as_ref(), fence, delete).await?;
+    let reply = super::delete_range(&web, session, fence, delete).await?;
     let removed = Removed { success: true, deleted: reply.deleted };
     Ok(with_etag(response::json(StatusCode::OK, &removed), super::revision(&reply.header)))
 }

@@ -17,7 +17,7 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::mvccpb::KeyValue;
 use quorate_replica::sessions::RequestHeader;
-use quorate_store::{Command, Reply, check, set_lease};
+use quorate_store::set_lease;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -32,9 +32,9 @@ use super::request::encoding::{Encoding, Value};
 use super::request::{self, bad_json};
 use super::response::{self, done};
 use super::{Parsed, PathTail, Web};
-use crate::api::leases;
+use crate::api::{kv, leases};
+use crate::common::Error;
 use crate::rest::request::parameters::query;
-use crate::state_machine;
 
 const OBJECT_EXAMPLE: &str = r#"an object, such as {"y":7,"name":"Ada"}"#;
 const VALUE_EXAMPLE: &str = r#"{"value":7}, or any other JSON as the value"#;
@@ -45,7 +45,7 @@ pub(super) async fn put_all(
     request: Request,
 ) -> Result<Response, ApiError> {
     let (expiry, fence) = (Expiry::of(request.uri())?, FencingToken::of(request.uri())?);
-    let Parsed { head, encoding, body } = Parsed::of(&web, request).await?;
+    let Parsed { session, encoding, body } = Parsed::of(&web, request).await?;
     let pairs = json::pairs(&body).map_err(|error| bad_json(&error, OBJECT_EXAMPLE))?;
     let most = web.member.limits.txn_ops_max;
     if pairs.len() > most {
@@ -62,7 +62,7 @@ pub(super) async fn put_all(
     };
     let success = pairs.into_iter().map(put).collect::<Result<_, ApiError>>()?;
     let txn = TxnRequest { success, ..TxnRequest::default() };
-    let (lease, reply) = transact_with(&web, head.as_ref(), fence, expiry, txn).await?;
+    let (lease, reply) = transact_with(&web, session, fence, expiry, txn).await?;
     Ok(written(lease, revision(&reply.header)))
 }
 
@@ -105,19 +105,20 @@ pub(super) async fn write(
 ) -> Result<Response, ApiError> {
     let condition = Condition::of(request.headers())?;
     let (expiry, fence) = (Expiry::of(request.uri())?, FencingToken::of(request.uri())?);
-    let Parsed { head, encoding, body } = Parsed::of(&web, request).await?;
+    let Parsed { session, encoding, body } = Parsed::of(&web, request).await?;
     let (key, value) = (Bytes::from(key), value_of(&body, encoding)?);
     let put = PutRequest { key: key.clone(), value, ..PutRequest::default() };
     let txn = match (condition, expiry, &fence) {
         (None, Expiry::Never, None) => {
-            return Ok(written(0, put_one(&web, head.as_ref(), put).await?));
+            let response = kv::put(&web.member, session, put).await?;
+            return Ok(written(0, revision(&response.header)));
         }
         (None, _, _) => txn_of(request_op::Request::RequestPut(put)),
         (Some(condition), _, _) => {
             change_if(condition, key.clone(), request_op::Request::RequestPut(put))
         }
     };
-    let (lease, reply) = transact_with(&web, head.as_ref(), fence, expiry, txn).await?;
+    let (lease, reply) = transact_with(&web, session, fence, expiry, txn).await?;
     match condition.filter(|_| !reply.succeeded) {
         Some(condition) => precondition_failed(condition, &key, &reply, encoding),
         None => Ok(written(lease, revision(&reply.header))),
@@ -141,7 +142,7 @@ pub(super) async fn read(
     request: Request,
 ) -> Result<Response, ApiError> {
     let encoding = Encoding::of(request.uri())?;
-    let Some(pair) = find_pair(&web, &key).await? else { return Err(no_key(&key)) };
+    let Some(pair) = find(&web, &key).await? else { return Err(no_key(&key)) };
     let (value, lease) = (encoding.shown(&pair.value)?, LeaseId::of(pair.lease));
     let found = Found { success: true, key: &key, value, lease };
     Ok(with_etag(response::of_read(&found), pair.mod_revision))
@@ -153,19 +154,19 @@ pub(super) async fn delete(
     PathTail(key): PathTail,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let head = request::idempotency::head(request.headers())?;
+    let session = request::idempotency::session(request.headers())?;
     let condition = Condition::of(request.headers())?;
     let encoding = Encoding::of(request.uri())?;
     let fence = FencingToken::of(request.uri())?;
     let Params { previous } = query(request.uri())?;
     let delete = DeleteRangeRequest { prev_kv: previous, ..delete_one(&key) };
     let removed = match condition {
-        None => delete_range(&web, head.as_ref(), fence, delete).await?,
+        None => delete_range(&web, session, fence, delete).await?,
         Some(condition) => {
             let key = delete.key.clone();
             let change = request_op::Request::RequestDeleteRange(delete);
             let txn = change_if(condition, key.clone(), change);
-            let reply = transact(&web, head.as_ref(), fence, txn).await?;
+            let reply = transact(&web, session, fence, txn).await?;
             if !reply.succeeded {
                 return precondition_failed(condition, &key, &reply, encoding);
             }
@@ -225,15 +226,11 @@ fn precondition_failed(
     reply: &TxnResponse,
     encoding: Encoding,
 ) -> Result<Response, ApiError> {
-    let found = match reply.responses.first().and_then(|op| op.response.as_ref()) {
-        Some(response_op::Response::ResponseRange(found)) => found.kvs.first(),
-        Some(
-            response_op::Response::ResponsePut(_)
-            | response_op::Response::ResponseDeleteRange(_)
-            | response_op::Response::ResponseTxn(_),
-        )
-        | None => return Err(ApiError::mismatch()),
+    let first = reply.responses.first().and_then(|op| op.response.as_ref());
+    let Some(response_op::Response::ResponseRange(found)) = first else {
+        return Err(Error::Mismatch.into());
     };
+    let found = found.kvs.first();
     let value = found.map(|pair| PairValue::of(&pair.value, encoding));
     let (key, error) = (Key::of(key), condition.precondition_failed());
     let body = PreconditionFailed { success: false, error, key, value };
@@ -248,73 +245,29 @@ fn no_key(key: &str) -> ApiError {
     ApiError::not_found(quorate_command::Failure::NoKey { key: key.to_owned() }.to_string())
 }
 
-/// Sets a key.
-pub(super) async fn set(
-    web: &Web,
-    head: Option<&RequestHeader>,
-    key: String,
-    value: Bytes,
-) -> Result<(), ApiError> {
-    let put = PutRequest { key: key.into(), value, ..PutRequest::default() };
-    put_one(web, head, put).await.map(|_| ())
-}
-
-/// Proposes a put and returns its revision.
-async fn put_one(
-    web: &Web,
-    head: Option<&RequestHeader>,
-    put: PutRequest,
-) -> Result<i64, ApiError> {
-    check::put(&put)?;
-    let Reply::Put(reply) = propose(web, head, Command::Put(put)).await? else {
-        return Err(ApiError::mismatch());
-    };
-    Ok(revision(&reply?.header))
-}
-
-/// Returns the value of a key, if the key exists.
-pub(super) async fn find(web: &Web, key: &str) -> Result<Option<Bytes>, ApiError> {
-    Ok(find_pair(web, key).await?.map(|pair| pair.value))
-}
-
-async fn find_pair(web: &Web, key: &str) -> Result<Option<KeyValue>, ApiError> {
+/// Returns the pair with this key, if the key exists.
+pub(super) async fn find(web: &Web, key: &str) -> Result<Option<KeyValue>, ApiError> {
     let range = RangeRequest { key: Bytes::copy_from_slice(key.as_bytes()), ..Default::default() };
-    check::range(&range)?;
-    web.member.linearize().await?;
-    let found = web.member.range(&web.member.reader, range).await??;
-    Ok(found.kvs.into_iter().next())
+    Ok(kv::range(&web.member, None, range).await?.kvs.into_iter().next())
 }
 
-/// Deletes a key. Returns false if the key did not exist.
-pub(super) async fn remove(
-    web: &Web,
-    head: Option<&RequestHeader>,
-    key: &str,
-) -> Result<bool, ApiError> {
-    Ok(delete_range(web, head, None, delete_one(key)).await?.deleted > 0)
-}
-
-fn delete_one(key: &str) -> DeleteRangeRequest {
+pub(super) fn delete_one(key: &str) -> DeleteRangeRequest {
     let key = Bytes::copy_from_slice(key.as_bytes());
     DeleteRangeRequest { key, ..DeleteRangeRequest::default() }
 }
 
-/// Proposes a deletion.
-pub(super) async fn delete_range(
+/// Deletes a range of keys. Fails if the fencing token is stale.
+async fn delete_range(
     web: &Web,
-    head: Option<&RequestHeader>,
+    session: Option<RequestHeader>,
     fence: Option<FencingToken>,
     delete: DeleteRangeRequest,
 ) -> Result<DeleteRangeResponse, ApiError> {
     if fence.is_some() {
         let txn = txn_of(request_op::Request::RequestDeleteRange(delete));
-        return removed_by(transact(web, head, fence, txn).await?);
+        return removed_by(transact(web, session, fence, txn).await?);
     }
-    check::delete_range(&delete)?;
-    let Reply::DeleteRange(reply) = propose(web, head, Command::DeleteRange(delete)).await? else {
-        return Err(ApiError::mismatch());
-    };
-    Ok(reply?)
+    Ok(kv::delete_range(&web.member, session, delete).await?)
 }
 
 fn op(request: request_op::Request) -> RequestOp {
@@ -335,20 +288,20 @@ fn change_if(condition: Condition, key: Bytes, change: request_op::Request) -> T
     }
 }
 
-/// Proposes a transaction. Fails if the fencing token is stale.
+/// Executes a transaction. Fails if the fencing token is stale.
 async fn transact(
     web: &Web,
-    head: Option<&RequestHeader>,
+    session: Option<RequestHeader>,
     fence: Option<FencingToken>,
     txn: TxnRequest,
 ) -> Result<TxnResponse, ApiError> {
-    Ok(transact_with(web, head, fence, Expiry::Never, txn).await?.1)
+    Ok(transact_with(web, session, fence, Expiry::Never, txn).await?.1)
 }
 
-/// Proposes a transaction like [`transact`], with an expiry for its puts. Also returns their lease.
+/// Executes a transaction like [`transact`], with an expiry for its puts. Also returns their lease.
 async fn transact_with(
     web: &Web,
-    head: Option<&RequestHeader>,
+    session: Option<RequestHeader>,
     fence: Option<FencingToken>,
     expiry: Expiry,
     mut txn: TxnRequest,
@@ -356,23 +309,16 @@ async fn transact_with(
     if let Some(fence) = &fence {
         fence.guard(&mut txn);
     }
-    check::txn(&txn, web.member.limits)?;
-    let (lease, command) = match expiry {
-        Expiry::Never => (0, Command::Txn(txn)),
-        Expiry::After(Ttl(ttl)) => (0, leases::new_lease(&web.member, ttl, Some(txn))),
+    let (lease, reply) = match expiry {
+        Expiry::Never => (0, kv::write_txn(&web.member, session, txn).await?),
+        Expiry::After(Ttl(ttl)) => {
+            let leased = leases::grant_for_txn(&web.member, session, ttl, txn).await?;
+            (leased.lease, leased.txn)
+        }
         Expiry::With(LeaseId(id)) => {
             set_lease(&mut txn, id);
-            (id, Command::Txn(txn))
+            (id, kv::write_txn(&web.member, session, txn).await?)
         }
-    };
-    let (lease, reply) = match (propose(web, head, command).await?, expiry) {
-        (Reply::Txn(reply), _) => (lease, reply?),
-        (Reply::LeasedTxn(reply), Expiry::After(Ttl(ttl))) => {
-            let reply = reply?;
-            leases::record_grant(&web.member, ttl);
-            (reply.lease, reply.txn)
-        }
-        (_, _) => return Err(ApiError::mismatch()),
     };
     if let Some(fence) = &fence {
         fence.check(&reply)?;
@@ -382,33 +328,14 @@ async fn transact_with(
 
 /// Extracts the result of a delete from a transaction response.
 fn removed_by(reply: TxnResponse) -> Result<DeleteRangeResponse, ApiError> {
-    match reply.responses.into_iter().next().and_then(|op| op.response) {
-        Some(response_op::Response::ResponseDeleteRange(removed)) => Ok(removed),
-        Some(
-            response_op::Response::ResponsePut(_)
-            | response_op::Response::ResponseRange(_)
-            | response_op::Response::ResponseTxn(_),
-        )
-        | None => Err(ApiError::mismatch()),
-    }
+    let first = reply.responses.into_iter().next().and_then(|op| op.response);
+    let Some(response_op::Response::ResponseDeleteRange(removed)) = first else {
+        return Err(Error::Mismatch.into());
+    };
+    Ok(removed)
 }
 
 /// Returns the revision in a response header.
 pub(super) fn revision(header: &Option<ResponseHeader>) -> i64 {
     header.as_ref().map_or(0, |header| header.revision)
-}
-
-async fn propose(
-    web: &Web,
-    head: Option<&RequestHeader>,
-    command: Command,
-) -> Result<Reply, ApiError> {
-    match web.member.propose(head, &command).await? {
-        state_machine::Reply::Store(reply) => Ok(reply),
-        state_machine::Reply::Queue(_)
-        | state_machine::Reply::Published
-        | state_machine::Reply::Auth(_)
-        | state_machine::Reply::Denied(_)
-        | state_machine::Reply::NoSpace => Err(ApiError::mismatch()),
-    }
 }

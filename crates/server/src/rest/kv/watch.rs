@@ -30,7 +30,6 @@ use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use hyper::body::Frame;
-use quorate_auth::Access;
 use quorate_proto::etcdserverpb::WatchCreateRequest;
 use quorate_store::{Event, Notification};
 use serde::{Deserialize, Serialize};
@@ -38,6 +37,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{sleep, timeout};
 
 use super::listing::{Key, PairValue, prefix_range};
+use crate::api::watch;
+use crate::common::Error;
 use crate::member::LocalMember;
 use crate::member::watches::Watch;
 use crate::rest::error::ApiError;
@@ -111,18 +112,15 @@ pub(crate) async fn stream(State(web): State<Web>, uri: Uri) -> Result<Response,
     }
     let permit = web.watches.clone().try_acquire_owned();
     let permit = permit.map_err(|_| ApiError::too_many_requests())?;
-    web.member.linearize().await?;
     let (key, range_end) = prefix_range(params.prefix.as_bytes());
-    web.member.authorize_read(Access::Read(&key, &range_end)).await?;
-    let revision = params.revision.unwrap_or_else(|| web.member.reader.revision() + 1).max(1);
-    if revision < web.member.reader.compacted() {
-        return Ok(compacted(&web));
-    }
+    let request = WatchCreateRequest { key, range_end, ..Default::default() };
+    let (watch, revision) = match watch::range(&web.member, request, params.revision).await {
+        Err(Error::Store(quorate_store::Error::Compacted)) => return Ok(compacted(&web)),
+        watched => watched?,
+    };
     let (chunks, body) = mpsc::channel(1);
-    let request =
-        WatchCreateRequest { key, range_end, start_revision: revision, ..Default::default() };
     let stream = Stream {
-        watch: Watch::new(&web.member).with(&request)?,
+        watch,
         member: web.member,
         encoding,
         heartbeat: Duration::from_millis(heartbeat),
@@ -169,7 +167,7 @@ enum End {
     /// The member cannot serve the watch.
     Member(&'static str),
     /// The caller has lost its permission, or the member is draining.
-    Failed(tonic::Status),
+    Failed(Error),
 }
 
 impl Stream {
@@ -178,7 +176,7 @@ impl Stream {
         let member = self.member.clone();
         let Err(end) = tokio::select! {
             ended = self.stream_changes(before) => ended,
-            status = member.drained() => Err(End::Failed(status)),
+            error = member.drained() => Err(End::Failed(error)),
         };
         match end {
             End::Disconnected => return,
@@ -186,7 +184,7 @@ impl Stream {
                 let compacted = self.member.reader.compacted();
                 self.write(&Line::Compacted { compacted, error: COMPACTED });
             }
-            End::Failed(status) => self.write(&Line::Error { error: status.message() }),
+            End::Failed(error) => self.write(&Line::Error { error: &error.to_string() }),
             End::Member(error) => self.write(&Line::Error { error }),
         }
         // The stream ends even if this send fails.

@@ -26,10 +26,9 @@ pub(crate) fn has_request_id(headers: &HeaderMap) -> bool {
 }
 
 /// Returns the request's identity from its idempotency key or session header, if it has either.
-pub(crate) fn head(headers: &HeaderMap) -> Result<Option<RequestHeader>, ApiError> {
+pub(crate) fn session(headers: &HeaderMap) -> Result<Option<RequestHeader>, ApiError> {
     let mut keys = headers.get_all(NAME).iter();
-    let numbered = session::head_of(headers);
-    let numbered = numbered.map_err(|status| ApiError::bad_request(status.message()))?;
+    let numbered = session::of(headers)?;
     let Some(key) = keys.next() else { return Ok(numbered) };
     let bad = |what| ApiError::bad_request(format!("Idempotency-Key: {what}"));
     if numbered.is_some() {
@@ -59,7 +58,7 @@ mod tests {
         for key in keys {
             headers.append(NAME, HeaderValue::from_bytes(key).unwrap());
         }
-        head(&headers)
+        session(&headers)
     }
 
     #[test]
@@ -77,8 +76,8 @@ mod tests {
     /// the log, and would be applied again.
     #[test]
     fn the_hash_of_a_key_is_stable() {
-        let head = of(&[b"key"]).unwrap().unwrap();
-        assert_eq!(format!("{:032x}", head.client.value()), KEY_HASHED);
+        let session = of(&[b"key"]).unwrap().unwrap();
+        assert_eq!(format!("{:032x}", session.client.value()), KEY_HASHED);
     }
 
     const KEY_HASHED: &str = "48ad3ee2e062a93e1efc3c1435a5c5cf";

@@ -163,8 +163,14 @@ mod tests {
     #[tokio::test]
     async fn eviction_and_timeout_are_not_bad_requests() {
         let cases: [(Box<dyn std::error::Error + Send + Sync>, _); 3] = [
-            (crate::grpc::error::too_many_requests().into(), StatusCode::TOO_MANY_REQUESTS),
-            (crate::grpc::error::too_slow(7).into(), StatusCode::REQUEST_TIMEOUT),
+            (
+                Status::from(crate::common::Error::TooManyRequests).into(),
+                StatusCode::TOO_MANY_REQUESTS,
+            ),
+            (
+                Status::from(crate::common::Error::TooSlow { received: 7 }).into(),
+                StatusCode::REQUEST_TIMEOUT,
+            ),
             (std::io::Error::other("gone").into(), StatusCode::BAD_REQUEST),
         ];
         for (error, status) in cases {

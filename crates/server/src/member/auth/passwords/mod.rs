@@ -19,12 +19,11 @@ use quorate_auth::PasswordHash;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
-use tonic::Status;
 
 use self::attempts::Attempts;
+use super::config::AuthConfig;
 use super::tokens::random;
-use crate::AuthConfig;
-use crate::grpc::error::{stopped, too_many_requests};
+use crate::common::Error;
 
 /// The number of bytes that bcrypt reads from a password.
 pub(crate) const PASSWORD_BYTES_MAX: usize = 72;
@@ -81,11 +80,11 @@ impl Passwords {
     }
 
     /// Hashes a new password. The caller must have authorized the request.
-    pub(crate) async fn hash(&self, user: &str, password: String) -> Result<PasswordHash, Status> {
+    pub(crate) async fn hash(&self, user: &str, password: String) -> Result<PasswordHash, Error> {
         if PASSWORD_BYTES_MAX < password.len() {
-            return Err(Status::unknown("bcrypt: password length exceeds 72 bytes"));
+            return Err(Error::Other("bcrypt: password length exceeds 72 bytes".into()));
         }
-        let _queued = self.new_passwords.try_acquire().map_err(|_| too_many_requests())?;
+        let _queued = self.new_passwords.try_acquire().map_err(|_| Error::TooManyRequests)?;
         if password.chars().count() < SHORT_CHARS {
             tracing::warn!(
                 user,
@@ -97,10 +96,10 @@ impl Passwords {
     }
 
     /// Returns true if the password is correct, and logs a failure.
-    pub(super) async fn verify(self: &Arc<Self>, guess: Guess) -> Result<bool, Status> {
+    pub(super) async fn verify(self: &Arc<Self>, guess: Guess) -> Result<bool, Error> {
         let verification = async {
             let attempt = self.attempts.begin(&guess.user, guess.client.map(|client| client.ip()));
-            let mut attempt = attempt.await.ok_or_else(too_many_requests)?;
+            let mut attempt = attempt.await.ok_or(Error::TooManyRequests)?;
             let tag = self.tag(&guess);
             if self.verified().contains(&tag) {
                 return Ok(true);
@@ -116,9 +115,9 @@ impl Passwords {
                 }
                 Ok(is_correct)
             });
-            task.await.map_err(|_| stopped())?
+            task.await.map_err(|_| Error::Stopped)?
         };
-        timeout(self.request_timeout, verification).await.map_err(|_| too_many_requests())?
+        timeout(self.request_timeout, verification).await.map_err(|_| Error::TooManyRequests)?
     }
 
     fn is_correct(&self, guess: &Guess, tag: Vec<u8>) -> bool {
@@ -175,13 +174,13 @@ impl Passwords {
     async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Status> {
+    ) -> Result<T, Error> {
         let permit = self.threads.clone().acquire_owned().await;
         let running = spawn_blocking(move || {
             let _permit = permit;
             work()
         });
-        running.await.map_err(|_| stopped())
+        running.await.map_err(|_| Error::Stopped)
     }
 }
 

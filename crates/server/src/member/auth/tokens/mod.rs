@@ -9,16 +9,16 @@ pub(super) mod simple;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use quorate_auth::{Command, Error, Identity, Observer, TokenHash};
+use quorate_auth::{Command, Error as Denial, Identity, Observer, TokenHash};
 use sha2::{Digest, Sha256};
-use tonic::Status;
 
 use self::jwt::Jwt;
-use super::config::Provider;
-use crate::AuthConfig;
+use super::config::{AuthConfig, Provider};
+use crate::common::Error;
 use crate::common::methods::{Row, Rule};
-use crate::grpc::error::of_auth;
 use crate::member::{LocalMember, LongReads};
+
+const INVALID: Error = Error::Auth(Denial::InvalidToken);
 
 /// The tokens of a member.
 #[derive(Debug)]
@@ -54,7 +54,7 @@ impl Tokens {
         &self,
         member: &LocalMember,
         login: Identity,
-    ) -> Result<String, Status> {
+    ) -> Result<String, Error> {
         let (user, revision, now) = (login.user.to_string(), login.revision, SystemTime::now());
         match self.provider.clone() {
             Provider::Simple => {
@@ -64,24 +64,22 @@ impl Tokens {
                     // The check follows the insertion, so no change of the password is missed.
                     self.table.on_token(&user, hash(&token), issued_ms);
                     let is_current = member.auth.view().is_current(&user, revision);
-                    return is_current.then_some(token).ok_or_else(|| of_auth(Error::OldRevision));
+                    return is_current.then_some(token).ok_or(Denial::OldRevision.into());
                 }
                 let command =
                     Command::Authenticate { user, revision, token_hash: hash(&token), issued_ms };
-                member.propose_to_auth(None, command).await?.map_err(of_auth)?;
+                member.propose(None, command).await?;
                 Ok(token)
             }
             Provider::Jwt(jwt) => {
                 let view = member.auth.view();
                 if !view.is_current(&user, revision) {
-                    return Err(of_auth(Error::OldRevision));
+                    return Err(Denial::OldRevision.into());
                 }
                 let sign = move || jwt.issue(&user, view.revision(), now);
-                self.signatures.run(member.request_timeout, sign).await?.ok_or_else(|| {
-                    Status::unknown("auth: token signing attempted with verify-only key")
-                })
+                self.signatures.run(member.request_timeout, sign).await?.ok_or(Error::CannotSign)
             }
-            Provider::None => Err(of_auth(Error::AuthFailed)),
+            Provider::None => Err(Denial::AuthFailed.into()),
         }
     }
 
@@ -91,17 +89,17 @@ impl Tokens {
         member: &LocalMember,
         token: &str,
         call: Row,
-    ) -> Result<Identity, Status> {
+    ) -> Result<Identity, Error> {
         match &self.provider {
             Provider::Simple => self.identify_simple(member, token, call).await,
             Provider::Jwt(jwt) => {
                 let identity = self.identify_jwt(member, jwt, token).await?;
                 if identity.revision < member.auth.view().revision() && is_for_data(call) {
-                    return Err(of_auth(Error::OldRevision));
+                    return Err(Denial::OldRevision.into());
                 }
                 Ok(identity)
             }
-            Provider::None => Err(invalid()),
+            Provider::None => Err(INVALID),
         }
     }
 
@@ -110,8 +108,8 @@ impl Tokens {
         member: &LocalMember,
         token: &str,
         (_, rule): Row,
-    ) -> Result<Identity, Status> {
-        let hash = simple::parse(token).ok_or_else(invalid)?;
+    ) -> Result<Identity, Error> {
+        let hash = simple::parse(token).ok_or(INVALID)?;
         let find = || {
             // The revision is read first, so it precedes any change that invalidates the token.
             let revision = member.auth.view().revision();
@@ -130,7 +128,7 @@ impl Tokens {
         } else {
             member.linearize().await?;
         }
-        find().ok_or_else(invalid)
+        find().ok_or(INVALID)
     }
 
     async fn identify_jwt(
@@ -138,7 +136,7 @@ impl Tokens {
         member: &LocalMember,
         jwt: &Arc<Jwt>,
         token: &str,
-    ) -> Result<Identity, Status> {
+    ) -> Result<Identity, Error> {
         let mut claims = jwt.cached(token);
         if claims.is_none() {
             let (jwt, token) = (jwt.clone(), token.to_owned());
@@ -146,16 +144,16 @@ impl Tokens {
             claims = self.signatures.run(member.request_timeout, verify).await?;
         }
         let claims = claims.filter(|claims| claims.is_current(SystemTime::now()));
-        let claims = claims.ok_or_else(invalid)?;
+        let claims = claims.ok_or(INVALID)?;
         Ok(Identity { user: claims.username.into(), revision: claims.revision })
     }
 }
 
 /// Invalidates a simple token on all members. A JWT cannot be revoked.
-pub(crate) async fn revoke(member: &LocalMember, token: &str) -> Result<(), Status> {
+pub(crate) async fn revoke(member: &LocalMember, token: &str) -> Result<(), Error> {
     let token_hash = simple::parse(token).filter(|_| member.auth.is_enabled());
     let Some(token_hash) = token_hash else { return Ok(()) };
-    member.propose_to_auth(None, Command::Logout { token_hash }).await?.map_err(of_auth)
+    member.propose(None, Command::Logout { token_hash }).await
 }
 
 /// Returns true if every change to users and roles outdates a JWT for this call. As in etcd, an
@@ -164,10 +162,6 @@ fn is_for_data((call, rule): Row) -> bool {
     let others = ["/etcdserverpb.Auth/", "/etcdserverpb.Lease/", "/etcdserverpb.Maintenance/"];
     matches!(rule, Rule::User | Rule::Watchers)
         && !others.iter().any(|service| call.starts_with(service))
-}
-
-fn invalid() -> Status {
-    of_auth(Error::InvalidToken)
 }
 
 fn hash(token: &str) -> TokenHash {
@@ -179,7 +173,7 @@ fn unix_time(time: SystemTime) -> Duration {
 }
 
 /// Returns bytes that are random enough for a secret.
-pub(super) fn random<const N: usize>() -> [u8; N] {
+pub(crate) fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     aws_lc_rs::rand::fill(&mut bytes).expect("the operating system provides random bytes");
     bytes

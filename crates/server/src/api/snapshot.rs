@@ -3,7 +3,7 @@
 //! A blocking thread writes the backup, and a task forwards the chunks as the client reads them.
 //! Memory use therefore stays low even for a slow client. However, compaction cannot free data that
 //! the backup needs, so a download that stalls for [`STALL_MAX`] is aborted. So is a download
-//! whose retained data would raise the quota alarm (`tasks/quota.rs`).
+//! whose retained data would raise the quota alarm (`member/quota.rs`).
 
 use std::io::{self, Write};
 use std::pin::Pin;
@@ -12,18 +12,19 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use futures_core::Stream;
+use futures_util::{Stream, StreamExt};
+use quorate_auth::Access;
 use quorate_proto::etcdserverpb::{Member as MemberRecord, ResponseHeader, SnapshotResponse};
 use quorate_raft::{EntryId, Index, Term};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::timeout;
-use tonic::Status;
-use tonic::metadata::MetadataMap;
 
-use super::error;
+use super::Responses;
 use crate::backup::etcd::{Export, STORAGE_VERSION};
 use crate::backup::{self, BackupInfo, Content};
+use crate::common::Error;
 use crate::member::LocalMember;
+use crate::member::auth::Caller;
 use crate::state_machine::quota::BackupTasks;
 
 /// The size of a chunk.
@@ -38,9 +39,6 @@ const STALL_MAX: Duration = Duration::from_secs(60);
 /// The longest silence in a stream with heartbeats.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The request metadata that selects the format.
-const FORMAT: &str = "quorate-snapshot-format";
-
 /// The file format of a backup.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Format {
@@ -51,40 +49,42 @@ pub(crate) enum Format {
     Native,
 }
 
-impl Format {
-    /// Returns the format that a request selects. etcd's clients select none, and expect etcd's.
-    pub(crate) fn requested(metadata: &MetadataMap) -> Result<Self, Status> {
-        match metadata.get(FORMAT).map(|value| value.as_bytes()) {
-            name @ (None | Some(b"etcd")) => Ok(Self::Etcd { has_heartbeats: name.is_some() }),
-            Some(b"native") => Ok(Self::Native),
-            Some(_) => {
-                Err(Status::invalid_argument(format!("{FORMAT} is invalid; use etcd or native")))
-            }
-        }
+/// Streams a backup of the local state. As in etcd, this needs no quorum. After a restart, however,
+/// the member must first catch up, or the backup could lack committed data.
+pub(crate) async fn stream(
+    member: Arc<LocalMember>,
+    format: Format,
+) -> Result<Responses<SnapshotResponse>, Error> {
+    let permit = member.scans.permit()?;
+    member.catch_up().await?;
+    let members = member.members().await?;
+    member.authorize_read(Access::Admin).await?;
+    if member.node.status().leader.is_none() {
+        tracing::warn!("sending a backup without a leader; it may lack the latest writes");
     }
+    let (chunks, caller) = (start(&member, members, format, permit).await?, Caller::current());
+    Ok(Box::pin(chunks.map(move |chunk| {
+        caller.check(&member, Access::Admin)?;
+        chunk
+    })))
 }
 
 /// Starts a backup of the applied state. Holds `permit` until the backup is written.
-///
-/// # Errors
-/// Fails if the member has stopped.
-pub(crate) async fn stream(
-    member: &Arc<LocalMember>,
+async fn start(
+    member: &LocalMember,
     members: Vec<MemberRecord>,
     format: Format,
     permit: OwnedSemaphorePermit,
-) -> Result<ChunkStream, Status> {
+) -> Result<ChunkStream, Error> {
     // Read the applied index first, so that the data covers at least that index.
     let node = member.node.status();
     let (segments, version) = match format {
         Format::Etcd { .. } => (None, STORAGE_VERSION),
-        Format::Native => {
-            (Some(member.node.segments().await.map_err(error::of_node)?), backup::WRITTEN_BY)
-        }
+        Format::Native => (Some(member.node.segments().await?), backup::WRITTEN_BY),
     };
     // Read between two commands, so that the store and the topics reflect the same log index.
     let content = member.node.stale_read(|sessions| sessions.machine().content()).await;
-    let content = Content { segments, ..content.map_err(error::of_node)? };
+    let content = Content { segments, ..content? };
     let info = BackupInfo {
         cluster: member.cluster,
         member: member.id,
@@ -204,7 +204,7 @@ impl Write for ChunkWriter {
 
 /// The response stream. If the channel closes before the last chunk, the stream returns an error.
 #[derive(Debug)]
-pub(crate) struct ChunkStream {
+struct ChunkStream {
     receiver: mpsc::Receiver<Chunk>,
     header: ResponseHeader,
     version: &'static str,
@@ -212,7 +212,7 @@ pub(crate) struct ChunkStream {
 }
 
 impl Stream for ChunkStream {
-    type Item = Result<SnapshotResponse, Status>;
+    type Item = Result<SnapshotResponse, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         if self.is_ended {
@@ -222,7 +222,7 @@ impl Stream for ChunkStream {
             ready!(self.receiver.poll_recv(context))
         else {
             self.is_ended = true;
-            return Poll::Ready(Some(Err(error::snapshot_aborted())));
+            return Poll::Ready(Some(Err(Error::SnapshotAborted)));
         };
         self.is_ended = is_last;
         Poll::Ready(Some(Ok(SnapshotResponse {
@@ -240,10 +240,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_export_is_not_silent_while_it_is_measured() {
-        let mut metadata = MetadataMap::new();
-        metadata.insert(FORMAT, "etcd".parse().unwrap());
         let ((_chunks, written), (sender, mut receiver)) = (mpsc::channel(1), mpsc::channel(1));
-        tokio::spawn(forward(written, sender, Format::requested(&metadata).unwrap()));
+        tokio::spawn(forward(written, sender, Format::Etcd { has_heartbeats: true }));
         let chunk = timeout(STALL_MAX, receiver.recv()).await.unwrap().unwrap();
         assert_eq!((chunk.bytes.len(), chunk.remaining_bytes, chunk.is_last), (0, 1, false));
     }

@@ -1,0 +1,150 @@
+//! The operations on the membership. Any member accepts changes, and its node forwards them to the
+//! leader. As in etcd, the responses carry no revision.
+//!
+//! A new voter starts as a learner and is promoted automatically once it has caught up. Until then
+//! it cannot delay commits.
+
+use std::collections::hash_map::RandomState;
+use std::hash::BuildHasher;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use quorate_auth::Access;
+use quorate_node::{Change, ChangeError, ChangeErrorKind, NodeId};
+use quorate_proto::etcdserverpb::{
+    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
+    MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
+    MemberUpdateRequest, MemberUpdateResponse,
+};
+
+use crate::common::Error;
+use crate::common::initial_cluster::{check_url, hex_id};
+use crate::member::LocalMember;
+use crate::member::auth::audit;
+use crate::metrics::slow::{Part, Span};
+
+const BAD_URLS: &str = "etcdserver: given member URLs are invalid";
+
+pub(crate) async fn add(
+    member: &LocalMember,
+    request: MemberAddRequest,
+) -> Result<MemberAddResponse, Error> {
+    let urls = peer_urls(request.peer_ur_ls)?;
+    let (id, promote) = (NodeId::new(random_id(&urls)), !request.is_learner);
+    let members = change(member, id, Change::Add { id, urls, promote }).await?;
+    let added = members.iter().find(|added| added.id == id.value()).cloned();
+    Ok(MemberAddResponse { header: Some(member.header(0)), member: added, members })
+}
+
+pub(crate) async fn remove(
+    member: &LocalMember,
+    request: MemberRemoveRequest,
+) -> Result<MemberRemoveResponse, Error> {
+    let id = NodeId::new(request.id);
+    let members = change(member, id, Change::Remove { id }).await?;
+    Ok(MemberRemoveResponse { header: Some(member.header(0)), members })
+}
+
+pub(crate) async fn update(
+    member: &LocalMember,
+    request: MemberUpdateRequest,
+) -> Result<MemberUpdateResponse, Error> {
+    let (id, urls) = (NodeId::new(request.id), peer_urls(request.peer_ur_ls)?);
+    let members = change(member, id, Change::Update { id, urls }).await?;
+    Ok(MemberUpdateResponse { header: Some(member.header(0)), members })
+}
+
+pub(crate) async fn promote(
+    member: &LocalMember,
+    request: MemberPromoteRequest,
+) -> Result<MemberPromoteResponse, Error> {
+    let id = NodeId::new(request.id);
+    let members = change(member, id, Change::Promote { id }).await?;
+    Ok(MemberPromoteResponse { header: Some(member.header(0)), members })
+}
+
+pub(crate) async fn list(
+    member: &LocalMember,
+    request: MemberListRequest,
+) -> Result<MemberListResponse, Error> {
+    if request.linearizable {
+        member.linearize().await?;
+    }
+    let members = member.members().await?;
+    member.authorize_read(Access::AnyUser).await?;
+    Ok(MemberListResponse { header: Some(member.header(0)), members })
+}
+
+/// Changes the membership, and returns the members once the change is complete.
+async fn change(member: &LocalMember, id: NodeId, change: Change) -> Result<Vec<Member>, Error> {
+    audit::record_target("member", &hex_id(id.value()));
+    // The change does not pass the state machine, so this check needs the current state.
+    member.await_permissions().await?;
+    member.authorize_read(Access::Admin).await?;
+    let is_removal = matches!(change, Change::Remove { .. });
+    let span = Span::of(Part::Log);
+    let changed = member.in_time(member.node.change(change)).await?;
+    drop(span);
+    changed.map_err(|error| of_change(&error, is_removal))?;
+    member.members().await
+}
+
+/// Returns etcd's error for a rejected change.
+fn of_change(error: &ChangeError, is_removal: bool) -> Error {
+    let conflict = |text| Error::Conflict(format!("etcdserver: {text}"));
+    match error.kind {
+        ChangeErrorKind::NotFound => Error::NotFound("etcdserver: member not found".into()),
+        ChangeErrorKind::Exists | ChangeErrorKind::WasRemoved => {
+            conflict("member ID already exist")
+        }
+        ChangeErrorKind::AddressTaken => conflict("Peer URLs already exists"),
+        ChangeErrorKind::NotALearner => conflict("can only promote a learner member"),
+        ChangeErrorKind::NotReady => {
+            conflict("can only promote a learner member which is in sync with leader")
+        }
+        ChangeErrorKind::Unreachable => Error::Unavailable("etcdserver: unhealthy cluster".into()),
+        ChangeErrorKind::TooMany => conflict("too many learner members in cluster"),
+        // The request would remove the last member.
+        ChangeErrorKind::Invalid if is_removal => {
+            conflict("re-configuration failed due to not enough started members")
+        }
+        ChangeErrorKind::Invalid => Error::Invalid(BAD_URLS.into()),
+        ChangeErrorKind::InProgress => Error::Unavailable(format!("quorate: {error}")),
+        ChangeErrorKind::DiskFull => Error::DiskFull,
+        ChangeErrorKind::NotLeader | ChangeErrorKind::Unknown => Error::TimedOut,
+        ChangeErrorKind::Stopped => Error::Stopped,
+    }
+}
+
+/// Validates, sorts and deduplicates a member's peer URLs.
+fn peer_urls(urls: Vec<String>) -> Result<Vec<String>, Error> {
+    let mut urls: Vec<_> = urls.iter().map(|url| url.trim_end_matches('/').to_owned()).collect();
+    urls.sort();
+    urls.dedup();
+    if urls.is_empty() || urls.iter().any(|url| check_url(url).is_err()) {
+        return Err(Error::Invalid(BAD_URLS.into()));
+    }
+    Ok(urls)
+}
+
+/// Returns a random non-zero id for a new member.
+fn random_id(urls: &[String]) -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    // The keys of the standard library's hasher come from the operating system.
+    RandomState::new().hash_one((now, std::process::id(), urls)).max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn urls_are_sorted_deduplicated_and_validated() {
+        let urls = |urls: &[&str]| peer_urls(urls.iter().map(|&url| url.to_owned()).collect());
+        let kept = urls(&["http://h:2/", "http://h:1", "http://h:2"]).unwrap();
+        assert_eq!(kept, ["http://h:1", "http://h:2"]);
+        for bad in [&[][..], &["h:1"], &["http://h:1", "http://h"]] {
+            let error = urls(bad).unwrap_err();
+            assert_eq!(error.to_string(), "etcdserver: given member URLs are invalid");
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! The operations of etcd's Lock and Election services. A lock is an election without a value.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::{TryStreamExt, stream};
+use quorate_proto::etcdserverpb::request_op::Request::RequestPut;
+use quorate_proto::etcdserverpb::{LeaseGrantRequest, PutRequest};
+use quorate_proto::v3electionpb::{
+    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
+    ProclaimResponse, ResignRequest, ResignResponse,
+};
+use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
+
+use super::locks::{self, Observer, change_if, deletion, is_claimed};
+use super::{Responses, interruptible, leases};
+use crate::common::Error;
+use crate::member::LocalMember;
+
+/// The time to live of the lease for a request without one, in seconds.
+const DEFAULT_TTL: i64 = 60;
+
+/// Waits until the caller holds a lock.
+pub(crate) async fn lock(
+    member: Arc<LocalMember>,
+    LockRequest { name, lease }: LockRequest,
+) -> Result<LockResponse, Error> {
+    let name = detached(name);
+    let lease = lease_or_default(&member, lease).await?;
+    let held = locks::acquire(member.clone(), name, lease, Bytes::new()).await?;
+    let (claim, revision) = held.ok_or_else(|| Error::Other("mutex: session is expired".into()))?;
+    Ok(LockResponse { header: Some(member.header(revision)), key: claim.key })
+}
+
+pub(crate) async fn unlock(
+    member: &LocalMember,
+    request: UnlockRequest,
+) -> Result<UnlockResponse, Error> {
+    let deleted = change_if(member, Vec::new(), deletion(request.key)).await?;
+    Ok(UnlockResponse { header: deleted.header })
+}
+
+/// Waits until the caller leads an election.
+pub(crate) async fn campaign(
+    member: Arc<LocalMember>,
+    CampaignRequest { name, lease, value }: CampaignRequest,
+) -> Result<CampaignResponse, Error> {
+    let name = detached(name);
+    let lease = lease_or_default(&member, lease).await?;
+    let held = locks::acquire(member.clone(), name.clone(), lease, value).await?;
+    let (claim, _) = held.ok_or_else(not_leader)?;
+    let leader = Some(LeaderKey { name, key: claim.key, rev: claim.token, lease });
+    Ok(CampaignResponse { header: Some(member.header(claim.revision)), leader })
+}
+
+/// Changes the leader's value.
+pub(crate) async fn proclaim(
+    member: &LocalMember,
+    ProclaimRequest { leader, value }: ProclaimRequest,
+) -> Result<ProclaimResponse, Error> {
+    let LeaderKey { key, rev, lease, .. } = leader.ok_or_else(no_leader_key)?;
+    let lease = lease_or_default(member, lease).await?;
+    let put = RequestPut(PutRequest { key: key.clone(), value, lease, ..Default::default() });
+    let txn = change_if(member, vec![is_claimed(key, rev)], put).await?;
+    if txn.succeeded { Ok(ProclaimResponse { header: txn.header }) } else { Err(not_leader()) }
+}
+
+pub(crate) async fn resign(
+    member: &LocalMember,
+    request: ResignRequest,
+) -> Result<ResignResponse, Error> {
+    let LeaderKey { key, rev, .. } = request.leader.ok_or_else(no_leader_key)?;
+    let deleted = change_if(member, vec![is_claimed(key.clone(), rev)], deletion(key)).await?;
+    Ok(ResignResponse { header: deleted.header })
+}
+
+pub(crate) async fn leader(
+    member: &LocalMember,
+    request: LeaderRequest,
+) -> Result<LeaderResponse, Error> {
+    match locks::holder(member, &request.name).await? {
+        (_, None) => Err(Error::Other("election: no leader".into())),
+        (revision, kv) => Ok(LeaderResponse { header: Some(member.header(revision)), kv }),
+    }
+}
+
+/// Streams each leader and each of its values, until `interruption` completes.
+pub(crate) async fn observe(
+    member: Arc<LocalMember>,
+    request: LeaderRequest,
+    interruption: BoxFuture<'static, Error>,
+) -> Result<Responses<LeaderResponse>, Error> {
+    let name = detached(request.name);
+    locks::authorize_queue(&member, &name).await?;
+    let observer = Observer::new(member.clone(), name);
+    let leaders = stream::try_unfold(observer, |mut observer| async move {
+        Ok(Some((observer.next().await?, observer)))
+    });
+    let responses = leaders.map_ok(move |(revision, pair)| LeaderResponse {
+        header: Some(member.header(revision)),
+        kv: Some(pair),
+    });
+    Ok(interruptible(responses, interruption))
+}
+
+async fn lease_or_default(member: &LocalMember, lease: i64) -> Result<i64, Error> {
+    let request = LeaseGrantRequest { id: 0, ttl: DEFAULT_TTL };
+    Ok(if lease == 0 { leases::grant(member, None, request).await?.id } else { lease })
+}
+
+/// Copies a name, so that a waiting call does not keep its whole request in memory.
+fn detached(name: Bytes) -> Bytes {
+    Bytes::copy_from_slice(&name)
+}
+
+fn not_leader() -> Error {
+    Error::Other("election: not leader".into())
+}
+
+fn no_leader_key() -> Error {
+    Error::Other(r#""leader" field must be provided"#.into())
+}

@@ -1,0 +1,181 @@
+//! The operations on keys.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use quorate_auth::Access;
+use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use quorate_proto::etcdserverpb::{
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
+    PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, RequestOp, TxnRequest,
+    TxnResponse, request_op,
+};
+use quorate_replica::sessions::RequestHeader;
+use quorate_store::{RangeCursor, check};
+
+use super::Responses;
+use crate::common::Error;
+use crate::member::LocalMember;
+use crate::member::auth::Caller;
+use crate::metrics::slow;
+
+/// The size at which a chunk of a streamed range ends.
+const CHUNK_BYTES: usize = 512 * 1024;
+
+/// Sets a key.
+pub(crate) async fn put(
+    member: &LocalMember,
+    session: Option<RequestHeader>,
+    request: PutRequest,
+) -> Result<PutResponse, Error> {
+    check::put(&request)?;
+    let mut response = member.propose(session, request).await?;
+    member.complete(&mut response.header);
+    Ok(response)
+}
+
+/// Deletes a range of keys.
+pub(crate) async fn delete_range(
+    member: &LocalMember,
+    session: Option<RequestHeader>,
+    request: DeleteRangeRequest,
+) -> Result<DeleteRangeResponse, Error> {
+    check::delete_range(&request)?;
+    let mut response = member.propose(session, request).await?;
+    member.complete(&mut response.header);
+    Ok(response)
+}
+
+/// Executes a transaction. If it only reads, it needs no log entry.
+pub(crate) async fn txn(
+    member: &LocalMember,
+    session: Option<RequestHeader>,
+    staleness: Option<Duration>,
+    request: TxnRequest,
+) -> Result<TxnResponse, Error> {
+    if !quorate_store::is_read_only(&request) {
+        return write_txn(member, session, request).await;
+    }
+    check::txn(&request, member.limits)?;
+    slow::record_txn(&request);
+    member.await_read(staleness, is_serializable(&request)).await?;
+    let read = member.read_txn(request).await?;
+    let mut response = read.map_err(|error| Error::Store(error).saved_in(session))?;
+    member.complete(&mut response.header);
+    Ok(response)
+}
+
+/// Executes a transaction through the log.
+pub(crate) async fn write_txn(
+    member: &LocalMember,
+    session: Option<RequestHeader>,
+    request: TxnRequest,
+) -> Result<TxnResponse, Error> {
+    check::txn(&request, member.limits)?;
+    let mut response = member.propose(session, request).await?;
+    member.complete(&mut response.header);
+    Ok(response)
+}
+
+/// Discards the history before a revision.
+pub(crate) async fn compact(
+    member: &LocalMember,
+    session: Option<RequestHeader>,
+    request: CompactionRequest,
+) -> Result<CompactionResponse, Error> {
+    check::compact(&request)?;
+    let mut response = member.propose(session, request).await?;
+    if request.physical {
+        // Waiting fails only if the member has stopped, which also frees the memory.
+        member.is_freeing.clone().wait_for(|is_freeing| !is_freeing).await.ok();
+    }
+    member.complete(&mut response.header);
+    Ok(response)
+}
+
+/// Reads a range of keys.
+pub(crate) async fn range(
+    member: &LocalMember,
+    staleness: Option<Duration>,
+    request: RangeRequest,
+) -> Result<RangeResponse, Error> {
+    check::range(&request)?;
+    slow::record_key(&request.key, &request.range_end);
+    member.await_read(staleness, request.serializable).await?;
+    let mut response = member.range(&member.reader, request).await?;
+    member.complete(&mut response.header);
+    Ok(response)
+}
+
+/// Reads a range of keys, and lowers its limit until the response has at most `bytes_max` bytes.
+/// A single pair may be larger.
+pub(crate) async fn page(
+    member: &LocalMember,
+    mut request: RangeRequest,
+    bytes_max: usize,
+) -> Result<RangeResponse, Error> {
+    check::range(&request)?;
+    member.linearize().await?;
+    let limited = member.reader.clone().with_read_bytes_max(bytes_max);
+    while request.limit > 1 {
+        match member.range(&limited, request.clone()).await {
+            Err(Error::Store(quorate_store::Error::ReadTooLarge { .. })) => {
+                request.limit = (request.limit / 4).max(1);
+            }
+            read => return read,
+        }
+    }
+    member.range(&member.reader, request).await
+}
+
+/// Streams a range of any size. Each chunk is read only after the previous one was sent.
+pub(crate) async fn range_stream(
+    member: Arc<LocalMember>,
+    staleness: Option<Duration>,
+    request: RangeRequest,
+) -> Result<Responses<RangeStreamResponse>, Error> {
+    check_streamed(&request)?;
+    member.await_read(staleness, request.serializable).await?;
+    let (key, range_end) = (request.key.clone(), request.range_end.clone());
+    member.authorize_read(Access::Read(&key, &range_end)).await?;
+    let cursor = Some(RangeCursor::new(&member.reader, request));
+    let chunks = stream::try_unfold((member.clone(), cursor), |(member, cursor)| async move {
+        let Some(cursor) = cursor else { return Ok(None) };
+        let reader = member.reader.clone();
+        let (mut chunk, rest) =
+            member.run_long(move || cursor.read(&reader, CHUNK_BYTES)).await??;
+        if rest.is_none() {
+            member.complete(&mut chunk.header);
+        }
+        Ok(Some((RangeStreamResponse { range_response: Some(chunk) }, (member, rest))))
+    });
+    let caller = Caller::current();
+    Ok(Box::pin(chunks.map(move |chunk| {
+        caller.check(&member, Access::Read(&key, &range_end))?;
+        chunk
+    })))
+}
+
+/// Validates a range, and rejects the options that etcd cannot stream.
+fn check_streamed(request: &RangeRequest) -> Result<(), Error> {
+    check::range(request)?;
+    if request.sort_order() == SortOrder::Descend || request.sort_target() != SortTarget::Key {
+        return Err(Error::Unsupported("RangeStream does not support custom sort orders".into()));
+    }
+    if quorate_store::has_filter(request) {
+        return Err(Error::Unsupported("RangeStream does not support revision filters".into()));
+    }
+    Ok(())
+}
+
+/// Returns true if every read in a read-only transaction is serializable.
+fn is_serializable(txn: &TxnRequest) -> bool {
+    let serializable = |operation: &RequestOp| match &operation.request {
+        Some(request_op::Request::RequestRange(range)) => range.serializable,
+        Some(request_op::Request::RequestTxn(txn)) => is_serializable(txn),
+        Some(request_op::Request::RequestPut(_) | request_op::Request::RequestDeleteRange(_))
+        | None => false,
+    };
+    txn.success.iter().chain(&txn.failure).all(serializable)
+}

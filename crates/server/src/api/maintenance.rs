@@ -1,0 +1,250 @@
+//! The operations that inspect and maintain the local member.
+
+use quorate_auth::Access;
+use quorate_node::{Impairment, LeadershipTransferError};
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;
+use quorate_proto::etcdserverpb::{
+    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
+    DowngradeInfo, DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest,
+    HashResponse, MoveLeaderRequest, MoveLeaderResponse, StatusResponse,
+};
+use quorate_raft::{MemberKind, NodeId, TransferError};
+use tokio::task::spawn_blocking;
+
+use crate::common::Error;
+use crate::member::LocalMember;
+use crate::member::request::{ActivateAlarm, DeactivateAlarm};
+use crate::state_machine::alarms::{ALARMS_MAX, Cause};
+use crate::{API_VERSION, CLUSTER_VERSION, backup};
+
+/// Returns the local status, which needs no leader. As in etcd, a restarted member first catches
+/// up, because tools would mistake its old revision for the current one. With `allows_stale`, it
+/// responds at once and omits the numbers that it does not know.
+pub(crate) async fn status(
+    member: &LocalMember,
+    allows_stale: bool,
+) -> Result<StatusResponse, Error> {
+    if !allows_stale && !member.caught_up.initialized() {
+        member.catch_up().await?;
+    }
+    let is_stale = !member.caught_up.initialized();
+    let node = member.node.status();
+    let (revision, used, raft_index) = if is_stale {
+        (0, 0, 0)
+    } else {
+        (member.reader.revision(), member.quota.used().cast_signed(), node.commit_index)
+    };
+    let mut errors = Vec::new();
+    if node.leader.is_none() {
+        errors.push(Error::NoLeader.to_string());
+    }
+    if is_stale && node.leader.is_none() {
+        errors.push(format!("its state is old, because {}", Impairment::CatchingUp));
+    }
+    // This is etcd's text.
+    let alarm = |alarm: AlarmMember| format!("memberID:{} alarm:NOSPACE", alarm.member_id);
+    errors.extend(member.alarms().into_iter().map(alarm));
+    errors.extend(member.problem().filter(|_| node.leader.is_some()));
+    // Both sizes are equal, because tools would answer a difference with a defragmentation.
+    Ok(StatusResponse {
+        header: Some(member.header(revision)),
+        version: API_VERSION.to_owned(),
+        db_size: used,
+        leader: node.leader.map_or(0, NodeId::value),
+        raft_index,
+        raft_term: node.term,
+        raft_applied_index: node.applied_index,
+        errors,
+        db_size_in_use: used,
+        is_learner: node.member_kind != MemberKind::Voter,
+        storage_version: CLUSTER_VERSION.to_owned(),
+        db_size_quota: member.quota.limit().try_into().unwrap_or(i64::MAX),
+        downgrade_info: Some(DowngradeInfo::default()),
+        quorate_warnings: member.security.warnings(),
+        quorate_version: env!("CARGO_PKG_VERSION").to_owned(),
+        quorate_last_term: node.last_term,
+        quorate_last_index: node.last_index,
+        quorate_is_stale: is_stale,
+        quorate_history: member.node.history_id().unwrap_or(0),
+    })
+}
+
+/// Lists, activates or deactivates alarms.
+///
+/// As in etcd, the call needs a quorum, and `etcdctl endpoint health` uses it. However, a member
+/// that knows of a full disk skips the quorum check, which that disk could block.
+pub(crate) async fn alarm(
+    member: &LocalMember,
+    request: AlarmRequest,
+) -> Result<AlarmResponse, Error> {
+    if member.node.members_without_space().is_empty() {
+        member.unless_draining(member.linearize()).await??;
+    }
+    let is_list = request.action == i32::from(AlarmAction::Get);
+    if !is_list {
+        member.catch_up().await?;
+    }
+    member.authorize_read(if is_list { Access::AnyUser } else { Access::Admin }).await?;
+    let alarms = match (request.action(), request.alarm()) {
+        (AlarmAction::Get, AlarmType::None | AlarmType::Nospace) => member.alarms(),
+        (AlarmAction::Activate, AlarmType::Nospace) => activate(member, request.member_id).await?,
+        (AlarmAction::Deactivate, AlarmType::Nospace) => {
+            deactivate(member, request.member_id).await?
+        }
+        (AlarmAction::Activate, AlarmType::Corrupt) => {
+            let text = "quorate: the alarm CORRUPT is not supported; stop the member instead";
+            return Err(Error::Unsupported(text.into()));
+        }
+        (_, AlarmType::None | AlarmType::Corrupt) => Vec::new(),
+    };
+    Ok(AlarmResponse { header: member.current_header(), alarms })
+}
+
+/// Activates an alarm, and returns it.
+async fn activate(member: &LocalMember, id: u64) -> Result<Vec<AlarmMember>, Error> {
+    member.propose(None, ActivateAlarm { member: id }).await?;
+    let alarms = member.quota.alarms();
+    if alarms.of(id).is_none() && ALARMS_MAX <= alarms.iter().count() {
+        return Err(Error::Exhausted("quorate: too many alarms; disarm some first".into()));
+    }
+    Ok(vec![AlarmMember { member_id: id, alarm: AlarmType::Nospace.into() }])
+}
+
+/// Removes and returns a replicated alarm. The alarm of a full disk lasts as long as its cause.
+async fn deactivate(member: &LocalMember, id: u64) -> Result<Vec<AlarmMember>, Error> {
+    match member.quota.alarms().of(id) {
+        None => return Ok(Vec::new()),
+        // The alarm would return at once, and writes could pass in between.
+        Some(Cause::Quota(_)) if id == member.id && member.quota.is_exceeded() => {}
+        Some(Cause::Quota(_) | Cause::Operator) => {
+            member.propose(None, DeactivateAlarm { member: id }).await?;
+        }
+    }
+    Ok(vec![AlarmMember { member_id: id, alarm: AlarmType::Nospace.into() }])
+}
+
+/// Transfers leadership, and responds once the target leads. As in etcd, only the leader accepts
+/// this call.
+pub(crate) async fn move_leader(
+    member: &LocalMember,
+    request: MoveLeaderRequest,
+) -> Result<MoveLeaderResponse, Error> {
+    member.authorize(Access::Admin).await?;
+    let to = Some(NodeId::new(request.target_id));
+    member.in_time(member.node.transfer_leadership(to)).await?.map_err(of_transfer)?;
+    Ok(MoveLeaderResponse { header: None })
+}
+
+/// Returns etcd's error for a failed transfer.
+fn of_transfer(error: LeadershipTransferError) -> Error {
+    use LeadershipTransferError::{NotElected, Rejected, Stopped};
+    match error {
+        Rejected(TransferError::NotLeader { .. }) => {
+            Error::Conflict("etcdserver: not leader".into())
+        }
+        Rejected(TransferError::NotAVoter | TransferError::NoSuccessor) => {
+            Error::Conflict("etcdserver: bad leader transferee".into())
+        }
+        Rejected(TransferError::Impaired) => Error::Conflict(format!("quorate: {error}")),
+        Rejected(TransferError::InProgress { .. }) => Error::Unavailable(error.to_string()),
+        NotElected { .. } => Error::Unavailable(
+            "etcdserver: request timed out, leader transfer took too long".into(),
+        ),
+        Stopped => Error::Stopped,
+    }
+}
+
+/// Rejects every downgrade. A success would invite the operator to start etcd on this data
+/// directory, where etcd finds no data. A cancellation always succeeds, as in etcd.
+pub(crate) async fn downgrade(
+    member: &LocalMember,
+    request: DowngradeRequest,
+) -> Result<DowngradeResponse, Error> {
+    match DowngradeAction::try_from(request.action) {
+        Ok(DowngradeAction::Cancel) => Ok(DowngradeResponse {
+            header: member.current_header(),
+            version: CLUSTER_VERSION.trim_end_matches(".0").to_owned(),
+        }),
+        Ok(DowngradeAction::Validate | DowngradeAction::Enable) => {
+            Err(of_downgrade(&request.version))
+        }
+        Err(_) => Err(Error::Other("etcdserver: unknown method".into())),
+    }
+}
+
+/// Returns the error for a downgrade to `target`. etcd accepts only the previous minor version.
+fn of_downgrade(target: &str) -> Error {
+    let parse = |version: &str| -> Option<(u32, u32)> {
+        let numbers = version.split(['-', '+']).next()?.splitn(4, '.').map(str::parse);
+        match numbers.collect::<Result<Vec<_>, _>>().ok()?[..] {
+            [major, minor] | [major, minor, _] => Some((major, minor)),
+            _ => None,
+        }
+    };
+    let previous = parse(API_VERSION).map(|(major, minor)| (major, minor - 1));
+    match parse(target) {
+        None => Error::Invalid("etcdserver: wrong downgrade target version format".into()),
+        target if target == previous => Error::Conflict(
+            "quorate: etcd cannot read this data directory, so a downgrade in place is impossible; \
+             run `etcdctl snapshot save` and restore the file with etcdutl \
+             (docs/operating/migration.md)"
+                .into(),
+        ),
+        Some(_) => Error::Invalid("etcdserver: invalid downgrade target version".into()),
+    }
+}
+
+/// Does nothing: the store frees compacted memory automatically, and the log files do not become
+/// fragmented.
+pub(crate) async fn defragment(
+    _: &LocalMember,
+    _: DefragmentRequest,
+) -> Result<DefragmentResponse, Error> {
+    Ok(DefragmentResponse { header: None })
+}
+
+/// Returns the same hash as [`hash_kv`] at the current revision.
+pub(crate) async fn hash(member: &LocalMember, _: HashRequest) -> Result<HashResponse, Error> {
+    let HashKvResponse { header, hash, .. } = hash_kv(member, HashKvRequest::default()).await?;
+    Ok(HashResponse { header, hash })
+}
+
+/// Hashes the local state up to a revision, as etcd does, so that members can be compared.
+pub(crate) async fn hash_kv(
+    member: &LocalMember,
+    HashKvRequest { revision }: HashKvRequest,
+) -> Result<HashKvResponse, Error> {
+    let permit = member.scans.permit()?;
+    member.catch_up().await?;
+    let view = member.reader.view();
+    member.authorize_read(Access::Admin).await?;
+    let (current, compact_revision) = (view.revision(), view.status().compacted);
+    let hashing = spawn_blocking(move || {
+        let _permit = permit;
+        backup::hash_kv(&view, revision)
+    });
+    // Joining the task can fail only while the process exits.
+    let hash = hashing.await.map_err(|_| Error::Stopped)??;
+    let hash_revision = if revision == 0 { current } else { revision };
+    Ok(HashKvResponse {
+        header: Some(member.header(current)),
+        hash,
+        compact_revision,
+        hash_revision,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// etcd accepts these versions, so the differential test cannot compare them.
+    #[test]
+    fn a_valid_downgrade_is_rejected_with_the_way_back() {
+        for version in ["3.6", "3.6.2", "3.6.0-rc.1"] {
+            let Error::Conflict(text) = of_downgrade(version) else { panic!("{version}") };
+            assert!(text.contains("etcdctl snapshot save"), "{text}");
+        }
+    }
+}

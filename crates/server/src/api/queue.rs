@@ -1,0 +1,182 @@
+//! The operations on topics (`docs/using/queue.md`).
+//!
+//! # Blocking takes
+//!
+//! A *take* removes and returns the oldest messages of a topic. A blocking take is proposed
+//! immediately, as the command `TakeWait`. If the topic is empty, the client's session does not
+//! save the empty reply ([`quorate_queue::Reply::is_final`]). Once a message arrives, the server
+//! can therefore propose the take again with the same sequence number. If an earlier attempt
+//! already consumed messages, a retry at any member returns them without waiting.
+//!
+//! At the deadline, the server *closes* the request by proposing a plain `Take` with the same
+//! sequence number. The session saves this reply even if it is empty. Without this step, an attempt
+//! still waiting at another member could consume a message after the client received an empty
+//! response.
+//!
+//! For each sequence number, the session saves the reply of either `TakeWait` or `Take`. If one of
+//! these commands fails with `Reused`, the server proposes the other command to fetch the saved
+//! reply.
+
+use std::time::Duration;
+
+use quorate_auth::Access;
+use quorate_proto::v1::{
+    AckRequest, AckResponse, AppendRequest, AppendResponse, CreateTopicRequest,
+    CreateTopicResponse, DeleteTopicRequest, DeleteTopicResponse, LenRequest, LenResponse,
+    ListTopicsRequest, ListTopicsResponse, PeekRequest, PeekResponse, TakeRequest, TakeResponse,
+    TakeWaitRequest,
+};
+use quorate_queue::check;
+use quorate_replica::sessions::{RequestHeader, SessionError};
+use tokio::time::{Instant, timeout_at};
+
+use crate::common::Error;
+use crate::member::LocalMember;
+use crate::member::request::TakeWait;
+use crate::member::waiters::Waiter;
+
+/// The maximum wait of a blocking take, after which it returns no messages.
+const WAIT_MAX: Duration = Duration::from_hours(1);
+
+/// Creates a topic.
+pub(crate) async fn create_topic(
+    member: &LocalMember,
+    session: Option<RequestHeader>,
+    request: CreateTopicRequest,
+) -> Result<CreateTopicResponse, Error> {
+    check::name(&request.topic)?;
+    member.propose(session, request).await
+}
+
+/// Removes a topic with its messages.
+pub(crate) async fn delete_topic(
+    member: &LocalMember,
+    session: Option<RequestHeader>,
+    request: DeleteTopicRequest,
+) -> Result<DeleteTopicResponse, Error> {
+    check::name(&request.topic)?;
+    member.propose(session, request).await
+}
+
+/// Appends messages to a topic.
+pub(crate) async fn append(
+    member: &LocalMember,
+    session: Option<RequestHeader>,
+    request: AppendRequest,
+) -> Result<AppendResponse, Error> {
+    check::append(&request)?;
+    member.propose(session, request).await
+}
+
+/// Removes and returns the oldest messages of a topic, without waiting.
+pub(crate) async fn take(
+    member: &LocalMember,
+    session: Option<RequestHeader>,
+    request: TakeRequest,
+) -> Result<TakeResponse, Error> {
+    check::take(&request)?;
+    member.propose(session, request).await
+}
+
+/// Removes and returns the oldest messages. If the topic is empty, waits for up to `wait_ms`.
+pub(crate) async fn take_wait(
+    member: &LocalMember,
+    session: Option<RequestHeader>,
+    TakeWaitRequest { topic, max, wait_ms, ack_within_ms }: TakeWaitRequest,
+) -> Result<TakeResponse, Error> {
+    let request = TakeRequest { topic, max, ack_within_ms };
+    check::take(&request)?;
+    let deadline = Instant::now() + Duration::from_millis(wait_ms).min(WAIT_MAX);
+    let access = Access::TakeFromTopic(&request.topic);
+    member.authorize(access).await?;
+    // Keep a woken waiter until the next take completes. If this request ends earlier, dropping
+    // the waiter passes the wake-up to another request.
+    let mut woken_by: Option<Waiter> = None;
+    loop {
+        let mut waiter = member.waiters.register(&request.topic).ok_or(Error::TooManyRequests)?;
+        let found = match member.propose(session, TakeWait(request.clone())).await {
+            // An earlier attempt reached its deadline and proposed a plain `Take`. Fetch the
+            // saved reply of that command.
+            Err(Error::Session(SessionError::Reused { .. })) => {
+                return member.propose(session, request).await;
+            }
+            found => found?,
+        };
+        if let Some(waiter) = woken_by.take() {
+            waiter.finish();
+        }
+        if !found.messages.is_empty() {
+            return Ok(found);
+        }
+        tokio::select! {
+            woken = timeout_at(deadline, waiter.woken()) => match woken {
+                Ok(()) => woken_by = Some(waiter),
+                Err(_) => return close(member, session, request.clone()).await,
+            },
+            error = member.revocation(access) => return Err(error),
+            error = member.drained() => return Err(error),
+        }
+    }
+}
+
+/// Closes a blocking take whose deadline has passed.
+async fn close(
+    member: &LocalMember,
+    session: Option<RequestHeader>,
+    request: TakeRequest,
+) -> Result<TakeResponse, Error> {
+    if session.is_none() {
+        // Without a session, no retry of this request can be waiting at another member.
+        return Ok(TakeResponse::default());
+    }
+    match member.propose(session, request.clone()).await {
+        // Another attempt consumed messages first; fetch its saved reply.
+        Err(Error::Session(SessionError::Reused { .. })) => {
+            member.propose(session, TakeWait(request)).await
+        }
+        closed => closed,
+    }
+}
+
+/// Acknowledges messages that are in flight.
+pub(crate) async fn ack(
+    member: &LocalMember,
+    session: Option<RequestHeader>,
+    request: AckRequest,
+) -> Result<AckResponse, Error> {
+    check::ack(&request)?;
+    member.propose(session, request).await
+}
+
+/// Returns the topics that the caller may read, in creation order.
+pub(crate) async fn list_topics(
+    member: &LocalMember,
+    request: ListTopicsRequest,
+) -> Result<ListTopicsResponse, Error> {
+    member.await_read(None, request.serializable).await?;
+    Ok(ListTopicsResponse { topics: member.readable_topics().await? })
+}
+
+/// Returns the oldest messages of a topic without removing them.
+pub(crate) async fn peek(
+    member: &LocalMember,
+    request: PeekRequest,
+) -> Result<PeekResponse, Error> {
+    check::name(&request.topic)?;
+    member.await_read(None, request.serializable).await?;
+    let messages = member.topics.peek(&request.topic, request.max);
+    member.authorize_read(Access::ReadTopic(&request.topic)).await?;
+    Ok(PeekResponse { messages: messages? })
+}
+
+/// Returns the number of messages in a topic.
+pub(crate) async fn length(
+    member: &LocalMember,
+    request: LenRequest,
+) -> Result<LenResponse, Error> {
+    check::name(&request.topic)?;
+    member.await_read(None, request.serializable).await?;
+    let length = member.topics.length(&request.topic);
+    member.authorize_read(Access::ReadTopic(&request.topic)).await?;
+    Ok(LenResponse { length: length? })
+}

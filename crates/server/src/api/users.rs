@@ -1,0 +1,230 @@
+//! The operations on users and roles. Changes are log entries, and queries are linearizable reads.
+//!
+//! The `Debug` output of these messages contains passwords and tokens, so it must never be logged.
+
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use quorate_auth::Error::{NoPasswordUser, UserNotFound};
+use quorate_auth::{Access, Command, PasswordHash, View};
+use quorate_proto::etcdserverpb as pb;
+
+use crate::common::Error;
+use crate::member::LocalMember;
+use crate::member::auth::{audit, login};
+
+const INVALID_HASH: &str = "quorate: hashedPassword is invalid; send a bcrypt hash in base64";
+
+pub(crate) async fn enable(
+    member: &LocalMember,
+    _: pb::AuthEnableRequest,
+) -> Result<pb::AuthEnableResponse, Error> {
+    Ok(pb::AuthEnableResponse { header: change(member, Command::Enable).await? })
+}
+
+pub(crate) async fn disable(
+    member: &LocalMember,
+    _: pb::AuthDisableRequest,
+) -> Result<pb::AuthDisableResponse, Error> {
+    Ok(pb::AuthDisableResponse { header: change(member, Command::Disable).await? })
+}
+
+pub(crate) async fn status(
+    member: &LocalMember,
+    _: pb::AuthStatusRequest,
+) -> Result<pb::AuthStatusResponse, Error> {
+    let view = read(member, Access::Public).await?;
+    let (enabled, auth_revision) = (view.is_enabled(), view.revision());
+    Ok(pb::AuthStatusResponse { header: member.current_header(), enabled, auth_revision })
+}
+
+pub(crate) async fn authenticate(
+    member: &LocalMember,
+    pb::AuthenticateRequest { name, password }: pb::AuthenticateRequest,
+) -> Result<pb::AuthenticateResponse, Error> {
+    let token = login::log_in(member, &name, &password).await?;
+    Ok(pb::AuthenticateResponse { header: member.current_header(), token })
+}
+
+pub(crate) async fn add_user(
+    member: &LocalMember,
+    request: pb::AuthUserAddRequest,
+) -> Result<pb::AuthUserAddResponse, Error> {
+    let pb::AuthUserAddRequest { name: user, password, options, hashed_password } = request;
+    record_user(&user);
+    let password_hash = match options.is_some_and(|options| options.no_password) {
+        true => None,
+        // etcd ignores the hash, so anybody could log in with the empty password.
+        false if password.is_empty() && !hashed_password.is_empty() => {
+            let hash = decode(&hashed_password).filter(|hash| !hash.as_bytes().is_empty());
+            Some(hash.ok_or_else(|| Error::Invalid(INVALID_HASH.into()))?)
+        }
+        false => Some(hash(member, &user, password).await?),
+    };
+    let header = change(member, Command::UserAdd { user, password_hash }).await?;
+    Ok(pb::AuthUserAddResponse { header })
+}
+
+pub(crate) async fn get_user(
+    member: &LocalMember,
+    pb::AuthUserGetRequest { name }: pb::AuthUserGetRequest,
+) -> Result<pb::AuthUserGetResponse, Error> {
+    record_user(&name);
+    let view = read(member, Access::UserGet(&name)).await?;
+    let roles = view.user(&name).ok_or(UserNotFound)?.roles.iter().cloned().collect();
+    Ok(pb::AuthUserGetResponse { header: member.current_header(), roles })
+}
+
+pub(crate) async fn list_users(
+    member: &LocalMember,
+    _: pb::AuthUserListRequest,
+) -> Result<pb::AuthUserListResponse, Error> {
+    let view = read(member, Access::Admin).await?;
+    let users = view.users().map(|(name, _)| name.to_owned()).collect();
+    Ok(pb::AuthUserListResponse { header: member.current_header(), users })
+}
+
+pub(crate) async fn delete_user(
+    member: &LocalMember,
+    pb::AuthUserDeleteRequest { name: user }: pb::AuthUserDeleteRequest,
+) -> Result<pb::AuthUserDeleteResponse, Error> {
+    record_user(&user);
+    Ok(pb::AuthUserDeleteResponse { header: change(member, Command::UserDelete { user }).await? })
+}
+
+pub(crate) async fn change_password(
+    member: &LocalMember,
+    request: pb::AuthUserChangePasswordRequest,
+) -> Result<pb::AuthUserChangePasswordResponse, Error> {
+    let pb::AuthUserChangePasswordRequest { name: user, password, hashed_password } = request;
+    record_user(&user);
+    let password_hash = match password.is_empty() {
+        true => decode_hash(member, &user, &hashed_password).await?,
+        false => hash(member, &user, password).await?,
+    };
+    let header = change(member, Command::UserChangePassword { user, password_hash }).await?;
+    Ok(pb::AuthUserChangePasswordResponse { header })
+}
+
+pub(crate) async fn grant_role(
+    member: &LocalMember,
+    pb::AuthUserGrantRoleRequest { user, role }: pb::AuthUserGrantRoleRequest,
+) -> Result<pb::AuthUserGrantRoleResponse, Error> {
+    record_user(&user);
+    record_role(&role);
+    let header = change(member, Command::UserGrantRole { user, role }).await?;
+    Ok(pb::AuthUserGrantRoleResponse { header })
+}
+
+pub(crate) async fn revoke_role(
+    member: &LocalMember,
+    pb::AuthUserRevokeRoleRequest { name: user, role }: pb::AuthUserRevokeRoleRequest,
+) -> Result<pb::AuthUserRevokeRoleResponse, Error> {
+    record_user(&user);
+    record_role(&role);
+    let header = change(member, Command::UserRevokeRole { user, role }).await?;
+    Ok(pb::AuthUserRevokeRoleResponse { header })
+}
+
+pub(crate) async fn add_role(
+    member: &LocalMember,
+    pb::AuthRoleAddRequest { name: role }: pb::AuthRoleAddRequest,
+) -> Result<pb::AuthRoleAddResponse, Error> {
+    record_role(&role);
+    Ok(pb::AuthRoleAddResponse { header: change(member, Command::RoleAdd { role }).await? })
+}
+
+pub(crate) async fn get_role(
+    member: &LocalMember,
+    pb::AuthRoleGetRequest { role }: pb::AuthRoleGetRequest,
+) -> Result<pb::AuthRoleGetResponse, Error> {
+    record_role(&role);
+    let perm = read(member, Access::RoleGet(&role)).await?.permissions(&role)?;
+    Ok(pb::AuthRoleGetResponse { header: member.current_header(), perm })
+}
+
+pub(crate) async fn list_roles(
+    member: &LocalMember,
+    _: pb::AuthRoleListRequest,
+) -> Result<pb::AuthRoleListResponse, Error> {
+    let roles = read(member, Access::Admin).await?.roles().map(str::to_owned).collect();
+    Ok(pb::AuthRoleListResponse { header: member.current_header(), roles })
+}
+
+pub(crate) async fn delete_role(
+    member: &LocalMember,
+    pb::AuthRoleDeleteRequest { role }: pb::AuthRoleDeleteRequest,
+) -> Result<pb::AuthRoleDeleteResponse, Error> {
+    record_role(&role);
+    Ok(pb::AuthRoleDeleteResponse { header: change(member, Command::RoleDelete { role }).await? })
+}
+
+pub(crate) async fn grant_permission(
+    member: &LocalMember,
+    pb::AuthRoleGrantPermissionRequest { name: role, perm }: pb::AuthRoleGrantPermissionRequest,
+) -> Result<pb::AuthRoleGrantPermissionResponse, Error> {
+    record_role(&role);
+    if let Some(permission) = &perm {
+        audit::record_key(&permission.key, &permission.range_end);
+    }
+    let header = change(member, Command::RoleGrantPermission { role, permission: perm }).await?;
+    Ok(pb::AuthRoleGrantPermissionResponse { header })
+}
+
+pub(crate) async fn revoke_permission(
+    member: &LocalMember,
+    request: pb::AuthRoleRevokePermissionRequest,
+) -> Result<pb::AuthRoleRevokePermissionResponse, Error> {
+    let pb::AuthRoleRevokePermissionRequest { role, key, range_end } = request;
+    record_role(&role);
+    audit::record_key(&key, &range_end);
+    let header = change(member, Command::RoleRevokePermission { role, key, range_end }).await?;
+    Ok(pb::AuthRoleRevokePermissionResponse { header })
+}
+
+/// Proposes a command, and returns the header of its response. The command has no session, because
+/// each retry would have another salt.
+async fn change(
+    member: &LocalMember,
+    command: Command,
+) -> Result<Option<pb::ResponseHeader>, Error> {
+    member.propose(None, command).await?;
+    Ok(member.current_header())
+}
+
+async fn read(member: &LocalMember, access: Access<'_>) -> Result<Arc<View>, Error> {
+    member.linearize().await?;
+    let view = member.auth.view();
+    member.authorize_read(access).await?;
+    Ok(view)
+}
+
+async fn hash(member: &LocalMember, user: &str, password: String) -> Result<PasswordHash, Error> {
+    member.authorize(Access::Admin).await?;
+    member.passwords.hash(user, password).await
+}
+
+/// Decodes a client's own hash. As in etcd, an invalid one fails only if it would be stored.
+async fn decode_hash(member: &LocalMember, user: &str, text: &str) -> Result<PasswordHash, Error> {
+    if let Some(hash) = decode(text) {
+        return Ok(hash);
+    }
+    match read(member, Access::Admin).await?.user(user).ok_or(UserNotFound)?.password_hash {
+        None => Ok(PasswordHash::default()),
+        Some(_) => Err(NoPasswordUser.into()),
+    }
+}
+
+fn decode(hashed_password: &str) -> Option<PasswordHash> {
+    let hash = BASE64.decode(hashed_password.replace(['\r', '\n'], "")).ok()?;
+    Some(PasswordHash::from_bcrypt(&hash))
+}
+
+fn record_user(name: &str) {
+    audit::record_target("target_user", name);
+}
+
+fn record_role(name: &str) {
+    audit::record_target("target_role", name);
+}

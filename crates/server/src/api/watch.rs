@@ -1,0 +1,194 @@
+//! The operations that watch keys (`docs/using/watches.md`).
+
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use futures_util::future::BoxFuture;
+use quorate_auth::{Access, Error as Denial};
+use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use quorate_store::{Event, Notification};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
+
+use crate::common::Error;
+use crate::member::LocalMember;
+use crate::member::watches::Watch;
+
+/// The id in a response that belongs to no watcher.
+const NO_WATCHER: i64 = -1;
+
+/// Watches one range from a revision, which defaults to the next one. Also returns that revision.
+pub(crate) async fn range(
+    member: &Arc<LocalMember>,
+    request: WatchCreateRequest,
+    revision: Option<i64>,
+) -> Result<(Watch, i64), Error> {
+    member.linearize().await?;
+    member.authorize_read(Access::Read(&request.key, &request.range_end)).await?;
+    let start_revision = revision.unwrap_or_else(|| member.reader.revision() + 1).max(1);
+    if start_revision < member.reader.compacted() {
+        return Err(quorate_store::Error::Compacted.into());
+    }
+    let watch = Watch::new(member).with(&WatchCreateRequest { start_revision, ..request })?;
+    Ok((watch, start_revision))
+}
+
+/// The queue of a stream's unsent responses.
+pub(crate) trait Outbox {
+    /// Queues a response with events. Returns false if they are too large for one message.
+    fn push_events(
+        &mut self,
+        response: WatchResponse,
+        events: Vec<Event>,
+        allows_fragments: bool,
+    ) -> bool;
+
+    fn push(&mut self, response: WatchResponse) {
+        self.push_events(response, Vec::new(), false);
+    }
+}
+
+/// A stream of etcd's Watch service, on which a client creates and cancels watchers.
+pub(crate) struct Watchers<O> {
+    pub(crate) outbox: O,
+    member: Arc<LocalMember>,
+    watch: Watch,
+    /// A denied request for a watcher. It is checked again once this member has caught up.
+    postponed: Option<BoxFuture<'static, Result<WatchCreateRequest, Error>>>,
+    /// The timer for periodic progress, once a watcher has requested it.
+    progress: Option<Interval>,
+}
+
+impl<O: Outbox> Watchers<O> {
+    /// Opens a stream for the current caller.
+    pub(crate) async fn open(member: Arc<LocalMember>, outbox: O) -> Result<Self, Error> {
+        // While the log is replayed, the current revision is one that clients have already passed.
+        member.catch_up().await?;
+        Ok(Self { outbox, watch: Watch::new(&member), member, postponed: None, progress: None })
+    }
+
+    /// Returns whether an ended watcher is unreported. Until it is, only [`Self::poll_next`] may
+    /// be called, so that no new watcher reuses its id.
+    pub(crate) fn has_revoked(&self) -> bool {
+        self.watch.has_revoked()
+    }
+
+    /// Waits until the previous request is handled. It must precede [`Self::on_request`].
+    pub(crate) fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        if let Some(postponed) = &mut self.postponed {
+            let request = ready!(postponed.as_mut().poll(context))?;
+            self.postponed = None;
+            self.create(&request);
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    pub(crate) fn on_request(&mut self, request: WatchRequest) {
+        match request.request_union {
+            Some(RequestUnion::CreateRequest(request)) => match self.denial(&request) {
+                None => self.create(&request),
+                Some(_) => self.postpone(request),
+            },
+            Some(RequestUnion::CancelRequest(request)) => self.cancel(request.watch_id, ""),
+            Some(RequestUnion::ProgressRequest(_)) => self.watch.stream.request_progress(),
+            None => {}
+        }
+    }
+
+    /// Queues the periodic progress notifications, if they are due.
+    pub(crate) fn poll_progress(&mut self, context: &mut Context<'_>) {
+        if self.progress.as_mut().is_some_and(|timer| timer.poll_tick(context).is_ready()) {
+            for notification in self.watch.stream.periodic_progress() {
+                self.notify(notification);
+            }
+            // Only another poll registers the next tick.
+            context.waker().wake_by_ref();
+        }
+    }
+
+    /// Waits for the next notification, and queues its response.
+    pub(crate) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        self.watch.poll_next(context).map(|next| match next {
+            Ok(notification) => self.notify(notification),
+            Err((id, error)) => self.outbox.push(self.cancellation(id, cancel_reason(error))),
+        })
+    }
+
+    /// Returns the reason why the caller may not create a watcher.
+    fn denial(&self, request: &WatchCreateRequest) -> Option<Denial> {
+        let access = Access::Read(&request.key, &request.range_end);
+        // The store rejects a negative revision, and that error takes precedence in etcd.
+        self.watch
+            .caller
+            .evaluate(&self.member, access)
+            .err()
+            .filter(|_| request.start_revision >= 0)
+    }
+
+    fn postpone(&mut self, request: WatchCreateRequest) {
+        let (member, caller) = (self.member.clone(), self.watch.caller.clone());
+        self.postponed = Some(Box::pin(async move {
+            caller.prepare(&member, Access::Read(&request.key, &request.range_end)).await?;
+            Ok(request)
+        }));
+    }
+
+    fn create(&mut self, request: &WatchCreateRequest) {
+        if request.progress_notify && self.progress.is_none() {
+            let period = self.member.watches.progress_interval;
+            let timer = self.progress.insert(interval_at(Instant::now() + period, period));
+            timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        }
+        let denial = self.denial(request);
+        let created = match denial {
+            Some(error) => Err(cancel_reason(error)),
+            None => self.watch.stream.create(request).map_err(|error| error.to_string()),
+        };
+        let result = if created.is_ok() { "Created" } else { "Rejected" };
+        let range = (&request.key[..], &request.range_end[..]);
+        self.watch.caller.audit(|audit| audit.on_watcher(range, result, denial));
+        let response = match created {
+            Ok((id, revision)) => self.response(id, revision),
+            Err(reason) => self.cancellation(NO_WATCHER, reason),
+        };
+        self.outbox.push(WatchResponse { created: true, ..response });
+    }
+
+    fn cancel(&mut self, id: i64, reason: &str) {
+        if self.watch.stream.cancel(id) {
+            self.outbox.push(self.cancellation(id, reason.to_owned()));
+        }
+    }
+
+    fn notify(&mut self, notification: Notification) {
+        match notification {
+            Notification::Events { id, revision, events, allows_fragments } => {
+                let response = self.response(id, revision);
+                if !self.outbox.push_events(response, events, allows_fragments) {
+                    self.cancel(id, "quorate: a revision exceeds 2 GiB; watch with fragments");
+                }
+            }
+            Notification::Progress { id, revision } => {
+                self.outbox.push(self.response(id.unwrap_or(NO_WATCHER), revision));
+            }
+            Notification::Compacted { id, compacted: compact_revision } => {
+                let response = self.response(id, 0);
+                self.outbox.push(WatchResponse { canceled: true, compact_revision, ..response });
+            }
+        }
+    }
+
+    fn cancellation(&self, id: i64, cancel_reason: String) -> WatchResponse {
+        let response = self.response(id, self.member.reader.revision());
+        WatchResponse { canceled: true, cancel_reason, ..response }
+    }
+
+    fn response(&self, watch_id: i64, revision: i64) -> WatchResponse {
+        WatchResponse { header: Some(self.member.header(revision)), watch_id, ..Default::default() }
+    }
+}
+
+/// Formats a denial as etcd does. Clients compare the whole text.
+fn cancel_reason(error: Denial) -> String {
+    format!("rpc error: code = {:?} desc = {error}", error.code())
+}

@@ -1,0 +1,134 @@
+//! The error of a request, in every layer and for every protocol.
+//!
+//! Its text is the one that gRPC clients receive. Clients match on the texts that begin with
+//! `etcdserver:`, so those must be exactly etcd's.
+
+use quorate_node::{Error as NodeError, Impairment};
+use quorate_replica::EnqueueError;
+use quorate_replica::sessions::{RequestHeader, SessionError};
+
+const STOPPED: &str = "etcdserver: server stopped";
+
+/// The reason why a request failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Error {
+    #[error(transparent)]
+    Store(#[from] quorate_store::Error),
+    #[error(transparent)]
+    Queue(#[from] quorate_queue::Error),
+    /// The caller may not make the request, or a change to the users and roles failed.
+    #[error(transparent)]
+    Auth(#[from] quorate_auth::Error),
+    /// The client's session rejected the request.
+    #[error(transparent)]
+    Session(#[from] SessionError),
+    /// The client's session has saved this error, so every retry receives it.
+    #[error(transparent)]
+    Saved(Box<Self>),
+
+    /// A replicated alarm rejected the write.
+    #[error("etcdserver: mvcc: database space exceeded")]
+    QuotaExceeded,
+    /// A full disk rejected the write. It may affect only one member.
+    #[error("etcdserver: mvcc: database space exceeded")]
+    DiskFull,
+    /// The request was not proposed, because it is too large.
+    #[error("etcdserver: request is too large")]
+    TooLarge,
+    /// The request exceeds a limit on concurrency or memory.
+    #[error("etcdserver: too many requests")]
+    TooManyRequests,
+    /// The outcome is unknown. A write may still be applied.
+    #[error("etcdserver: request timed out")]
+    TimedOut,
+    #[error("{STOPPED}")]
+    Stopped,
+    /// The request requires a known leader.
+    #[error("etcdserver: no leader")]
+    NoLeader,
+    /// A draining member ended the call. A write may have been applied.
+    #[error("{}", cannot_serve(*.0))]
+    CannotServe(Impairment),
+    /// A draining member did not begin the call. Any other member may execute it.
+    #[error("{}", cannot_serve(*.0))]
+    Draining(Impairment),
+    /// This member has only the public key for tokens.
+    #[error("auth: token signing attempted with verify-only key")]
+    CannotSign,
+
+    /// The message is too large to be decoded.
+    #[error("grpc: received message larger than max ({bytes} vs. {limit})")]
+    MessageTooLarge { bytes: usize, limit: usize },
+    #[error("the request did not arrive in time ({received} bytes received); avoid long pauses")]
+    TooSlow { received: usize },
+    /// A request on a stream exceeds the memory budget.
+    #[error("etcdserver: too many requests")]
+    StreamOverloaded,
+    /// The request has run, but its response exceeds the memory budget.
+    #[error(
+        "the member is overloaded and dropped the response; a write may have been applied, so \
+         retry it only within its session"
+    )]
+    ResponseDropped,
+    #[error(
+        "quorate: snapshot download aborted: the client stopped reading, or the backup retained \
+         more history than the quota allows; retry over a faster connection"
+    )]
+    SnapshotAborted,
+    #[error("the reply type does not match the request; please report this bug")]
+    Mismatch,
+
+    // The remaining variants are for errors that only one operation returns.
+    /// The request is invalid regardless of the state.
+    #[error("{0}")]
+    Invalid(String),
+    #[error("{0}")]
+    NotFound(String),
+    /// The state does not allow the request.
+    #[error("{0}")]
+    Conflict(String),
+    /// The request exceeds a limit.
+    #[error("{0}")]
+    Exhausted(String),
+    /// The request may succeed later, or at another member.
+    #[error("{0}")]
+    Unavailable(String),
+    #[error("{0}")]
+    Unsupported(String),
+    /// etcd assigns no code to the error.
+    #[error("{0}")]
+    Other(String),
+}
+
+impl Error {
+    /// Marks an error from apply as [`Self::Saved`], if its request has a session.
+    pub(crate) fn saved_in(self, session: Option<RequestHeader>) -> Self {
+        if session.is_some() { Self::Saved(Box::new(self)) } else { self }
+    }
+
+    /// Returns true if this is `cause`, whether or not a session has saved it.
+    pub(crate) fn is(&self, cause: impl Into<Self>) -> bool {
+        cause.into() == *if let Self::Saved(saved) = self { saved } else { self }
+    }
+}
+
+impl From<NodeError> for Error {
+    fn from(error: NodeError) -> Self {
+        match error {
+            NodeError::Rejected(EnqueueError::Overloaded) => Self::TooManyRequests,
+            NodeError::Rejected(EnqueueError::DiskFull) => Self::DiskFull,
+            NodeError::Unknown => Self::TimedOut,
+            NodeError::TooLarge { .. } => Self::TooLarge,
+            NodeError::Stopped => Self::Stopped,
+        }
+    }
+}
+
+/// The text must not be that of [`Error::NoLeader`], after which etcd's clients do not resume a
+/// watch.
+fn cannot_serve(impairment: Impairment) -> String {
+    if impairment == Impairment::Stopping {
+        return STOPPED.to_owned();
+    }
+    format!("quorate: this member cannot serve, because {impairment}; use another member")
+}

@@ -1,0 +1,99 @@
+//! The gRPC status of each [`Error`]. The codes are etcd's, because clients match on them.
+//!
+//! The gRPC adapters, the gateway and the metered bodies all send statuses, so this is below them.
+
+use quorate_replica::sessions::SessionError;
+use tonic::metadata::MetadataValue;
+use tonic::{Code, Status};
+
+use super::{Error, session};
+
+/// The metadata that distinguishes an alarm from a full disk.
+const ALARM: &str = "quorate-alarm";
+/// The metadata of a call that a draining member has not executed.
+const DRAINING: &str = "quorate-draining";
+
+impl From<Error> for Status {
+    fn from(error: Error) -> Self {
+        let status = |code| Self::new(code, error.to_string());
+        match &error {
+            Error::Store(error) => status(Code::from_i32(error.code().number())),
+            Error::Queue(error) => status(Code::from_i32(error.code().number())),
+            Error::Auth(error) => status(Code::from_i32(error.code().number())),
+            Error::Session(error) => of_session(*error),
+            Error::Saved(saved) => with((**saved).clone().into(), session::OUTCOME, "decided"),
+            Error::QuotaExceeded => with(status(Code::ResourceExhausted), ALARM, "NOSPACE"),
+            Error::Draining(_) => with(status(Code::Unavailable), DRAINING, "true"),
+            Error::DiskFull
+            | Error::TooManyRequests
+            | Error::MessageTooLarge { .. }
+            | Error::Exhausted(_) => status(Code::ResourceExhausted),
+            // Clients resume their watchers only after this code. It also leaves open whether a
+            // write was applied.
+            Error::TimedOut
+            | Error::Stopped
+            | Error::NoLeader
+            | Error::CannotServe(_)
+            | Error::StreamOverloaded
+            | Error::ResponseDropped
+            | Error::Unavailable(_) => status(Code::Unavailable),
+            Error::TooLarge | Error::Invalid(_) => status(Code::InvalidArgument),
+            Error::TooSlow { .. } => status(Code::DeadlineExceeded),
+            Error::SnapshotAborted => status(Code::Aborted),
+            Error::NotFound(_) => status(Code::NotFound),
+            Error::Conflict(_) => status(Code::FailedPrecondition),
+            Error::Unsupported(_) => status(Code::Unimplemented),
+            Error::CannotSign | Error::Other(_) => status(Code::Unknown),
+            Error::Mismatch => status(Code::Internal),
+        }
+    }
+}
+
+fn of_session(error: SessionError) -> Status {
+    let code = match error {
+        SessionError::Malformed => Code::Internal,
+        SessionError::Full => Code::ResourceExhausted,
+        SessionError::WentBack { .. }
+        | SessionError::Expired { .. }
+        | SessionError::Reused { .. }
+        | SessionError::ReplyTooLarge { .. } => Code::FailedPrecondition,
+    };
+    let mut status = Status::new(code, error.to_string());
+    if let SessionError::Expired { at } = error {
+        status.metadata_mut().insert(session::INDEX, at.value().into());
+    }
+    with(status, session::OUTCOME, session::outcome(&error))
+}
+
+fn with(mut status: Status, name: &'static str, value: &'static str) -> Status {
+    status.metadata_mut().insert(name, MetadataValue::from_static(value));
+    status
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_raft::Index;
+
+    use super::*;
+
+    #[test]
+    fn session_errors_carry_their_outcome() {
+        let expired = of_session(SessionError::Expired { at: Index::new(7) });
+        assert_eq!(expired.code(), Code::FailedPrecondition);
+        assert_eq!(expired.metadata().get(session::OUTCOME).unwrap(), "expired");
+        assert_eq!(expired.metadata().get(session::INDEX).unwrap(), "7");
+        let back = of_session(SessionError::WentBack { sequence: 1, acknowledged: 2 });
+        assert_eq!(back.code(), Code::FailedPrecondition);
+        assert_eq!(back.metadata().get(session::OUTCOME).unwrap(), "went-back");
+    }
+
+    #[test]
+    fn a_saved_error_keeps_its_code_text_and_metadata() {
+        let saved = Status::from(Error::Saved(Box::new(Error::QuotaExceeded)));
+        assert_eq!(saved.code(), Code::ResourceExhausted);
+        assert_eq!(saved.message(), "etcdserver: mvcc: database space exceeded");
+        assert_eq!(saved.metadata().get(ALARM).unwrap(), "NOSPACE");
+        assert_eq!(saved.metadata().get(session::OUTCOME).unwrap(), "decided");
+        assert!(Status::from(Error::DiskFull).metadata().is_empty());
+    }
+}

@@ -1,0 +1,160 @@
+//! The adapters of the methods that take options from the request's metadata.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_proto::etcdserverpb::{
+    RangeRequest, RangeResponse, RangeStreamResponse, SnapshotRequest, SnapshotResponse,
+    StatusRequest, StatusResponse, TxnRequest, TxnResponse,
+};
+use quorate_proto::v3electionpb::{
+    CampaignRequest, CampaignResponse, LeaderRequest, LeaderResponse,
+};
+use quorate_proto::v3lockpb::{LockRequest, LockResponse};
+use tonic::metadata::MetadataMap;
+use tonic::{Request, Response};
+
+use crate::api::snapshot::{self, Format};
+use crate::api::{Responses, elections, kv, maintenance};
+use crate::common::{Error, session};
+use crate::member::LocalMember;
+
+/// The maximum staleness of a read, as an integer with a unit, such as `250ms`.
+///
+/// The member reads its local state if that state includes every write that was acknowledged
+/// earlier than this. Otherwise it contacts the leader, as for a linearizable read. The option
+/// overrides `serializable`, because it is the stronger guarantee.
+const STALENESS: &str = "quorate-max-staleness";
+
+/// The mark of a client that understands the status of a member that has not caught up.
+const ALLOW_STALE: &str = "quorate-allow-stale";
+
+/// The file format of a backup.
+const FORMAT: &str = "quorate-snapshot-format";
+
+pub(super) async fn range(
+    member: Arc<LocalMember>,
+    request: Request<RangeRequest>,
+) -> Result<Response<RangeResponse>, Error> {
+    let staleness = staleness(request.metadata())?;
+    kv::range(&member, staleness, request.into_inner()).await.map(Response::new)
+}
+
+pub(super) async fn range_stream(
+    member: Arc<LocalMember>,
+    request: Request<RangeRequest>,
+) -> Result<Responses<RangeStreamResponse>, Error> {
+    kv::range_stream(member, staleness(request.metadata())?, request.into_inner()).await
+}
+
+pub(super) async fn txn(
+    member: Arc<LocalMember>,
+    request: Request<TxnRequest>,
+) -> Result<Response<TxnResponse>, Error> {
+    let staleness = staleness(request.metadata())?;
+    let session = session::of(request.metadata().as_ref())?;
+    kv::txn(&member, session, staleness, request.into_inner()).await.map(Response::new)
+}
+
+pub(super) async fn lock(
+    member: Arc<LocalMember>,
+    request: Request<LockRequest>,
+) -> Result<Response<LockResponse>, Error> {
+    tokio::select! {
+        error = member.interruption(request.metadata().as_ref()) => Err(error),
+        held = elections::lock(member.clone(), request.into_inner()) => held.map(Response::new),
+    }
+}
+
+pub(super) async fn campaign(
+    member: Arc<LocalMember>,
+    request: Request<CampaignRequest>,
+) -> Result<Response<CampaignResponse>, Error> {
+    tokio::select! {
+        error = member.interruption(request.metadata().as_ref()) => Err(error),
+        won = elections::campaign(member.clone(), request.into_inner()) => won.map(Response::new),
+    }
+}
+
+pub(super) async fn observe(
+    member: Arc<LocalMember>,
+    request: Request<LeaderRequest>,
+) -> Result<Responses<LeaderResponse>, Error> {
+    let interruption = member.interruption(request.metadata().as_ref());
+    elections::observe(member, request.into_inner(), interruption).await
+}
+
+pub(super) async fn status(
+    member: Arc<LocalMember>,
+    request: Request<StatusRequest>,
+) -> Result<Response<StatusResponse>, Error> {
+    let status = maintenance::status(&member, request.metadata().contains_key(ALLOW_STALE)).await?;
+    // Clients use this index to start a session.
+    let index = status.raft_applied_index.into();
+    let mut response = Response::new(status);
+    response.metadata_mut().insert(session::INDEX, index);
+    Ok(response)
+}
+
+/// Streams a backup. etcd's clients select no format, and expect etcd's.
+pub(super) async fn snapshot(
+    member: Arc<LocalMember>,
+    request: Request<SnapshotRequest>,
+) -> Result<Responses<SnapshotResponse>, Error> {
+    let format = match request.metadata().get(FORMAT).map(|value| value.as_bytes()) {
+        name @ (None | Some(b"etcd")) => Format::Etcd { has_heartbeats: name.is_some() },
+        Some(b"native") => Format::Native,
+        Some(_) => return Err(Error::Invalid(format!("{FORMAT} is invalid; use etcd or native"))),
+    };
+    snapshot::stream(member, format).await
+}
+
+fn staleness(metadata: &MetadataMap) -> Result<Option<Duration>, Error> {
+    let Some(value) = metadata.get(STALENESS) else { return Ok(None) };
+    value.to_str().ok().and_then(parse).map(Some).ok_or_else(|| {
+        let advice = "use a whole number and a unit (ms, s, m or h), such as 250ms";
+        Error::Invalid(format!("invalid {STALENESS} {value:?}; {advice}"))
+    })
+}
+
+fn parse(text: &str) -> Option<Duration> {
+    let digits = text.find(|c: char| !c.is_ascii_digit())?;
+    let (number, unit) = text.split_at(digits);
+    let number: u64 = number.parse().ok()?;
+    let milliseconds = match unit {
+        "ms" => 1,
+        "s" => 1000,
+        "m" => 60 * 1000,
+        "h" => 60 * 60 * 1000,
+        _ => return None,
+    };
+    Some(Duration::from_millis(number.checked_mul(milliseconds)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse_header(value: &'static str) -> Result<Option<Duration>, Error> {
+        let mut metadata = MetadataMap::new();
+        metadata.insert(STALENESS, value.parse().unwrap());
+        staleness(&metadata)
+    }
+
+    #[test]
+    fn a_number_and_a_unit_are_an_age() {
+        let ms = |count| Some(Duration::from_millis(count));
+        for (text, age) in [("250ms", 250), ("0ms", 0), ("2s", 2000), ("1m", 60_000)] {
+            assert_eq!(parse_header(text).unwrap(), ms(age), "{text}");
+        }
+        assert_eq!(staleness(&MetadataMap::new()).unwrap(), None);
+    }
+
+    #[test]
+    fn invalid_values_are_rejected_with_an_example() {
+        for bad in ["", "250", "ms", "-1s", "1.5s", "2 s", "250MS", "99999999999999999999h"] {
+            let Err(Error::Invalid(text)) = parse_header(bad) else { panic!("{bad}") };
+            assert!(text.contains("such as 250ms"), "{text}");
+        }
+    }
+}

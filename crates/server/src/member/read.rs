@@ -1,0 +1,182 @@
+//! The path of a read: wait until the local state is recent enough, read it, and check the caller.
+//!
+//! One runtime thread serves many clients and health probes, so a read must not block that thread
+//! for long. Reading a few keys is faster than switching threads, so such reads run inline. Longer
+//! reads run on a blocking thread. They use an immutable view of the store, so they do not delay
+//! writes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_auth::Access;
+use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
+use quorate_store::Reader;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use super::LocalMember;
+use crate::common::Error;
+use crate::metrics::slow::{self, Part, Span};
+
+impl LocalMember {
+    /// Waits until the local state satisfies the requested consistency: bounded staleness,
+    /// serializable or linearizable.
+    pub(crate) async fn await_read(
+        &self,
+        staleness: Option<Duration>,
+        is_serializable: bool,
+    ) -> Result<(), Error> {
+        match (staleness, is_serializable) {
+            (None, true) => self.catch_up().await,
+            (Some(_), _) | (None, false) => self.confirm(staleness).await,
+        }
+    }
+
+    async fn confirm(&self, staleness: Option<Duration>) -> Result<(), Error> {
+        let confirmed = self.node.linearize_timed(staleness, slow::record_stages);
+        Ok(self.in_time(confirmed).await??)
+    }
+
+    /// Waits until a read of the local state is linearizable.
+    pub(crate) async fn linearize(&self) -> Result<(), Error> {
+        self.confirm(None).await
+    }
+
+    /// Waits until the local state is at least as new as before the last restart. Otherwise, reads
+    /// during log replay could return older data than earlier reads did.
+    pub(crate) async fn catch_up(&self) -> Result<(), Error> {
+        if self.node.halted().is_some() {
+            return Err(Error::Stopped);
+        }
+        if self.caught_up.get().is_some() {
+            return Ok(());
+        }
+        let _span = Span::of(Part::Leader);
+        self.in_time(self.caught_up.wait()).await.map(drop)
+    }
+
+    /// Reads a range of keys.
+    pub(crate) async fn range(
+        &self,
+        reader: &Reader,
+        request: RangeRequest,
+    ) -> Result<RangeResponse, Error> {
+        slow::record_key(&request.key, &request.range_end);
+        self.authorize_read(Access::Read(&request.key, &request.range_end)).await?;
+        let span = Span::of(Part::Apply);
+        let (response, request) = if reader.is_short(&request) {
+            (reader.range(&request), request)
+        } else {
+            let reader = reader.clone();
+            self.run_long(move || (reader.range(&request), request)).await?
+        };
+        self.operations.ranges[usize::from(response.is_ok())].add(span.elapsed());
+        // The data may be newer than the permissions of the first check.
+        self.authorize_read(Access::Read(&request.key, &request.range_end)).await?;
+        Ok(response?)
+    }
+
+    /// Executes a read-only transaction.
+    pub(crate) async fn read_txn(
+        &self,
+        request: TxnRequest,
+    ) -> Result<Result<TxnResponse, quorate_store::Error>, Error> {
+        self.authorize_read(Access::Txn(&request)).await?;
+        let _span = Span::of(Part::Apply);
+        let (response, request) = if self.reader.is_short_txn(&request) {
+            (self.reader.txn(&request), request)
+        } else {
+            let reader = self.reader.clone();
+            self.run_long(move || (reader.txn(&request), request)).await?
+        };
+        self.authorize_read(Access::Txn(&request)).await?;
+        Ok(response)
+    }
+
+    /// Runs a long read on a blocking thread.
+    pub(crate) async fn run_long<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        self.long_reads.run(self.request_timeout, read).await
+    }
+}
+
+/// The maximum number of concurrent long reads. Each one needs a CPU, and memory for its response.
+const LONG_READS_MAX: usize = 4;
+
+/// The limiter for a member's long reads.
+#[derive(Debug)]
+pub(crate) struct LongReads {
+    permits: Arc<Semaphore>,
+}
+
+impl LongReads {
+    pub(crate) fn new(count: usize) -> Self {
+        Self { permits: Arc::new(Semaphore::new(count.clamp(1, LONG_READS_MAX))) }
+    }
+
+    /// Runs a read on a blocking thread, after waiting at most `request_timeout` for a permit.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        request_timeout: Duration,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let permit = timeout(request_timeout, self.permits.clone().acquire_owned()).await;
+        let permit =
+            permit.or(Err(Error::TooManyRequests))?.expect("the semaphore is never closed");
+        let reading = spawn_blocking(move || {
+            let answer = read();
+            drop(permit);
+            answer
+        });
+        // A panic aborts the process, so joining fails only if the runtime shuts down.
+        reading.await.map_err(|_| Error::Stopped)
+    }
+}
+
+/// The maximum number of concurrent full scans of the store, for snapshots and hashes.
+const SCANS_MAX: usize = 4;
+
+/// The limiter for a member's full scans.
+#[derive(Debug)]
+pub(crate) struct Scans(Arc<Semaphore>);
+
+impl Default for Scans {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(SCANS_MAX)))
+    }
+}
+
+impl Scans {
+    pub(crate) fn permit(&self) -> Result<OwnedSemaphorePermit, Error> {
+        self.0.clone().try_acquire_owned().map_err(|_| Error::TooManyRequests)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::thread;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_long_read_leaves_its_thread_to_other_clients() {
+        let reads = LongReads::new(0);
+        let thread = reads.run(Duration::MAX, || thread::current().id()).await;
+        assert_ne!(thread, Ok(thread::current().id()));
+    }
+
+    #[tokio::test]
+    async fn a_long_read_waits_for_the_others() {
+        let reads = LongReads::new(usize::MAX);
+        let others =
+            reads.permits.clone().acquire_many_owned(u32::try_from(LONG_READS_MAX).unwrap());
+        let others = others.await.unwrap();
+        let rejected = Error::TooManyRequests;
+        assert_eq!(reads.run(Duration::ZERO, || 1).await, Err(rejected));
+        let (answer, ()) = tokio::join!(reads.run(Duration::MAX, || 1), async { drop(others) });
+        assert_eq!(answer, Ok(1));
+    }
+}
