@@ -84,7 +84,7 @@ mod config;
 mod driver;
 mod error;
 mod membership;
-mod metrics;
+pub mod metrics;
 mod node;
 mod status;
 mod transport;
@@ -105,7 +105,6 @@ pub use membership::join::{
     JoinError, Joined, StoredIdentity, has_lost_entries, is_vacant, rejoin_urls,
 };
 pub use membership::survivors::ForceError;
-pub use metrics::{DurationHistogram, Durations, NodeMetrics, PeerMetrics};
 pub use node::{COMMAND_BYTES_MAX, MemberInfo, Node};
 pub use quorate_log::EntryKind;
 pub use quorate_raft::{

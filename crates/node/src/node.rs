@@ -24,7 +24,7 @@ use crate::driver::timeline::Stages;
 use crate::error::{Error, Halted, LeadershipTransferError, StartError};
 use crate::membership::MemberMetadata;
 use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeReply};
-use crate::metrics::{Attempt, Counters, NodeMetrics};
+use crate::metrics::{Attempt, NodeMetrics, PeerMetrics, READ_SLOW};
 use crate::status::{Leadership, NodeDetail, NodeStatus, SharedStatus};
 use crate::transport::calls::{self, CallError, PeerCall};
 use crate::transport::{LocalIdentity, Peers, SharedPeers, Timeouts, member_number, members};
@@ -72,7 +72,7 @@ impl<M: StateMachine> fmt::Debug for Node<M> {
 struct Inner<M: StateMachine> {
     inbox: Arc<Inbox<M>>,
     status: Arc<SharedStatus>,
-    counters: Arc<Counters>,
+    metrics: Arc<NodeMetrics>,
     peers: SharedPeers,
     halted: watch::Receiver<Option<Halted>>,
     leadership: watch::Receiver<Leadership>,
@@ -110,7 +110,7 @@ where
         config.check()?;
         let inbox = Arc::new(Inbox::new());
         let status = Arc::new(SharedStatus::default());
-        let counters = Arc::new(Counters::default());
+        let metrics = Arc::new(NodeMetrics::default());
         let peers = SharedPeers::new(Peers::new(config.names.clone()));
         let (halt, halted) = watch::channel(None);
         let outbox = Outbox::start();
@@ -118,7 +118,7 @@ where
             inbox: inbox.clone(),
             outbox,
             status: status.clone(),
-            counters: counters.clone(),
+            metrics: metrics.clone(),
             peers: peers.clone(),
             leadership: watch::Sender::default(),
             availability: watch::Sender::default(),
@@ -130,7 +130,7 @@ where
         let inner = Inner {
             inbox,
             status,
-            counters,
+            metrics,
             peers,
             halted,
             leadership,
@@ -168,7 +168,7 @@ where
             return Err(Error::TooLarge { bytes: command.len() });
         }
         let (waiter, reply) = oneshot::channel();
-        let attempt = Attempt::new(&self.inner.counters.proposals_failed);
+        let attempt = Attempt::new(&self.inner.metrics.proposals_failed);
         let _stopwatch = self.inner.inbox.push_timed(Event::Propose(command, waiter), report);
         attempt.end(reply.await.unwrap_or(Err(Error::Stopped)))
     }
@@ -254,13 +254,13 @@ where
         mut report: impl FnMut(Stages),
     ) -> Result<(), Error> {
         let (waiter, confirmed) = oneshot::channel();
-        let attempt = Attempt::new(&self.inner.counters.reads_failed);
+        let attempt = Attempt::new(&self.inner.metrics.reads_failed);
         let event = match staleness {
             Some(staleness) => Event::ReadWithin(staleness, waiter),
             None => Event::Read(waiter),
         };
         let _stopwatch = self.inner.inbox.push_timed(event, |stages| {
-            self.inner.counters.on_read(stages.leader);
+            self.inner.metrics.reads_slow.add((READ_SLOW < stages.leader).into());
             report(stages);
         });
         attempt.end(confirmed.await.unwrap_or(Err(Error::Stopped)))
@@ -534,8 +534,14 @@ where
 
     /// Returns the metrics of the node, without waiting for the driver thread.
     #[must_use]
-    pub fn metrics(&self) -> NodeMetrics {
-        self.inner.counters.read(self.status(), self.inner.peers.metrics())
+    pub fn metrics(&self) -> &NodeMetrics {
+        &self.inner.metrics
+    }
+
+    /// Returns the metrics of each other member, in the order of their ids.
+    #[must_use]
+    pub fn peer_metrics(&self) -> Vec<PeerMetrics> {
+        self.inner.peers.metrics()
     }
 
     /// Returns the reason why the node stopped, or `None` while it runs.

@@ -14,7 +14,7 @@ use quorate_replica::{AppendJob, ApplyJob, SnapshotDone, SnapshotJob};
 
 use super::Machine;
 use super::inbox::{Event, Inbox};
-use crate::metrics::Counters;
+use crate::metrics::NodeMetrics;
 
 /// The retry interval for a write to a full disk. The thread must poll, because no event signals
 /// that space was freed.
@@ -32,15 +32,15 @@ impl DiskThread {
     /// Starts the thread. It exits when this handle is dropped.
     pub(crate) fn start<M: Machine>(
         inbox: &Arc<Inbox<M>>,
-        counters: &Arc<Counters>,
+        metrics: &Arc<NodeMetrics>,
     ) -> io::Result<Self> {
         let (jobs, queue) = channel::<SyncJob<RealDisk>>();
         let is_stopping = Arc::new(AtomicBool::new(false));
         let ending = is_stopping.clone();
-        let (inbox, counters) = (inbox.clone(), counters.clone());
+        let (inbox, metrics) = (inbox.clone(), metrics.clone());
         thread::Builder::new().name("quorate-disk".into()).spawn(move || {
             while let Ok(job) = queue.recv() {
-                inbox.push(Event::Synced(run_sync_job(job, &inbox, &ending, &counters)));
+                inbox.push(Event::Synced(run_sync_job(job, &inbox, &ending, &metrics)));
             }
         })?;
         Ok(Self { jobs, is_stopping })
@@ -63,15 +63,15 @@ fn run_sync_job<M: Machine>(
     mut job: SyncJob<RealDisk>,
     inbox: &Inbox<M>,
     is_stopping: &AtomicBool,
-    counters: &Counters,
+    metrics: &NodeMetrics,
 ) -> Result<Synced<RealDisk>, SyncFailure<RealDisk>> {
     let mut is_logged = false;
     loop {
         let (begun, bytes) = (Instant::now(), job.bytes());
         match job.run() {
             Ok(synced) => {
-                counters.syncs.add(begun.elapsed());
-                counters.log_bytes.fetch_add(bytes, Ordering::Relaxed);
+                metrics.syncs.record(begun.elapsed());
+                metrics.log_bytes.add(bytes);
                 if is_logged {
                     tracing::info!("the disk has space again");
                 }
@@ -111,12 +111,12 @@ pub(crate) struct Workers<M: Machine> {
 
 impl<M: Machine> Workers<M> {
     /// Starts the threads. They exit when this handle is dropped.
-    pub(crate) fn start(inbox: &Arc<Inbox<M>>, counters: &Arc<Counters>) -> io::Result<Self> {
+    pub(crate) fn start(inbox: &Arc<Inbox<M>>, metrics: &Arc<NodeMetrics>) -> io::Result<Self> {
         let is_stopping = Arc::<AtomicBool>::default();
-        let (flag, shared) = (is_stopping.clone(), counters.clone());
+        let (flag, shared) = (is_stopping.clone(), metrics.clone());
         let snapshot =
             move |job| Event::SnapshotDone(Box::new(run_snapshot_job(job, &flag, &shared)));
-        let shared = counters.clone();
+        let shared = metrics.clone();
         let apply = move |job: ApplyJob<_, M>| {
             Event::Applied(Box::new(shared.measure_apply(job.is_restore(), || job.run())))
         };
@@ -187,7 +187,7 @@ fn spawn_worker<M: Machine, J: Send + 'static>(
 fn run_snapshot_job(
     mut job: SnapshotJob<RealDisk>,
     is_stopping: &Arc<AtomicBool>,
-    counters: &Counters,
+    metrics: &NodeMetrics,
 ) -> SnapshotDone<RealDisk> {
     if let SnapshotJob::Write(write) = &mut job {
         let head = std::mem::replace(&mut write.head, Box::new(|_| Ok(())));
@@ -201,10 +201,10 @@ fn run_snapshot_job(
             ControlFlow::Continue(rest) => job = rest,
             ControlFlow::Break(done) => {
                 if let SnapshotDone::Written(Ok(_)) = done {
-                    counters.checkpoints.add(begun.elapsed());
-                    counters.checkpoint_commits.add(step_begun.elapsed());
+                    metrics.checkpoints.record(begun.elapsed());
+                    metrics.checkpoint_commits.record(step_begun.elapsed());
                 } else if let SnapshotDone::Finished(Ok(_)) = done {
-                    counters.download_syncs.add(begun.elapsed());
+                    metrics.download_syncs.record(begun.elapsed());
                 }
                 return done;
             }

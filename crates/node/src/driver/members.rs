@@ -16,6 +16,7 @@ use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeRepl
 use crate::membership::join::save_rejoin_urls;
 use crate::membership::removal::RemovalCheck;
 use crate::membership::{MemberMetadata, PeerUrls, peer_urls};
+use crate::metrics::NodeMetrics;
 use crate::transport::{Removed, member_number};
 
 /// The number of election timeouts after which a removed leader stops even without a successor.
@@ -139,7 +140,10 @@ impl<M: Machine> Driver<M> {
                 if matches!(change, Change::Promote { .. })
                     && error.kind != ChangeErrorKind::NotLeader
                 {
-                    self.shared.counters.on_promotion_rejected(error.kind);
+                    let NodeMetrics { promotions_early, promotions_rejected, .. } =
+                        &*self.shared.metrics;
+                    let is_early = error.kind == ChangeErrorKind::NotReady;
+                    if is_early { promotions_early } else { promotions_rejected }.increment();
                 }
                 waiter.send(ChangeReply::Failed(error)).ok();
             }
@@ -166,7 +170,7 @@ impl<M: Machine> Driver<M> {
         let entry = self.replica.change_membership(now, &plan.target, contexts)?;
         logging::change(change, &self.shared.peers);
         if let Change::Promote { .. } = change {
-            self.shared.counters.on_promotion();
+            self.shared.metrics.promotions.increment();
         }
         Ok(entry)
     }

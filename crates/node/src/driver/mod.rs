@@ -38,7 +38,7 @@ pub use self::start::new_directory_id;
 pub(crate) use self::start::start;
 use self::timeline::{Timeline, Timelines};
 use crate::error::{Error, Halted};
-use crate::metrics::{Counters, Gauges};
+use crate::metrics::NodeMetrics;
 use crate::status::{NodeDetail, SharedStatus, Space};
 use crate::transport::{SharedPeers, Transport, member_number};
 
@@ -51,7 +51,7 @@ pub(crate) struct Shared<M: Machine> {
     pub(crate) inbox: Arc<Inbox<M>>,
     pub(crate) outbox: Arc<Outbox<M::Reply>>,
     pub(crate) status: Arc<SharedStatus>,
-    pub(crate) counters: Arc<Counters>,
+    pub(crate) metrics: Arc<NodeMetrics>,
     pub(crate) peers: SharedPeers,
     pub(crate) leadership: watch::Sender<crate::Leadership>,
     pub(crate) availability: watch::Sender<Availability>,
@@ -80,6 +80,8 @@ struct Driver<M: Machine> {
     clock: Clock,
     /// The thread's processor time at the end of the previous round.
     turn_began: Duration,
+    /// The last leader that this member has known.
+    last_leader: Option<NodeId>,
     pending: PendingRequests<M>,
     timelines: Timelines,
     transfers: PendingTransfers,
@@ -126,7 +128,7 @@ impl<M: Machine> Driver<M> {
     /// Records the processor time since the previous round, including that of the peer streams.
     fn end_turn(&mut self) {
         let now = thread_cpu_time();
-        self.shared.counters.on_turn(now.saturating_sub(self.turn_began));
+        self.shared.metrics.turn_max.record(now.saturating_sub(self.turn_began));
         self.turn_began = now;
     }
 
@@ -345,14 +347,16 @@ impl<M: Machine> Driver<M> {
             self.replicate(now, self.peers[index])?;
         }
         for event in events {
-            self.shared.counters.on_event(&event);
+            if let quorate_raft::Event::BecameCandidate { .. } = event {
+                self.shared.metrics.campaigns.increment();
+            }
             if !self.stopping {
                 logging::event(&event, &self.shared.peers);
             }
             self.peer_warnings.event(now, &event, &self.shared.peers);
         }
         for notice in &notices {
-            self.shared.counters.on_note(notice);
+            self.shared.metrics.on_notice(notice);
             logging::note(notice, &self.shared.peers);
         }
         for (sequence, reply) in replies {
@@ -386,7 +390,7 @@ impl<M: Machine> Driver<M> {
     fn count_late_heartbeats(&self, now: Instant) {
         let raft = self.replica.raft();
         if raft.is_leader() && raft.deadline().after(self.heartbeat_interval) < now {
-            self.shared.counters.on_late_heartbeats(self.peers.len());
+            self.shared.metrics.heartbeats_late.add(self.peers.len() as u64);
         }
     }
 
@@ -399,15 +403,14 @@ impl<M: Machine> Driver<M> {
     }
 
     /// Publishes the gauges after a round.
-    fn publish_metrics(&self, status: &Status) {
-        self.shared.counters.publish(Gauges {
-            leader: status.leader,
-            last_index: status.last.index.value(),
-            durable_index: status.durable_index.value(),
-            snapshot_index: self.replica.snapshot_point().index.value(),
-            proposals_pending: self.replica.pending_proposals(),
-            reads_waiting: self.pending.reads() as u64,
-        });
+    fn publish_metrics(&mut self, status: &Status) {
+        let metrics = &self.shared.metrics;
+        metrics.on_leader(&mut self.last_leader, status.leader);
+        metrics.last_index.set(status.last.index.value());
+        metrics.durable_index.set(status.durable_index.value());
+        metrics.snapshot_index.set(self.replica.snapshot_point().index.value());
+        metrics.proposals_pending.set(self.replica.pending_proposals());
+        metrics.reads_waiting.set(self.pending.reads() as u64);
         for &peer in &self.peers {
             // While a data directory is replaced, its member has several ids.
             let ids = self.peers.iter().filter(|id| id.value() == peer.value());

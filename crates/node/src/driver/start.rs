@@ -125,10 +125,10 @@ impl<M: Machine> Driver<M> {
             first.clone_from(&replica.members_applied().contexts);
         }
         notices.iter().for_each(|notice| logging::note(notice, &shared.peers));
-        let disk = DiskThread::start(&shared.inbox, &shared.counters)
+        let disk = DiskThread::start(&shared.inbox, &shared.metrics)
             .map_err(io("cannot start a thread"))?;
         let workers =
-            Workers::start(&shared.inbox, &shared.counters).map_err(io("cannot start a thread"))?;
+            Workers::start(&shared.inbox, &shared.metrics).map_err(io("cannot start a thread"))?;
         let local =
             local_identity(&config, replica.cluster(), replica.raft().id(), replica.history());
         let timeouts = Timeouts { silence_max: config.timing.election_timeout_max };
@@ -152,6 +152,7 @@ impl<M: Machine> Driver<M> {
             shared,
             clock,
             turn_began: thread_cpu_time(),
+            last_leader: None,
             pending: PendingRequests::new(),
             timelines: Timelines::default(),
             transfers: PendingTransfers::default(),

@@ -136,7 +136,7 @@ async fn receive<Q: Incoming + Message, M: Machine>(
     loop {
         match requests.message().await {
             Ok(Some(request)) => {
-                state.counters.on_received(request.encoded_len());
+                state.received.bytes.add(request.encoded_len() as u64);
                 match request.decode(route) {
                     Ok(message) => {
                         if is_confirmed.load(Ordering::Relaxed) || !needs_member(&message.body) {
@@ -144,7 +144,7 @@ async fn receive<Q: Incoming + Message, M: Machine>(
                         }
                     }
                     Err(malformed) => {
-                        state.counters.on_malformed();
+                        state.received.malformed.increment();
                         tracing::warn!(peer = %state.name(), %malformed, "connection ended");
                         return;
                     }

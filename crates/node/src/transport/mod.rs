@@ -55,7 +55,7 @@ use crate::config::Names;
 use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox};
 use crate::membership::PeerUrls;
-use crate::metrics::{PeerCounters, PeerMetrics};
+use crate::metrics::{Counter, Gauge, PeerMetrics, ReceivedMetrics, SentMetrics};
 
 /// The capacity of a stream's queue, in messages. The driver sends entries only while more than
 /// half of it is free.
@@ -137,7 +137,11 @@ struct PeerState {
     wants_capacity: AtomicBool,
     /// True for a known peer, false for an unknown caller.
     is_peer: AtomicBool,
-    counters: PeerCounters,
+    sent: Arc<SentMetrics>,
+    received: Arc<ReceivedMetrics>,
+    disconnects: Counter,
+    /// The index after the peer's match index, or 0 if this member is not the leader.
+    matched_end: Gauge,
 }
 
 /// One value for each connection to a peer.
@@ -269,7 +273,15 @@ impl Peers {
     pub(crate) fn metrics(&self) -> Vec<PeerMetrics> {
         let states = self.states.read().unwrap_or_else(PoisonError::into_inner);
         let peers = states.iter().filter(|(_, state)| state.is_peer.load(Ordering::Relaxed));
-        peers.map(|(id, state)| state.counters.read(*id, lock(&state.requests).is_some())).collect()
+        let metrics = peers.map(|(id, state)| PeerMetrics {
+            id: *id,
+            is_connected: lock(&state.requests).is_some(),
+            disconnects: state.disconnects.value(),
+            match_index: state.matched_end.value().checked_sub(1),
+            sent: state.sent.clone(),
+            received: state.received.clone(),
+        });
+        metrics.collect()
     }
 
     fn mark(&self, is_peer: impl Fn(NodeId) -> bool) {
@@ -435,9 +447,9 @@ impl<M: Machine> Transport<M> {
             Outgoing::ForwardReply(m) => offer(replies.forward.as_ref(), m),
         };
         match sent {
-            Some(bytes) => state.counters.on_sent(bytes),
+            Some(bytes) => state.sent.bytes.add(bytes as u64),
             None => {
-                state.counters.on_dropped();
+                state.sent.dropped.increment();
                 tracing::trace!("a message was dropped: no connection, or its queue is full");
             }
         }
@@ -446,14 +458,14 @@ impl<M: Machine> Transport<M> {
     /// Publishes a peer's match index, which only a leader knows.
     pub(crate) fn publish_match_index(&self, peer: NodeId, match_index: Option<u64>) {
         if let Some(state) = self.states.get(peer) {
-            state.counters.publish_match_index(match_index);
+            state.matched_end.set(match_index.map_or(0, |index| index.saturating_add(1)));
         }
     }
 
     /// Records the round-trip time of a heartbeat.
     pub(crate) fn on_round_trip(&self, peer: NodeId, time: Duration) {
         if let Some(state) = self.states.get(peer) {
-            state.counters.on_round_trip(time);
+            state.sent.round_trips.record(time);
         }
     }
 

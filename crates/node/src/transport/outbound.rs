@@ -87,7 +87,7 @@ impl<M: Machine> Link<M> {
             let end = match connected {
                 Ok((control, data)) => {
                     let end = self.serve_streams(control, data, &mut backoff).await;
-                    self.state.counters.on_disconnected();
+                    self.state.disconnects.increment();
                     *lock(&self.state.requests) = None;
                     end
                 }
@@ -200,11 +200,11 @@ impl<M: Machine> Link<M> {
         loop {
             match replies.message().await {
                 Ok(Some(reply)) => {
-                    self.state.counters.on_received(reply.encoded_len());
+                    self.state.received.bytes.add(reply.encoded_len() as u64);
                     match reply.decode(route) {
                         Ok(message) => self.inbox.push(Event::Message(message)),
                         Err(malformed) => {
-                            self.state.counters.on_malformed();
+                            self.state.received.malformed.increment();
                             let peer = self.state.name();
                             tracing::warn!(%peer, %malformed, "connection ended");
                             return Status::invalid_argument(malformed.to_string());

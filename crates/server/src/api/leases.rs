@@ -60,7 +60,7 @@ fn random() -> u64 {
 }
 
 fn record_grant(member: &LocalMember, ttl: i64) {
-    member.operations.lease_ttls.add(Duration::from_secs(ttl.unsigned_abs()));
+    member.metrics.lease_ttls.record(Duration::from_secs(ttl.unsigned_abs()));
 }
 
 /// Raises a time to live to at least one and a half election timeouts, as in etcd.

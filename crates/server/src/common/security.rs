@@ -4,7 +4,6 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -25,9 +24,6 @@ pub(crate) struct Security {
     pub(crate) ports: Vec<(&'static str, Tls)>,
     /// One warning for each unprotected listener.
     pub(crate) exposures: Vec<String>,
-    pub(crate) handshakes: AtomicU64,
-    pub(crate) failed_handshakes: AtomicU64,
-    pub(crate) displaced_connections: AtomicU64,
     /// The start of the current window, and the number of failed handshakes in it.
     window: Mutex<(Instant, u64)>,
 }
@@ -47,9 +43,6 @@ impl Security {
         Arc::new(Self {
             ports: ports.collect(),
             exposures,
-            handshakes: AtomicU64::new(0),
-            failed_handshakes: AtomicU64::new(0),
-            displaced_connections: AtomicU64::new(0),
             window: Mutex::new((Instant::now(), 0)),
         })
     }
@@ -84,9 +77,8 @@ impl Security {
         }
     }
 
-    /// Counts a client's failed handshake, and logs it unless the log has too many recent ones.
-    pub(crate) fn on_failed_handshake(&self, client: SocketAddr, error: &io::Error) {
-        let total = self.failed_handshakes.fetch_add(1, Ordering::Relaxed) + 1;
+    /// Logs a client's failed handshake, unless the log has too many recent ones.
+    pub(crate) fn on_failed_handshake(&self, client: SocketAddr, error: &io::Error, total: u64) {
         // A client with several endpoints often exits while it still connects to the others.
         if matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset) {
             return;

@@ -6,7 +6,6 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -19,7 +18,8 @@ use tonic::{Code, Status};
 
 use super::budget::{Budget, Charge, FrameCharge, Waiting};
 use crate::common::Error;
-use crate::metrics::calls::{CallMetrics, Traffic};
+use crate::metrics::ServerMetrics;
+use crate::metrics::calls::CallMetrics;
 
 /// A request or response body whose bytes are charged to the budget.
 #[derive(Debug)]
@@ -43,7 +43,11 @@ type NextFrame = Option<Result<Frame<Bytes>, StdError>>;
 
 impl<B> Metered<B> {
     /// Wraps a request body. Only gRPC requests have `traffic` metrics.
-    pub(crate) fn request(body: B, charge: Arc<Charge>, traffic: Option<Arc<Traffic>>) -> Self {
+    pub(crate) fn request(
+        body: B,
+        charge: Arc<Charge>,
+        traffic: Option<Arc<ServerMetrics>>,
+    ) -> Self {
         let limits = ReceiveLimits::DEFAULT;
         let meter = RequestMeter { charge, limits, traffic, received: 0, wait: None };
         Self { body, meter: Meter::Request(meter) }
@@ -60,7 +64,7 @@ impl<B> Metered<B> {
         response: Response<B>,
         budget: Arc<Budget>,
         mut call: CallMetrics,
-        traffic: Arc<Traffic>,
+        traffic: Arc<ServerMetrics>,
     ) -> Response<Self> {
         call.maybe_end(response.headers());
         let charge = FrameCharge::new(budget);
@@ -145,7 +149,7 @@ impl ReceiveLimits {
 struct RequestMeter {
     charge: Arc<Charge>,
     limits: ReceiveLimits,
-    traffic: Option<Arc<Traffic>>,
+    traffic: Option<Arc<ServerMetrics>>,
     received: usize,
     /// The timer state, created the first time that no data is available.
     wait: Option<Wait>,
@@ -171,7 +175,7 @@ impl RequestMeter {
         let length = data_len(&frame);
         self.received += length;
         if let Some(traffic) = &self.traffic {
-            traffic.received.fetch_add(length as u64, Ordering::Relaxed);
+            traffic.received_bytes.add(length as u64);
         }
         if let Some(wait) = &mut self.wait {
             wait.has_progressed = true;
@@ -208,7 +212,7 @@ impl RequestMeter {
 struct ResponseMeter {
     charge: FrameCharge,
     call: CallMetrics,
-    traffic: Arc<Traffic>,
+    traffic: Arc<ServerMetrics>,
     is_rejected: bool,
 }
 
@@ -222,7 +226,7 @@ impl ResponseMeter {
             let written = Status::from(Error::ResponseDropped).add_header(&mut trailers);
             frame = Some(written.map(|()| Frame::trailers(trailers)).map_err(Into::into));
         } else if length > 0 {
-            self.traffic.sent.fetch_add(length as u64, Ordering::Relaxed);
+            self.traffic.sent_bytes.add(length as u64);
         }
         let call = &mut self.call;
         match &frame {

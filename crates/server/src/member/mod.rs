@@ -31,8 +31,8 @@ use crate::member::auth::tokens::Tokens;
 use crate::member::timers::LeaseTimers;
 use crate::member::waiters::Waiters;
 use crate::member::watches::Watches;
+use crate::metrics::ServerMetrics;
 use crate::metrics::calls::Calls;
-use crate::metrics::operations::Operations;
 use crate::metrics::probes::Probes;
 use crate::metrics::slow::SlowLog;
 use crate::state_machine::Attributes;
@@ -84,7 +84,7 @@ pub(crate) struct LocalMember {
     pub(crate) is_stopping: watch::Sender<bool>,
     /// The gRPC metrics.
     pub(crate) calls: Calls,
-    pub(crate) operations: Arc<Operations>,
+    pub(crate) metrics: Arc<ServerMetrics>,
     pub(crate) probes: Probes,
     pub(crate) security: Arc<Security>,
     pub(crate) audit_log: Option<AuditLog>,

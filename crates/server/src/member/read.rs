@@ -17,6 +17,7 @@ use tokio::time::timeout;
 
 use super::LocalMember;
 use crate::common::Error;
+use crate::metrics::ServerMetrics;
 use crate::metrics::slow::{self, Part, Span};
 
 impl LocalMember {
@@ -71,7 +72,8 @@ impl LocalMember {
             let reader = reader.clone();
             self.run_long(move || (reader.range(&request), request)).await?
         };
-        self.operations.ranges[usize::from(response.is_ok())].add(span.elapsed());
+        let ServerMetrics { ranges, failed_ranges, .. } = &*self.metrics;
+        if response.is_ok() { ranges } else { failed_ranges }.record(span.elapsed());
         // The data may be newer than the permissions of the first check.
         self.authorize_read(Access::Read(&request.key, &request.range_end)).await?;
         Ok(response?)

@@ -3,14 +3,14 @@
 //! All methods are known at startup, so a call costs only a few atomic additions.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use http::{HeaderMap, HeaderName};
-use quorate_node::{DurationHistogram, Durations};
+use quorate_node::metric_table;
+use quorate_node::metrics::{Counter, Histogram, doubling};
 use tonic::{Code, Status};
 
-use super::page::Labels;
+use super::page::{Page, counter};
 use crate::common::methods::Method;
 
 /// The gRPC status codes, indexed by number.
@@ -43,154 +43,137 @@ fn code_index(code: Code) -> usize {
     CODES.iter().position(|(known, _)| *known == code).expect("every code is listed")
 }
 
-/// The conventional histogram buckets for these metrics, from 5 ms to 10 s.
-static BOUNDS: [Duration; 11] = [
-    Duration::from_millis(5),
-    Duration::from_millis(10),
-    Duration::from_millis(25),
-    Duration::from_millis(50),
-    Duration::from_millis(100),
-    Duration::from_millis(250),
-    Duration::from_millis(500),
-    Duration::from_millis(1_000),
-    Duration::from_millis(2_500),
-    Duration::from_millis(5_000),
-    Duration::from_millis(10_000),
+/// The conventional histogram buckets for these metrics, in milliseconds.
+const BOUNDS: [u64; 11] = [5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000];
+
+/// The methods in `etcd_server_request_duration_seconds`, with their labels.
+const REQUEST_TYPES: [(&str, &str); 7] = [
+    ("Range", "Range"),
+    ("Put", "Put"),
+    ("DeleteRange", "DeleteRange"),
+    ("Txn", "Txn"),
+    ("Compact", "Compaction"),
+    ("LeaseGrant", "LeaseGrant"),
+    ("LeaseRevoke", "LeaseRevoke"),
 ];
 
-/// The buckets of etcd's own histograms of requests, extended to nine minutes for snapshots.
-static OUTCOME_BOUNDS: [Duration; 20] = DurationHistogram::doubling(1_000);
+/// The methods whose successful calls have a histogram of their own, with its name.
+const TIMED: [(&str, &str); 3] = [
+    ("Hash", "etcd_mvcc_hash_duration_seconds"),
+    ("HashKV", "etcd_mvcc_hash_rev_duration_seconds"),
+    ("Snapshot", "etcd_disk_backend_snapshot_duration_seconds"),
+];
 
 /// The labels for the metadata `client-api-version`. The list is fixed, to limit the series.
-pub(super) const CLIENT_VERSIONS: [&str; 8] =
-    ["unknown", "3.3", "3.4", "3.5", "3.6", "3.7", "3.8", "3.9"];
+const CLIENT_VERSIONS: [&str; 8] = ["unknown", "3.3", "3.4", "3.5", "3.6", "3.7", "3.8", "3.9"];
 
-/// The metrics of all client methods.
-#[derive(Debug)]
-pub(crate) struct Calls {
-    /// The counters, by [`Method::index`].
-    methods: Vec<Arc<MethodMetrics>>,
-    traffic: Arc<Traffic>,
-}
-
-/// The message bytes of all methods.
-#[derive(Debug, Default)]
-pub(crate) struct Traffic {
-    pub(crate) received: AtomicU64,
-    pub(crate) sent: AtomicU64,
+metric_table! {
+    /// The metrics that each method has under its own labels.
+    struct MethodTable {
+        /// The number of gRPC calls started.
+        started: Counter = "grpc_server_started_total",
+        /// The number of messages received.
+        received: Counter = "grpc_server_msg_received_total",
+        /// The number of messages sent.
+        sent: Counter = "grpc_server_msg_sent_total",
+        /// The duration of gRPC calls, until the end of the response.
+        handling: Histogram(BOUNDS.map(Duration::from_millis)) = "grpc_server_handling_seconds",
+    }
 }
 
 /// The counters of one method.
 #[derive(Debug)]
-pub(crate) struct MethodMetrics {
+struct MethodMetrics {
     method: &'static Method,
-    started: AtomicU64,
-    handled: [AtomicU64; CODES.len()],
-    handling: DurationHistogram,
+    table: MethodTable,
+    handled: [Counter; CODES.len()],
     /// The durations of the failed and of the successful calls.
-    outcomes: [DurationHistogram; 2],
-    clients: [AtomicU64; CLIENT_VERSIONS.len()],
-    /// The messages received on request streams.
-    streamed: AtomicU64,
-    sent: AtomicU64,
+    outcomes: [Histogram; 2],
+    clients: [Counter; CLIENT_VERSIONS.len()],
 }
+
+/// The metrics of all client methods, by [`Method::index`].
+#[derive(Debug)]
+pub(crate) struct Calls(Vec<Arc<MethodMetrics>>);
 
 impl Calls {
     pub(crate) fn new() -> Self {
-        let methods = Method::all().iter().map(|method| {
-            Arc::new(MethodMetrics {
-                method,
-                started: AtomicU64::new(0),
-                handled: [const { AtomicU64::new(0) }; CODES.len()],
-                handling: DurationHistogram::new(&BOUNDS),
-                outcomes: [(); 2].map(|()| DurationHistogram::new(&OUTCOME_BOUNDS)),
-                clients: Default::default(),
-                streamed: AtomicU64::new(0),
-                sent: AtomicU64::new(0),
-            })
+        let methods = Method::all().iter().map(|method| MethodMetrics {
+            method,
+            table: MethodTable::default(),
+            handled: Default::default(),
+            // etcd's buckets, extended to nine minutes for snapshots.
+            outcomes: [(); 2].map(|()| Histogram::new(doubling(1_000, 20))),
+            clients: Default::default(),
         });
-        Self { methods: methods.collect(), traffic: Arc::default() }
+        Self(methods.map(Arc::new).collect())
     }
 
     /// Records the start of a call, and its client's version.
     pub(crate) fn begin(&self, method: &Method, headers: &HeaderMap) -> CallMetrics {
-        let counts = self.methods[method.index].clone();
-        counts.started.fetch_add(1, Ordering::Relaxed);
+        let counts = self.0[method.index].clone();
+        counts.table.started.increment();
+        if !method.has_request_stream() {
+            counts.table.received.increment();
+        }
         let version = headers.get(const { HeaderName::from_static("client-api-version") });
         let index =
             version.and_then(|version| CLIENT_VERSIONS.iter().position(|known| version == known));
-        counts.clients[index.unwrap_or(0)].fetch_add(1, Ordering::Relaxed);
+        counts.clients[index.unwrap_or(0)].increment();
         CallMetrics { counts, begun: Instant::now(), has_ended: false, unsent: 0 }
     }
 
     /// Records one message on a request stream.
     pub(crate) fn on_streamed(&self, path: &str) {
         if let Some(method) = Method::find(path) {
-            self.methods[method.index].streamed.fetch_add(1, Ordering::Relaxed);
+            self.0[method.index].table.received.increment();
         }
     }
 
-    /// Returns the durations of the successful or the failed calls of one of etcd's methods.
-    pub(super) fn durations(&self, method: &str, is_success: bool) -> Option<Durations> {
-        let counts = &self.methods[Method::find(&format!("/etcdserverpb.{method}"))?.index];
-        Some(counts.outcomes[usize::from(is_success)].read())
-    }
-
-    /// Returns the number of calls from clients with this index in [`CLIENT_VERSIONS`].
-    pub(super) fn by_client(&self, version: usize, is_unary: bool) -> u64 {
-        let methods = self.methods.iter().filter(|counts| counts.method.is_unary() == is_unary);
-        methods.map(|counts| counts.clients[version].load(Ordering::Relaxed)).sum()
-    }
-
-    pub(crate) fn traffic(&self) -> &Arc<Traffic> {
-        &self.traffic
-    }
-
-    /// Returns the counters, sorted by service and method.
-    pub(super) fn methods(&self) -> impl Iterator<Item = &MethodMetrics> {
-        let mut all: Vec<_> = self.methods.iter().map(Arc::as_ref).collect();
-        all.sort_unstable_by_key(|counts| &counts.method.path);
-        all.into_iter()
-    }
-
-    pub(super) fn received_bytes(&self) -> u64 {
-        self.traffic.received.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn sent_bytes(&self) -> u64 {
-        self.traffic.sent.load(Ordering::Relaxed)
+    pub(crate) fn add_to(&self, page: &mut Page) {
+        for counts in &self.0 {
+            counts.add_to(page);
+        }
+        for (index, version) in CLIENT_VERSIONS.into_iter().enumerate() {
+            for (kind, is_unary) in [("unary", true), ("stream", false)] {
+                let methods = self.0.iter().filter(|counts| counts.method.is_unary() == is_unary);
+                page.add(
+                    "etcd_server_client_requests_total",
+                    "The number of calls by the client's version.",
+                    &[("type", kind), ("client_api_version", version)],
+                    counter(methods.map(|counts| counts.clients[index].value()).sum()),
+                );
+            }
+        }
     }
 }
 
 impl MethodMetrics {
-    pub(super) fn labels(&self) -> Labels {
+    fn add_to(&self, page: &mut Page) {
         let quorate_proto::Method { service, name, kind } = self.method.schema;
-        [("grpc_type", kind), ("grpc_service", service), ("grpc_method", name)]
-            .map(|(label, value)| (label, value.to_owned()))
-            .to_vec()
-    }
-
-    pub(super) fn received(&self) -> u64 {
-        let has_stream = self.method.has_request_stream();
-        if has_stream { self.streamed.load(Ordering::Relaxed) } else { self.started() }
-    }
-
-    pub(super) fn sent(&self) -> u64 {
-        self.sent.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn started(&self) -> u64 {
-        self.started.load(Ordering::Relaxed)
-    }
-
-    /// Returns the number of completed calls by code. Without zeros, a rate misses the first error.
-    pub(super) fn handled(&self) -> impl Iterator<Item = (Code, u64)> {
-        let all = CODES.iter().zip(&self.handled);
-        all.map(|((code, _), count)| (*code, count.load(Ordering::Relaxed)))
-    }
-
-    pub(super) fn handling(&self) -> Durations {
-        self.handling.read()
+        let labels = [("grpc_type", kind), ("grpc_service", service), ("grpc_method", name)];
+        page.table(&self.table, &labels);
+        // Without the zeros, a rate would miss the first error.
+        for ((_, code), count) in CODES.iter().zip(&self.handled) {
+            let help = "The number of gRPC calls completed, by status code.";
+            let labels = [&labels[..], &[("grpc_code", code)]].concat();
+            page.add("grpc_server_handled_total", help, &labels, count.sample());
+        }
+        let find = |list: &[(&str, &'static str)]| {
+            let row = list.iter().find(|(method, _)| *method == name);
+            row.filter(|_| service.starts_with("etcdserverpb.")).map(|(_, text)| *text)
+        };
+        if let Some(label) = find(&REQUEST_TYPES) {
+            for (success, durations) in ["false", "true"].into_iter().zip(&self.outcomes) {
+                let help = "The duration of calls on keys, and of grants and revocations.";
+                let labels = [("type", label), ("success", success)];
+                page.add("etcd_server_request_duration_seconds", help, &labels, durations.sample());
+            }
+        }
+        if let Some(metric) = find(&TIMED) {
+            let help = format!("The duration of successful {name} calls.");
+            page.add(metric, &help, &[], self.outcomes[1].sample());
+        }
     }
 }
 
@@ -210,7 +193,7 @@ impl CallMetrics {
         while let Some((&[_, length @ ..], rest)) =
             data.get(self.unsent..).and_then(<[u8]>::split_first_chunk::<5>)
         {
-            self.counts.sent.fetch_add(1, Ordering::Relaxed);
+            self.counts.table.sent.increment();
             (data, self.unsent) = (rest, u32::from_be_bytes(length) as usize);
         }
         self.unsent = self.unsent.saturating_sub(data.len());
@@ -219,10 +202,10 @@ impl CallMetrics {
     pub(crate) fn end(&mut self, code: Code) {
         if !self.has_ended {
             self.has_ended = true;
-            self.counts.handled[code_index(code)].fetch_add(1, Ordering::Relaxed);
+            self.counts.handled[code_index(code)].increment();
             let duration = self.begun.elapsed();
-            self.counts.handling.add(duration);
-            self.counts.outcomes[usize::from(code == Code::Ok)].add(duration);
+            self.counts.table.handling.record(duration);
+            self.counts.outcomes[usize::from(code == Code::Ok)].record(duration);
         }
     }
 
@@ -253,8 +236,13 @@ mod tests {
     use super::*;
     use crate::limits::budget::Budget;
     use crate::limits::metered_body::Metered;
+    use crate::metrics::ServerMetrics;
 
     const FIRST: usize = 0;
+
+    thread_local! {
+        static TRAFFIC: Arc<ServerMetrics> = Arc::default();
+    }
 
     fn begin(calls: &Calls) -> CallMetrics {
         calls.begin(&Method::all()[FIRST], &HeaderMap::new())
@@ -276,7 +264,7 @@ mod tests {
     }
 
     fn metered<B>(calls: &Calls, response: Response<B>) -> Metered<B> {
-        let (budget, traffic) = (Budget::new(usize::MAX), calls.traffic().clone());
+        let (budget, traffic) = (Budget::new(usize::MAX), TRAFFIC.with(Arc::clone));
         Metered::grpc_response(response, budget, begin(calls), traffic).into_body()
     }
 
@@ -297,8 +285,10 @@ mod tests {
     }
 
     fn handled(calls: &Calls) -> Vec<(Code, u64)> {
-        calls.methods[FIRST]
-            .handled()
+        CODES
+            .iter()
+            .zip(&calls.0[FIRST].handled)
+            .map(|((code, _), count)| (*code, count.value()))
             .filter(|(code, count)| *code == Code::Ok || 0 < *count)
             .collect()
     }
@@ -321,11 +311,11 @@ mod tests {
         assert_eq!(handled(&calls), [(Code::Ok, 1)]);
         drop(whole);
         assert_eq!(handled(&calls), [(Code::Ok, 1)], "it ends once");
-        assert_eq!(calls.sent_bytes(), 5);
+        assert_eq!(TRAFFIC.with(|traffic| traffic.sent_bytes.value()), 5);
         next(&mut answer(&calls, vec![trailers(Code::Unavailable)]));
         assert_eq!(handled(&calls), [(Code::Ok, 1), (Code::Unavailable, 1)]);
-        assert_eq!(calls.methods[FIRST].started(), 2);
-        assert_eq!(calls.methods[FIRST].handling().count, 2);
+        assert_eq!(calls.0[FIRST].table.started.value(), 2);
+        assert_eq!(calls.0[FIRST].table.handling.buckets().1, 2);
     }
 
     #[test]
@@ -335,7 +325,7 @@ mod tests {
         for frame in [&[0, 0, 0, 0, 0, 0, 0, 0, 0, 8, 0][..], &[0; 6], &[0, 0, 0, 0, 0, 1, 7]] {
             call.on_data(frame);
         }
-        assert_eq!(calls.methods[FIRST].sent(), 3);
+        assert_eq!(calls.0[FIRST].table.sent.value(), 3);
     }
 
     #[test]

@@ -35,7 +35,7 @@ struct Page {
 
 impl Scrapes {
     /// Returns a shared page, or the result of `render`.
-    pub(super) async fn page(
+    pub(crate) async fn page(
         &self,
         render: impl FnOnce() -> Result<String, String> + Send + 'static,
     ) -> Result<Bytes, String> {

@@ -67,7 +67,7 @@ impl SlowLog {
     }
 
     /// Returns the number of slow requests, including those without a line.
-    pub(super) fn total(&self) -> u64 {
+    pub(crate) fn total(&self) -> u64 {
         self.limiter().total
     }
 

@@ -40,7 +40,7 @@ pub(super) fn serve(
     let metrics = member.calls.begin(method, request.headers());
     let client = Some(call.connection.address);
     let trace = method.is_prompt().then(|| member.slow_log.begin(&request, client));
-    let (budget, traffic) = (budget(member, method).clone(), member.calls.traffic().clone());
+    let (budget, traffic) = (budget(member, method).clone(), member.metrics.clone());
     let (member, concurrent) = (member.clone(), call.concurrent());
     let response = async move {
         let response = run(&member, method, request, concurrent, &authentication).await;
@@ -68,7 +68,7 @@ async fn run(
     // Meter. The charge lasts until the response, or for a waiting call until it is decoded.
     let charge = Charge::new(budget);
     let _held = (!is_waiting).then(|| charge.clone());
-    let meter = move |body| Metered::request(body, charge, Some(member.calls.traffic().clone()));
+    let meter = move |body| Metered::request(body, charge, Some(member.metrics.clone()));
     let bytes_max = sizes::message(method.size, member.request_bytes_max);
 
     let needs = Needs::of(method, request.headers());

@@ -219,7 +219,7 @@ impl Server {
         let tokens = Tokens::new(&config.auth);
         let machine = machine.with_auth(quorate_auth::Auth::new().with_observer(tokens.observer()));
         let (auth, auth_changes) = machine.auth();
-        let operations = machine.operations();
+        let metrics = machine.metrics();
         let (applied, is_freeing) = (machine.applied(), machine.is_freeing());
         let (machine, quota) = MeasuredState::new(machine, memory.quota(config.quota_bytes));
         let node = Node::start(node, machine).await?;
@@ -261,7 +261,7 @@ impl Server {
             availability: Default::default(),
             is_stopping: Default::default(),
             calls: Calls::new(),
-            operations,
+            metrics,
             probes: Probes::default(),
             security,
             audit_log,

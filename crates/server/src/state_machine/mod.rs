@@ -32,7 +32,8 @@ use tokio::sync::{Notify, watch};
 
 use self::alarms::{Alarms, QuotaCommand};
 use self::content::{Content, Source};
-use crate::metrics::operations::{CompactionTimer, Operations};
+use crate::metrics::ServerMetrics;
+use crate::metrics::compaction::CompactionTimer;
 use crate::metrics::slow;
 
 /// The tag of the command that publishes a member's name and client URLs.
@@ -288,8 +289,8 @@ impl ServerState {
         (self.auth.reader(), self.auth_changes.subscribe())
     }
 
-    pub(crate) fn operations(&self) -> Arc<Operations> {
-        self.compaction.operations.clone()
+    pub(crate) fn metrics(&self) -> Arc<ServerMetrics> {
+        self.compaction.metrics.clone()
     }
 
     /// Returns the signal that follows each batch of commands while a watch stream is open.

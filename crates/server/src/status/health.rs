@@ -9,9 +9,10 @@ use quorate_node::{Availability, Halted, Impairment, MemberKind};
 use serde_json::json;
 
 use super::Shared;
+use crate::API_VERSION;
 use crate::member::LocalMember;
+use crate::metrics::ServerMetrics;
 use crate::rest::error::ApiError;
-use crate::{API_VERSION, metrics};
 
 /// Handles `GET /version`, which reports the API version in etcd's format.
 pub(crate) async fn version() -> Json<serde_json::Value> {
@@ -36,7 +37,8 @@ fn has_param(uri: &Uri, name: &str, value: &str) -> bool {
 pub(crate) async fn health(State(shared): State<Arc<Shared>>, uri: Uri) -> Response {
     let member = &shared.member;
     let answer = |code: StatusCode, health: &str, reason: &str| {
-        member.probes.on_health(code.is_success());
+        let ServerMetrics { health_successes, health_failures, .. } = &*member.metrics;
+        if code.is_success() { health_successes } else { health_failures }.increment();
         (code, Json(json!({ "health": health, "reason": reason }))).into_response()
     };
     let unhealthy = |reason: &str| answer(StatusCode::SERVICE_UNAVAILABLE, "false", reason);
@@ -68,7 +70,7 @@ pub(crate) async fn health(State(shared): State<Arc<Shared>>, uri: Uri) -> Respo
 
 /// Handles `GET /metrics`, regardless of the member's state.
 pub(crate) async fn metrics(State(shared): State<Arc<Shared>>) -> Response {
-    metrics::answer(&shared.member, &shared.scrapes).await
+    super::metrics::answer(&shared.member, &shared.scrapes).await
 }
 
 /// The name of a check, and the reason if it failed.

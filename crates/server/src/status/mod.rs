@@ -6,6 +6,7 @@ pub(crate) mod cluster;
 pub(crate) mod dashboard;
 mod health;
 mod log_entries;
+mod metrics;
 mod redaction;
 
 use std::collections::BTreeMap;

@@ -47,7 +47,7 @@ pub(super) async fn open(
     let is_user = member.is_allowed(Access::AnyUser);
     let request_bytes_max = if is_user { message_bytes_max } else { ANONYMOUS_BYTES_MAX };
     let budget = if is_user { &member.budget } else { &member.anonymous_budget };
-    let traffic = member.calls.traffic().clone();
+    let traffic = member.metrics.clone();
     let mut response = Response::new(Body::new(Stream {
         watchers,
         requests: Some(Requests::new(body, budget.clone(), traffic, request_bytes_max)),

@@ -3,7 +3,6 @@
 use std::error::Error as _;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BytesMut};
@@ -15,7 +14,7 @@ use tonic::body::Body;
 
 use crate::common::Error;
 use crate::limits::budget::{Budget, Charge, Waiting};
-use crate::metrics::calls::Traffic;
+use crate::metrics::ServerMetrics;
 
 /// The size of a gRPC message's prefix: a compression flag and a big-endian length.
 pub(super) const PREFIX_BYTES: usize = 5;
@@ -27,14 +26,14 @@ pub(super) struct Requests {
     budget: Arc<Budget>,
     /// The charge for the bytes received since the last complete request.
     charge: Option<(Arc<Charge>, Waiting)>,
-    traffic: Arc<Traffic>,
+    traffic: Arc<ServerMetrics>,
 }
 
 impl Requests {
     pub(super) fn new(
         body: Body,
         budget: Arc<Budget>,
-        traffic: Arc<Traffic>,
+        traffic: Arc<ServerMetrics>,
         bytes_max: usize,
     ) -> Self {
         Self { body, buffer: BytesMut::new(), bytes_max, budget, charge: None, traffic }
@@ -66,7 +65,7 @@ impl Requests {
     }
 
     fn receive(&mut self, data: &[u8]) -> Result<(), Status> {
-        self.traffic.received.fetch_add(data.len() as u64, Ordering::Relaxed);
+        self.traffic.received_bytes.add(data.len() as u64);
         self.buffer.extend_from_slice(data);
         let (charge, _) = self.charge.get_or_insert_with(|| {
             let charge = Charge::new(&self.budget);

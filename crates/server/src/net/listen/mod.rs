@@ -15,7 +15,6 @@ use std::io::{self, Cursor};
 use std::net::TcpListener as StdListener;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -217,7 +216,7 @@ impl Listener {
             () = hold_permit => {}
         }
         if connection.is_displaced() {
-            self.router.member.security.displaced_connections.fetch_add(1, Ordering::Relaxed);
+            self.router.member.metrics.displaced_connections.increment();
             // The socket stays open until its deadline. Otherwise, slow clients that
             // reconnect would displace each other in an endless series of handshakes.
             connection.forget_calls();
@@ -232,10 +231,13 @@ impl Listener {
             return Ok(Transport { stream: Box::new(socket), is_http2, outdated });
         };
         let accepted = acceptor.accept(socket).await;
-        let (security, address) = (&self.router.member.security, client.connection.address);
-        let mut stream =
-            accepted.inspect_err(|error| security.on_failed_handshake(address, error))?;
-        security.handshakes.fetch_add(1, Ordering::Relaxed);
+        let (member, address) = (&self.router.member, client.connection.address);
+        let mut stream = accepted.inspect_err(|error| {
+            let failures = &member.metrics.failed_handshakes;
+            failures.increment();
+            member.security.on_failed_handshake(address, error, failures.value());
+        })?;
+        member.metrics.handshakes.increment();
         client.certificate =
             stream.certificate().filter(|_| acceptor.tls.config().client_cert_auth);
         let outdated = stream.outdated().boxed();

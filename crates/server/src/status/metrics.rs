@@ -1,0 +1,309 @@
+//! `GET /metrics`: the tables of the node and of the server, and the metrics that a scrape computes.
+//!
+//! **Invariant:** a scrape neither waits for the node nor delays it. It reads only atomics, store
+//! statistics and `/proc`, so it also works without a leader and after the member has stopped.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::UNIX_EPOCH;
+
+use axum::response::{IntoResponse, Response};
+use http::StatusCode;
+use http::header::CONTENT_TYPE;
+use quorate_node::metrics::Sample;
+use quorate_node::{MemberKind, RoleName};
+use quorate_proto::etcdserverpb::AlarmType;
+use quorate_tls::Tls;
+
+use crate::API_VERSION;
+use crate::common::initial_cluster::hex_id;
+use crate::common::security::Security;
+use crate::member::LocalMember;
+use crate::metrics::page::{self, Page, counter, gauge};
+use crate::metrics::process;
+use crate::metrics::scrapes::Scrapes;
+
+/// Returns the metrics page.
+pub(super) async fn answer(member: &Arc<LocalMember>, scrapes: &Scrapes) -> Response {
+    let member = member.clone();
+    match scrapes.page(move || page(&member).text().map_err(|error| error.to_string())).await {
+        Ok(text) => ([(CONTENT_TYPE, page::FORMAT)], text).into_response(),
+        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error).into_response(),
+    }
+}
+
+fn page(member: &LocalMember) -> Page {
+    let mut page = Page::default();
+    page.table(member.node.metrics(), &[]);
+    page.table(&*member.metrics, &[]);
+    member.calls.add_to(&mut page);
+    member.probes.add_to(&mut page);
+    identity(&mut page, member);
+    raft(&mut page, member);
+    peers(&mut page, member);
+    alarms(&mut page, member);
+    // A restarted member has an old state until it has caught up.
+    if member.caught_up.initialized() {
+        store(&mut page, member);
+    }
+    activity(&mut page, member);
+    watches(&mut page, member);
+    leases(&mut page, member);
+    logs(&mut page, member);
+    security(&mut page, &member.security);
+    process::add(&mut page);
+    page
+}
+
+fn identity(page: &mut Page, member: &LocalMember) {
+    let mut add = |name, subject, label| {
+        page.add(name, &format!("{subject}, as a label; always 1."), &[label], gauge(true));
+    };
+    let (id, minor) = (hex_id(member.id), crate::CLUSTER_VERSION.trim_end_matches(".0"));
+    add("etcd_server_id", "The id of this member", ("server_id", &id));
+    let supported = ("server_version", API_VERSION);
+    add("etcd_server_version", "The supported version of etcd's API", supported);
+    add("etcd_cluster_version", "The minor version of etcd's API", ("cluster_version", minor));
+    add("quorate_build_info", "The quorate version", ("version", env!("CARGO_PKG_VERSION")));
+}
+
+fn raft(page: &mut Page, member: &LocalMember) {
+    let (status, is_up) = (member.node.status(), member.node.halted().is_none());
+    page.gauge(
+        "etcd_server_has_leader",
+        "1 if this member knows a leader, otherwise 0.",
+        u64::from(is_up && status.leader.is_some()),
+    );
+    page.gauge(
+        "etcd_server_is_leader",
+        "1 if this member considers itself the leader, otherwise 0.",
+        u64::from(is_up && status.role == RoleName::Leader),
+    );
+    page.gauge(
+        "etcd_server_is_learner",
+        "1 if this member is not a voter, otherwise 0.",
+        u64::from(status.member_kind != MemberKind::Voter),
+    );
+    page.gauge(
+        "etcd_server_proposals_committed_total",
+        "The highest log index known to be committed.",
+        status.commit_index,
+    );
+    page.gauge(
+        "etcd_server_proposals_applied_total",
+        "The highest applied log index.",
+        status.applied_index,
+    );
+    page.gauge(
+        "quorate_member_stopped",
+        "1 if the member has stopped, otherwise 0. The reason is logged.",
+        u64::from(!is_up),
+    );
+    page.gauge(
+        "quorate_disk_full",
+        "1 if proposals are rejected because the disk is full, otherwise 0.",
+        u64::from(status.disk_full),
+    );
+    page.gauge("quorate_raft_term", "The current term.", status.term);
+    page.gauge(
+        "quorate_raft_commit_index",
+        "The highest log index known to be committed.",
+        status.commit_index,
+    );
+    page.gauge(
+        "quorate_raft_applied_index",
+        "The highest applied log index.",
+        status.applied_index,
+    );
+    page.gauge("quorate_raft_last_term", "The term of the last entry.", status.last_term);
+}
+
+fn peers(page: &mut Page, member: &LocalMember) {
+    let (local, known) = (hex_id(member.id), "1 for each member, including this one.");
+    let own = [("Local", &*local), ("Remote", &local)];
+    page.add("etcd_network_known_peers", known, &own, gauge(true));
+    for peer in member.node.peer_metrics() {
+        let (id, is_connected) = (hex_id(peer.id.value()), gauge(peer.is_connected));
+        let (to, link) = ([("To", &*id)], [("Local", &*local), ("Remote", &id)]);
+        page.table(&*peer.sent, &to);
+        page.table(&*peer.received, &[("From", &id)]);
+        page.add("etcd_network_known_peers", known, &link, gauge(true));
+        let help = "1 if the connection to the peer is up.";
+        page.add("etcd_network_active_peers", help, &link, is_connected);
+        let help = "1 if the peer is connected, otherwise 0.";
+        page.add("quorate_peer_connected", help, &to, is_connected);
+        let help = "The number of lost connections to the peer.";
+        page.add("etcd_network_disconnected_peers_total", help, &link, counter(peer.disconnects));
+        if let Some(index) = peer.match_index {
+            let help =
+                "The highest log index known to be durably replicated on the peer. Leader only.";
+            page.add("quorate_peer_match_index", help, &to, gauge(index));
+        }
+    }
+}
+
+/// Adds the alarm gauge for this member, and for other members that have an alarm.
+fn alarms(page: &mut Page, member: &LocalMember) {
+    let full: BTreeSet<_> = member.alarms().iter().map(|alarm| alarm.member_id).collect();
+    for &id in full.union(&BTreeSet::from([member.id])) {
+        page.add(
+            "etcd_debugging_server_alarms",
+            "1 if the labelled member exceeds its quota or has a full disk, otherwise 0.",
+            &[("alarm_type", AlarmType::Nospace.as_str_name()), ("server_id", &hex_id(id))],
+            gauge(full.contains(&id)),
+        );
+    }
+    page.gauge("etcd_server_quota_backend_bytes", "The quota.", member.quota.limit());
+}
+
+fn store(page: &mut Page, member: &LocalMember) {
+    let store = member.reader.status();
+    // Only the compacted revision can be negative, before the first compaction.
+    let count = |value: i64| u64::try_from(value).unwrap_or(0);
+    let used = member.quota.used();
+    page.gauge("etcd_mvcc_db_total_size_in_bytes", "The memory that the quota counts.", used);
+    page.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "The same as the total size.", used);
+    let leases = member.reader.lease_status().leases;
+    page.gauge("quorate_leases", "The number of existing leases.", leases);
+    page.gauge(
+        "quorate_store_live_bytes",
+        "The size of the latest versions of all existing keys.",
+        count(store.bytes_live),
+    );
+    page.gauge("etcd_debugging_mvcc_keys_total", "The number of keys.", count(store.keys));
+    page.gauge(
+        "etcd_debugging_mvcc_current_revision",
+        "The revision of the store.",
+        count(store.revision),
+    );
+    page.gauge(
+        "etcd_debugging_mvcc_compact_revision",
+        "The oldest revision that can be read; 0 before the first compaction.",
+        count(store.compacted),
+    );
+    page.gauge(
+        "quorate_store_versions",
+        "The number of retained key versions, including those of deleted keys.",
+        count(store.versions),
+    );
+}
+
+fn watches(page: &mut Page, member: &LocalMember) {
+    let status = member.reader.watch_status();
+    page.gauge(
+        "etcd_debugging_mvcc_watch_stream_total",
+        "The number of open watch streams.",
+        status.streams,
+    );
+    page.gauge(
+        "etcd_debugging_mvcc_watcher_total",
+        "The number of watchers on all streams.",
+        status.watchers,
+    );
+    page.gauge(
+        "etcd_debugging_mvcc_slow_watcher_total",
+        "The number of watchers that are behind the buffer of recent events.",
+        status.slow_watchers,
+    );
+    page.gauge(
+        "quorate_watch_revisions_behind",
+        "The number of revisions by which the slowest watcher is behind the store.",
+        status.revisions_behind,
+    );
+    page.counter(
+        "etcd_debugging_mvcc_events_total",
+        "The number of events sent to watchers.",
+        status.events_sent,
+    );
+}
+
+fn leases(page: &mut Page, member: &LocalMember) {
+    let status = member.reader.lease_status();
+    page.counter(
+        "etcd_debugging_lease_granted_total",
+        "The number of leases granted.",
+        status.granted,
+    );
+    page.counter(
+        "etcd_debugging_lease_revoked_total",
+        "The number of leases revoked, including expired ones.",
+        status.revoked,
+    );
+    page.counter(
+        "etcd_debugging_server_lease_expired_total",
+        "The number of leases that expired.",
+        status.expired,
+    );
+    page.counter(
+        "etcd_debugging_lease_renewed_total",
+        "The number of renewals that this member processed as the leader.",
+        status.renewed,
+    );
+}
+
+fn activity(page: &mut Page, member: &LocalMember) {
+    let activity = member.reader.activity();
+    page.counter("etcd_mvcc_range_total", "Reads of a key or range.", activity.ranges.value());
+    page.counter("etcd_mvcc_put_total", "Puts applied.", activity.puts.value());
+    page.counter("etcd_mvcc_delete_total", "Deletions applied.", activity.deletes.value());
+    page.counter("etcd_mvcc_txn_total", "Transactions executed.", activity.txns.value());
+    page.gauge(
+        "etcd_debugging_mvcc_total_put_size_in_bytes",
+        "The size of the keys and values of all applied puts.",
+        activity.put_bytes.value(),
+    );
+    page.gauge(
+        "etcd_mvcc_db_open_read_transactions",
+        "The number of open views, for long reads and snapshots.",
+        member.reader.open_views() as u64,
+    );
+    page.counter(
+        "etcd_debugging_mvcc_db_compaction_keys_total",
+        "The number of versions that compactions have freed.",
+        activity.freed.value(),
+    );
+}
+
+fn logs(page: &mut Page, member: &LocalMember) {
+    page.counter(
+        "quorate_slow_requests_total",
+        "The number of slow requests, including those whose log line was suppressed.",
+        member.slow_log.total(),
+    );
+    page.counter(
+        "quorate_audit_lines_lost_total",
+        "The number of lines that could not be written to the audit log.",
+        member.audit_log.as_ref().map_or(0, |log| log.lost()),
+    );
+}
+
+fn security(page: &mut Page, security: &Security) {
+    for (port, tls) in &security.ports {
+        for expiry in tls.expiries() {
+            let time = expiry.not_after.duration_since(UNIX_EPOCH).unwrap_or_default();
+            let file = expiry.file.display().to_string();
+            page.add(
+                "quorate_tls_expiry_timestamp_seconds",
+                "The time at which the contents of a TLS file expire, in seconds since 1970.",
+                &[("port", port), ("kind", expiry.kind), ("file", &file)],
+                Sample::Gauge(time.as_secs_f64()),
+            );
+        }
+    }
+    let sum = |count: fn(&Tls) -> u64| security.ports.iter().map(|(_, tls)| count(tls)).sum();
+    page.counter(
+        "quorate_tls_reloads_total",
+        "The number of times that changed TLS files were loaded.",
+        sum(Tls::reloads),
+    );
+    page.counter(
+        "quorate_tls_reload_failures_total",
+        "The number of times that changed TLS files were rejected.",
+        sum(Tls::reload_failures),
+    );
+    page.gauge(
+        "quorate_unprotected_listeners",
+        "The number of listeners beyond loopback with clear text or unauthenticated peers.",
+        security.exposures.len() as u64,
+    );
+}
