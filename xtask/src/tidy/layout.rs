@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use super::Finding;
+use super::layers::SERVER;
 use super::source::{count_code, is_test_file};
 use super::tree::Tree;
 
@@ -15,10 +16,6 @@ const CODE_LINES_NOTED: usize = 400;
 const CODE_LINES_MAX: usize = 700;
 /// The maximum number of files and subfolders in a folder of Rust sources.
 const FOLDER_ENTRIES_MAX: usize = 12;
-/// The folder whose entries are the server's layers, which must not hide inside each other.
-const SERVER: &str = "crates/server/src";
-/// The maximum number of entries in [`SERVER`].
-const SERVER_ENTRIES_MAX: usize = 15;
 /// The prefix of the comment that states the reason.
 const REASON: &str = "// tidy: long file: ";
 
@@ -83,11 +80,9 @@ pub(super) fn large_folders(tree: &Tree) -> Vec<Finding> {
     let is_source = |entry: &&Path| entry.extension().is_some_and(|extension| extension == "rs");
     folders
         .iter()
-        .filter(|(_, entries)| entries.iter().any(is_source))
-        .filter(|(folder, entries)| {
-            let is_server = **folder == Path::new(SERVER);
-            entries.len() > if is_server { SERVER_ENTRIES_MAX } else { FOLDER_ENTRIES_MAX }
-        })
+        // The server has one entry for each layer, and the check of the layers lists them.
+        .filter(|(folder, _)| **folder != Path::new(SERVER))
+        .filter(|(_, entries)| entries.len() > FOLDER_ENTRIES_MAX && entries.iter().any(is_source))
         .map(|(folder, entries)| {
             let cause = format!("the folder has {} entries", entries.len());
             Finding::new(&folder.to_string_lossy(), 0, cause, "group or merge related files")

@@ -4,6 +4,7 @@
 //! the location, the cause and the fix.
 
 mod crates;
+mod layers;
 mod layout;
 mod lines;
 mod links;
@@ -70,6 +71,7 @@ fn check(tree: &Tree) -> Vec<Finding> {
         crates::reasons,
         crates::bare_core,
         crates::lints,
+        layers::upward,
         words::forbidden,
         words::impure,
         names::identifiers,
@@ -101,6 +103,7 @@ mod tests {
             ("Cargo.toml", "[workspace.dependencies]\nanyhow = \"1\"\n"),
             ("crates/raft/Cargo.toml", "[dependencies]\nquorate-log.workspace = true\n"),
             ("crates/raft/src/lib.rs", "fn f() { std::thread::sleep(d) } \n"),
+            ("crates/server/src/api/kv.rs", "use crate::grpc;\n"),
             ("README.md", "[gone](gone.md)\n"),
             ("crates/raft/src/trail.rs", "/// What it is.\nstruct Roster;\n"),
         ]);
@@ -109,6 +112,7 @@ mod tests {
             "Cargo.toml:2: anyhow has no reason",
             "raft must not depend on quorate-log",
             "raft has a dependency",
+            "api uses grpc",
             "lints",
             "trailing blank",
             "thread::sleep",

@@ -24,23 +24,28 @@ pub(super) fn is_test_file(path: &str) -> bool {
 
 /// Returns the number of code lines outside the file's test module.
 pub(super) fn count_code(text: &str) -> usize {
-    let mut lines = text.lines().peekable();
-    let mut count = 0;
-    while let Some(line) = lines.next() {
+    product_lines(text).len()
+}
+
+/// Returns the number and the code of each line outside the file's test module.
+pub(super) fn product_lines(text: &str) -> Vec<(usize, &str)> {
+    let mut lines = (1..).zip(text.lines()).peekable();
+    let mut found = Vec::new();
+    while let Some((number, line)) = lines.next() {
         let is_tests = line.starts_with("#[cfg(test)]")
-            && lines.peek().is_some_and(|next| next.starts_with("mod "));
+            && lines.peek().is_some_and(|(_, next)| next.starts_with("mod "));
         if is_tests {
             // Code after the test module is included again.
-            for line in lines.by_ref() {
+            for (_, line) in lines.by_ref() {
                 if line == "}" || line.ends_with(';') && line.starts_with("mod ") {
                     break;
                 }
             }
         } else if !code(line).trim().is_empty() {
-            count += 1;
+            found.push((number, code(line)));
         }
     }
-    count
+    found
 }
 
 #[cfg(test)]

@@ -1,0 +1,254 @@
+//! The check that each folder of the server uses only the rows below it. No two folders can then
+//! import each other.
+
+use std::collections::BTreeMap;
+use std::iter::Peekable;
+
+use super::Finding;
+use super::source::{is_test_file, product_lines};
+use super::tree::Tree;
+
+/// The folder whose entries are the layers.
+pub(super) const SERVER: &str = "crates/server/src";
+
+/// The server's folders from top to bottom. Tests may use any folder.
+const ROWS: [&[&str]; 9] = [
+    &["server"],
+    &["net"],
+    &["status"],
+    &["grpc", "rest", "gateway"],
+    &["api", "tasks"],
+    &["member"],
+    &["limits", "backup"],
+    &["metrics"],
+    &["common"],
+];
+
+/// The path of this file, for messages.
+const HERE: &str = "xtask/src/tidy/layers.rs";
+
+/// Finds uses of a folder in the same row or a higher one, and folders without a row.
+pub(super) fn upward(tree: &Tree) -> Vec<Finding> {
+    let exports = exports(tree.text(&format!("{SERVER}/lib.rs")).unwrap_or_default());
+    let mut findings = Vec::new();
+    for (path, text) in tree.ending(".rs").filter(|(path, _)| !is_test_file(path)) {
+        let Some(module) = module_of(path).filter(|module| module != &["lib"]) else { continue };
+        let folder = module[0];
+        let Some(row) = row_of(folder) else {
+            let fix = format!("move the file, or add {folder} to the rows in {HERE}");
+            findings.push(Finding::new(path, 0, format!("{folder} is in no layer"), fix));
+            continue;
+        };
+        for (line, name) in root_names(text, module.len()) {
+            let used = exports.get(name).copied().unwrap_or(name);
+            if matches!(name, "*" | "self") {
+                let cause = "the import of the crate's root hides which folders are used";
+                findings.push(Finding::new(path, line, cause, "import each item by name"));
+            } else if used != folder && row_of(used).is_some_and(|other| other <= row) {
+                let cause = format!("{folder} uses {used}, which is not below it");
+                let fix = "pass the value as an argument, or move the item to a lower folder";
+                findings.push(Finding::new(path, line, cause, fix));
+            }
+        }
+    }
+    findings
+}
+
+fn row_of(folder: &str) -> Option<usize> {
+    ROWS.iter().position(|row| row.contains(&folder))
+}
+
+/// Returns the module path of a file of the server.
+fn module_of(path: &str) -> Option<Vec<&str>> {
+    let file = path.strip_prefix(SERVER)?.strip_prefix('/')?.strip_suffix(".rs")?;
+    Some(file.strip_suffix("/mod").unwrap_or(file).split('/').collect())
+}
+
+/// Returns the folder of each name that `lib.rs` imports or re-exports.
+fn exports(lib: &str) -> BTreeMap<&str, &str> {
+    let named = paths(lib, 0).into_iter().filter_map(|Path { segments, alias, .. }| {
+        let folder = segments.iter().find(|name| !matches!(**name, "crate" | "self"))?;
+        Some((alias.or(segments.last().copied())?, *folder))
+    });
+    named.filter(|(_, folder)| row_of(folder).is_some()).collect()
+}
+
+/// Returns each name that a file takes from the crate's root, with its line. `depth` is the number
+/// of modules between the root and the file's items.
+fn root_names(text: &str, depth: usize) -> Vec<(usize, &str)> {
+    let mut names = Vec::new();
+    for Path { line, depth, segments, .. } in paths(text, depth) {
+        let segments = segments.strip_prefix(&["self"]).unwrap_or(&segments);
+        let parents = segments.iter().take_while(|name| **name == "super").count();
+        let rest = match segments {
+            ["crate", rest @ ..] => rest,
+            _ if parents == depth => &segments[parents..],
+            _ => continue,
+        };
+        names.push((line, rest.first().copied().unwrap_or("self")));
+    }
+    names
+}
+
+/// A path in the code. A list in braces yields one path for each of its items.
+#[derive(Clone)]
+struct Path<'a> {
+    line: usize,
+    /// The depth of the module in which the path occurs.
+    depth: usize,
+    segments: Vec<&'a str>,
+    alias: Option<&'a str>,
+}
+
+/// A word or a punctuation mark, with its line and the depth of its module.
+type Token<'a> = (usize, usize, &'a str);
+
+/// Returns the paths of a file that follow `use`, or that begin with `crate::` or `super::`.
+fn paths(text: &str, depth: usize) -> Vec<Path<'_>> {
+    let mut tokens = tokens(text, depth).into_iter().peekable();
+    let mut paths = Vec::new();
+    while let Some((line, depth, word)) = tokens.next() {
+        let segments = match word {
+            "use" => Vec::new(),
+            "crate" | "super" if take(&mut tokens, "::") => vec![word],
+            _ => continue,
+        };
+        expand(Path { line, depth, segments, alias: None }, &mut tokens, &mut paths);
+    }
+    paths
+}
+
+/// Reads the rest of `path`.
+fn expand<'a>(
+    mut path: Path<'a>,
+    tokens: &mut Peekable<impl Iterator<Item = Token<'a>>>,
+    paths: &mut Vec<Path<'a>>,
+) {
+    while let Some((line, _, word)) = tokens.next() {
+        if word == "{" {
+            while tokens.peek().is_some() && !take(tokens, "}") {
+                expand(path.clone(), tokens, paths);
+                take(tokens, ",");
+            }
+            return;
+        }
+        path.line = line;
+        path.segments.push(word);
+        if !take(tokens, "::") {
+            break;
+        }
+    }
+    if take(tokens, "as") {
+        path.alias = tokens.next().map(|(_, _, alias)| alias);
+    }
+    paths.push(path);
+}
+
+/// Consumes the next token if it is `word`.
+fn take<'a>(tokens: &mut Peekable<impl Iterator<Item = Token<'a>>>, word: &str) -> bool {
+    tokens.next_if(|(_, _, next)| *next == word).is_some()
+}
+
+/// Splits the code outside tests into tokens. Inline modules are recognized by rustfmt's layout.
+fn tokens(text: &str, depth: usize) -> Vec<Token<'_>> {
+    let (mut tokens, mut module_indents) = (Vec::new(), Vec::new());
+    for (line, code) in product_lines(text) {
+        let mut rest = code.trim();
+        let indent = code.len() - code.trim_start().len();
+        if rest.ends_with('{') && rest.rsplit(' ').nth(2) == Some("mod") {
+            module_indents.push(indent);
+        } else if rest == "}" && module_indents.last() == Some(&indent) {
+            module_indents.pop();
+        }
+        while let Some(first) = rest.chars().next() {
+            let length = match rest.find(|c: char| !c.is_alphanumeric() && c != '_') {
+                Some(0) if rest.starts_with("::") => 2,
+                Some(0) => first.len_utf8(),
+                end => end.unwrap_or(rest.len()),
+            };
+            tokens.push((line, depth + module_indents.len(), &rest[..length]));
+            rest = rest[length..].trim_start();
+        }
+    }
+    tokens
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIB: &str = "mod net;\npub use net::listen::{Listener, Scope as Range};\n\
+                       pub use self::common::Error;\npub const VERSION: &str = \"1\";\n";
+
+    /// Returns the line and the cause of each finding in one file of the server.
+    fn found(file: &str, text: &str) -> Vec<String> {
+        let (lib, path) = (format!("{SERVER}/lib.rs"), format!("{SERVER}/{file}"));
+        let findings = upward(&Tree::sample([(lib.as_str(), LIB), (path.as_str(), text)]));
+        findings.iter().map(|finding| format!("{}: {}", finding.line, finding.cause)).collect()
+    }
+
+    #[test]
+    fn a_folder_may_use_itself_and_lower_rows() {
+        let text = "use crate::api::{kv, net};\nuse crate::{Error, VERSION, member::server};\n\
+                    use super::grpc;\nuse std::net;\npub(crate) fn f() {}\npub(super) fn g() {}\n";
+        assert_eq!(found("api/kv.rs", text), [""; 0]);
+    }
+
+    #[test]
+    fn every_form_of_an_upward_path_is_found() {
+        for (file, text) in [
+            ("api/kv.rs", "use crate::net;"),
+            ("api/kv.rs", "pub(crate) use crate::net::router::Router as R;"),
+            ("api/kv.rs", "fn f() { g(crate::net::h::<u8>()) }"),
+            ("api/kv.rs", "use crate::{common::{a, b}, net::{self}, member};"),
+            ("api/kv.rs", "use {crate::net, std::fs};"),
+            ("api/kv.rs", "use super::super::net;"),
+            ("api/kv.rs", "use self::super::{super::net, leases};"),
+            ("api/mod.rs", "type T = super::net::T;"),
+            ("api/a/b.rs", "use super::super::super::{net, common};"),
+            ("api/kv.rs", "use crate::Listener;"),
+            ("api/kv.rs", "fn f(_: crate::Range) {}"),
+        ] {
+            assert_eq!(found(file, text), ["1: api uses net, which is not below it"], "{text}");
+        }
+    }
+
+    #[test]
+    fn a_finding_has_the_line_of_its_item() {
+        let text = "use crate::{\n    common,\n    grpc,\n};\n";
+        assert_eq!(found("api/kv.rs", text), ["3: api uses grpc, which is not below it"]);
+    }
+
+    #[test]
+    fn folders_in_one_row_may_not_use_each_other() {
+        assert_eq!(found("rest/kv.rs", "use crate::grpc;").len(), 1);
+        assert_eq!(found("grpc/kv.rs", "use crate::rest;").len(), 1);
+    }
+
+    #[test]
+    fn an_inline_module_is_one_level_deeper() {
+        let text = "mod a {\n    use super::net;\n    use super::super::grpc;\n}\nuse super::rest;";
+        let lines: Vec<_> = found("api/mod.rs", text).iter().map(|it| it[..1].to_owned()).collect();
+        assert_eq!(lines, ["3", "5"]);
+    }
+
+    #[test]
+    fn the_root_may_not_be_imported_whole() {
+        for text in ["use crate::*;", "use crate as root;", "use super::{self as root};"] {
+            assert_eq!(found("api/mod.rs", text).len(), 1, "{text}");
+        }
+    }
+
+    #[test]
+    fn comments_and_tests_may_name_any_folder() {
+        let text = "//! [`crate::net`]\n#[cfg(test)]\nmod tests {\n    use crate::net;\n}\n";
+        assert_eq!(found("api/kv.rs", text), [""; 0]);
+        assert_eq!(found("api/tests.rs", "use crate::net;"), [""; 0]);
+    }
+
+    #[test]
+    fn every_folder_needs_a_row() {
+        assert_eq!(found("extra/mod.rs", ""), ["0: extra is in no layer"]);
+        assert_eq!(found("extra.rs", ""), ["0: extra is in no layer"]);
+    }
+}
