@@ -46,7 +46,7 @@ const fn about(profile: Profile) -> &'static str {
         Profile::Storm => "all fault kinds at their maximum rates",
         Profile::Leases => "lease reads, with clock drift up to the configured limit",
         Profile::LeaseDrift => "lease reads, with drift above the limit; causes stale reads",
-        Profile::Coordination => "like standard, with watchers, expiring leases and locks",
+        Profile::Coordination => "like standard, but every run has watchers, leases and locks",
         Profile::Only(kind) => kind.about(),
     }
 }

@@ -66,8 +66,11 @@ impl BatchReport<'_> {
     /// Describes the coverage. Uncovered situations are listed only if there are few, because a
     /// short batch is expected to miss many.
     fn situations(&self) -> String {
-        let is_relevant =
-            |mark: &Mark| self.batch.profile == Profile::Coordination || !mark.needs_coordination();
+        let has_locks = matches!(
+            self.batch.profile,
+            Profile::Standard | Profile::Mixed | Profile::Coordination
+        );
+        let is_relevant = |mark: &Mark| has_locks || !mark.needs_coordination();
         let missing: Vec<_> = self.summary.marks.missing().filter(is_relevant).collect();
         let all = Mark::ALL.iter().copied().filter(is_relevant).count();
         let mut text = format!("  situations   {} of {all} covered", all - missing.len());

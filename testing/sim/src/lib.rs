@@ -28,4 +28,3 @@ pub use schedule::random::Random;
 pub use schedule::{Limits, Rates, Recording, Schedule, ScheduleError, Settings};
 pub use workload::{History, Request, Turn, Workload};
 pub use workloads::server::ServerWorkload;
-pub use workloads::store::StoreWorkload;

@@ -30,15 +30,16 @@ pub trait Workload: Clone + Debug + Sync {
     /// The answer to a query.
     type Answer: Clone + Debug + PartialEq;
 
-    /// The access to the store for the `coordination` profile. Only a built-in workload has one.
+    /// The access to the server's state for watchers, leases and locks. Only the built-in workload
+    /// has one.
     #[doc(hidden)]
-    const STORE: Option<StoreAccess<Self>> = None;
+    const SERVER: Option<ServerAccess<Self>> = None;
 
-    /// Adapts the workload to the settings of a run. Only the built-in workloads use this.
+    /// Adapts the workload to the settings of a run. Only the built-in workload uses this.
     #[doc(hidden)]
-    fn prepare(&mut self, _settings: &Settings) {}
+    fn prepare(&mut self, _settings: &Settings, _seed: u64) {}
 
-    /// Checks that an idle state machine has freed its garbage. Only the built-in workloads use
+    /// Checks that an idle state machine has freed its garbage. Only the built-in workload uses
     /// this.
     #[doc(hidden)]
     fn check_idle(&self, _machine: &Self::Machine) -> Result<(), String> {
@@ -67,7 +68,7 @@ pub trait Workload: Clone + Debug + Sync {
         Ok(())
     }
 
-    /// Returns the coverage mark for a response. Only the built-in workloads use this.
+    /// Returns the coverage mark for a response. Only the built-in workload uses this.
     #[doc(hidden)]
     fn mark(
         &self,
@@ -78,13 +79,14 @@ pub trait Workload: Clone + Debug + Sync {
     }
 }
 
-/// The conversions between a workload and the store inside it.
+/// The conversions between a workload and the server's state inside it.
 #[doc(hidden)]
 #[derive(Debug)]
-pub struct StoreAccess<W: Workload> {
-    pub(crate) store: fn(&mut W::Machine) -> &mut quorate_store::Store,
-    pub(crate) command: fn(quorate_store::Command) -> W::Command,
-    pub(crate) reply: fn(&Reply<W>) -> Option<&quorate_store::Reply>,
+pub struct ServerAccess<W: Workload> {
+    pub(crate) machine: fn(quorate_store::Store) -> W::Machine,
+    pub(crate) state: fn(&W::Machine) -> &quorate_state::ServerState,
+    pub(crate) command: fn(quorate_state::Entry) -> W::Command,
+    pub(crate) reply: fn(&Reply<W>) -> &quorate_state::Reply,
 }
 
 /// The reply type of a workload's state machine.
@@ -113,6 +115,21 @@ pub enum Request<C, Q> {
     Query(Q),
     /// A query that a member answers from its local state, which may be stale.
     LocalQuery(Q),
+}
+
+impl<C, Q> Request<C, Q> {
+    /// Converts the command or the query.
+    pub(crate) fn map<D, R>(
+        self,
+        command: impl FnOnce(C) -> D,
+        query: impl FnOnce(Q) -> R,
+    ) -> Request<D, R> {
+        match self {
+            Self::Command(it) => Request::Command(command(it)),
+            Self::Query(it) => Request::Query(query(it)),
+            Self::LocalQuery(it) => Request::LocalQuery(query(it)),
+        }
+    }
 }
 
 /// The response to a request.

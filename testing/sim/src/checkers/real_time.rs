@@ -59,33 +59,31 @@ mod tests {
 
     use super::*;
     use crate::checkers::Violation;
-    use crate::history::{self, Response as Store};
     use crate::workload::{Outcome, Response};
-    use crate::workloads::store::StoreWorkload;
+    use crate::workloads::server::{Command, Query, ServerWorkload};
 
-    type MakeQuery =
-        fn(history::Request) -> Request<crate::workloads::store::Change, history::Request>;
+    type MakeQuery = fn(Query) -> Request<Command, Query>;
+
+    /// Returns an outcome. The content of the response is irrelevant here.
+    fn returned(at: u64) -> Outcome<ServerWorkload> {
+        Outcome::Returned { at, response: Response::Reply(Err(quorate_state::Error::NoSpace)) }
+    }
 
     /// Returns a query that was answered from the state at `index`.
-    fn read(make_query: MakeQuery, invoked: u64, at: u64, index: u64) -> Operation<StoreWorkload> {
-        let range = history::Request::Range { first: 0, end: 1, at: None, serializable: false };
-        let response = Response::Answer(Store::FutureRevision);
-        let outcome = Outcome::Returned { at, response };
-        Operation { client: 0, invoked, request: make_query(range), outcome, index: Some(index) }
+    fn read(make_query: MakeQuery, invoked: u64, at: u64, index: u64) -> Operation<ServerWorkload> {
+        let request = make_query(Query::Status);
+        Operation { client: 0, invoked, request, outcome: returned(at), index: Some(index) }
     }
 
     /// Returns a command that was applied at `index`.
-    fn write(invoked: u64, at: Option<u64>, index: u64) -> Operation<StoreWorkload> {
-        let request = Request::Command(crate::workloads::store::Change::put(0, 0));
-        let outcome = match at {
-            // The content of the response is irrelevant here.
-            Some(at) => Outcome::Returned { at, response: Response::Answer(Store::Compacted) },
-            None => Outcome::Unknown { reply: None },
-        };
+    fn write(invoked: u64, at: Option<u64>, index: u64) -> Operation<ServerWorkload> {
+        let request =
+            Request::Command(quorate_state::Entry::new(quorate_auth::Command::Enable).into());
+        let outcome = at.map_or(Outcome::Unknown { reply: None }, returned);
         Operation { client: 0, invoked, request, outcome, index: Some(index) }
     }
 
-    fn is_good(history: &[Operation<StoreWorkload>]) -> bool {
+    fn is_good(history: &[Operation<ServerWorkload>]) -> bool {
         let result = catch_unwind(|| check(history));
         match result {
             Ok(()) => true,

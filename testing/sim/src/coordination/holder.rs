@@ -7,7 +7,8 @@ use bytes::Bytes;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::etcdserverpb::{PutRequest, WatchCreateRequest};
-use quorate_store::{Command, Error};
+use quorate_state::Operation;
+use quorate_store::Error;
 
 use super::requests::{GUARDED, LOCK, LOCK_END, delete, grant, range, revoke, txn};
 use super::{Answer, Cluster, WatchClient};
@@ -84,7 +85,7 @@ impl Holder {
         [LOCK, format!("{:x}", self.lease).as_bytes()].concat().into()
     }
 
-    fn command(&self, cluster: &mut Cluster) -> Option<Command> {
+    fn command(&self, cluster: &mut Cluster) -> Option<Operation> {
         let (key, lease) = (self.key(), self.lease);
         Some(match self.state {
             State::Granting => grant(lease, &mut cluster.random),
@@ -99,7 +100,7 @@ impl Holder {
                 let put = PutRequest { key: GUARDED.into(), value, ..Default::default() };
                 txn(Some((key, token)), vec![Request::RequestPut(put)], Vec::new())
             }
-            State::Unlocking => Command::DeleteRange(delete((key, Bytes::new()))),
+            State::Unlocking => Operation::DeleteRange(delete((key, Bytes::new()))),
             State::Revoking => revoke(lease),
         })
     }

@@ -14,7 +14,8 @@ mod server;
 mod watch_checker;
 mod watcher;
 
-use quorate_store::{Command, Reply, Store};
+use quorate_state::{Operation, Reply};
+use quorate_store::Store;
 
 use self::holder::Holder;
 use self::lifetimes::Moment;
@@ -56,7 +57,7 @@ pub(crate) struct Cluster {
 
 /// A command and its result.
 pub(crate) struct Call {
-    pub(crate) command: Command,
+    pub(crate) command: Operation,
     /// The leader that proposes an expiry. Other commands come from clients.
     pub(crate) proposal: Option<Proposal>,
     /// The reply, if it arrived in time.
@@ -82,9 +83,9 @@ impl Coordination {
         Self { cluster, watchers, holders, write_at: 0 }
     }
 
-    /// Configures the store of a starting member.
-    pub(crate) fn on_start(&mut self, member: usize, store: &mut Store) {
-        self.cluster.servers[member].start(store, &mut self.cluster.random);
+    /// Returns the store of a starting member.
+    pub(crate) fn on_start(&mut self, member: usize) -> Store {
+        self.cluster.servers[member].start(&mut self.cluster.random)
     }
 
     /// Records that a member has installed the snapshot of a peer.
@@ -144,7 +145,7 @@ impl Coordination {
 
 impl Cluster {
     /// Sends a command, and returns its operation number.
-    fn call(&mut self, command: Command) -> usize {
+    fn call(&mut self, command: Operation) -> usize {
         self.open.push(self.calls.len());
         self.calls.push(Call { command, proposal: None, reply: None, sent: self.now.clone() });
         self.calls.len() - 1

@@ -10,7 +10,8 @@ use quorate_proto::etcdserverpb::{Compare, PutRequest, ResponseHeader, TxnReques
 use quorate_proto::lessor::Expiry;
 use quorate_proto::mvccpb::event::EventType;
 use quorate_proto::mvccpb::{Event, KeyValue};
-use quorate_store::{Command, Error, Reader, Reply};
+use quorate_state::{Operation, Reply, Response as Applied};
+use quorate_store::{Error, Reader};
 
 use super::Call;
 use super::lifetimes::{End, Lifetimes};
@@ -60,15 +61,14 @@ impl Answer {
     pub(super) fn of(reply: &Reply) -> Result<Self, Error> {
         let mut answer = Self::default();
         let header: Option<ResponseHeader> = match reply.clone() {
-            Reply::Put(result) => result?.header,
-            Reply::DeleteRange(result) => result?.header,
-            Reply::Compact(result) => result?.header,
-            Reply::LeaseGrant(result) => result?.header,
-            Reply::LeaseRevoke(result) => result?.header,
-            Reply::LeasedTxn(_) => unreachable!("the clients choose the ids of their leases"),
-            Reply::Malformed(error) => return Err(error),
-            Reply::Txn(result) => {
-                let txn = result?;
+            Ok(Applied::Put(response)) => response.header,
+            Ok(Applied::DeleteRange(response)) => response.header,
+            Ok(Applied::Compact(response)) => response.header,
+            Ok(Applied::LeaseGrant(response)) => response.header,
+            Ok(Applied::LeaseRevoke(response)) => response.header,
+            Ok(Applied::Done(_)) => None,
+            Err(quorate_state::Error::Store(error)) => return Err(error),
+            Ok(Applied::Txn(txn)) => {
                 answer.has_failed = !txn.succeeded;
                 for operation in txn.responses {
                     if let Some(Response::ResponseRange(range)) = operation.response {
@@ -77,6 +77,7 @@ impl Answer {
                 }
                 txn.header
             }
+            Ok(_) | Err(_) => unreachable!("no request has the reply {reply:?}"),
         };
         Ok(Self { revision: header.unwrap_or_default().revision, ..answer })
     }
@@ -105,7 +106,9 @@ impl Model {
     pub(super) fn apply(&mut self, call: &Call, reply: Option<&Reply>, marks: &mut Marks) {
         let result = self.execute(call, marks);
         self.finish_revision();
-        let expected = result.map(|answer| Answer { revision: self.revision(), ..answer });
+        // The reply to an expiry has no header.
+        let revision = if call.proposal.is_some() { 0 } else { self.revision() };
+        let expected = result.map(|answer| Answer { revision, ..answer });
         let Some(answer) = reply.map(Answer::of) else { return };
         ensure!(
             answer == expected,
@@ -137,30 +140,31 @@ impl Model {
         );
     }
 
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the clients send no other operation")]
     fn execute(&mut self, call: &Call, marks: &mut Marks) -> Result<Answer, Error> {
         match &call.command {
-            Command::Put(put) => self.check_lease(put.lease).map(|()| self.put(put))?,
-            Command::DeleteRange(delete) => self.delete(&delete.key, &delete.range_end),
-            Command::Txn(txn) => return self.txn(txn),
-            Command::Compact(compact) if compact.revision <= self.compacted => {
+            Operation::Put(put) => self.check_lease(put.lease).map(|()| self.put(put))?,
+            Operation::DeleteRange(delete) => self.delete(&delete.key, &delete.range_end),
+            Operation::Txn(txn) => return self.txn(txn),
+            Operation::Compact(compact) if compact.revision <= self.compacted => {
                 return Err(Error::Compacted);
             }
-            Command::Compact(compact) if self.revision() < compact.revision => {
+            Operation::Compact(compact) if self.revision() < compact.revision => {
                 return Err(Error::FutureRevision);
             }
-            Command::Compact(compact) => self.compacted = compact.revision,
-            Command::LeaseGrant(grant) if self.leases.get(grant.id).is_some() => {
+            Operation::Compact(compact) => self.compacted = compact.revision,
+            Operation::LeaseGrant(grant) if self.leases.get(grant.id).is_some() => {
                 return Err(Error::LeaseExists);
             }
-            Command::LeaseGrant(grant) => {
+            Operation::LeaseGrant(grant) => {
                 self.leases.grant(grant.id, grant.ttl, (self.index, self.term), call.sent.clone());
             }
-            Command::LeaseRevoke(revoke) => {
+            Operation::LeaseRevoke(revoke) => {
                 self.check_lease(revoke.id)?;
                 self.end_lease(revoke.id, None);
             }
-            Command::NewLease(_) => unreachable!("the clients choose the ids of their leases"),
-            Command::Expire(expiry) => self.expire(expiry, call, marks),
+            Operation::Expire(expiry) => self.expire(expiry, call, marks),
+            other => unreachable!("no client sends {other:?}"),
         }
         Ok(Answer::default())
     }

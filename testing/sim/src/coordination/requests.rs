@@ -8,7 +8,7 @@ use quorate_proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
     PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
 };
-use quorate_store::Command;
+use quorate_state::Operation;
 
 use super::Cluster;
 use crate::schedule::{Random, wide};
@@ -30,12 +30,12 @@ pub(super) fn delete((key, range_end): (Bytes, Bytes)) -> DeleteRangeRequest {
     DeleteRangeRequest { key, range_end, prev_kv: false }
 }
 
-pub(super) fn grant(id: i64, random: &mut Random) -> Command {
-    Command::LeaseGrant(LeaseGrantRequest { id, ttl: random.between(1, 4).cast_signed() })
+pub(super) fn grant(id: i64, random: &mut Random) -> Operation {
+    Operation::LeaseGrant(LeaseGrantRequest { id, ttl: random.between(1, 4).cast_signed() })
 }
 
-pub(super) fn revoke(id: i64) -> Command {
-    Command::LeaseRevoke(LeaseRevokeRequest { id })
+pub(super) fn revoke(id: i64) -> Operation {
+    Operation::LeaseRevoke(LeaseRevokeRequest { id })
 }
 
 /// Returns a transaction, whose optional condition is the create revision of a key.
@@ -43,7 +43,7 @@ pub(super) fn txn(
     condition: Option<(Bytes, i64)>,
     success: Vec<Request>,
     failure: Vec<Request>,
-) -> Command {
+) -> Operation {
     let compare = condition.map(|(key, revision)| Compare {
         key,
         target: CompareTarget::Create.into(),
@@ -52,15 +52,15 @@ pub(super) fn txn(
     });
     let [success, failure] = [success, failure]
         .map(|all| all.into_iter().map(|one| RequestOp { request: Some(one) }).collect());
-    Command::Txn(TxnRequest { compare: compare.into_iter().collect(), success, failure })
+    Operation::Txn(TxnRequest { compare: compare.into_iter().collect(), success, failure })
 }
 
 /// Returns a command that does not touch the lock's keys.
-pub(super) fn random_write(cluster: &mut Cluster) -> Command {
+pub(super) fn random_write(cluster: &mut Cluster) -> Operation {
     // These leases are never renewed, and their few ids are often reused.
     let id = -cluster.random.between(1, 3).cast_signed();
     match cluster.random.below(100) {
-        0..45 => Command::Put(random_put(cluster, cluster.settings.value_bytes)),
+        0..45 => Operation::Put(random_put(cluster, cluster.settings.value_bytes)),
         45..65 => {
             let mut puts: Vec<_> = (0..4).map(|_| random_put(cluster, 8)).collect();
             // The order of the events then differs from the order of their keys.
@@ -74,10 +74,10 @@ pub(super) fn random_write(cluster: &mut Cluster) -> Command {
             }
             txn(None, requests, Vec::new())
         }
-        65..86 => Command::DeleteRange(delete(random_range(cluster))),
+        65..86 => Operation::DeleteRange(delete(random_range(cluster))),
         86..94 => grant(id, &mut cluster.random),
         94..97 => revoke(id),
-        _ => Command::Compact(CompactionRequest { revision: past(cluster), physical: false }),
+        _ => Operation::Compact(CompactionRequest { revision: past(cluster), physical: false }),
     }
 }
 

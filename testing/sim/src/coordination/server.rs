@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use quorate_proto::lessor::TimerQuery;
 use quorate_raft::ReadTicket;
-use quorate_store::{Command, Lessor, Reader, Store, WatchLimits};
+use quorate_state::Operation;
+use quorate_store::{Lessor, Reader, Store, WatchLimits};
 
 use super::requests::{grant, revoke};
 use super::{Cluster, Moment, Proposal};
@@ -57,7 +58,7 @@ pub(crate) struct Round {
 }
 
 impl Server {
-    pub(super) fn start(&mut self, store: &mut Store, random: &mut Random) {
+    pub(super) fn start(&mut self, random: &mut Random) -> Store {
         let mut limit = |min, max| usize::try_from(random.magnitude(min, max)).expect("small");
         let limits = WatchLimits {
             recent_bytes_max: limit(200, 200_000),
@@ -65,10 +66,11 @@ impl Server {
             search_events_max: limit(1, 100),
             ..WatchLimits::STANDARD
         };
-        *store = Store::new().with_watch_limits(limits);
+        let store = Store::new().with_watch_limits(limits);
         // A grace period would hide early expiries.
-        let store = Some((store.reader(), store.lessor(Duration::ZERO)));
-        *self = Self { store, ..Self::default() };
+        let handles = Some((store.reader(), store.lessor(Duration::ZERO)));
+        *self = Self { store: handles, ..Self::default() };
+        store
     }
 
     pub(super) fn reader(&self) -> &Reader {
@@ -131,7 +133,7 @@ impl LeaseTasks<'_> {
         };
         if !expiry.leases.is_empty() {
             let id = expiry.leases[0].id;
-            let (call, delay) = (cluster.call(Command::Expire(expiry)), cluster.delay());
+            let (call, delay) = (cluster.call(Operation::Expire(expiry)), cluster.delay());
             let proposal = Proposal { member: self.member, delay, applied: process.applied };
             cluster.calls[call].proposal = Some(proposal);
             server.expiry = Some(call);

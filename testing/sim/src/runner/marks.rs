@@ -246,6 +246,14 @@ marks! {
     RehearsedQuarantine = "such a copy replaced its damaged log",
     KeyEvicted = "an idempotency key was evicted",
     SteadyFiles = "the files of an idle member were checked after two snapshots",
+    // Users, alarms and acknowledgements.
+    WriteDenied = "apply denied an entry for lack of a permission",
+    OldIdentity = "apply denied an entry because its credentials were obsolete",
+    ReadDenied = "a member denied a read",
+    RejectedByAlarm = "an alarm rejected an entry",
+    Acknowledged = "a consumer acknowledged its deliveries",
+    AckTooLate = "an acknowledgement named a delivery that was not in flight",
+    DeliveredAgain = "a message was delivered again",
     // Watchers, leases and locks. These marks must be the last ones.
     WatchEvents = "a watcher received events",
     WatchSearched = "a watcher was behind the recent events, and searched the history",

@@ -287,6 +287,7 @@ const SETTINGS: &[fn(&mut Schedule)] = &[
     |schedule| schedule.settings.session_bytes = plain(&schedule.settings).session_bytes,
     |schedule| schedule.settings.reply_bytes = plain(&schedule.settings).reply_bytes,
     |schedule| schedule.settings.limits = Limits::STANDARD,
+    |schedule| schedule.settings.users = false,
     |schedule| schedule.settings.all_requests = false,
     |schedule| schedule.settings.key_bytes = 0,
     |schedule| schedule.settings.one_read = false,

@@ -21,6 +21,9 @@ const HOUR: Time = 3600 * SECOND;
 /// The length of the period during which all damage hits the same disk.
 const VICTIM_TIME: Time = 20 * SECOND;
 
+/// The operations per second of a client with watchers. The lock adds its own operations.
+const COORDINATION_OPERATIONS: u64 = 12;
+
 /// The frequency of a fault kind, from 0 (never) to 100 (the maximum).
 type Intensity = u64;
 
@@ -80,6 +83,9 @@ pub(crate) fn generate(profile: &Profile, seed: u64, duration: Option<Time>) -> 
     draw_limits(&mut generator.settings, &mut Random::new(seed, 28));
     draw_requests(&mut generator.settings, &mut Random::new(seed, 29));
     generator.draw_slow_work(&mut Random::new(seed, 30));
+    if matches!(profile, Profile::Standard | Profile::Mixed) {
+        draw_clients(&mut generator.settings, &mut Random::new(seed, 52));
+    }
     let rates = generator.rates();
     for kind in Kind::ALL {
         generator.faults_of(*kind);
@@ -126,8 +132,7 @@ fn settings(profile: &Profile, random: &mut Random) -> Settings {
         in_order: random.below(3) == 0,
         disk: random.magnitude(50, slowest),
         death_is_noticed: random.below(4) > 0,
-        // The lock adds its own operations.
-        operations: if coordination { 12 } else { 25 },
+        operations: if coordination { COORDINATION_OPERATIONS } else { 25 },
         outstanding: usize::try_from(random.magnitude(2, 16)).expect("small"),
         request_timeout: random.magnitude(election_timeout, 8 * SECOND),
         keys: u16::try_from(random.magnitude(3, 60)).expect("small"),
@@ -156,6 +161,7 @@ fn settings(profile: &Profile, random: &mut Random) -> Settings {
         cut_is_noticed: false,
         coordination,
         all_requests: false,
+        users: false,
         key_bytes: 0,
         one_read: false,
         slow_jobs: 0,
@@ -200,6 +206,24 @@ fn draw_requests(settings: &mut Settings, random: &mut Random) {
     limits.txn_ops = draw(4, 64).map_or(limits.txn_ops, narrow);
     limits.txn_keys = draw(8, 8 + 4 * keys).map_or(limits.txn_keys, narrow);
     limits.reply_bytes = draw(100, 1000 + 50 * keys).map_or(limits.reply_bytes, narrow);
+}
+
+/// Replaces the simple clients in half of their runs: with users and alarms, or with watchers,
+/// leases and locks.
+fn draw_clients(settings: &mut Settings, random: &mut Random) {
+    if settings.all_requests {
+        return;
+    }
+    // Client leases would not survive slow disks, and shared idempotency keys reject most writes.
+    let can_coordinate = settings.slow_writes == 0
+        && settings.limits.idempotency_keys == Limits::STANDARD.idempotency_keys;
+    match random.below(4) {
+        0 => (settings.all_requests, settings.users) = (true, true),
+        1 if can_coordinate => {
+            (settings.coordination, settings.operations) = (true, COORDINATION_OPERATIONS);
+        }
+        _ => {}
+    }
 }
 
 fn narrow(number: u64) -> usize {

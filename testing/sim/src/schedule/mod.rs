@@ -20,7 +20,7 @@ pub(crate) use profile::Profile;
 pub(crate) use random::{MILLION, Random, mix};
 
 /// The version of the format. Increase it if an old file would produce a different run.
-pub(crate) const VERSION: u32 = 9;
+pub(crate) const VERSION: u32 = 10;
 
 /// The maximum number of initial members.
 pub(crate) const MEMBERS_MAX: usize = 7;
@@ -143,6 +143,8 @@ pub struct Settings {
     pub coordination: bool,
     /// If true, those clients use every option of etcd's KV API, and also send invalid requests.
     pub all_requests: bool,
+    /// If true, those clients also change users, roles and alarms, and act as those users.
+    pub users: bool,
     /// The maximum padding of a key in such requests.
     pub key_bytes: usize,
     /// If true, a member has one linearizable read in flight, so no later read hides a lost one.

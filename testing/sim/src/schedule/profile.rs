@@ -23,8 +23,8 @@ pub enum Profile {
     /// Like `Leases`, but clocks exceed the bound. The resulting stale reads show that the bound is
     /// needed.
     LeaseDrift,
-    /// Clients use watches, leases and locks. The faults are those of `Standard`, with more
-    /// changes of leaders.
+    /// Every run has watches, leases and locks, which only some runs of `Standard` have. Leaders
+    /// also change more often.
     Coordination,
     /// One kind of fault at its maximum frequency.
     Only(Kind),

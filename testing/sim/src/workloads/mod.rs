@@ -1,5 +1,7 @@
-//! The built-in workloads.
+//! The built-in workload. [`server`] combines the clients and models of the other modules.
 
 mod requests;
 pub(crate) mod server;
-pub(crate) mod store;
+mod store;
+mod topics;
+mod users;

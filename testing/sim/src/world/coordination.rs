@@ -20,7 +20,9 @@ impl<W: Workload> World<W> {
 
     /// Reports the state of the members, the applied commands and the replies.
     pub(crate) fn update_coordination(&mut self) {
-        let (Some(coordination), Some(access)) = (&mut self.coordination, W::STORE) else { return };
+        let (Some(coordination), Some(access)) = (&mut self.coordination, W::SERVER) else {
+            return;
+        };
         let cluster = &mut coordination.cluster;
         (cluster.now.at, cluster.is_closing) = (self.now, self.is_closing);
         for (member, here) in self.members.iter().enumerate() {
@@ -39,13 +41,13 @@ impl<W: Workload> World<W> {
         for call in cluster.open.extract_if(.., |call| !self.clients.is_open(*call)) {
             let outcome = &self.clients.history[call].outcome;
             if let Outcome::Returned { response: Response::Reply(reply), .. } = outcome {
-                cluster.calls[call].reply = (access.reply)(reply).cloned();
+                cluster.calls[call].reply = Some((access.reply)(reply).clone());
             }
         }
         let log = self.applied_log.borrow();
         for (index, applied) in log.effects_after(coordination.applied()) {
             let call = usize::try_from(applied.operation).expect("operations are few");
-            let reply = log.reply_to(call).and_then(access.reply);
+            let reply = log.reply_to(call).map(access.reply);
             coordination.on_applied(index, applied.term.value(), call, reply);
         }
     }
@@ -54,7 +56,7 @@ impl<W: Workload> World<W> {
     fn send_call(&mut self) -> Option<()> {
         let (operation, settings) = (self.clients.operations(), &self.schedule.settings);
         let call = self.coordination.as_ref()?.cluster.calls.get(operation)?;
-        let request = Request::Command((W::STORE?.command)(call.command.clone()));
+        let request = Request::Command((W::SERVER?.command)(call.command.clone().into()));
         let client = operation % self.clients.count();
         self.queue.push(self.now + settings.request_timeout, Event::GiveUp { operation });
         if let Some(proposal) = call.proposal {

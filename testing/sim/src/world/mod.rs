@@ -169,8 +169,8 @@ impl<W: Workload> World<W> {
     ) -> Self {
         let settings = &schedule.settings;
         let (seed, all) = (schedule.seed, settings.all());
-        let is_coordinated = settings.coordination && settings.clients > 0 && W::STORE.is_some();
-        workload.prepare(settings);
+        let is_coordinated = settings.coordination && settings.clients > 0 && W::SERVER.is_some();
+        workload.prepare(settings, seed);
         let mut world = Self {
             now: 0,
             queue: Queue::new(),

@@ -42,11 +42,11 @@ impl<W: Workload> World<W> {
         self.read_identity(member);
         let setup = self.setup_of(member, self.members[member].id);
         let here = &mut self.members[member];
-        let (mut machine, bounds) =
-            (self.clients.workload().machine(), limits(&self.schedule.settings));
-        if let (Some(coordination), Some(access)) = (&mut self.coordination, W::STORE) {
-            coordination.on_start(member, (access.store)(&mut machine));
-        }
+        let machine = match (&mut self.coordination, W::SERVER) {
+            (Some(coordination), Some(access)) => (access.machine)(coordination.on_start(member)),
+            _ => self.clients.workload().machine(),
+        };
+        let bounds = limits(&self.schedule.settings);
         let machine = Machine::new(member + 1, machine, bounds, Rc::clone(&self.applied_log));
         here.disk.limit_space(here.space);
         here.is_fresh = true;

@@ -9,5 +9,6 @@ mod membership;
 mod own_machine;
 mod sessions;
 mod shrink;
+mod users;
 
 const SECOND: u64 = 1_000_000;

@@ -2,13 +2,14 @@
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::compare::TargetUnion;
-use quorate_proto::etcdserverpb::request_op::Request as Operation;
+use quorate_proto::etcdserverpb::request_op::Request as Step;
 use quorate_proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
     PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use quorate_proto::mvccpb::KeyValue;
-use quorate_store::{Command, LEASE_TTL_MAX, Reply, is_read_only};
+use quorate_state::{Operation, Response};
+use quorate_store::{LEASE_TTL_MAX, is_read_only};
 
 use super::validate::DEPTH_MAX;
 use super::{Answer, Query, check_command};
@@ -47,20 +48,20 @@ impl Generator {
         &mut self,
         random: &mut Random,
         settings: &Settings,
-    ) -> Request<Command, Query> {
+    ) -> Request<Operation, Query> {
         let centre = random.below(u64::from(settings.keys));
         let needs_keys = 60 < settings.keys && self.filled < u64::from(settings.keys);
         let mut draw = Draw { known: self, random, settings, centre };
         let command = match draw.random.below(100) {
-            0..10 if needs_keys => Command::Txn(draw.fill()),
-            0..22 => Command::Put(draw.put()),
-            22..27 => Command::DeleteRange(draw.delete()),
-            27..54 => Command::Txn(draw.txn(2, true)),
-            54 => Command::Txn(draw.fill()),
-            55 if draw.one_in(4) => Command::Txn(draw.deep()),
-            55..57 => Command::Compact(draw.compact()),
+            0..10 if needs_keys => Operation::Txn(draw.fill()),
+            0..22 => Operation::Put(draw.put()),
+            22..27 => Operation::DeleteRange(draw.delete()),
+            27..54 => Operation::Txn(draw.txn(2, true)),
+            54 => Operation::Txn(draw.fill()),
+            55 if draw.one_in(4) => Operation::Txn(draw.deep()),
+            55..57 => Operation::Compact(draw.compact()),
             57..59 => draw.lease_command(),
-            59..68 => Command::Txn(draw.txn(1, false)),
+            59..68 => Operation::Txn(draw.txn(1, false)),
             _ => {
                 let request = draw.range();
                 let is_local = request.serializable;
@@ -68,24 +69,19 @@ impl Generator {
                 return if is_local { Request::LocalQuery(query) } else { Request::Query(query) };
             }
         };
-        match command {
-            Command::Txn(request) if is_read_only(&request) => Request::Query(Query::Txn(request)),
-            command if check_command(&command, &settings.limits).is_err() => {
-                Request::LocalQuery(Query::Invalid(command))
-            }
-            Command::Put(_)
-            | Command::DeleteRange(_)
-            | Command::Txn(_)
-            | Command::Compact(_)
-            | Command::LeaseGrant(_)
-            | Command::NewLease(_)
-            | Command::LeaseRevoke(_)
-            | Command::Expire(_) => Request::Command(command),
+        if let Operation::Txn(request) = &command
+            && is_read_only(request)
+        {
+            Request::Query(Query::Txn(request.clone()))
+        } else if check_command(&command, &settings.limits).is_err() {
+            Request::LocalQuery(Query::Invalid(command))
+        } else {
+            Request::Command(command)
         }
     }
 
-    pub(crate) fn on_reply(&mut self, reply: &Reply) {
-        if let Reply::Put(Ok(response)) = reply {
+    pub(crate) fn on_response(&mut self, response: &Response) {
+        if let Response::Put(response) = response {
             self.revision = self.revision.max(response.header.map_or(0, |it| it.revision));
         }
     }
@@ -254,13 +250,13 @@ impl Draw<'_> {
         CompactionRequest { revision, physical: self.one_in(2) }
     }
 
-    fn lease_command(&mut self) -> Command {
+    fn lease_command(&mut self) -> Operation {
         let id = 1 + self.below(3);
         if self.one_in(4) {
-            return Command::LeaseRevoke(LeaseRevokeRequest { id });
+            return Operation::LeaseRevoke(LeaseRevokeRequest { id });
         }
         let ttl = if self.one_in(4) { LEASE_TTL_MAX + self.below(2) } else { 1 + self.below(9) };
-        Command::LeaseGrant(LeaseGrantRequest { id, ttl })
+        Operation::LeaseGrant(LeaseGrantRequest { id, ttl })
     }
 
     fn compare(&mut self) -> Compare {
@@ -292,10 +288,10 @@ impl Draw<'_> {
         let count = self.random.below(4);
         let operation = |_| match self.random.below(200) {
             0 => None,
-            1..25 if depth > 0 => Some(Operation::RequestTxn(self.txn(depth - 1, writes))),
-            25..100 if writes => Some(Operation::RequestPut(self.put())),
-            100..135 if writes => Some(Operation::RequestDeleteRange(self.delete())),
-            _ => Some(Operation::RequestRange(self.range())),
+            1..25 if depth > 0 => Some(Step::RequestTxn(self.txn(depth - 1, writes))),
+            25..100 if writes => Some(Step::RequestPut(self.put())),
+            100..135 if writes => Some(Step::RequestDeleteRange(self.delete())),
+            _ => Some(Step::RequestRange(self.range())),
         };
         (0..count).map(operation).map(|request| RequestOp { request }).collect()
     }
@@ -316,23 +312,23 @@ impl Draw<'_> {
         let lease = self.lease();
         let put = |number| {
             let key = self.numbered((first + number * stride) % keys);
-            Operation::RequestPut(PutRequest { key, lease, ..PutRequest::default() })
+            Step::RequestPut(PutRequest { key, lease, ..PutRequest::default() })
         };
         let mut success: Vec<_> = (0..count).map(put).collect();
-        success.extend(self.one_in(3).then(|| Operation::RequestRange(self.range())));
+        success.extend(self.one_in(3).then(|| Step::RequestRange(self.range())));
         only(success)
     }
 
     /// Returns a put in transactions that are nested about as deeply as allowed.
     fn deep(&mut self) -> TxnRequest {
         let depth = DEPTH_MAX - 1 + self.random.index(3);
-        let innermost = only(vec![Operation::RequestPut(self.put())]);
-        (1..depth).fold(innermost, |inner, _| only(vec![Operation::RequestTxn(inner)]))
+        let innermost = only(vec![Step::RequestPut(self.put())]);
+        (1..depth).fold(innermost, |inner, _| only(vec![Step::RequestTxn(inner)]))
     }
 }
 
 /// Returns a transaction without comparisons.
-fn only(operations: Vec<Operation>) -> TxnRequest {
+fn only(operations: Vec<Step>) -> TxnRequest {
     let success = operations.into_iter().map(|it| RequestOp { request: Some(it) }).collect();
     TxnRequest { success, ..TxnRequest::default() }
 }

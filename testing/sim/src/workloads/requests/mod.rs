@@ -7,14 +7,16 @@ mod generate;
 mod model;
 mod validate;
 
+use quorate_auth::Access;
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
-use quorate_store::{Command, Error, Reply, Store, check};
+use quorate_state::Operation;
+use quorate_store::{Error, Store, check};
 
 use crate::runner::Mark;
 use crate::schedule::Limits;
 
-pub(crate) use generate::Generator;
-use model::Model;
+pub(super) use generate::Generator;
+pub(super) use model::Model;
 
 /// A request that bypasses the log.
 #[derive(Clone, Debug)]
@@ -24,7 +26,7 @@ pub enum Query {
     /// A read-only transaction.
     Txn(TxnRequest),
     /// A command that a server rejects before it proposes it.
-    Invalid(Command),
+    Invalid(Operation),
 }
 
 /// The answer to a [`Query`].
@@ -36,26 +38,36 @@ pub enum Answer {
     Txn(TxnResponse),
     /// The reason for a rejection.
     Error(Error),
+    /// A valid command was rejected as invalid. Only the model gives this answer.
+    Valid,
 }
 
-/// An operation with its result.
-#[derive(Debug)]
-pub(crate) enum Exchange<'a> {
-    Command(&'a Command, &'a Reply),
-    Query(&'a Query, &'a Answer),
+impl Query {
+    /// Returns the rights that a server requires.
+    pub(super) fn access(&self) -> Access<'_> {
+        match self {
+            Self::Range(range) => Access::Read(&range.key, &range.range_end),
+            Self::Txn(txn) => Access::Txn(txn),
+            Self::Invalid(_) => Access::Public,
+        }
+    }
+}
+
+impl Answer {
+    pub(super) fn error(&self) -> Option<Error> {
+        if let Self::Error(error) = self { Some(*error) } else { None }
+    }
 }
 
 /// Validates a command as a server does.
-fn check_command(command: &Command, limits: &Limits) -> Result<(), Error> {
+#[expect(clippy::wildcard_enum_match_arm, reason = "the store validates no other operation")]
+fn check_command(command: &Operation, limits: &Limits) -> Result<(), Error> {
     match command {
-        Command::Put(request) => check::put(request),
-        Command::DeleteRange(request) => check::delete_range(request),
-        Command::Txn(request) => check_txn(request, limits),
-        Command::Compact(request) => check::compact(request),
-        Command::LeaseGrant(_)
-        | Command::NewLease(_)
-        | Command::LeaseRevoke(_)
-        | Command::Expire(_) => Ok(()),
+        Operation::Put(request) => check::put(request),
+        Operation::DeleteRange(request) => check::delete_range(request),
+        Operation::Txn(request) => check_txn(request, limits),
+        Operation::Compact(request) => check::compact(request),
+        _ => Ok(()),
     }
 }
 
@@ -78,31 +90,10 @@ pub(crate) fn answer(store: &Store, query: &Query, limits: &Limits) -> Answer {
     answer.unwrap_or_else(Answer::Error)
 }
 
-/// Compares the results of operations, in log order, with those of the model.
-pub(crate) fn check<'a>(
-    exchanges: impl Iterator<Item = Exchange<'a>>,
-    limits: &Limits,
-) -> Result<(), String> {
-    let mut model = Model::new(*limits);
-    for exchange in exchanges {
-        let expected = match exchange {
-            Exchange::Command(command, reply) => {
-                if let Err(error) = validate::command(command, limits) {
-                    return Err(format!("{command:?} was accepted; the model expects {error:?}"));
-                }
-                let expected = model.apply(command);
-                (expected != *reply).then(|| format!("{expected:?}"))
-            }
-            Exchange::Query(query, answer) => {
-                let expected = model.answer(query);
-                (expected.as_ref() != Some(answer)).then(|| format!("{expected:?}"))
-            }
-        };
-        if let Some(expected) = expected {
-            return Err(format!("the model expects {expected:.2000} for {exchange:?}"));
-        }
-    }
-    Ok(())
+/// Checks that a command in the log is valid according to the model.
+pub(crate) fn check_accepted(command: &Operation, limits: &Limits) -> Result<(), String> {
+    validate::command(command, limits)
+        .map_err(|error| format!("{command:?} was accepted; the model expects {error:?}"))
 }
 
 /// Returns the coverage mark for an error.

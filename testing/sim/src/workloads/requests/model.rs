@@ -16,7 +16,8 @@ use quorate_proto::etcdserverpb::{
     ResponseOp, TxnRequest, TxnResponse,
 };
 use quorate_proto::mvccpb::KeyValue;
-use quorate_store::{Command, Error, LEASE_TTL_MAX, Reader, Reply};
+use quorate_state::{Operation, Response as Applied};
+use quorate_store::{Error, LEASE_TTL_MAX, Reader};
 
 use super::validate::{self, require};
 use super::{Answer, Query};
@@ -26,7 +27,7 @@ use crate::schedule::Limits;
 const VALUE_BLOCK: usize = 256;
 
 #[derive(Debug)]
-pub(super) struct Model {
+pub(crate) struct Model {
     /// The versions of each key, oldest first. A tombstone has the version 0.
     keys: BTreeMap<Bytes, Vec<KeyValue>>,
     revision: i64,
@@ -48,53 +49,33 @@ struct Branch<'a> {
 }
 
 impl Model {
-    pub(super) fn new(limits: Limits) -> Self {
+    pub(crate) fn new(limits: Limits) -> Self {
         let (keys, leases, written) = Default::default();
         let (left, too_large) = ((0, 0), Error::ReplyTooLarge);
         Self { keys, revision: 1, compacted: -1, leases, limits, written, left, too_large }
     }
 
-    pub(super) fn apply(&mut self, command: &Command) -> Reply {
+    pub(crate) fn apply(&mut self, operation: &Operation) -> Result<Applied, Error> {
         let Limits { txn_keys, reply_bytes, .. } = self.limits;
         (self.left, self.too_large) = ((txn_keys, reply_bytes), Error::ReplyTooLarge);
-        match command {
-            Command::Put(request) => {
-                self.left.1 = usize::MAX;
-                // Unlike in a transaction, a missing lease has priority over a missing key.
-                let checked = self.check_lease(request).and_then(|()| self.check_put(request));
-                Reply::Put(self.atomically(|model| checked.and_then(|()| model.put(request))))
-            }
-            Command::DeleteRange(request) => {
-                Reply::DeleteRange(self.atomically(|model| model.delete(request)))
-            }
-            Command::Txn(request) => Reply::Txn(self.atomically(|model| model.txn(request))),
-            Command::Compact(request) => Reply::Compact(self.atomically(|model| {
-                require(model.compacted < request.revision, Error::Compacted)?;
-                require(request.revision <= model.revision, Error::FutureRevision)?;
-                model.compacted = request.revision;
-                Ok(CompactionResponse { header: model.header() })
-            })),
-            Command::LeaseGrant(request) => Reply::LeaseGrant(self.atomically(|model| {
-                let (id, ttl) = (request.id, request.ttl);
-                require(ttl <= LEASE_TTL_MAX, Error::LeaseTtlTooLarge)?;
-                require(model.leases.insert(id), Error::LeaseExists)?;
-                Ok(LeaseGrantResponse { header: model.header(), id, ttl, error: String::new() })
-            })),
-            Command::LeaseRevoke(request) => Reply::LeaseRevoke(self.atomically(|model| {
-                require(model.leases.remove(&request.id), Error::LeaseNotFound)?;
-                let all = model.live(&Bytes::new(), b"\0", model.revision);
-                let attached = all.filter(|pair| pair.lease == request.id);
-                let attached: Vec<Bytes> = attached.map(|pair| pair.key.clone()).collect();
-                attached.into_iter().for_each(|key| model.push(KeyValue { key, ..tombstone() }));
-                Ok(LeaseRevokeResponse { header: model.header() })
-            })),
-            Command::NewLease(_) => unreachable!("the clients choose the ids of their leases"),
-            Command::Expire(_) => unreachable!("no client sends an expiry"),
+        // The writes become one revision, or are undone after an error.
+        let result = self.run(operation);
+        if result.is_ok() {
+            self.revision = self.visible();
         }
+        for key in self.written.drain(..).filter(|_| result.is_err()) {
+            self.keys.entry(key).or_default().pop();
+        }
+        result
     }
 
-    /// Returns the answer to a query, or `None` for a valid command that was rejected.
-    pub(super) fn answer(&mut self, query: &Query) -> Option<Answer> {
+    /// Returns the keys that are attached to a lease.
+    pub(crate) fn keys_of(&self, lease: i64) -> Vec<Bytes> {
+        let attached = self.live(b"", b"\0", self.revision).filter(|pair| pair.lease == lease);
+        attached.map(|pair| pair.key.clone()).collect()
+    }
+
+    pub(crate) fn answer(&mut self, query: &Query) -> Answer {
         let Limits { txn_keys, reply_bytes, .. } = self.limits;
         self.too_large = Error::ReadTooLarge { bytes_max: reply_bytes };
         let answer = match query {
@@ -109,24 +90,46 @@ impl Model {
                     .and_then(|()| self.txn(request))
                     .map(Answer::Txn)
             }
-            Query::Invalid(command) => Err(validate::command(command, &self.limits).err()?),
+            Query::Invalid(command) => {
+                validate::command(command, &self.limits).map(|()| Answer::Valid)
+            }
         };
-        Some(answer.unwrap_or_else(Answer::Error))
+        answer.unwrap_or_else(Answer::Error)
     }
 
-    /// Commits the writes of `run` as one revision, or undoes them after an error.
-    fn atomically<T>(
-        &mut self,
-        run: impl FnOnce(&mut Self) -> Result<T, Error>,
-    ) -> Result<T, Error> {
-        let result = run(self);
-        if result.is_ok() {
-            self.revision = self.visible();
-        }
-        for key in self.written.drain(..).filter(|_| result.is_err()) {
-            self.keys.entry(key).or_default().pop();
-        }
-        result
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the clients send no other operation")]
+    fn run(&mut self, operation: &Operation) -> Result<Applied, Error> {
+        Ok(match operation {
+            Operation::Put(request) => {
+                self.left.1 = usize::MAX;
+                // Unlike in a transaction, a missing lease has priority over a missing key.
+                self.check_lease(request)?;
+                self.check_put(request)?;
+                Applied::Put(self.put(request)?)
+            }
+            Operation::DeleteRange(request) => Applied::DeleteRange(self.delete(request)?),
+            Operation::Txn(request) => Applied::Txn(self.txn(request)?),
+            Operation::Compact(request) => {
+                require(self.compacted < request.revision, Error::Compacted)?;
+                require(request.revision <= self.revision, Error::FutureRevision)?;
+                self.compacted = request.revision;
+                Applied::Compact(CompactionResponse { header: self.header() })
+            }
+            Operation::LeaseGrant(request) => {
+                let (header, id, ttl) = (self.header(), request.id, request.ttl);
+                require(ttl <= LEASE_TTL_MAX, Error::LeaseTtlTooLarge)?;
+                require(self.leases.insert(id), Error::LeaseExists)?;
+                Applied::LeaseGrant(LeaseGrantResponse { header, id, ttl, error: String::new() })
+            }
+            Operation::LeaseRevoke(request) => {
+                require(self.leases.remove(&request.id), Error::LeaseNotFound)?;
+                for key in self.keys_of(request.id) {
+                    self.push(KeyValue { key, ..tombstone() });
+                }
+                Applied::LeaseRevoke(LeaseRevokeResponse { header: self.header() })
+            }
+            _ => unreachable!("no client sends {operation:?}"),
+        })
     }
 
     /// Returns the revision that the current request sees.

@@ -3,23 +3,21 @@
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
-use quorate_store::{Command, Error};
+use quorate_state::Operation;
+use quorate_store::Error;
 
 use crate::schedule::Limits;
 
 /// The documented limit on nested transactions.
 pub(super) const DEPTH_MAX: usize = 32;
 
-pub(super) fn command(command: &Command, limits: &Limits) -> Result<(), Error> {
+#[expect(clippy::wildcard_enum_match_arm, reason = "all other operations are valid")]
+pub(super) fn command(command: &Operation, limits: &Limits) -> Result<(), Error> {
     match command {
-        Command::Put(request) => put(request),
-        Command::DeleteRange(request) => require(!request.key.is_empty(), Error::EmptyKey),
-        Command::Txn(request) => txn(request, limits),
-        Command::Compact(_)
-        | Command::LeaseGrant(_)
-        | Command::NewLease(_)
-        | Command::LeaseRevoke(_)
-        | Command::Expire(_) => Ok(()),
+        Operation::Put(request) => put(request),
+        Operation::DeleteRange(request) => require(!request.key.is_empty(), Error::EmptyKey),
+        Operation::Txn(request) => txn(request, limits),
+        _ => Ok(()),
     }
 }
 

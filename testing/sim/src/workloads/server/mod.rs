@@ -1,171 +1,209 @@
-//! The workload of `cargo sim`: the store and, in some runs, message topics.
+//! The workload of `cargo sim`: the server's own state machine, and its clients.
 //!
-//! Either [`StoreWorkload`] or [`requests`] generates and checks the operations on the store.
-//! [`checker`] checks the operations on topics.
+//! The settings of a run select the clients of the store: [`store`] or [`requests`]. Some runs add
+//! [`topics`] and [`users`]. At the end, a [`Model`] must give the same replies in log order.
 
-mod checker;
-mod state_machine;
-mod topics;
+mod machine;
+mod model;
+#[cfg(test)]
+mod tests;
 
 use bytes::Bytes;
-use quorate_store::CommandLimits;
+use quorate_auth::Access;
+use quorate_state::{Cause, Entry, Error, Principal, Reply, ServerState};
+use quorate_store::{CommandLimits, Store};
 
+use super::{requests, store, topics, users};
 use crate::history;
 use crate::runner::Mark;
 use crate::schedule::{Limits, Random, Settings};
 use crate::workload::{
-    History, Operation, Outcome, Request, Response, StoreAccess, Turn, Workload,
+    History, Operation, Outcome, Request, Response, ServerAccess, Turn, Workload,
 };
-use crate::workloads::requests::{self, Generator};
-use crate::workloads::store::{Change, StoreMachine, StoreWorkload};
 
-use checker::{Call, Exchange};
-use state_machine::{Reply, ServerMachine, TAG_RAW};
+use machine::CheckedState;
+use model::Model;
 
 /// The server's state machine and its clients.
 #[derive(Clone, Debug, Default)]
 pub struct ServerWorkload {
-    store: StoreWorkload,
+    store: store::Generator,
     /// The generator and the limits in a run that uses every option of the KV API.
-    requests: Option<(Generator, Limits)>,
+    requests: Option<(requests::Generator, Limits)>,
+    topics: topics::Generator,
     /// The percentage of operations on topics, chosen at the first operation.
-    topics: Option<u64>,
+    topics_share: Option<u64>,
+    users: Option<users::Generator>,
 }
 
-/// A command for the store or the topics.
+/// A log entry of the server.
 #[derive(Clone, Debug)]
 pub enum Command {
-    /// A command for the store.
-    Store(Change),
-    /// A command for the topics.
-    Topics(quorate_queue::Command),
-    /// A command for the store that the history checkers cannot express.
-    Raw(Box<quorate_store::Command>),
+    /// A write that the history checkers understand.
+    Simple(store::Change),
+    /// Any other entry.
+    Entry(Box<Entry>),
 }
 
-/// A query to the store or the topics.
+/// A read of the server's state.
 #[derive(Clone, Debug)]
 pub enum Query {
-    /// A query to the store.
-    Store(history::Request),
-    /// A query to the topics.
-    Topics(topics::Query),
-    /// A query to the store that the history checkers cannot express.
-    Raw(Box<requests::Query>),
+    /// A read that the history checkers understand.
+    Simple(history::Request),
+    /// Any other read of the store.
+    Store(Principal, Box<requests::Query>),
+    /// A read of the topics.
+    Topics(Principal, topics::Query),
+    /// A read of the alarms and of the status of access control.
+    Status,
 }
 
 /// The answer to a [`Query`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Answer {
-    /// An answer from the store.
-    Store(history::Response),
+    /// The answer for the history checkers.
+    Simple(history::Response),
+    /// The store's own answer.
+    Store(Box<requests::Answer>),
     /// An answer from the topics.
     Topics(topics::Answer),
-    /// The store's own answer.
-    Raw(Box<requests::Answer>),
+    /// The status of access control, and the alarms by member.
+    Status { is_enabled: bool, revision: u64, alarms: Vec<(u64, Cause)> },
+    /// The caller may not read.
+    Denied(quorate_auth::Error),
 }
 
 impl From<Command> for Bytes {
     fn from(command: Command) -> Self {
         match command {
-            Command::Store(change) => change.into(),
-            Command::Topics(command) => command.encode(),
-            Command::Raw(command) => [&[TAG_RAW], &command.encode()[..]].concat().into(),
+            Command::Simple(change) => Entry::from(change.operation()).encode(),
+            Command::Entry(entry) => entry.encode(),
         }
     }
 }
 
+impl From<Entry> for Command {
+    fn from(entry: Entry) -> Self {
+        Self::Entry(Box::new(entry))
+    }
+}
+
 impl Workload for ServerWorkload {
-    type Machine = ServerMachine;
+    type Machine = CheckedState;
     type Command = Command;
     type Query = Query;
     type Answer = Answer;
 
-    const STORE: Option<StoreAccess<Self>> = Some(StoreAccess {
-        store: |machine| &mut machine.store.store,
-        command: |command| Command::Raw(Box::new(command)),
-        reply: |reply| match reply {
-            Reply::Raw(reply) => Some(reply),
-            Reply::Store(_) | Reply::Topics(_) => None,
-        },
+    const SERVER: Option<ServerAccess<Self>> = Some(ServerAccess {
+        machine: CheckedState::new,
+        state: |machine| &machine.0,
+        command: Command::from,
+        reply: |reply| reply,
     });
 
-    fn prepare(&mut self, settings: &Settings) {
+    fn prepare(&mut self, settings: &Settings, seed: u64) {
         let is_used = settings.all_requests && !settings.coordination;
-        self.requests = is_used.then(|| (Generator::default(), settings.limits));
+        self.requests = is_used.then(|| (requests::Generator::default(), settings.limits));
+        if is_used && settings.users {
+            let mut random = Random::new(seed, 53);
+            self.users = Some(users::Generator::new(&mut random));
+            self.topics_share = Some(random.between(10, 50));
+        }
     }
 
-    fn check_idle(&self, machine: &ServerMachine) -> Result<(), String> {
-        machine.store.check_idle()
+    fn check_idle(&self, machine: &CheckedState) -> Result<(), String> {
+        machine.check_idle()
     }
 
-    fn machine(&self) -> ServerMachine {
+    fn machine(&self) -> CheckedState {
         let Limits { txn_keys: keys_max, reply_bytes: reply_bytes_max, .. } = *self.limits();
-        ServerMachine::new(StoreMachine::new(CommandLimits { keys_max, reply_bytes_max }))
+        CheckedState::new(Store::with_limits(CommandLimits { keys_max, reply_bytes_max }))
     }
 
-    fn next(&mut self, turn: Turn<'_>) -> Request<Command, Query> {
-        let Turn { random, client, operation, settings } = turn;
-        let share = *self.topics.get_or_insert_with(|| share(random));
-        let is_of_topics = share > 0 && random.below(100) < share;
-        let turn = Turn { random, client, operation, settings };
-        if is_of_topics {
-            match topics::next(turn) {
-                Request::Command(command) => Request::Command(Command::Topics(command)),
-                Request::Query(query) => Request::Query(Query::Topics(query)),
-                Request::LocalQuery(query) => Request::LocalQuery(Query::Topics(query)),
+    fn next(&mut self, mut turn: Turn<'_>) -> Request<Command, Query> {
+        let mut principal = Principal::Anonymous;
+        if let Some(users) = &mut self.users {
+            if let Some(entry) = users.maybe_next(&mut turn) {
+                return Request::Command(entry.into());
+            } else if turn.random.below(16) == 0 {
+                return Request::Query(Query::Status);
             }
+            principal = users.principal(turn.random);
+        }
+        let share = *self.topics_share.get_or_insert_with(|| topics_share(turn.random));
+        let request = if share > 0 && turn.random.below(100) < share {
+            self.topics.next(&mut turn).map(|it| it, |it| Query::Topics(principal.clone(), it))
         } else if let Some((generator, _)) = &mut self.requests {
-            match generator.next(turn.random, settings) {
-                Request::Command(command) => Request::Command(Command::Raw(command.into())),
-                Request::Query(query) => Request::Query(Query::Raw(query.into())),
-                Request::LocalQuery(query) => Request::LocalQuery(Query::Raw(query.into())),
-            }
+            let request = generator.next(turn.random, turn.settings);
+            request.map(|it| it, |it| Query::Store(principal.clone(), Box::new(it)))
         } else {
-            match self.store.next(turn) {
-                Request::Command(change) => Request::Command(Command::Store(change)),
-                Request::Query(query) => Request::Query(Query::Store(query)),
-                Request::LocalQuery(query) => Request::LocalQuery(Query::Store(query)),
-            }
-        }
+            return self.store.next(&mut turn).map(Command::Simple, Query::Simple);
+        };
+        let entry = |operation| match &mut self.users {
+            Some(users) => users.entry(principal, operation, &mut turn).into(),
+            None => Entry::from(operation).into(),
+        };
+        request.map(entry, |it| it)
     }
 
-    fn query(&self, machine: &ServerMachine, query: &Query) -> Answer {
-        match query {
-            Query::Store(query) => Answer::Store(self.store.query(&machine.store, query)),
-            Query::Topics(query) => Answer::Topics(machine.query(query)),
-            Query::Raw(query) => {
-                Answer::Raw(requests::answer(&machine.store.store, query, self.limits()).into())
+    fn query(&self, CheckedState(state): &CheckedState, query: &Query) -> Answer {
+        let answer = match query {
+            Query::Simple(query) => Ok(Answer::Simple(store::answer(state.store(), query))),
+            Query::Store(principal, query) => {
+                authorize(state, principal, query.access()).map(|()| {
+                    Answer::Store(requests::answer(state.store(), query, self.limits()).into())
+                })
             }
-        }
+            Query::Topics(principal, query) => authorize(
+                state,
+                principal,
+                query.topic().map_or(Access::AnyUser, Access::ReadTopic),
+            )
+            .map(|()| Answer::Topics(topics::answer(state.topics(), query))),
+            Query::Status => {
+                let (view, alarms) = (state.auth().view(), state.alarms().iter().collect());
+                Ok(Answer::Status {
+                    is_enabled: view.is_enabled(),
+                    revision: view.revision(),
+                    alarms,
+                })
+            }
+        };
+        answer.unwrap_or_else(Answer::Denied)
     }
 
     fn on_response(&mut self, operation: &Operation<Self>) {
-        if let Some((generator, _)) = &mut self.requests {
-            match of_requests(operation) {
-                Some(requests::Exchange::Command(_, reply)) => generator.on_reply(reply),
-                Some(requests::Exchange::Query(_, answer)) => generator.on_answer(answer),
-                None => {}
+        let Outcome::Returned { response, .. } = &operation.outcome else { return };
+        if let Some((request, response)) = simple(&operation.request, response) {
+            return self.store.on_response(request, &response);
+        }
+        let requests = self.requests.as_mut().map(|(generator, _)| generator);
+        match (response, requests, &mut self.users) {
+            (Response::Reply(Ok(response)), requests, _) => {
+                requests.into_iter().for_each(|generator| generator.on_response(response));
+                if let Request::Command(Command::Entry(entry)) = &operation.request {
+                    self.topics.on_response(&entry.operation, response);
+                }
             }
-        } else if let Some(operation) = of_store(operation) {
-            self.store.on_response(&operation);
+            (Response::Answer(Answer::Store(answer)), Some(requests), _) => {
+                requests.on_answer(answer)
+            }
+            (Response::Answer(Answer::Status { revision, .. }), _, Some(users)) => {
+                users.on_revision(*revision);
+            }
+            (Response::Reply(Err(_)) | Response::Answer(_), ..) => {}
         }
     }
 
-    fn check(&self, history: History<Self>) -> Result<(), String> {
-        let History { operations, applied } = history;
-        let topic_operations: Vec<_> = operations.iter().filter_map(of_topics).collect();
-        checker::check(&topic_operations)?;
-        if let Some((_, limits)) = &self.requests {
-            let mut order: Vec<_> = operations.iter().filter(|it| it.index.is_some()).collect();
-            order.sort_by_key(|it| (it.index, !matches!(it.request, Request::Command(_))));
-            return requests::check(order.into_iter().filter_map(of_requests), limits);
+    fn check(&self, History { operations, .. }: History<Self>) -> Result<(), String> {
+        topics::check_ledger(operations.iter().filter_map(of_topics))?;
+        if self.requests.is_none() {
+            store::check(&operations.iter().filter_map(of_store).collect::<Vec<_>>());
         }
-        let operations = operations.iter().filter_map(of_store).collect();
-        // `applied` contains positions in the unfiltered history, so it does not match
-        // `operations`. The store's check does not use it.
-        drop(applied);
-        self.store.check(History { operations, applied: Vec::new() })
+        let mut order: Vec<_> = operations.iter().filter(|it| it.index.is_some()).collect();
+        order.sort_by_key(|it| (it.index, !matches!(it.request, Request::Command(_))));
+        let mut model = Model::new(self.requests.as_ref().map(|(_, it)| requests::Model::new(*it)));
+        order.into_iter().try_for_each(|operation| self.compare(&mut model, operation))
     }
 
     fn mark(
@@ -173,17 +211,18 @@ impl Workload for ServerWorkload {
         request: &Request<Command, Query>,
         response: &Response<Reply, Answer>,
     ) -> Option<Mark> {
-        if let Response::Answer(Answer::Raw(answer)) = response
-            && let requests::Answer::Error(error) = **answer
-        {
-            return requests::mark_of(error);
+        if let Some((request, response)) = simple(request, response) {
+            return self.store.mark(request, &response);
         }
-        if let Response::Reply(Reply::Raw(reply)) = response
-            && let quorate_store::Reply::Txn(Err(error)) = **reply
-        {
-            return requests::mark_of(error);
+        match response {
+            Response::Reply(Ok(response)) => topics::mark_of(response),
+            Response::Reply(Err(Error::NoSpace)) => Some(Mark::RejectedByAlarm),
+            Response::Reply(Err(Error::Denied(error))) => users::mark_of(*error),
+            Response::Reply(Err(Error::Store(error))) => requests::mark_of(*error),
+            Response::Answer(Answer::Store(answer)) => answer.error().and_then(requests::mark_of),
+            Response::Answer(Answer::Denied(_)) => Some(Mark::ReadDenied),
+            Response::Reply(Err(_)) | Response::Answer(_) => None,
         }
-        self.store.mark(&request_of_store(request)?, &response_of_store(response)?)
     }
 }
 
@@ -191,96 +230,115 @@ impl ServerWorkload {
     fn limits(&self) -> &Limits {
         self.requests.as_ref().map_or(&Limits::STANDARD, |(_, limits)| limits)
     }
+
+    /// Passes the next operation in log order to the model, and compares their results.
+    fn compare(&self, model: &mut Model, operation: &Operation<Self>) -> Result<(), String> {
+        let Operation { request, outcome, index, .. } = operation;
+        let expected = match request {
+            Request::Command(Command::Simple(_)) => None,
+            Request::Command(Command::Entry(entry)) => {
+                if self.requests.is_some() {
+                    requests::check_accepted(&entry.operation, self.limits())?;
+                }
+                model.apply(entry).map(Response::Reply)
+            }
+            Request::Query(query) | Request::LocalQuery(query) => {
+                model.answer(query).map(Response::Answer)
+            }
+        };
+        let is_same = match (&expected, outcome) {
+            (Some(expected), Outcome::Returned { response, .. }) => expected == response,
+            (Some(Response::Reply(expected)), Outcome::Unknown { reply: Some(reply) }) => {
+                expected == reply
+            }
+            (None, _) | (_, Outcome::Unknown { .. } | Outcome::Rejected) => true,
+        };
+        if is_same {
+            return Ok(());
+        }
+        let (expected, index) = (format!("{expected:?}"), index.unwrap_or_default());
+        Err(format!("at {index} the model expects {expected:.2000} for {request:?}: {outcome:?}"))
+    }
 }
 
-/// Returns a raw operation with its result, if that is known.
-fn of_requests(operation: &Operation<ServerWorkload>) -> Option<requests::Exchange<'_>> {
-    match (&operation.request, &operation.outcome) {
-        (
-            Request::Command(Command::Raw(command)),
-            Outcome::Returned { response: Response::Reply(Reply::Raw(reply)), .. }
-            | Outcome::Unknown { reply: Some(Reply::Raw(reply)) },
-        ) => Some(requests::Exchange::Command(command, reply)),
-        (
-            Request::Query(Query::Raw(query)) | Request::LocalQuery(Query::Raw(query)),
-            Outcome::Returned { response: Response::Answer(Answer::Raw(answer)), .. },
-        ) => Some(requests::Exchange::Query(query, answer)),
-        _ => None,
-    }
+/// Checks the rights for a read against a member's own state, as a server does.
+fn authorize(
+    state: &ServerState,
+    principal: &Principal,
+    access: Access<'_>,
+) -> Result<(), quorate_auth::Error> {
+    let identity = match principal {
+        Principal::System => return Ok(()),
+        Principal::Anonymous => None,
+        Principal::User(identity) => Some(identity),
+    };
+    let lease_key = |lease, from: &[u8]| state.store().reader().lease_key_from(lease, from);
+    state.auth().view().check(identity, access, lease_key)
 }
 
 /// Returns the percentage of operations on topics for a run. It is 0 in two thirds of the runs,
 /// which keeps the full load on the store.
-fn share(random: &mut Random) -> u64 {
+fn topics_share(random: &mut Random) -> u64 {
     match random.below(3) {
         0 => random.between(10, 90),
         _ => 0,
     }
 }
 
-/// Converts an operation on the store. Returns `None` for other operations.
-fn of_store(operation: &Operation<ServerWorkload>) -> Option<Operation<StoreWorkload>> {
-    let outcome = match &operation.outcome {
-        Outcome::Returned { at, response } => {
-            Outcome::Returned { at: *at, response: response_of_store(response)? }
-        }
-        Outcome::Unknown { reply: None } => Outcome::Unknown { reply: None },
-        Outcome::Unknown { reply: Some(Reply::Store(reply)) } => {
-            Outcome::Unknown { reply: Some(reply.clone()) }
-        }
-        Outcome::Unknown { reply: Some(Reply::Topics(_) | Reply::Raw(_)) } => return None,
-        Outcome::Rejected => Outcome::Rejected,
-    };
-    let request = request_of_store(&operation.request)?;
-    let Operation { client, invoked, index, .. } = *operation;
-    Some(Operation { client, invoked, request, outcome, index })
-}
-
-fn request_of_store(
-    request: &Request<Command, Query>,
-) -> Option<Request<Change, history::Request>> {
+/// Returns a request, if the history checkers understand it.
+fn simple_request(request: &Request<Command, Query>) -> Option<&history::Request> {
     match request {
-        Request::Command(Command::Store(change)) => Some(Request::Command(change.clone())),
-        Request::Query(Query::Store(query)) => Some(Request::Query(query.clone())),
-        Request::LocalQuery(Query::Store(query)) => Some(Request::LocalQuery(query.clone())),
-        Request::Command(Command::Topics(_) | Command::Raw(_))
-        | Request::Query(Query::Topics(_) | Query::Raw(_))
-        | Request::LocalQuery(Query::Topics(_) | Query::Raw(_)) => None,
+        Request::Command(Command::Simple(change)) => Some(&change.request),
+        Request::Query(Query::Simple(query)) | Request::LocalQuery(Query::Simple(query)) => {
+            Some(query)
+        }
+        Request::Command(Command::Entry(_)) | Request::Query(_) | Request::LocalQuery(_) => None,
     }
 }
 
-type ResponseOfStore =
-    Response<crate::workload::Reply<StoreWorkload>, <StoreWorkload as Workload>::Answer>;
-
-fn response_of_store(response: &Response<Reply, Answer>) -> Option<ResponseOfStore> {
+/// Returns a request and its response, if the history checkers understand them.
+fn simple<'a>(
+    request: &'a Request<Command, Query>,
+    response: &Response<Reply, Answer>,
+) -> Option<(&'a history::Request, history::Response)> {
+    let request = simple_request(request)?;
     match response {
-        Response::Reply(Reply::Store(reply)) => Some(Response::Reply(reply.clone())),
-        Response::Answer(Answer::Store(answer)) => Some(Response::Answer(answer.clone())),
-        Response::Reply(Reply::Topics(_) | Reply::Raw(_))
-        | Response::Answer(Answer::Topics(_) | Answer::Raw(_)) => None,
+        Response::Reply(reply) => Some((request, store::response_of(reply))),
+        Response::Answer(Answer::Simple(answer)) => Some((request, answer.clone())),
+        Response::Answer(_) => None,
     }
 }
 
-/// Converts an operation on topics. Returns `None` for other operations and for rejected ones.
-fn of_topics(operation: &Operation<ServerWorkload>) -> Option<Call> {
-    let (reply, answer) = match &operation.outcome {
-        Outcome::Returned { response: Response::Reply(Reply::Topics(reply)), .. }
-        | Outcome::Unknown { reply: Some(Reply::Topics(reply)) } => (Some(reply.clone()), None),
-        Outcome::Returned { response: Response::Answer(Answer::Topics(answer)), .. } => {
-            (None, Some(answer.clone()))
+/// Converts an operation for the history checkers, if they understand it.
+fn of_store(operation: &Operation<ServerWorkload>) -> Option<history::Operation> {
+    let Operation { client, invoked, request, outcome, .. } = operation;
+    let simple_request = simple_request(request)?.clone();
+    let outcome = match outcome {
+        Outcome::Returned { at, response } => {
+            history::Outcome::Returned { at: *at, response: simple(request, response)?.1 }
         }
-        Outcome::Unknown { reply: None } => (None, None),
-        Outcome::Returned { .. } | Outcome::Unknown { .. } | Outcome::Rejected => return None,
-    };
-    let exchange = match &operation.request {
-        Request::Command(Command::Topics(command)) => Exchange::Command(command.clone(), reply),
-        Request::Query(Query::Topics(query)) | Request::LocalQuery(Query::Topics(query)) => {
-            Exchange::Query(query.clone(), answer)
+        Outcome::Unknown { reply } => {
+            history::Outcome::Unknown { effect: reply.as_ref().and_then(store::revision_made) }
         }
-        Request::Command(Command::Store(_) | Command::Raw(_))
-        | Request::Query(Query::Store(_) | Query::Raw(_))
-        | Request::LocalQuery(Query::Store(_) | Query::Raw(_)) => return None,
+        Outcome::Rejected => history::Outcome::Rejected,
     };
-    let (invoked, returned, index) = (operation.invoked, operation.returned(), operation.index);
-    Some(Call { invoked, returned, index, exchange })
+    let client = u32::try_from(*client).expect("clients are few");
+    Some(history::Operation { client, invoked: *invoked, request: simple_request, outcome })
+}
+
+/// Converts a command for the ledger of messages.
+fn of_topics(operation: &Operation<ServerWorkload>) -> Option<topics::Call<'_>> {
+    let Request::Command(Command::Entry(entry)) = &operation.request else { return None };
+    let reply = match &operation.outcome {
+        Outcome::Returned { response: Response::Reply(reply), .. } => Some(reply),
+        Outcome::Unknown { reply } => reply.as_ref(),
+        Outcome::Returned { response: Response::Answer(_), .. } | Outcome::Rejected => return None,
+    };
+    Some(topics::Call {
+        invoked: operation.invoked,
+        returned: operation.returned(),
+        operation: &entry.operation,
+        // A session repeats its reply for each retry.
+        response: reply.and_then(|reply| reply.as_ref().ok()).filter(|_| entry.session.is_none()),
+    })
 }

@@ -1,21 +1,19 @@
-//! A workload for the key-value store: puts, reads, deletes, compare-and-sets and compactions on a
-//! few keys.
+//! Simple clients of the store: puts, reads, deletes, compare-and-sets and compactions on a few
+//! keys.
 //!
 //! In addition to the generic checks, the history is checked by revision, and its prefix by search
 //! (see [`crate::history`]).
 
-mod state_machine;
 mod translate;
 
-use bytes::Bytes;
+use quorate_state::{Operation, Reply};
+use quorate_store::Store;
 
 use crate::checkers::{Checker, ensure, violated};
 use crate::history::{self, Key, Verdict, by_revision, prefix, search};
 use crate::runner::Mark;
 use crate::schedule::{MILLION, Random};
-use crate::workload::{History, Operation, Outcome, Request, Response, Turn, Workload};
-
-pub(crate) use state_machine::{StoreMachine, StoreReply};
+use crate::workload::{Request, Turn};
 
 /// The length of the history prefix that the search checks.
 const SEARCHED: usize = 40;
@@ -23,16 +21,16 @@ const SEARCHED: usize = 40;
 /// The budget of the search.
 const SEARCH_STEPS: u64 = 20_000;
 
-/// The store and its clients. This workload produces most operations of `cargo sim`.
+/// The clients' knowledge about the store.
 #[derive(Clone, Debug)]
-pub struct StoreWorkload {
+pub(super) struct Generator {
     /// The highest revision that any client has received.
     revision: i64,
     /// The revision of each key's last change, as known to the clients.
     modified: Vec<i64>,
 }
 
-impl Default for StoreWorkload {
+impl Default for Generator {
     fn default() -> Self {
         Self { revision: 1, modified: vec![0; usize::from(Key::MAX) + 1] }
     }
@@ -41,36 +39,19 @@ impl Default for StoreWorkload {
 /// A request that modifies the store.
 #[derive(Clone, Debug)]
 pub struct Change {
-    request: history::Request,
+    pub(super) request: history::Request,
     value_bytes: usize,
 }
 
-#[cfg(test)]
 impl Change {
-    pub(crate) fn put(key: Key, value: history::Value) -> Self {
-        Self { request: history::Request::Put { key, value }, value_bytes: 8 }
+    pub(super) fn operation(&self) -> Operation {
+        translate::to_operation(&self.request, self.value_bytes)
     }
 }
 
-impl From<Change> for Bytes {
-    fn from(change: Change) -> Self {
-        translate::to_command(&change.request, change.value_bytes).encode()
-    }
-}
-
-impl Workload for StoreWorkload {
-    type Machine = StoreMachine;
-    type Command = Change;
-    type Query = history::Request;
-    type Answer = history::Response;
-
-    fn machine(&self) -> StoreMachine {
-        StoreMachine::new(quorate_store::CommandLimits::STANDARD)
-    }
-
-    fn next(&mut self, turn: Turn<'_>) -> Request<Change, history::Request> {
-        let Turn { random, operation, settings, client: _ } = turn;
-        let request = self.request(random, settings.keys, operation);
+impl Generator {
+    pub(super) fn next(&self, turn: &mut Turn<'_>) -> Request<Change, history::Request> {
+        let request = self.request(turn.random, turn.settings.keys, turn.operation);
         match request {
             history::Request::Range { serializable: false, .. } => Request::Query(request),
             history::Request::Range { serializable: true, .. } => Request::LocalQuery(request),
@@ -78,43 +59,19 @@ impl Workload for StoreWorkload {
             | history::Request::Delete { .. }
             | history::Request::Swap { .. }
             | history::Request::Compact { .. } => {
-                Request::Command(Change { request, value_bytes: settings.value_bytes })
+                Request::Command(Change { request, value_bytes: turn.settings.value_bytes })
             }
         }
     }
 
-    fn query(&self, machine: &StoreMachine, query: &history::Request) -> history::Response {
-        machine.read(query)
-    }
-
-    fn on_response(&mut self, operation: &Operation<Self>) {
-        if let Outcome::Returned { response, .. } = &operation.outcome {
-            self.learn(history_request(&operation.request), history_response(response));
-        }
-    }
-
-    fn check(&self, history: History<Self>) -> Result<(), String> {
-        let history: Vec<_> = history.operations.into_iter().map(history_operation).collect();
-        if let Err(anomaly) = by_revision(&history) {
-            violated(Checker::Linearizability, anomaly.message);
-        }
-        // Also check a prefix with the search, which does not derive the order from revisions.
-        let beginning = prefix(&history, SEARCHED);
-        ensure!(
-            search(&beginning, SEARCH_STEPS) != Verdict::NotLinearizable,
-            Linearizability,
-            "the search finds no order for the first {SEARCHED} operations"
-        );
-        Ok(())
-    }
-
-    fn mark(
+    /// Returns the coverage mark for a response.
+    pub(super) fn mark(
         &self,
-        request: &Request<Change, history::Request>,
-        response: &Response<StoreReply, history::Response>,
+        request: &history::Request,
+        response: &history::Response,
     ) -> Option<Mark> {
         use history::{Request, Response};
-        match (history_request(request), history_response(response)) {
+        match (request, response) {
             (_, Response::Compacted) => Some(Mark::AnsweredCompacted),
             (_, Response::FutureRevision) => Some(Mark::AnsweredFuture),
             (_, Response::Swap { succeeded: true, .. }) => Some(Mark::Swapped),
@@ -137,9 +94,7 @@ impl Workload for StoreWorkload {
             ) => None,
         }
     }
-}
 
-impl StoreWorkload {
     /// Returns a client's next request.
     fn request(&self, random: &mut Random, keys: Key, operation: u64) -> history::Request {
         use history::Request;
@@ -179,7 +134,7 @@ impl StoreWorkload {
     }
 
     /// Records the revisions in a response.
-    fn learn(&mut self, request: &history::Request, response: &history::Response) {
+    pub(super) fn on_response(&mut self, request: &history::Request, response: &history::Response) {
         use history::{Request, Response};
         let revision = match response {
             Response::Put { revision, .. }
@@ -211,40 +166,45 @@ impl StoreWorkload {
     }
 }
 
-fn history_request(request: &Request<Change, history::Request>) -> &history::Request {
-    match request {
-        Request::Command(change) => &change.request,
-        Request::Query(query) | Request::LocalQuery(query) => query,
+/// Answers a read from the current state.
+pub(super) fn answer(store: &Store, request: &history::Request) -> history::Response {
+    expect_valid(translate::of_range(store.reader().range(&translate::to_range(request))))
+}
+
+/// Converts the reply to a [`Change`].
+pub(super) fn response_of(reply: &Reply) -> history::Response {
+    expect_valid(translate::of_reply(reply))
+}
+
+/// Returns the revision that a [`Change`] created, if any.
+pub(super) fn revision_made(reply: &Reply) -> Option<i64> {
+    use history::Response;
+    match response_of(reply) {
+        Response::Put { revision, .. } => Some(revision),
+        Response::Delete { revision, deleted } => (!deleted.is_empty()).then_some(revision),
+        Response::Swap { revision, succeeded, .. } => succeeded.then_some(revision),
+        Response::Range { .. }
+        | Response::Compact { .. }
+        | Response::Compacted
+        | Response::FutureRevision => None,
     }
 }
 
-fn history_response(response: &Response<StoreReply, history::Response>) -> &history::Response {
-    match response {
-        Response::Reply(reply) => &reply.response,
-        Response::Answer(answer) => answer,
+/// Fails the run unless the history is linearizable.
+pub(super) fn check(history: &[history::Operation]) {
+    if let Err(anomaly) = by_revision(history) {
+        violated(Checker::Linearizability, anomaly.message);
     }
+    // Also check a prefix with the search, which does not derive the order from revisions.
+    let beginning = prefix(history, SEARCHED);
+    ensure!(
+        search(&beginning, SEARCH_STEPS) != Verdict::NotLinearizable,
+        Linearizability,
+        "the search finds no order for the first {SEARCHED} operations"
+    );
 }
 
-/// Converts an operation for the history checkers.
-fn history_operation(operation: Operation<StoreWorkload>) -> history::Operation {
-    let Operation { client, invoked, request, outcome, index: _ } = operation;
-    let request = match request {
-        Request::Command(change) => change.request,
-        Request::Query(query) | Request::LocalQuery(query) => query,
-    };
-    let outcome = match outcome {
-        Outcome::Returned { at, response } => {
-            let response = match response {
-                Response::Reply(reply) => reply.response,
-                Response::Answer(answer) => answer,
-            };
-            history::Outcome::Returned { at, response }
-        }
-        Outcome::Unknown { reply } => {
-            history::Outcome::Unknown { effect: reply.and_then(|reply| reply.made) }
-        }
-        Outcome::Rejected => history::Outcome::Rejected,
-    };
-    let client = u32::try_from(client).expect("clients are few");
-    history::Operation { client, invoked, request, outcome }
+/// Returns the response, or fails the run if no correct store could have produced it.
+fn expect_valid(response: Result<history::Response, String>) -> history::Response {
+    response.unwrap_or_else(|what| violated(Checker::Linearizability, what))
 }

@@ -7,12 +7,13 @@ use quorate_proto::etcdserverpb::{
     RequestOp, ResponseHeader, TxnRequest, TxnResponse, request_op, response_op,
 };
 use quorate_proto::mvccpb::KeyValue;
-use quorate_store::{Command, Error, Reply};
+use quorate_state::{Operation, Reply};
+use quorate_store::Error;
 
 use crate::history::{Key, Pair, Request, Response, Value};
 
-/// Converts a write to a store command.
-pub(super) fn to_command(request: &Request, value_bytes: usize) -> Command {
+/// Converts a write to an operation.
+pub(super) fn to_operation(request: &Request, value_bytes: usize) -> Operation {
     let put = |key: Key, value: Value| PutRequest {
         key: key_bytes(key),
         value: value_of(value, value_bytes),
@@ -21,8 +22,8 @@ pub(super) fn to_command(request: &Request, value_bytes: usize) -> Command {
     };
     match *request {
         Request::Range { .. } => unreachable!("a read is not a command"),
-        Request::Put { key, value } => Command::Put(put(key, value)),
-        Request::Delete { first, end } => Command::DeleteRange(DeleteRangeRequest {
+        Request::Put { key, value } => Operation::Put(put(key, value)),
+        Request::Delete { first, end } => Operation::DeleteRange(DeleteRangeRequest {
             key: key_bytes(first),
             range_end: key_bytes(end),
             prev_kv: true,
@@ -53,14 +54,14 @@ pub(super) fn to_command(request: &Request, value_bytes: usize) -> Command {
             });
             // The read after the write must see the new value.
             let success = [Some(set(key)), inner, Some(read.clone())];
-            Command::Txn(TxnRequest {
+            Operation::Txn(TxnRequest {
                 compare: vec![compare],
                 success: success.into_iter().flatten().collect(),
                 failure: vec![read],
             })
         }
         Request::Compact { revision } => {
-            Command::Compact(CompactionRequest { revision, physical: false })
+            Operation::Compact(CompactionRequest { revision, physical: false })
         }
     }
 }
@@ -81,33 +82,30 @@ pub(super) fn to_range(request: &Request) -> RangeRequest {
 }
 
 /// Converts the reply to a write. Fails if no correct store could have produced it.
-pub(super) fn of_reply(reply: Reply) -> Result<Response, String> {
+pub(super) fn of_reply(reply: &Reply) -> Result<Response, String> {
+    use quorate_state::Response as Applied;
     match reply {
-        Reply::Put(Ok(answer)) => Ok(Response::Put {
+        Ok(Applied::Put(answer)) => Ok(Response::Put {
             revision: revision(answer.header)?,
             previous: answer.prev_kv.as_ref().map(pair).transpose()?,
         }),
-        Reply::DeleteRange(Ok(answer)) => {
+        Ok(Applied::DeleteRange(answer)) => {
             let deleted: Vec<Pair> = answer.prev_kvs.iter().map(pair).collect::<Result<_, _>>()?;
             if i64::try_from(deleted.len()) != Ok(answer.deleted) {
                 return Err(format!("{} keys deleted, {} returned", answer.deleted, deleted.len()));
             }
             Ok(Response::Delete { revision: revision(answer.header)?, deleted })
         }
-        Reply::Txn(Ok(answer)) => of_swap(answer),
-        Reply::Compact(Ok(answer)) => Ok(Response::Compact { revision: revision(answer.header)? }),
-        Reply::Put(Err(error))
-        | Reply::DeleteRange(Err(error))
-        | Reply::Txn(Err(error))
-        | Reply::Compact(Err(error))
-        | Reply::Malformed(error) => of_error(&error),
-        Reply::LeaseGrant(_) | Reply::LeasedTxn(_) | Reply::LeaseRevoke(_) => {
-            Err(format!("unexpected reply: {reply:?}"))
+        Ok(Applied::Txn(answer)) => of_swap(answer),
+        Ok(Applied::Compact(answer)) => {
+            Ok(Response::Compact { revision: revision(answer.header)? })
         }
+        Err(quorate_state::Error::Store(error)) => of_error(error),
+        Ok(_) | Err(_) => Err(format!("unexpected reply: {reply:?}")),
     }
 }
 
-fn of_swap(answer: TxnResponse) -> Result<Response, String> {
+fn of_swap(answer: &TxnResponse) -> Result<Response, String> {
     let revision = revision(answer.header)?;
     let mut found = None;
     for response in &answer.responses {

@@ -7,7 +7,7 @@
 use super::world_of;
 use crate::runner::Mark;
 use crate::schedule::{Action, Fault, Kind, Profile, Schedule};
-use crate::workloads::store::StoreWorkload;
+use crate::workloads::server::ServerWorkload;
 use crate::world::{SECOND, World};
 
 /// The time by which a leader is certainly elected.
@@ -16,13 +16,13 @@ const SETTLED: u64 = 5 * SECOND;
 /// The length of the period during which connections break.
 const DURATION: u64 = 60 * SECOND;
 
-fn terms(world: &World<StoreWorkload>) -> Vec<u64> {
+fn terms(world: &World<ServerWorkload>) -> Vec<u64> {
     let replicas = world.members.iter().filter_map(|member| member.replica.as_ref());
     replicas.map(|replica| replica.raft().term().value()).collect()
 }
 
 /// Returns whether a member serves a read without contacting its peers.
-fn reads_by_lease(world: &mut World<StoreWorkload>, member: usize) -> bool {
+fn reads_by_lease(world: &mut World<ServerWorkload>, member: usize) -> bool {
     // A read also waits for the committed entries to be applied.
     while world.members[member].apply.is_some() {
         world.on_applied(member, world.members[member].incarnation);

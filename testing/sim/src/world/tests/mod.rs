@@ -4,10 +4,10 @@ mod false_alarms;
 mod partitions;
 
 use crate::schedule::Schedule;
-use crate::workloads::store::StoreWorkload;
+use crate::workloads::server::ServerWorkload;
 use crate::world::World;
 
 /// Returns a world in which only the network can cause a change of the leader.
-fn world_of(schedule: Schedule) -> World<StoreWorkload> {
-    World { has_slow_jobs: false, ..World::new(StoreWorkload::default(), schedule, None, 0) }
+fn world_of(schedule: Schedule) -> World<ServerWorkload> {
+    World { has_slow_jobs: false, ..World::new(ServerWorkload::default(), schedule, None, 0) }
 }

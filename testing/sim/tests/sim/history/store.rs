@@ -7,7 +7,7 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::mvccpb::KeyValue;
 use quorate_sim::history::{Key, Pair, Request, Response};
-use quorate_store::{Command, Error, Reply, ReplyMode, Store};
+use quorate_store::{Error, ReplyMode, Store};
 
 /// A store that executes the requests of a history.
 pub(crate) struct StoreAdapter(Store);
@@ -22,37 +22,22 @@ impl StoreAdapter {
     }
 
     pub(crate) fn answer(&mut self, request: &Request) -> Response {
-        let command = match *request {
-            Request::Range { first, end, at, .. } => return self.read(first, end, at),
-            Request::Put { key, value } => Command::Put(put(key, value)),
-            Request::Delete { first, end } => Command::DeleteRange(DeleteRangeRequest {
-                key: key_bytes(first),
-                range_end: key_bytes(end),
-                prev_kv: true,
-            }),
-            Request::Swap { key, expected, value, also } => {
-                Command::Txn(swap(key, expected, value, also))
-            }
-            Request::Compact { revision } => {
-                Command::Compact(CompactionRequest { revision, physical: false })
-            }
-        };
-        match self.0.apply(&command.encode(), ReplyMode::Reply).unwrap() {
-            Reply::LeaseGrant(_) | Reply::LeasedTxn(_) | Reply::LeaseRevoke(_) => {
-                unreachable!("the history has no leases")
-            }
-            Reply::Put(reply) => {
-                let reply = reply.unwrap();
+        match *request {
+            Request::Range { first, end, at, .. } => self.read(first, end, at),
+            Request::Put { key, value } => {
+                let reply = self.0.put(&put(key, value), ReplyMode::Reply).unwrap();
                 let previous = reply.prev_kv.as_ref().map(pair);
                 Response::Put { revision: reply.header.unwrap().revision, previous }
             }
-            Reply::DeleteRange(reply) => {
-                let reply = reply.unwrap();
+            Request::Delete { first, end } => {
+                let (key, range_end) = (key_bytes(first), key_bytes(end));
+                let request = DeleteRangeRequest { key, range_end, prev_kv: true };
+                let reply = self.0.delete_range(&request).unwrap();
                 let deleted = reply.prev_kvs.iter().map(pair).collect();
                 Response::Delete { revision: reply.header.unwrap().revision, deleted }
             }
-            Reply::Txn(reply) => {
-                let reply = reply.unwrap();
+            Request::Swap { key, expected, value, also } => {
+                let reply = self.0.txn(&swap(key, expected, value, also)).unwrap();
                 let read = reply.responses[0].response.as_ref().unwrap();
                 let found = if let response_op::Response::ResponseRange(range) = read {
                     range.kvs.first().map(pair)
@@ -62,11 +47,12 @@ impl StoreAdapter {
                 let revision = reply.header.unwrap().revision;
                 Response::Swap { revision, succeeded: reply.succeeded, found }
             }
-            Reply::Compact(Ok(reply)) => {
-                Response::Compact { revision: reply.header.unwrap().revision }
+            Request::Compact { revision } => {
+                match self.0.compact(CompactionRequest { revision, physical: false }) {
+                    Ok(reply) => Response::Compact { revision: reply.header.unwrap().revision },
+                    Err(error) => rejection(error),
+                }
             }
-            Reply::Compact(Err(error)) => rejection(error),
-            Reply::Malformed(error) => panic!("{error}"),
         }
     }
 

@@ -9,7 +9,7 @@ use quorate_replica::StateMachine;
 use super::digraph::Digraph;
 use crate::checkers::Violation;
 use crate::schedule::{Action, Fault, Profile, Random, Schedule, Settings};
-use crate::workloads::store::StoreWorkload;
+use crate::workloads::server::ServerWorkload;
 use crate::world::tests::world_of;
 use crate::world::{Event, Time, World};
 
@@ -136,7 +136,7 @@ impl Case {
         Schedule { settings, ..schedule }
     }
 
-    fn observe(&self, world: &mut World<StoreWorkload>) -> Result<Report, String> {
+    fn observe(&self, world: &mut World<ServerWorkload>) -> Result<Report, String> {
         let mut random = Random::new(self.seed, 8);
         world.is_closing = matches!(self.mode, Mode::Quiet);
         let first = self.wait_for_leader(world, &mut random)?;
@@ -157,7 +157,7 @@ impl Case {
 
     fn wait_for_leader(
         &self,
-        world: &mut World<StoreWorkload>,
+        world: &mut World<ServerWorkload>,
         random: &mut Random,
     ) -> Result<usize, String> {
         let start = 2 * TIMEOUT + random.below(TIMEOUT);
@@ -171,7 +171,7 @@ impl Case {
     }
 
     /// Cuts all links that are not in `digraph`.
-    fn cut(&self, world: &mut World<StoreWorkload>, digraph: Digraph) {
+    fn cut(&self, world: &mut World<ServerWorkload>, digraph: Digraph) {
         let action = Action::Cut { links: digraph.cut(), lasting: FOREVER };
         world.schedule.faults.push(Fault { at: world.now, action });
         world.inject(world.schedule.faults.len() - 1);
@@ -187,7 +187,7 @@ impl Case {
     }
 
     /// Restores the links of the last cut.
-    fn restore_links(&self, world: &mut World<StoreWorkload>) {
+    fn restore_links(&self, world: &mut World<ServerWorkload>) {
         let number = world.schedule.faults.len() - 1;
         world.end_fault(number);
         let now = world.now;
@@ -200,7 +200,7 @@ impl Case {
     /// Observes the partitioned cluster and checks the result.
     fn measure(
         &self,
-        world: &mut World<StoreWorkload>,
+        world: &mut World<ServerWorkload>,
         digraph: Digraph,
     ) -> Result<Report, String> {
         let (start, term) = (world.now, highest_term(world));
@@ -260,7 +260,7 @@ impl Case {
     }
 
     /// Checks that all members converge after the links are restored.
-    fn heal(&self, world: &mut World<StoreWorkload>, mut seen: Report) -> Result<Report, String> {
+    fn heal(&self, world: &mut World<ServerWorkload>, mut seen: Report) -> Result<Report, String> {
         let start = world.now;
         if let Mode::Noticed = self.mode {
             for (one, other) in self.digraph.pairs() {
@@ -284,13 +284,13 @@ impl Case {
     }
 }
 
-fn disconnect(world: &mut World<StoreWorkload>, member: usize, peer: usize) {
+fn disconnect(world: &mut World<ServerWorkload>, member: usize, peer: usize) {
     let (incarnation, peer) = (world.members[member].incarnation, world.members[peer].id);
     world.queue.push(world.now + 1, Event::Disconnected { member, peer, incarnation });
 }
 
 /// Returns the leader that a majority follows, if any.
-fn quorum_leader(world: &World<StoreWorkload>) -> Option<usize> {
+fn quorum_leader(world: &World<ServerWorkload>) -> Option<usize> {
     let rafts = || world.members.iter().map(|member| member.replica.as_ref().map(|r| r.raft()));
     (0..world.members.len()).find(|leader| {
         let Some(leader) = world.members[*leader].replica.as_ref().map(|r| r.raft()) else {
@@ -304,7 +304,7 @@ fn quorum_leader(world: &World<StoreWorkload>) -> Option<usize> {
 }
 
 /// Returns whether some member is connected to a majority that would vote for it.
-fn is_electable(world: &World<StoreWorkload>, digraph: Digraph) -> bool {
+fn is_electable(world: &World<ServerWorkload>, digraph: Digraph) -> bool {
     let last = |member: usize| world.safety.seen[member].last;
     (0..digraph.members).any(|hub| {
         let votes = (0..digraph.members).filter(|voter| {
@@ -314,12 +314,12 @@ fn is_electable(world: &World<StoreWorkload>, digraph: Digraph) -> bool {
     })
 }
 
-fn highest_term(world: &World<StoreWorkload>) -> u64 {
+fn highest_term(world: &World<ServerWorkload>) -> u64 {
     world.safety.seen.iter().map(|seen| seen.term.value()).max().unwrap_or_default()
 }
 
 /// Returns whether all members have the same log and have applied all of it.
-fn agree(world: &World<StoreWorkload>) -> bool {
+fn agree(world: &World<ServerWorkload>) -> bool {
     let mut states = world.members.iter().map(|member| {
         let replica = member.replica.as_ref()?;
         let (last, applied) = (replica.raft().last(), replica.applied());
