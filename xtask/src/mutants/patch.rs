@@ -37,7 +37,7 @@ const CHECKERS: [&str; 22] = [
 ];
 
 /// The groups that a header may name.
-const GROUPS: [&str; 11] = [
+const GROUPS: [&str; 13] = [
     "election",
     "replication",
     "membership",
@@ -48,6 +48,8 @@ const GROUPS: [&str; 11] = [
     "read",
     "store",
     "queue",
+    "users",
+    "alarms",
     "canary",
 ];
 
