@@ -58,7 +58,7 @@ named! {
         Watch = "watch",
         /// a lease never expires early, and has the right keys
         Lease = "lease",
-        /// only a lock's holder writes with a fencing token, and tokens increase
+        /// a lock has one holder, whose token alone writes, and no waiter misses a release
         Lock = "lock",
         /// a connected, running quorum elects a leader, serves requests and converges
         Liveness = "liveness",

@@ -1,17 +1,17 @@
-//! A client that acquires a lock with etcd's recipe, and writes with its fencing token.
+//! A client that acquires a lock from the Lock service, and writes with its fencing token.
 //!
-//! The client puts a key with its lease, and waits for the deletion of all older keys. It ignores
-//! the answers to its renewals and often pauses, so only the token protects its writes.
+//! The service's decisions are those of [`quorate_state::locks`]. The client ignores the answers to
+//! its renewals and often pauses, so only the token protects its writes. It also abandons calls,
+//! whose claims are then withdrawn while it retries.
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::request_op::Request;
-use quorate_proto::etcdserverpb::watch_create_request::FilterType;
-use quorate_proto::etcdserverpb::{PutRequest, WatchCreateRequest};
-use quorate_state::Operation;
-use quorate_store::Error;
+use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, RangeResponse};
+use quorate_state::locks::{self, Claim, Position, change_if, deletion, is_claimed};
+use quorate_state::{Operation, Reply, Response};
 
-use super::requests::{GUARDED, LOCK, LOCK_END, delete, grant, range, revoke, txn};
-use super::{Answer, Cluster, WatchClient};
+use super::requests::{GUARDED, LOCK, grant, revoke};
+use super::{Cluster, WatchClient};
 use crate::runner::{Mark, Trace};
 use crate::world::{SECOND, Time};
 
@@ -23,14 +23,16 @@ pub(super) struct Holder {
     /// The operation for the current state, once it was sent.
     call: Option<usize>,
     paused_until: Time,
+    /// The claims of abandoned calls, and the times of their withdrawals.
+    abandoned: Vec<(Time, Claim)>,
 }
 
 enum State {
     Granting,
-    /// The client puts its key unless it exists, and reads the keys of all contenders.
-    Queueing,
-    /// The client watches the key of its predecessor.
-    Waiting(Box<WatchClient>),
+    Claiming,
+    /// The service reads the position of the claim, one request at a time.
+    Checking(Claim, Option<Box<Check>>),
+    Waiting(Claim, Box<WatchClient>),
     Holding {
         token: i64,
     },
@@ -38,12 +40,20 @@ enum State {
     Revoking,
 }
 
+/// The member that checks a position, and the response to its first read.
+struct Check {
+    member: usize,
+    incarnation: u32,
+    first: RangeResponse,
+}
+
 impl Holder {
     pub(super) fn new(lease: i64) -> Self {
-        Self { lease, state: State::Granting, call: None, paused_until: 0 }
+        Self { lease, state: State::Granting, call: None, paused_until: 0, abandoned: Vec::new() }
     }
 
     pub(super) fn tick(&mut self, cluster: &mut Cluster, trace: &mut Trace) {
+        self.abandoned.retain(|(at, claim)| cluster.now.at < *at || !withdraw(cluster, claim));
         let is_holding = matches!(self.state, State::Holding { .. });
         if cluster.now.at < self.paused_until {
             return;
@@ -54,20 +64,15 @@ impl Holder {
         if cluster.every(SECOND / 2) {
             self.renew(cluster);
         }
-        if let State::Waiting(watch) = &mut self.state {
-            watch.tick(cluster, trace);
-            if watch.has_fired {
-                cluster.marks.hit(Mark::LockWaiterWoken);
-                self.state = State::Queueing;
-            }
-        }
+        let state = std::mem::replace(&mut self.state, State::Granting);
+        self.state = self.serve(state, cluster, trace);
         if let Some(call) = self.call.take_if(|call| !cluster.open.contains(call))
-            && let Some(answer) = cluster.calls[call].reply.as_ref().map(Answer::of)
+            && let Some(reply) = cluster.calls[call].reply.clone()
         {
-            self.state = self.next_state(cluster, answer);
+            self.state = self.next_state(cluster, reply);
         }
         if self.call.is_none() && cluster.every(SECOND / 20) {
-            self.call = self.command(cluster).map(|command| cluster.call(command));
+            self.call = self.operation(cluster).map(|operation| cluster.call(operation));
         }
     }
 
@@ -81,63 +86,115 @@ impl Holder {
         }
     }
 
-    fn key(&self) -> Bytes {
-        [LOCK, format!("{:x}", self.lease).as_bytes()].concat().into()
+    /// Advances a call that waits in the Lock service.
+    fn serve(&mut self, state: State, cluster: &mut Cluster, trace: &mut Trace) -> State {
+        match state {
+            State::Checking(claim, None) if cluster.random.below(8) == 0 => {
+                self.abandon(claim, cluster)
+            }
+            State::Waiting(claim, _) if cluster.every(4 * SECOND) => self.abandon(claim, cluster),
+            State::Checking(claim, None) => {
+                let [request, _] = claim.reads();
+                let check = read_with(cluster, &claim, &request);
+                State::Checking(claim, check.map(Box::new))
+            }
+            State::Checking(claim, Some(check)) if cluster.every(SECOND / 20) => {
+                finish_check(cluster, claim, *check)
+            }
+            State::Waiting(claim, mut watch) => {
+                watch.tick(cluster, trace);
+                if !watch.has_fired {
+                    return State::Waiting(claim, watch);
+                }
+                cluster.marks.hit(Mark::LockWaiterWoken);
+                State::Checking(claim, None)
+            }
+            State::Granting
+            | State::Claiming
+            | State::Checking(..)
+            | State::Holding { .. }
+            | State::Unlocking
+            | State::Revoking => state,
+        }
     }
 
-    fn command(&self, cluster: &mut Cluster) -> Option<Operation> {
-        let (key, lease) = (self.key(), self.lease);
+    fn abandon(&mut self, claim: Claim, cluster: &mut Cluster) -> State {
+        self.abandoned.push((cluster.now.at + cluster.delay(), claim));
+        State::Claiming
+    }
+
+    fn operation(&self, cluster: &mut Cluster) -> Option<Operation> {
+        let (key, lease) = (locks::key(LOCK, self.lease), self.lease);
         Some(match self.state {
             State::Granting => grant(lease, &mut cluster.random),
-            State::Queueing => {
-                let put = PutRequest { key: key.clone(), lease, ..Default::default() };
-                let read = Request::RequestRange(range(LOCK, LOCK_END));
-                txn(Some((key, 0)), vec![Request::RequestPut(put), read.clone()], vec![read])
-            }
-            State::Waiting(_) => return None,
+            State::Claiming => Operation::Put(Claim::request(LOCK, lease, Bytes::new())),
+            State::Checking(..) | State::Waiting(..) => return None,
             State::Holding { token } => {
                 let value = Bytes::copy_from_slice(&token.to_le_bytes());
                 let put = PutRequest { key: GUARDED.into(), value, ..Default::default() };
-                txn(Some((key, token)), vec![Request::RequestPut(put)], Vec::new())
+                Operation::Txn(change_if(vec![is_claimed(key, token)], Request::RequestPut(put)))
             }
-            State::Unlocking => Operation::DeleteRange(delete((key, Bytes::new()))),
+            State::Unlocking => Operation::Txn(change_if(Vec::new(), deletion(key))),
             State::Revoking => revoke(lease),
         })
     }
 
-    fn next_state(&self, cluster: &mut Cluster, answer: Result<Answer, Error>) -> State {
-        match (&self.state, answer) {
+    fn next_state(&self, cluster: &mut Cluster, reply: Reply) -> State {
+        match (&self.state, reply) {
             (State::Granting, Err(_)) => State::Revoking,
             (State::Revoking, _) | (_, Err(_)) => State::Granting,
-            (State::Granting | State::Unlocking | State::Waiting(_), Ok(_)) => State::Queueing,
-            (State::Queueing, Ok(answer)) => self.on_queued(answer),
-            (State::Holding { .. }, Ok(Answer { has_failed: true, .. })) => {
-                cluster.marks.hit(Mark::LockFenced);
-                State::Queueing
+            (State::Claiming, Ok(Response::Put(put))) => {
+                State::Checking(Claim::of_put(LOCK, self.lease, put), None)
             }
-            (&State::Holding { token }, Ok(_)) => {
+            (&State::Holding { token }, Ok(Response::Txn(txn))) if txn.succeeded => {
                 cluster.marks.hit(Mark::LockWrite);
-                match cluster.random.below(6) {
+                match cluster.random.below(7) {
                     0 => State::Unlocking,
                     1 => State::Revoking,
+                    // A holder may call the service again, and abandon that call.
+                    2 => State::Claiming,
                     _ => State::Holding { token },
                 }
             }
+            (State::Holding { .. }, Ok(_)) => {
+                cluster.marks.hit(Mark::LockFenced);
+                State::Claiming
+            }
+            (_, Ok(_)) => State::Claiming,
         }
     }
+}
 
-    fn on_queued(&self, Answer { revision, pairs, .. }: Answer) -> State {
-        let own = pairs.iter().find(|pair| pair.lease == self.lease);
-        let token = own.expect("the transaction put the key").create_revision;
-        let older = pairs.into_iter().filter(|pair| pair.create_revision < token);
-        let Some(predecessor) = older.max_by_key(|pair| pair.create_revision) else {
-            return State::Holding { token };
-        };
-        State::Waiting(Box::new(WatchClient::with(WatchCreateRequest {
-            key: predecessor.key,
-            start_revision: revision,
-            filters: vec![FilterType::Noput.into()],
-            ..Default::default()
-        })))
+/// Reads at a random member, if that member runs and its state includes the claim.
+fn read_with(cluster: &mut Cluster, claim: &Claim, request: &RangeRequest) -> Option<Check> {
+    let member = cluster.random.index(cluster.servers.len());
+    let server = &cluster.servers[member];
+    let incarnation = server.process.filter(|process| !process.is_paused)?.incarnation;
+    let reader = Some(server.reader()).filter(|reader| claim.revision <= reader.revision())?;
+    Some(Check { member, incarnation, first: reader.range(request).expect("the read is valid") })
+}
+
+fn finish_check(cluster: &mut Cluster, claim: Claim, check: Check) -> State {
+    let (server, [_, request]) = (&cluster.servers[check.member], claim.reads());
+    if server.process.is_none_or(|process| process.incarnation != check.incarnation) {
+        return State::Claiming;
     }
+    let second = server.reader().range(&request).expect("the read is valid");
+    let position = claim.position([check.first, second]);
+    cluster.model.lock.on_position(&claim, &position);
+    match position {
+        Position::Holding(_) => State::Holding { token: claim.token },
+        Position::Waiting(watchers) => State::Waiting(claim, Box::new(WatchClient::with(watchers))),
+        Position::Ended => State::Claiming,
+    }
+}
+
+/// Withdraws an abandoned claim. Returns false if the attempt found no member.
+fn withdraw(cluster: &mut Cluster, claim: &Claim) -> bool {
+    let Some(check) = read_with(cluster, claim, &locks::holder(LOCK)) else { return false };
+    if let Some(txn) = claim.withdrawal(locks::first_pair(check.first).1) {
+        let call = cluster.call(Operation::Txn(txn));
+        cluster.calls[call].withdraws = Some(claim.token);
+    }
+    true
 }

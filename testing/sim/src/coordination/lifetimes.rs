@@ -16,6 +16,13 @@ pub(crate) struct Moment {
     pub(crate) clocks: Vec<Time>,
 }
 
+impl Moment {
+    /// Returns the time since `earlier` on the clock of `member`.
+    pub(super) fn since(&self, earlier: &Self, member: usize) -> Time {
+        self.clocks[member].saturating_sub(earlier.clocks[member])
+    }
+}
+
 /// All leases that have existed, by id and then in log order.
 #[derive(Debug, Default)]
 pub(super) struct Lifetimes(BTreeMap<i64, Vec<Lease>>);

@@ -1,11 +1,13 @@
 //! Watchers, leases and locks, which replace the usual clients in the `coordination` profile.
 //!
 //! These clients keep state at the members, so they cannot be a [`Workload`](crate::Workload). They
-//! are tasks that run at frequent ticks, and use the production watch streams and lease timers.
-//! Their commands follow the same path as those of other clients (`world/coordination.rs`).
+//! are tasks that run at frequent ticks, and use the production watch streams, background
+//! tasks and Lock service. Their commands follow the same path as those of other clients (`world/coordination.rs`).
 //!
 //! A [`Model`] applies the log before any task runs, so it is never behind a member.
 
+mod deliveries;
+mod exclusion;
 mod holder;
 mod lifetimes;
 mod model;
@@ -14,14 +16,14 @@ mod server;
 mod watch_checker;
 mod watcher;
 
-use quorate_state::{Operation, Reply};
-use quorate_store::Store;
+use quorate_state::{Operation, Reply, ServerState};
+use quorate_store::{Store, WatchLimits};
 
 use self::holder::Holder;
 use self::lifetimes::Moment;
-use self::model::{Answer, Model, Proposal};
-pub(crate) use self::server::Process;
+use self::model::{Model, Proposal};
 use self::server::Server;
+pub(crate) use self::server::{Process, Requests};
 use self::watcher::WatchClient;
 use crate::runner::{Mark, Marks, Trace};
 use crate::schedule::{Random, Settings, wide};
@@ -43,6 +45,10 @@ pub(crate) struct Coordination {
 pub(crate) struct Cluster {
     settings: Settings,
     random: Random,
+    /// The smallest quota of a member, in a run with quotas.
+    quota: Option<u64>,
+    /// The retention of the history, in a run with automatic compaction.
+    retention: Option<Time>,
     pub(crate) now: Moment,
     /// True once clients stop writing and renewing.
     pub(crate) is_closing: bool,
@@ -57,35 +63,56 @@ pub(crate) struct Cluster {
 
 /// A command and its result.
 pub(crate) struct Call {
-    pub(crate) command: Operation,
-    /// The leader that proposes an expiry. Other commands come from clients.
+    pub(crate) operation: Operation,
+    /// The member whose background task proposes the operation. The others come from clients.
     pub(crate) proposal: Option<Proposal>,
     /// The reply, if it arrived in time.
     pub(crate) reply: Option<Reply>,
+    /// The token of the claim that the operation withdraws, if any.
+    withdraws: Option<i64>,
     sent: Moment,
 }
 
 impl Coordination {
     pub(crate) fn new(settings: &Settings, seed: u64) -> Self {
+        let mut random = Random::new(seed, 50);
+        // An alarm stops most writes, so few runs have a quota.
+        let quota = 4096 + random.magnitude(30, 150) * (wide(settings.value_bytes) + 200);
+        let quota = (random.below(4) == 0).then_some(quota);
+        let retention = (random.below(3) == 0).then(|| random.magnitude(SECOND / 4, 8 * SECOND));
         let cluster = Cluster {
             settings: settings.clone(),
-            random: Random::new(seed, 50),
+            random,
+            quota,
+            retention,
             now: Moment { at: 0, clocks: vec![0; settings.all()] },
             is_closing: false,
             servers: (0..settings.all()).map(|_| Server::default()).collect(),
             calls: Vec::new(),
             open: Vec::new(),
             marks: Marks::default(),
-            model: Model::new(),
+            model: Model::new(retention.unwrap_or(Time::MAX)),
         };
         let watchers = (0..settings.clients).map(|_| WatchClient::default()).collect();
         let holders = (1..).take(settings.clients + 1).map(Holder::new).collect();
         Self { cluster, watchers, holders, write_at: 0 }
     }
 
-    /// Returns the store of a starting member.
-    pub(crate) fn on_start(&mut self, member: usize) -> Store {
-        self.cluster.servers[member].start(&mut self.cluster.random)
+    /// Returns the store for a starting member. Its watches have small limits.
+    pub(crate) fn new_store(&mut self) -> Store {
+        let random = &mut self.cluster.random;
+        let mut limit = |min, max| usize::try_from(random.magnitude(min, max)).expect("small");
+        Store::new().with_watch_limits(WatchLimits {
+            recent_bytes_max: limit(200, 200_000),
+            batch_bytes_max: limit(50, 10_000),
+            search_events_max: limit(1, 100),
+            ..WatchLimits::STANDARD
+        })
+    }
+
+    /// Starts the tasks of a member.
+    pub(crate) fn on_start(&mut self, member: usize, state: &ServerState) {
+        self.cluster.servers[member] = Server::start(&mut self.cluster, member, state);
     }
 
     /// Records that a member has installed the snapshot of a peer.
@@ -130,24 +157,33 @@ impl Coordination {
         if self.write_at <= cluster.now.at && cluster.open.len() < clients * outstanding {
             let interval = SECOND / (operations * wide(clients));
             self.write_at = cluster.now.at + cluster.random.exponential(interval);
-            let command = requests::random_write(cluster);
-            cluster.call(command);
+            let operation = match cluster.random.below(10) {
+                0 => requests::random_message(cluster),
+                _ => requests::random_write(cluster),
+            };
+            cluster.call(operation);
         }
     }
 
     /// Describes the work that must finish before the run ends, if any.
     pub(crate) fn unfinished(&self) -> Option<String> {
         let model = &self.cluster.model;
-        let lease = model.leases.ids().next().map(|id| format!("lease {id} has not ended"));
-        lease.or_else(|| self.watchers.iter().find_map(|watcher| watcher.unfinished(model)))
+        let lease = model.leases.ids().map(|id| format!("lease {id} has not ended"));
+        let delivery = model.deliveries.in_flight().map(|id| format!("delivery {id} is in flight"));
+        let running = (1..).zip(&self.cluster.servers).filter(|(_, it)| it.process.is_some());
+        let alarms = running.filter(|(id, _)| model.alarms.contains(id));
+        let alarms = alarms.map(|(id, _)| format!("member {id} has not cleared its alarm"));
+        let unfinished = lease.chain(delivery).chain(alarms).next();
+        unfinished.or_else(|| self.watchers.iter().find_map(|watcher| watcher.unfinished(model)))
     }
 }
 
 impl Cluster {
     /// Sends a command, and returns its operation number.
-    fn call(&mut self, command: Operation) -> usize {
+    fn call(&mut self, operation: Operation) -> usize {
         self.open.push(self.calls.len());
-        self.calls.push(Call { command, proposal: None, reply: None, sent: self.now.clone() });
+        let sent = self.now.clone();
+        self.calls.push(Call { operation, proposal: None, reply: None, withdraws: None, sent });
         self.calls.len() - 1
     }
 

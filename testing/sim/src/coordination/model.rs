@@ -1,21 +1,25 @@
-//! A simple model of the store with its whole history. It shares no logic with the store.
+//! A simple model of the state with its whole history. It shares no logic with the server.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::request_op::Request;
-use quorate_proto::etcdserverpb::response_op::Response;
-use quorate_proto::etcdserverpb::{Compare, PutRequest, ResponseHeader, TxnRequest};
+use quorate_proto::etcdserverpb::response_op::Response as OpResponse;
+use quorate_proto::etcdserverpb::{
+    CompactionRequest, Compare, PutRequest, ResponseHeader, TxnRequest,
+};
 use quorate_proto::lessor::Expiry;
 use quorate_proto::mvccpb::event::EventType;
 use quorate_proto::mvccpb::{Event, KeyValue};
-use quorate_state::{Operation, Reply, Response as Applied};
+use quorate_state::{Entry, Error as StateError, Operation, Reply, Response};
 use quorate_store::{Error, Reader};
 
-use super::Call;
+use super::deliveries::Deliveries;
+use super::exclusion::Exclusion;
 use super::lifetimes::{End, Lifetimes};
-use super::requests::{GUARDED, LOCK, LOCK_END, range};
+use super::requests::{GUARDED, LOCK, range};
+use super::{Call, Moment};
 use crate::checkers::ensure;
 use crate::runner::{Mark, Marks};
 use crate::world::Time;
@@ -28,58 +32,67 @@ pub(super) struct Model {
     pub(super) now: Time,
     pub(super) compacted: i64,
     pub(super) leases: Lifetimes,
+    pub(super) lock: Exclusion,
+    pub(super) deliveries: Deliveries,
+    /// The members that have raised an alarm.
+    pub(super) alarms: BTreeSet<u64>,
+    /// The history that automatic compaction must retain.
+    retention: Time,
     pairs: BTreeMap<Bytes, KeyValue>,
     /// The events, by revision.
     history: Vec<Vec<Event>>,
     /// The events of the unfinished revision.
     changes: Vec<Event>,
-    /// The fencing token of the last write to the guarded key.
-    token: i64,
+    /// The moment at which the operation of each revision was sent, by revision.
+    sent: BTreeMap<i64, Moment>,
 }
 
-/// The circumstances in which a leader decided an expiry.
+/// The circumstances in which a background task decided an operation.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Proposal {
     pub(crate) member: usize,
-    /// The time until the leader's task proposes the command.
+    /// The time until the task proposes the operation.
     pub(crate) delay: Time,
-    /// The leader's applied index. The expiry does not concern later grants.
+    /// The member's applied index. An expiry does not concern later grants.
     pub(super) applied: u64,
 }
 
 /// The checked parts of a reply.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct Answer {
-    pub(super) revision: i64,
+struct Answer {
+    revision: i64,
     /// True if a comparison of a transaction failed.
-    pub(super) has_failed: bool,
-    /// The pairs that a transaction read.
-    pub(super) pairs: Vec<KeyValue>,
+    has_failed: bool,
+    /// The pairs that a transaction read, or that a put replaced.
+    pairs: Vec<KeyValue>,
 }
 
 impl Answer {
-    pub(super) fn of(reply: &Reply) -> Result<Self, Error> {
+    /// Returns `None` for the reply to an operation that does not concern the store.
+    fn of(reply: Reply) -> Option<Result<Self, StateError>> {
         let mut answer = Self::default();
-        let header: Option<ResponseHeader> = match reply.clone() {
-            Ok(Applied::Put(response)) => response.header,
-            Ok(Applied::DeleteRange(response)) => response.header,
-            Ok(Applied::Compact(response)) => response.header,
-            Ok(Applied::LeaseGrant(response)) => response.header,
-            Ok(Applied::LeaseRevoke(response)) => response.header,
-            Ok(Applied::Done(_)) => None,
-            Err(quorate_state::Error::Store(error)) => return Err(error),
-            Ok(Applied::Txn(txn)) => {
+        let header: Option<ResponseHeader> = match reply {
+            Ok(Response::Put(put)) => {
+                answer.pairs.extend(put.prev_kv);
+                put.header
+            }
+            Ok(Response::DeleteRange(delete)) => delete.header,
+            Ok(Response::Compact(compact)) => compact.header,
+            Ok(Response::LeaseGrant(grant)) => grant.header,
+            Ok(Response::LeaseRevoke(revoke)) => revoke.header,
+            Ok(Response::Txn(txn)) => {
                 answer.has_failed = !txn.succeeded;
                 for operation in txn.responses {
-                    if let Some(Response::ResponseRange(range)) = operation.response {
+                    if let Some(OpResponse::ResponseRange(range)) = operation.response {
                         answer.pairs.extend(range.kvs);
                     }
                 }
                 txn.header
             }
-            Ok(_) | Err(_) => unreachable!("no request has the reply {reply:?}"),
+            Ok(_) | Err(StateError::Queue(_)) => return None,
+            Err(error) => return Some(Err(error)),
         };
-        Ok(Self { revision: header.unwrap_or_default().revision, ..answer })
+        Some(Ok(Self { revision: header.unwrap_or_default().revision, ..answer }))
     }
 }
 
@@ -89,8 +102,11 @@ pub(super) fn is_in(key: &[u8], first: &[u8], end: &[u8]) -> bool {
 }
 
 impl Model {
-    pub(super) fn new() -> Self {
-        Self { history: vec![Vec::new(); 2], compacted: -1, ..Self::default() }
+    pub(super) fn new(retention: Time) -> Self {
+        let mut lock = Exclusion::default();
+        let history = vec![Vec::new(); 2];
+        history.iter().for_each(|_| lock.on_revision(Vec::new()));
+        Self { history, lock, retention, compacted: -1, ..Self::default() }
     }
 
     pub(super) fn revision(&self) -> i64 {
@@ -104,17 +120,25 @@ impl Model {
 
     /// Applies a command, and checks the store's reply if a member has computed one.
     pub(super) fn apply(&mut self, call: &Call, reply: Option<&Reply>, marks: &mut Marks) {
-        let result = self.execute(call, marks);
+        let is_full = !self.alarms.is_empty() && 0 < Entry::from(call.operation.clone()).growth();
+        let result = if is_full {
+            Err(StateError::NoSpace)
+        } else {
+            self.execute(call, marks).map_err(StateError::Store)
+        };
         self.finish_revision();
-        // The reply to an expiry has no header.
-        let revision = if call.proposal.is_some() { 0 } else { self.revision() };
-        let expected = result.map(|answer| Answer { revision, ..answer });
-        let Some(answer) = reply.map(Answer::of) else { return };
+        self.sent.entry(self.revision()).or_insert_with(|| call.sent.clone());
+        if let (Some(token), Ok(Answer { has_failed: false, .. })) = (call.withdraws, &result) {
+            marks.hit(Mark::LockWithdrawn);
+            self.lock.on_withdrawn(token);
+        }
+        let expected = result.map(|answer| Answer { revision: self.revision(), ..answer });
+        let Some(answer) = reply.cloned().and_then(Answer::of) else { return };
         ensure!(
             answer == expected,
             Linearizability,
             "{:?} at index {} was answered {answer:?}; the model answers {expected:?}",
-            call.command,
+            call.operation,
             self.index
         );
     }
@@ -140,39 +164,100 @@ impl Model {
         );
     }
 
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the clients send no other operation")]
     fn execute(&mut self, call: &Call, marks: &mut Marks) -> Result<Answer, Error> {
-        match &call.command {
-            Operation::Put(put) => self.check_lease(put.lease).map(|()| self.put(put))?,
-            Operation::DeleteRange(delete) => self.delete(&delete.key, &delete.range_end),
-            Operation::Txn(txn) => return self.txn(txn),
-            Operation::Compact(compact) if compact.revision <= self.compacted => {
-                return Err(Error::Compacted);
+        let mut answer = Answer::default();
+        match (&call.operation, call.proposal) {
+            (operation, Some(proposal)) => self.decide(operation, proposal, &call.sent, marks)?,
+            (Operation::Put(put), None) => {
+                self.check_lease(put.lease)?;
+                answer.pairs.extend(self.pairs.get(&put.key).filter(|_| put.prev_kv).cloned());
+                self.put(put);
             }
-            Operation::Compact(compact) if self.revision() < compact.revision => {
-                return Err(Error::FutureRevision);
-            }
-            Operation::Compact(compact) => self.compacted = compact.revision,
-            Operation::LeaseGrant(grant) if self.leases.get(grant.id).is_some() => {
+            (Operation::DeleteRange(delete), None) => self.delete(&delete.key, &delete.range_end),
+            (Operation::Txn(txn), None) => return self.txn(txn),
+            (Operation::Compact(compact), None) => self.compact(compact.revision)?,
+            (Operation::LeaseGrant(grant), None) if self.leases.get(grant.id).is_some() => {
                 return Err(Error::LeaseExists);
             }
-            Operation::LeaseGrant(grant) => {
+            (Operation::LeaseGrant(grant), None) => {
                 self.leases.grant(grant.id, grant.ttl, (self.index, self.term), call.sent.clone());
             }
-            Operation::LeaseRevoke(revoke) => {
+            (Operation::LeaseRevoke(revoke), None) => {
                 self.check_lease(revoke.id)?;
                 self.end_lease(revoke.id, None);
             }
-            Operation::Expire(expiry) => self.expire(expiry, call, marks),
-            other => unreachable!("no client sends {other:?}"),
+            (Operation::CreateTopic(_), None) => self.deliveries.has_topic = true,
+            (Operation::Append(_), None) => self.deliveries.append(),
+            (Operation::Take(take), None) => {
+                self.deliveries.take(&call.sent, take.ack_within_ms * 1000);
+            }
+            (Operation::Ack(ack), None) => {
+                ack.deliveries.iter().for_each(|delivery| self.deliveries.ack(*delivery));
+            }
+            (operation, None) => unreachable!("no client sends {operation:?}"),
         }
-        Ok(Answer::default())
+        Ok(answer)
+    }
+
+    /// Applies an operation that a background task decided at `moment`, and checks its timing.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the tasks propose few operations")]
+    fn decide(
+        &mut self,
+        operation: &Operation,
+        proposal: Proposal,
+        moment: &Moment,
+        marks: &mut Marks,
+    ) -> Result<(), Error> {
+        let (member, number) = (proposal.member, proposal.member + 1);
+        match operation {
+            Operation::Expire(expiry) => self.expire(expiry, proposal, moment, marks),
+            Operation::Redeliver(due) => {
+                for delivery in &due.deliveries {
+                    if self.deliveries.redeliver(*delivery, member, moment) {
+                        marks.hit(Mark::TimerRedelivered);
+                    }
+                }
+            }
+            Operation::Compact(CompactionRequest { revision, .. }) => {
+                let sent = self.sent.range(revision..).next();
+                let age = sent.map_or(0, |(_, sent)| moment.since(sent, member));
+                ensure!(
+                    self.retention <= age,
+                    Workload,
+                    "member {number} compacted revision {revision} after {age} us, but must retain \
+                     it for {} us",
+                    self.retention
+                );
+                self.compact(*revision)?;
+                marks.hit(Mark::TimerCompacted);
+            }
+            Operation::RaiseAlarm(alarm) => self.alarms.extend([alarm.member]),
+            Operation::ClearAlarm(alarm) => {
+                if self.alarms.remove(&alarm.member) {
+                    marks.hit(Mark::QuotaFreed);
+                }
+            }
+            _ => unreachable!("no task of member {number} decides {operation:?}"),
+        }
+        Ok(())
+    }
+
+    fn compact(&mut self, revision: i64) -> Result<(), Error> {
+        if revision <= self.compacted {
+            return Err(Error::Compacted);
+        }
+        if self.revision() < revision {
+            return Err(Error::FutureRevision);
+        }
+        self.compacted = revision;
+        Ok(())
     }
 
     fn txn(&mut self, txn: &TxnRequest) -> Result<Answer, Error> {
         let holds = |compare: &Compare| {
-            let created = self.pairs.get(&compare.key).map_or(0, |pair| pair.create_revision);
-            compare.target_union == Some(TargetUnion::CreateRevision(created))
+            let pair = self.pairs.get(&compare.key).cloned().unwrap_or_default();
+            compare.target_union == Some(TargetUnion::CreateRevision(pair.create_revision))
+                || compare.target_union == Some(TargetUnion::ModRevision(pair.mod_revision))
         };
         let mut answer = Answer { has_failed: !txn.compare.iter().all(holds), ..Answer::default() };
         let branch = if answer.has_failed { &txn.failure } else { &txn.success };
@@ -199,8 +284,8 @@ impl Model {
         Ok(answer)
     }
 
-    fn expire(&mut self, expiry: &Expiry, call: &Call, marks: &mut Marks) {
-        let Proposal { member, applied, .. } = call.proposal.expect("a leader proposed it");
+    fn expire(&mut self, expiry: &Expiry, proposal: Proposal, moment: &Moment, marks: &mut Marks) {
+        let Proposal { member, applied, .. } = proposal;
         for id in expiry.leases.iter().map(|lease| lease.id) {
             let Some(lease) = self.leases.get(id) else { continue };
             if expiry.term != self.term {
@@ -210,7 +295,7 @@ impl Model {
             } else {
                 let is_inherited = lease.term < self.term;
                 marks.hit(if is_inherited { Mark::InheritedExpired } else { Mark::LeaseExpired });
-                self.end_lease(id, Some((member, call.sent.clocks[member])));
+                self.end_lease(id, Some((member, moment.clocks[member])));
             }
         }
     }
@@ -235,7 +320,7 @@ impl Model {
 
     fn put(&mut self, PutRequest { key, value, lease, .. }: &PutRequest) {
         if key == GUARDED {
-            self.check_token(i64::from_le_bytes(*value.first_chunk().expect("it is a token")));
+            self.lock.on_write(i64::from_le_bytes(*value.first_chunk().expect("it is a token")));
         }
         let (old, revision) = (self.pairs.get(key), self.revision() + 1);
         let pair = KeyValue {
@@ -250,18 +335,6 @@ impl Model {
         self.changes.push(Event { r#type: EventType::Put.into(), kv: Some(pair), prev_kv });
     }
 
-    /// Checks that a write to the guarded key comes from the lock's only holder.
-    fn check_token(&mut self, token: i64) {
-        let holder = self.range(LOCK, LOCK_END).iter().map(|pair| pair.create_revision).min();
-        ensure!(
-            holder == Some(token) && self.token <= token,
-            Lock,
-            "a write with token {token} followed one with token {}; the holder has {holder:?}",
-            self.token
-        );
-        self.token = token;
-    }
-
     fn delete(&mut self, first: &[u8], end: &[u8]) {
         let mod_revision = self.revision() + 1;
         for KeyValue { key, .. } in self.range(first, end) {
@@ -274,34 +347,8 @@ impl Model {
     fn finish_revision(&mut self) {
         if !self.changes.is_empty() {
             self.history.push(std::mem::take(&mut self.changes));
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::panic::catch_unwind;
-
-    use super::*;
-    use crate::checkers::{Checker, Violation};
-
-    #[test]
-    fn only_the_oldest_contender_may_write() {
-        let write = |token: i64| {
-            let (mut model, value) = (Model::new(), Bytes::copy_from_slice(&token.to_le_bytes()));
-            for key in [b"lock/b", b"lock/a", GUARDED] {
-                model.put(&PutRequest {
-                    key: key.into(),
-                    value: value.clone(),
-                    ..Default::default()
-                });
-                model.finish_revision();
-            }
-        };
-        write(2);
-        for token in [1, 3] {
-            let payload = catch_unwind(|| write(token)).unwrap_err();
-            assert_eq!(payload.downcast_ref::<Violation>().unwrap().checker, Checker::Lock);
+            let claims = self.pairs.range(Bytes::from_static(LOCK)..).map(|(_, pair)| pair);
+            self.lock.on_revision(claims.filter(|it| it.key.starts_with(LOCK)).cloned().collect());
         }
     }
 }

@@ -1,23 +1,20 @@
 //! The requests of the clients.
 
 use bytes::Bytes;
-use quorate_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::etcdserverpb::{
-    CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
-    PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
+    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
+    RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
 };
+use quorate_proto::v1::{AckRequest, AppendRequest, CreateTopicRequest, TakeRequest};
 use quorate_state::Operation;
 
 use super::Cluster;
 use crate::schedule::{Random, wide};
 
-/// The prefix of the lock's keys.
-pub(super) const LOCK: &[u8] = b"lock/";
-
-/// The end of that prefix.
-pub(super) const LOCK_END: &[u8] = b"lock0";
+/// The name of the lock.
+pub(super) const LOCK: &[u8] = b"lock";
 
 /// The key that the lock protects. Its value is the writer's fencing token.
 pub(super) const GUARDED: &[u8] = b"guarded";
@@ -26,7 +23,7 @@ pub(super) fn range(key: &'static [u8], end: &'static [u8]) -> RangeRequest {
     RangeRequest { key: key.into(), range_end: end.into(), ..Default::default() }
 }
 
-pub(super) fn delete((key, range_end): (Bytes, Bytes)) -> DeleteRangeRequest {
+fn delete((key, range_end): (Bytes, Bytes)) -> DeleteRangeRequest {
     DeleteRangeRequest { key, range_end, prev_kv: false }
 }
 
@@ -38,24 +35,7 @@ pub(super) fn revoke(id: i64) -> Operation {
     Operation::LeaseRevoke(LeaseRevokeRequest { id })
 }
 
-/// Returns a transaction, whose optional condition is the create revision of a key.
-pub(super) fn txn(
-    condition: Option<(Bytes, i64)>,
-    success: Vec<Request>,
-    failure: Vec<Request>,
-) -> Operation {
-    let compare = condition.map(|(key, revision)| Compare {
-        key,
-        target: CompareTarget::Create.into(),
-        target_union: Some(TargetUnion::CreateRevision(revision)),
-        ..Default::default()
-    });
-    let [success, failure] = [success, failure]
-        .map(|all| all.into_iter().map(|one| RequestOp { request: Some(one) }).collect());
-    Operation::Txn(TxnRequest { compare: compare.into_iter().collect(), success, failure })
-}
-
-/// Returns a command that does not touch the lock's keys.
+/// Returns an operation on the store that does not touch the lock's keys.
 pub(super) fn random_write(cluster: &mut Cluster) -> Operation {
     // These leases are never renewed, and their few ids are often reused.
     let id = -cluster.random.between(1, 3).cast_signed();
@@ -72,12 +52,34 @@ pub(super) fn random_write(cluster: &mut Cluster) -> Operation {
                 let read = RangeRequest { revision: past(cluster), ..range(b"missing", b"") };
                 requests.push(Request::RequestRange(read));
             }
-            txn(None, requests, Vec::new())
+            let success = requests.into_iter().map(|one| RequestOp { request: Some(one) });
+            Operation::Txn(TxnRequest { success: success.collect(), ..TxnRequest::default() })
         }
         65..86 => Operation::DeleteRange(delete(random_range(cluster))),
         86..94 => grant(id, &mut cluster.random),
         94..97 => revoke(id),
         _ => Operation::Compact(CompactionRequest { revision: past(cluster), physical: false }),
+    }
+}
+
+/// Returns an operation on the topic. Most deliveries are never acknowledged.
+pub(super) fn random_message(cluster: &mut Cluster) -> Operation {
+    let (topic, model) = ("t0".to_owned(), &cluster.model.deliveries);
+    if !model.has_topic {
+        return Operation::CreateTopic(CreateTopicRequest { topic });
+    }
+    match cluster.random.below(4) {
+        0 => {
+            let body = [wide(cluster.calls.len()), 0].map(u64::to_le_bytes).concat();
+            Operation::Append(AppendRequest { topic, messages: vec![body.into()] })
+        }
+        1 if model.in_flight().next().is_some() => {
+            Operation::Ack(AckRequest { topic, deliveries: model.in_flight().take(1).collect() })
+        }
+        _ => {
+            let ack_within_ms = cluster.random.magnitude(10, 3000);
+            Operation::Take(TakeRequest { topic, max: 1, ack_within_ms })
+        }
     }
 }
 

@@ -1,18 +1,21 @@
-//! The tasks of a member: dispatching events, renewing leases, and proposing their expiry.
-//!
-//! They call the store in the same order as `quorate-server`, but may stall between any two calls.
+//! The tasks of a member: dispatching events, renewing leases, and running the server's background
+//! tasks. Unlike in `quorate-server`, they often stall between two steps.
 
 use std::time::Duration;
 
 use quorate_proto::lessor::TimerQuery;
 use quorate_raft::ReadTicket;
-use quorate_state::Operation;
-use quorate_store::{Lessor, Reader, Store, WatchLimits};
+use quorate_state::tasks::{
+    AutoCompaction, Compaction, Context, Event, LeaseExpiry, MemberHealth, QuotaCheck, Redelivery,
+    Step, Task, TimerRound, Usage,
+};
+use quorate_state::{Alarms, Operation, ServerState};
+use quorate_store::{Lessor, Reader};
 
 use super::requests::{grant, revoke};
 use super::{Cluster, Moment, Proposal};
 use crate::runner::{Mark, Trace};
-use crate::schedule::Random;
+use crate::schedule::wide;
 use crate::world::{SECOND, Time};
 
 /// The state of a running member at a tick.
@@ -29,56 +32,132 @@ pub(crate) struct Process {
 #[derive(Default)]
 pub(crate) struct Server {
     pub(crate) process: Option<Process>,
-    pub(crate) rounds: Vec<Round>,
-    /// The last linearizable read that has completed.
-    pub(crate) confirmed: Option<ReadTicket>,
+    pub(crate) reads: Reads,
+    pub(crate) requests: Requests,
+    /// The last list of members that a task has requested.
+    pub(crate) members: Vec<MemberHealth>,
     /// The renewals that have arrived, and the moments at which they were sent.
     pub(super) renewals: Vec<(i64, Moment)>,
     /// The store's revision at the last dispatch.
     pub(super) dispatched: i64,
-    store: Option<(Reader, Lessor)>,
+    state: Option<State>,
+    runners: Vec<Runner>,
+    rounds: Vec<Round>,
     dispatch_at: Time,
-    /// The term for which the leader's task runs.
-    term: Option<u64>,
-    expire_at: Time,
-    /// The reading of the clock at which a timer was due.
-    due: Option<Duration>,
-    /// The operation of the last expiry.
-    expiry: Option<usize>,
+    /// The last delivery that has woken the tasks.
+    last_delivery: u64,
+}
+
+/// The work that a member's tasks request from its replica, which starts it after the tick.
+#[derive(Default)]
+pub(crate) struct Requests {
+    pub(crate) read: bool,
+    pub(crate) members: bool,
+    pub(crate) snapshot: bool,
+}
+
+/// The linearizable reads of a member's tasks. A read is identified by its position in `tickets`.
+#[derive(Default)]
+pub(crate) struct Reads {
+    pub(crate) tickets: Vec<ReadTicket>,
+    /// The last ticket that the member has served.
+    pub(crate) confirmed: Option<ReadTicket>,
+}
+
+/// The parts of a member's state that its tasks read.
+struct State {
+    store: Reader,
+    topics: quorate_queue::Reader,
+    lessor: Lessor,
+    alarms: Alarms,
+    usage: Usage,
+}
+
+/// A background task, and the step that it waits for.
+struct Runner {
+    task: Box<dyn Task>,
+    wait: Wait,
+    /// The member's `leader_term` at the start of the step.
+    leader_term: Option<u64>,
+    stalled_until: Time,
+}
+
+enum Wait {
+    Sleep(Option<Duration>),
+    /// A linearizable read, and the event that follows it.
+    Read(usize, Event),
+    /// The operation with this number.
+    Call(usize),
+    Members,
+    Finished(Event),
 }
 
 /// Renewals that wait for the confirmation of a leadership.
-pub(crate) struct Round {
-    /// The linearizable read, once it has started.
-    pub(crate) ticket: Option<ReadTicket>,
+struct Round {
+    queries: TimerRound,
     term: u64,
+    read: usize,
     renewals: Vec<(i64, Moment)>,
-    /// The time of the answer, once the leadership is confirmed.
-    answer_at: Option<Time>,
+    /// The member's `leader_term` after the read, and the time of the answer.
+    confirmed: Option<(Option<u64>, Time)>,
+}
+
+impl Reads {
+    fn is_finished(&self, read: usize) -> bool {
+        self.tickets.get(read).is_some_and(|ticket| Some(*ticket) <= self.confirmed)
+    }
 }
 
 impl Server {
-    pub(super) fn start(&mut self, random: &mut Random) -> Store {
-        let mut limit = |min, max| usize::try_from(random.magnitude(min, max)).expect("small");
-        let limits = WatchLimits {
-            recent_bytes_max: limit(200, 200_000),
-            batch_bytes_max: limit(50, 10_000),
-            search_events_max: limit(1, 100),
-            ..WatchLimits::STANDARD
+    pub(super) fn start(cluster: &mut Cluster, member: usize, state: &ServerState) -> Self {
+        let election_timeout = Duration::from_micros(cluster.settings.election_timeout);
+        let mut tasks: Vec<Box<dyn Task>> = vec![
+            Box::new(LeaseExpiry::default()),
+            Box::new(Redelivery::default()),
+            Box::new(QuotaCheck::new(wide(member) + 1, election_timeout)),
+        ];
+        if let Some(retention) = cluster.retention {
+            let mode = AutoCompaction::Periodic(Duration::from_micros(retention));
+            tasks.push(Box::new(Compaction::new(mode)));
+        }
+        let runner = |task| Runner {
+            task,
+            wait: Wait::Finished(Event::Woken),
+            leader_term: None,
+            stalled_until: 0,
         };
-        let store = Store::new().with_watch_limits(limits);
-        // A grace period would hide early expiries.
-        let handles = Some((store.reader(), store.lessor(Duration::ZERO)));
-        *self = Self { store: handles, ..Self::default() };
-        store
+        // The quotas of the members differ a little.
+        let limit = cluster.quota.map_or(u64::MAX, |quota| quota + cluster.random.below(quota / 4));
+        let state = State {
+            store: state.store().reader(),
+            topics: state.topics().reader(),
+            // A grace period would hide early expiries.
+            lessor: state.store().lessor(Duration::ZERO),
+            alarms: Alarms::default(),
+            usage: Usage { limit, data: 0, sessions: 0 },
+        };
+        let runners = tasks.into_iter().map(runner).collect();
+        Self { state: Some(state), runners, ..Self::default() }
+    }
+
+    /// Records the alarms and the usage, which have no reader.
+    pub(crate) fn measure(&mut self, machine: &ServerState) {
+        let Some(State { alarms, usage, .. }) = &mut self.state else { return };
+        alarms.clone_from(machine.alarms());
+        (usage.data, usage.sessions) = (machine.usage(), machine.sessions().usage());
     }
 
     pub(super) fn reader(&self) -> &Reader {
-        &self.store.as_ref().expect("the member has started").0
+        &self.state().store
     }
 
-    fn lessor(&self) -> &Lessor {
-        &self.store.as_ref().expect("the member has started").1
+    fn begin_read(&mut self) -> usize {
+        self.requests.read = true;
+        self.reads.tickets.len()
+    }
+
+    fn state(&self) -> &State {
+        self.state.as_ref().expect("the member has started")
     }
 }
 
@@ -95,14 +174,19 @@ pub(super) fn tick(cluster: &mut Cluster, member: usize, trace: &mut Trace) {
         server.dispatched = server.reader().revision();
         server.dispatch_at = cluster.now.at + cluster.delay() / 8;
     }
+    if let Some(state) = server.state.as_mut().filter(|_| cluster.is_closing) {
+        // The operator raises the quota, so the alarms must end.
+        state.usage.limit = u64::MAX;
+    }
     let clock = Duration::from_micros(cluster.now.clocks[member]);
-    let mut tasks = LeaseTasks { cluster, server: &mut server, member, process, clock };
-    tasks.maybe_expire();
+    let mut tasks = Tasks { cluster, server: &mut server, member, process, clock };
+    tasks.run();
     tasks.renew(trace);
     cluster.servers[member] = server;
 }
 
-struct LeaseTasks<'a> {
+/// The tasks of one member during a tick.
+struct Tasks<'a> {
     cluster: &'a mut Cluster,
     server: &'a mut Server,
     member: usize,
@@ -110,76 +194,118 @@ struct LeaseTasks<'a> {
     clock: Duration,
 }
 
-impl LeaseTasks<'_> {
-    fn maybe_expire(&mut self) {
-        let Self { cluster, server, process, .. } = self;
-        if cluster.now.at < server.expire_at {
-            return;
-        }
-        server.expire_at = cluster.now.at + cluster.delay() / 2;
-        if server.term != process.leader_term {
-            if let Some(term) = std::mem::replace(&mut server.term, process.leader_term) {
-                server.lessor().step_down(term);
+impl Tasks<'_> {
+    /// Lets each background task take at most one step.
+    fn run(&mut self) {
+        let delivered = self.server.state().topics.deliveries_after(self.server.last_delivery);
+        self.server.last_delivery = delivered.last().map_or(self.server.last_delivery, |it| it.0);
+        let mut runners = std::mem::take(&mut self.server.runners);
+        for runner in &mut runners {
+            if !delivered.is_empty() && matches!(runner.wait, Wait::Sleep(_)) {
+                runner.wait = Wait::Finished(Event::Woken);
             }
-            server.due = None;
-            return self.start_round(Vec::new());
+            let Some(event) = self.poll(runner) else { continue };
+            let State { store, topics, lessor, alarms, usage } = self.server.state();
+            let (clock, leader_term, usage) = (&|| self.clock, self.process.leader_term, *usage);
+            let context = Context { clock, leader_term, store, topics, lessor, alarms, usage };
+            let step = runner.task.step(event, &context);
+            (runner.wait, runner.leader_term) = (self.begin(step), leader_term);
+            runner.stalled_until = self.cluster.now.at + self.cluster.delay() / 4;
         }
-        if server.term.is_none() || server.expiry.is_some_and(|call| cluster.open.contains(&call)) {
-            return;
+        self.server.runners = runners;
+    }
+
+    /// Returns the result of a runner's step, if it has one.
+    fn poll(&self, runner: &Runner) -> Option<Event> {
+        if self.cluster.now.at < runner.stalled_until {
+            return None;
         }
-        let Some(expiry) = server.due.and_then(|due| server.lessor().expire(due)) else {
-            server.due = server.lessor().tick(|| self.clock);
-            return;
+        let is_interrupted = runner.leader_term != self.process.leader_term;
+        let event = match &runner.wait {
+            Wait::Sleep(deadline) => {
+                let is_due = deadline.is_some_and(|deadline| deadline <= self.clock);
+                (is_due || is_interrupted).then_some(Event::Woken)
+            }
+            Wait::Read(read, event) => self.server.reads.is_finished(*read).then(|| event.clone()),
+            Wait::Call(call) if self.cluster.open.contains(call) => None,
+            Wait::Call(call) => match self.cluster.calls[*call].reply {
+                Some(Ok(_)) => Some(Event::Applied),
+                Some(Err(_)) | None => Some(Event::Failed),
+            },
+            Wait::Members => Some(Event::Members(self.server.members.clone())),
+            Wait::Finished(event) => Some(event.clone()),
         };
-        if !expiry.leases.is_empty() {
-            let id = expiry.leases[0].id;
-            let (call, delay) = (cluster.call(Operation::Expire(expiry)), cluster.delay());
-            let proposal = Proposal { member: self.member, delay, applied: process.applied };
-            cluster.calls[call].proposal = Some(proposal);
-            server.expiry = Some(call);
-            if !cluster.is_closing && cluster.random.below(4) == 0 {
-                // A client races with the expiry to reuse the id.
-                for command in [revoke(id), grant(id, &mut cluster.random)] {
-                    cluster.call(command);
-                }
+        event.or(is_interrupted.then_some(Event::Failed))
+    }
+
+    fn begin(&mut self, step: Step) -> Wait {
+        match step {
+            Step::Sleep(deadline) => Wait::Sleep(deadline),
+            Step::Linearize => Wait::Read(self.server.begin_read(), Event::Linearized),
+            Step::Propose(operation) => Wait::Call(self.propose(operation)),
+            // The simulated renewals arrive like those of a follower, so they are not awaited.
+            Step::AnswerRenewals => Wait::Read(self.server.begin_read(), Event::RenewalsAnswered),
+            Step::FreeTimers(term) => {
+                self.server.state().lessor.step_down(term);
+                Wait::Finished(Event::Woken)
+            }
+            Step::AbortBackups => Wait::Finished(Event::NoBackups),
+            Step::ListMembers => {
+                self.server.requests.members = true;
+                Wait::Members
+            }
+            Step::TakeSnapshot => {
+                self.server.requests.snapshot = true;
+                Wait::Finished(Event::Woken)
             }
         }
     }
 
-    fn start_round(&mut self, renewals: Vec<(i64, Moment)>) {
-        let Some(term) = self.process.leader_term else { return };
-        self.server.lessor().on_received(self.clock, &queries(&renewals));
-        self.server.rounds.push(Round { ticket: None, term, renewals, answer_at: None });
+    fn propose(&mut self, operation: Operation) -> usize {
+        let Self { cluster, member, process, .. } = self;
+        let expired = if let Operation::Expire(it) = &operation { it.leases.first() } else { None };
+        let expired = expired.map(|lease| lease.id);
+        let (call, delay) = (cluster.call(operation), cluster.delay());
+        cluster.calls[call].proposal =
+            Some(Proposal { member: *member, delay, applied: process.applied });
+        if let Some(id) = expired.filter(|_| !cluster.is_closing && cluster.random.below(4) == 0) {
+            // A client races with the expiry to reuse the id.
+            for operation in [revoke(id), grant(id, &mut cluster.random)] {
+                cluster.call(operation);
+            }
+        }
+        call
     }
 
     fn renew(&mut self, trace: &mut Trace) {
-        let now = self.cluster.now.at;
+        let (now, leader_term) = (self.cluster.now.at, self.process.leader_term);
         for mut round in std::mem::take(&mut self.server.rounds) {
-            if round.answer_at.is_none() {
-                if self.process.leader_term != Some(round.term) {
-                    self.cluster.marks.hit(Mark::RenewalDeposed);
-                    continue;
-                }
-                if round.ticket.is_some() && round.ticket <= self.server.confirmed {
-                    round.answer_at = Some(now + self.cluster.delay());
-                }
+            if round.confirmed.is_none() && self.server.reads.is_finished(round.read) {
+                round.confirmed = Some((leader_term, now + self.cluster.delay()));
             }
-            if round.answer_at.is_some_and(|at| at <= now) {
-                self.answer(round, trace);
-            } else {
-                self.server.rounds.push(round);
+            match round.confirmed {
+                Some((leader_term, at)) if at <= now => self.answer(round, leader_term, trace),
+                Some(_) | None => self.server.rounds.push(round),
             }
         }
         let renewals = std::mem::take(&mut self.server.renewals);
-        if !renewals.is_empty() {
-            self.start_round(renewals);
+        if let Some(term) = leader_term.filter(|_| !renewals.is_empty()) {
+            let queries = renewals.iter().map(|(id, _)| TimerQuery { id: *id, renews: true });
+            let lessor = &self.server.state().lessor;
+            let queries = TimerRound::begin(lessor, term, self.clock, queries.collect());
+            let read = self.server.begin_read();
+            self.server.rounds.push(Round { queries, term, read, renewals, confirmed: None });
         }
     }
 
-    fn answer(&mut self, Round { term, renewals, .. }: Round, trace: &mut Trace) {
-        let states = self.server.lessor().answer(term, || self.clock, &queries(&renewals));
+    fn answer(&mut self, round: Round, leader_term: Option<u64>, trace: &mut Trace) {
+        let Round { queries, term, renewals, .. } = round;
         let Cluster { model, marks, .. } = self.cluster;
-        for ((id, sent), state) in renewals.into_iter().zip(states.unwrap_or_default()) {
+        let Some(states) = queries.finish(&self.server.state().lessor, leader_term, || self.clock)
+        else {
+            return marks.hit(Mark::RenewalDeposed);
+        };
+        for ((id, sent), state) in renewals.into_iter().zip(states) {
             trace.add(state.ttl.cast_unsigned());
             trace.append(format_args!("; m{} renews lease {id}: {state:?}", self.member + 1));
             if state.is_expiring {
@@ -192,8 +318,4 @@ impl LeaseTasks<'_> {
             }
         }
     }
-}
-
-fn queries(renewals: &[(i64, Moment)]) -> Vec<TimerQuery> {
-    renewals.iter().map(|(id, _)| TimerQuery { id: *id, renews: true }).collect()
 }

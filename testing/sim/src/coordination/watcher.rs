@@ -61,8 +61,8 @@ impl Wake for Flag {
 }
 
 impl WatchClient {
-    pub(super) fn with(request: WatchCreateRequest) -> Self {
-        Self { requests: [(1, request)].into(), ..Self::default() }
+    pub(super) fn with(requests: Vec<WatchCreateRequest>) -> Self {
+        Self { requests: (1..).zip(requests).collect(), ..Self::default() }
     }
 
     /// Occasionally adds a watcher, or replaces one.

@@ -275,6 +275,10 @@ marks! {
     LockWrite = "the holder of a lock wrote with its fencing token",
     LockWaiterWoken = "a watch woke a client that waited for a lock",
     LockFenced = "a fencing token stopped the write of a former holder",
+    LockWithdrawn = "the claim of an abandoned call was withdrawn",
+    TimerRedelivered = "a leader returned a message that was not acknowledged in time",
+    TimerCompacted = "a leader compacted the history automatically",
+    QuotaFreed = "a background task cleared the alarm of a quota",
 }
 
 impl Mark {

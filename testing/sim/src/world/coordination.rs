@@ -1,8 +1,16 @@
 //! Connects the tasks of [`Coordination`](crate::coordination::Coordination) to the members.
 
-use crate::coordination::Process;
+use std::time::Duration;
+
+use quorate_log::MemDisk;
+use quorate_raft::Instant;
+use quorate_replica::Replica;
+use quorate_state::tasks::MemberHealth;
+use quorate_state::{Entry, Principal};
+
+use crate::coordination::{Process, Requests};
 use crate::workload::{Outcome, Request, Response, Workload};
-use crate::world::{Event, World};
+use crate::world::{Event, Machine, Tested, World};
 
 impl<W: Workload> World<W> {
     /// Runs the tasks, and then starts their commands and reads.
@@ -12,7 +20,7 @@ impl<W: Workload> World<W> {
         self.queue.push(coordination.tick(&mut self.trace), Event::Tick);
         while self.send_call().is_some() {}
         for member in 0..self.members.len() {
-            if self.start_read(member).is_some() {
+            if self.serve_tasks(member) == Some(true) {
                 self.process_effects(member);
             }
         }
@@ -37,6 +45,9 @@ impl<W: Workload> World<W> {
                 leader_term: here.is_leader().then(|| replica.raft().term().value()),
                 applied: replica.applied().index.value(),
             });
+            if let Some(machine) = here.machine() {
+                cluster.servers[member].measure((access.state)(machine.inner()));
+            }
         }
         for call in cluster.open.extract_if(.., |call| !self.clients.is_open(*call)) {
             let outcome = &self.clients.history[call].outcome;
@@ -56,7 +67,9 @@ impl<W: Workload> World<W> {
     fn send_call(&mut self) -> Option<()> {
         let (operation, settings) = (self.clients.operations(), &self.schedule.settings);
         let call = self.coordination.as_ref()?.cluster.calls.get(operation)?;
-        let request = Request::Command((W::SERVER?.command)(call.command.clone().into()));
+        let principal = call.proposal.map_or(Principal::Anonymous, |_| Principal::System);
+        let entry = Entry { principal, session: None, operation: call.operation.clone() };
+        let request = Request::Command((W::SERVER?.command)(entry));
         let client = operation % self.clients.count();
         self.queue.push(self.now + settings.request_timeout, Event::GiveUp { operation });
         if let Some(proposal) = call.proposal {
@@ -72,13 +85,35 @@ impl<W: Workload> World<W> {
         Some(())
     }
 
-    /// Starts a linearizable read for a member's new rounds, if there are any.
-    fn start_read(&mut self, member: usize) -> Option<()> {
+    /// Starts the work that a member's tasks have requested. Returns whether its replica has work.
+    fn serve_tasks(&mut self, member: usize) -> Option<bool> {
         let local = self.local(member);
-        let rounds = &mut self.coordination.as_mut()?.cluster.servers[member].rounds;
-        let first = rounds.iter().position(|round| round.ticket.is_none())?;
-        let ticket = self.members[member].replica.as_mut()?.read(local);
-        rounds[first..].iter_mut().for_each(|round| round.ticket = Some(ticket));
-        Some(())
+        let server = &mut self.coordination.as_mut()?.cluster.servers[member];
+        let replica = self.members[member].replica.as_mut()?;
+        let Requests { read, members, snapshot } = std::mem::take(&mut server.requests);
+        if read {
+            server.reads.tickets.push(replica.read(local));
+        }
+        if members {
+            server.members = health(replica, local);
+        }
+        if snapshot {
+            self.request_snapshot(member);
+        }
+        Some(read || snapshot)
     }
+}
+
+/// Returns the members as a replica sees them.
+fn health<M: Tested>(replica: &Replica<MemDisk, Machine<M>>, now: Instant) -> Vec<MemberHealth> {
+    let peers = replica.raft().peer_views();
+    let health = |id: u64| {
+        let heard = peers.iter().filter(|peer| peer.id.value() == id).map(|peer| peer.heard_at);
+        MemberHealth {
+            id,
+            silence: heard.max().map_or(Duration::MAX, |at| now.since(at)),
+            has_disk_space: !replica.members_with_full_disk(now).any(|full| full.value() == id),
+        }
+    };
+    replica.raft().membership().members().map(|id| health(id.value())).collect()
 }

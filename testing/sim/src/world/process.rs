@@ -43,7 +43,11 @@ impl<W: Workload> World<W> {
         let setup = self.setup_of(member, self.members[member].id);
         let here = &mut self.members[member];
         let machine = match (&mut self.coordination, W::SERVER) {
-            (Some(coordination), Some(access)) => (access.machine)(coordination.on_start(member)),
+            (Some(coordination), Some(access)) => {
+                let machine = (access.machine)(coordination.new_store());
+                coordination.on_start(member, (access.state)(&machine));
+                machine
+            }
             _ => self.clients.workload().machine(),
         };
         let bounds = limits(&self.schedule.settings);
