@@ -1,27 +1,14 @@
-//! Commands and their encoding in the log.
-//!
-//! A command is [`TAG`], one byte for its kind, and the protobuf message [`Fields`]. These numbers
-//! are part of the log format and must never change their meaning.
+//! Commands, and their conversion to and from the message in a log entry.
 
 use bytes::Bytes;
-use prost::Message;
 use quorate_proto::authpb::Permission;
 use quorate_proto::entry::AuthCommand;
 use quorate_proto::entry::auth_command::Kind;
 
 use crate::{Access, Error, PasswordHash};
 
-/// The first byte of every command. It selects this state machine in a shared log.
-const TAG: u8 = 0xa0;
-
 /// The SHA-256 hash of a token.
 pub type TokenHash = [u8; 32];
-
-/// Returns whether an encoded command belongs to this state machine.
-#[must_use]
-pub fn is_command(bytes: &[u8]) -> bool {
-    bytes.first() == Some(&TAG)
-}
 
 /// A change to the users and roles. Reads use a [`View`](crate::View), so they are not commands.
 #[derive(Clone, Debug, PartialEq)]
@@ -60,25 +47,6 @@ pub enum Command {
     ResetRoot { password_hash: PasswordHash },
 }
 
-/// The fields of all commands.
-#[derive(Message)]
-#[prost(skip_debug)]
-struct Fields {
-    #[prost(string, tag = "1")]
-    user: String,
-    #[prost(string, tag = "2")]
-    role: String,
-    /// The hash of a password or a token.
-    #[prost(bytes = "vec", optional, tag = "3")]
-    hash: Option<Vec<u8>>,
-    #[prost(message, optional, tag = "4")]
-    permission: Option<Permission>,
-    #[prost(uint64, tag = "5")]
-    revision: u64,
-    #[prost(uint64, tag = "6")]
-    issued_ms: u64,
-}
-
 impl Command {
     /// Returns the access that the command needs.
     #[must_use]
@@ -99,74 +67,6 @@ impl Command {
             | Self::RoleRevokePermission { .. }
             | Self::ResetRoot { .. } => Access::Admin,
         }
-    }
-
-    /// Encodes the command for the log.
-    pub fn encode(&self) -> Bytes {
-        let none = Fields::default();
-        let hashed = |hash: &[u8]| Fields { hash: Some(hash.to_vec()), ..Fields::default() };
-        let (kind, fields) = match self.clone() {
-            Self::Enable => (1, none),
-            Self::Disable => (2, none),
-            Self::UserAdd { user, password_hash } => {
-                (3, Fields { user, ..password_hash.map_or(none, |hash| hashed(hash.as_bytes())) })
-            }
-            Self::UserDelete { user } => (4, Fields { user, ..none }),
-            Self::UserChangePassword { user, password_hash } => {
-                (5, Fields { user, ..hashed(password_hash.as_bytes()) })
-            }
-            Self::UserGrantRole { user, role } => (6, Fields { user, role, ..none }),
-            Self::UserRevokeRole { user, role } => (7, Fields { user, role, ..none }),
-            Self::RoleAdd { role } => (8, Fields { role, ..none }),
-            Self::RoleDelete { role } => (9, Fields { role, ..none }),
-            Self::RoleGrantPermission { role, permission } => {
-                (10, Fields { role, permission, ..none })
-            }
-            Self::RoleRevokePermission { role, key, range_end } => {
-                let permission = Some(Permission { perm_type: 0, key, range_end });
-                (11, Fields { role, permission, ..none })
-            }
-            Self::Authenticate { user, revision, token_hash, issued_ms } => {
-                (12, Fields { user, revision, issued_ms, ..hashed(&token_hash) })
-            }
-            Self::Logout { token_hash } => (13, hashed(&token_hash)),
-            Self::Bootstrap { password_hash } => (14, hashed(password_hash.as_bytes())),
-            Self::ResetRoot { password_hash } => (15, hashed(password_hash.as_bytes())),
-        };
-        [vec![TAG, kind], fields.encode_to_vec()].concat().into()
-    }
-
-    /// Decodes a command. The result shares no memory with `bytes`.
-    ///
-    /// # Errors
-    /// Returns [`Error::Malformed`] if the bytes are not a valid command.
-    pub fn decode(bytes: &[u8]) -> Result<Self, Error> {
-        let [TAG, kind, body @ ..] = bytes else { return Err(Error::Malformed) };
-        let Fields { user, role, hash, permission, revision, issued_ms } =
-            Fields::decode(body).map_err(|_| Error::Malformed)?;
-        let password = hash.as_deref().map(PasswordHash::from_bcrypt).ok_or(Error::Malformed);
-        let token = TokenHash::try_from(hash.unwrap_or_default()).map_err(|_| Error::Malformed);
-        Ok(match kind {
-            1 => Self::Enable,
-            2 => Self::Disable,
-            3 => Self::UserAdd { user, password_hash: password.ok() },
-            4 => Self::UserDelete { user },
-            5 => Self::UserChangePassword { user, password_hash: password? },
-            6 => Self::UserGrantRole { user, role },
-            7 => Self::UserRevokeRole { user, role },
-            8 => Self::RoleAdd { role },
-            9 => Self::RoleDelete { role },
-            10 => Self::RoleGrantPermission { role, permission },
-            11 => {
-                let Permission { key, range_end, .. } = permission.ok_or(Error::Malformed)?;
-                Self::RoleRevokePermission { role, key, range_end }
-            }
-            12 => Self::Authenticate { user, revision, token_hash: token?, issued_ms },
-            13 => Self::Logout { token_hash: token? },
-            14 => Self::Bootstrap { password_hash: password? },
-            15 => Self::ResetRoot { password_hash: password? },
-            _ => return Err(Error::Malformed),
-        })
     }
 }
 

@@ -25,7 +25,7 @@ mod snapshot;
 mod view;
 
 pub use access::{Access, Identity, TOPIC_PREFIX};
-pub use command::{Command, TokenHash, is_command};
+pub use command::{Command, TokenHash};
 pub use error::Error;
 pub use machine::{Auth, Observer, Reader};
 pub use records::{PasswordHash, User};

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use quorate_auth::{Auth, Command, Error, PasswordHash, View};
 use quorate_proto::authpb::Permission;
+use quorate_proto::entry::AuthCommand;
 
 fn hash(letter: &str) -> PasswordHash {
     PasswordHash::from_bcrypt(format!("$2a$04${}", letter.repeat(53)).as_bytes())
@@ -48,7 +49,7 @@ fn run(steps: &[(&'static str, Result<u64, Error>)]) -> Auth {
     let mut hashes = BTreeSet::from([0]);
     for (line, expected) in steps {
         let (command, before) = (command(line), auth.view());
-        assert_eq!(Command::decode(&command.encode()).as_ref(), Ok(&command));
+        assert_eq!(Command::try_from(&AuthCommand::from(command.clone())).as_ref(), Ok(&command));
         assert_eq!(auth.apply(command).map(|()| auth.view().revision()), *expected, "{line}");
         let view = auth.view();
         let is_changed = view.encode() != before.encode();
@@ -157,8 +158,15 @@ fn hashes_are_not_printed_and_passwords_are_not_stored() {
 
 /// Logs store these bytes, and members of different releases compare the hash.
 #[test]
-fn the_encoding_and_the_hash_are_stable() {
-    assert_eq!(command("grant u r").encode(), b"\xa0\x06\x0a\x01u\x12\x01r"[..]);
+fn the_hash_is_stable() {
     let auth = run(&[("bootstrap a", Ok(4)), ("allow root a b 1", Ok(5)), ("reset b", Ok(6))]);
     assert_eq!(auth.view().state_hash(), 17_229_255_426_888_091_931);
+}
+
+#[test]
+fn an_unknown_kind_or_a_missing_hash_is_malformed() {
+    for kind in [0, 5, 11, 12, 13, 14, 15, 16] {
+        let message = AuthCommand { kind, ..AuthCommand::default() };
+        assert_eq!(Command::try_from(&message), Err(Error::Malformed), "{kind}");
+    }
 }

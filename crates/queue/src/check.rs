@@ -173,4 +173,15 @@ mod tests {
         assert!(full.try_reserve(&vec![0; MESSAGE_BYTES_MAX]));
         assert!(!full.try_reserve(&vec![0; REPLY_BYTES_MAX - MESSAGE_BYTES_MAX]));
     }
+
+    #[test]
+    fn message_overhead_is_an_upper_bound() {
+        use prost::Message as _;
+        let body = vec![7; REPLY_BYTES_MAX - MESSAGE_OVERHEAD];
+        let messages = vec![to_proto(u64::MAX, &body)];
+        assert!(quorate_proto::v1::TakeResponse { messages }.encoded_len() <= REPLY_BYTES_MAX);
+        let mut message = to_proto(0, b"");
+        (message.delivery, message.delivery_count) = (u64::MAX, u32::MAX);
+        assert_eq!(message.encoded_len(), DELIVERY_OVERHEAD);
+    }
 }

@@ -40,9 +40,6 @@ pub enum Error {
     /// The number of messages in flight has reached [`IN_FLIGHT_MAX`].
     #[error("quorate: {IN_FLIGHT_MAX} messages are already in flight; acknowledge some first")]
     TooManyInFlight,
-    /// The command cannot be decoded.
-    #[error("quorate: cannot decode the command")]
-    Malformed,
 }
 
 impl Error {
@@ -74,7 +71,6 @@ impl Error {
             | Self::AckTime
             | Self::AckCount => Code::InvalidArgument,
             Self::TooManyTopics | Self::TooManyInFlight => Code::ResourceExhausted,
-            Self::Malformed => Code::Internal,
         }
     }
 }

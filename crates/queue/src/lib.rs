@@ -1,7 +1,7 @@
 //! A state machine for message queues, called topics. Each message is delivered once, in FIFO
 //! order. If a consumer asks for it, a message is redelivered until it is acknowledged.
 //!
-//! [`Topics`] applies [`Command`]s in log order, on one thread. Any number of [`Reader`]s can read
+//! [`Topics`] applies commands in log order, on one thread. Any number of [`Reader`]s can read
 //! concurrently. The same commands produce the same topics, replies and [`Topics::state_hash`] on
 //! every member.
 //!
@@ -20,29 +20,25 @@
 //! - Commands are atomic: a batch of messages is appended completely or not at all.
 //! - The reply to a take request always fits into the session cache ([`check::REPLY_BYTES_MAX`]),
 //!   so a retry receives the same messages.
-//! - Invalid bytes in a log or snapshot never cause a panic.
+//! - No command and no invalid snapshot causes a panic.
 //!
 //! # Out of scope
 //!
 //! The session layer identifies clients and deduplicates their requests. The server implements
 //! waiting for messages, and uses an [`Observer`] to learn about new ones. It also measures the
-//! time for acknowledgements, and proposes [`Command::Redeliver`].
+//! time for acknowledgements, and proposes [redeliveries](Topics::redeliver).
 
 pub mod check;
-mod command;
 mod deliveries;
 mod error;
 mod hash;
 mod messages;
-mod reply;
 mod snapshot;
 mod state;
 mod topics;
 
-pub use command::{Command, TAGS, is_command};
 pub use error::Error;
 pub use quorate_codec::ReplyMode;
-pub use reply::Reply;
 pub use snapshot::{Loaded, MAGIC, RestoreError, Snapshot, load};
 pub use state::Status;
 pub use topics::{Observer, Reader, Topics};

@@ -4,7 +4,6 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use quorate_proto::v1::{
     self, AckRequest, AckResponse, AppendRequest, AppendResponse, CreateTopicRequest,
     CreateTopicResponse, DeleteTopicRequest, DeleteTopicResponse, Message, TakeRequest,
@@ -14,7 +13,7 @@ use quorate_proto::v1::{
 use crate::check::{self, ReplyBudget, TOPICS_MAX, to_proto};
 use crate::snapshot::Loaded;
 use crate::state::{Shared, Status, Topic};
-use crate::{Command, Error, Reply, ReplyMode, Snapshot};
+use crate::{Error, ReplyMode, Snapshot};
 
 /// Callbacks for waking waiting consumers. They run on the thread that applies commands, and must
 /// not block.
@@ -51,71 +50,6 @@ impl Topics {
     #[must_use]
     pub fn with_observer(self, observer: Arc<dyn Observer>) -> Self {
         Self { observer: Some(observer), ..self }
-    }
-
-    /// Applies one encoded command. Returns the reply if the caller requested it.
-    ///
-    /// A malformed command changes nothing on any member, so members cannot diverge.
-    pub fn apply(&mut self, command: &Bytes, reply_mode: ReplyMode) -> Option<Reply> {
-        let reply = match Command::decode(command) {
-            Ok(Command::CreateTopic(request)) => Reply::CreateTopic(self.create(&request)),
-            Ok(Command::DeleteTopic(request)) => Reply::DeleteTopic(self.delete(&request)),
-            Ok(Command::Append(request)) => Reply::Append(self.append(&request)),
-            Ok(Command::Take(request)) => Reply::Take(self.take(&request, reply_mode)),
-            Ok(Command::TakeWait(request)) => Reply::TakeWait(self.take(&request, reply_mode)),
-            Ok(Command::Ack(request)) => Reply::Ack(self.shared.write().ack(&request)),
-            Ok(Command::Redeliver(request)) => {
-                self.redeliver(&request.deliveries);
-                Reply::Redeliver
-            }
-            Err(error) => Reply::Malformed(error),
-        };
-        match reply_mode {
-            ReplyMode::Reply => Some(reply),
-            ReplyMode::NoReply => None,
-        }
-    }
-
-    /// Returns a read handle for use on other threads.
-    #[must_use]
-    pub fn reader(&self) -> Reader {
-        Reader::new(Arc::clone(&self.shared))
-    }
-
-    /// Returns the hash of all applied changes, or 0 before the first change. Members that applied
-    /// the same commands have the same hash.
-    #[must_use]
-    pub fn state_hash(&self) -> u64 {
-        self.shared.read().hash.value()
-    }
-
-    /// Returns the totals over all topics.
-    #[must_use]
-    pub fn status(&self) -> Status {
-        self.shared.read().status()
-    }
-
-    /// Returns the estimated memory of the topics and their messages, including those in flight.
-    #[must_use]
-    pub fn usage(&self) -> u64 {
-        self.shared.read().usage()
-    }
-
-    /// Returns a snapshot that another thread can write. No messages are copied.
-    #[must_use]
-    pub fn snapshot(&self) -> Snapshot {
-        self.reader().snapshot()
-    }
-
-    /// Replaces the whole state with the result of [`load`](crate::load). The state machine then
-    /// behaves exactly like the one that wrote the snapshot.
-    pub fn replace(&mut self, loaded: Loaded) {
-        let old = std::mem::replace(&mut *self.shared.write(), loaded.into_state());
-        // Freeing many messages is slow, so do it outside the lock.
-        drop(old);
-        if let Some(observer) = &self.observer {
-            observer.replaced();
-        }
     }
 
     /// Creates a topic.
@@ -217,6 +151,48 @@ impl Topics {
             for (topic, messages) in moved {
                 observer.appended(&topic, messages);
             }
+        }
+    }
+
+    /// Returns a read handle for use on other threads.
+    #[must_use]
+    pub fn reader(&self) -> Reader {
+        Reader::new(Arc::clone(&self.shared))
+    }
+
+    /// Returns the hash of all applied changes, or 0 before the first change. Members that applied
+    /// the same commands have the same hash.
+    #[must_use]
+    pub fn state_hash(&self) -> u64 {
+        self.shared.read().hash.value()
+    }
+
+    /// Returns the totals over all topics.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        self.shared.read().status()
+    }
+
+    /// Returns the estimated memory of the topics and their messages, including those in flight.
+    #[must_use]
+    pub fn usage(&self) -> u64 {
+        self.shared.read().usage()
+    }
+
+    /// Returns a snapshot that another thread can write. No messages are copied.
+    #[must_use]
+    pub fn snapshot(&self) -> Snapshot {
+        self.reader().snapshot()
+    }
+
+    /// Replaces the whole state with the result of [`load`](crate::load). The state machine then
+    /// behaves exactly like the one that wrote the snapshot.
+    pub fn replace(&mut self, loaded: Loaded) {
+        let old = std::mem::replace(&mut *self.shared.write(), loaded.into_state());
+        // Freeing many messages is slow, so do it outside the lock.
+        drop(old);
+        if let Some(observer) = &self.observer {
+            observer.replaced();
         }
     }
 

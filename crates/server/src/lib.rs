@@ -22,7 +22,6 @@ mod metrics;
 mod net;
 mod rest;
 mod server;
-mod state_machine;
 mod status;
 mod tasks;
 

@@ -145,13 +145,12 @@ impl ServerState {
 
     /// Captures everything except the store, which `keys` writes.
     fn capture(&self, keys: WriteSnapshot) -> WriteSnapshot {
-        let head = Head {
-            members: self.data.attributes.read().unwrap_or_else(PoisonError::into_inner).clone(),
-            alarms: self.alarms().clone(),
-            auth: self.auth().view(),
-            topics: self.topics().snapshot(),
-        };
-        self.sessions.followed_by(Box::new(move |out| head.write(out, Vec::new(), keys)))
+        let members = self.data.attributes.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let (alarms, auth, topics) =
+            (self.alarms().clone(), self.auth().view(), self.topics().snapshot());
+        self.sessions.followed_by(Box::new(move |out| {
+            Head { members, alarms, auth: &auth, topics: &topics }.write(out, Vec::new(), keys)
+        }))
     }
 }
 

@@ -90,6 +90,23 @@ requests! {
     TrimSessions(entry::TrimSessions);
 }
 
+/// Any operation, for a proposer that chooses it at run time.
+impl Request for Operation {
+    type Response = Response;
+
+    fn size(&self) -> usize {
+        self.encoded_len()
+    }
+
+    fn into_operation(self) -> Self {
+        self
+    }
+
+    fn response(response: Response) -> Result<Response, Error> {
+        Ok(response)
+    }
+}
+
 impl Request for TakeWait {
     fn size(&self) -> usize {
         self.0.encoded_len()

@@ -50,7 +50,7 @@ pub enum Error {
     /// A put sets both `lease` and `ignore_lease`.
     #[error("etcdserver: lease is provided")]
     LeaseProvided,
-    /// The command cannot be decoded. etcd has no such error.
+    /// The command has a value that no proposer chooses. etcd has no such error.
     #[error("quorate: cannot decode the command")]
     Malformed,
     /// A command returns more than [`CommandLimits`] allow. etcd has no such limit.

@@ -1,6 +1,6 @@
-//! The server's state machine: a multi-version key-value store with etcd v3 semantics.
+//! A multi-version key-value store with etcd v3 semantics.
 //!
-//! A [`Store`] applies [`Command`]s in log order, on one thread. Any number of [`Reader`]s can read
+//! A [`Store`] applies commands in log order, on one thread. Any number of [`Reader`]s can read
 //! concurrently. A [`View`] pins one revision, and is unaffected by later commands and compactions.
 //! The same commands produce the same state, replies and [`Store::state_hash`] on every member.
 //!
@@ -24,7 +24,7 @@
 //!   randomness, hash map order, member settings or readers.
 //! - Commands are atomic. If a transaction exceeds its [limits](CommandLimits) after its first
 //!   change, the store rolls it back before any reader can see it.
-//! - Invalid bytes in the log never cause a panic.
+//! - No command causes a panic, even if it was not validated.
 //!
 //! # Out of scope
 //!
@@ -43,7 +43,7 @@ mod view;
 mod watch;
 
 pub use error::Error;
-pub use lease::{LEASE_TTL_MAX, LeaseStatus, LeasedTxnResponse, Lessor, NewLease, set_lease};
+pub use lease::{LEASE_TTL_MAX, LeaseStatus, Lessor, set_lease};
 pub use mvcc::Status;
 pub use mvcc::activity::{Activity, Counter};
 pub use mvcc::records::Record;
@@ -52,7 +52,6 @@ pub use ops::budget::CommandLimits;
 pub use ops::cursor::RangeCursor;
 pub use ops::range::has_filter;
 pub use ops::txn::{is_read_only, is_short_txn};
-pub use ops::{Command, Reply, is_short, repeated_part};
 pub use quorate_codec::ReplyMode;
 pub use snapshot::{
     Batch, Decoder, Import, ImportError, Loaded, RestoreError, Segment, Snapshot, load,

@@ -4,8 +4,7 @@ use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use quorate_proto::entry::{self, LeasedTxn};
+use quorate_proto::entry::{LeasedTxn, LeasedTxnResponse, NewLease};
 use quorate_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse,
     LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeResponse, PutRequest, PutResponse,
@@ -14,7 +13,7 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::lessor::Expiry;
 
 use crate::hash::StateHash;
-use crate::lease::{self, LEASE_TTL_MAX, Lease, LeasedTxnResponse, Lessor, NewLease, set_lease};
+use crate::lease::{self, LEASE_TTL_MAX, Lease, Lessor, set_lease};
 use crate::mvcc::compact::Compactor;
 use crate::mvcc::{Shared, Status};
 use crate::ops::budget::Budget;
@@ -24,12 +23,10 @@ use crate::ops::write::{
     Change, check_ignore_flags, check_lease, delete_range, maybe_end_unused, put, revoke,
 };
 use crate::snapshot::{self, Loaded, Segment};
-use crate::{
-    Command, CommandLimits, Error, Reader, Reply, ReplyMode, RestoreError, Snapshot, WatchLimits,
-};
+use crate::{CommandLimits, Error, Reader, ReplyMode, RestoreError, Snapshot, WatchLimits};
 
 /// The state machine. One thread applies the log to it, and other threads use a
-/// [`reader`](Self::reader).
+/// [`reader`](Self::reader). The header of a response contains only the revision.
 #[derive(Debug)]
 pub struct Store {
     shared: Arc<Shared>,
@@ -55,48 +52,6 @@ impl Store {
     pub fn with_watch_limits(self, limits: WatchLimits) -> Self {
         self.shared.watches().set_limits(limits);
         self
-    }
-
-    /// Applies a command without a log, like [`Self::apply_in_term`] in term 0.
-    pub fn apply(&mut self, command: &Bytes, reply_mode: ReplyMode) -> Option<Reply> {
-        self.apply_in_term(0, command, reply_mode)
-    }
-
-    /// Applies the command in a log entry of `term`. Returns the reply if the caller requested it.
-    ///
-    /// A malformed command changes nothing on any member, so members cannot diverge.
-    pub fn apply_in_term(
-        &mut self,
-        term: u64,
-        command: &Bytes,
-        reply_mode: ReplyMode,
-    ) -> Option<Reply> {
-        // A delete or a transaction fails if its reply exceeds the limit. Every member therefore
-        // builds that reply, even if no caller wants it.
-        let reply = match Command::decode(command) {
-            Ok(Command::Put(request)) => Reply::Put(self.put(&request, reply_mode)),
-            Ok(Command::DeleteRange(request)) => Reply::DeleteRange(self.delete_range(&request)),
-            Ok(Command::Txn(request)) => Reply::Txn(self.txn(&request)),
-            Ok(Command::Compact(request)) => Reply::Compact(self.compact(request)),
-            Ok(Command::LeaseGrant(request)) => Reply::LeaseGrant(self.grant_lease(request)),
-            Ok(Command::NewLease(NewLease { ttl, txn: None, random })) => {
-                Reply::LeaseGrant(self.new_lease(entry::NewLease { ttl, random }))
-            }
-            Ok(Command::NewLease(NewLease { ttl, txn: Some(txn), random })) => {
-                Reply::LeasedTxn(self.leased_txn(LeasedTxn { ttl, txn, random }))
-            }
-            Ok(Command::LeaseRevoke(request)) => Reply::LeaseRevoke(self.revoke_lease(request.id)),
-            Ok(Command::Expire(expiry)) => Reply::LeaseRevoke(
-                self.expire(term, &expiry)
-                    .map(|()| LeaseRevokeResponse { header: header(self.status().revision) }),
-            ),
-            Err(error) => Reply::Malformed(error),
-        };
-        self.compactor.step(&self.shared);
-        match reply_mode {
-            ReplyMode::Reply => Some(reply),
-            ReplyMode::NoReply => None,
-        }
     }
 
     /// Sets a key. Without a reply, the response lacks the previous value.
@@ -179,7 +134,7 @@ impl Store {
     ///
     /// # Errors
     /// Fails if the time to live is out of range.
-    pub fn new_lease(&mut self, request: entry::NewLease) -> Result<LeaseGrantResponse, Error> {
+    pub fn new_lease(&mut self, request: NewLease) -> Result<LeaseGrantResponse, Error> {
         self.grant(self.free_lease_id(request.random), request.ttl, false)
     }
 

@@ -8,7 +8,7 @@ use quorate_raft::{Config, Instant, Membership, NodeId, invariants};
 use quorate_replica::{
     CheckPolicy, Fatal, Members, PeerMessage, Replica, Setup, SnapshotPolicy, StateMachine,
 };
-use quorate_server::fuzzing;
+use quorate_state::ServerState;
 
 /// Sizes so small that a short input has several segments.
 pub(crate) const LOG: Options =
@@ -57,9 +57,9 @@ pub(crate) fn setup(member: u64, voters: u64) -> Setup {
 }
 
 /// Starts a member. Returns `None` if it refuses its data.
-pub(crate) fn open(setup: Setup, disk: MemDisk) -> Option<Member<impl StateMachine>> {
+pub(crate) fn open(setup: Setup, disk: MemDisk) -> Option<Member<ServerState>> {
     let now = Instant::default();
-    let (replica, _) = Replica::open(setup, disk, fuzzing::state_machine().0, now).ok()?;
+    let (replica, _) = Replica::open(setup, disk, ServerState::default(), now).ok()?;
     Some(Member { replica, now })
 }
 

@@ -5,49 +5,55 @@ use std::task::Waker;
 use bytes::Bytes;
 use quorate_auth::{Command as Auth, Identity, PasswordHash, ROOT};
 use quorate_proto::authpb::Permission;
+use quorate_proto::entry::{ClearAlarm, LeasedTxn, RaiseAlarm, TrimSessions};
 use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{
-    CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
+    CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, Member,
     PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
 };
 use quorate_proto::v1::{AckRequest, AppendRequest, CreateTopicRequest, TakeRequest};
-use quorate_queue::Command as Queue;
 use quorate_raft::{Index, Term};
 use quorate_replica::sessions::{ClientId, RequestHeader};
 use quorate_replica::{Command, ReplyMode, StateMachine};
-use quorate_server::fuzzing;
-use quorate_store::{Command as Store, Reader, WatchStep};
+use quorate_state::{Entry, Principal, ServerState};
+use quorate_store::{Reader, WatchStep};
 
 const LEASE: i64 = 7;
 
 /// Returns commands that leave keys with history, a lease and a compaction.
 pub(crate) fn key_commands() -> Vec<Bytes> {
-    let commands = [
-        Store::LeaseGrant(LeaseGrantRequest { id: LEASE, ttl: 60 }),
-        Store::Put(put("a", 0)),
-        Store::Put(put("a", LEASE)),
-        Store::Put(put("d", 0)),
-        Store::Compact(CompactionRequest { revision: 3, physical: true }),
-        Store::Txn(txn()),
-    ];
-    commands.iter().map(Store::encode).collect()
+    vec![
+        Entry::new(LeaseGrantRequest { id: LEASE, ttl: 60 }).encode(),
+        Entry::new(put("a", 0)).encode(),
+        Entry::new(put("a", LEASE)).encode(),
+        Entry::new(put("d", 0)).encode(),
+        Entry::new(CompactionRequest { revision: 3, physical: true }).encode(),
+        Entry::new(txn()).encode(),
+    ]
 }
 
 /// Returns commands for all parts of the state.
 pub(crate) fn commands() -> Vec<Bytes> {
     let (topic, client) = (|| "t".to_owned(), ClientId::new(1));
-    let session = RequestHeader { client, sequence: 1, acknowledged: 0, since: None };
-    let take = Queue::Take(TakeRequest { topic: topic(), max: 2, ack_within_ms: 1000 });
-    let others = vec![
-        Queue::CreateTopic(CreateTopicRequest { topic: topic() }).encode(),
-        Queue::Append(AppendRequest { topic: topic(), messages: vec!["m".into(); 3] }).encode(),
-        session.encode(&take.encode()),
-        Queue::Ack(AckRequest { topic: topic(), deliveries: vec![1] }).encode(),
-        RequestHeader::of_key(client).encode(&Store::Put(put("e", 0)).encode()),
-        Store::LeaseRevoke(LeaseRevokeRequest { id: LEASE + 1 }).encode(),
+    let session = Some(RequestHeader { client, sequence: 1, acknowledged: 0, since: None });
+    let others = [
+        Entry::new(CreateTopicRequest { topic: topic() }),
+        Entry::new(AppendRequest { topic: topic(), messages: vec!["m".into(); 3] }),
+        Entry {
+            session,
+            ..Entry::new(TakeRequest { topic: topic(), max: 2, ack_within_ms: 1000 })
+        },
+        Entry::new(AckRequest { topic: topic(), deliveries: vec![1] }),
+        Entry { session: Some(RequestHeader::of_key(client)), ..Entry::new(put("e", 0)) },
+        Entry::new(LeaseRevokeRequest { id: LEASE + 1 }),
+        Entry::new(LeasedTxn { ttl: 60, txn: txn(), random: 1 }),
+        Entry::new(Member::default()),
+        Entry::new(TrimSessions { bytes_max: 1 << 20 }),
+        Entry::new(RaiseAlarm { member: 1, quota: 1 }),
+        Entry::new(ClearAlarm { member: 1 }),
     ];
-    [key_commands(), others, fuzzing::private_commands(), user_commands()].concat()
+    [key_commands(), others.iter().map(Entry::encode).collect(), user_commands()].concat()
 }
 
 /// Returns commands that enable users, and commands of a user with one role.
@@ -55,23 +61,32 @@ pub(crate) fn user_commands() -> Vec<Bytes> {
     let (user, role) = (|| "u".to_owned(), || "r".to_owned());
     let password_hash = PasswordHash::from_bcrypt(b"hash");
     let permission = Some(Permission { perm_type: 2, key: "a".into(), range_end: "c".into() });
-    let from = |user: &str, command: Bytes| {
-        fuzzing::from_user(Identity { user: user.into(), revision: 99 }, &command)
+    let from = |user: &str, entry: Entry| Entry {
+        principal: Principal::User(Identity { user: user.into(), revision: 99 }),
+        ..entry
     };
-    vec![
-        Auth::Bootstrap { password_hash: password_hash.clone() }.encode(),
-        from(ROOT, Auth::UserAdd { user: user(), password_hash: Some(password_hash) }.encode()),
-        from(ROOT, Auth::RoleAdd { role: role() }.encode()),
-        from(ROOT, Auth::RoleGrantPermission { role: role(), permission }.encode()),
-        from(ROOT, Auth::UserGrantRole { user: user(), role: role() }.encode()),
-        Auth::Authenticate { user: user(), revision: 99, token_hash: [1; 32], issued_ms: 1 }
-            .encode(),
-        from(
-            "u",
-            RequestHeader::of_key(ClientId::new(2)).encode(&Store::Put(put("b", 0)).encode()),
-        ),
-        from("u", Store::Txn(txn()).encode()),
-    ]
+    let from_root = |command: Auth| from(ROOT, Entry::new(command));
+    let session = Some(RequestHeader::of_key(ClientId::new(2)));
+    let login =
+        Auth::Authenticate { user: user(), revision: 99, token_hash: [1; 32], issued_ms: 1 };
+    let entries = [
+        Entry::new(Auth::Bootstrap { password_hash: password_hash.clone() }),
+        from_root(Auth::UserAdd { user: user(), password_hash: Some(password_hash) }),
+        from_root(Auth::RoleAdd { role: role() }),
+        from_root(Auth::RoleGrantPermission { role: role(), permission }),
+        from_root(Auth::UserGrantRole { user: user(), role: role() }),
+        Entry::new(login),
+        from("u", Entry { session, ..Entry::new(put("b", 0)) }),
+        from("u", Entry::new(txn())),
+    ];
+    entries.iter().map(Entry::encode).collect()
+}
+
+/// Returns the state after `bodies`.
+pub(crate) fn after(bodies: &[Bytes]) -> ServerState {
+    let mut state = ServerState::default();
+    state.apply(&entries(bodies, ReplyMode::NoReply), &mut Vec::new());
+    state
 }
 
 /// Returns a nested transaction with every kind of operation.
@@ -111,12 +126,12 @@ pub(crate) fn snapshot(machine: &impl StateMachine) -> Vec<u8> {
 }
 
 /// Checks that a snapshot restores the same state, and returns that copy.
-pub(crate) fn check_snapshot<M: StateMachine>(machine: &M) -> impl StateMachine + use<M> {
-    let (bytes, (mut copy, reader)) = (snapshot(machine), fuzzing::state_machine());
+pub(crate) fn check_snapshot(machine: &ServerState) -> ServerState {
+    let (bytes, mut copy) = (snapshot(machine), ServerState::default());
     copy.restore(&mut &bytes[..]).expect("a member can restore its own snapshot");
     assert_eq!(copy.digest(), machine.digest(), "a snapshot preserves the digest");
     assert_eq!(snapshot(&copy), bytes, "a snapshot preserves the state");
-    check_keys(&reader);
+    check_keys(&copy.store().reader());
     copy
 }
 

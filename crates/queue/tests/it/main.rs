@@ -2,5 +2,6 @@
 
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
+mod command;
 mod model;
 mod snapshot;

@@ -13,7 +13,9 @@ use quorate_queue::check::{
     ACK_WITHIN_MS_MAX, DELIVERY_OVERHEAD, IN_FLIGHT_MAX, MESSAGE_OVERHEAD, MESSAGES_MAX,
     REPLY_BYTES_MAX, TOPICS_MAX,
 };
-use quorate_queue::{Command, Error, MAGIC, Reply, ReplyMode, Snapshot, Status, Topics, load};
+use quorate_queue::{Error, MAGIC, ReplyMode, Snapshot, Status, Topics, load};
+
+use crate::command::{Command, Reply};
 
 /// The topics in creation order, each with its remaining messages.
 #[derive(Clone, Debug, Default)]
@@ -36,7 +38,6 @@ impl Model {
             Command::DeleteTopic(request) => Reply::DeleteTopic(self.delete(&request.topic)),
             Command::Append(request) => Reply::Append(self.append(request)),
             Command::Take(request) => Reply::Take(self.take(request)),
-            Command::TakeWait(request) => Reply::TakeWait(self.take(request)),
             Command::Ack(request) => Reply::Ack(self.ack(request)),
             Command::Redeliver(request) => {
                 self.redeliver(&request.deliveries);
@@ -179,8 +180,7 @@ fn command() -> impl Strategy<Value = Command> {
         1 => name().prop_map(|topic| Command::DeleteTopic(DeleteTopicRequest { topic })),
         6 => (name(), prop::collection::vec(message(), 0..5))
             .prop_map(|(topic, messages)| Command::Append(AppendRequest { topic, messages })),
-        3 => take().prop_map(Command::Take),
-        2 => take().prop_map(Command::TakeWait),
+        5 => take().prop_map(Command::Take),
         2 => (name(), deliveries())
             .prop_map(|(topic, deliveries)| Command::Ack(AckRequest { topic, deliveries })),
         3 => deliveries().prop_map(|deliveries| Command::Redeliver(Redelivery { deliveries })),
@@ -225,13 +225,9 @@ proptest! {
         let mut model = Model::default();
         let mut held: Vec<(Snapshot, Vec<u8>)> = Vec::new();
         for (command, what) in commands {
-            let bytes = command.encode();
-            let reply = topics.apply(&bytes, ReplyMode::Reply);
+            let reply = command.apply(&mut topics, ReplyMode::Reply);
             prop_assert_eq!(&reply, &Some(model.apply(&command)), "{:?}", command);
-            let mut saved = Vec::new();
-            reply.iter().for_each(|reply| reply.encode(&mut saved));
-            prop_assert_eq!(Reply::decode(&saved), reply, "a session can repeat it");
-            prop_assert_eq!(follower.apply(&bytes, ReplyMode::NoReply), None);
+            prop_assert_eq!(command.apply(&mut follower, ReplyMode::NoReply), None);
             prop_assert_eq!(topics.state_hash(), follower.state_hash());
             match what {
                 0 => topics = restored(&topics),
@@ -267,38 +263,24 @@ proptest! {
         }
     }
 
-    /// Arbitrary bytes never cause a panic, and have the same effect on every member.
+    /// Commands with one flipped bit never cause a panic, and have the same effect on every member.
     #[test]
-    fn arbitrary_bytes_are_applied_alike(
-        valid in prop::collection::vec(command(), 1..10),
-        offset in any::<prop::sample::Index>(),
-        bit in 0_u8..8,
-        tag in 0x8e_u8..0xa0,
-        body in prop::collection::vec(any::<u8>(), 0..40),
+    fn damaged_commands_are_applied_alike(
+        commands in prop::collection::vec(command(), 1..10),
+        bit in any::<usize>(),
     ) {
         let (mut one, mut other) = (Topics::new(), Topics::new());
-        let mut commands: Vec<_> = valid.iter().map(|command| command.encode().to_vec()).collect();
-        for bytes in &mut commands {
-            let offset = offset.index(bytes.len());
-            bytes[offset] ^= 1 << bit;
-        }
-        commands.push([&[tag], &body[..]].concat());
-        for bytes in commands {
-            let bytes = Bytes::from(bytes);
-            let reply = one.apply(&bytes, ReplyMode::Reply);
-            prop_assert!(reply.is_some());
-            prop_assert_eq!(reply, other.apply(&bytes, ReplyMode::Reply));
+        for command in commands {
+            let command = command.damaged(bit).unwrap_or(command);
+            let reply = command.apply(&mut one, ReplyMode::Reply);
+            prop_assert_eq!(reply, command.apply(&mut other, ReplyMode::Reply));
             prop_assert_eq!(one.state_hash(), other.state_hash());
         }
     }
 }
 
 fn create(topics: &mut Topics, name: &str) -> Result<u64, Error> {
-    let command = Command::CreateTopic(CreateTopicRequest { topic: name.into() });
-    match topics.apply(&command.encode(), ReplyMode::Reply) {
-        Some(Reply::CreateTopic(reply)) => reply.map(|reply| reply.created),
-        other => panic!("the reply to another command: {other:?}"),
-    }
+    topics.create(&CreateTopicRequest { topic: name.into() }).map(|reply| reply.created)
 }
 
 #[test]
@@ -310,7 +292,7 @@ fn the_number_of_topics_is_limited() {
     assert_eq!(create(&mut topics, "more"), Err(Error::TooManyTopics));
     assert_eq!(create(&mut topics, "7"), Err(Error::Exists));
     let delete = Command::DeleteTopic(DeleteTopicRequest { topic: "7".into() });
-    topics.apply(&delete.encode(), ReplyMode::NoReply);
+    delete.apply(&mut topics, ReplyMode::NoReply);
     assert_eq!(create(&mut topics, "more").map(usize::try_from), Ok(Ok(TOPICS_MAX + 1)));
     assert_eq!(create(&mut topics, &"x".repeat(256)), Err(Error::LongName));
     assert_eq!(restored(&topics).reader().topics(), topics.reader().topics());
@@ -325,36 +307,35 @@ fn rejected_requests_change_nothing() {
     let large = AppendRequest { topic: "t".into(), messages };
     let many = AppendRequest { topic: "t".into(), messages: vec![Bytes::new(); MESSAGES_MAX + 1] };
     for (request, error) in [(large, Error::MessageTooLarge), (many, Error::TooManyMessages)] {
-        let reply = topics.apply(&Command::Append(request).encode(), ReplyMode::Reply);
+        let reply = Command::Append(request).apply(&mut topics, ReplyMode::Reply);
         assert_eq!(reply, Some(Reply::Append(Err(error))));
     }
     assert_eq!(deliver(&mut topics, 1, ACK_WITHIN_MS_MAX + 1), Err(Error::AckTime));
     assert_eq!(deliver(&mut topics, 1, ACK_WITHIN_MS_MAX), Ok(0));
     for deliveries in [vec![], vec![1; MESSAGES_MAX + 1]] {
-        let ack = Command::Ack(AckRequest { topic: "t".into(), deliveries }).encode();
-        assert_eq!(topics.apply(&ack, ReplyMode::Reply), Some(Reply::Ack(Err(Error::AckCount))));
+        let ack = Command::Ack(AckRequest { topic: "t".into(), deliveries });
+        assert_eq!(
+            ack.apply(&mut topics, ReplyMode::Reply),
+            Some(Reply::Ack(Err(Error::AckCount)))
+        );
     }
     let stale = Command::Redeliver(Redelivery { deliveries: vec![1] });
-    topics.apply(&stale.encode(), ReplyMode::NoReply);
+    stale.apply(&mut topics, ReplyMode::NoReply);
     let take = TakeRequest { topic: "t".into(), max: 1, ack_within_ms: 0 };
-    topics.apply(&Command::Take(take.clone()).encode(), ReplyMode::NoReply);
-    topics.apply(&Command::TakeWait(take).encode(), ReplyMode::NoReply);
+    Command::Take(take).apply(&mut topics, ReplyMode::NoReply);
     assert_eq!((topics.state_hash(), topics.status()), before);
 }
 
 /// Appends as many copies of `body` to the topic `t` as one request allows.
 fn fill(topics: &mut Topics, body: &'static [u8]) {
     let append = AppendRequest { topic: "t".into(), messages: vec![body.into(); MESSAGES_MAX] };
-    topics.apply(&Command::Append(append).encode(), ReplyMode::NoReply);
+    topics.append(&append).unwrap();
 }
 
 /// Takes messages from the topic `t`, and returns their number.
 fn deliver(topics: &mut Topics, max: u32, ack_within_ms: u64) -> Result<usize, Error> {
-    let command = Command::Take(TakeRequest { topic: "t".into(), max, ack_within_ms });
-    match topics.apply(&command.encode(), ReplyMode::Reply) {
-        Some(Reply::Take(reply)) => reply.map(|reply| reply.messages.len()),
-        other => panic!("the reply to another command: {other:?}"),
-    }
+    let take = TakeRequest { topic: "t".into(), max, ack_within_ms };
+    topics.take(&take, ReplyMode::Reply).map(|reply| reply.messages.len())
 }
 
 #[test]
@@ -371,7 +352,7 @@ fn the_number_of_messages_in_flight_is_limited() {
     assert_eq!(deliver(&mut topics, 5, 1), Err(Error::TooManyInFlight));
     assert_eq!(deliver(&mut topics, 5, 0), Ok(5), "the limit does not affect a plain take");
     let ack = Command::Ack(AckRequest { topic: "t".into(), deliveries: vec![7, 8] });
-    topics.apply(&ack.encode(), ReplyMode::NoReply);
+    ack.apply(&mut topics, ReplyMode::NoReply);
     assert_eq!(deliver(&mut topics, 5, 1), Ok(2));
 }
 

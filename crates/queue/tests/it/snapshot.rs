@@ -1,7 +1,9 @@
 //! Tests of the snapshot format and of damaged snapshots.
 
 use quorate_proto::v1::{AppendRequest, CreateTopicRequest, Redelivery, TakeRequest};
-use quorate_queue::{Command, MAGIC, ReplyMode, RestoreError, Topics, load};
+use quorate_queue::{MAGIC, ReplyMode, RestoreError, Topics, load};
+
+use crate::command::Command;
 
 fn small() -> Topics {
     let mut topics = Topics::new();
@@ -16,7 +18,7 @@ fn small() -> Topics {
         append("later", &["x"]),
         Command::Take(TakeRequest { topic: "early".into(), max: 1, ack_within_ms: 0 }),
     ] {
-        topics.apply(&command.encode(), ReplyMode::NoReply);
+        command.apply(&mut topics, ReplyMode::NoReply);
     }
     topics
 }
@@ -28,7 +30,7 @@ fn with_acks() -> Topics {
         Command::Take(TakeRequest { topic: "early".into(), max: 2, ack_within_ms: 500 }),
         Command::Redeliver(Redelivery { deliveries: vec![1] }),
     ] {
-        topics.apply(&command.encode(), ReplyMode::NoReply);
+        command.apply(&mut topics, ReplyMode::NoReply);
     }
     topics
 }
@@ -95,9 +97,9 @@ fn every_damaged_byte_is_an_error_or_makes_other_topics() {
                     // If the damage goes undetected, the loaded state must still apply a command
                     // and survive another snapshot.
                     let all = Command::Redeliver(Redelivery { deliveries: vec![1, 2] });
-                    topics.apply(&all.encode(), ReplyMode::NoReply);
+                    all.apply(&mut topics, ReplyMode::NoReply);
                     let take = TakeRequest { topic: "early".into(), max: 9, ack_within_ms: 0 };
-                    topics.apply(&Command::Take(take).encode(), ReplyMode::NoReply);
+                    Command::Take(take).apply(&mut topics, ReplyMode::NoReply);
                     assert!(bytes(&restored(&bytes(&topics)).unwrap()) == bytes(&topics));
                     accepted += 1;
                 }

@@ -4,13 +4,8 @@ use std::io::{self, Read};
 
 use bytes::Bytes;
 
-use super::digest;
 use super::envelope::{self, Envelope, RequestHeader};
-use super::error::SessionError;
-use super::format;
-use super::keys::Keys;
-use super::saved::SavedReply;
-use super::table::{Limits, Table};
+use super::{Limits, SavedReply, SessionError, SessionTable};
 use crate::state_machine::{
     Checkpoint, Command, ReplyMode, SegmentReader, StateMachine, WriteSnapshot,
 };
@@ -22,8 +17,7 @@ use crate::state_machine::{
 #[derive(Debug)]
 pub struct Sessions<M: StateMachine> {
     machine: M,
-    table: Table,
-    keys: Keys,
+    table: SessionTable,
     /// A reusable buffer for the replies of the inner state machine.
     replies: Vec<M::Reply>,
 }
@@ -41,8 +35,7 @@ impl<M: StateMachine<Reply: SavedReply>> Sessions<M> {
     /// Panics if `sessions_max` or `keys_max` is 0.
     #[must_use]
     pub fn with_limits(machine: M, limits: Limits) -> Self {
-        let (table, keys) = (Table::new(limits), Keys::new(limits));
-        Self { machine, table, keys, replies: Vec::new() }
+        Self { machine, table: SessionTable::new(limits), replies: Vec::new() }
     }
 
     /// Returns the inner state machine.
@@ -51,76 +44,15 @@ impl<M: StateMachine<Reply: SavedReply>> Sessions<M> {
         &self.machine
     }
 
-    /// Returns the number of sessions.
+    /// Returns the sessions and idempotency keys.
     #[must_use]
-    pub fn sessions(&self) -> usize {
-        self.table.sessions.len()
+    pub fn table(&self) -> &SessionTable {
+        &self.table
     }
 
-    /// Returns the size of the cached replies, as charged against [`Limits::bytes_max`].
-    #[must_use]
-    pub fn reply_bytes(&self) -> u64 {
-        self.table.bytes
-    }
-
-    /// Returns the number of stored [idempotency keys](RequestHeader::of_key).
-    #[must_use]
-    pub fn keys(&self) -> usize {
-        self.keys.len()
-    }
-
-    /// Returns the estimated memory of the sessions, the idempotency keys and their replies. It is
-    /// equal on all members.
-    #[must_use]
-    pub fn usage(&self) -> u64 {
-        self.table.usage() + self.keys.usage()
-    }
-
-    /// Evicts the oldest sessions and keys until [`Self::usage`] is at most `bytes_max`. Each of
-    /// the two tables may keep at least half of that.
-    ///
-    /// This changes the replicated state, so all members must call it at the same log position.
-    pub fn trim(&mut self, bytes_max: u64) {
-        self.table.trim(bytes_max - self.keys.usage().min(bytes_max / 2));
-        self.keys.trim(bytes_max - self.table.usage());
-    }
-
-    /// Returns whether an earlier attempt of the request is known. Such a request is not applied
-    /// again. This call does not change the replicated state.
-    pub fn has_request(&mut self, header: RequestHeader) -> bool {
-        if header.is_key() {
-            self.keys.contains(header.client)
-        } else {
-            self.table.contains(&header)
-        }
-    }
-
-    /// Applies an inner command as the request `header`, for a wrapper that has opened the
-    /// envelope. Returns the reply if the command asks for one.
-    ///
-    /// With a `rejection`, a new request is not applied, and the rejection is its saved reply.
-    pub fn apply_request(
-        &mut self,
-        command: &Command,
-        header: &RequestHeader,
-        rejection: Option<M::Reply>,
-    ) -> Option<Result<M::Reply, SessionError>> {
-        let Some(reply) = rejection else { return self.apply_once(command, header, 0) };
-        let is_wanted = command.reply_mode == ReplyMode::Reply;
-        if header.is_key() {
-            self.keys.command(command.index, header, &command.body, is_wanted, || reply)
-        } else {
-            self.table.command(command.index, header, &command.body, is_wanted, || reply)
-        }
-    }
-
-    /// Returns a function that writes the sessions, followed by the inner state machine.
-    fn followed_by(&self, machine: WriteSnapshot) -> WriteSnapshot {
-        let (table, keys) = (format::Frozen::of(&self.table), self.keys.freeze());
-        Box::new(move |out| {
-            table.write_to(&keys, out)?;
-            machine(out)
-        })
+    /// Returns the table for [trimming](SessionTable::trim).
+    pub fn table_mut(&mut self) -> &mut SessionTable {
+        &mut self.table
     }
 
     /// Applies commands that have no session.
@@ -143,8 +75,6 @@ impl<M: StateMachine<Reply: SavedReply>> Sessions<M> {
         begin: usize,
     ) -> Option<Result<M::Reply, SessionError>> {
         let body = command.body.slice(begin..);
-        let (at, bytes) = (command.index, &command.body[begin..]);
-        let is_wanted = command.reply_mode == ReplyMode::Reply;
         let (machine, replies) = (&mut self.machine, &mut self.replies);
         let apply = || {
             // Build the reply even if no client waits here: a retry may reach this member later.
@@ -154,11 +84,7 @@ impl<M: StateMachine<Reply: SavedReply>> Sessions<M> {
             assert!(replies.is_empty(), "one reply to one command");
             reply
         };
-        if header.is_key() {
-            self.keys.command(at, header, bytes, is_wanted, apply)
-        } else {
-            self.table.command(at, header, bytes, is_wanted, apply)
-        }
+        self.table.apply_once(command, header, &command.body[begin..], apply)
     }
 }
 
@@ -208,12 +134,12 @@ impl<M: StateMachine<Reply: SavedReply>> StateMachine for Sessions<M> {
     }
 
     fn snapshot(&self) -> WriteSnapshot {
-        self.followed_by(self.machine.snapshot())
+        self.table.followed_by(self.machine.snapshot())
     }
 
     fn checkpoint(&mut self, stored: u64) -> Checkpoint {
         let Checkpoint { head, history } = self.machine.checkpoint(stored);
-        Checkpoint { head: self.followed_by(head), history }
+        Checkpoint { head: self.table.followed_by(head), history }
     }
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
@@ -225,13 +151,13 @@ impl<M: StateMachine<Reply: SavedReply>> StateMachine for Sessions<M> {
         segments: Vec<SegmentReader>,
         from: &mut dyn Read,
     ) -> io::Result<()> {
-        let (table, keys) = format::read(from, self.table.limits)?;
+        let table = SessionTable::read(from, self.table.limits())?;
         self.machine.restore_checkpoint(segments, from)?;
-        (self.table, self.keys) = (table, keys);
+        self.table = table;
         Ok(())
     }
 
     fn digest(&self) -> u64 {
-        digest::combine(self.table.hash ^ self.keys.hash, self.machine.digest())
+        self.table.digest(self.machine.digest())
     }
 }

@@ -143,18 +143,6 @@ pub fn plain(body: Bytes) -> Bytes {
     }
 }
 
-/// Splits a log command into its optional header and the inner command, for display. Returns `None`
-/// if the envelope is malformed.
-#[must_use]
-pub fn inner(command: &Bytes) -> Option<(Option<RequestHeader>, Bytes)> {
-    match open(command) {
-        Envelope::Unwrapped => Some((None, command.clone())),
-        Envelope::Plain { begin } => Some((None, command.slice(begin..))),
-        Envelope::Session { header, begin } => Some((Some(header), command.slice(begin..))),
-        Envelope::Malformed => None,
-    }
-}
-
 /// A decoded envelope.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Envelope {
@@ -208,9 +196,7 @@ mod tests {
             prop_assert_eq!(read, header);
             prop_assert_eq!(&bytes[begin..], &body[..]);
             prop_assert!(begin <= RequestHeader::BYTES_MAX);
-            prop_assert_eq!(inner(&bytes), Some((Some(header), body.clone().into())));
             let plain = plain(body.clone().into());
-            prop_assert_eq!(inner(&plain), Some((None, body.clone().into())));
             let begin = match open(&plain) {
                 Envelope::Unwrapped => 0,
                 Envelope::Plain { begin } => begin,

@@ -107,7 +107,7 @@ impl Keys {
         is_wanted: bool,
         apply: impl FnOnce() -> R,
     ) -> Option<Result<R, SessionError>> {
-        let fingerprint = digest::fingerprint(R::repeated_part(body));
+        let fingerprint = digest::fingerprint(body);
         if let Some(&found) = self.numbers.get(&header.client) {
             let record = self.record(found);
             if record.fingerprint != fingerprint {

@@ -79,7 +79,7 @@ mod session_table;
 mod table;
 
 pub use adapter::Sessions;
-pub use envelope::{ClientId, RequestHeader, inner, plain};
+pub use envelope::{ClientId, RequestHeader, plain};
 pub use error::SessionError;
 pub use saved::SavedReply;
 pub use session_table::SessionTable;

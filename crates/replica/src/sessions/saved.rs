@@ -35,14 +35,6 @@ pub trait SavedReply: Clone + Send + Sync + 'static {
     fn is_final(&self) -> bool {
         true
     }
-
-    /// Returns the part of a command that a retry must repeat. The default is the whole command.
-    ///
-    /// Omit the bytes that the proposer chooses for each attempt, such as a random id. A retry
-    /// then receives the reply of the attempt that was applied.
-    fn repeated_part(command: &[u8]) -> &[u8] {
-        command
-    }
 }
 
 impl SavedReply for () {

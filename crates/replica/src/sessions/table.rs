@@ -148,7 +148,7 @@ impl Table {
         is_wanted: bool,
         apply: impl FnOnce() -> R,
     ) -> Option<Result<R, SessionError>> {
-        let fingerprint = digest::fingerprint(R::repeated_part(body));
+        let fingerprint = digest::fingerprint(body);
         let lookup = match self.sessions.find(header.client) {
             Some(slot) => self.look_up(at, header, fingerprint, slot),
             None => self.create(at, header).map(Lookup::New),

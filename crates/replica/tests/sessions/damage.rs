@@ -34,7 +34,7 @@ fn a_restored_machine_behaves_like_the_original() {
     new.at = old.at;
     assert_eq!(new.bytes(), bytes);
     assert_eq!(new.machine.digest(), old.machine.digest());
-    assert_eq!(new.machine.reply_bytes(), old.machine.reply_bytes());
+    assert_eq!(new.machine.table().reply_bytes(), old.machine.table().reply_bytes());
     let mut both = |header, body: &str| {
         let answer = old.send(header, body);
         assert_eq!(new.send(header, body), answer);

@@ -13,7 +13,7 @@ fn a_request_with_a_key_is_applied_once() {
     assert_eq!(rig.send(keyed(7), "b"), Err(SessionError::Reused { sequence: 1 }));
     assert_eq!(rig.send(keyed(8), "a"), Ok(reply(2, b"a")));
     assert_eq!(rig.entries(), ["a", "a"]);
-    assert_eq!((rig.machine.sessions(), rig.machine.keys()), (0, 2));
+    assert_eq!((rig.machine.table().sessions(), rig.machine.table().keys()), (0, 2));
 }
 
 /// Regression test: each key used to be a session, so keys evicted both sessions and other keys.

@@ -108,7 +108,7 @@ fn a_pending_request_is_reapplied_until_its_reply_is_final() {
     let waits = header(1, 1, 0);
     for _ in 0..3 {
         assert_eq!(rig.send(waits, "take"), Ok(Taken(None)));
-        assert_eq!(rig.machine.reply_bytes(), 0, "a pending request has no cached reply");
+        assert_eq!(rig.machine.table().reply_bytes(), 0, "a pending request has no cached reply");
         rig.restart();
     }
     let before = rig.machine.digest();
@@ -119,7 +119,7 @@ fn a_pending_request_is_reapplied_until_its_reply_is_final() {
     rig.send(header(2, 2, 1), "put").expect("it is applied");
     rig.restart();
     assert_eq!(rig.send(waits, "take"), Ok(Taken(Some(1))), "a retry receives the cached reply");
-    assert_eq!(rig.machine.reply_bytes(), 2 * (1 + Limits::REPLY_OVERHEAD));
+    assert_eq!(rig.machine.table().reply_bytes(), 2 * (1 + Limits::REPLY_OVERHEAD));
     assert_eq!(rig.send(header(3, 1, 0), "take"), Ok(Taken(Some(2))));
 }
 

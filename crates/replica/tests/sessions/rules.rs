@@ -34,9 +34,9 @@ fn acknowledged_requests_are_discarded_and_rejected() {
     let mut rig = Rig::new(Limits::STANDARD);
     rig.send(header(1, 1, 0), "a").unwrap();
     rig.send(header(1, 2, 0), "b").unwrap();
-    assert_eq!(rig.machine.reply_bytes(), 2 * (3 + Limits::REPLY_OVERHEAD));
+    assert_eq!(rig.machine.table().reply_bytes(), 2 * (3 + Limits::REPLY_OVERHEAD));
     rig.send(header(1, 3, 1), "c").unwrap();
-    assert_eq!(rig.machine.reply_bytes(), 2 * (3 + Limits::REPLY_OVERHEAD));
+    assert_eq!(rig.machine.table().reply_bytes(), 2 * (3 + Limits::REPLY_OVERHEAD));
     // Acknowledged requests are rejected even if they were never applied. A late attempt cannot
     // lower `acknowledged`.
     let error = SessionError::WentBack { sequence: 1, acknowledged: 1 };
@@ -109,7 +109,7 @@ fn commands_without_a_session_pass_through() {
     assert_eq!(replies, expected);
     // Consecutive unwrapped commands were applied in one call.
     assert_eq!(machine.machine().calls, 4);
-    assert_eq!(machine.sessions(), 1);
+    assert_eq!(machine.table().sessions(), 1);
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn a_reply_that_is_too_large_is_given_once() {
     let error = SessionError::ReplyTooLarge { sequence: 1 };
     assert_eq!(rig.send(header(1, 1, 0), &body), Err(error));
     assert_eq!(rig.entries().len(), 1);
-    assert_eq!(rig.machine.reply_bytes(), Limits::REPLY_OVERHEAD);
+    assert_eq!(rig.machine.table().reply_bytes(), Limits::REPLY_OVERHEAD);
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn the_least_recently_used_session_is_evicted() {
     rig.send(header(1, 1, 0), "a").unwrap();
     rig.send(header(2, 1, 0), "b").unwrap_err();
     rig.send(header(4, 1, 0), "d").unwrap();
-    assert_eq!(rig.machine.sessions(), 3);
+    assert_eq!(rig.machine.table().sessions(), 3);
     for (client, position) in [(1, 1), (2, 2)] {
         assert_eq!(rig.send(since(client, 1, 0, 0), "a"), Ok(reply(position, b"a")));
     }
@@ -171,12 +171,12 @@ fn the_total_reply_size_triggers_eviction() {
         rig.send(header(client, 1, 0), "a").unwrap();
         rig.send(header(client, 2, 0), "a").unwrap();
     }
-    assert_eq!(rig.machine.sessions(), 2);
+    assert_eq!(rig.machine.table().sessions(), 2);
     rig.send(header(3, 1, 0), "a").unwrap();
-    assert_eq!(rig.machine.sessions(), 3);
+    assert_eq!(rig.machine.table().sessions(), 3);
     rig.send(header(3, 2, 0), "a").unwrap();
-    assert_eq!(rig.machine.sessions(), 2);
-    assert!(rig.machine.reply_bytes() <= SMALL.bytes_max);
+    assert_eq!(rig.machine.table().sessions(), 2);
+    assert!(rig.machine.table().reply_bytes() <= SMALL.bytes_max);
     let expired = rig.send(since(1, 2, 0, 1), "a").unwrap_err();
     assert_eq!(expired, SessionError::Expired { at: Index::new(rig.at) });
 }

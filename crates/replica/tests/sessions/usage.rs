@@ -1,8 +1,7 @@
 //! Tests of the methods with which a wrapper enforces a quota on the session table.
 
-use bytes::Bytes;
 use quorate_raft::{Index, Term};
-use quorate_replica::sessions::{Limits, RequestHeader, SessionError};
+use quorate_replica::sessions::{Limits, RequestHeader, SessionError, SessionTable};
 use quorate_replica::{Command, ReplyMode};
 
 use crate::rig::{Rig, SMALL, header, keyed, reply, since};
@@ -28,8 +27,8 @@ fn filled(sessions: u128, keys: u128) -> Rig {
 #[test]
 fn the_usage_covers_sessions_keys_and_replies() {
     let rig = filled(3, 5);
-    assert_eq!(rig.machine.usage(), 3 * SESSION + 5 * (KEY + REPLY));
-    assert_eq!(rig.machine.reply_bytes(), 3 * (Limits::REPLY_OVERHEAD + REPLY));
+    assert_eq!(rig.machine.table().usage(), 3 * SESSION + 5 * (KEY + REPLY));
+    assert_eq!(rig.machine.table().reply_bytes(), 3 * (Limits::REPLY_OVERHEAD + REPLY));
 }
 
 #[test]
@@ -42,16 +41,20 @@ fn trimming_leaves_each_table_half_of_the_limit_and_all_that_the_other_does_not_
         ((8, 40), 0, (0, 0)),
     ] {
         let mut rig = filled(before.0, before.1);
-        rig.machine.trim(bytes_max);
-        assert!(rig.machine.usage() <= bytes_max);
-        assert_eq!((rig.machine.sessions(), rig.machine.keys()), after, "{before:?}, {bytes_max}");
+        rig.machine.table_mut().trim(bytes_max);
+        assert!(rig.machine.table().usage() <= bytes_max);
+        assert_eq!(
+            (rig.machine.table().sessions(), rig.machine.table().keys()),
+            after,
+            "{before:?}, {bytes_max}"
+        );
     }
 }
 
 #[test]
 fn a_retry_of_a_trimmed_session_is_rejected() {
     let mut rig = filled(2, 0);
-    rig.machine.trim(SESSION);
+    rig.machine.table_mut().trim(SESSION);
     assert!(matches!(rig.send(since(1, 1, 0, 0), "8 bytes."), Err(SessionError::Expired { .. })));
     assert_eq!(rig.send(since(2, 1, 0, 0), "8 bytes."), Ok(reply(2, b"8 bytes.")));
 }
@@ -63,8 +66,8 @@ fn trimming_drops_large_replies_before_their_keys() {
     for key in 1..=4 {
         rig.send(keyed(key), &body).unwrap();
     }
-    rig.machine.trim(4 * KEY + 2000);
-    assert_eq!((rig.machine.keys(), rig.machine.usage()), (4, 4 * KEY + 2000));
+    rig.machine.table_mut().trim(4 * KEY + 2000);
+    assert_eq!((rig.machine.table().keys(), rig.machine.table().usage()), (4, 4 * KEY + 2000));
     assert_eq!(rig.send(keyed(2), &body), Err(SessionError::ReplyTooLarge { sequence: 1 }));
     assert_eq!(rig.send(keyed(3), &body), Ok(reply(3, body.as_bytes())));
 }
@@ -75,28 +78,32 @@ fn a_request_is_known_once_it_is_applied_or_acknowledged() {
     rig.send(header(1, 4, 2), "a").unwrap();
     rig.send(keyed(7), "b").unwrap();
     let before = rig.bytes();
-    let known = [1, 2, 3, 4, 5].map(|sequence| rig.machine.has_request(header(1, sequence, 0)));
+    let known =
+        [1, 2, 3, 4, 5].map(|sequence| rig.machine.table_mut().has_request(header(1, sequence, 0)));
     assert_eq!(known, [true, true, false, true, false]);
     let others = [keyed(7), header(7, 1, 0), header(7, 2, 0), keyed(8), header(8, 1, 0)];
-    assert_eq!(others.map(|one| rig.machine.has_request(one)), [true, false, false, false, false]);
+    assert_eq!(
+        others.map(|one| rig.machine.table_mut().has_request(one)),
+        [true, false, false, false, false]
+    );
     assert_eq!(rig.bytes(), before);
 }
 
 #[test]
-fn a_rejection_becomes_the_reply_of_a_new_request_only() {
+fn a_table_saves_the_first_reply_of_each_request() {
     for [first, second] in [[header(1, 1, 0), header(1, 2, 0)], [keyed(1), keyed(2)]] {
-        let mut rig = Rig::new(SMALL);
-        let mut apply = |header: RequestHeader, rejection: Option<&'static str>, reply_mode| {
-            rig.at += 1;
-            let (index, term) = (Index::new(rig.at), Term::new(1));
-            let command = Command { index, term, body: "a".into(), reply_mode };
-            rig.machine.apply_request(&command, &header, rejection.map(Bytes::from))
+        let (mut table, mut at) = (SessionTable::new(SMALL), 0);
+        let mut apply = |header: RequestHeader, reply: u64, reply_mode| {
+            at += 1;
+            let (index, term) = (Index::new(at), Term::new(1));
+            // Only the request must be repeated, not the rest of the command.
+            let command = Command { index, term, body: at.to_string().into(), reply_mode };
+            table.apply_once(&command, &header, b"request", || reply)
         };
-        assert_eq!(apply(first, None, ReplyMode::Reply), Some(Ok(reply(1, b"a"))));
-        assert_eq!(apply(first, Some("full"), ReplyMode::Reply), Some(Ok(reply(1, b"a"))));
-        assert_eq!(apply(second, Some("full"), ReplyMode::NoReply), None);
-        assert_eq!(apply(second, None, ReplyMode::Reply), Some(Ok("full".into())));
-        assert_eq!(rig.entries(), ["a"]);
+        assert_eq!(apply(first, 1, ReplyMode::Reply), Some(Ok(1)));
+        assert_eq!(apply(first, 2, ReplyMode::Reply), Some(Ok(1)));
+        assert_eq!(apply(second, 3, ReplyMode::NoReply), None);
+        assert_eq!(apply(second, 4, ReplyMode::Reply), Some(Ok(3)));
     }
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_auth::Access;
+use quorate_proto::entry::{LeasedTxn, LeasedTxnResponse, NewLease};
 use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesRequest,
     LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
@@ -10,14 +11,13 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::lessor::{TimerQuery, TimerState};
 use quorate_replica::sessions::RequestHeader;
-use quorate_store::{LeasedTxnResponse, check};
+use quorate_store::check;
 use tokio::task::coop::consume_budget;
 use tokio::time::sleep;
 
 use crate::common::Error;
 use crate::member::LocalMember;
 use crate::member::auth::tokens;
-use crate::member::request::{LeasedTxn, NewLease};
 use crate::member::timers::RETRY_PAUSE;
 use crate::metrics::slow::{Part, Span};
 
@@ -49,7 +49,7 @@ pub(crate) async fn grant_for_txn(
 ) -> Result<LeasedTxnResponse, Error> {
     check::txn(&txn, member.limits)?;
     let ttl = granted_ttl(member, ttl);
-    let response = member.propose(session, LeasedTxn { ttl, txn: Some(txn), random: random() });
+    let response = member.propose(session, LeasedTxn { ttl, txn, random: random() });
     response.await.inspect(|_| record_grant(member, ttl))
 }
 

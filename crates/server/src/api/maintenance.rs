@@ -2,6 +2,7 @@
 
 use quorate_auth::Access;
 use quorate_node::{Impairment, LeadershipTransferError};
+use quorate_proto::entry::{ActivateAlarm, DeactivateAlarm};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_proto::etcdserverpb::{
@@ -10,12 +11,11 @@ use quorate_proto::etcdserverpb::{
     HashResponse, MoveLeaderRequest, MoveLeaderResponse, StatusResponse,
 };
 use quorate_raft::{MemberKind, NodeId, TransferError};
+use quorate_state::{ALARMS_MAX, Cause};
 use tokio::task::spawn_blocking;
 
 use crate::common::Error;
 use crate::member::LocalMember;
-use crate::member::request::{ActivateAlarm, DeactivateAlarm};
-use crate::state_machine::alarms::{ALARMS_MAX, Cause};
 use crate::{API_VERSION, CLUSTER_VERSION, backup};
 
 /// Returns the local status, which needs no leader. As in etcd, a restarted member first catches

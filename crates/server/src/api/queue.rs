@@ -4,7 +4,7 @@
 //!
 //! A *take* removes and returns the oldest messages of a topic. A blocking take is proposed
 //! immediately, as the command `TakeWait`. If the topic is empty, the client's session does not
-//! save the empty reply ([`quorate_queue::Reply::is_final`]). Once a message arrives, the server
+//! save the empty reply ([`TakeWait`]). Once a message arrives, the server
 //! can therefore propose the take again with the same sequence number. If an earlier attempt
 //! already consumed messages, a retry at any member returns them without waiting.
 //!
@@ -28,11 +28,11 @@ use quorate_proto::v1::{
 };
 use quorate_queue::check;
 use quorate_replica::sessions::{RequestHeader, SessionError};
+use quorate_state::TakeWait;
 use tokio::time::{Instant, timeout_at};
 
 use crate::common::Error;
 use crate::member::LocalMember;
-use crate::member::request::TakeWait;
 use crate::member::waiters::Waiter;
 
 /// The maximum wait of a blocking take, after which it returns no messages.

@@ -25,7 +25,7 @@ use crate::backup::{self, BackupInfo, Content};
 use crate::common::Error;
 use crate::member::LocalMember;
 use crate::member::auth::Caller;
-use crate::state_machine::quota::BackupTasks;
+use crate::member::quota::BackupTasks;
 
 /// The size of a chunk.
 const CHUNK_BYTES: usize = 64 * 1024;
@@ -83,7 +83,7 @@ async fn start(
         Format::Native => (Some(member.node.segments().await?), backup::WRITTEN_BY),
     };
     // Read between two commands, so that the store and the topics reflect the same log index.
-    let content = member.node.stale_read(|sessions| sessions.machine().content()).await;
+    let content = member.node.stale_read(|machine| Content::of(&machine.state)).await;
     let content = Content { segments, ..content? };
     let info = BackupInfo {
         cluster: member.cluster,

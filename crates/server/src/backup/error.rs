@@ -4,8 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use quorate_log::SnapshotError;
-
-use crate::state_machine::content::ReadError;
+use quorate_state::snapshot::ReadError;
 
 /// An error from reading a backup.
 #[derive(Debug, thiserror::Error)]

@@ -12,12 +12,12 @@ use prost::Message;
 use quorate_log::SnapshotSource;
 use quorate_proto::backup::Backup as Meta;
 use quorate_queue::Topics;
+use quorate_state::snapshot;
 use quorate_store::Store;
 use sha2::{Digest, Sha256};
 
 use super::error::BackupError;
 use super::{BackupInfo, LENGTH_BYTES, SECTOR_BYTES, SHA_BYTES, etcd, padding};
-use crate::state_machine::content;
 
 /// A fully loaded and verified backup.
 #[derive(Debug)]
@@ -99,7 +99,7 @@ impl Backup {
             .map_err(|error| BackupError::content(path, format!("invalid metadata: {error}")))?;
         let mut store = Store::new();
         let mut topics = Topics::new();
-        let loaded = content::read(&mut source, content::Source::Backup);
+        let loaded = snapshot::read(&mut source, Vec::new(), super::load_store);
         let loaded = loaded.map_err(|error| BackupError::of_content(path, error))?;
         store.replace(loaded.store);
         topics.replace(loaded.topics);

@@ -9,22 +9,24 @@
 //! - The whole file is verified before its content is used or restored.
 //! - A restored store never reuses a revision that the old cluster may have assigned to other data.
 
+mod content;
 mod error;
 pub(crate) mod etcd;
 mod load;
+mod parallel;
 mod restore;
 pub(crate) mod restored;
 #[cfg(test)]
 mod tests;
 mod write;
 
+pub use content::Content;
 pub use error::BackupError;
 pub use etcd::hash_kv;
 pub use load::{Backup, HashCheck};
+pub(crate) use parallel::load_store;
 pub use restore::{RestoreError, RestoreOptions, restore, restore_member};
 pub use write::{BackupInfo, write};
-
-pub use crate::state_machine::content::Content;
 
 /// The name and version of the program that writes the backup.
 pub(crate) const WRITTEN_BY: &str = concat!("quorate ", env!("CARGO_PKG_VERSION"));

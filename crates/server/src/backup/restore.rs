@@ -17,14 +17,13 @@ use quorate_log::{IDENTITY_FILE, Identity, Options, RealDisk};
 use quorate_node::{Peer, is_vacant, new_directory_id};
 use quorate_proto::etcdserverpb::Member as MemberRecord;
 use quorate_raft::{EntryId, Index, NodeId, Term};
-use quorate_replica::sessions::Sessions;
 use quorate_replica::{Members, StateMachine, WriteSnapshot};
+use quorate_state::{Attributes, ServerState};
 use quorate_store::{AdvanceError, Status};
 
 use super::Backup;
 use super::restored::Restored;
 use crate::common::initial_cluster::{Cluster, ClusterError, InitialMember};
-use crate::state_machine::{Attributes, ServerState};
 
 /// The subdirectory for incomplete files. A data directory that holds only this subdirectory is
 /// treated as empty.
@@ -109,9 +108,9 @@ pub fn restore(
     let mut auth = quorate_auth::Auth::new();
     auth.replace(backup.auth);
     // A member's snapshot includes the session table, which starts empty.
-    let machine = ServerState::new(store, backup.topics, names(cluster)).with_auth(auth);
+    let machine = ServerState::new(store, backup.topics, auth, names(cluster));
     let state = [machine.digest(), status.revision.cast_unsigned()];
-    let body = Sessions::new(machine).snapshot();
+    let body = machine.snapshot();
     let identity =
         Identity { cluster: cluster.id, member: member.id, directory: new_directory_id() };
     let peer = |it: &InitialMember| Peer { id: NodeId::new(it.id), urls: it.peer_urls.clone() };

@@ -6,32 +6,31 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use quorate_node::is_vacant;
+use quorate_proto::entry::RaiseAlarm;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, Member, PutRequest};
 use quorate_proto::v1::{AppendRequest, CreateTopicRequest};
 use quorate_queue::Topics;
 use quorate_raft::{EntryId, Index, Membership, NodeId, Term};
-use quorate_replica::sessions::Sessions;
-use quorate_replica::{StateMachine, WriteSnapshot};
-use quorate_store::{Command, ReplyMode, Store};
+use quorate_replica::{Command, StateMachine, WriteSnapshot};
+use quorate_state::{Entry, ServerState, snapshot};
+use quorate_store::{ReplyMode, Store};
 use tempfile::TempDir;
 
+use super::Content;
 use super::{Backup, BackupError, BackupInfo, RestoreError, RestoreOptions, restore, write};
 use crate::common::initial_cluster::Cluster;
-use crate::state_machine::content::Content;
-use crate::state_machine::{Attributes, ServerState};
 
 const CLUSTER: u64 = 0xc1;
 const LEASE: i64 = 9;
 
 pub(super) fn store(puts: usize) -> Store {
     let mut store = Store::new();
-    let grant = Command::LeaseGrant(LeaseGrantRequest { id: LEASE, ttl: 60 });
-    store.apply(&grant.encode(), ReplyMode::NoReply);
+    store.grant_lease(LeaseGrantRequest { id: LEASE, ttl: 60 }).unwrap();
     for number in 0..puts {
         let key = format!("{:05}", number % 1_000).into();
         let put =
             PutRequest { key, value: vec![7; 100].into(), lease: LEASE, ..PutRequest::default() };
-        store.apply(&Command::Put(put).encode(), ReplyMode::NoReply);
+        store.put(&put, ReplyMode::NoReply).unwrap();
     }
     store
 }
@@ -62,14 +61,11 @@ fn bytes_with(store: &Store, topics: &Topics) -> Vec<u8> {
 /// Returns two topics, one of which has messages.
 pub(super) fn topics() -> Topics {
     let mut topics = Topics::new();
-    let create = |topic: &str| {
-        quorate_queue::Command::CreateTopic(CreateTopicRequest { topic: topic.into() })
-    };
-    let messages = vec!["one".into(), "two".into()];
-    let append = AppendRequest { topic: "b".into(), messages };
-    for command in [create("b"), create("a"), quorate_queue::Command::Append(append)] {
-        topics.apply(&command.encode(), quorate_queue::ReplyMode::NoReply);
+    for topic in ["b", "a"] {
+        topics.create(&CreateTopicRequest { topic: topic.into() }).unwrap();
     }
+    let messages = vec!["one".into(), "two".into()];
+    topics.append(&AppendRequest { topic: "b".into(), messages }).unwrap();
     topics
 }
 
@@ -228,11 +224,10 @@ fn a_restore_bumps_the_revision_and_stores_the_members() {
         assert_eq!(status.compacted, status.revision);
         assert!(!staging.exists());
         // A member's state machine must be able to read the restored state.
-        let machine = ServerState::new(Store::new(), Topics::new(), Attributes::default());
-        let mut machine = Sessions::new(machine);
+        let mut machine = ServerState::default();
         let body = fs::read(options.data_dir.join("state")).unwrap();
         machine.restore(&mut &body[..]).unwrap();
-        assert_eq!(machine.machine().content().topics.state_hash(), topics().state_hash());
+        assert_eq!(machine.topics().state_hash(), topics().state_hash());
         digests.push(machine.digest());
     }
     assert_eq!(digests[0], digests[1], "all members restore the same state");
@@ -304,4 +299,15 @@ fn a_disk_that_fails_leaves_nothing_behind_and_may_be_tried_again() {
     fs::create_dir(&options.data_dir).unwrap();
     restore(Backup::load(&path).unwrap(), &options, |_, _, _, _| Ok(())).unwrap();
     assert!(options.data_dir.is_dir());
+}
+
+#[test]
+fn a_backup_has_no_alarms() {
+    let (mut state, mut bytes) = (ServerState::default(), Vec::new());
+    let body = Entry::new(RaiseAlarm { member: 1, quota: 1 }).encode();
+    let (index, term, reply_mode) = (Index::new(1), Term::new(1), ReplyMode::NoReply);
+    state.apply(&[Command { index, term, body, reply_mode }], &mut Vec::new());
+    Content::of(&state).write_to(&mut bytes).unwrap();
+    let loaded = snapshot::read(&mut &bytes[..], Vec::new(), super::load_store).unwrap();
+    assert!(loaded.alarms.is_empty() && !state.alarms().is_empty());
 }

@@ -9,8 +9,8 @@ use quorate_proto::etcdserverpb::Member;
 use quorate_raft::EntryId;
 use sha2::{Digest, Sha256};
 
+use super::Content;
 use super::{WRITTEN_BY, padding};
-use crate::state_machine::content::Content;
 
 /// The metadata of a backup.
 #[derive(Clone, Debug, PartialEq)]

@@ -101,6 +101,22 @@ pub(crate) enum Error {
 }
 
 impl Error {
+    /// Converts the rejection of an entry.
+    pub(crate) fn of_apply(
+        rejection: quorate_state::Error,
+        session: Option<RequestHeader>,
+    ) -> Self {
+        use quorate_state::Error as Rejection;
+        match rejection {
+            Rejection::Store(error) => Self::Store(error).saved_in(session),
+            Rejection::Queue(error) => Self::Queue(error).saved_in(session),
+            Rejection::NoSpace => Self::QuotaExceeded.saved_in(session),
+            Rejection::Auth(error) | Rejection::Denied(error) => error.into(),
+            Rejection::Session(error) => error.into(),
+            Rejection::Malformed => quorate_store::Error::Malformed.into(),
+        }
+    }
+
     /// Marks an error from apply as [`Self::Saved`], if its request has a session.
     pub(crate) fn saved_in(self, session: Option<RequestHeader>) -> Self {
         if session.is_some() { Self::Saved(Box::new(self)) } else { self }

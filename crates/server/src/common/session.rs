@@ -3,14 +3,11 @@
 //! This file defines all of their names and values; `docs/using/sessions.md` documents them for
 //! clients.
 
-use bytes::{Bytes, BytesMut};
 use http::HeaderMap;
 use quorate_raft::Index;
-use quorate_replica::sessions::{ClientId, RequestHeader, SessionError, plain};
+use quorate_replica::sessions::{ClientId, RequestHeader, SessionError};
 
 use super::Error;
-use crate::state_machine::Encode;
-use crate::state_machine::caller::Principal;
 
 /// The header that identifies a request. Its four fields share one header for speed. Sessions
 /// reduce put throughput by 4 % with one header, and by 7 % with four separate headers.
@@ -66,35 +63,6 @@ fn client(digits: &[u8]) -> Option<ClientId> {
 fn number(digits: &[u8]) -> Option<u64> {
     let is_number = !digits.is_empty() && digits.iter().all(u8::is_ascii_digit);
     std::str::from_utf8(digits).ok().filter(|_| is_number)?.parse().ok()
-}
-
-/// Encodes a command and its optional session header for the log.
-pub(crate) fn command(session: Option<&RequestHeader>, command: &impl Encode) -> Bytes {
-    let Some(session) = session else {
-        let mut bytes = BytesMut::with_capacity(command.encoded_len());
-        command.encode_to(&mut bytes);
-        return plain(bytes.freeze());
-    };
-    let mut bytes = BytesMut::with_capacity(RequestHeader::BYTES_MAX + command.encoded_len());
-    session.put(&mut bytes);
-    command.encode_to(&mut bytes);
-    bytes.freeze()
-}
-
-/// Encodes a command like [`command`], inside the envelope of its caller.
-pub(crate) fn command_of(
-    principal: &Principal,
-    session: Option<&RequestHeader>,
-    command: &impl Encode,
-) -> Bytes {
-    let length = principal.encoded_len() + RequestHeader::BYTES_MAX + command.encoded_len();
-    let mut bytes = BytesMut::with_capacity(length);
-    principal.put(&mut bytes);
-    if let Some(session) = session {
-        session.put(&mut bytes);
-    }
-    command.encode_to(&mut bytes);
-    bytes.freeze()
 }
 
 /// Returns the machine-readable name of a session error.

@@ -99,6 +99,7 @@ fn next_field<'m>(message: &mut &'m [u8]) -> Result<(u32, &'m [u8]), DecodeError
 
 #[cfg(test)]
 mod tests {
+    use prost::Message;
     use quorate_proto::etcdserverpb::request_op::Request::RequestTxn;
     use quorate_proto::etcdserverpb::{Compare, TxnRequest};
     use quorate_proto::v1::{AckRequest, AppendRequest};

@@ -2,10 +2,10 @@
 
 pub(crate) mod auth;
 pub(crate) mod availability;
+pub(crate) mod machine;
 mod propose;
 pub(crate) mod quota;
 mod read;
-pub(crate) mod request;
 pub(crate) mod timers;
 pub(crate) mod waiters;
 pub(crate) mod watches;
@@ -17,6 +17,7 @@ use std::time::Duration;
 use futures_util::TryFutureExt;
 use quorate_node::{Availability, MemberInfo, Names, Node};
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, Member as MemberRecord, ResponseHeader};
+use quorate_state::Attributes;
 use quorate_store::Reader;
 use tokio::sync::{SetOnce, watch};
 use tokio::time::timeout;
@@ -28,6 +29,8 @@ use crate::limits::budget::Budget;
 use crate::member::auth::audit::AuditLog;
 use crate::member::auth::passwords::Passwords;
 use crate::member::auth::tokens::Tokens;
+use crate::member::machine::MeasuredState;
+use crate::member::quota::Quota;
 use crate::member::timers::LeaseTimers;
 use crate::member::waiters::Waiters;
 use crate::member::watches::Watches;
@@ -35,8 +38,6 @@ use crate::metrics::ServerMetrics;
 use crate::metrics::calls::Calls;
 use crate::metrics::probes::Probes;
 use crate::metrics::slow::SlowLog;
-use crate::state_machine::Attributes;
-use crate::state_machine::quota::{MeasuredState, Quota};
 
 /// The local member, shared by all request handlers. It has further methods in `propose.rs`,
 /// `read.rs`, `availability.rs`, `auth/mod.rs` and `auth/barrier.rs`.
@@ -53,7 +54,7 @@ pub(crate) struct LocalMember {
     pub(crate) passwords: Arc<Passwords>,
     pub(crate) watches: Watches,
     pub(crate) lease_timers: LeaseTimers,
-    /// The channel of [`crate::state_machine::ServerState::is_freeing`].
+    /// The channel of [`MeasuredState::is_freeing`].
     pub(crate) is_freeing: watch::Receiver<bool>,
     pub(crate) topics: quorate_queue::Reader,
     /// The requests that are blocked on empty topics.

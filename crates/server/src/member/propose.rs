@@ -1,15 +1,14 @@
 //! The path of a write: check the caller, admit the request, and wait until its entry is applied.
 
+use quorate_proto::entry::LeasedTxn;
 use quorate_replica::sessions::RequestHeader;
+use quorate_state::{Entry, Error as Rejection, Operation, Principal, Reply, Request};
 
 use super::auth::Caller;
-use super::request::Request;
 use super::{LocalMember, quota};
-use crate::common::{Error, session};
+use crate::common::Error;
 use crate::limits::reservations::Reservation;
 use crate::metrics::slow;
-use crate::state_machine::caller::Principal;
-use crate::state_machine::{Encode, Reply};
 
 impl LocalMember {
     /// Proposes a request and waits until it is applied. In a session, the request is applied at
@@ -19,59 +18,63 @@ impl LocalMember {
         session: Option<RequestHeader>,
         request: R,
     ) -> Result<R::Response, Error> {
-        let command = request.into_command();
-        // The server prefixes each command with a one-byte type tag, which the size limit excludes.
-        if command.encoded_len() - 1 > self.request_bytes_max {
+        if self.request_bytes_max < request.size() {
             return Err(Error::TooLarge);
         }
-        command.record_keys();
-        let mut has_retried = false;
-        loop {
-            let identity = self.authorize(command.access()).await?;
-            let was_anonymous = identity.is_none();
-            let principal = identity.map_or(Principal::Anonymous, Principal::User);
-            let reply = self.propose_as(&principal, session, &command).await?;
-            let Reply::Denied(error) = reply else {
-                return R::response(reply).map_err(|error| error.saved_in(session));
-            };
-            // If users were enabled after the check, the caller's credentials now matter.
-            if !was_anonymous || std::mem::replace(&mut has_retried, true) {
-                return Err(Caller::current().denial(error));
-            }
-        }
+        let reply = self.propose_for_caller(Entry { session, ..Entry::new(request) }).await?;
+        reply.and_then(R::response).map_err(|rejection| Error::of_apply(rejection, session))
     }
 
-    /// Proposes a request of this member itself, which needs no permission. If access control is
-    /// enabled meanwhile, a request for the store may still be denied.
+    /// Proposes a request of this member itself. It needs no permission, and has no size limit.
     pub(crate) async fn propose_as_system<R: Request>(
         &self,
         request: R,
     ) -> Result<R::Response, Error> {
-        let reply = self.propose_as(&Principal::System, None, &request.into_command()).await?;
-        if let Reply::Denied(error) = reply { Err(error.into()) } else { R::response(reply) }
+        let entry = Entry { principal: Principal::System, ..Entry::new(request) };
+        let reply = self.propose_entry(&entry).await?;
+        reply.and_then(R::response).map_err(|rejection| Error::of_apply(rejection, None))
     }
 
-    async fn propose_as<C: Encode>(
-        &self,
-        principal: &Principal,
-        session: Option<RequestHeader>,
-        command: &C,
-    ) -> Result<Reply, Error> {
-        let proposed = async {
-            let reserved = quota::admit(self, command, session.is_some()).await?;
-            let command = if C::NEEDS_ENVELOPE || self.auth.is_enabled() {
-                session::command_of(principal, session.as_ref(), command)
-            } else {
-                session::command(session.as_ref(), command)
-            };
-            let reply = self.node.propose_timed(command, slow::record_stages).await;
-            reserved.into_iter().for_each(Reservation::release);
-            Ok::<_, Error>(reply??)
-        };
-        let reply = self.in_time(proposed).await??;
-        if matches!(reply, Reply::NoSpace) {
-            return Err(Error::QuotaExceeded.saved_in(session));
+    async fn propose_for_caller(&self, mut entry: Entry) -> Result<Reply, Error> {
+        record_keys(&entry.operation);
+        let mut has_retried = false;
+        loop {
+            let identity = self.authorize(entry.access()).await?;
+            entry.principal = identity.map_or(Principal::Anonymous, Principal::User);
+            let reply = self.propose_entry(&entry).await?;
+            let Err(Rejection::Denied(error)) = reply else { return Ok(reply) };
+            // If users were enabled after the check, the caller's credentials now matter.
+            if entry.principal != Principal::Anonymous || has_retried {
+                return Err(Caller::current().denial(error));
+            }
+            has_retried = true;
         }
-        Ok(reply)
+    }
+
+    async fn propose_entry(&self, entry: &Entry) -> Result<Reply, Error> {
+        let proposed = async {
+            let reserved = quota::admit(self, entry).await?;
+            let reply = self.node.propose_timed(entry.encode(), slow::record_stages).await;
+            reserved.into_iter().for_each(Reservation::release);
+            Ok(reply?)
+        };
+        self.in_time(proposed).await?
+    }
+}
+
+/// Records the keys or the topic for the log of slow requests.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the log names only keys and topics")]
+fn record_keys(operation: &Operation) {
+    let record_topic = |topic: &str| slow::record_key(topic.as_bytes(), &[]);
+    match operation {
+        Operation::Put(put) => slow::record_key(&put.key, &[]),
+        Operation::DeleteRange(range) => slow::record_key(&range.key, &range.range_end),
+        Operation::Txn(txn) | Operation::LeasedTxn(LeasedTxn { txn, .. }) => slow::record_txn(txn),
+        Operation::CreateTopic(create) => record_topic(&create.topic),
+        Operation::DeleteTopic(delete) => record_topic(&delete.topic),
+        Operation::Append(append) => record_topic(&append.topic),
+        Operation::Take(take) | Operation::TakeWait(take) => record_topic(&take.topic),
+        Operation::Ack(ack) => record_topic(&ack.topic),
+        _ => {}
     }
 }

@@ -9,14 +9,14 @@ use bytes::Bytes;
 use prost::Message;
 use quorate_node::{Leadership, Node};
 use quorate_proto::lessor::{TimerQueries, TimerQuery, TimerState, TimerStates};
-use quorate_replica::sessions::plain;
-use quorate_store::{Command, Lessor};
+use quorate_state::Entry;
+use quorate_store::Lessor;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinSet, spawn_blocking, yield_now};
 use tokio::time::{Instant, sleep};
 
 use crate::common::Error;
-use crate::state_machine::quota::MeasuredState;
+use crate::member::machine::MeasuredState;
 
 /// The interval at which the leader checks the timers. A lease ends about three intervals late.
 const TICK: Duration = Duration::from_millis(50);
@@ -165,8 +165,7 @@ impl LocalLessor {
             while let Some(expiry) = due.and_then(|due| self.lessor.expire(due)) {
                 if expiry.leases.is_empty() {
                     yield_now().await;
-                } else if self.node.propose(plain(Command::Expire(expiry).encode())).await.is_err()
-                {
+                } else if self.node.propose(Entry::new(expiry).encode()).await.is_err() {
                     break;
                 }
             }

@@ -3,8 +3,6 @@
 use std::sync::Arc;
 use std::time::{Instant, UNIX_EPOCH};
 
-use quorate_store::Store;
-
 use super::ServerMetrics;
 
 /// The timer of the compaction in progress. It has no effect on the replicated state.
@@ -17,15 +15,14 @@ pub(crate) struct CompactionTimer {
 }
 
 impl CompactionTimer {
-    /// Calls [`Store::free_compacted`], and measures it during a compaction.
-    pub(crate) fn free_compacted(&mut self, store: &mut Store) -> bool {
-        let compacted = store.status().compacted;
+    /// Calls `free`, which returns whether more can be freed. Measures it during a compaction.
+    pub(crate) fn measure(&mut self, compacted: i64, free: impl FnOnce() -> bool) -> bool {
         if self.compacted < compacted {
             self.compacted = compacted;
             self.begun.get_or_insert_with(Instant::now);
         }
-        let Some(begun) = self.begun else { return store.free_compacted() };
-        let (paused, has_more) = (Instant::now(), store.free_compacted());
+        let Some(begun) = self.begun else { return free() };
+        let (paused, has_more) = (Instant::now(), free());
         self.metrics.compaction_pauses.record(paused.elapsed());
         if !has_more {
             self.begun = None;

@@ -16,7 +16,7 @@ use quorate_node::{
 use quorate_proto::etcdserverpb::Member as MemberRecord;
 use quorate_queue::Topics;
 use quorate_raft::{NodeId, TransferError};
-use quorate_replica::sessions::plain;
+use quorate_state::{Attributes, Entry, ServerState};
 use quorate_store::Store;
 use quorate_store::check::Limits;
 use quorate_tls::Tls;
@@ -35,6 +35,7 @@ use crate::member::auth::passwords::Passwords;
 use crate::member::auth::tokens::Tokens;
 use crate::member::auth::{login, marker};
 use crate::member::availability;
+use crate::member::machine::MeasuredState;
 use crate::member::timers::LeaseTimers;
 use crate::member::waiters::Waiters;
 use crate::member::watches::{self, Watches};
@@ -45,8 +46,6 @@ use crate::metrics::slow::SlowLog;
 use crate::net::cors::WebAccess;
 use crate::net::listen::{self, ClientListener, Scope};
 use crate::net::router::Router;
-use crate::state_machine::quota::MeasuredState;
-use crate::state_machine::{Attributes, ServerState, publish};
 use crate::tasks::compaction::{self, AutoCompaction};
 use crate::{AuthConfig, Password};
 
@@ -129,7 +128,7 @@ impl ServerConfig {
     /// The default request timeout, which allows for an election with the default Raft timeouts.
     pub const CLIENT_TIMEOUT: Duration = Duration::from_secs(7);
     /// The default request size limit: 1.5 MiB.
-    pub const REQUEST_BYTES_MAX: usize = 1_572_864;
+    pub const REQUEST_BYTES_MAX: usize = quorate_state::REQUEST_BYTES_MAX;
     /// The default limit on operations in a transaction.
     pub const TXN_OPS_MAX: usize = 128;
     /// The default size limit for a read response: 2 GiB, the most that etcd sends.
@@ -215,13 +214,17 @@ impl Server {
         let names = names(&attributes, &config.cluster);
         let node = node_config(&mut config, names.clone(), memory).await?;
         let id = node.member;
-        let machine = ServerState::new(store, topics, attributes.clone());
         let tokens = Tokens::new(&config.auth);
-        let machine = machine.with_auth(quorate_auth::Auth::new().with_observer(tokens.observer()));
-        let (auth, auth_changes) = machine.auth();
-        let metrics = machine.metrics();
-        let (applied, is_freeing) = (machine.applied(), machine.is_freeing());
-        let (machine, quota) = MeasuredState::new(machine, memory.quota(config.quota_bytes));
+        let auth = quorate_auth::Auth::new().with_observer(tokens.observer());
+        let state = ServerState::new(store, topics, auth, attributes.clone());
+        let machine = MeasuredState::new(
+            state.with_loader(crate::backup::load_store),
+            memory.quota(config.quota_bytes),
+        );
+        let (auth, auth_changes) =
+            (machine.state.auth().reader(), machine.auth_changes.subscribe());
+        let (quota, metrics) = (machine.quota.clone(), machine.compaction.metrics.clone());
+        let (applied, is_freeing) = (machine.applied.clone(), machine.is_freeing.subscribe());
         let node = Node::start(node, machine).await?;
         let (cluster, id) = (node.cluster(), id.value());
         let mut tasks = JoinSet::new();
@@ -550,7 +553,8 @@ async fn publish_attributes(
         let known = member.attributes.read().unwrap_or_else(PoisonError::into_inner);
         known.get(&record.id) == Some(&record)
     };
-    while !known && let Err(error) = member.node.propose(plain(publish(&record))).await {
+    while !known && let Err(error) = member.node.propose(Entry::new(record.clone()).encode()).await
+    {
         tracing::warn!(%error, "failed to publish this member's client URLs");
         if error == NodeError::Stopped {
             return;

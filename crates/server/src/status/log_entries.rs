@@ -4,11 +4,8 @@ use bytes::Bytes;
 use quorate_node::{EntryDetail, EntryKind};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, RequestOp, TxnRequest};
-use quorate_replica::sessions;
-use quorate_store::Command;
+use quorate_state::Operation;
 use serde::Serialize;
-
-use crate::state_machine::caller;
 
 /// The maximum number of characters shown for a key.
 const KEY_CHARS_MAX: usize = 40;
@@ -36,44 +33,47 @@ fn described(kind: EntryKind, body: &Bytes) -> String {
         EntryKind::NoOp => "new term (no-op)".to_owned(),
         EntryKind::Membership => "membership change".to_owned(),
         EntryKind::Check => "consistency check".to_owned(),
-        EntryKind::Command => match caller::open(body).and_then(|(_, rest)| sessions::inner(&rest))
-        {
-            Some((_, inner)) => command(&inner),
-            None => "unknown command".to_owned(),
-        },
+        EntryKind::Command => quorate_state::Entry::decode(body)
+            .ok()
+            .and_then(|entry| operation(&entry.operation))
+            .unwrap_or_else(|| "unknown command".to_owned()),
     }
 }
 
-fn command(body: &Bytes) -> String {
-    if crate::state_machine::is_publish(body) {
-        return "member info".to_owned();
-    }
-    if let Some(command) = crate::state_machine::alarms::QuotaCommand::decode(body) {
-        return command.describe().to_owned();
-    }
-    if let Ok(command) = quorate_auth::Command::decode(body) {
-        return of_auth(&command);
-    }
-    if quorate_queue::is_command(body) {
-        return of_queue(body);
-    }
-    match Command::decode(body) {
-        Ok(Command::Put(put)) => format!("put {}", key(&put.key)),
-        Ok(Command::DeleteRange(delete)) => removal(&delete),
-        Ok(Command::Txn(txn)) => transaction(&txn),
-        Ok(Command::Compact(compact)) => format!("compact to revision {}", compact.revision),
-        Ok(Command::LeaseGrant(grant)) => format!("grant a lease for {} s", grant.ttl),
-        Ok(Command::NewLease(new)) => match &new.txn {
-            Some(txn) => format!("{}, for {} s", transaction(txn), new.ttl),
-            None => format!("grant a lease for {} s", new.ttl),
-        },
-        Ok(Command::LeaseRevoke(revoke)) => format!("revoke lease {:x}", revoke.id),
-        Ok(Command::Expire(expiry)) => match &expiry.leases[..] {
+fn operation(operation: &Operation) -> Option<String> {
+    let topic = |topic: &str| key(topic.as_bytes());
+    Some(match operation {
+        Operation::Put(put) => format!("put {}", key(&put.key)),
+        Operation::DeleteRange(delete) => removal(delete),
+        Operation::Txn(txn) => transaction(txn),
+        Operation::Compact(compact) => format!("compact to revision {}", compact.revision),
+        Operation::LeaseGrant(grant) => format!("grant a lease for {} s", grant.ttl),
+        Operation::NewLease(new) => format!("grant a lease for {} s", new.ttl),
+        Operation::LeasedTxn(new) => format!("{}, for {} s", transaction(&new.txn), new.ttl),
+        Operation::LeaseRevoke(revoke) => format!("revoke lease {:x}", revoke.id),
+        Operation::Expire(expiry) => match &expiry.leases[..] {
             [lease] => format!("expire lease {:x}", lease.id),
             leases => format!("expire {} leases", leases.len()),
         },
-        Err(_) => "unknown command".to_owned(),
-    }
+        Operation::CreateTopic(create) => format!("create topic {}", topic(&create.topic)),
+        Operation::DeleteTopic(delete) => format!("delete topic {}", topic(&delete.topic)),
+        Operation::Append(append) => match append.messages.len() {
+            1 => format!("append to {}", topic(&append.topic)),
+            count => format!("append {count} to {}", topic(&append.topic)),
+        },
+        Operation::Take(take) | Operation::TakeWait(take) => {
+            format!("take from {}", topic(&take.topic))
+        }
+        Operation::Ack(ack) => format!("ack {} in {}", ack.deliveries.len(), topic(&ack.topic)),
+        Operation::Redeliver(due) => format!("redeliver {}", due.deliveries.len()),
+        Operation::Auth(command) => of_auth(&command.try_into().ok()?),
+        Operation::Publish(_) => "member info".into(),
+        Operation::RaiseAlarm(_) | Operation::ActivateAlarm(_) => "raise the alarm NOSPACE".into(),
+        Operation::ClearAlarm(_) | Operation::DeactivateAlarm(_) => {
+            "clear the alarm NOSPACE".into()
+        }
+        Operation::TrimSessions(_) => "evict old sessions".into(),
+    })
 }
 
 fn of_auth(command: &quorate_auth::Command) -> String {
@@ -95,27 +95,6 @@ fn of_auth(command: &quorate_auth::Command) -> String {
         Command::RoleRevokePermission { role, .. } => ("revoke a permission from", role),
     };
     format!("{action} {}", key(name.as_bytes()))
-}
-
-fn of_queue(body: &Bytes) -> String {
-    use quorate_queue::Command;
-    let topic = |topic: &str| key(topic.as_bytes());
-    match Command::decode(body) {
-        Ok(Command::CreateTopic(create)) => format!("create topic {}", topic(&create.topic)),
-        Ok(Command::DeleteTopic(delete)) => format!("delete topic {}", topic(&delete.topic)),
-        Ok(Command::Append(append)) if append.messages.len() == 1 => {
-            format!("append to {}", topic(&append.topic))
-        }
-        Ok(Command::Append(append)) => {
-            format!("append {} to {}", append.messages.len(), topic(&append.topic))
-        }
-        Ok(Command::Take(take) | Command::TakeWait(take)) => {
-            format!("take from {}", topic(&take.topic))
-        }
-        Ok(Command::Ack(ack)) => format!("ack {} in {}", ack.deliveries.len(), topic(&ack.topic)),
-        Ok(Command::Redeliver(due)) => format!("redeliver {}", due.deliveries.len()),
-        Err(_) => "unknown command".to_owned(),
-    }
 }
 
 fn removal(delete: &DeleteRangeRequest) -> String {
@@ -161,9 +140,15 @@ mod tests {
         CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
     };
     use quorate_proto::lessor::{ExpiredLease, Expiry};
+    use quorate_proto::v1::{AppendRequest, CreateTopicRequest, TakeRequest};
     use quorate_replica::sessions::{ClientId, RequestHeader};
+    use quorate_state::{Entry, Principal};
 
     use super::*;
+
+    fn render(operation: Operation) -> String {
+        described(EntryKind::Command, &Entry::from(operation).encode())
+    }
 
     fn put(key: &str) -> PutRequest {
         PutRequest { key: key.to_owned().into(), ..PutRequest::default() }
@@ -171,68 +156,64 @@ mod tests {
 
     #[test]
     fn commands_are_summarized() {
-        let render = |command: Command| described(EntryKind::Command, &command.encode());
-        assert_eq!(render(Command::Put(put("y"))), "put \"y\"");
+        assert_eq!(render(Operation::Put(put("y"))), "put \"y\"");
         let delete = |range_end: &'static str| DeleteRangeRequest {
             key: "y".into(),
             range_end: range_end.into(),
             ..DeleteRangeRequest::default()
         };
-        assert_eq!(render(Command::DeleteRange(delete(""))), "delete \"y\"");
-        assert_eq!(render(Command::DeleteRange(delete("z"))), "delete range from \"y\"");
+        assert_eq!(render(Operation::DeleteRange(delete(""))), "delete \"y\"");
+        assert_eq!(render(Operation::DeleteRange(delete("z"))), "delete range from \"y\"");
         let op = |key| RequestOp { request: Some(Request::RequestPut(put(key))) };
         let mut txn = TxnRequest { success: vec![op("a")], ..TxnRequest::default() };
-        assert_eq!(render(Command::Txn(txn.clone())), "put \"a\"");
+        assert_eq!(render(Operation::Txn(txn.clone())), "put \"a\"");
         txn.success.extend([op("b"), op("c")]);
-        assert_eq!(render(Command::Txn(txn.clone())), "put \"a\" and 2 more");
+        assert_eq!(render(Operation::Txn(txn.clone())), "put \"a\" and 2 more");
         txn.failure.push(op("d"));
         let expected = "transaction: 0 conditions, 3 or 1 operations";
-        assert_eq!(render(Command::Txn(txn)), expected);
+        assert_eq!(render(Operation::Txn(txn)), expected);
         let compact = CompactionRequest { revision: 5, physical: false };
-        assert_eq!(render(Command::Compact(compact)), "compact to revision 5");
-        use quorate_proto::v1::{AppendRequest, CreateTopicRequest, TakeRequest};
-        use quorate_queue::Command as OfQueue;
-        let render_queue = |command: OfQueue| described(EntryKind::Command, &command.encode());
-        let create = OfQueue::CreateTopic(CreateTopicRequest { topic: "t".into() });
-        assert_eq!(render_queue(create), "create topic \"t\"");
+        assert_eq!(render(Operation::Compact(compact)), "compact to revision 5");
+        let create = Operation::CreateTopic(CreateTopicRequest { topic: "t".into() });
+        assert_eq!(render(create), "create topic \"t\"");
         let mut append = AppendRequest { topic: "t".into(), messages: vec!["m".into()] };
-        assert_eq!(render_queue(OfQueue::Append(append.clone())), "append to \"t\"");
+        assert_eq!(render(Operation::Append(append.clone())), "append to \"t\"");
         append.messages.push("n".into());
-        assert_eq!(render_queue(OfQueue::Append(append)), "append 2 to \"t\"");
+        assert_eq!(render(Operation::Append(append)), "append 2 to \"t\"");
         let take = TakeRequest { topic: "t".into(), max: 1, ack_within_ms: 0 };
-        assert_eq!(render_queue(OfQueue::Take(take.clone())), "take from \"t\"");
-        assert_eq!(render_queue(OfQueue::TakeWait(take)), "take from \"t\"");
-        let long = render(Command::Put(put(&"ключ".repeat(20))));
+        assert_eq!(render(Operation::Take(take.clone())), "take from \"t\"");
+        assert_eq!(render(Operation::TakeWait(take)), "take from \"t\"");
+        let long = render(Operation::Put(put(&"ключ".repeat(20))));
         assert_eq!(long, format!("put \"{}\"…", "ключ".repeat(10)));
     }
 
     #[test]
-    fn envelopes_are_skipped_and_hashes_omitted() {
+    fn callers_are_skipped_and_hashes_omitted() {
         let password_hash = Some(quorate_auth::PasswordHash::from_bcrypt(&b"$2".repeat(30)));
         let add = quorate_auth::Command::UserAdd { user: "u".into(), password_hash };
-        let body = crate::common::session::command_of(&caller::Principal::System, None, &add);
+        let body = Entry { principal: Principal::System, ..Entry::new(add) }.encode();
         assert_eq!(described(EntryKind::Command, &body), "add user \"u\"");
     }
 
     #[test]
     fn lease_commands_are_summarized() {
         let lease = ExpiredLease { id: 0x1f, generation: 1 };
-        let expire = |count| Command::Expire(Expiry { term: 1, leases: vec![lease; count] });
+        let expire = |count| Operation::Expire(Expiry { term: 1, leases: vec![lease; count] });
         for (command, expected) in [
-            (Command::LeaseGrant(LeaseGrantRequest { ttl: 30, id: 0 }), "grant a lease for 30 s"),
-            (Command::LeaseRevoke(LeaseRevokeRequest { id: 0x1f }), "revoke lease 1f"),
+            (Operation::LeaseGrant(LeaseGrantRequest { ttl: 30, id: 0 }), "grant a lease for 30 s"),
+            (Operation::LeaseRevoke(LeaseRevokeRequest { id: 0x1f }), "revoke lease 1f"),
             (expire(1), "expire lease 1f"),
             (expire(3), "expire 3 leases"),
         ] {
-            assert_eq!(described(EntryKind::Command, &command.encode()), expected);
+            assert_eq!(render(command), expected);
         }
     }
 
     #[test]
     fn session_headers_are_skipped_and_invalid_commands_labelled() {
-        let head =
+        let session =
             RequestHeader { client: ClientId::new(1), sequence: 1, acknowledged: 0, since: None };
-        let body = head.encode(&Command::Put(put("y")).encode());
+        let body = Entry { session: Some(session), ..Entry::new(put("y")) }.encode();
         assert_eq!(described(EntryKind::Command, &body), "put \"y\"");
         for noise in [&b""[..], b"\xff", b"\x7f", b"\xfe"] {
             let body = Bytes::copy_from_slice(noise);

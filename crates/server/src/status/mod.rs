@@ -20,6 +20,7 @@ use quorate_node::{
     Availability, MemberKind, NodeDetail, NodeId, PeerDetail, ReplicationState, RoleName,
     TimerDetail,
 };
+use quorate_state::Cause;
 use serde::Serialize;
 use tokio::time::timeout;
 
@@ -31,7 +32,6 @@ use crate::member::LocalMember;
 use crate::metrics::scrapes::Scrapes;
 use crate::rest::error::ApiError;
 use crate::rest::response;
-use crate::state_machine::alarms::Cause;
 
 /// The number of recent log entries to show.
 const ENTRIES_MAX: u64 = 10;

@@ -4,12 +4,12 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use quorate_auth::Access;
 use quorate_node::{EntryDetail, EntryKind};
+use quorate_state::{Entry, Operation, Principal};
 use serde_json::Value;
 
 use crate::member::LocalMember;
 use crate::rest::error::ApiError;
 use crate::rest::response;
-use crate::state_machine::caller;
 
 /// Returns the response to `/status` or `/cluster` without the parts that the caller may not see.
 pub(crate) async fn redact(member: &LocalMember, body: &[u8]) -> Result<Response, ApiError> {
@@ -30,9 +30,16 @@ pub(crate) fn may_lack_permissions(member: &LocalMember, entries: &[EntryDetail]
     !member.caught_up.initialized()
         && (member.expects_users
             || member.node.status().leader.is_some()
-            || entries
-                .iter()
-                .any(|entry| entry.kind == EntryKind::Command && caller::has_envelope(&entry.body)))
+            || entries.iter().any(involves_users))
+}
+
+/// Returns true if an entry has a user as its caller, or changes the users and roles.
+fn involves_users(detail: &EntryDetail) -> bool {
+    detail.kind == EntryKind::Command
+        && Entry::decode(&detail.body).is_ok_and(|entry| {
+            matches!(entry.principal, Principal::User(_))
+                || matches!(entry.operation, Operation::Auth(_))
+        })
 }
 
 /// Removes log entries and topics from one status, and returns their number.

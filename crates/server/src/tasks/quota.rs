@@ -6,12 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_proto::entry::ClearAlarm;
+use quorate_state::{Alarms, Cause};
 use tokio::time::{Instant, timeout};
 
 use crate::common::Error;
 use crate::member::LocalMember;
 use crate::member::quota::{free_backups, propose, raise};
-use crate::state_machine::alarms::{Alarms, Cause, QuotaCommand};
 
 /// The time between two checks of the usage.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -55,11 +56,11 @@ async fn manage(member: &LocalMember) {
 
 async fn check(member: &LocalMember, repeat_at: &mut Instant) -> Result<(), Error> {
     let quota = &member.quota;
-    if !quota.has_alarm() && !quota.is_exceeded() && quota.trim().is_none() {
+    if !quota.has_alarm() && !quota.is_exceeded() && quota.usage().trim().is_none() {
         return Ok(());
     }
     member.linearize().await?;
-    if let Some(trim) = quota.trim() {
+    if let Some(trim) = quota.usage().trim() {
         propose(member, trim).await?;
     }
     if quota.is_exceeded() && free_backups(member).await? {
@@ -69,7 +70,7 @@ async fn check(member: &LocalMember, repeat_at: &mut Instant) -> Result<(), Erro
         None => quota.is_exceeded(),
         Some(Cause::Operator) => false,
         Some(Cause::Quota(_)) if can_clear(quota.used(), quota.limit()) => {
-            return propose(member, QuotaCommand::Clear { member: member.id }).await;
+            return propose(member, ClearAlarm { member: member.id }).await;
         }
         Some(Cause::Quota(_)) => *repeat_at <= Instant::now(),
     };
@@ -98,7 +99,7 @@ async fn clear_for_absent(leader: &LocalMember) -> Result<(), Error> {
             !members.iter().any(|known| known.id.value() == member)
         };
         if is_obsolete {
-            propose(leader, QuotaCommand::Clear { member }).await?;
+            propose(leader, ClearAlarm { member }).await?;
         }
     }
     Ok(())

@@ -11,11 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_proto::v1::Redelivery;
+use quorate_queue::Reader;
 use quorate_queue::check::MESSAGES_MAX;
-use quorate_queue::{Command, Reader};
+use quorate_state::Entry;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::common::session;
 use crate::member::LocalMember;
 
 /// The delay after a failed proposal.
@@ -49,7 +49,7 @@ async fn propose(member: &LocalMember, deliveries: Vec<u64>) {
     if deliveries.is_empty() {
         return;
     }
-    let command = session::command(None, &Command::Redeliver(Redelivery { deliveries }));
+    let command = Entry::new(Redelivery { deliveries }).encode();
     let applied = timeout(member.request_timeout, member.node.propose(command)).await;
     if !matches!(applied, Ok(Ok(Ok(_)))) {
         sleep(RETRY_DELAY).await;
@@ -110,18 +110,14 @@ mod tests {
     use super::*;
 
     fn deliver(topics: &mut Topics, ack_within_ms: u64) {
-        for command in [
-            Command::CreateTopic(CreateTopicRequest { topic: "t".into() }),
-            Command::Append(AppendRequest { topic: "t".into(), messages: vec!["m".into()] }),
-            Command::Take(TakeRequest { topic: "t".into(), max: 1, ack_within_ms }),
-        ] {
-            topics.apply(&command.encode(), ReplyMode::NoReply);
-        }
+        topics.create(&CreateTopicRequest { topic: "t".into() }).ok();
+        topics.append(&AppendRequest { topic: "t".into(), messages: vec!["m".into()] }).unwrap();
+        let take = TakeRequest { topic: "t".into(), max: 1, ack_within_ms };
+        topics.take(&take, ReplyMode::NoReply).unwrap();
     }
 
     fn ack(topics: &mut Topics, delivery: u64) {
-        let ack = Command::Ack(AckRequest { topic: "t".into(), deliveries: vec![delivery] });
-        topics.apply(&ack.encode(), ReplyMode::NoReply);
+        topics.ack(&AckRequest { topic: "t".into(), deliveries: vec![delivery] }).unwrap();
     }
 
     #[test]

@@ -4,7 +4,6 @@ mod sections;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read, Write};
-use std::sync::Arc;
 
 use prost::Message;
 use quorate_proto::etcdserverpb::Member;
@@ -22,7 +21,7 @@ const TOPICS: Label<'_> = ("topics", 1);
 /// A copy of one segment of a checkpoint. Only backups have such sections.
 const SEGMENT: Label<'_> = ("segment", 1);
 /// The part of the store that follows all segments.
-const KEYS: Label<'_> = ("keys", 1);
+const KEYS: Label<'_> = ("keys", 2);
 
 /// The maximum number of segments in a backup. Loading needs a thread for each.
 const SEGMENTS_MAX: usize = 1024;
@@ -36,18 +35,18 @@ pub type LoadStore =
 
 /// A capture of the state without the store and the sessions.
 #[derive(Debug)]
-pub struct Head {
+pub struct Head<'a> {
     /// The published attributes by member id.
     pub members: BTreeMap<u64, Member>,
     /// The active alarms.
     pub alarms: Alarms,
     /// The users and roles.
-    pub auth: Arc<quorate_auth::View>,
+    pub auth: &'a quorate_auth::View,
     /// The topics.
-    pub topics: quorate_queue::Snapshot,
+    pub topics: &'a quorate_queue::Snapshot,
 }
 
-impl Head {
+impl Head<'_> {
     /// Writes a section for each part that is in use. The store follows as copies of `segments`,
     /// and as the output of `keys`.
     ///

@@ -3,19 +3,17 @@
 //! The replicated state has each lease's time to live and keys, but no time. Only the leader has
 //! timers ([`Lessor`]). It ends a lease by proposing an expiry.
 
-mod command;
 mod lessor;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bytes::Bytes;
+use quorate_proto::etcdserverpb::TxnRequest;
+use quorate_proto::etcdserverpb::request_op::Request;
 
-pub(crate) use self::command::ids;
-pub use self::command::{NewLease, set_lease};
 pub use self::lessor::Lessor;
 use self::lessor::Timers;
-pub use quorate_proto::entry::LeasedTxnResponse;
 
 /// The longest time to live in seconds, as in etcd.
 pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
@@ -180,5 +178,20 @@ impl Leases {
     /// read never installs a snapshot, so any timers are obsolete.
     pub(crate) fn replace(&mut self, table: LeaseTable) -> Self {
         std::mem::replace(self, Self { table, timers: None, ..*self })
+    }
+}
+
+/// Returns positive ids in the order of preference. The first one that is free is used.
+pub(crate) fn ids(random: u64) -> impl Iterator<Item = i64> {
+    let first = (random.cast_signed() & i64::MAX).max(1);
+    (first..=i64::MAX).chain(1..first)
+}
+
+/// Sets the lease of the puts in the `success` list of a transaction.
+pub fn set_lease(txn: &mut TxnRequest, lease: i64) {
+    for op in &mut txn.success {
+        if let Some(Request::RequestPut(put)) = &mut op.request {
+            put.lease = lease;
+        }
     }
 }

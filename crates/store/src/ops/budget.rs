@@ -4,7 +4,7 @@
 //! [`CommandLimits`] are therefore part of the state machine. A member's own settings limit only
 //! the responses to reads.
 //!
-//! A change of a limit needs new tags, so that logged commands replay with their original result.
+//! A change of a limit needs new operations, so that logged commands replay with their original result.
 
 use std::cell::Cell;
 

@@ -9,7 +9,9 @@ use quorate_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp,
     TxnRequest,
 };
-use quorate_store::{Command, Reader, ReplyMode, Store};
+use quorate_store::{Reader, ReplyMode, Store};
+
+use crate::command::Command;
 
 /// Each command sets all keys to one value or deletes them all, and compactions follow closely. A
 /// view must show either no keys or all keys with the same value, on every read.
@@ -26,7 +28,7 @@ fn a_view_never_shows_half_a_transaction() {
             .collect();
         for round in 0..ROUNDS {
             for command in commands(round) {
-                store.apply(&command.encode(), ReplyMode::NoReply);
+                command.apply(&mut store, ReplyMode::NoReply);
                 store.free_compacted();
             }
             thread::yield_now();
@@ -39,7 +41,7 @@ fn a_view_never_shows_half_a_transaction() {
     // All views are dropped, so a compaction now frees every old version.
     let revision = store.status().revision;
     let compact = CompactionRequest { revision, physical: true };
-    store.apply(&Command::Compact(compact).encode(), ReplyMode::NoReply);
+    Command::Compact(compact).apply(&mut store, ReplyMode::NoReply);
     while store.free_compacted() {}
     assert_eq!(store.status().versions, store.status().keys);
 }
@@ -65,7 +67,7 @@ fn the_reported_revision_is_readable() {
         });
         for _ in 0..3_000 {
             let put = PutRequest { key: "k".into(), ..Default::default() };
-            store.apply(&Command::Put(put).encode(), ReplyMode::NoReply);
+            Command::Put(put).apply(&mut store, ReplyMode::NoReply);
         }
         done.store(true, Ordering::Relaxed);
         watching.join().unwrap();

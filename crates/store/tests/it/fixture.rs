@@ -14,9 +14,10 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::mvccpb::{self, KeyValue};
 use quorate_store::{
-    Command, CommandLimits, Error, Event, Notification, Reader, Reply, ReplyMode, Store, WatchStep,
-    WatchStream,
+    CommandLimits, Error, Event, Notification, Reader, ReplyMode, Store, WatchStep, WatchStream,
 };
+
+use crate::command::{Command, Reply};
 
 /// A store and its reader.
 pub(crate) struct Fixture {
@@ -48,7 +49,7 @@ impl Fixture {
     }
 
     pub(crate) fn apply(&mut self, command: &Command) -> Reply {
-        let reply = self.store.apply(&command.encode(), ReplyMode::Reply).unwrap();
+        let reply = command.apply(&mut self.store, ReplyMode::Reply).unwrap();
         if let Command::Compact(CompactionRequest { physical: true, .. }) = command {
             while self.store.free_compacted() {}
         }

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 mod accounting;
+mod command;
 mod concurrent;
 mod fixture;
 mod model;

@@ -9,7 +9,8 @@ use quorate_proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
     PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
-use quorate_store::Command;
+
+use crate::command::Command;
 
 /// The next action of a test.
 #[derive(Clone, Debug)]

@@ -4,9 +4,9 @@ use std::io::Cursor;
 use std::path::Path;
 
 use quorate_raft::EntryId;
-use quorate_replica::ReplyMode;
+use quorate_replica::{ReplyMode, StateMachine};
 use quorate_server::backup::{self, Backup, BackupError, BackupInfo, Content, HashCheck};
-use quorate_server::fuzzing;
+use quorate_state::ServerState;
 use sha2::{Digest, Sha256};
 
 use crate::{repair, state};
@@ -34,14 +34,14 @@ pub(super) fn check(mut backup: Backup) {
     let copy = read(&file, HashCheck::Verify).expect("a backup of restored data is valid");
     assert_eq!(write(&content(&copy)), file, "a backup preserves the data");
     state::check_keys(&backup.store.reader());
-    for command in state::commands() {
-        backup.store.apply(&command, quorate_store::ReplyMode::Reply);
-        backup.topics.apply(&command, quorate_queue::ReplyMode::Reply);
-    }
     // A restore advances the revision, which fails if it is too high.
     backup.store.advance(1000).ok();
-    while backup.store.free_compacted() {}
-    state::check_keys(&backup.store.reader());
+    for Backup { store, topics, .. } in [copy, backup] {
+        let mut machine = ServerState::new(store, topics, Default::default(), Default::default());
+        machine.apply(&state::entries(&state::commands(), ReplyMode::Reply), &mut Vec::new());
+        while machine.maintain() {}
+        state::check_keys(&machine.store().reader());
+    }
 }
 
 fn content(backup: &Backup) -> Content {
@@ -64,7 +64,7 @@ pub(super) fn info() -> BackupInfo {
 /// Returns the contents of an empty cluster, of one with keys, and of one with all kinds of data.
 pub(super) fn contents() -> [Content; 3] {
     [Vec::new(), state::key_commands(), state::commands()]
-        .map(|commands| fuzzing::content(&state::entries(&commands, ReplyMode::NoReply)))
+        .map(|commands| Content::of(&state::after(&commands)))
 }
 
 pub(super) fn seeds() -> Vec<Vec<u8>> {

@@ -6,7 +6,7 @@
 use quorate_log::{Log, MemDisk};
 use quorate_raft::EntryId;
 use quorate_replica::{ReplyMode, Setup, StateMachine};
-use quorate_server::fuzzing;
+use quorate_state::ServerState;
 
 use super::{join, split, tagged};
 use crate::member::{self, HEARTBEAT_INTERVAL, LOG, identity, setup};
@@ -16,7 +16,7 @@ const STATE: u8 = b's';
 
 pub(super) fn run(input: &[u8]) -> bool {
     if let [STATE, bytes @ ..] = input {
-        let mut machine = fuzzing::state_machine().0;
+        let mut machine = ServerState::default();
         let result = machine.restore(&mut &*bytes);
         return result.inspect(|()| drop(state::check_snapshot(&machine))).is_ok();
     }
@@ -61,7 +61,7 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
             Some([end.as_bytes(), b" ", &disk.content(&name)?].concat())
         })));
     }
-    let mut machine = fuzzing::state_machine().0;
+    let mut machine = ServerState::default();
     for entry in state::entries(&state::commands(), ReplyMode::NoReply) {
         machine.apply(&[entry], &mut Vec::new());
         seeds.push(tagged(STATE, state::snapshot(&machine)));

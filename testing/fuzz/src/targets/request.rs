@@ -12,9 +12,10 @@ use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
 use quorate_command::json;
 use quorate_proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use quorate_proto::v1::{AckRequest, AppendRequest};
-use quorate_replica::{ReplyMode, StateMachine, sessions};
+use quorate_replica::{ReplyMode, StateMachine};
 use quorate_server::fuzzing;
-use quorate_store::{Reader, Store, check};
+use quorate_state::{Entry, ServerState};
+use quorate_store::{Reader, check};
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 
 use super::{join, split, tagged};
@@ -59,13 +60,13 @@ pub(super) fn run(input: &[u8]) -> bool {
     }
 }
 
-/// Applies each part as a command, which is a tag and a request. A second member restores a
+/// Applies each part as a log entry. A second member restores a
 /// snapshot halfway and builds no replies.
 pub(super) fn writes(input: &[u8]) -> bool {
     let bodies = split(input).into_iter().take(WRITES_MAX).map(Bytes::copy_from_slice);
     let bodies = Vec::from_iter(bodies);
     let (half, entries) = (bodies.len() / 2, state::entries(&bodies, ReplyMode::Reply));
-    let (mut proposer, mut replies) = (fuzzing::state_machine().0, Vec::new());
+    let (mut proposer, mut replies) = (ServerState::default(), Vec::new());
     let empty = proposer.digest();
     proposer.apply(&entries[..half], &mut replies);
     let mut other = state::check_snapshot(&proposer);
@@ -81,11 +82,7 @@ pub(super) fn writes(input: &[u8]) -> bool {
 }
 
 fn reader() -> Reader {
-    let mut store = Store::new();
-    for command in state::key_commands() {
-        store.apply(&command, quorate_store::ReplyMode::NoReply);
-    }
-    store.reader()
+    state::after(&state::key_commands()).store().reader()
 }
 
 fn range(message: &[u8]) -> Option<()> {
@@ -162,10 +159,8 @@ impl AsyncRead for Socket<'_> {
 fn session(value: &[u8]) -> Option<()> {
     let header = (HeaderName::from_static("quorate-request"), HeaderValue::from_bytes(value).ok()?);
     let header = fuzzing::session(&HeaderMap::from_iter([header]))?;
-    let decoded = sessions::inner(&header.encode(b"")).and_then(|(header, _)| header);
-    let id =
-        |header: sessions::RequestHeader| (header.client, header.sequence, header.acknowledged);
-    assert_eq!(decoded.map(id), Some(id(header)), "the log preserves the session");
+    let entry = Entry { session: Some(header), ..Entry::new(AckRequest::default()) };
+    assert_eq!(Entry::decode(&entry.encode()), Ok(entry), "the log preserves the session");
     Some(())
 }
 

@@ -5,7 +5,7 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
 use quorate_server::fuzzing;
 use quorate_store::check::{self, Limits};
-use quorate_store::{Command, Reply, ReplyMode, Store, is_read_only};
+use quorate_store::{Store, is_read_only};
 
 use super::{join, split};
 use crate::state;
@@ -17,18 +17,20 @@ pub(super) fn run(input: &[u8]) -> bool {
     if txns.is_empty() {
         return false;
     }
-    // Only the member that proposed a command builds the reply.
-    let (mut proposer, mut other) = (Store::new(), Store::new());
-    for command in state::key_commands() {
-        proposer.apply(&command, ReplyMode::NoReply);
-        other.apply(&command, ReplyMode::NoReply);
-    }
+    let mut snapshot = Vec::new();
+    let start = state::after(&state::key_commands());
+    start.store().snapshot().write_to(&mut snapshot).expect("a state can be written");
+    let [mut proposer, mut other] = [(); 2].map(|()| {
+        let mut store = Store::new();
+        store.restore(&mut &snapshot[..]).expect("a member can restore its own snapshot");
+        store
+    });
     for txn in txns {
         apply(&mut proposer, &txn);
-        other.apply(&Command::Txn(txn).encode(), ReplyMode::NoReply);
+        other.txn(&txn).ok();
         assert_eq!(proposer.state_hash(), other.state_hash(), "all members have the same state");
     }
-    let mut snapshot = Vec::new();
+    snapshot.clear();
     proposer.snapshot().write_to(&mut snapshot).expect("a state can be written");
     other.restore(&mut &snapshot[..]).expect("a member can restore its own snapshot");
     let [first, second] = [&proposer, &other].map(|store| store.reader().range(&state::all_keys()));
@@ -61,8 +63,7 @@ fn apply(store: &mut Store, txn: &TxnRequest) {
         reader.range(&RangeRequest { revision, ..state::all_keys() }).expect("it is retained").kvs
     };
     let (before, read) = (keys(0), is_read_only(txn).then(|| reader.txn(txn)));
-    let reply = store.apply(&Command::Txn(txn.clone()).encode(), ReplyMode::Reply);
-    let Some(Reply::Txn(result)) = reply else { panic!("the reply is {reply:?}") };
+    let result = store.txn(txn);
     assert_eq!(keys(revision), before, "the history is immutable");
     if result.is_err() || read.is_some() {
         assert_eq!(reader.revision(), revision, "a failure or a read uses no revision");

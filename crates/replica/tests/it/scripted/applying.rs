@@ -142,5 +142,5 @@ fn sessions_pass_the_optional_methods_to_their_state_machine() {
     let segment = (checkpoint.history.unwrap().encode)(Vec::new(), 0).unwrap();
     let mut restored = Sessions::new(Journal::default());
     restored.restore_checkpoint(vec![segment], &mut &head[..]).unwrap();
-    assert_eq!((restored.machine(), restored.keys()), (sessions.machine(), 1));
+    assert_eq!((restored.machine(), restored.table().keys()), (sessions.machine(), 1));
 }

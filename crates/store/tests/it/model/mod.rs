@@ -8,15 +8,17 @@ mod watchers;
 
 use bytes::Bytes;
 use proptest::prelude::*;
+use prost::Message;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{
     CompactionRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
     WatchCreateRequest,
 };
 use quorate_store::{
-    Command, CommandLimits, Error, Reply, ReplyMode, Store, View, WatchLimits, check, is_read_only,
+    CommandLimits, Error, ReplyMode, Store, View, WatchLimits, check, is_read_only,
 };
 
+use crate::command::Command;
 use crate::fixture::read_events;
 use crate::requests::{Step, steps};
 use naive::Model;
@@ -46,10 +48,9 @@ proptest! {
         for step in steps {
             match step {
                 Step::Apply(command) => {
-                    let bytes = command.encode();
-                    let reply = store.apply(&bytes, ReplyMode::Reply);
+                    let reply = command.apply(&mut store, ReplyMode::Reply);
                     prop_assert_eq!(reply, Some(model.apply(&command)), "{:?}", command);
-                    prop_assert_eq!(peer.apply(&bytes, ReplyMode::NoReply), None);
+                    prop_assert_eq!(command.apply(&mut peer, ReplyMode::NoReply), None);
                     prop_assert_eq!(store.state_hash(), peer.state_hash());
                     prop_assert_eq!(store.status().keys, model.keys());
                     prop_assert_eq!(reader.lease_keys(7), model.lease_keys(7));
@@ -115,7 +116,7 @@ plain.create(&WatchCreateRequest { prev_kv: false, ..request.clone() }).unwrap()
         let mut given = Vec::new();
         for step in steps {
             let Step::Apply(command) = step else { continue };
-            store.apply(&command.encode(), ReplyMode::NoReply);
+            command.apply(&mut store, ReplyMode::NoReply);
             model.apply(&command);
             let events = read_events(&reader, &mut stream);
             image.apply(&events, &model)?;
@@ -148,33 +149,12 @@ plain.create(&WatchCreateRequest { prev_kv: false, ..request.clone() }).unwrap()
                 | Step::Drop(_) => continue,
             };
             let txn = (0..levels).fold(innermost, |inner, _| of_one(Request::RequestTxn(inner)));
-            let bytes = Command::Txn(txn.clone()).encode();
             // A member that cannot decode a request does not accept it.
-            let is_accepted = Command::decode(&bytes).is_ok()
+            let is_accepted = TxnRequest::decode(&txn.encode_to_vec()[..]).is_ok()
                 && check::txn(&txn, check::Limits::default()).is_ok();
-            if is_accepted {
-                let reply = store.apply(&bytes, ReplyMode::Reply).expect("a reply is wanted");
-                let mut saved = Vec::new();
-                reply.encode(&mut saved);
-                prop_assert_eq!(Reply::decode(&saved), Some(reply));
+            if is_accepted && let Ok(response) = store.txn(&txn) {
+                prop_assert_eq!(Message::decode(&response.encode_to_vec()[..]), Ok(response));
             }
-        }
-    }
-
-    /// Arbitrary bytes never cause a panic, and have the same effect on every member.
-    #[test]
-    fn arbitrary_bytes_are_applied_alike(commands in prop::collection::vec(
-        (0_u8..11, prop::collection::vec(any::<u8>(), 0..40)), 1..20,
-    )) {
-        let (mut one, mut other) = (Store::new(), Store::new());
-        for (tag, mut body) in commands {
-            body.insert(0, tag);
-            let bytes = Bytes::from(body);
-            let reply = one.apply(&bytes, ReplyMode::Reply);
-            prop_assert!(reply.is_some());
-            prop_assert_eq!(reply, other.apply(&bytes, ReplyMode::Reply));
-            prop_assert_eq!(one.state_hash(), other.state_hash());
-            prop_assert_eq!(one.status(), other.status());
         }
     }
 
@@ -182,18 +162,14 @@ plain.create(&WatchCreateRequest { prev_kv: false, ..request.clone() }).unwrap()
     #[test]
     fn damaged_commands_are_applied_alike(
         steps in steps(),
-        offset in any::<prop::sample::Index>(),
-        bit in 0_u8..8,
+        bit in any::<usize>(),
     ) {
         let (mut one, mut other) = (Store::new(), Store::new());
         for step in steps {
             let Step::Apply(command) = step else { continue };
-            let mut bytes = command.encode().to_vec();
-            let offset = offset.index(bytes.len());
-            bytes[offset] ^= 1 << bit;
-            let bytes = Bytes::from(bytes);
-            let reply = one.apply(&bytes, ReplyMode::Reply);
-            prop_assert_eq!(reply, other.apply(&bytes, ReplyMode::Reply));
+            let command = command.damaged(bit).unwrap_or(command);
+            let reply = command.apply(&mut one, ReplyMode::Reply);
+            prop_assert_eq!(reply, command.apply(&mut other, ReplyMode::Reply));
             prop_assert_eq!(one.state_hash(), other.state_hash());
         }
     }
@@ -226,7 +202,7 @@ fn check_removal(store: &mut Store, model: &mut Model) -> Result<(), TestCaseErr
     let revision = model.revision() + 1;
     let compact = Command::Compact(CompactionRequest { revision, physical: true });
     for command in [put, compact] {
-        let reply = store.apply(&command.encode(), ReplyMode::Reply);
+        let reply = command.apply(store, ReplyMode::Reply);
         prop_assert_eq!(reply, Some(model.apply(&command)));
     }
     while store.free_compacted() {}

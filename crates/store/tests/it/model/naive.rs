@@ -12,7 +12,9 @@ use quorate_proto::etcdserverpb::{
     RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 use quorate_proto::mvccpb::KeyValue;
-use quorate_store::{Command, CommandLimits, Error, Reader, Reply};
+use quorate_store::{CommandLimits, Error, Reader};
+
+use crate::command::{Command, Reply};
 
 type Map = BTreeMap<Bytes, KeyValue>;
 
@@ -73,9 +75,6 @@ impl Model {
             Command::Compact(request) => Reply::Compact(self.compact(request)),
             Command::LeaseGrant(request) => Reply::LeaseGrant(self.grant(*request)),
             Command::LeaseRevoke(request) => Reply::LeaseRevoke(self.revoke(request.id)),
-            Command::NewLease(_) | Command::Expire(_) => {
-                unreachable!("the generator creates neither")
-            }
         }
     }
 

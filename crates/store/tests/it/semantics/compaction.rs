@@ -1,8 +1,9 @@
 //! Tests of compaction.
 
 use quorate_proto::etcdserverpb::CompactionRequest;
-use quorate_store::{Command, Error, ReplyMode};
+use quorate_store::{Error, ReplyMode};
 
+use crate::command::Command;
 use crate::fixture::{Fixture, range};
 
 #[test]
@@ -93,10 +94,10 @@ fn the_hash_depends_on_the_compacted_revision_and_not_on_what_was_removed() {
     let (mut one, mut other) =
         (Fixture::with(&[("a", "1"), ("a", "2")]), Fixture::with(&[("a", "1"), ("a", "2")]));
     let view = other.reader.view();
-    let compact = Command::Compact(CompactionRequest { revision: 3, physical: true }).encode();
-    one.store.apply(&compact, ReplyMode::NoReply);
+    let compact = Command::Compact(CompactionRequest { revision: 3, physical: true });
+    compact.apply(&mut one.store, ReplyMode::NoReply);
     assert_ne!(one.store.state_hash(), other.store.state_hash());
-    other.store.apply(&compact, ReplyMode::NoReply);
+    compact.apply(&mut other.store, ReplyMode::NoReply);
     assert_ne!(one.store.status().versions, other.store.status().versions, "the view holds it");
     assert_eq!(one.store.state_hash(), other.store.state_hash());
     drop(view);

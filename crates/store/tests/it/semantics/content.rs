@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use quorate_proto::etcdserverpb::CompactionRequest;
-use quorate_store::{Command, Error};
+use quorate_store::Error;
 
+use crate::command::Command;
 use crate::fixture::Fixture;
 
 fn hash(fixture: &Fixture, revision: i64) -> Result<u32, Error> {

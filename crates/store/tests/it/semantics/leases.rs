@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
+use quorate_proto::entry::{LeasedTxn, NewLease};
 use quorate_proto::etcdserverpb::{PutRequest, TxnRequest};
 use quorate_proto::lessor::{Expiry, TimerQuery, TimerState};
-use quorate_store::{
-    Command, Error, LEASE_TTL_MAX, LeaseStatus, Lessor, NewLease, Reply, ReplyMode,
-};
+use quorate_store::{Error, LEASE_TTL_MAX, LeaseStatus, Lessor};
 
 use crate::fixture::{Fixture, op, put, txn};
 use crate::snapshot::{bytes, restore};
@@ -39,7 +38,7 @@ fn due(lessor: &Lessor, now: u64) -> Option<Expiry> {
 }
 
 fn commit(fixture: &mut Fixture, term: u64, expiry: Expiry) {
-    fixture.store.apply_in_term(term, &Command::Expire(expiry).encode(), ReplyMode::NoReply);
+    fixture.store.expire(term, &expiry).unwrap();
 }
 
 /// Commits all due expiries, and returns the remaining leases.
@@ -220,9 +219,7 @@ fn the_counters_include_only_successful_renewals_and_survive_a_restore() {
 
 /// Runs a transaction with a new lease, and returns the lease.
 fn leased(fixture: &mut Fixture, random: u64, txn: TxnRequest) -> Result<i64, Error> {
-    let reply = fixture.apply(&Command::NewLease(NewLease { ttl: 9, txn: Some(txn), random }));
-    let Reply::LeasedTxn(reply) = reply else { panic!("{reply:?}") };
-    reply.map(|reply| reply.lease)
+    fixture.store.leased_txn(LeasedTxn { ttl: 9, txn, random }).map(|reply| reply.lease)
 }
 
 fn puts(keys: &[&str]) -> TxnRequest {
@@ -236,8 +233,7 @@ fn a_generated_id_is_positive_and_never_that_of_another_lease() {
     fixture.grant(1, 1).unwrap();
     assert_eq!(leased(&mut fixture, u64::MAX, puts(&["a"])), Ok(2));
     assert_eq!(fixture.get("a").unwrap().lease, 2);
-    let reply = fixture.apply(&Command::NewLease(NewLease { ttl: 9, txn: None, random: 0 }));
-    let Reply::LeaseGrant(Ok(granted)) = reply else { panic!("{reply:?}") };
+    let granted = fixture.store.new_lease(NewLease { ttl: 9, random: 0 }).unwrap();
     assert_eq!((granted.id, granted.ttl), (3, 9));
     fixture.attach("b", 3);
     fixture.delete("b", "");

@@ -6,8 +6,9 @@ use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
-use quorate_store::{Command, CommandLimits, Error, Reader, Reply, ReplyMode, is_short};
+use quorate_store::{CommandLimits, Error, Reader, ReplyMode, is_short_txn};
 
+use crate::command::{Command, Reply};
 use crate::fixture::{Fixture, compare, delete, keys, op, put, range, read_events, txn, watcher};
 
 /// Small limits: a command may examine 250 keys, and return five pairs with a three-byte key and a
@@ -46,10 +47,10 @@ fn version(version: i64) -> TargetUnion {
 /// Applies a transaction in both reply modes, and checks that it fails without changing the store.
 fn fails(fixture: &mut Fixture, request: TxnRequest, error: Error) {
     let before = (fixture.store.status(), fixture.store.state_hash(), written(fixture));
-    let command = Command::Txn(request).encode();
-    assert_eq!(fixture.store.apply(&command, ReplyMode::Reply), Some(Reply::Txn(Err(error))));
+    let command = Command::Txn(request);
+    assert_eq!(command.apply(&mut fixture.store, ReplyMode::Reply), Some(Reply::Txn(Err(error))));
     assert!((fixture.store.status(), fixture.store.state_hash(), written(fixture)) == before);
-    assert_eq!(fixture.store.apply(&command, ReplyMode::NoReply), None);
+    assert_eq!(command.apply(&mut fixture.store, ReplyMode::NoReply), None);
     assert!((fixture.store.status(), fixture.store.state_hash(), written(fixture)) == before);
     assert_eq!(error.code().number(), 8);
 }
@@ -175,8 +176,8 @@ fn previous_pairs_are_a_part_of_the_reply() {
     fails(&mut fixture, puts(6), Error::ReplyTooLarge);
     fails(&mut fixture, txn(vec![op(with_pairs("006"))]), Error::ReplyTooLarge);
     for reply_mode in [ReplyMode::NoReply, ReplyMode::Reply] {
-        let command = Command::DeleteRange(with_pairs("006")).encode();
-        let reply = fixture.store.apply(&command, reply_mode);
+        let command = Command::DeleteRange(with_pairs("006"));
+        let reply = command.apply(&mut fixture.store, reply_mode);
         let expected = Reply::DeleteRange(Err(Error::ReplyTooLarge));
         assert_eq!(reply, Some(expected).filter(|_| reply_mode == ReplyMode::Reply));
         assert_eq!(fixture.store.status().keys, 100);
@@ -232,19 +233,13 @@ fn a_nested_sort_by_value_makes_a_transaction_long() {
 }
 
 #[test]
-fn a_short_command_accesses_only_single_keys() {
+fn a_short_transaction_accesses_only_single_keys() {
     let one = compare("a", CompareTarget::Version, CompareResult::Equal, version(0));
-    let of = |compare, success, failure| Command::Txn(TxnRequest { compare, success, failure });
+    let of = |compare, success, failure| TxnRequest { compare, success, failure };
     let set = || op(put("a", ""));
-    for (command, expected) in [
-        (Command::Put(put("a", "")), true),
-        (Command::DeleteRange(delete("a", "")), true),
-        (Command::LeaseGrant(Default::default()), true),
+    for (request, expected) in [
         (of(vec![one.clone()], vec![set()], vec![op(range("a", ""))]), true),
         (of(vec![], vec![op(delete("a", ""))], vec![]), true),
-        (Command::DeleteRange(delete("a", "b")), false),
-        (Command::LeaseRevoke(Default::default()), false),
-        (Command::Compact(Default::default()), false),
         (of(vec![one; 2], vec![], vec![]), false),
         (of(vec![all_exist()], vec![], vec![]), false),
         (of(vec![], vec![set(), set()], vec![]), false),
@@ -252,7 +247,7 @@ fn a_short_command_accesses_only_single_keys() {
         (of(vec![], vec![op(delete("a", "b"))], vec![]), false),
         (of(vec![], vec![op(txn(vec![]))], vec![]), false),
     ] {
-        assert_eq!(is_short(&command.encode()), expected, "{command:?}");
+        assert_eq!(is_short_txn(&request), expected, "{request:?}");
     }
 }
 

@@ -2,8 +2,9 @@
 
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest};
 use quorate_proto::mvccpb::KeyValue;
-use quorate_store::{Command, Error, Reply, ReplyMode};
+use quorate_store::{Error, ReplyMode};
 
+use crate::command::Command;
 use crate::fixture::{Fixture, keys, op, put, range, revision, txn};
 
 #[test]
@@ -68,15 +69,6 @@ fn a_historical_read_reports_the_current_revision() {
 }
 
 #[test]
-fn a_malformed_command_changes_nothing() {
-    let mut fixture = Fixture::with(&[("a", "1")]);
-    let before = (fixture.store.status(), fixture.store.state_hash());
-    let reply = fixture.store.apply(&b"\x63".as_slice().into(), ReplyMode::Reply);
-    assert_eq!(reply, Some(Reply::Malformed(Error::Malformed)));
-    assert_eq!((fixture.store.status(), fixture.store.state_hash()), before);
-}
-
-#[test]
 fn a_reply_that_nobody_wants_is_not_built_and_the_change_is_the_same() {
     let (mut leader, mut peer) = (Fixture::new(), Fixture::new());
     for command in [
@@ -85,7 +77,7 @@ fn a_reply_that_nobody_wants_is_not_built_and_the_change_is_the_same() {
         Command::DeleteRange(crate::fixture::delete("a", "")),
     ] {
         leader.apply(&command);
-        assert_eq!(peer.store.apply(&command.encode(), ReplyMode::NoReply), None);
+        assert_eq!(command.apply(&mut peer.store, ReplyMode::NoReply), None);
     }
     assert_eq!(leader.store.state_hash(), peer.store.state_hash());
     assert_eq!(leader.store.status(), peer.store.status());

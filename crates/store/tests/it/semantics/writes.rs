@@ -1,8 +1,9 @@
 //! Tests of puts and deletes.
 
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
-use quorate_store::{Command, Error, Reply};
+use quorate_store::Error;
 
+use crate::command::{Command, Reply};
 use crate::fixture::{Fixture, delete, op, put, range, revision, txn};
 
 #[test]

@@ -5,9 +5,10 @@ use std::thread;
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::{CompactionRequest, PutRequest};
-use quorate_store::{Command, Reply, ReplyMode, Store};
+use quorate_store::{ReplyMode, Store};
 
 use super::{bytes, everything, restored, written};
+use crate::command::{Command, Reply};
 use crate::fixture::{Fixture, delete};
 
 /// Returns a store with many keys, one long history and some large values.
@@ -46,15 +47,15 @@ impl Write for Busy<'_> {
             let number = (self.writes * 20 + round) * 7 % 2_500;
             let key = Bytes::from(format!("{number:05}"));
             let put = PutRequest { key, value: "later".into(), ..Default::default() };
-            self.store.apply(&Command::Put(put).encode(), ReplyMode::NoReply);
+            Command::Put(put).apply(&mut self.store, ReplyMode::NoReply);
         }
         let put = PutRequest { key: "01000".into(), value: "later".into(), ..Default::default() };
-        self.store.apply(&Command::Put(put).encode(), ReplyMode::NoReply);
+        Command::Put(put).apply(&mut self.store, ReplyMode::NoReply);
         let some = delete("01500", "01510");
-        self.store.apply(&Command::DeleteRange(some).encode(), ReplyMode::NoReply);
+        Command::DeleteRange(some).apply(&mut self.store, ReplyMode::NoReply);
         let revision = self.store.status().revision - 5;
         let compact = CompactionRequest { revision, physical: true };
-        let reply = self.store.apply(&Command::Compact(compact).encode(), ReplyMode::Reply);
+        let reply = Command::Compact(compact).apply(&mut self.store, ReplyMode::Reply);
         assert!(matches!(reply, Some(Reply::Compact(Ok(_)))), "{reply:?}");
         self.bytes.extend_from_slice(buffer);
         Ok(buffer.len())

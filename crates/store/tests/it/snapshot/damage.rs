@@ -3,9 +3,10 @@
 use std::io;
 
 use quorate_proto::etcdserverpb::{CompactionRequest, TxnRequest};
-use quorate_store::{Command, ReplyMode, RestoreError, Store};
+use quorate_store::{ReplyMode, RestoreError, Store};
 
 use super::{bytes, everything, restore, restored, state};
+use crate::command::Command;
 use crate::fixture::{Fixture, delete, op, put, range, txn};
 
 /// Returns a small store that contains every kind of version.
@@ -22,7 +23,7 @@ fn small() -> Fixture {
 
 /// Checks that a restored store is usable.
 fn exercise(mut store: Store) {
-    let mut apply = |command: Command| store.apply(&command.encode(), ReplyMode::Reply).unwrap();
+    let mut apply = |command: Command| command.apply(&mut store, ReplyMode::Reply).unwrap();
     for key in ["", "a", "bb", "e"] {
         apply(Command::Put(put(key, "new")));
     }
@@ -39,7 +40,7 @@ fn exercise(mut store: Store) {
     let snapshot = bytes(&store);
     assert!(bytes(&restored(&snapshot).unwrap()) == snapshot);
     let compact = CompactionRequest { revision: status.revision, physical: true };
-    store.apply(&Command::Compact(compact).encode(), ReplyMode::NoReply);
+    Command::Compact(compact).apply(&mut store, ReplyMode::NoReply);
     let last = store.status();
     assert_eq!(restored(&bytes(&store)).unwrap().status(), last);
 }

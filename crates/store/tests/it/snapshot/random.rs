@@ -1,10 +1,10 @@
 //! Random commands, with a restore in the middle.
 
-use bytes::Bytes;
 use proptest::prelude::*;
-use quorate_store::{Command, ReplyMode, Store, View};
+use quorate_store::{ReplyMode, Store, View};
 
 use super::{bytes, everything, history, restore, restored, state};
+use crate::command::Command;
 use crate::requests::{Step, steps};
 
 proptest! {
@@ -28,7 +28,7 @@ proptest! {
         let mut tidy = Store::new();
         for step in first {
             if let Step::Apply(command) = &step {
-                tidy.apply(&command.encode(), ReplyMode::NoReply);
+                command.apply(&mut tidy, ReplyMode::NoReply);
             }
             do_step(&mut original, &mut views, step);
         }
@@ -50,10 +50,9 @@ proptest! {
 
         for step in second {
             if let Step::Apply(command) = &step {
-                let bytes = command.encode();
-                tidy.apply(&bytes, ReplyMode::NoReply);
-                let reply = copy.apply(&bytes, ReplyMode::Reply);
-                prop_assert_eq!(reply, original.apply(&bytes, ReplyMode::Reply), "{:?}", command);
+                command.apply(&mut tidy, ReplyMode::NoReply);
+                let reply = command.apply(&mut copy, ReplyMode::Reply);
+                prop_assert_eq!(reply, command.apply(&mut original, ReplyMode::Reply), "{:?}", command);
                 prop_assert_eq!(copy.state_hash(), original.state_hash());
             } else {
                 let answer = do_step(&mut original, &mut views, step.clone());
@@ -68,9 +67,8 @@ proptest! {
         drop((views, old_views));
         let everywhere = [&mut original, &mut copy, &mut tidy];
         let [first, second, third] = everywhere.map(|store| {
-            // Empty commands change nothing, but each runs a compaction step.
             for _ in 0..1_000 {
-                store.apply(&Bytes::new(), ReplyMode::NoReply);
+                store.free_step();
             }
             store.status()
         });
@@ -100,7 +98,7 @@ fn do_step(store: &mut Store, views: &mut Vec<View>, step: Step) -> String {
 }
 
 fn apply(store: &mut Store, command: &Command) -> String {
-    format!("{:?}", store.apply(&command.encode(), ReplyMode::Reply))
+    format!("{:?}", command.apply(store, ReplyMode::Reply))
 }
 
 fn everything_of(view: &View) -> String {

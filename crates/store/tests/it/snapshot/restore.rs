@@ -3,9 +3,10 @@
 use std::io::{self, Read};
 
 use quorate_proto::etcdserverpb::{CompactionRequest, PutRequest, RangeRequest};
-use quorate_store::{Command, Error, ReplyMode, RestoreError, Store};
+use quorate_store::{Error, ReplyMode, RestoreError, Store};
 
 use super::{bytes, restore, restored, state};
+use crate::command::Command;
 use crate::fixture::{Fixture, delete, op, put, txn};
 
 /// Returns a copy of the fixture, restored from a snapshot.
@@ -141,7 +142,7 @@ fn a_lease_comes_back() {
     let mut store = restored(&snapshot).unwrap();
     assert!(bytes(&store) == snapshot);
     let kept = PutRequest { ignore_lease: true, ..put("a", "2") };
-    store.apply(&Command::Put(kept).encode(), ReplyMode::NoReply);
+    Command::Put(kept).apply(&mut store, ReplyMode::NoReply);
     let pair = store.reader().range(&RangeRequest { key: "a".into(), ..Default::default() });
     assert_eq!(pair.unwrap().kvs[0].lease, 9);
 }

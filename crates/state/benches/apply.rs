@@ -1,6 +1,6 @@
 //! Measures the time of writes and reads, and the memory used by a million keys.
 //!
-//! Run `cargo bench -p quorate-store`, optionally with the name of one benchmark. Each benchmark
+//! Run `cargo bench -p quorate-state`, optionally with the name of one benchmark. Each benchmark
 //! runs in its own process to isolate its memory use. Times are CPU times, so other load has little
 //! effect.
 
@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::hint::black_box;
-use std::process::Command;
+use std::process;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,9 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
-use quorate_store::{Command as Change, ReplyMode, Store};
+use quorate_raft::{Index, Term};
+use quorate_replica::{Command, ReplyMode, StateMachine};
+use quorate_state::{Entry, Operation, ServerState};
 
 fn main() {
     let only = std::env::args().skip(1).find(|argument| !argument.starts_with('-'));
@@ -39,8 +41,10 @@ fn main() {
             None => {
                 println!("{name}");
                 let program = std::env::current_exe().expect("the executable has a path");
-                let status =
-                    Command::new(program).arg(name).status().expect("the benchmark starts");
+                let status = process::Command::new(program)
+                    .arg(name)
+                    .status()
+                    .expect("the benchmark starts");
                 assert!(status.success(), "{name} failed");
             }
         }
@@ -48,27 +52,27 @@ fn main() {
 }
 
 fn puts() {
-    let mut store = Store::new();
+    let mut state = ServerState::default();
     let mut random = Random(1);
     let inserts = commands((0..KEYS).map(put));
-    measure("new key, in order", KEYS, || apply_all(&mut store, &inserts, ReplyMode::Reply));
+    measure("new key, in order", KEYS, || apply_all(&mut state, &inserts, ReplyMode::Reply));
     for reply_mode in [ReplyMode::Reply, ReplyMode::NoReply] {
         let updates = commands((0..KEYS).map(|_| put(random.below(KEYS))));
         let name = format!("update, {reply_mode:?}");
-        measure(&name, KEYS, || apply_all(&mut store, &updates, reply_mode));
+        measure(&name, KEYS, || apply_all(&mut state, &updates, reply_mode));
     }
-    let mut store = Store::new();
+    let mut state = ServerState::default();
     let inserts = commands(shuffled(KEYS).into_iter().map(put));
-    measure("new key, random", KEYS, || apply_all(&mut store, &inserts, ReplyMode::Reply));
+    measure("new key, random", KEYS, || apply_all(&mut state, &inserts, ReplyMode::Reply));
     let everything =
         DeleteRangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
-    let deletes = commands([Change::DeleteRange(everything)]);
-    measure("removal, each key of all", KEYS, || apply_all(&mut store, &deletes, ReplyMode::Reply));
+    let deletes = commands([Operation::DeleteRange(everything)]);
+    measure("removal, each key of all", KEYS, || apply_all(&mut state, &deletes, ReplyMode::Reply));
 }
 
 fn reads() {
-    let (store, mut random) = (filled(KEYS), Random(2));
-    let reader = store.reader();
+    let (state, mut random) = (filled(KEYS), Random(2));
+    let reader = state.store().reader();
     let one = |number| RangeRequest { key: key(number), ..Default::default() };
     let requests: Vec<_> = (0..KEYS).map(|_| one(random.below(KEYS))).collect();
     for name in ["get, first time", "get"] {
@@ -114,7 +118,7 @@ fn reads() {
 }
 
 fn txns() {
-    let (mut store, mut random) = (filled(KEYS), Random(3));
+    let (mut state, mut random) = (filled(KEYS), Random(3));
     let txn = |number| {
         let compare = Compare {
             key: key(number),
@@ -123,22 +127,22 @@ fn txns() {
             target_union: Some(TargetUnion::Version(0)),
             ..Default::default()
         };
-        let Change::Put(put) = put(number) else { unreachable!("it is a put") };
+        let Operation::Put(put) = put(number) else { unreachable!("it is a put") };
         let op = |request| RequestOp { request: Some(request) };
         let success = vec![op(Request::RequestPut(put))];
         let read = RangeRequest { key: key(number), ..Default::default() };
         let failure = vec![op(Request::RequestRange(read))];
-        Change::Txn(TxnRequest { compare: vec![compare], success, failure })
+        Operation::Txn(TxnRequest { compare: vec![compare], success, failure })
     };
     let txns = commands((0..KEYS).map(|_| txn(random.below(KEYS))));
-    measure("compare and put", KEYS, || apply_all(&mut store, &txns, ReplyMode::Reply));
+    measure("compare and put", KEYS, || apply_all(&mut state, &txns, ReplyMode::Reply));
 }
 
 /// Applies commands while another thread repeatedly reads all keys.
 #[expect(clippy::disallowed_methods, reason = "a bench measures time")]
 fn contended() {
-    let (mut store, mut random) = (filled(KEYS), Random(4));
-    let reader = store.reader();
+    let (mut state, mut random) = (filled(KEYS), Random(4));
+    let reader = state.store().reader();
     let (done, updates) =
         (AtomicBool::new(false), commands((0..KEYS).map(|_| put(random.below(KEYS)))));
     let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
@@ -155,7 +159,7 @@ fn contended() {
         measure("update, beside a reader of everything", KEYS, || {
             for command in &updates {
                 let start = Instant::now();
-                black_box(store.apply(command, ReplyMode::Reply));
+                apply_all(&mut state, std::slice::from_ref(command), ReplyMode::Reply);
                 waits.push(start.elapsed());
             }
         });
@@ -174,54 +178,55 @@ fn contended() {
 }
 
 fn compaction() {
-    let (mut store, mut random) = (filled(KEYS), Random(5));
+    let (mut state, mut random) = (filled(KEYS), Random(5));
     apply_all(
-        &mut store,
+        &mut state,
         &commands((0..KEYS).map(|_| put(random.below(KEYS)))),
         ReplyMode::NoReply,
     );
-    let compact =
-        |revision, physical| Change::Compact(CompactionRequest { revision, physical }).encode();
-    let revision = store.status().revision;
+    let compact = |revision, physical| {
+        commands([Operation::Compact(CompactionRequest { revision, physical })])
+    };
+    let revision = state.store().status().revision;
     measure("command", 1, || {
-        black_box(store.apply(&compact(revision, false), ReplyMode::Reply));
+        apply_all(&mut state, &compact(revision, false), ReplyMode::Reply);
     });
     let mut updates = commands((0..5_000).map(|_| put(random.below(KEYS))));
     measure("update, with a removal step", 5_000, || {
-        apply_all(&mut store, &updates, ReplyMode::Reply);
+        apply_all(&mut state, &updates, ReplyMode::Reply);
     });
     updates.truncate(1);
-    let status = store.status();
+    let status = state.store().status();
     println!("  versions {}, keys {}", status.versions, status.keys);
     apply_all(
-        &mut store,
+        &mut state,
         &commands((0..KEYS).map(|_| put(random.below(KEYS)))),
         ReplyMode::NoReply,
     );
-    let revision = store.status().revision;
+    let revision = state.store().status().revision;
     measure("physical, each version", KEYS, || {
-        black_box(store.apply(&compact(revision, true), ReplyMode::Reply));
-        while store.free_compacted() {}
+        apply_all(&mut state, &compact(revision, true), ReplyMode::Reply);
+        while state.maintain() {}
     });
 }
 
 /// Writes and restores a snapshot of a million keys.
 fn snapshot() {
-    let store = filled(MILLION);
+    let state = filled(MILLION);
     let (mut bytes, before) = (Vec::with_capacity(400_000_000), resident());
-    let snapshot = store.snapshot();
+    let snapshot = state.snapshot();
     measure("write, each of a million keys", MILLION, || {
-        snapshot.write_to(&mut bytes).expect("writing to a vector succeeds");
+        snapshot(&mut bytes).expect("writing to a vector succeeds");
     });
     let written = u64::try_from(bytes.len()).expect("the number fits");
     let beside = resident().saturating_sub(before + written);
     println!("  bytes a key: {}, memory beside them {} KB", written / MILLION, beside / 1_000);
-    let mut copy = Store::new();
+    let mut copy = ServerState::default();
     for name in ["restore, each", "restore over another, each"] {
         measure(name, MILLION, || copy.restore(&mut &bytes[..]).expect("the snapshot is valid"));
     }
-    assert_eq!(copy.status(), store.status());
-    drop((store, snapshot));
+    assert_eq!(copy.store().status(), state.store().status());
+    drop(state);
     let mut updates = Random(8);
     let updates = commands((0..KEYS).map(|_| put(updates.below(MILLION))));
     measure("update after it", KEYS, || apply_all(&mut copy, &updates, ReplyMode::Reply));
@@ -230,22 +235,22 @@ fn snapshot() {
 fn memory(random: bool) {
     let numbers = if random { shuffled(MILLION) } else { (0..MILLION).collect() };
     let before = resident();
-    let mut store = Store::new();
+    let mut state = ServerState::default();
     for &number in &numbers {
-        store.apply(&put(number).encode(), ReplyMode::NoReply);
+        apply_all(&mut state, &commands([put(number)]), ReplyMode::NoReply);
     }
     let show = |what: &str| {
         let bytes = resident().saturating_sub(before);
         println!("  {what}: {} MB, {} B a key", bytes / 1_000_000, bytes / MILLION);
     };
     show("a million keys");
-    let reader = store.reader();
+    let reader = state.store().reader();
     for number in 0..MILLION {
         let get = RangeRequest { key: key(number), ..Default::default() };
         black_box(reader.range(&get).expect("the request is valid"));
     }
     show("after reading each");
-    let status = store.status();
+    let status = state.store().status();
     println!("  by the store's own count: {} MB", status.bytes / 1_000_000);
     let mut random = Random(6);
     let requests: Vec<_> = (0..KEYS)
@@ -268,18 +273,20 @@ fn memory(random: bool) {
         }
     });
     let updates = commands((0..KEYS).map(|_| put(random.below(MILLION))));
-    measure("update among a million", KEYS, || apply_all(&mut store, &updates, ReplyMode::Reply));
+    measure("update among a million", KEYS, || apply_all(&mut state, &updates, ReplyMode::Reply));
 }
 
-fn filled(keys: u64) -> Store {
-    let mut store = Store::new();
-    apply_all(&mut store, &commands(shuffled(keys).into_iter().map(put)), ReplyMode::NoReply);
-    store
+fn filled(keys: u64) -> ServerState {
+    let mut state = ServerState::default();
+    apply_all(&mut state, &commands(shuffled(keys).into_iter().map(put)), ReplyMode::NoReply);
+    state
 }
 
-fn apply_all(store: &mut Store, commands: &[Bytes], reply_mode: ReplyMode) {
-    for command in commands {
-        black_box(store.apply(command, reply_mode));
+fn apply_all(state: &mut ServerState, commands: &[Bytes], reply_mode: ReplyMode) {
+    let (index, term, mut replies) = (Index::new(1), Term::new(1), Vec::new());
+    for body in commands.iter().cloned() {
+        state.apply(&[Command { index, term, body, reply_mode }], &mut replies);
+        black_box(replies.pop());
     }
 }
 
@@ -298,20 +305,20 @@ fn processor_nanos() -> u64 {
 }
 
 /// Encodes commands into one shared buffer, as a node receives them.
-fn commands(commands: impl IntoIterator<Item = Change>) -> Vec<Bytes> {
+fn commands(commands: impl IntoIterator<Item = Operation>) -> Vec<Bytes> {
     let mut buffer = BytesMut::new();
     let mut ends = vec![0];
     for command in commands {
-        buffer.extend_from_slice(&command.encode());
+        buffer.extend_from_slice(&Entry::from(command).encode());
         ends.push(buffer.len());
     }
     let buffer = buffer.freeze();
     ends.windows(2).map(|ends| buffer.slice(ends[0]..ends[1])).collect()
 }
 
-fn put(number: u64) -> Change {
+fn put(number: u64) -> Operation {
     let value = Bytes::from_static(&[b'v'; 256]);
-    Change::Put(PutRequest { key: key(number), value, ..Default::default() })
+    Operation::Put(PutRequest { key: key(number), value, ..Default::default() })
 }
 
 /// Returns a 16-byte key.

@@ -1,0 +1,63 @@
+//! The state that a backup contains.
+
+use std::io::{self, Write};
+use std::sync::Arc;
+
+use quorate_log::RealDisk;
+use quorate_replica::Segments;
+use quorate_state::ServerState;
+use quorate_state::snapshot::Head;
+use quorate_store::Segment;
+
+/// A consistent snapshot of the store, the topics and the users.
+#[derive(Debug)]
+pub struct Content {
+    /// The store.
+    pub store: quorate_store::Snapshot,
+    /// The topics.
+    pub topics: quorate_queue::Snapshot,
+    /// The users and roles.
+    pub auth: Arc<quorate_auth::View>,
+    /// The segments of an earlier checkpoint of the same store.
+    pub segments: Option<Segments<RealDisk>>,
+}
+
+impl Content {
+    /// Captures the state without copying it.
+    pub fn of(state: &ServerState) -> Self {
+        let (store, topics) = (state.store().snapshot(), state.topics().snapshot());
+        Self { store, topics, auth: state.auth().view(), segments: None }
+    }
+
+    /// Writes the users, the topics and the store, without flushing `out`. Copies the segments if
+    /// possible, and encodes the remaining history from memory.
+    ///
+    /// # Errors
+    /// Fails if a write fails.
+    pub fn write_to(&self, out: &mut dyn Write) -> io::Result<()> {
+        let segments = self.segments.as_ref().filter(|segments| self.can_copy(segments));
+        let stored = segments.map_or(0, Segments::revision).cast_signed();
+        let copies = segments.map(Segments::readers).unwrap_or_default();
+        let keys = |out: &mut dyn Write| self.store.write_after(stored, out);
+        // The members and the alarms belong to the old cluster.
+        let (members, alarms) = Default::default();
+        Head { members, alarms, auth: &self.auth, topics: &self.topics }.write(out, copies, keys)
+    }
+
+    /// Returns whether the segments are intact and free of compacted versions. A backup must not
+    /// contain values that were deleted and compacted.
+    fn can_copy(&self, segments: &Segments<RealDisk>) -> bool {
+        let compacted = self.store.view().status().compacted;
+        let is_current =
+            |reader| Segment::open(reader).is_ok_and(|one| one.compacted() == compacted);
+        let warn = |error: &_| tracing::warn!(%error, "the backup does not use a damaged segment");
+        self.store.can_continue(segments.revision().cast_signed())
+            && segments.readers().into_iter().all(is_current)
+            && segments.verify().inspect_err(warn).is_ok()
+    }
+
+    /// Returns the approximate encoded size.
+    pub(crate) fn bytes_estimate(&self) -> u64 {
+        self.store.bytes_estimate().saturating_add(self.topics.bytes() + self.auth.usage())
+    }
+}

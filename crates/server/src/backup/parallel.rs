@@ -1,0 +1,31 @@
+//! Loading the store from a checkpoint or a backup, with several threads.
+
+use std::io::Read;
+use std::sync::mpsc::sync_channel;
+use std::thread;
+
+use quorate_replica::SegmentReader;
+use quorate_state::snapshot::ReadError;
+use quorate_store::Segment;
+
+/// The number of batches by which a segment's decoder may be ahead of the merge.
+const BATCHES_AHEAD: usize = 2;
+
+/// Loads the store. Each segment is read, verified and decoded on its own thread.
+pub(crate) fn load_store(
+    segments: Vec<SegmentReader>,
+    last: &mut dyn Read,
+) -> Result<quorate_store::Loaded, ReadError> {
+    thread::scope(|scope| {
+        let mut decoded = Vec::new();
+        for segment in segments {
+            let (sender, receiver) = sync_channel(BATCHES_AHEAD);
+            let (segment, mut decoder) = Segment::open(segment)?.replace(receiver.into_iter());
+            // Sending fails only if the merge has failed.
+            let decode = move || decoder.try_for_each(|batch| sender.send(batch)).is_ok();
+            thread::Builder::new().name("quorate-load".into()).spawn_scoped(scope, decode)?;
+            decoded.push(segment);
+        }
+        Ok(quorate_store::load(decoded, last)?)
+    })
+}

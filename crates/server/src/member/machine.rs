@@ -1,0 +1,99 @@
+//! The state machine of a running member. It measures the state, and wakes the tasks that wait for
+//! its changes. Nothing here influences the result of an entry.
+
+use std::io::{self, Read};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_replica::{Checkpoint, Command, SegmentReader, StateMachine, WriteSnapshot};
+use quorate_state::{Changes, Reply, ServerState};
+use tokio::sync::{Notify, watch};
+
+use super::quota::Quota;
+use crate::metrics::compaction::CompactionTimer;
+
+/// The replicated state with its signals. Each signal precedes the replies of its batch.
+#[derive(Debug)]
+pub(crate) struct MeasuredState {
+    pub(crate) state: ServerState,
+    pub(crate) quota: Arc<Quota>,
+    /// The signal that a caller may have lost a permission.
+    pub(crate) auth_changes: watch::Sender<()>,
+    /// The signal that follows each batch while a watch stream is open.
+    pub(crate) applied: Arc<Notify>,
+    /// True while compacted versions are being freed.
+    pub(crate) is_freeing: watch::Sender<bool>,
+    pub(crate) compaction: CompactionTimer,
+}
+
+impl MeasuredState {
+    pub(crate) fn new(state: ServerState, quota_bytes: u64) -> Self {
+        let (auth_changes, applied, is_freeing, compaction) = Default::default();
+        let quota = Arc::new(Quota::new(quota_bytes));
+        Self { state, quota, auth_changes, applied, is_freeing, compaction }
+    }
+
+    fn signal_changes(&mut self) {
+        let Changes { auth, alarms } = self.state.take_changes();
+        if auth {
+            self.auth_changes.send_replace(());
+        }
+        if alarms {
+            self.quota.alarms.send_replace(self.state.alarms().clone());
+        }
+    }
+}
+
+impl StateMachine for MeasuredState {
+    type Reply = Reply;
+
+    fn apply(&mut self, commands: &[Command], replies: &mut Vec<Reply>) {
+        self.state.apply(commands, replies);
+        self.signal_changes();
+    }
+
+    fn is_short(&self, command: &Bytes) -> bool {
+        self.state.is_short(command)
+    }
+
+    /// Also updates the usage. This happens before the replies release their reservations.
+    fn maintain(&mut self) -> bool {
+        if self.state.store().is_watched() {
+            self.applied.notify_one();
+        }
+        let compacted = self.state.store().status().compacted;
+        let has_more = self.compaction.measure(compacted, || self.state.maintain());
+        self.quota.record(&self.state);
+        // A physical compaction waits for this signal, and its client expects the new usage.
+        self.is_freeing.send_if_modified(|known| std::mem::replace(known, has_more) != has_more);
+        has_more
+    }
+
+    fn snapshot(&self) -> WriteSnapshot {
+        self.state.snapshot()
+    }
+
+    fn checkpoint(&mut self, stored: u64) -> Checkpoint {
+        self.state.checkpoint(stored)
+    }
+
+    fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
+        self.restore_checkpoint(Vec::new(), from)
+    }
+
+    fn restore_checkpoint(
+        &mut self,
+        segments: Vec<SegmentReader>,
+        head: &mut dyn Read,
+    ) -> io::Result<()> {
+        self.state.restore_checkpoint(segments, head)?;
+        self.compaction.compacted = self.state.store().status().compacted;
+        self.signal_changes();
+        self.quota.record(&self.state);
+        Ok(())
+    }
+
+    fn digest(&self) -> u64 {
+        self.state.digest()
+    }
+}
