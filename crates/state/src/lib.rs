@@ -5,7 +5,7 @@
 //! session, checks the alarms, and executes the operation. The trait [`Request`] gives each kind
 //! of operation its type of response.
 //!
-//! [`tasks`] and [`locks`] decide which entries a member proposes without a client's direct request.
+//! [`tasks`] and [`locks`] decide which entries a member proposes on its own.
 //!
 //! # Invariants
 //!

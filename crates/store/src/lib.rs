@@ -48,10 +48,10 @@ pub use mvcc::Status;
 pub use mvcc::activity::{Activity, Counter};
 pub use mvcc::records::Record;
 pub use mvcc::usage::Usage;
-pub use ops::budget::CommandLimits;
 pub use ops::cursor::RangeCursor;
 pub use ops::range::has_filter;
 pub use ops::txn::{is_read_only, is_short_txn};
+pub use ops::work_limit::CommandLimits;
 pub use quorate_codec::ReplyMode;
 pub use snapshot::{
     Batch, Decoder, Import, ImportError, Loaded, RestoreError, Segment, Snapshot, load,

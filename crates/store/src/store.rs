@@ -16,9 +16,9 @@ use crate::hash::StateHash;
 use crate::lease::{self, LEASE_TTL_MAX, Lease, Lessor, set_lease};
 use crate::mvcc::compact::Compactor;
 use crate::mvcc::{Shared, Status};
-use crate::ops::budget::Budget;
 use crate::ops::range::header;
 use crate::ops::txn;
+use crate::ops::work_limit::WorkLimit;
 use crate::ops::write::{
     Change, check_ignore_flags, check_lease, delete_range, maybe_end_unused, put, revoke,
 };
@@ -81,8 +81,8 @@ impl Store {
         &mut self,
         request: &DeleteRangeRequest,
     ) -> Result<DeleteRangeResponse, Error> {
-        let budget = Budget::of_command(self.shared.limits);
-        let mut change = Change::new(self.status(), &mut self.hash, Some(&budget));
+        let work_limit = WorkLimit::of_command(self.shared.limits);
+        let mut change = Change::new(self.status(), &mut self.hash, Some(&work_limit));
         let response = delete_range(&self.shared, &mut change, request)?;
         change.publish(&mut self.shared.write());
         Ok(response)
@@ -94,8 +94,8 @@ impl Store {
     /// Fails if an operation fails, or if the transaction exceeds the [limits](CommandLimits).
     pub fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, Error> {
         let before = self.hash;
-        let budget = Budget::of_command(self.shared.limits);
-        let mut change = Change::new(self.status(), &mut self.hash, Some(&budget));
+        let work_limit = WorkLimit::of_command(self.shared.limits);
+        let mut change = Change::new(self.status(), &mut self.hash, Some(&work_limit));
         let response = txn::apply(&self.shared, &mut change, request);
         if response.is_ok() {
             change.publish(&mut self.shared.write());

@@ -8,9 +8,9 @@ use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnRe
 use crate::hash::content_hash;
 use crate::mvcc::records::{self, Record};
 use crate::mvcc::{Pin, ReadContext, Shared, Status, Versions};
-use crate::ops::budget::Budget;
 use crate::ops::range::{get, is_get, range, sorts_values};
 use crate::ops::txn;
+use crate::ops::work_limit::WorkLimit;
 use crate::{Activity, Error, LeaseStatus, Snapshot, WatchStatus, WatchStream, watch};
 
 /// A handle that reads a store from any thread while commands are applied.
@@ -64,19 +64,25 @@ impl Reader {
     /// Returns whether a read should finish within about a millisecond. The server moves longer
     /// reads to a blocking thread, so that they do not delay other clients.
     pub fn is_short(&self, request: &RangeRequest) -> bool {
-        let budget = Budget::of_keys(SHORT_KEYS_MAX);
-        let examines_few = || self.now(&budget).charge(&request.key, &request.range_end, 1).is_ok();
+        let work_limit = WorkLimit::of_keys(SHORT_KEYS_MAX);
+        let examines_few =
+            || self.now(&work_limit).charge(&request.key, &request.range_end, 1).is_ok();
         is_get(request) || (!sorts_values(request) && examines_few())
     }
 
     /// Returns whether a read-only transaction should finish within about a millisecond.
     pub fn is_short_txn(&self, request: &TxnRequest) -> bool {
-        let budget = Budget::of_keys(SHORT_KEYS_MAX);
-        !txn::sorts_values(request) && txn::charge(&self.now(&budget), request).is_ok()
+        let work_limit = WorkLimit::of_keys(SHORT_KEYS_MAX);
+        !txn::sorts_values(request) && txn::charge(&self.now(&work_limit), request).is_ok()
     }
 
-    fn now<'a>(&'a self, budget: &'a Budget) -> ReadContext<'a> {
-        ReadContext { shared: &self.shared, status: self.status(), pin: None, budget: Some(budget) }
+    fn now<'a>(&'a self, work_limit: &'a WorkLimit) -> ReadContext<'a> {
+        ReadContext {
+            shared: &self.shared,
+            status: self.status(),
+            pin: None,
+            work_limit: Some(work_limit),
+        }
     }
 
     /// Pins the current revision, in constant time.
@@ -176,8 +182,8 @@ impl View {
     /// Fails if the revision is outside the view's history, a sort option is invalid, or the
     /// response is too large.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
-        let budget = Budget::of_range(self.read_bytes_max);
-        range(&ReadContext { budget: Some(&budget), ..self.context() }, request)
+        let work_limit = WorkLimit::of_range(self.read_bytes_max);
+        range(&ReadContext { work_limit: Some(&work_limit), ..self.context() }, request)
     }
 
     /// Executes a [read-only](crate::is_read_only) transaction.
@@ -186,8 +192,8 @@ impl View {
     /// Fails like [`range`](Self::range), or with [`Error::WritesInRead`] if the transaction
     /// writes.
     pub fn txn(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
-        let budget = Budget::of_read_txn(self.shared.limits, self.read_bytes_max);
-        txn::read(&ReadContext { budget: Some(&budget), ..self.context() }, request)
+        let work_limit = WorkLimit::of_read_txn(self.shared.limits, self.read_bytes_max);
+        txn::read(&ReadContext { work_limit: Some(&work_limit), ..self.context() }, request)
     }
 
     /// Returns a hash of the readable history up to `revision`, where 0 or less means the view's
@@ -226,7 +232,12 @@ impl View {
     }
 
     pub(crate) fn context(&self) -> ReadContext<'_> {
-        ReadContext { shared: &self.shared, status: self.status, pin: Some(self.pin), budget: None }
+        ReadContext {
+            shared: &self.shared,
+            status: self.status,
+            pin: Some(self.pin),
+            work_limit: None,
+        }
     }
 }
 

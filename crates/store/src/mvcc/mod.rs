@@ -34,7 +34,7 @@ use crate::mvcc::leaf::{HistoryVisitor, Removed, Revisions, Visitor, WalkCursor}
 use crate::mvcc::span::{End, Span};
 use crate::mvcc::tree::Tree;
 use crate::mvcc::usage::Usage;
-use crate::ops::budget::Budget;
+use crate::ops::work_limit::WorkLimit;
 use crate::watch::{EarliestChanges, Journal, SearchCursor, Watches};
 use crate::{CommandLimits, Error};
 
@@ -246,7 +246,7 @@ impl Status {
     }
 }
 
-/// The state and the budget that a read uses. The caller must hold a pin or be the thread that
+/// The state and the work limit that a read uses. The caller must hold a pin or be the thread that
 /// applies commands. Otherwise compaction could free versions during the read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReadContext<'a> {
@@ -255,7 +255,7 @@ pub(crate) struct ReadContext<'a> {
     /// The view's pin, or `None` for the writer.
     pub(crate) pin: Option<Pin>,
     /// The limits on work and reply size, or `None` for a scan that answers no request.
-    pub(crate) budget: Option<&'a Budget>,
+    pub(crate) work_limit: Option<&'a WorkLimit>,
 }
 
 impl ReadContext<'_> {
@@ -284,10 +284,10 @@ impl ReadContext<'_> {
         read(excerpt.insert(tree))
     }
 
-    /// Charges `weight` to the budget for each key that an operation on this range examines.
+    /// Charges `weight` to the work limit for each key that an operation on this range examines.
     pub(crate) fn charge(&self, key: &[u8], range_end: &[u8], weight: usize) -> Result<(), Error> {
-        let Some(budget) = self.budget else { return Ok(()) };
-        budget.charge_keys(weight)?;
+        let Some(work_limit) = self.work_limit else { return Ok(()) };
+        work_limit.charge_keys(weight)?;
         let span = Span::new(key, range_end);
         if matches!(span.end, End::One) {
             return Ok(());
@@ -298,7 +298,7 @@ impl ReadContext<'_> {
             let versions = self.shared.read();
             let (keys, rest) = versions.tree_of(self.pin).count_kept(&from, &span, compacted);
             drop(versions);
-            budget.charge_keys(keys.saturating_mul(weight))?;
+            work_limit.charge_keys(keys.saturating_mul(weight))?;
             next = rest;
         }
         Ok(())

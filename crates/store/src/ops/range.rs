@@ -24,7 +24,7 @@ use crate::mvcc::leaf::Visitor;
 use crate::mvcc::span::{End, Span};
 use crate::mvcc::version::{Metadata, Version};
 use crate::mvcc::{ReadContext, Status};
-use crate::ops::budget::{Budget, VALUE_BLOCK};
+use crate::ops::work_limit::{VALUE_BLOCK, WorkLimit};
 
 /// Executes a range request.
 pub(crate) fn range(
@@ -34,7 +34,7 @@ pub(crate) fn range(
     context.shared.activity.ranges.add(1);
     let sorting = sorting(request)?;
     let revision = context.status.revision_to_read(request.revision)?;
-    let mut collector = Collector::new(request, sorting, context.budget);
+    let mut collector = Collector::new(request, sorting, context.work_limit);
     context.scan(&Span::new(&request.key, &request.range_end), revision, &mut collector);
     collector.respond(context.status.revision)
 }
@@ -88,7 +88,7 @@ struct Collector<'r> {
     pairs: Vec<KeyValue>,
     /// The number of keys visited.
     count: usize,
-    budget: Option<&'r Budget>,
+    work_limit: Option<&'r WorkLimit>,
     /// True if every collected pair, up to the limit, will be in the response.
     is_final: bool,
     /// True once `pairs` begins with the `usable` best pairs of an intermediate sort.
@@ -101,7 +101,7 @@ impl<'r> Collector<'r> {
     fn new(
         request: &'r RangeRequest,
         (order, target): (SortOrder, SortTarget),
-        budget: Option<&'r Budget>,
+        work_limit: Option<&'r WorkLimit>,
     ) -> Self {
         let limit = limit(request);
         let keeps_order = order != SortOrder::Descend && target == SortTarget::Key;
@@ -113,7 +113,8 @@ impl<'r> Collector<'r> {
             (false, true) => limit.saturating_add(1),
             (false, false) => usize::MAX,
         };
-        let usable = limit.min(budget.map_or(usize::MAX, Budget::too_many_pairs)).saturating_add(1);
+        let usable =
+            limit.min(work_limit.map_or(usize::MAX, WorkLimit::too_many_pairs)).saturating_add(1);
         // A sort by value is charged to the key limit during the scan. Its bytes are charged
         // afterwards, so that `TooManyKeys` takes precedence over a size error.
         let is_final = keeps_order || (limit == usize::MAX && target != SortTarget::Value);
@@ -126,7 +127,7 @@ impl<'r> Collector<'r> {
             usable,
             pairs,
             count,
-            budget,
+            work_limit,
             is_final,
             is_truncated: false,
             error,
@@ -138,7 +139,7 @@ impl<'r> Collector<'r> {
             return Err(error);
         }
         self.sort();
-        let Self { request, target, mut pairs, count, budget, is_final, .. } = self;
+        let Self { request, target, mut pairs, count, work_limit, is_final, .. } = self;
         let more = limit(request) < pairs.len();
         pairs.truncate(limit(request));
         if request.keys_only && target == SortTarget::Value {
@@ -146,8 +147,8 @@ impl<'r> Collector<'r> {
                 pair.value.clear();
             }
         }
-        if let Some(budget) = budget.filter(|_| !is_final) {
-            pairs.iter().try_for_each(|pair| budget.charge_pair(pair))?;
+        if let Some(work_limit) = work_limit.filter(|_| !is_final) {
+            pairs.iter().try_for_each(|pair| work_limit.charge_pair(pair))?;
         }
         let count = i64::try_from(count).expect("the number of keys fits");
         Ok(RangeResponse { header: header(revision), kvs: pairs, more, count })
@@ -165,8 +166,8 @@ impl<'r> Collector<'r> {
         } else {
             version.key_value(&metadata)
         };
-        if let Some(budget) = self.budget {
-            self.error = self.charge(budget, &pair).err();
+        if let Some(work_limit) = self.work_limit {
+            self.error = self.charge(work_limit, &pair).err();
         }
         self.pairs.push(pair);
         if !self.is_final && self.pairs.len() >= self.usable.saturating_mul(2).max(SORT_PAIRS_MIN) {
@@ -186,21 +187,21 @@ impl<'r> Collector<'r> {
             SortTarget::Version => metadata.version.cmp(&last.version),
             SortTarget::Create => metadata.create_revision.cmp(&last.create_revision),
             SortTarget::Mod => version.revision().cmp(&last.mod_revision),
-            // Keys arrive in ascending order, and every value must be charged to the budget.
+            // Keys arrive in ascending order, and every value must be charged to the work limit.
             SortTarget::Key | SortTarget::Value => return false,
         };
         if self.order == SortOrder::Descend { order.is_le() } else { order.is_ge() }
     }
 
-    /// Charges the next pair to the budget.
-    fn charge(&self, budget: &Budget, pair: &KeyValue) -> Result<(), Error> {
+    /// Charges the next pair to the work limit.
+    fn charge(&self, work_limit: &WorkLimit, pair: &KeyValue) -> Result<(), Error> {
         if self.target == SortTarget::Value {
-            budget.charge_keys(pair.value.len() / VALUE_BLOCK)?;
+            work_limit.charge_keys(pair.value.len() / VALUE_BLOCK)?;
         }
         if !self.is_final || limit(self.request) <= self.pairs.len() {
             return Ok(());
         }
-        budget.charge_pair(pair)
+        work_limit.charge_pair(pair)
     }
 
     /// Sorts the pairs. The sort is stable, so ties stay in key order.
@@ -277,8 +278,8 @@ mod tests {
     use crate::mvcc::version::Fields;
 
     /// Visits 3,000 keys with ascending revisions. Returns the final and peak number of pairs.
-    fn collect(request: &RangeRequest, budget: Option<&Budget>) -> (usize, usize) {
-        let mut collector = Collector::new(request, sorting(request).unwrap(), budget);
+    fn collect(request: &RangeRequest, work_limit: Option<&WorkLimit>) -> (usize, usize) {
+        let mut collector = Collector::new(request, sorting(request).unwrap(), work_limit);
         let mut peak = 0;
         for revision in 2..3_002 {
             let fields = Fields { create_revision: revision, version: 1, lease: 0, value: b"" };
@@ -300,8 +301,8 @@ mod tests {
         let newest = |limit| sorted(SortTarget::Mod, SortOrder::Descend, limit);
         assert_eq!(collect(&newest(5), None).1, SORT_PAIRS_MIN - 1);
         assert_eq!(collect(&newest(999), None).1, 1_999);
-        let budget = Budget::of_range(698 * crate::Reader::PAIR_BYTES);
-        assert_eq!(collect(&newest(5_000), Some(&budget)).1, 1_399);
+        let work_limit = WorkLimit::of_range(698 * crate::Reader::PAIR_BYTES);
+        assert_eq!(collect(&newest(5_000), Some(&work_limit)).1, 1_399);
     }
 
     #[test]
@@ -314,8 +315,9 @@ mod tests {
             (sorted(SortTarget::Mod, SortOrder::Descend, 5), false),
             (sorted(SortTarget::Value, SortOrder::Descend, 0), false),
         ] {
-            let budget = Budget::of_range(1);
-            let mut collector = Collector::new(&request, sorting(&request).unwrap(), Some(&budget));
+            let work_limit = WorkLimit::of_range(1);
+            let mut collector =
+                Collector::new(&request, sorting(&request).unwrap(), Some(&work_limit));
             assert_eq!(collector.visit(&version).is_break(), stops, "{request:?}");
         }
     }

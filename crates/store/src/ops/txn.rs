@@ -2,12 +2,12 @@
 //!
 //! A transaction runs in four steps:
 //!
-//! 1. Charge the budget for every key that the transaction examines.
+//! 1. Charge the work limit for every key that the transaction examines.
 //! 2. Evaluate the comparisons, including nested ones, to select the branches.
 //! 3. Validate the selected operations against the state.
 //! 4. Execute the operations.
 //!
-//! Only the last step changes the store. It fails only if it exceeds the budget, and the caller
+//! Only the last step changes the store. It fails only if it exceeds the work limit, and the caller
 //! then rolls it back. Transactions are therefore atomic, with the same result on every member.
 
 use quorate_proto::etcdserverpb::compare::TargetUnion;
@@ -19,9 +19,9 @@ use quorate_proto::etcdserverpb::{
 };
 
 use crate::mvcc::{ReadContext, Shared};
-use crate::ops::budget::VALUE_BLOCK;
 use crate::ops::compare;
 use crate::ops::range::{self, header, range, sorting};
+use crate::ops::work_limit::VALUE_BLOCK;
 use crate::ops::write::{Change, check_ignore_flags, check_lease, delete_range, put};
 use crate::{Error, ReplyMode};
 
@@ -52,7 +52,7 @@ pub fn is_short_txn(request: &TxnRequest) -> bool {
         && success.iter().chain(failure).all(is_single)
 }
 
-/// Charges the budget for the keys that a transaction examines in its comparisons and in both
+/// Charges the work limit for the keys that a transaction examines in its comparisons and in both
 /// branches.
 pub(crate) fn charge(context: &ReadContext<'_>, request: &TxnRequest) -> Result<(), Error> {
     for compare in &request.compare {

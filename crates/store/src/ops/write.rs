@@ -18,8 +18,8 @@ use crate::mvcc::leaf::Visitor;
 use crate::mvcc::span::Span;
 use crate::mvcc::version::{Fields, Version};
 use crate::mvcc::{ReadContext, Shared, Status, Versions};
-use crate::ops::budget::Budget;
 use crate::ops::range::header;
+use crate::ops::work_limit::WorkLimit;
 use crate::{Error, ReplyMode};
 
 /// The unpublished changes of one command.
@@ -31,15 +31,19 @@ pub(crate) struct Change<'c> {
     made: i64,
     hash: &'c mut StateHash,
     /// The limits on the command. A put and a revocation have none.
-    budget: Option<&'c Budget>,
+    work_limit: Option<&'c WorkLimit>,
     /// The keys that change their lease. A rollback discards them.
     attachments: Vec<Attachment>,
 }
 
 impl<'c> Change<'c> {
     /// Starts an empty change on top of `status`.
-    pub(crate) fn new(status: Status, hash: &'c mut StateHash, budget: Option<&'c Budget>) -> Self {
-        Self { status, made: 0, hash, budget, attachments: Vec::new() }
+    pub(crate) fn new(
+        status: Status,
+        hash: &'c mut StateHash,
+        work_limit: Option<&'c WorkLimit>,
+    ) -> Self {
+        Self { status, made: 0, hash, work_limit, attachments: Vec::new() }
     }
 
     /// Returns the store as the command itself sees it.
@@ -47,13 +51,18 @@ impl<'c> Change<'c> {
     where
         'c: 'a,
     {
-        ReadContext { shared, status: self.visible_status(), pin: None, budget: self.budget }
+        ReadContext {
+            shared,
+            status: self.visible_status(),
+            pin: None,
+            work_limit: self.work_limit,
+        }
     }
 
-    /// Charges the returned pairs to the budget.
+    /// Charges the returned pairs to the work limit.
     pub(crate) fn charge(&self, pairs: &[KeyValue]) -> Result<(), Error> {
-        let Some(budget) = self.budget else { return Ok(()) };
-        pairs.iter().try_for_each(|pair| budget.charge_pair(pair))
+        let Some(work_limit) = self.work_limit else { return Ok(()) };
+        pairs.iter().try_for_each(|pair| work_limit.charge_pair(pair))
     }
 
     /// Returns the status as the command sees it. After its first change, the command sees the next
@@ -183,7 +192,7 @@ pub(crate) fn put(
 /// Deletes a range of keys by adding a tombstone to each.
 ///
 /// # Errors
-/// Fails if the requested previous pairs exceed the budget. No key is deleted in that case.
+/// Fails if the requested previous pairs exceed the work limit. No key is deleted in that case.
 pub(crate) fn delete_range(
     shared: &Shared,
     change: &mut Change<'_>,
@@ -195,7 +204,7 @@ pub(crate) fn delete_range(
         keys: Vec::new(),
         pairs: Vec::new(),
         wants_pairs: request.prev_kv,
-        budget: context.budget,
+        work_limit: context.work_limit,
         error: None,
     };
     let span = Span::new(&request.key, &request.range_end);
@@ -250,7 +259,7 @@ struct DeleteCollector<'b> {
     keys: Vec<Bytes>,
     pairs: Vec<KeyValue>,
     wants_pairs: bool,
-    budget: Option<&'b Budget>,
+    work_limit: Option<&'b WorkLimit>,
     /// The error that stopped the scan.
     error: Option<Error>,
 }
@@ -260,7 +269,7 @@ impl Visitor for DeleteCollector<'_> {
         self.keys.push(version.key());
         if self.wants_pairs {
             let pair = version.key_value(&version.metadata());
-            self.error = self.budget.and_then(|budget| budget.charge_pair(&pair).err());
+            self.error = self.work_limit.and_then(|work_limit| work_limit.charge_pair(&pair).err());
             self.pairs.push(pair);
         }
         if self.error.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }

@@ -4,7 +4,7 @@
 //! [`CommandLimits`] are therefore part of the state machine. A member's own settings limit only
 //! the responses to reads.
 //!
-//! A change of a limit needs new operations, so that logged commands replay with their original result.
+//! A change of a limit needs new operations, so that old entries replay with their original result.
 
 use std::cell::Cell;
 
@@ -36,30 +36,30 @@ pub(crate) const VALUE_BLOCK: usize = 256;
 
 /// The keys and bytes that a request may still use.
 #[derive(Debug)]
-pub(crate) struct Budget {
+pub(crate) struct WorkLimit {
     keys_left: Cell<usize>,
     bytes_left: Cell<usize>,
     /// The error to return if the reply is too large.
     too_large: Error,
 }
 
-impl Budget {
-    /// Returns the budget of a command.
+impl WorkLimit {
+    /// Returns the work limit of a command.
     pub(crate) fn of_command(limits: CommandLimits) -> Self {
         Self::new(limits.keys_max, limits.reply_bytes_max, Error::ReplyTooLarge)
     }
 
-    /// Returns the budget of a read-only transaction.
+    /// Returns the work limit of a read-only transaction.
     pub(crate) fn of_read_txn(limits: CommandLimits, bytes_max: usize) -> Self {
         Self::new(limits.keys_max, bytes_max, Error::ReadTooLarge { bytes_max })
     }
 
-    /// Returns the budget of a range request, which may examine any number of keys.
+    /// Returns the work limit of a range request, which may examine any number of keys.
     pub(crate) fn of_range(bytes_max: usize) -> Self {
         Self::new(usize::MAX, bytes_max, Error::ReadTooLarge { bytes_max })
     }
 
-    /// Returns a budget for examining keys without returning them.
+    /// Returns a work limit for examining keys without returning them.
     pub(crate) fn of_keys(keys_max: usize) -> Self {
         Self::new(keys_max, 0, Error::ReplyTooLarge)
     }
