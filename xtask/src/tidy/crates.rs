@@ -253,6 +253,11 @@ mod tests {
         is_good(reasons, path, "[dependencies]\nbytes.workspace = true\n");
         let own = "[dev-dependencies]\nbytes = \"1\"\n";
         is_bad(reasons, path, own, "bytes does not come from the workspace");
+        is_good(
+            reasons,
+            "crates/bytes/Cargo.toml",
+            "[dev-dependencies]\nbytes = { path = \".\" }\n",
+        );
         let unknown = "[dependencies]\nrand.workspace = true\n";
         is_bad(reasons, "xtask/Cargo.toml", unknown, "rand is not in the workspace's list");
         let silent = "[workspace.dependencies]\nquorate-raft = { path = \"x\" }\nrand = \"1\" #\n";

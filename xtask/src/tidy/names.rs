@@ -56,7 +56,7 @@ const OBSOLETE: &[(&str, &str, &str)] = &[
     ("crates/store/", "follower =follow", "watcher"),
     ("testing/sim/", "=Campaign =campaign.rs", "batch"),
     ("testing/sim/", "=Roll =roll.rs rollcall =operator.rs", "membership"),
-    ("testing/sim/", "=replay.rs", "reference"),
+    ("testing/sim/src/", "=replay.rs", "reference"),
     ("", "canon", "applied_log"),
     ("", "ambush spring strike_successor part_clocks", "trigger"),
     ("", "mend", "fix"),

@@ -81,12 +81,12 @@ fn killed_followers() {
     for round in 0..rounds(2) {
         let follower = (scenario.leader() + 1 + round % 2) % 3;
         scenario.cluster.members[follower].kill();
-        let missed = scenario.work();
+        let written = scenario.work();
         restart(&mut scenario, follower);
         let client = scenario.cluster.members[follower].client(WAIT_MAX);
         let own = scenario.runtime.block_on(client.get("any", RangeOptions::new().serializable()));
         let own = own.unwrap().header.unwrap().revision;
-        assert!(missed <= own, "ready, but at revision {own} of {missed}");
+        assert!(written <= own, "ready, but at revision {own} of {written}");
     }
     scenario.end();
 }
