@@ -1,17 +1,20 @@
-//! The operations of etcd's Lock and Election services. A lock is an election without a value.
+//! The operations on locks and elections. A lock is an election without a value.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{TryStreamExt, stream};
 use quorate_proto::etcdserverpb::request_op::Request::RequestPut;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, PutRequest};
+use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse,
 };
 use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
+use tokio::time::timeout;
 
 use super::locks::{self, Observer, change_if, deletion, is_claimed};
 use super::{Responses, interruptible, leases};
@@ -31,6 +34,37 @@ pub(crate) async fn lock(
     let held = locks::acquire(member.clone(), name, lease, Bytes::new()).await?;
     let (claim, revision) = held.ok_or_else(|| Error::Other("mutex: session is expired".into()))?;
     Ok(LockResponse { header: Some(member.header(revision)), key: claim.key })
+}
+
+/// Claims a lock and waits for up to `wait`. If the claim then holds the lock, returns it with the
+/// current revision. Otherwise the claim keeps its position for a later call.
+pub(crate) async fn try_lock(
+    member: &Arc<LocalMember>,
+    name: &[u8],
+    lease: i64,
+    value: Bytes,
+    wait: Duration,
+) -> Result<Option<(i64, KeyValue)>, Error> {
+    let claim = match locks::find(member, name, lease).await? {
+        Some(claim) => claim,
+        None => locks::enqueue(member, name, lease, value).await?,
+    };
+    let held = async {
+        tokio::select! {
+            held = locks::wait(member, &claim) => held,
+            error = member.drained() => Err(error),
+        }
+    };
+    if wait > Duration::ZERO
+        && let Ok(held) = timeout(wait, held).await
+        && held?.is_none()
+    {
+        let text = "the lease ended or left the queue during the wait; retry with a new lease";
+        return Err(Error::NotFound(text.into()));
+    }
+    // This read is linearizable, so a partitioned member fails instead of reporting a busy lock.
+    let (revision, holder) = locks::holder(member, name).await?;
+    Ok(holder.filter(|pair| pair.key == claim.key).map(|pair| (revision, pair)))
 }
 
 pub(crate) async fn unlock(

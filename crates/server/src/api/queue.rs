@@ -154,7 +154,10 @@ pub(crate) async fn list_topics(
     request: ListTopicsRequest,
 ) -> Result<ListTopicsResponse, Error> {
     member.await_read(None, request.serializable).await?;
-    Ok(ListTopicsResponse { topics: member.readable_topics().await? })
+    let mut topics = member.topics.topics();
+    member.authorize_read(Access::AnyUser).await?;
+    topics.retain(|topic| member.is_allowed(Access::ReadTopic(&topic.name)));
+    Ok(ListTopicsResponse { topics })
 }
 
 /// Returns the oldest messages of a topic without removing them.

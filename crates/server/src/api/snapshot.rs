@@ -6,15 +6,13 @@
 //! whose retained data would raise the quota alarm (`member/quota.rs`).
 
 use std::io::{self, Write};
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use futures_util::{Stream, StreamExt};
+use futures_util::{StreamExt, stream};
 use quorate_auth::Access;
-use quorate_proto::etcdserverpb::{Member as MemberRecord, ResponseHeader, SnapshotResponse};
+use quorate_proto::etcdserverpb::{Member as MemberRecord, SnapshotResponse};
 use quorate_raft::{EntryId, Index, Term};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::timeout;
@@ -75,7 +73,7 @@ async fn start(
     members: Vec<MemberRecord>,
     format: Format,
     permit: OwnedSemaphorePermit,
-) -> Result<ChunkStream, Error> {
+) -> Result<Responses<SnapshotResponse>, Error> {
     // Read the applied index first, so that the data covers at least that index.
     let node = member.node.status();
     let (segments, version) = match format {
@@ -93,7 +91,7 @@ async fn start(
     };
     let (chunks, written) = mpsc::channel(CHUNKS_MAX);
     let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
-    let header = member.header(content.store.view().revision());
+    let header = Some(member.header(content.store.view().revision()));
     let compacted = content.store.view().status().compacted;
     let mut backups = member.quota.backups.lock().await;
     let writer = tokio::task::spawn_blocking(move || {
@@ -107,7 +105,13 @@ async fn start(
     let sender = tokio::spawn(forward(written, sender, format)).abort_handle();
     backups.retain(|backup| !backup.writer.is_finished());
     backups.push(BackupTasks { compacted, sender, writer });
-    Ok(ChunkStream { receiver, header, version, is_ended: false })
+    Ok(Box::pin(stream::try_unfold(Some(receiver), move |receiver| async move {
+        let Some(mut receiver) = receiver else { return Ok(None) };
+        let Chunk { bytes: blob, remaining_bytes, is_last } =
+            receiver.recv().await.ok_or(Error::SnapshotAborted)?;
+        let response = SnapshotResponse { header, remaining_bytes, blob, version: version.into() };
+        Ok(Some((response, (!is_last).then_some(receiver))))
+    })))
 }
 
 fn write(
@@ -199,38 +203,6 @@ impl Write for ChunkWriter {
 
     fn flush(&mut self) -> io::Result<()> {
         if self.bytes.is_empty() { Ok(()) } else { self.send_chunk(false) }
-    }
-}
-
-/// The response stream. If the channel closes before the last chunk, the stream returns an error.
-#[derive(Debug)]
-struct ChunkStream {
-    receiver: mpsc::Receiver<Chunk>,
-    header: ResponseHeader,
-    version: &'static str,
-    is_ended: bool,
-}
-
-impl Stream for ChunkStream {
-    type Item = Result<SnapshotResponse, Error>;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        if self.is_ended {
-            return Poll::Ready(None);
-        }
-        let Some(Chunk { bytes, remaining_bytes, is_last }) =
-            ready!(self.receiver.poll_recv(context))
-        else {
-            self.is_ended = true;
-            return Poll::Ready(Some(Err(Error::SnapshotAborted)));
-        };
-        self.is_ended = is_last;
-        Poll::Ready(Some(Ok(SnapshotResponse {
-            header: Some(self.header),
-            remaining_bytes,
-            blob: bytes,
-            version: self.version.to_owned(),
-        })))
     }
 }
 

@@ -12,6 +12,7 @@ use quorate_proto::etcdserverpb as pb;
 
 use crate::common::Error;
 use crate::member::LocalMember;
+use crate::member::auth::tokens::simple;
 use crate::member::auth::{audit, login};
 
 const INVALID_HASH: &str = "quorate: hashedPassword is invalid; send a bcrypt hash in base64";
@@ -45,6 +46,13 @@ pub(crate) async fn authenticate(
 ) -> Result<pb::AuthenticateResponse, Error> {
     let token = login::log_in(member, &name, &password).await?;
     Ok(pb::AuthenticateResponse { header: member.current_header(), token })
+}
+
+/// Invalidates a simple token on all members. A JWT cannot be revoked.
+pub(crate) async fn log_out(member: &LocalMember, token: &str) -> Result<(), Error> {
+    let token_hash = simple::parse(token).filter(|_| member.auth.is_enabled());
+    let Some(token_hash) = token_hash else { return Ok(()) };
+    member.propose(None, Command::Logout { token_hash }).await
 }
 
 pub(crate) async fn add_user(

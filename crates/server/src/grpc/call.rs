@@ -155,7 +155,7 @@ pub(super) fn of_oversized(status: &Status) -> Option<Status> {
     Some(Error::MessageTooLarge { bytes: bytes.parse().ok()?, limit: limit.parse().ok()? }.into())
 }
 
-/// A codec, or its decoder, that counts before it decodes.
+/// A codec or a decoder that counts the elements of a request first.
 struct Counting<T> {
     inner: T,
     lists: Option<Lists>,

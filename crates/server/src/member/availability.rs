@@ -7,7 +7,6 @@
 //! up. During a shutdown it can still serve, so it ends only streams and waiting calls.
 
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -15,8 +14,6 @@ use http::HeaderMap;
 use quorate_node::{Availability, Impairment, Node, StateMachine};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-use tonic_health::ServingStatus;
-use tonic_health::server::HealthReporter;
 
 use crate::common::Error;
 use crate::common::methods::{Class, Method};
@@ -25,8 +22,8 @@ use crate::member::LocalMember;
 /// The number of election timeouts without a response after which the driver thread is stuck.
 const UNRESPONSIVE_TIMEOUTS: u32 = 3;
 
-const STOPPING: Availability = Availability::Draining(Impairment::Stopping);
-const LEADERLESS: Availability = Availability::Impaired(Impairment::NoLeader);
+pub(crate) const STOPPING: Availability = Availability::Draining(Impairment::Stopping);
+pub(crate) const LEADERLESS: Availability = Availability::Impaired(Impairment::NoLeader);
 
 /// The conditions under which a member serves a gRPC call.
 #[derive(Clone, Copy, Debug)]
@@ -199,42 +196,6 @@ pub(crate) async fn track<M: StateMachine<Reply: Send + 'static> + Send + 'stati
         () = watch_driver => {}
     }
     publish(STOPPING);
-}
-
-/// Reports each change of the availability to the log and to the gRPC health service.
-///
-/// Clients choose their member by that service, so it fails only while the member drains.
-pub(crate) async fn report(member: Arc<LocalMember>, health: HealthReporter) {
-    let mut changes = member.availability.subscribe();
-    let (mut before, mut has_warned) = (Availability::default(), false);
-    loop {
-        let now = *changes.borrow_and_update();
-        if now.is_draining() != before.is_draining() {
-            let status =
-                if now.is_draining() { ServingStatus::NotServing } else { ServingStatus::Serving };
-            health.set_service_status("", status).await;
-        }
-        match now {
-            // The node and the command log these states in more detail.
-            STOPPING | LEADERLESS => {}
-            _ if now == before => {}
-            Availability::Impaired(Impairment::CatchingUp) if !member.caught_up.initialized() => {}
-            Availability::Serving if !std::mem::take(&mut has_warned) => {}
-            Availability::Serving => tracing::info!("this member can serve again"),
-            Availability::Impaired(reason) => {
-                has_warned = true;
-                tracing::warn!("this member cannot serve, because {reason}; its clients stay");
-            }
-            Availability::Draining(reason) => {
-                has_warned = true;
-                tracing::warn!("this member cannot serve, because {reason}; its clients must move");
-            }
-        }
-        before = now;
-        if changes.changed().await.is_err() {
-            return;
-        }
-    }
 }
 
 #[cfg(test)]

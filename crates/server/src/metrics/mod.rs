@@ -8,7 +8,6 @@ pub(crate) mod compaction;
 pub(crate) mod page;
 pub(crate) mod probes;
 pub(crate) mod process;
-pub(crate) mod scrapes;
 pub(crate) mod slow;
 
 use quorate_node::metric_table;

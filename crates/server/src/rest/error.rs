@@ -233,3 +233,21 @@ impl From<quorate_command::ParseError> for ApiError {
         Self::bad_request(error.to_string())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// After 429 or 503, a client would retry, and would receive the saved error again.
+    #[test]
+    fn a_saved_error_has_the_status_of_its_cause() {
+        for (cause, status) in [
+            (quorate_queue::Error::TooManyInFlight.into(), StatusCode::FORBIDDEN),
+            (quorate_store::Error::ReplyTooLarge.into(), StatusCode::PAYLOAD_TOO_LARGE),
+            (Error::QuotaExceeded, StatusCode::INSUFFICIENT_STORAGE),
+        ] {
+            let error = ApiError::from(Error::Saved(Box::new(cause)));
+            assert_eq!((error.status, error.header), (status, None));
+        }
+    }
+}

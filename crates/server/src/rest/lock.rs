@@ -3,15 +3,12 @@
 //! A claim belongs to its lease, not to a request. It outlives a long poll, so a client keeps its
 //! position in the queue across timeouts and failovers.
 
-use std::time::Duration;
-
 use axum::extract::{Request, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;
 use quorate_proto::etcdserverpb::DeleteRangeRequest;
 use quorate_proto::mvccpb::KeyValue;
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
 
 use super::error::ApiError;
 use super::kv::listing::{Key, PairValue};
@@ -20,7 +17,7 @@ use super::request::encoding::Encoding;
 use super::request::parameters::query;
 use super::request::{self, idempotency};
 use super::{Parsed, PathTail, Web, kv, response};
-use crate::api::{self, locks};
+use crate::api::{self, elections, locks};
 
 /// The query parameter that identifies a claim.
 #[derive(Deserialize)]
@@ -60,30 +57,11 @@ pub(super) async fn acquire(
     let wait = request::wait(request.uri())?;
     let Parsed { encoding, body, .. } = Parsed::of(&web, request).await?;
     let value = if body.is_empty() { body } else { kv::value_of(&body, encoding)? };
-    let (member, name) = (&web.member, name.as_bytes());
-    let claim = match locks::find(member, name, lease.0).await? {
-        Some(claim) => claim,
-        None => locks::enqueue(member, name, lease.0, value).await?,
-    };
-    let held = async {
-        tokio::select! {
-            held = locks::wait(member, &claim) => held,
-            error = member.drained() => Err(error),
-        }
-    };
-    if wait > Duration::ZERO
-        && let Ok(held) = timeout(wait, held).await
-        && held?.is_none()
-    {
-        let error = "the lease ended or left the queue during the wait; retry with a new lease";
-        return Err(ApiError::not_found(error));
-    }
-    // This read is linearizable, so a partitioned member fails instead of reporting a busy lock.
-    match locks::holder(member, name).await? {
-        (revision, Some(pair)) if pair.key == claim.key => {
+    match elections::try_lock(&web.member, name.as_bytes(), lease.0, value, wait).await? {
+        Some((revision, pair)) => {
             Ok(response::json(StatusCode::OK, &Holder::of(&pair, revision, encoding)))
         }
-        (_, Some(_) | None) => Err(ApiError::new(
+        None => Err(ApiError::new(
             StatusCode::LOCKED,
             "another lease holds the lock; repeat the request, or leave the queue with DELETE",
         )),

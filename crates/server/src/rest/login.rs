@@ -6,12 +6,13 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use quorate_auth::{Access, Error as Denial};
+use quorate_proto::etcdserverpb::AuthenticateRequest;
 use serde::Deserialize;
 use serde_json::json;
 
+use crate::api::users;
 use crate::common::Error;
-use crate::member::auth::login::{self, Credentials, LOGIN_BYTES_MAX};
-use crate::member::auth::tokens;
+use crate::member::auth::login::{Credentials, LOGIN_BYTES_MAX};
 use crate::rest::error::ApiError;
 use crate::rest::{Web, request, response};
 
@@ -37,7 +38,8 @@ pub(crate) async fn log_in(State(web): State<Web>, request: Request) -> Result<R
     // The parser's own error may quote the password.
     let Login { name, password } = request::json(&body, EXAMPLE)
         .map_err(|_| request::bad_json(&"expected a name and a password as strings", EXAMPLE))?;
-    let token = login::log_in(&web.member, &name, &password).await.map_err(failure)?;
+    let request = AuthenticateRequest { name, password };
+    let token = users::authenticate(&web.member, request).await.map_err(failure)?.token;
     let response = response::json(StatusCode::OK, &json!({ "success": true, "token": token }));
     Ok(([(header::CACHE_CONTROL, "no-store")], response).into_response())
 }
@@ -56,7 +58,7 @@ pub(crate) async fn log_out(
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     if let Some(Credentials::Token(token)) = Credentials::of(&headers) {
-        tokens::revoke(&web.member, token).await?;
+        users::log_out(&web.member, token).await?;
     }
     Ok(response::done())
 }

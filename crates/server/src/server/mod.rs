@@ -1,6 +1,7 @@
 //! The configuration, startup and shutdown of a server.
 
 pub(crate) mod first_start;
+mod health;
 
 use std::net::TcpListener as StdListener;
 use std::path::PathBuf;
@@ -308,7 +309,7 @@ impl Server {
         let (reporter, _) = tonic_health::server::health_reporter();
         let (node, published) = (member.node.clone(), member.availability.clone());
         tasks.spawn(availability::track(node, published, member.election_timeout));
-        tasks.spawn(availability::report(member.clone(), reporter.clone()));
+        tasks.spawn(health::report(member.clone(), reporter.clone()));
         let router = Router::new(&member, reporter, access, config.enable_gateway);
         for listener in config.client_listeners {
             let tls = config.client_tls.as_ref();

@@ -15,13 +15,13 @@ use quorate_node::{MemberKind, RoleName};
 use quorate_proto::etcdserverpb::AlarmType;
 use quorate_tls::Tls;
 
+use super::scrapes::Scrapes;
 use crate::API_VERSION;
 use crate::common::initial_cluster::hex_id;
 use crate::common::security::Security;
 use crate::member::LocalMember;
 use crate::metrics::page::{self, Page, counter, gauge};
 use crate::metrics::process;
-use crate::metrics::scrapes::Scrapes;
 
 /// Returns the metrics page.
 pub(super) async fn answer(member: &Arc<LocalMember>, scrapes: &Scrapes) -> Response {

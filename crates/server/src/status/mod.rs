@@ -8,6 +8,7 @@ mod health;
 mod log_entries;
 mod metrics;
 mod redaction;
+mod scrapes;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
@@ -25,11 +26,11 @@ use serde::Serialize;
 use tokio::time::timeout;
 
 use self::log_entries::Entry;
+use self::scrapes::Scrapes;
 use crate::API_VERSION;
 use crate::common::Error;
 use crate::common::initial_cluster::hex_id;
 use crate::member::LocalMember;
-use crate::metrics::scrapes::Scrapes;
 use crate::rest::error::ApiError;
 use crate::rest::response;
 

@@ -20,7 +20,6 @@ pub(crate) mod passwords;
 pub(crate) mod tokens;
 
 use quorate_auth::{Access, Identity};
-use quorate_proto::v1::Topic;
 
 pub(crate) use self::caller::{Caller, Source};
 use crate::common::Error;
@@ -69,13 +68,5 @@ impl LocalMember {
     /// Returns the revision of the permissions, if users are enabled.
     pub(crate) fn auth_revision(&self) -> Option<u64> {
         self.auth.is_enabled().then(|| self.auth.view().revision())
-    }
-
-    /// Returns the topics that the current caller may read.
-    pub(crate) async fn readable_topics(&self) -> Result<Vec<Topic>, Error> {
-        let mut topics = self.topics.topics();
-        self.authorize_read(Access::AnyUser).await?;
-        topics.retain(|topic| self.is_allowed(Access::ReadTopic(&topic.name)));
-        Ok(topics)
     }
 }

@@ -19,9 +19,7 @@
 //! - A watch queues at most one chunk, however slow its client is. A stalled watch is closed.
 
 use std::convert::Infallible;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -29,7 +27,7 @@ use axum::extract::State;
 use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use hyper::body::Frame;
+use futures_util::{StreamExt, stream};
 use quorate_proto::etcdserverpb::WatchCreateRequest;
 use quorate_store::{Event, Notification};
 use serde::{Deserialize, Serialize};
@@ -118,7 +116,7 @@ pub(crate) async fn stream(State(web): State<Web>, uri: Uri) -> Result<Response,
         Err(Error::Store(quorate_store::Error::Compacted)) => return Ok(compacted(&web)),
         watched => watched?,
     };
-    let (chunks, body) = mpsc::channel(1);
+    let (chunks, mut sent) = mpsc::channel(1);
     let stream = Stream {
         watch,
         member: web.member,
@@ -130,8 +128,8 @@ pub(crate) async fn stream(State(web): State<Web>, uri: Uri) -> Result<Response,
     };
     tokio::spawn(stream.run(revision - 1));
     let kind = HeaderValue::from_static("application/x-ndjson");
-    let chunks = Chunks(body);
-    Ok((StatusCode::OK, [(header::CONTENT_TYPE, kind)], Body::new(chunks)).into_response())
+    let chunks = stream::poll_fn(move |context| sent.poll_recv(context)).map(Ok::<_, Infallible>);
+    Ok((StatusCode::OK, [(header::CONTENT_TYPE, kind)], Body::from_stream(chunks)).into_response())
 }
 
 /// Returns the 410 response for a request that needs compacted history.
@@ -264,21 +262,6 @@ impl Stream {
             Ok(sent) => sent.map_err(|_| End::Disconnected),
             Err(_) => Err(End::Disconnected),
         }
-    }
-}
-
-/// The response body.
-struct Chunks(mpsc::Receiver<Bytes>);
-
-impl hyper::body::Body for Chunks {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        self.0.poll_recv(context).map(|chunk| chunk.map(|chunk| Ok(Frame::data(chunk))))
     }
 }
 

@@ -182,7 +182,7 @@ mod tests {
     /// A stream with one error.
     struct Once(Option<Box<dyn std::error::Error + Send + Sync>>);
 
-    impl futures_core::Stream for Once {
+    impl futures_util::Stream for Once {
         type Item = Result<Frame<Bytes>, Box<dyn std::error::Error + Send + Sync>>;
 
         fn poll_next(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Self::Item>> {

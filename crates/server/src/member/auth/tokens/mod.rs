@@ -4,7 +4,7 @@
 
 pub(super) mod jwt;
 mod keys;
-pub(super) mod simple;
+pub(crate) mod simple;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -147,13 +147,6 @@ impl Tokens {
         let claims = claims.ok_or(INVALID)?;
         Ok(Identity { user: claims.username.into(), revision: claims.revision })
     }
-}
-
-/// Invalidates a simple token on all members. A JWT cannot be revoked.
-pub(crate) async fn revoke(member: &LocalMember, token: &str) -> Result<(), Error> {
-    let token_hash = simple::parse(token).filter(|_| member.auth.is_enabled());
-    let Some(token_hash) = token_hash else { return Ok(()) };
-    member.propose(None, Command::Logout { token_hash }).await
 }
 
 /// Returns true if every change to users and roles outdates a JWT for this call. As in etcd, an
