@@ -104,6 +104,11 @@ pub fn run_workload<W: Workload>(
         trace_error: world.trace.finish(),
         hashes: world.trace.recorded(),
     };
+    // A failed assertion may poison a store's lock. Each watch stream would then panic in its
+    // destructor, and the second panic would abort the process.
+    if outcome.failure.as_ref().is_some_and(|failure| failure.checker == Checker::Assertion) {
+        std::mem::forget(world.coordination.take());
+    }
     // After a failure, destructors may find inconsistent state and panic too.
     IS_RUNNING.set(true);
     drop(catch_unwind(AssertUnwindSafe(|| drop(world))));
