@@ -57,6 +57,12 @@ pub struct Leadership {
 }
 
 impl Leadership {
+    /// Returns the term, if this member is its leader.
+    #[must_use]
+    pub fn leader_term(self) -> Option<u64> {
+        self.is_leader.then_some(self.term)
+    }
+
     pub(crate) fn of(status: &Status) -> Self {
         let leader = status.leader.map(member_number);
         Self { term: status.term.value(), leader, is_leader: status.role == RoleName::Leader }

@@ -33,9 +33,9 @@ pub use net::cors::WebAccess;
 #[doc(hidden)]
 pub use net::fuzzing;
 pub use net::listen::{ClientListener, Scope};
+pub use quorate_state::tasks::AutoCompaction;
 pub use server::first_start::FirstStartError;
 pub use server::{Server, ServerConfig, ServerError};
-pub use tasks::compaction::AutoCompaction;
 pub use tasks::root_reset::{ResetError, reset_root};
 
 /// The supported version of etcd's API. Clients parse it, so it has only digits and dots.

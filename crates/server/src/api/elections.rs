@@ -14,10 +14,11 @@ use quorate_proto::v3electionpb::{
     ProclaimResponse, ResignRequest, ResignResponse,
 };
 use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
+use quorate_state::locks::{change_if, deletion, is_claimed};
 use tokio::time::timeout;
 
-use super::locks::{self, Observer, change_if, deletion, is_claimed};
-use super::{Responses, interruptible, leases};
+use super::locks::{self, Observer};
+use super::{Responses, interruptible, kv, leases};
 use crate::common::Error;
 use crate::member::LocalMember;
 
@@ -71,7 +72,7 @@ pub(crate) async fn unlock(
     member: &LocalMember,
     request: UnlockRequest,
 ) -> Result<UnlockResponse, Error> {
-    let deleted = change_if(member, Vec::new(), deletion(request.key)).await?;
+    let deleted = kv::write_txn(member, None, change_if(Vec::new(), deletion(request.key))).await?;
     Ok(UnlockResponse { header: deleted.header })
 }
 
@@ -96,7 +97,7 @@ pub(crate) async fn proclaim(
     let LeaderKey { key, rev, lease, .. } = leader.ok_or_else(no_leader_key)?;
     let lease = lease_or_default(member, lease).await?;
     let put = RequestPut(PutRequest { key: key.clone(), value, lease, ..Default::default() });
-    let txn = change_if(member, vec![is_claimed(key, rev)], put).await?;
+    let txn = kv::write_txn(member, None, change_if(vec![is_claimed(key, rev)], put)).await?;
     if txn.succeeded { Ok(ProclaimResponse { header: txn.header }) } else { Err(not_leader()) }
 }
 
@@ -105,8 +106,8 @@ pub(crate) async fn resign(
     request: ResignRequest,
 ) -> Result<ResignResponse, Error> {
     let LeaderKey { key, rev, .. } = request.leader.ok_or_else(no_leader_key)?;
-    let deleted = change_if(member, vec![is_claimed(key.clone(), rev)], deletion(key)).await?;
-    Ok(ResignResponse { header: deleted.header })
+    let txn = change_if(vec![is_claimed(key.clone(), rev)], deletion(key));
+    Ok(ResignResponse { header: kv::write_txn(member, None, txn).await?.header })
 }
 
 pub(crate) async fn leader(

@@ -124,7 +124,7 @@ async fn confirm_full(member: &LocalMember) -> Result<bool, Error> {
     member.linearize().await?;
     while member.quota.is_exceeded() && !member.quota.has_alarm() {
         if !free_backups(member).await? && member.quota.is_exceeded() {
-            propose(member, raise(member)).await?;
+            propose(member, RaiseAlarm { member: member.id, quota: member.quota.limit }).await?;
         }
     }
     Ok(member.quota.has_alarm())
@@ -154,11 +154,7 @@ pub(crate) async fn free_backups(member: &LocalMember) -> Result<bool, Error> {
 }
 
 /// Proposes a request without admitting it, and waits until it is applied.
-pub(crate) async fn propose(member: &LocalMember, request: impl Request) -> Result<(), Error> {
+async fn propose(member: &LocalMember, request: impl Request) -> Result<(), Error> {
     let entry = Entry::new(request).encode();
     Ok(member.in_time(member.node.propose(entry)).await?.map(drop)?)
-}
-
-pub(crate) fn raise(member: &LocalMember) -> RaiseAlarm {
-    RaiseAlarm { member: member.id, quota: member.quota.limit() }
 }

@@ -1,4 +1,4 @@
-//! The tasks that drive the [`Lessor`].
+//! The queries to the leader's lease timers.
 //!
 //! A member collects its clients' queries into batches. A follower sends each batch to the leader,
 //! which confirms its leadership once per batch. No renewal writes to the log.
@@ -9,17 +9,14 @@ use bytes::Bytes;
 use prost::Message;
 use quorate_node::{Leadership, Node};
 use quorate_proto::lessor::{TimerQueries, TimerQuery, TimerState, TimerStates};
-use quorate_state::Entry;
+use quorate_state::tasks::TimerRound;
 use quorate_store::Lessor;
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::{JoinSet, spawn_blocking, yield_now};
+use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep};
 
 use crate::common::Error;
 use crate::member::machine::MeasuredState;
-
-/// The interval at which the leader checks the timers. A lease ends about three intervals late.
-const TICK: Duration = Duration::from_millis(50);
 
 /// The pause before a query is retried.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -34,7 +31,9 @@ type Waiting = (Vec<TimerQuery>, oneshot::Sender<Vec<TimerState>>);
 #[derive(Clone, Debug)]
 pub(crate) struct LeaseTimers {
     queue: mpsc::Sender<Waiting>,
-    local: LocalLessor,
+    node: Node<MeasuredState>,
+    pub(crate) lessor: Lessor,
+    epoch: Instant,
 }
 
 impl LeaseTimers {
@@ -44,17 +43,20 @@ impl LeaseTimers {
         tasks: &mut JoinSet<()>,
     ) -> Self {
         let (queue, queued) = mpsc::channel(BATCH_QUERIES);
-        let local = LocalLessor { node, lessor, epoch: Instant::now() };
-        tasks.spawn(local.clone().serve_clients(queued));
-        let timers = Self { queue, local: local.clone() };
-        tasks.spawn(local.follow_leadership(timers.clone()));
+        let timers = Self { queue, node, lessor, epoch: Instant::now() };
+        tasks.spawn(timers.clone().serve_clients(queued));
         timers
+    }
+
+    /// Reads the clock of the timers.
+    pub(crate) fn now(&self) -> Duration {
+        self.epoch.elapsed()
     }
 
     /// Answers the encoded queries of a follower.
     pub(crate) async fn answer_peer(&self, request: Bytes) -> Option<Bytes> {
         let TimerQueries { queries } = TimerQueries::decode(request).ok()?;
-        let states = self.local.answer(&queries).await.unwrap_or_default();
+        let states = self.answer(queries).await.unwrap_or_default();
         Some(TimerStates { states }.encode_to_vec().into())
     }
 
@@ -64,17 +66,7 @@ impl LeaseTimers {
         self.queue.send((queries, reply)).await.map_err(|_| Error::Stopped)?;
         replied.await.map_err(|_| Error::Stopped)
     }
-}
 
-/// This member's lessor, with its node and its clock.
-#[derive(Clone, Debug)]
-struct LocalLessor {
-    node: Node<MeasuredState>,
-    lessor: Lessor,
-    epoch: Instant,
-}
-
-impl LocalLessor {
     async fn serve_clients(self, mut queued: mpsc::Receiver<Waiting>) {
         let mut leadership = self.node.leadership();
         let mut batch: Vec<Waiting> = Vec::new();
@@ -114,7 +106,7 @@ impl LocalLessor {
         queries: Vec<TimerQuery>,
     ) -> Option<Vec<TimerState>> {
         if leadership.is_leader {
-            return self.answer(&queries).await;
+            return self.answer(queries).await;
         }
         let count = queries.len();
         let request = TimerQueries { queries }.encode_to_vec().into();
@@ -123,52 +115,10 @@ impl LocalLessor {
     }
 
     /// Answers queries if this member can confirm that it is the leader.
-    async fn answer(&self, queries: &[TimerQuery]) -> Option<Vec<TimerState>> {
-        let leadership = self.node.leadership();
-        let before = Some(*leadership.borrow()).filter(|before| before.is_leader)?;
-        self.lessor.on_received(self.epoch.elapsed(), queries);
+    async fn answer(&self, queries: Vec<TimerQuery>) -> Option<Vec<TimerState>> {
+        let leader_term = || self.node.leadership().borrow().leader_term();
+        let round = TimerRound::begin(&self.lessor, leader_term()?, self.now(), queries);
         self.node.linearize().await.ok()?;
-        if *leadership.borrow() != before {
-            return None;
-        }
-        self.lessor.answer(before.term, || self.epoch.elapsed(), queries)
-    }
-
-    /// Runs the timers during each term in which this member is the leader.
-    async fn follow_leadership(self, timers: LeaseTimers) {
-        let mut leadership = self.node.leadership();
-        while let Ok(own) = leadership.wait_for(|now| now.is_leader).await.map(|now| *now) {
-            let is_running = tokio::select! {
-                () = self.expire_leases(&timers) => false,
-                changed = leadership.changed() => changed.is_ok(),
-            };
-            if !is_running {
-                return;
-            }
-            let lessor = self.lessor.clone();
-            spawn_blocking(move || lessor.step_down(own.term));
-        }
-    }
-
-    async fn expire_leases(&self, timers: &LeaseTimers) {
-        while self.answer(&[]).await.is_none() {
-            sleep(RETRY_PAUSE).await;
-        }
-        loop {
-            let due = self.lessor.tick(|| self.epoch.elapsed());
-            // A slow read may have delayed renewals that arrived in time. This query follows the
-            // local ones, and the pause lets the followers send theirs.
-            if due.is_some() && timers.query(Vec::new()).await.is_err() {
-                return;
-            }
-            sleep(TICK).await;
-            while let Some(expiry) = due.and_then(|due| self.lessor.expire(due)) {
-                if expiry.leases.is_empty() {
-                    yield_now().await;
-                } else if self.node.propose(Entry::new(expiry).encode()).await.is_err() {
-                    break;
-                }
-            }
-        }
+        round.finish(&self.lessor, leader_term(), || self.now())
     }
 }

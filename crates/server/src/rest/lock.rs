@@ -8,6 +8,7 @@ use axum::http::{StatusCode, Uri};
 use axum::response::Response;
 use quorate_proto::etcdserverpb::DeleteRangeRequest;
 use quorate_proto::mvccpb::KeyValue;
+use quorate_state::locks::key;
 use serde::{Deserialize, Serialize};
 
 use super::error::ApiError;
@@ -88,7 +89,7 @@ pub(super) async fn release(
 ) -> Result<Response, ApiError> {
     let session = idempotency::session(request.headers())?;
     let Params { lease } = query(request.uri())?;
-    let key = locks::key(name.as_bytes(), lease.0);
+    let key = key(name.as_bytes(), lease.0);
     let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
     match api::kv::delete_range(&web.member, session, delete).await?.deleted {
         0 => Err(ApiError::not_found("the lease neither holds the lock nor waits for it")),

@@ -17,6 +17,7 @@ use quorate_node::{
 use quorate_proto::etcdserverpb::Member as MemberRecord;
 use quorate_queue::Topics;
 use quorate_raft::{NodeId, TransferError};
+use quorate_state::tasks::AutoCompaction;
 use quorate_state::{Attributes, Entry, ServerState};
 use quorate_store::Store;
 use quorate_store::check::Limits;
@@ -47,7 +48,6 @@ use crate::metrics::slow::SlowLog;
 use crate::net::cors::WebAccess;
 use crate::net::listen::{self, ClientListener, Scope};
 use crate::net::router::Router;
-use crate::tasks::compaction::{self, AutoCompaction};
 use crate::{AuthConfig, Password};
 
 /// The settings of a server. The listeners are already bound, so a port conflict is detected before
@@ -300,12 +300,9 @@ impl Server {
         ));
         tasks.spawn(marker::maintain(member.clone(), config.data_dir.clone()));
         tasks.spawn(crate::net::peer_calls::run(member.clone()));
-        tasks.spawn(crate::tasks::redelivery::run(member.clone()));
+        tasks.spawn(crate::tasks::runner::run_all(member.clone(), config.auto_compaction));
         tasks.spawn(crate::tasks::quota::run(member.clone()));
         tasks.spawn(crate::tasks::root_reset::run(member.clone(), config.data_dir));
-        if let Some(mode) = config.auto_compaction {
-            tasks.spawn(compaction::run(member.clone(), mode));
-        }
         let (reporter, _) = tonic_health::server::health_reporter();
         let (node, published) = (member.node.clone(), member.availability.clone());
         tasks.spawn(availability::track(node, published, member.election_timeout));

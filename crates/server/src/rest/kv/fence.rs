@@ -8,9 +8,9 @@ use std::num::NonZeroI64;
 use axum::http::{StatusCode, Uri};
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::{RangeRequest, TxnRequest, TxnResponse, request_op, response_op};
+use quorate_state::locks;
 use serde::Deserialize;
 
-use crate::api::locks;
 use crate::common::Error;
 use crate::rest::error::ApiError;
 use crate::rest::request::parameters::query;
