@@ -44,7 +44,7 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// Returns the bytes that count against the quota. Clients cannot delete sessions, so sessions
+    /// Returns the bytes to which the quota applies. Clients cannot delete sessions, so sessions
     /// alone never sustain an alarm.
     #[must_use]
     pub fn used(self) -> u64 {
