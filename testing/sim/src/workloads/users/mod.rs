@@ -1,7 +1,7 @@
 //! Clients that manage users, roles and alarms, and that act as one of those users.
 //!
-//! They know little about the current rights, so many of their requests must be denied. The
-//! [`Model`] decides which.
+//! The requests ignore the current permissions, so many must be denied. The [`Model`] predicts
+//! each denial.
 
 mod model;
 
