@@ -5,7 +5,11 @@ use std::time::Duration;
 use quorate_client::Error;
 use quorate_cluster::Cluster;
 use quorate_cluster::process::WAIT_MAX;
-use tokio::task::JoinHandle;
+use quorate_proto::v1::queue_client::QueueClient;
+use quorate_proto::v1::{AppendRequest, TakeWaitRequest};
+use tokio::task::{JoinHandle, JoinSet};
+use tonic::Code;
+use tonic::transport::Endpoint;
 
 use super::{bodies, client, exclusive, runtime};
 
@@ -47,6 +51,30 @@ fn each_message_wakes_one_waiter_on_any_member() {
         expected.dedup();
         assert_eq!((given.len(), expected.len()), (9, 9), "{given:?}");
         assert_eq!(client.topic_length("t").await.unwrap(), 0);
+    });
+}
+
+#[test]
+fn waiters_leave_a_stream_for_the_append_on_their_connection() {
+    /// The number of concurrent calls that one connection allows.
+    const STREAMS: usize = 1_000;
+    let (_guard, runtime) = (exclusive(), runtime());
+    let cluster = Cluster::start(1);
+    runtime.block_on(async {
+        client(&cluster, 0).create_topic("t").await.unwrap();
+        let endpoint = Endpoint::from_shared(cluster.members[0].client_url()).unwrap();
+        let mut queue = QueueClient::new(endpoint.connect().await.unwrap());
+        let mut waiters = JoinSet::new();
+        for _ in 0..STREAMS {
+            let (mut queue, topic) = (queue.clone(), "t".into());
+            let request = TakeWaitRequest { topic, max: 1, wait_ms: 600_000, ack_within_ms: 0 };
+            waiters.spawn(async move { queue.take_wait(request).await });
+        }
+        let first = tokio::time::timeout(WAIT_MAX, waiters.join_next()).await;
+        let rejected = first.expect("a waiter is rejected").unwrap().unwrap().unwrap_err();
+        assert_eq!(rejected.code(), Code::ResourceExhausted);
+        let append = queue.append(AppendRequest { topic: "t".into(), messages: vec!["m".into()] });
+        tokio::time::timeout(WAIT_MAX, append).await.expect("a stream is free").unwrap();
     });
 }
 
