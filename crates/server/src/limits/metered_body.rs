@@ -86,9 +86,7 @@ impl<B: Body<Data = Bytes, Error: Into<StdError>> + Unpin> Body for Metered<B> {
         let Self { body, meter } = self.get_mut();
         let mut poll = || Pin::new(&mut *body).poll_frame(context).map_err(Into::into);
         Poll::Ready(match meter {
-            Meter::Request(meter) if meter.charge.is_evicted() => {
-                fail(Error::TooManyRequests.into())
-            }
+            Meter::Request(meter) if meter.charge.is_evicted() => fail(Error::TooManyRequests),
             Meter::Request(meter) => match poll() {
                 Poll::Ready(frame) => meter.record(frame),
                 Poll::Pending => fail(ready!(meter.poll_deadline(context))),
@@ -113,9 +111,9 @@ impl<B: Body<Data = Bytes, Error: Into<StdError>> + Unpin> Body for Metered<B> {
     }
 }
 
-/// Fails a request body. tonic and the HTTP API extract `status` from the error for their response.
-fn fail(status: Status) -> NextFrame {
-    Some(Err(status.into()))
+/// Fails a request body. tonic and the HTTP API extract the status from the error for their response.
+fn fail(error: Error) -> NextFrame {
+    Some(Err(Status::from(error).into()))
 }
 
 fn data_len(frame: &NextFrame) -> usize {
@@ -181,14 +179,14 @@ impl RequestMeter {
             wait.has_progressed = true;
         }
         if length > 0 && !self.charge.try_add(length) {
-            return fail(Error::TooManyRequests.into());
+            return fail(Error::TooManyRequests);
         }
         frame
     }
 
     /// Makes the waiting request eligible for eviction from the budget, and returns an error once a
     /// time limit expires.
-    fn poll_deadline(&mut self, context: &mut Context<'_>) -> Poll<Status> {
+    fn poll_deadline(&mut self, context: &mut Context<'_>) -> Poll<Error> {
         let ReceiveLimits { silence_max, time_min, rate_min } = self.limits;
         let wait = self.wait.get_or_insert_with(|| Wait {
             begun: Instant::now(),
@@ -204,7 +202,7 @@ impl RequestMeter {
         }
         wait.waiting.wait(context.waker());
         ready!(wait.timer.as_mut().poll(context));
-        Poll::Ready(Error::TooSlow { received: self.received }.into())
+        Poll::Ready(Error::TooSlow { received: self.received })
     }
 }
 

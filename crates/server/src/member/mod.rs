@@ -22,10 +22,10 @@ use quorate_store::Reader;
 use tokio::sync::{SetOnce, watch};
 use tokio::time::timeout;
 
-pub(crate) use self::read::{LongReads, Scans};
 use crate::common::Error;
 use crate::common::security::Security;
 use crate::limits::budget::Budget;
+use crate::limits::reads::{LongReads, Scans};
 use crate::member::auth::audit::AuditLog;
 use crate::member::auth::passwords::Passwords;
 use crate::member::auth::tokens::Tokens;

@@ -4,12 +4,10 @@ use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures_util::TryFutureExt;
 use http::{Request, Response};
 use tonic::Status;
 use tonic::body::Body;
-use tonic::codegen::StdError;
 
 use super::authenticate::Authentication;
 use crate::common::Error;
@@ -30,13 +28,7 @@ pub(super) fn serve(
     request: Request<Body>,
     call: &Call,
     authentication: Authentication,
-) -> impl Future<
-    Output = Result<
-        Response<impl hyper::body::Body<Data = Bytes, Error = StdError> + Send + Unpin + use<>>,
-        Infallible,
-    >,
-> + Send
-+ use<> {
+) -> impl Future<Output = Result<Response<Body>, Infallible>> + use<> {
     let metrics = member.calls.begin(method, request.headers());
     let client = Some(call.connection.address);
     let trace = method.is_prompt().then(|| member.slow_log.begin(&request, client));
@@ -46,8 +38,9 @@ pub(super) fn serve(
         let response = run(&member, method, request, concurrent, &authentication).await;
         Ok(authentication.finish(response.unwrap_or_else(Status::into_http)))
     };
-    traced(trace, response)
-        .map_ok(move |response| Metered::grpc_response(response, budget, metrics, traffic))
+    traced(trace, response).map_ok(move |response| {
+        Metered::grpc_response(response, budget, metrics, traffic).map(Body::new)
+    })
 }
 
 /// Admits a call, meters its request, checks its caller, and calls its adapter.

@@ -207,8 +207,7 @@ impl Router {
             return response;
         }
         let dispatch = |method, request| -> ResponseFuture {
-            let response = grpc::serve(member, method, request, call, authentication.clone());
-            Box::pin(response.map_ok(|response| response.map(Body::new)))
+            Box::pin(grpc::serve(member, method, request, call, authentication.clone()))
         };
         let gateway = gateway.charging(authentication.budget(member));
         authentication.finish(gateway.respond(route, request, dispatch).await)

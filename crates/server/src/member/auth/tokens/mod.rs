@@ -16,7 +16,8 @@ use self::jwt::Jwt;
 use super::config::{AuthConfig, Provider};
 use crate::common::Error;
 use crate::common::methods::{Row, Rule};
-use crate::member::{LocalMember, LongReads};
+use crate::limits::reads::LongReads;
+use crate::member::LocalMember;
 
 const INVALID: Error = Error::Auth(Denial::InvalidToken);
 
