@@ -9,7 +9,7 @@ use quorate_client::{Client, CompactOptions, PutOptions, RangeOptions};
 use quorate_cluster::process::WAIT_MAX;
 use quorate_cluster::programs::program;
 use quorate_cluster::{Cluster, Member, exclusive};
-use quorate_server::backup::Backup;
+use quorate_server::backup::{Backup, HashCheck};
 use tokio::runtime::{Builder, Runtime};
 
 /// A few dozen values of this size fill a log segment.
@@ -161,7 +161,16 @@ fn a_damaged_segment_is_not_backed_up_and_is_written_again() {
         command.args(["snapshot", "save", "--endpoints", &url]).arg(&file);
         assert!(command.output().unwrap().status.success());
         let is_copy = fs::read(&file).unwrap()[..1024].windows(7).any(|name| name == b"segment");
-        (is_copy, Backup::load(&file).unwrap().store.reader().view().content_hash(11).unwrap())
+        (
+            is_copy,
+            Backup::load(&file, HashCheck::Verify)
+                .unwrap()
+                .store
+                .reader()
+                .view()
+                .content_hash(11)
+                .unwrap(),
+        )
     };
     let (is_copy, hash) = save("intact");
     assert!(is_copy);

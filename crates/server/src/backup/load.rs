@@ -5,8 +5,8 @@
 //! also covers the padding and the length field.
 
 use std::fs::File;
-use std::io::{self, BufReader, Read, Seek, SeekFrom};
-use std::path::{Path, PathBuf};
+use std::io::{BufReader, Read, Seek, SeekFrom};
+use std::path::Path;
 
 use prost::Message;
 use quorate_log::SnapshotSource;
@@ -14,16 +14,14 @@ use quorate_proto::backup::Backup as Meta;
 use quorate_queue::Topics;
 use quorate_state::snapshot;
 use quorate_store::Store;
-use sha2::{Digest, Sha256};
 
-use super::error::BackupError;
+use super::checksum::Hashing;
+use super::error::{BackupError, Problem};
 use super::{BackupInfo, LENGTH_BYTES, SECTOR_BYTES, SHA_BYTES, etcd, padding};
 
 /// A fully loaded and verified backup.
 #[derive(Debug)]
 pub struct Backup {
-    /// The path of the file.
-    pub path: PathBuf,
     /// The length of the file.
     pub bytes: u64,
     /// The cluster that wrote the backup, unless that was etcd.
@@ -54,17 +52,10 @@ impl Backup {
     ///
     /// # Errors
     /// Fails if the file is unreadable, not a backup, truncated, damaged, or from another version.
-    pub fn load(path: &Path) -> Result<Self, BackupError> {
-        Self::load_with(path, HashCheck::Verify)
-    }
-
-    /// Reads a backup like [`load`](Self::load), but may skip the SHA-256.
-    ///
-    /// # Errors
-    /// Fails like [`load`](Self::load).
-    pub fn load_with(path: &Path, check: HashCheck) -> Result<Self, BackupError> {
-        let file = File::open(path).map_err(|error| BackupError::read(path, error))?;
-        Self::read(path, file, check)
+    pub fn load(path: &Path, check: HashCheck) -> Result<Self, BackupError> {
+        let file = File::open(path).map_err(Problem::Read);
+        let loaded = file.and_then(|file| Self::read_any(file, check));
+        loaded.map_err(|problem| BackupError { path: path.to_owned(), problem })
     }
 
     /// Reads a backup from any source. `path` is used only as its name.
@@ -73,37 +64,40 @@ impl Backup {
     /// Fails like [`load`](Self::load).
     pub fn read(
         path: &Path,
-        mut file: impl Read + Seek,
+        file: impl Read + Seek,
         check: HashCheck,
     ) -> Result<Self, BackupError> {
-        let read = |error| BackupError::read(path, error);
+        Self::read_any(file, check)
+            .map_err(|problem| BackupError { path: path.to_owned(), problem })
+    }
+
+    fn read_any(mut file: impl Read + Seek, check: HashCheck) -> Result<Self, Problem> {
         let mut head = Vec::new();
-        file.rewind().map_err(read)?;
-        file.by_ref().take(HEAD_BYTES).read_to_end(&mut head).map_err(read)?;
+        file.rewind()?;
+        file.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;
         if head.starts_with(MAGIC) {
-            Self::read_native(path, file)
+            Self::read_native(file)
         } else if etcd::is_database(&head) {
-            etcd::read(path, file, check)
+            etcd::read(file, check)
         } else {
-            Err(BackupError::NotABackup { path: path.to_owned() })
+            Err(Problem::NotABackup)
         }
     }
 
-    fn read_native(path: &Path, mut file: impl Read + Seek) -> Result<Self, BackupError> {
-        let (bytes, file_bytes) = measure(path, &mut file)?;
-        let from =
-            Hashing { from: BufReader::with_capacity(BUFFER_BYTES, file), sum: Sha256::new() };
+    fn read_native(mut file: impl Read + Seek) -> Result<Self, Problem> {
+        let (bytes, file_bytes) = measure(&mut file)?;
+        let from = Hashing::new(BufReader::with_capacity(BUFFER_BYTES, file));
         let source = SnapshotSource::open(from, "the backup", file_bytes);
-        let mut source = source.map_err(|error| BackupError::of_snapshot(path, error))?;
+        let mut source = source.map_err(Problem::of_snapshot)?;
         let meta = Meta::decode(source.meta())
-            .map_err(|error| BackupError::content(path, format!("invalid metadata: {error}")))?;
+            .map_err(|error| Problem::content(format!("invalid metadata: {error}")))?;
         let mut store = Store::new();
         let mut topics = Topics::new();
         let loaded = snapshot::read(&mut source, Vec::new(), super::load_store);
-        let loaded = loaded.map_err(|error| BackupError::of_content(path, error))?;
+        let loaded = loaded.map_err(Problem::of_content)?;
         store.replace(loaded.store);
         topics.replace(loaded.topics);
-        let other = || BackupError::content(path, "the data does not match the metadata");
+        let other = || Problem::content("the data does not match the metadata");
         let held = topics.status();
         if (meta.topics, meta.messages) != (held.topics, held.messages) {
             return Err(other());
@@ -115,12 +109,10 @@ impl Backup {
             return Err(other());
         }
         let (cluster, point) = (source.cluster(), source.point());
-        check_end(path, source.into_inner(), file_bytes)?;
+        source.into_inner().verify(padding(file_bytes) + LENGTH_BYTES, bytes - SHA_BYTES)?;
         let Meta { written_by, member, members, .. } = meta;
-        let path = path.to_owned();
         let source = Some(BackupInfo { cluster, member, members, point });
         Ok(Self {
-            path,
             bytes,
             source,
             written_by,
@@ -133,53 +125,20 @@ impl Backup {
 }
 
 /// Returns the lengths of the backup and of the snapshot file inside it, and rewinds the file.
-fn measure(path: &Path, file: &mut (impl Read + Seek)) -> Result<(u64, u64), BackupError> {
-    let read = |error| BackupError::read(path, error);
-    let bytes = file.seek(SeekFrom::End(0)).map_err(read)?;
+fn measure(file: &mut (impl Read + Seek)) -> Result<(u64, u64), Problem> {
+    let bytes = file.seek(SeekFrom::End(0))?;
     let trailer = SHA_BYTES + LENGTH_BYTES;
-    let cut = || BackupError::Truncated { path: path.to_owned(), bytes };
+    let cut = || Problem::Truncated { bytes };
     if bytes < trailer || bytes % SECTOR_BYTES != SHA_BYTES {
         return Err(cut());
     }
     let mut length = [0; 8];
-    file.seek(SeekFrom::Start(bytes - trailer)).map_err(read)?;
-    file.read_exact(&mut length).map_err(read)?;
-    file.rewind().map_err(read)?;
+    file.seek(SeekFrom::Start(bytes - trailer))?;
+    file.read_exact(&mut length)?;
+    file.rewind()?;
     let file_bytes = u64::from_le_bytes(length);
     let fits = file_bytes < bytes && file_bytes + padding(file_bytes) + trailer == bytes;
     if fits { Ok((bytes, file_bytes)) } else { Err(cut()) }
-}
-
-/// Verifies the trailer that follows the snapshot file.
-fn check_end<R: Read>(path: &Path, from: Hashing<R>, file_bytes: u64) -> Result<(), BackupError> {
-    let mut from = from;
-    let read = |error| BackupError::read(path, error);
-    let mut rest = Vec::new();
-    let rest_bytes = padding(file_bytes) + LENGTH_BYTES;
-    Read::take(&mut from, rest_bytes).read_to_end(&mut rest).map_err(read)?;
-    let mut expected = Vec::new();
-    let Hashing { mut from, sum } = from;
-    from.read_to_end(&mut expected).map_err(read)?;
-    if sum.finalize().as_slice() != expected {
-        let what = "the SHA-256 checksum does not match";
-        return Err(BackupError::damaged(path, file_bytes + rest_bytes, what));
-    }
-    Ok(())
-}
-
-/// A reader that hashes the bytes that it returns.
-#[derive(Debug)]
-struct Hashing<R> {
-    from: R,
-    sum: Sha256,
-}
-
-impl<R: Read> Read for Hashing<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.from.read(buffer)?;
-        self.sum.update(&buffer[..count]);
-        Ok(count)
-    }
 }
 
 const BUFFER_BYTES: usize = 1 << 18;

@@ -9,6 +9,7 @@
 //! - The whole file is verified before its content is used or restored.
 //! - A restored store never reuses a revision that the old cluster may have assigned to other data.
 
+mod checksum;
 mod content;
 mod error;
 pub(crate) mod etcd;
@@ -25,7 +26,7 @@ pub use error::BackupError;
 pub use etcd::hash_kv;
 pub use load::{Backup, HashCheck};
 pub(crate) use parallel::load_store;
-pub use restore::{RestoreError, RestoreOptions, restore, restore_member};
+pub use restore::{RestoreError, RestoreOptions, restore_member};
 pub use write::{BackupInfo, write};
 
 /// The name and version of the program that writes the backup.

@@ -83,12 +83,9 @@ pub enum RestoreError {
     },
 }
 
-/// Restores a backup into a data directory, and returns the status of the restored store.
-/// `bootstrap` writes the replica's identity, membership and state into an empty directory.
-///
-/// # Errors
-/// See [`RestoreError`].
-pub fn restore(
+/// Restores a backup. `bootstrap` writes the replica's identity, membership and state into an empty
+/// directory.
+pub(super) fn restore(
     backup: Backup,
     options: &RestoreOptions,
     bootstrap: impl FnOnce(&RealDisk, Identity, Members, WriteSnapshot) -> io::Result<()>,

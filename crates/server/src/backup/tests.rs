@@ -17,7 +17,9 @@ use quorate_store::{ReplyMode, Store};
 use tempfile::TempDir;
 
 use super::Content;
-use super::{Backup, BackupError, BackupInfo, RestoreError, RestoreOptions, restore, write};
+use super::error::Problem;
+use super::restore::restore;
+use super::{Backup, BackupError, BackupInfo, HashCheck, RestoreError, RestoreOptions, write};
 use crate::common::initial_cluster::Cluster;
 
 const CLUSTER: u64 = 0xc1;
@@ -77,9 +79,13 @@ fn file(bytes: &[u8]) -> (TempDir, PathBuf) {
     (directory, path)
 }
 
+fn load_valid(path: &Path) -> Backup {
+    Backup::load(path, HashCheck::Verify).unwrap()
+}
+
 fn load(bytes: &[u8]) -> Result<Backup, BackupError> {
     let (_directory, path) = file(bytes);
-    let loaded = Backup::load(&path);
+    let loaded = Backup::load(&path, HashCheck::Verify);
     if let Err(error) = &loaded {
         let text = error.to_string();
         assert!(text.starts_with(path.to_str().unwrap()) && text.contains("; "), "{text}");
@@ -124,19 +130,19 @@ fn every_damaged_byte_is_noticed() {
         let mut bytes = valid.clone();
         bytes[at] ^= 0x10;
         let error = load(&bytes).unwrap_err();
-        let is_right = match &error {
-            BackupError::NotABackup { .. } => at < 8,
-            BackupError::Truncated { .. } => (valid.len() - 40..valid.len() - 32).contains(&at),
+        let is_right = match &error.problem {
+            Problem::NotABackup => at < 8,
+            Problem::Truncated { .. } => (valid.len() - 40..valid.len() - 32).contains(&at),
             // Only the final checksum detects damage in the padding.
-            BackupError::Damaged { offset, .. } => {
+            Problem::Damaged { offset, .. } => {
                 let sum = valid.len() - 32;
                 [at, sum].iter().any(|at| *offset <= u64::try_from(*at).unwrap())
             }
-            BackupError::Read { .. }
-            | BackupError::NoChecksum { .. }
-            | BackupError::Unsupported { .. }
-            | BackupError::Incompatible { .. }
-            | BackupError::Content { .. } => false,
+            Problem::Read(_)
+            | Problem::NoChecksum
+            | Problem::Unsupported(_)
+            | Problem::Incompatible { .. }
+            | Problem::Content(_) => false,
         };
         assert!(is_right, "byte {at}: {error}");
     }
@@ -147,29 +153,29 @@ fn a_truncated_or_extended_file_is_rejected() {
     let valid = bytes(&store(3));
     for length in 8..valid.len() {
         let error = load(&valid[..length]).unwrap_err();
-        assert!(matches!(error, BackupError::Truncated { .. }), "{length} bytes: {error}");
+        assert!(matches!(error.problem, Problem::Truncated { .. }), "{length} bytes: {error}");
     }
     for more in [1, 480, 512, 1024] {
         let bytes = [&valid[..], &vec![0; more]].concat();
         let error = load(&bytes).unwrap_err();
-        assert!(matches!(error, BackupError::Truncated { .. }), "{more} more: {error}");
+        assert!(matches!(error.problem, Problem::Truncated { .. }), "{more} more: {error}");
     }
     // Remove a whole sector from the middle, so that the file length is still plausible.
     let large = bytes(&store(2_000));
     let holed = [&large[..1024], &large[1024 + 512..]].concat();
-    assert!(matches!(load(&holed).unwrap_err(), BackupError::Truncated { .. }));
+    assert!(matches!(load(&holed).unwrap_err().problem, Problem::Truncated { .. }));
 }
 
 #[test]
 fn other_files_are_rejected() {
     for bytes in [&b""[..], b"quorsn", b"a text\n"] {
-        assert!(matches!(load(bytes).unwrap_err(), BackupError::NotABackup { .. }));
+        assert!(matches!(load(bytes).unwrap_err().problem, Problem::NotABackup));
     }
-    let missing = Backup::load(Path::new("/nowhere/backup")).unwrap_err();
-    assert!(matches!(missing, BackupError::Read { .. }), "{missing}");
+    let missing = Backup::load(Path::new("/nowhere/backup"), HashCheck::Verify).unwrap_err();
+    assert!(matches!(missing.problem, Problem::Read(_)), "{missing}");
     let directory = tempfile::tempdir().unwrap();
-    let error = Backup::load(directory.path()).unwrap_err();
-    assert!(matches!(error, BackupError::Read { .. }), "{error}");
+    let error = Backup::load(directory.path(), HashCheck::Verify).unwrap_err();
+    assert!(matches!(error.problem, Problem::Read(_)), "{error}");
 }
 
 #[test]
@@ -179,7 +185,7 @@ fn a_newer_format_is_not_reported_as_damage() {
     let crc = crc32c::crc32c(&bytes[12..128]);
     bytes[8..12].copy_from_slice(&crc.to_le_bytes());
     let error = load(&bytes).unwrap_err();
-    assert!(matches!(error, BackupError::Incompatible { version: 9, .. }), "{error}");
+    assert!(matches!(error.problem, Problem::Incompatible { version: 9, .. }), "{error}");
 }
 
 fn options(directory: &TempDir, token: &str) -> RestoreOptions {
@@ -210,15 +216,14 @@ fn a_restore_bumps_the_revision_and_stores_the_members() {
         options.data_dir = directory.path().join("missing/parent").join(name);
         let member = options.cluster.member(name).unwrap().id;
         let staging = options.data_dir.join(".restoring");
-        let status =
-            restore(Backup::load(&path).unwrap(), &options, |_, identity, members, body| {
-                assert_eq!((identity.cluster, identity.member), (options.cluster.id, member));
-                let ids = options.cluster.members.iter().map(|member| NodeId::new(member.id));
-                assert_eq!(members.membership, Membership::of_voters(ids));
-                assert_eq!(members.contexts.len(), 2, "each member has its URLs");
-                assert!(is_vacant(&options.data_dir), "incomplete files are not visible");
-                bootstrap(staging.join("state"))(body)
-            });
+        let status = restore(load_valid(&path), &options, |_, identity, members, body| {
+            assert_eq!((identity.cluster, identity.member), (options.cluster.id, member));
+            let ids = options.cluster.members.iter().map(|member| NodeId::new(member.id));
+            assert_eq!(members.membership, Membership::of_voters(ids));
+            assert_eq!(members.contexts.len(), 2, "each member has its URLs");
+            assert!(is_vacant(&options.data_dir), "incomplete files are not visible");
+            bootstrap(staging.join("state"))(body)
+        });
         let status = status.unwrap();
         assert_eq!((status.revision, status.keys), (1_000_001_501, 1_000));
         assert_eq!(status.compacted, status.revision);
@@ -243,7 +248,7 @@ fn a_directory_that_exists_stays_the_same_one() {
     let inode = fs::metadata(&options.data_dir).unwrap().ino();
     let data_dir = options.data_dir.clone();
     let write = |_: &_, _, _, body| bootstrap(data_dir.join(".restoring/state"))(body);
-    restore(Backup::load(&path).unwrap(), &options, write).unwrap();
+    restore(load_valid(&path), &options, write).unwrap();
     assert_eq!(fs::metadata(&options.data_dir).unwrap().ino(), inode);
     assert!(options.data_dir.join("state").exists());
 }
@@ -252,7 +257,7 @@ fn a_directory_that_exists_stays_the_same_one() {
 fn a_restore_without_a_bump_keeps_the_history() {
     let (directory, path) = file(&bytes(&store(1_500)));
     let options = RestoreOptions { revision_bump: 0, ..options(&directory, "new") };
-    let status = restore(Backup::load(&path).unwrap(), &options, |_, _, _, _| Ok(())).unwrap();
+    let status = restore(load_valid(&path), &options, |_, _, _, _| Ok(())).unwrap();
     assert_eq!((status.revision, status.compacted, status.versions), (1_501, -1, 1_500));
 }
 
@@ -261,7 +266,7 @@ fn a_rejected_restore_changes_nothing() {
     let (directory, path) = file(&bytes(&store(3)));
     let rejected = |options: &RestoreOptions| {
         let before = fs::read_dir(directory.path()).unwrap().count();
-        let backup = Backup::load(&path).unwrap();
+        let backup = load_valid(&path);
         let error = restore(backup, options, |_, _, _, _| panic!("not rejected")).unwrap_err();
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), before);
         error
@@ -289,15 +294,15 @@ fn a_disk_that_fails_leaves_nothing_behind_and_may_be_tried_again() {
     // These are the leftovers of an interrupted attempt.
     fs::create_dir_all(options.data_dir.join(".restoring/part")).unwrap();
     let full = |_: &_, _, _, _| Err(io::ErrorKind::StorageFull.into());
-    let error = restore(Backup::load(&path).unwrap(), &options, full).unwrap_err();
+    let error = restore(load_valid(&path), &options, full).unwrap_err();
     assert!(matches!(error, RestoreError::Write { .. }), "{error}");
     assert_eq!(fs::read_dir(&options.data_dir).unwrap().count(), 0, "something is left");
     fs::remove_dir(&options.data_dir).unwrap();
-    restore(Backup::load(&path).unwrap(), &options, full).unwrap_err();
+    restore(load_valid(&path), &options, full).unwrap_err();
     assert!(!options.data_dir.exists(), "a directory is left");
     // An existing empty directory is accepted.
     fs::create_dir(&options.data_dir).unwrap();
-    restore(Backup::load(&path).unwrap(), &options, |_, _, _, _| Ok(())).unwrap();
+    restore(load_valid(&path), &options, |_, _, _, _| Ok(())).unwrap();
     assert!(options.data_dir.is_dir());
 }
 

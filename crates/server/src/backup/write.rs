@@ -7,9 +7,9 @@ use quorate_log::SnapshotSink;
 use quorate_proto::backup::Backup as Meta;
 use quorate_proto::etcdserverpb::Member;
 use quorate_raft::EntryId;
-use sha2::{Digest, Sha256};
 
 use super::Content;
+use super::checksum::Hashing;
 use super::{WRITTEN_BY, padding};
 
 /// The metadata of a backup.
@@ -42,32 +42,11 @@ pub fn write<W: Write>(content: &Content, info: BackupInfo, out: W) -> io::Resul
         topics: topics.topics,
         messages: topics.messages,
     };
-    let out = Hashing { out, sum: Sha256::new() };
+    let out = Hashing::new(out);
     let mut sink = SnapshotSink::create(out, info.cluster, info.point, &meta.encode_to_vec())?;
     content.write_to(&mut sink)?;
     let (mut out, file_bytes) = sink.finish()?;
     io::copy(&mut io::Read::take(io::repeat(0), padding(file_bytes)), &mut out)?;
     out.write_all(&file_bytes.to_le_bytes())?;
-    let Hashing { mut out, sum } = out;
-    out.write_all(&sum.finalize())?;
-    Ok(out)
-}
-
-/// A writer that hashes the bytes that it writes.
-#[derive(Debug)]
-pub(super) struct Hashing<W> {
-    pub(super) out: W,
-    pub(super) sum: Sha256,
-}
-
-impl<W: Write> Write for Hashing<W> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let count = self.out.write(bytes)?;
-        self.sum.update(&bytes[..count]);
-        Ok(count)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.out.flush()
-    }
+    out.finish()
 }

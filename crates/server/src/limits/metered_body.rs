@@ -111,7 +111,7 @@ impl<B: Body<Data = Bytes, Error: Into<StdError>> + Unpin> Body for Metered<B> {
     }
 }
 
-/// Fails a request body. tonic and the HTTP API extract the status from the error for their response.
+/// Fails a request body. tonic and REST extract the status from the error for their response.
 fn fail(error: Error) -> NextFrame {
     Some(Err(Status::from(error).into()))
 }

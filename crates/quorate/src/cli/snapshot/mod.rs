@@ -45,7 +45,7 @@ impl BackupFile {
     fn load(&self) -> Result<Backup, Failure> {
         let is_skipped = self.skip_hash_check == Some(true);
         let check = if is_skipped { HashCheck::Skip } else { HashCheck::Verify };
-        Backup::load_with(&self.file, check).map_err(Failure::new)
+        Backup::load(&self.file, check).map_err(Failure::new)
     }
 }
 

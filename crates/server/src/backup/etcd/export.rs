@@ -3,14 +3,13 @@
 use std::io::{self, Write};
 
 use prost::Message;
-use sha2::{Digest, Sha256};
 
 use super::bolt::{Layout, Writer};
 use super::bucket::{
     ALARM, AUTH, CLUSTER, KEY, LEASE, MEMBERS, META, QUORATE, REMOVED, ROLES, TOPICS, USERS,
 };
 use super::{Lease, STORAGE_VERSION, Source, encode_record, encode_revision, field};
-use crate::backup::write::Hashing;
+use crate::backup::checksum::Hashing;
 use crate::backup::{BackupInfo, Content, WRITTEN_BY};
 
 /// The maximum size of one value in the bucket of the topics.
@@ -41,10 +40,10 @@ impl<'a> Export<'a> {
 
     /// Writes the database, flushes `out`, and writes the SHA-256.
     pub(crate) fn write_to(&self, out: &mut dyn Write) -> io::Result<()> {
-        let mut hashing = Hashing { out, sum: Sha256::new() };
+        let mut hashing = Hashing::new(out);
         assert_eq!(self.write_database(&mut hashing)?, self.layout, "the content is immutable");
         hashing.flush()?;
-        hashing.out.write_all(&hashing.sum.finalize())
+        hashing.finish().map(drop)
     }
 
     fn write_database(&self, out: &mut dyn Write) -> io::Result<Layout> {

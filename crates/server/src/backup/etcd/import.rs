@@ -1,8 +1,7 @@
 //! Reading a backup in etcd's format.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufReader, Read, Seek, SeekFrom};
-use std::path::Path;
+use std::io::{BufReader, Read, Seek, SeekFrom};
 
 use bytes::Bytes;
 use prost::Message;
@@ -11,83 +10,64 @@ use quorate_proto::authpb::{Role, User};
 use quorate_proto::mvccpb::KeyValue;
 use quorate_queue::Topics;
 use quorate_raft::{EntryId, Index, Term};
-use quorate_store::{Import, ImportError, Record, Store};
-use sha2::{Digest, Sha256};
+use quorate_store::{Import, Record, Store};
 
 use super::bolt::Reader;
 use super::{Lease, Source, bucket, decode_revision, field};
-use crate::backup::write::Hashing;
-use crate::backup::{Backup, BackupError, BackupInfo, HashCheck, SECTOR_BYTES, SHA_BYTES};
+use crate::backup::checksum::Hashing;
+use crate::backup::error::Problem;
+use crate::backup::{Backup, BackupInfo, HashCheck, SECTOR_BYTES, SHA_BYTES};
 
 /// The supported storage versions. Before 3.6, etcd stores none.
 const STORAGE_VERSIONS: [&str; 4] = ["", "3.5.0", "3.6.0", "3.7.0"];
 
-/// Reads and verifies a snapshot or a database file. `path` is used only as its name.
-pub(crate) fn read(
-    path: &Path,
-    mut file: impl Read + Seek,
-    check: HashCheck,
-) -> Result<Backup, BackupError> {
-    let failed = |error| BackupError::read(path, error);
-    let bytes = file.seek(SeekFrom::End(0)).map_err(failed)?;
+/// Reads and verifies a snapshot or a database file.
+pub(crate) fn read(mut file: impl Read + Seek, check: HashCheck) -> Result<Backup, Problem> {
+    let bytes = file.seek(SeekFrom::End(0))?;
     let has_sum = bytes % SECTOR_BYTES == SHA_BYTES;
     let length = if has_sum { bytes - SHA_BYTES } else { bytes };
-    if check == HashCheck::Verify && has_sum && !is_intact(&mut file, length).map_err(failed)? {
-        return Err(BackupError::damaged(path, length, "the SHA-256 checksum does not match"));
+    if check == HashCheck::Verify && has_sum {
+        file.rewind()?;
+        Hashing::new(BufReader::with_capacity(1 << 18, &mut file)).verify(length, length)?;
     }
-    let mut database =
-        Database { path, reader: Reader::open(path, file, length)?, warnings: Vec::new() };
+    let mut database = Database { reader: Reader::open(file, length)?, warnings: Vec::new() };
     if check == HashCheck::Verify && !has_sum {
-        return Err(BackupError::NoChecksum { path: path.to_owned() });
+        return Err(Problem::NoChecksum);
     }
     let meta = database.meta()?;
     let auth = database.auth()?;
     let (written_by, source) = database.source()?;
     let (store, topics) = (database.store(&meta)?, database.topics()?);
     database.check_unread()?;
-    let (path, warnings) = (path.to_owned(), database.warnings);
-    Ok(Backup { path, bytes, source, written_by, warnings, store, topics, auth })
-}
-
-/// Returns whether the first `length` bytes are followed by their SHA-256.
-fn is_intact(file: &mut (impl Read + Seek), length: u64) -> io::Result<bool> {
-    file.rewind()?;
-    let mut file = BufReader::with_capacity(1 << 18, file);
-    let mut hashing = Hashing { out: io::sink(), sum: Sha256::new() };
-    io::copy(&mut file.by_ref().take(length), &mut hashing)?;
-    let mut expected = Vec::new();
-    file.take(SHA_BYTES).read_to_end(&mut expected)?;
-    Ok(hashing.sum.finalize().as_slice() == expected)
+    let warnings = database.warnings;
+    Ok(Backup { bytes, source, written_by, warnings, store, topics, auth })
 }
 
 /// The buckets of a file. Each method reads some of them.
-struct Database<'a, R> {
-    path: &'a Path,
-    reader: Reader<'a, R>,
+struct Database<R> {
+    reader: Reader<R>,
     warnings: Vec<String>,
 }
 
-impl<R: Read + Seek> Database<'_, R> {
+impl<R: Read + Seek> Database<R> {
     /// Returns the bucket of the metadata, if the schema is known.
-    fn meta(&mut self) -> Result<BTreeMap<Bytes, Bytes>, BackupError> {
-        let path = self.path.to_owned();
+    fn meta(&mut self) -> Result<BTreeMap<Bytes, Bytes>, Problem> {
         let exists = |name| self.reader.unread().any(|other| other == name);
         if ![bucket::KEY, bucket::LEASE, bucket::META].into_iter().all(exists) {
-            return Err(BackupError::NotABackup { path });
+            return Err(Problem::NotABackup);
         }
         let meta = self.reader.pairs(bucket::META)?;
         let version = meta.get(field::STORAGE_VERSION).map(printable).unwrap_or_default();
         if !STORAGE_VERSIONS.contains(&version.as_str()) {
-            let what = format!("etcd's storage version {version}");
-            return Err(BackupError::Unsupported { path, what });
+            return Err(Problem::Unsupported(format!("etcd's storage version {version}")));
         }
         Ok(meta)
     }
 
     /// Returns the users and roles. An unknown value is an error, because ignoring it could expose
     /// the keys to every client.
-    fn auth(&mut self) -> Result<View, BackupError> {
-        let invalid = |what| BackupError::content(self.path, format!("{what} is invalid"));
+    fn auth(&mut self) -> Result<View, Problem> {
+        let invalid = |what| Problem::content(format!("{what} is invalid"));
         let fields = self.reader.pairs(bucket::AUTH)?;
         let is_enabled = match fields.get(field::AUTH_ENABLED).map(Bytes::as_ref) {
             None | Some([0]) => false,
@@ -107,22 +87,19 @@ impl<R: Read + Seek> Database<'_, R> {
             records.roles.push(role.ok_or_else(|| invalid("a role"))?);
             Ok(())
         })?;
-        View::import(records).map_err(|error| BackupError::content(self.path, error.to_string()))
+        View::import(records).map_err(Problem::content)
     }
 
     /// Rejects the buckets of a later quorate. Skipping them would lose their data.
-    fn check_unread(&self) -> Result<(), BackupError> {
+    fn check_unread(&self) -> Result<(), Problem> {
         let unknown =
             self.reader.unread().find(|name| name.starts_with(bucket::QUORATE.as_bytes()));
         let Some(name) = unknown.map(printable) else { return Ok(()) };
-        Err(BackupError::Unsupported {
-            path: self.path.to_owned(),
-            what: format!("the bucket {name}"),
-        })
+        Err(Problem::Unsupported(format!("the bucket {name}")))
     }
 
     /// Returns the program that wrote the file, and its cluster if that program is quorate.
-    fn source(&mut self) -> Result<(String, Option<BackupInfo>), BackupError> {
+    fn source(&mut self) -> Result<(String, Option<BackupInfo>), Problem> {
         // Only etcd stores members. It retains the source of a file that it was restored from.
         let is_ours = self.reader.pairs(bucket::MEMBERS)?.is_empty();
         let source = self.reader.pairs(bucket::QUORATE)?.remove(field::SOURCE);
@@ -132,15 +109,13 @@ impl<R: Read + Seek> Database<'_, R> {
             return Ok((name.unwrap_or_else(|| "etcd".into()), None));
         };
         let Source { written_by, cluster, member, members, term, index } =
-            Source::decode(source)
-                .map_err(|_| BackupError::content(self.path, "the metadata is invalid"))?;
+            Source::decode(source).map_err(|_| Problem::content("the metadata is invalid"))?;
         let point = EntryId::new(Term::new(term), Index::new(index));
         Ok((written_by, Some(BackupInfo { cluster, member, members, point })))
     }
 
-    fn store(&mut self, meta: &BTreeMap<Bytes, Bytes>) -> Result<Store, BackupError> {
-        let invalid = |what| BackupError::content(self.path, format!("{what} is invalid"));
-        let rejected = |error: ImportError| BackupError::content(self.path, error.to_string());
+    fn store(&mut self, meta: &BTreeMap<Bytes, Bytes>) -> Result<Store, Problem> {
+        let invalid = |what| Problem::content(format!("{what} is invalid"));
         // An unfinished compaction is in effect, because it has already removed some versions.
         let mut compacted = -1;
         for value in field::COMPACTIONS.into_iter().filter_map(|key| meta.get(key)) {
@@ -164,9 +139,9 @@ impl<R: Read + Seek> Database<'_, R> {
                 return Ok(());
             }
             let pair = KeyValue::decode(value).map_err(|_| invalid("a key-value pair"))?;
-            import.add(&Record { revision, sub, is_tombstone, pair }).map_err(rejected)
+            import.add(&Record { revision, sub, is_tombstone, pair }).map_err(Problem::content)
         })?;
-        let (store, detached) = import.finish().map_err(rejected)?;
+        let (store, detached) = import.finish().map_err(Problem::content)?;
         if is_bumped {
             let text = "HashKV differs from etcd's, which includes an empty record from an earlier \
                         --bump-revision; no key is affected";
@@ -181,7 +156,7 @@ impl<R: Read + Seek> Database<'_, R> {
         Ok(store)
     }
 
-    fn topics(&mut self) -> Result<Topics, BackupError> {
+    fn topics(&mut self) -> Result<Topics, Problem> {
         let (mut bytes, mut topics) = (Vec::new(), Topics::new());
         self.reader.for_each(bucket::TOPICS, |_, part| {
             bytes.extend_from_slice(&part);
@@ -190,10 +165,10 @@ impl<R: Read + Seek> Database<'_, R> {
         if bytes.is_empty() {
             return Ok(topics);
         }
-        let invalid = || BackupError::content(self.path, "the topics are invalid");
+        let invalid = || Problem::content("the topics are invalid");
         let mut rest = bytes.strip_prefix(&quorate_queue::MAGIC).ok_or_else(invalid)?;
         let loaded = quorate_queue::load(&mut rest);
-        topics.replace(loaded.map_err(|error| BackupError::of_content(self.path, error.into()))?);
+        topics.replace(loaded.map_err(|error| Problem::of_content(error.into()))?);
         if rest.is_empty() { Ok(topics) } else { Err(invalid()) }
     }
 }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::io::Cursor;
-use std::path::Path;
 
 use prost::Message;
 use quorate_proto::mvccpb::KeyValue;
@@ -25,7 +24,7 @@ fn export(store: &Store) -> Vec<u8> {
 }
 
 fn load(bytes: &[u8]) -> Result<Backup, String> {
-    read(Path::new("db"), Cursor::new(bytes), HashCheck::Skip).map_err(|error| error.to_string())
+    read(Cursor::new(bytes), HashCheck::Skip).map_err(|error| error.to_string())
 }
 
 fn load_rows(rows: &[Row]) -> Result<Backup, String> {
@@ -74,7 +73,7 @@ fn keys_leases_topics_and_the_source_round_trip() {
             store.advance(bump).unwrap();
         }
         let bytes = export(&store);
-        let backup = read(Path::new("db"), Cursor::new(&bytes), HashCheck::Verify).unwrap();
+        let backup = read(Cursor::new(&bytes), HashCheck::Verify).unwrap();
         let [ours, loaded] = [&store, &backup.store].map(Store::snapshot);
         assert_eq!(loaded.view().status(), ours.view().status());
         assert_eq!(loaded.view().content_hash(0), ours.view().content_hash(0));

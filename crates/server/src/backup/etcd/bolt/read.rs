@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::io::{Read, Seek, SeekFrom};
 use std::ops::RangeInclusive;
-use std::path::Path;
 
 use bytes::{Buf, Bytes};
 
@@ -14,15 +13,13 @@ use super::{
     BRANCH, BUCKET, BUCKET_BYTES, ELEMENT_BYTES, HEADER_BYTES, LEAF, MAGIC, META_BYTES, PLAIN,
     VERSION, checksum,
 };
-use crate::backup::BackupError;
+use crate::backup::error::Problem;
 
 /// The accepted page sizes. bbolt uses the page size of the system that created the file.
 const PAGE_BYTES: RangeInclusive<usize> = 512..=1 << 24;
 
 /// An open database, in which each bucket can be read once.
-pub(crate) struct Reader<'a, R> {
-    /// The name of the file in errors.
-    path: &'a Path,
+pub(crate) struct Reader<R> {
     file: R,
     /// The offset of the last page that was read.
     offset: u64,
@@ -45,18 +42,18 @@ enum Element {
     Pair(Bytes, Bytes),
 }
 
-impl<'a, R: Read + Seek> Reader<'a, R> {
+impl<R: Read + Seek> Reader<R> {
     /// Opens the database in the first `bytes` bytes of `file`.
-    pub(crate) fn open(path: &'a Path, file: R, bytes: u64) -> Result<Self, BackupError> {
+    pub(crate) fn open(file: R, bytes: u64) -> Result<Self, Problem> {
         let (is_read, buckets) = Default::default();
-        let mut reader = Self { path, file, offset: 0, page_bytes: 0, is_read, buckets };
+        let mut reader = Self { file, offset: 0, page_bytes: 0, is_read, buckets };
         // Both meta pages must be valid. The other one might silently lack the latest writes.
         let first = reader.read_meta(0, bytes)?;
         let second = reader.read_meta(first.page_bytes as u64, bytes)?;
         let meta = if first.transaction < second.transaction { second } else { first };
         let pages = usize::try_from(meta.pages).ok();
         let pages = pages.filter(|_| meta.pages <= bytes / meta.page_bytes as u64);
-        reader.is_read = vec![false; pages.ok_or_else(|| reader.truncated(bytes))?];
+        reader.is_read = vec![false; pages.ok_or(Problem::Truncated { bytes })?];
         reader.page_bytes = meta.page_bytes;
         let (root, mut buckets) = (reader.read_page(meta.root)?, BTreeMap::new());
         reader.walk(&root, BUCKET, |name, bucket| {
@@ -75,8 +72,8 @@ impl<'a, R: Read + Seek> Reader<'a, R> {
     pub(crate) fn for_each(
         &mut self,
         name: &str,
-        visit: impl FnMut(Bytes, Bytes) -> Result<(), BackupError>,
-    ) -> Result<(), BackupError> {
+        visit: impl FnMut(Bytes, Bytes) -> Result<(), Problem>,
+    ) -> Result<(), Problem> {
         let Some(mut bucket) = self.buckets.remove(name.as_bytes()) else { return Ok(()) };
         if bucket.len() < BUCKET_BYTES {
             return Err(self.damaged("a bucket is too short"));
@@ -89,7 +86,7 @@ impl<'a, R: Read + Seek> Reader<'a, R> {
     }
 
     /// Returns all pairs of a bucket.
-    pub(crate) fn pairs(&mut self, name: &str) -> Result<BTreeMap<Bytes, Bytes>, BackupError> {
+    pub(crate) fn pairs(&mut self, name: &str) -> Result<BTreeMap<Bytes, Bytes>, Problem> {
         let mut pairs = BTreeMap::new();
         self.for_each(name, |key, value| {
             pairs.insert(key, value);
@@ -103,8 +100,8 @@ impl<'a, R: Read + Seek> Reader<'a, R> {
         &mut self,
         root: &Bytes,
         flags: u32,
-        mut visit: impl FnMut(Bytes, Bytes) -> Result<(), BackupError>,
-    ) -> Result<(), BackupError> {
+        mut visit: impl FnMut(Bytes, Bytes) -> Result<(), Problem>,
+    ) -> Result<(), Problem> {
         let invalid = "a page has invalid elements";
         let mut stack = decode(root, flags).ok_or_else(|| self.damaged(invalid))?;
         let mut last = Bytes::new();
@@ -126,10 +123,10 @@ impl<'a, R: Read + Seek> Reader<'a, R> {
         Ok(())
     }
 
-    fn read_meta(&mut self, offset: u64, file_bytes: u64) -> Result<Meta, BackupError> {
+    fn read_meta(&mut self, offset: u64, file_bytes: u64) -> Result<Meta, Problem> {
         let length = HEADER_BYTES + META_BYTES + size_of::<u64>();
         if file_bytes < offset + length as u64 {
-            return Err(self.truncated(file_bytes));
+            return Err(Problem::Truncated { bytes: file_bytes });
         }
         let mut meta = self.read_at(offset, length)?.split_off(HEADER_BYTES);
         let expected = (MAGIC, VERSION, checksum(&meta[..META_BYTES]));
@@ -143,7 +140,7 @@ impl<'a, R: Read + Seek> Reader<'a, R> {
     }
 
     /// Reads a page with its overflow pages.
-    fn read_page(&mut self, id: u64) -> Result<Bytes, BackupError> {
+    fn read_page(&mut self, id: u64) -> Result<Bytes, Problem> {
         self.mark_read(id)?;
         let offset = id * self.page_bytes as u64;
         let page = self.read_at(offset, self.page_bytes)?;
@@ -160,7 +157,7 @@ impl<'a, R: Read + Seek> Reader<'a, R> {
         self.read_at(offset, length.ok_or_else(|| self.damaged("a page is too large"))?)
     }
 
-    fn mark_read(&mut self, id: u64) -> Result<(), BackupError> {
+    fn mark_read(&mut self, id: u64) -> Result<(), Problem> {
         let flag = usize::try_from(id).ok().and_then(|id| self.is_read.get_mut(id));
         match flag.map(|flag| std::mem::replace(flag, true)) {
             Some(false) => Ok(()),
@@ -169,21 +166,16 @@ impl<'a, R: Read + Seek> Reader<'a, R> {
         }
     }
 
-    fn read_at(&mut self, offset: u64, length: usize) -> Result<Bytes, BackupError> {
+    fn read_at(&mut self, offset: u64, length: usize) -> Result<Bytes, Problem> {
         self.offset = offset;
-        let failed = |error| BackupError::read(self.path, error);
         let mut bytes = vec![0; length];
-        self.file.seek(SeekFrom::Start(offset)).map_err(failed)?;
-        self.file.read_exact(&mut bytes).map_err(failed)?;
+        self.file.seek(SeekFrom::Start(offset))?;
+        self.file.read_exact(&mut bytes)?;
         Ok(bytes.into())
     }
 
-    fn damaged(&self, what: &str) -> BackupError {
-        BackupError::damaged(self.path, self.offset, what)
-    }
-
-    fn truncated(&self, bytes: u64) -> BackupError {
-        BackupError::Truncated { path: self.path.to_owned(), bytes }
+    fn damaged(&self, what: &str) -> Problem {
+        Problem::Damaged { offset: self.offset, what: what.to_owned() }
     }
 }
 
