@@ -334,7 +334,7 @@ fn advice(members: &[Member], servers: &[Server], took: Duration, certs: Option<
 
 /// Waits until any member stops, and returns its position and the reason.
 async fn first_to_stop(servers: &[Server]) -> (usize, Halted) {
-    let (halted, position, _) = select_all(servers.iter().map(|it| Box::pin(it.watch()))).await;
+    let (halted, position, _) = select_all(servers.iter().map(|it| Box::pin(it.stopped()))).await;
     (position, halted)
 }
 

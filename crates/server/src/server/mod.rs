@@ -2,17 +2,18 @@
 
 pub(crate) mod first_start;
 mod health;
+mod node;
 
+use std::io;
 use std::net::TcpListener as StdListener;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
-use std::{io, mem};
 
 use quorate_node::{
-    Error as NodeError, Halted, Impairment, Joined, LeadershipTransferError, LeaseConfig, Names,
-    Node, NodeConfig, Peer, SnapshotPolicy, StartError, StoredIdentity, Timing,
+    Error as NodeError, Halted, Impairment, LeadershipTransferError, LeaseConfig, Names, Node,
+    SnapshotPolicy, StartError, Timing,
 };
 use quorate_proto::etcdserverpb::Member as MemberRecord;
 use quorate_queue::Topics;
@@ -27,6 +28,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use self::first_start::{FirstStart, FirstStartError};
+use self::node::node_config;
 use crate::common::initial_cluster::{Cluster, ClusterError, InitialMember};
 use crate::common::security::Security;
 use crate::limits::budget::{ANONYMOUS_BYTES_MAX, Budget};
@@ -350,12 +352,7 @@ impl Server {
     }
 
     /// Waits until the member stops, and returns the reason.
-    pub async fn stopped(&self) -> Halted {
-        self.member.node.stopped().await
-    }
-
-    /// Returns a future like [`Self::stopped`] that does not borrow the server.
-    pub fn watch(&self) -> impl Future<Output = Halted> + Send + 'static {
+    pub fn stopped(&self) -> impl Future<Output = Halted> + Send + use<> {
         let node = self.member.node.clone();
         async move { node.stopped().await }
     }
@@ -394,93 +391,6 @@ impl Server {
             log.flush(self.stop_step_timeout).await;
         }
         halted
-    }
-}
-
-/// Returns the settings of the node, and moves the peer listeners into them.
-async fn node_config(
-    config: &mut ServerConfig,
-    names: Names,
-    memory: Memory,
-) -> Result<NodeConfig, ServerError> {
-    let Identity { cluster, member: id, founds, joined } = Identity::find(config).await?;
-    let members = config.cluster.members.iter();
-    let others = members.filter(|other| other.name != config.name && other.id != id.value());
-    let peers = others
-        .map(|other| Peer { id: NodeId::new(other.id), urls: other.peer_urls.clone() })
-        .collect();
-    Ok(NodeConfig {
-        cluster,
-        token: config.cluster.token,
-        member: id,
-        urls: config.advertise_peer_urls.clone(),
-        peers,
-        founds,
-        joined,
-        force_new_cluster: config.force_new_cluster,
-        accept_data_loss: config.accept_data_loss,
-        listeners: mem::take(&mut config.peer_listeners),
-        tls_listeners: mem::take(&mut config.peer_tls_listeners),
-        tls: config.peer_tls.clone(),
-        skip_client_san_verification: config.peer_skip_client_san_verification,
-        data_dir: config.data_dir.clone(),
-        timing: config.timing,
-        snapshots: config.snapshots,
-        lease: config.lease,
-        names,
-        buffer_bytes_max: memory.node_buffers(),
-    })
-}
-
-/// The identity of a starting member.
-struct Identity {
-    /// The id that the cluster was founded with.
-    cluster: u64,
-    member: NodeId,
-    /// True if this member is a founding member, and `--initial-cluster` matches the cluster's
-    /// original membership.
-    founds: bool,
-    joined: Option<Joined>,
-}
-
-impl Identity {
-    /// Reads the identity from the data directory. If the directory is empty, derives the identity
-    /// from the settings, or requests it from the cluster to join.
-    async fn find(config: &ServerConfig) -> Result<Self, ServerError> {
-        let Cluster { id: cluster, members, .. } = &config.cluster;
-        let initial = config.cluster.member(&config.name);
-        if let Some(StoredIdentity { cluster: owned, member }) =
-            StoredIdentity::load(&config.data_dir, (!config.joins).then_some(*cluster))?
-        {
-            let owns_directory =
-                |initial: &InitialMember| owned == *cluster && initial.id == member.value();
-            // If the directory belongs to another member of `--initial-cluster`, keep the
-            // configured id. The replica then detects the mismatch and refuses to start.
-            let member = match initial {
-                Some(initial) if members.iter().any(owns_directory) => NodeId::new(initial.id),
-                Some(_) | None => member,
-            };
-            let founds = initial.is_some_and(owns_directory);
-            return Ok(Self { cluster: owned, member, founds, joined: None });
-        }
-        let initial = config.cluster.require(&config.name)?;
-        let mut urls = quorate_node::rejoin_urls(&config.data_dir);
-        if !config.joins && urls.is_empty() {
-            let member = NodeId::new(initial.id);
-            return Ok(Self { cluster: *cluster, member, founds: true, joined: None });
-        }
-        if let Some(url) = urls.first() {
-            tracing::warn!(
-                "joining the cluster that called this member from {url}; to found a new cluster \
-                 instead, stop that cluster and empty the data directory"
-            );
-        }
-        urls.extend(members.iter().flat_map(|other| other.peer_urls.clone()));
-        let tls = config.peer_tls.as_ref();
-        let joined = Joined::find(&urls, &config.advertise_peer_urls, config.timing, tls).await;
-        let joined = joined.map_err(StartError::Join)?;
-        let (cluster, member) = (joined.cluster, joined.member);
-        Ok(Self { cluster, member, founds: false, joined: Some(joined) })
     }
 }
 
