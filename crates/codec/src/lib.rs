@@ -94,6 +94,12 @@ pub fn hash_bytes(mut hash: u64, bytes: &[u8], seeds: [u64; 3]) -> u64 {
     fold(hash ^ u64::try_from(bytes.len()).expect("a length fits"), seeds[2])
 }
 
+/// Returns the 64-bit FNV-1a hash.
+pub fn fnv1a(bytes: impl IntoIterator<Item = u8>) -> u64 {
+    let step = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+    bytes.into_iter().fold(0xcbf2_9ce4_8422_2325, step)
+}
+
 /// Hash seeds: the fractional bits of the square roots of the primes from 23 to 53, made odd.
 pub const SEEDS: [u64; 8] = [
     0xcbbb_9d5d_c105_9ed9,
@@ -109,6 +115,11 @@ pub const SEEDS: [u64; 8] = [
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn fnv1a_matches_the_reference() {
+        assert_eq!([fnv1a([]), fnv1a(*b"foobar")], [0xcbf2_9ce4_8422_2325, 0x8594_4171_f739_67e8]);
+    }
 
     #[test]
     fn varints_round_trip_and_reject_truncation() {

@@ -275,15 +275,7 @@ fn cluster_id(name: &str, mut members: Vec<NodeId>) -> u64 {
     members.sort_unstable();
     let ids = members.iter().flat_map(|id| id.value().to_be_bytes());
     // 0xff never occurs in UTF-8, so it separates the name from the ids.
-    let bytes = name.bytes().chain([0xff]).chain(ids);
-    fnv(bytes)
-}
-
-/// Returns the 64-bit FNV-1a hash.
-pub(crate) fn fnv(bytes: impl Iterator<Item = u8>) -> u64 {
-    const BASIS: u64 = 0xcbf2_9ce4_8422_2325;
-    const PRIME: u64 = 0x0000_0100_0000_01b3;
-    bytes.fold(BASIS, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(PRIME))
+    quorate_codec::fnv1a(name.bytes().chain([0xff]).chain(ids))
 }
 
 #[cfg(test)]

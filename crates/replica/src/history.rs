@@ -224,10 +224,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
 
 /// Mixes numbers into an id with 64-bit FNV-1a. The id is random if one of the numbers is.
 pub(crate) fn derive_id(numbers: impl IntoIterator<Item = u64>) -> NonZeroU64 {
-    let bytes = numbers.into_iter().flat_map(u64::to_le_bytes);
-    let hash = bytes.fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
-    });
+    let hash = quorate_codec::fnv1a(numbers.into_iter().flat_map(u64::to_le_bytes));
     NonZeroU64::new(hash).unwrap_or(NonZeroU64::MIN)
 }
 

@@ -18,8 +18,7 @@ pub(crate) fn file(bytes: &mut [u8]) -> Option<()> {
 
 /// Repairs a meta page of etcd's database, whose checksum is FNV-1a.
 pub(crate) fn meta_page(page: &mut [u8]) -> Option<()> {
-    let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
-    let sum = page.get(16..72)?.iter().fold(0xcbf2_9ce4_8422_2325, step);
+    let sum = quorate_codec::fnv1a(page.get(16..72)?.iter().copied());
     replace(page, 72, sum.to_le_bytes())
 }
 

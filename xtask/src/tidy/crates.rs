@@ -18,13 +18,13 @@ const ARROWS: [(&str, &[&str]); 21] = [
     ("tls", &[]),
     ("proto", &[]),
     ("wire", &["raft", "log", "replica", "proto"]),
-    ("node", &["raft", "log", "replica", "wire", "proto", "tls"]),
+    ("node", &["codec", "raft", "log", "replica", "wire", "proto", "tls"]),
     ("command", &[]),
     (
         "server",
         &[
-            "raft", "log", "replica", "node", "store", "queue", "auth", "state", "tls", "proto",
-            "command",
+            "codec", "raft", "log", "replica", "node", "store", "queue", "auth", "state", "tls",
+            "proto", "command",
         ],
     ),
     ("client", &["proto", "tls"]),

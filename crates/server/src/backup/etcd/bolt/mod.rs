@@ -44,9 +44,3 @@ const BUCKET: u32 = 1;
 pub(crate) fn is_database(head: &[u8]) -> bool {
     head.get(HEADER_BYTES..).is_some_and(|meta| meta.starts_with(&MAGIC.to_le_bytes()))
 }
-
-/// Returns the 64-bit FNV-1a hash.
-fn checksum(bytes: &[u8]) -> u64 {
-    let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, step)
-}

@@ -8,10 +8,11 @@ use std::io::{Read, Seek, SeekFrom};
 use std::ops::RangeInclusive;
 
 use bytes::{Buf, Bytes};
+use quorate_codec::fnv1a;
 
 use super::{
     BRANCH, BUCKET, BUCKET_BYTES, ELEMENT_BYTES, HEADER_BYTES, LEAF, MAGIC, META_BYTES, PLAIN,
-    VERSION, checksum,
+    VERSION,
 };
 use crate::backup::error::Problem;
 
@@ -129,7 +130,7 @@ impl<R: Read + Seek> Reader<R> {
             return Err(Problem::Truncated { bytes: file_bytes });
         }
         let mut meta = self.read_at(offset, length)?.split_off(HEADER_BYTES);
-        let expected = (MAGIC, VERSION, checksum(&meta[..META_BYTES]));
+        let expected = (MAGIC, VERSION, fnv1a(meta[..META_BYTES].iter().copied()));
         let [magic, version, page_bytes, _] = [(); 4].map(|()| meta.get_u32_le());
         let [root, _, _, pages, transaction, sum] = [(); 6].map(|()| meta.get_u64_le());
         let page_bytes = page_bytes as usize;

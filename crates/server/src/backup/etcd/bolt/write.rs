@@ -8,10 +8,10 @@ use std::io::{self, Write};
 use std::mem::take;
 
 use bytes::BufMut;
+use quorate_codec::fnv1a;
 
 use super::{
     BRANCH, BUCKET, ELEMENT_BYTES, FREE_LIST, HEADER_BYTES, LEAF, MAGIC, META, PLAIN, VERSION,
-    checksum,
 };
 
 const PAGE_BYTES: usize = 4096;
@@ -60,7 +60,7 @@ impl<W: Write> Writer<W> {
             for number in [layout.root, 0, FREE_LIST_PAGE, layout.pages, transaction] {
                 meta.put_u64_le(number);
             }
-            meta.put_u64_le(checksum(&meta));
+            meta.put_u64_le(fnv1a(meta.iter().copied()));
             writer.write_page(META, &[], &meta)?;
         }
         writer.write_page(FREE_LIST, &[], &[])?;
