@@ -1,7 +1,6 @@
 //! Clients that manage users, roles and alarms, and that act as one of those users.
 //!
-//! The requests ignore the current permissions, so many must be denied. The [`Model`] predicts
-//! each denial.
+//! Requests often lack a permission. The [`Model`] predicts each denial.
 
 mod model;
 
