@@ -163,7 +163,6 @@ impl Default for ServerState {
 impl Data {
     fn execute(&mut self, operation: Operation, term: Term, reply_mode: ReplyMode) -> Reply {
         let Self { store, topics, attributes, .. } = self;
-        store.free_step();
         Ok(match operation {
             Operation::Put(put) => Response::Put(store.put(&put, reply_mode)?),
             Operation::DeleteRange(range) => Response::DeleteRange(store.delete_range(&range)?),
@@ -226,7 +225,10 @@ impl StateMachine for ServerState {
     type Reply = Reply;
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Reply>) {
-        replies.extend(commands.iter().filter_map(|command| self.apply_entry(command)));
+        for command in commands {
+            replies.extend(self.apply_entry(command));
+            self.data.store.free_step();
+        }
     }
 
     fn is_short(&self, command: &Bytes) -> bool {

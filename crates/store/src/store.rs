@@ -273,7 +273,7 @@ impl Store {
         self.compactor.schedule(versions.floor());
     }
 
-    /// Frees a few compacted versions. A call for each write lets a compaction keep up with them.
+    /// Frees a few compacted versions. A call after each write lets a compaction keep up.
     pub fn free_step(&mut self) {
         self.compactor.step(&self.shared);
     }

@@ -245,3 +245,13 @@ fn the_usage_survives_a_restore_and_returns_to_zero() {
     apply(&mut state, &removals);
     assert_eq!(state.usage(), 0);
 }
+
+#[test]
+fn entries_free_compacted_versions_within_a_batch() {
+    let mut bodies = vec![plain(put("k", 0)); 1000];
+    bodies.push(plain(CompactionRequest { revision: 1001, physical: false }));
+    bodies.extend(vec![plain(ClearAlarm { member: 1 }); 1000]);
+    let mut state = ServerState::default();
+    state.apply(&commands(&bodies, ReplyMode::NoReply), &mut Vec::new());
+    assert_eq!(state.store().status().versions, 1);
+}

@@ -31,7 +31,6 @@ pub(crate) enum Reply {
 impl Command {
     /// Applies the command as a server does. Returns the reply if the caller requested it.
     pub(crate) fn apply(&self, store: &mut Store, reply_mode: ReplyMode) -> Option<Reply> {
-        store.free_step();
         let reply = match self {
             Self::Put(request) => Reply::Put(store.put(request, reply_mode)),
             Self::DeleteRange(request) => Reply::DeleteRange(store.delete_range(request)),
@@ -40,6 +39,7 @@ impl Command {
             Self::LeaseGrant(request) => Reply::LeaseGrant(store.grant_lease(*request)),
             Self::LeaseRevoke(request) => Reply::LeaseRevoke(store.revoke_lease(request.id)),
         };
+        store.free_step();
         (reply_mode == ReplyMode::Reply).then_some(reply)
     }
 

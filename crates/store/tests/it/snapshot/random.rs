@@ -52,7 +52,8 @@ proptest! {
             if let Step::Apply(command) = &step {
                 command.apply(&mut tidy, ReplyMode::NoReply);
                 let reply = command.apply(&mut copy, ReplyMode::Reply);
-                prop_assert_eq!(reply, command.apply(&mut original, ReplyMode::Reply), "{:?}", command);
+                let expected = command.apply(&mut original, ReplyMode::Reply);
+                prop_assert_eq!(reply, expected, "{:?}", command);
                 prop_assert_eq!(copy.state_hash(), original.state_hash());
             } else {
                 let answer = do_step(&mut original, &mut views, step.clone());
