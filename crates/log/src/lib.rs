@@ -55,7 +55,7 @@ pub use recovery::open::{Note, Recovered, identity, remove_blank};
 pub use segments::read::ReadJob;
 pub use segments::sync::{SyncJob, Synced};
 pub use snapshot::directory::{
-    FoundSnapshot, partial_snapshot, prune, prune_segments, segments, snapshots, sweep_snapshots,
+    FoundSnapshot, deltas, partial_snapshot, prune, prune_deltas, snapshots, sweep_snapshots,
 };
 pub use snapshot::download::{Received, SnapshotDownload};
 pub use snapshot::error::{SnapshotDamage, SnapshotError};

@@ -112,8 +112,8 @@ pub use quorate_raft::{
     TransferError,
 };
 pub use quorate_replica::{
-    Availability, Checkpoint, Command, EncodeSegment, EnqueueError, History, Impairment, Members,
-    OpenError, ReplyMode, SegmentReader, SnapshotPolicy, StateMachine, WriteSnapshot, sessions,
+    Availability, Checkpoint, Command, DeltaReader, EncodeDelta, EnqueueError, History, Impairment,
+    Members, OpenError, ReplyMode, SnapshotPolicy, StateMachine, WriteSnapshot, sessions,
 };
 pub use quorate_tls::{Error as TlsError, Tls, TlsConfig, Version as TlsVersion};
 pub use status::{EntryDetail, Leadership, NodeDetail, NodeStatus, PeerDetail, TimerDetail};

@@ -10,9 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_log::RealDisk;
 use quorate_raft::{Membership, NodeId};
-use quorate_replica::{
-    Availability, ConnectionClass, HistoryId, Impairment, Segments, StateMachine,
-};
+use quorate_replica::{Availability, ConnectionClass, Deltas, HistoryId, Impairment, StateMachine};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::builder::NodeBuilder;
@@ -522,14 +520,14 @@ where
         self.inner.inbox.push(Event::TakeSnapshot);
     }
 
-    /// Returns the segments of the newest checkpoint, for example to copy them into a backup.
+    /// Returns the deltas of the newest checkpoint, for example to copy them into a backup.
     ///
     /// # Errors
     /// Fails if the node stops.
-    pub async fn segments(&self) -> Result<Segments<RealDisk>, Error> {
-        let (waiter, segments) = oneshot::channel();
-        self.inner.inbox.push(Event::Segments(waiter));
-        segments.await.map_err(|_| Error::Stopped)
+    pub async fn deltas(&self) -> Result<Deltas<RealDisk>, Error> {
+        let (waiter, deltas) = oneshot::channel();
+        self.inner.inbox.push(Event::Deltas(waiter));
+        deltas.await.map_err(|_| Error::Stopped)
     }
 
     /// Returns the metrics of the node, without waiting for the driver thread.

@@ -291,7 +291,7 @@ impl NodeDetail {
             durable_index: status.durable_index.value(),
             commit_index: status.commit_index.value(),
             applied_index: replica.applied().index.value(),
-            snapshot_index: replica.snapshot_point().index.value(),
+            snapshot_index: replica.last_included().index.value(),
             member_kind: status.member_kind,
             election_timer: timer,
             peers: peers.collect(),

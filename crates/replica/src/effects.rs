@@ -153,14 +153,14 @@ pub enum Notice {
     /// A snapshot was taken.
     Taken {
         /// The last entry included in the snapshot.
-        point: EntryId,
-        /// The size of the snapshot with all its segments.
+        last_included: EntryId,
+        /// The size of the snapshot with all its deltas.
         bytes: u64,
         /// The size of the new files.
         written: u64,
     },
-    /// A segment was damaged or missing, so the whole state was written again from memory.
-    SegmentReplaced {
+    /// A delta was damaged or missing, so the whole state was written again from memory.
+    DeltaReplaced {
         /// The damage.
         error: SnapshotError,
     },
@@ -172,7 +172,7 @@ pub enum Notice {
     /// A peer's snapshot was installed.
     Installed {
         /// The last entry included in the snapshot.
-        point: EntryId,
+        last_included: EntryId,
     },
     /// A snapshot transfer from a peer failed.
     NotReceived {
@@ -182,7 +182,7 @@ pub enum Notice {
     /// A partly received snapshot was discarded, and the transfer restarted with a newer one.
     StartedOver {
         /// The last entry included in the discarded snapshot.
-        point: EntryId,
+        last_included: EntryId,
         /// The number of bytes that had been received.
         received: u64,
         /// The size of the complete file.
@@ -191,12 +191,12 @@ pub enum Notice {
     /// A peer's snapshot has an unsupported format.
     NotUnderstood {
         /// The last entry included in the snapshot.
-        point: EntryId,
+        last_included: EntryId,
     },
     /// The state machine failed to restore a peer's snapshot.
     NotRestored {
         /// The last entry included in the snapshot.
-        point: EntryId,
+        last_included: EntryId,
         /// The state machine's error.
         error: io::Error,
     },
@@ -250,7 +250,7 @@ impl Notice {
             | Self::Rejoining { .. }
             | Self::OtherHistory { .. }
             | Self::Replaced { .. }
-            | Self::SegmentReplaced { .. }
+            | Self::DeltaReplaced { .. }
             | Self::NotTaken { .. }
             | Self::NotReceived { .. }
             | Self::StartedOver { .. }
@@ -316,24 +316,24 @@ impl fmt::Display for Notice {
                  the log to it again",
                 member.value()
             ),
-            Self::Taken { point, bytes, written } => {
+            Self::Taken { last_included, bytes, written } => {
                 write!(
                     f,
-                    "took a snapshot of all entries up to {point} ({bytes} bytes, {written} new)"
+                    "took a snapshot of all entries up to {last_included} ({bytes} bytes, \
+                     {written} new)"
                 )
             }
-            Self::SegmentReplaced { error } => write!(
-                f,
-                "a new snapshot has replaced an unusable segment; check the disk ({error})"
-            ),
+            Self::DeltaReplaced { error } => {
+                write!(f, "a new snapshot has replaced an unusable delta; check the disk ({error})")
+            }
             Self::NotTaken { error } => {
                 write!(
                     f,
                     "cannot write a snapshot, so the log grows until the next attempt: {error}"
                 )
             }
-            Self::Installed { point } => {
-                write!(f, "installed a peer's snapshot of all entries up to {point}")
+            Self::Installed { last_included } => {
+                write!(f, "installed a peer's snapshot of all entries up to {last_included}")
             }
             Self::NotReceived { error: error @ SnapshotError::Damaged { .. } } => write!(
                 f,
@@ -343,20 +343,23 @@ impl fmt::Display for Notice {
             Self::NotReceived { error } => {
                 write!(f, "failed to receive a peer's snapshot and will retry: {error}")
             }
-            Self::StartedOver { point, received, file_bytes } => write!(
+            Self::StartedOver { last_included, received, file_bytes } => write!(
                 f,
                 "snapshot transfer restarted after {received} of {file_bytes} bytes: the snapshot \
-                 up to {point} or the entries after it are no longer available. If this repeats, \
-                 writes arrive faster than this member can receive them; use a faster connection \
-                 or disk"
+                 up to {last_included} or the entries after it are no longer available. If \
+                 this repeats, writes arrive faster than this member can receive them; use a \
+                 faster connection or disk"
             ),
-            Self::NotUnderstood { point } => write!(
+            Self::NotUnderstood { last_included } => write!(
                 f,
-                "a peer's snapshot of the entries up to {point} has an unsupported format; run the \
-                 same version as the other members"
+                "a peer's snapshot of the entries up to {last_included} has an unsupported \
+                 format; run the same version as the other members"
             ),
-            Self::NotRestored { point, error } => {
-                write!(f, "cannot restore a peer's snapshot of the entries up to {point}: {error}")
+            Self::NotRestored { last_included, error } => {
+                write!(
+                    f,
+                    "cannot restore a peer's snapshot of the entries up to {last_included}: {error}"
+                )
             }
             Self::SnapshotDamaged { error } => {
                 if let SnapshotError::Damaged { file, offset, what, .. } = error {

@@ -140,13 +140,12 @@ pub use replica::reads::BoundedRead;
 pub use snapshot::SnapshotPolicy;
 pub use snapshot::fetch::assembly::{Assembly, Fetched};
 pub use snapshot::job::{SnapshotDone, SnapshotJob};
-pub use snapshot::stored::{Segments, StoredCheckpoint};
+pub use snapshot::stored::{Deltas, StoredCheckpoint};
 pub use snapshot::write::{CheckpointWrite, Written};
 pub use startup::bootstrap;
 pub use startup::fork::Fork;
 pub use startup::lost_entries::members_before_loss;
 pub use startup::survivor::{Precedence, Survivor};
 pub use state_machine::{
-    Checkpoint, Command, EncodeSegment, History, ReplyMode, SegmentReader, StateMachine,
-    WriteSnapshot,
+    Checkpoint, Command, DeltaReader, EncodeDelta, History, ReplyMode, StateMachine, WriteSnapshot,
 };

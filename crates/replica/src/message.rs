@@ -78,9 +78,9 @@ pub enum Body {
     /// A request for a part of a snapshot. The message's term is ignored.
     SnapshotRequest {
         /// The last entry of the partly received snapshot, or zero to request any snapshot.
-        point: EntryId,
-        /// The number of one of the snapshot's segments, from 1, or 0 for the snapshot file.
-        segment: u32,
+        last_included: EntryId,
+        /// The number of one of the snapshot's deltas, from 1, or 0 for the snapshot file.
+        delta: u32,
         /// The offset of the requested part.
         offset: u64,
     },
@@ -104,9 +104,9 @@ pub enum Body {
 #[derive(Clone, Debug)]
 pub struct SnapshotChunk {
     /// The last entry included in the snapshot.
-    pub point: EntryId,
-    /// The number of one of the snapshot's segments, from 1, or 0 for the snapshot file.
-    pub segment: u32,
+    pub last_included: EntryId,
+    /// The number of one of the snapshot's deltas, from 1, or 0 for the snapshot file.
+    pub delta: u32,
     /// The size of the complete file, or 0 in [`Self::DAMAGED`].
     pub file_bytes: u64,
     /// The offset of this part in the file.
@@ -117,8 +117,13 @@ pub struct SnapshotChunk {
 
 impl SnapshotChunk {
     /// The response of a sender whose copy of the requested snapshot is damaged.
-    pub const DAMAGED: Self =
-        Self { point: EntryId::ZERO, segment: 0, file_bytes: 0, offset: 0, bytes: Bytes::new() };
+    pub const DAMAGED: Self = Self {
+        last_included: EntryId::ZERO,
+        delta: 0,
+        file_bytes: 0,
+        offset: 0,
+        bytes: Bytes::new(),
+    };
 }
 
 /// AppendEntries with its payload.

@@ -71,8 +71,8 @@ pub trait StateMachine {
         false
     }
 
-    /// Captures the state for an incremental checkpoint. The durable segments end at revision
-    /// `stored`, which is 0 without segments.
+    /// Captures the state for an incremental checkpoint. The durable deltas end at revision
+    /// `stored`, which is 0 without deltas.
     ///
     /// The default implementation writes the whole state with [`Self::snapshot`]. To write only the
     /// changes, implement this method and [`Self::restore_checkpoint`]
@@ -81,52 +81,51 @@ pub trait StateMachine {
         Checkpoint { head: self.snapshot(), history: None }
     }
 
-    /// Replaces the whole state with a checkpoint. `segments` cover all revisions, oldest first.
-    /// They may come from different members, and may overlap. Without segments, `head` is the
+    /// Replaces the whole state with a checkpoint. `deltas` cover all revisions, oldest first.
+    /// They may come from different members, and may overlap. Without deltas, `head` is the
     /// output of [`Self::snapshot`].
     ///
     /// # Errors
     /// Fails like [`Self::restore`].
     fn restore_checkpoint(
         &mut self,
-        segments: Vec<SegmentReader>,
+        deltas: Vec<DeltaReader>,
         head: &mut dyn Read,
     ) -> io::Result<()> {
-        if !segments.is_empty() {
-            let reason = "the snapshot has segments, but the state machine cannot restore them";
+        if !deltas.is_empty() {
+            let reason = "the snapshot has deltas, but the state machine cannot restore them";
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
         self.restore(head)
     }
 }
 
-/// The bytes of a segment: the changes in a range of revisions.
-pub type SegmentReader = Box<dyn Read + Send>;
+/// The bytes of a delta: the changes in a range of revisions.
+pub type DeltaReader = Box<dyn Read + Send>;
 
-/// A function that returns one segment with the given segments and all changes after the given
-/// revision. The segments end at that revision. Revision 0 requests the whole history.
-pub type EncodeSegment =
-    Box<dyn FnOnce(Vec<SegmentReader>, u64) -> io::Result<SegmentReader> + Send>;
+/// A function that returns one delta with the given deltas and all changes after the given
+/// revision. The deltas end at that revision. Revision 0 requests the whole history.
+pub type EncodeDelta = Box<dyn FnOnce(Vec<DeltaReader>, u64) -> io::Result<DeltaReader> + Send>;
 
 /// A captured state, which is written in the background.
 pub struct Checkpoint {
     /// The part of the state that every checkpoint writes in full.
     pub head: WriteSnapshot,
-    /// The part of the state that is stored in segments.
+    /// The part of the state that is stored in deltas.
     pub history: Option<History>,
 }
 
-/// The part of a captured state that is stored in segments.
+/// The part of a captured state that is stored in deltas.
 pub struct History {
     /// A positive number that grows with each change to this part. It must be equal on all members
     /// at the same log index.
     pub revision: u64,
-    /// The approximate size of the whole history as one segment.
+    /// The approximate size of the whole history as one delta.
     pub bytes: u64,
     /// True if the changes after the stored revision are known. Otherwise all is written again.
     pub can_continue: bool,
-    /// The encoder of the next segment.
-    pub encode: EncodeSegment,
+    /// The encoder of the next delta.
+    pub encode: EncodeDelta,
 }
 
 impl fmt::Debug for Checkpoint {

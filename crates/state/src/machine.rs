@@ -12,7 +12,7 @@ use quorate_queue::Topics;
 use quorate_raft::Term;
 use quorate_replica::sessions::{Limits, SessionTable};
 use quorate_replica::{
-    Checkpoint, Command, History, ReplyMode, SegmentReader, StateMachine, WriteSnapshot,
+    Checkpoint, Command, DeltaReader, History, ReplyMode, StateMachine, WriteSnapshot,
 };
 use quorate_store::Store;
 
@@ -251,7 +251,7 @@ impl StateMachine for ServerState {
             revision: store.view().revision().cast_unsigned(),
             bytes: store.bytes_estimate(),
             can_continue: store.can_continue(stored.cast_signed()),
-            encode: Box::new(|earlier, stored| store.into_segment(earlier, stored.cast_signed())),
+            encode: Box::new(|earlier, stored| store.into_delta(earlier, stored.cast_signed())),
         };
         let head = self.capture(Box::new(move |out| out.write_all(&keys)));
         Checkpoint { head, history: Some(history) }
@@ -263,11 +263,11 @@ impl StateMachine for ServerState {
 
     fn restore_checkpoint(
         &mut self,
-        segments: Vec<SegmentReader>,
+        deltas: Vec<DeltaReader>,
         head: &mut dyn Read,
     ) -> io::Result<()> {
         let sessions = SessionTable::read(head, self.sessions.limits())?;
-        let loaded = snapshot::read(head, segments, self.load_store)?;
+        let loaded = snapshot::read(head, deltas, self.load_store)?;
         let data = &mut self.data;
         // No reader may see the new keys with the old permissions.
         data.auth.replace(loaded.auth);

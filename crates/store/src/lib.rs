@@ -54,7 +54,7 @@ pub use ops::txn::{is_read_only, is_short_txn};
 pub use ops::work_limit::CommandLimits;
 pub use quorate_codec::ReplyMode;
 pub use snapshot::{
-    Batch, Decoder, Import, ImportError, Loaded, RestoreError, Segment, Snapshot, load,
+    Batch, Decoder, Delta, Import, ImportError, Loaded, RestoreError, Snapshot, load,
 };
 pub use store::{AdvanceError, Store};
 pub use view::{Reader, View};

@@ -22,7 +22,7 @@ use crate::ops::work_limit::WorkLimit;
 use crate::ops::write::{
     Change, check_ignore_flags, check_lease, delete_range, maybe_end_unused, put, revoke,
 };
-use crate::snapshot::{self, Loaded, Segment};
+use crate::snapshot::{self, Delta, Loaded};
 use crate::{CommandLimits, Error, Reader, ReplyMode, RestoreError, Snapshot, WatchLimits};
 
 /// The state machine. One thread applies the log to it, and other threads use a
@@ -230,21 +230,21 @@ impl Store {
     /// Fails if `input` fails, or if the snapshot is truncated, damaged or in an unknown format.
     /// The store is then unchanged.
     pub fn restore(&mut self, input: &mut dyn Read) -> Result<(), RestoreError> {
-        self.restore_segments(Vec::new(), input)
+        self.restore_deltas(Vec::new(), input)
     }
 
-    /// Replaces the whole state like [`restore`](Self::restore), from `segments` and the `last`
-    /// segment. To decode the segments in parallel, use [`load`](crate::load).
+    /// Replaces the whole state like [`restore`](Self::restore), from `deltas` and the `last`
+    /// delta. To decode the deltas in parallel, use [`load`](crate::load).
     ///
     /// # Errors
     /// Fails like [`load`](crate::load). The store is then unchanged.
-    pub fn restore_segments(
+    pub fn restore_deltas(
         &mut self,
-        segments: Vec<Box<dyn Read + Send>>,
+        deltas: Vec<Box<dyn Read + Send>>,
         last: &mut dyn Read,
     ) -> Result<(), RestoreError> {
-        let segments = segments.into_iter().map(Segment::open).collect::<Result<_, _>>()?;
-        self.replace(snapshot::load(segments, last)?);
+        let deltas = deltas.into_iter().map(Delta::open).collect::<Result<_, _>>()?;
+        self.replace(snapshot::load(deltas, last)?);
         Ok(())
     }
 
@@ -256,8 +256,8 @@ impl Store {
         self.retain_tombstones(stored);
     }
 
-    /// Creates the snapshot for a checkpoint whose durable segments end at revision `stored`, which
-    /// is 0 without segments. From now on, the store retains the tombstones that later segments
+    /// Creates the snapshot for a checkpoint whose durable deltas end at revision `stored`, which
+    /// is 0 without deltas. From now on, the store retains the tombstones that later deltas
     /// need.
     pub fn checkpoint(&mut self, stored: i64) -> Snapshot {
         let snapshot = self.snapshot();

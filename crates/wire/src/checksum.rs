@@ -238,8 +238,19 @@ impl Checked for wire::ForwardRequest {
             }
             Some(forward_request::Body::ReadIndex(ticket)) => sum.numbers([4, *ticket]),
             Some(forward_request::Body::Snapshot(request)) => {
-                let wire::SnapshotRequest { point_index, point_term, offset, segment } = request;
-                sum.numbers([5, *point_index, *point_term, *offset, u64::from(*segment)])
+                let wire::SnapshotRequest {
+                    last_included_index,
+                    last_included_term,
+                    offset,
+                    delta,
+                } = request;
+                sum.numbers([
+                    5,
+                    *last_included_index,
+                    *last_included_term,
+                    *offset,
+                    u64::from(*delta),
+                ])
             }
         };
         sum.finish(*history)
@@ -264,20 +275,20 @@ impl Checked for wire::ForwardResponse {
             }
             Some(forward_response::Body::Snapshot(chunk)) => {
                 let wire::SnapshotChunk {
-                    point_index,
-                    point_term,
+                    last_included_index,
+                    last_included_term,
                     file_bytes,
                     offset,
                     bytes,
-                    segment,
+                    delta,
                 } = chunk;
                 sum.numbers([
                     6,
-                    *point_index,
-                    *point_term,
+                    *last_included_index,
+                    *last_included_term,
                     *file_bytes,
                     *offset,
-                    u64::from(*segment),
+                    u64::from(*delta),
                 ])
                 .bytes(bytes)
             }

@@ -165,9 +165,12 @@ impl Incoming for wire::ForwardRequest {
                     Body::Raft(Message::ReadIndex { ticket: ReadTicket(ticket) })
                 }
                 forward_request::Body::Snapshot(request) => Body::SnapshotRequest {
-                    point: entry_id(request.point_term, request.point_index),
+                    last_included: entry_id(
+                        request.last_included_term,
+                        request.last_included_index,
+                    ),
                     offset: request.offset,
-                    segment: request.segment,
+                    delta: request.delta,
                 },
             })
         });
@@ -197,10 +200,10 @@ impl Incoming for wire::ForwardResponse {
                     Body::Lag { lag: Duration::from_nanos(nanoseconds), wants_reply }
                 }
                 forward_response::Body::Snapshot(chunk) => Body::SnapshotChunk(SnapshotChunk {
-                    point: entry_id(chunk.point_term, chunk.point_index),
+                    last_included: entry_id(chunk.last_included_term, chunk.last_included_index),
                     file_bytes: chunk.file_bytes,
                     offset: chunk.offset,
-                    segment: chunk.segment,
+                    delta: chunk.delta,
                     bytes: chunk.bytes,
                 }),
             })

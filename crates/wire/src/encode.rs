@@ -103,13 +103,13 @@ fn encode_body(term: u64, body: Body) -> Outgoing {
             term,
             forward_response::Body::Lag(wire::Lag { nanoseconds: nanoseconds(lag), wants_reply }),
         ),
-        Body::SnapshotRequest { point, segment, offset } => forward_request(
+        Body::SnapshotRequest { last_included, delta, offset } => forward_request(
             term,
             forward_request::Body::Snapshot(wire::SnapshotRequest {
-                point_index: point.index.value(),
-                point_term: point.term.value(),
+                last_included_index: last_included.index.value(),
+                last_included_term: last_included.term.value(),
                 offset,
-                segment,
+                delta,
             }),
         ),
         Body::Digest { index, digest } => append_reply(
@@ -119,11 +119,11 @@ fn encode_body(term: u64, body: Body) -> Outgoing {
         Body::SnapshotChunk(chunk) => forward_reply(
             term,
             forward_response::Body::Snapshot(wire::SnapshotChunk {
-                point_index: chunk.point.index.value(),
-                point_term: chunk.point.term.value(),
+                last_included_index: chunk.last_included.index.value(),
+                last_included_term: chunk.last_included.term.value(),
                 file_bytes: chunk.file_bytes,
                 offset: chunk.offset,
-                segment: chunk.segment,
+                delta: chunk.delta,
                 bytes: chunk.bytes,
             }),
         ),

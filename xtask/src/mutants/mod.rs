@@ -1,7 +1,7 @@
 //! `cargo xtask mutants`: plants known bugs, one at a time, and checks that each is caught.
 //!
-//! Each patch in `testing/mutants/` is a bug (see its README). The patches are applied to a copy of the
-//! sources in `target/mutants`. If a mutant survives, the command fails.
+//! Each patch in `testing/mutants/` is a bug (see its README). The patches are applied to a copy of
+//! the sources in `target/mutants`. If a mutant survives, the command fails.
 //!
 //! The patches that change only function bodies share one build of the simulator, or of a package's
 //! tests. Each other patch has its own build.

@@ -124,8 +124,8 @@ pub(crate) fn load(folder: &Path) -> anyhow::Result<(Vec<Mutant>, Vec<anyhow::Er
         match text.and_then(|text| parse(&name, &text)) {
             Ok(mutant) => mutants.push(mutant),
             Err(error) => errors.push(error.context(format!(
-                "the header of testing/mutants/{name}.patch is invalid; see testing/mutants/README.md for \
-                 the format"
+                "the header of testing/mutants/{name}.patch is invalid; see \
+                 testing/mutants/README.md for the format"
             ))),
         }
     }

@@ -16,7 +16,7 @@ pub struct FoundSnapshot<D: Disk> {
     /// The file name.
     pub name: String,
     /// The last entry that the snapshot covers, according to the file name.
-    pub point: EntryId,
+    pub last_included: EntryId,
     /// The open file, or the reason why it is unusable. Unusable files are not removed.
     pub file: Result<SnapshotFile<D>, SnapshotError>,
 }
@@ -35,9 +35,9 @@ pub fn snapshots<D: Disk>(disk: &D, identity: Identity) -> io::Result<Vec<FoundS
     }
     // The process that renamed a file may have exited before it synced the directory.
     disk.sync_dir().map_err(|error| in_directory(disk, error))?;
-    let found = |(FileId { point, .. }, _, name): (FileId, NameKind, String)| {
+    let found = |(FileId { last_included, .. }, _, name): (FileId, NameKind, String)| {
         let file = SnapshotFile::open(disk, identity, &name);
-        FoundSnapshot { name, point, file }
+        FoundSnapshot { name, last_included, file }
     };
     Ok(names.into_iter().rev().map(found).collect())
 }
@@ -52,36 +52,36 @@ pub fn snapshots<D: Disk>(disk: &D, identity: Identity) -> io::Result<Vec<FoundS
 pub fn prune<D: Disk>(disk: &D, keep: EntryId) -> io::Result<()> {
     let mut names = names(disk)?;
     names.retain(|(id, kind, _)| *kind == NameKind::Complete && id.after.is_none());
-    if names.last().is_some_and(|(newest, ..)| sort_key(newest.point) < sort_key(keep)) {
+    if names.last().is_some_and(|(newest, ..)| sort_key(newest.last_included) < sort_key(keep)) {
         let directory = disk.path_of("");
         let what = format!(
             "{directory} has no snapshot at or after entry {keep}, so the older ones are kept"
         );
         return Err(io::Error::new(io::ErrorKind::NotFound, what));
     }
-    remove_where(disk, |kind, FileId { point, after }| match kind {
-        NameKind::Complete => after.is_none() && sort_key(point) < sort_key(keep),
-        NameKind::Part | NameKind::Temporary => sort_key(point) <= sort_key(keep),
+    remove_where(disk, |kind, FileId { last_included, after }| match kind {
+        NameKind::Complete => after.is_none() && sort_key(last_included) < sort_key(keep),
+        NameKind::Part | NameKind::Temporary => sort_key(last_included) <= sort_key(keep),
     })?;
     Ok(())
 }
 
-/// Returns the ids of all complete segments, oldest first.
+/// Returns the ids of all complete deltas, oldest first.
 ///
 /// # Errors
 /// If the directory cannot be read.
-pub fn segments<D: Disk>(disk: &D) -> Result<Vec<FileId>, SnapshotError> {
+pub fn deltas<D: Disk>(disk: &D) -> Result<Vec<FileId>, SnapshotError> {
     let complete = names(disk)?.into_iter().filter(|(_, kind, _)| *kind == NameKind::Complete);
     Ok(complete.map(|(id, ..)| id).filter(|id| id.after.is_some()).collect())
 }
 
-/// Removes the complete segments for which `is_unneeded` returns true.
+/// Removes the complete deltas for which `is_unneeded` returns true.
 ///
 /// # Errors
 /// If the disk fails; some files may already be removed.
-pub fn prune_segments<D: Disk>(disk: &D, is_unneeded: impl Fn(FileId) -> bool) -> io::Result<()> {
-    let is_segment = |kind, id: FileId| kind == NameKind::Complete && id.after.is_some();
-    Ok(remove_where(disk, |kind, id| is_segment(kind, id) && is_unneeded(id))?)
+pub fn prune_deltas<D: Disk>(disk: &D, is_unneeded: impl Fn(FileId) -> bool) -> io::Result<()> {
+    let is_delta = |kind, id: FileId| kind == NameKind::Complete && id.after.is_some();
+    Ok(remove_where(disk, |kind, id| is_delta(kind, id) && is_unneeded(id))?)
 }
 
 /// Removes the temporary files of snapshot writes that a crash interrupted. Call it at startup,
@@ -102,7 +102,7 @@ pub fn partial_snapshot<D: Disk>(disk: &D) -> io::Result<Option<EntryId>> {
     let names = names(disk)?;
     let newest =
         names.into_iter().rfind(|(id, kind, _)| *kind == NameKind::Part && id.after.is_none());
-    Ok(newest.map(|(id, ..)| id.point))
+    Ok(newest.map(|(id, ..)| id.last_included))
 }
 
 /// Removes the snapshot files for which `is_unneeded` returns true, oldest first.
@@ -131,7 +131,7 @@ fn names<D: Disk>(disk: &D) -> Result<Vec<(FileId, NameKind, String)>, SnapshotE
     let names = disk.list().map_err(|error| in_directory(disk, error))?;
     let parse = |name: String| parse_name(&name).map(|(kind, id)| (id, kind, name));
     let mut names: Vec<_> = names.into_iter().filter_map(parse).collect();
-    names.sort_by_key(|(id, kind, _)| (sort_key(id.point), id.after, *kind));
+    names.sort_by_key(|(id, kind, _)| (sort_key(id.last_included), id.after, *kind));
     Ok(names)
 }
 

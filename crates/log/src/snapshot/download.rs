@@ -45,7 +45,7 @@ pub enum Received {
 }
 
 impl<D: Disk> SnapshotDownload<D> {
-    /// Starts or resumes the download of a snapshot or segment, whose size is `file_bytes`.
+    /// Starts or resumes the download of a snapshot or delta, whose size is `file_bytes`.
     /// Removes other partial downloads of the same kind.
     ///
     /// Existing data is verified and kept up to the last valid chunk. It is also rewritten: after a
@@ -102,8 +102,8 @@ impl<D: Disk> SnapshotDownload<D> {
 
     /// Returns the last entry that the snapshot is expected to cover.
     #[must_use]
-    pub const fn point(&self) -> EntryId {
-        self.id.point
+    pub const fn last_included(&self) -> EntryId {
+        self.id.last_included
     }
 
     /// Returns the id of the file.
@@ -149,7 +149,7 @@ impl<D: Disk> SnapshotDownload<D> {
     /// that ends at the same entry.
     ///
     /// # Errors
-    /// If the file is incomplete or damaged, if its cluster, version or point is wrong, or if the
+    /// If the file is incomplete or damaged, if its cluster, version or entry is wrong, or if the
     /// disk fails. The partial file is then removed, so the download starts over. If only the final
     /// directory sync fails, the file keeps its final name, but a crash may undo the rename.
     pub fn finish(self, identity: Identity) -> Result<SnapshotFile<D>, SnapshotError> {
@@ -196,7 +196,7 @@ impl<D: Disk> SnapshotDownload<D> {
             return Err(SnapshotError::damaged(&self.path, self.received, what));
         }
         let checked = SnapshotFile::open_any(&self.disk, &self.name)?;
-        checked.check_header(identity, self.id.point)?;
+        checked.check_header(identity, self.id.last_included)?;
         checked.verify()?;
         Ok(checked)
     }
@@ -209,7 +209,7 @@ impl<D: Disk> SnapshotDownload<D> {
             return Ok(false);
         }
         let head = match Head::read(&self.file, &self.path) {
-            Ok(head) if head.header.point == self.id.point => head,
+            Ok(head) if head.header.last_included == self.id.last_included => head,
             Ok(_) => return Ok(false),
             Err(error) => return Ok(is_data_error(&error)),
         };

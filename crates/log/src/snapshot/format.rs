@@ -46,42 +46,43 @@ impl NameKind {
     }
 }
 
-/// The id of a snapshot or of a segment of a checkpoint. Both have the same file format.
+/// The id of a snapshot or of a delta of a checkpoint. Both have the same file format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileId {
     /// The last entry that the file covers.
-    pub point: EntryId,
-    /// The revision after which a segment begins, or `None` for a snapshot.
+    pub last_included: EntryId,
+    /// The revision after which a delta begins, or `None` for a snapshot.
     pub after: Option<u64>,
 }
 
 impl From<EntryId> for FileId {
-    fn from(point: EntryId) -> Self {
-        Self { point, after: None }
+    fn from(last_included: EntryId) -> Self {
+        Self { last_included, after: None }
     }
 }
 
 pub(crate) fn file_name(kind: NameKind, id: FileId) -> String {
-    let (index, term, ending) = (id.point.index.value(), id.point.term.value(), kind.ending());
+    let (index, term, ending) =
+        (id.last_included.index.value(), id.last_included.term.value(), kind.ending());
     match id.after {
         None => format!("snapshot-{index:016x}-{term:016x}{ending}"),
-        Some(after) => format!("segment-{index:016x}-{term:016x}-{after:016x}{ending}"),
+        Some(after) => format!("delta-{index:016x}-{term:016x}-{after:016x}{ending}"),
     }
 }
 
-/// Parses the name of a snapshot or segment. Returns `None` for other files.
+/// Parses the name of a snapshot or delta. Returns `None` for other files.
 pub(crate) fn parse_name(name: &str) -> Option<(NameKind, FileId)> {
     let kind = NameKind::ALL.into_iter().find(|kind| name.ends_with(kind.ending()))?;
     let mut fields = name.strip_suffix(kind.ending())?.split('-').skip(1);
     let mut number = || u64::from_str_radix(fields.next()?, 16).ok();
     let (index, term, after) = (number()?, number()?, number());
-    let id = FileId { point: EntryId::new(Term::new(term), Index::new(index)), after };
+    let id = FileId { last_included: EntryId::new(Term::new(term), Index::new(index)), after };
     (file_name(kind, id) == name).then_some((kind, id))
 }
 
 /// Returns a key that sorts snapshots from oldest to newest.
-pub(crate) const fn sort_key(point: EntryId) -> (u64, u64) {
-    (point.index.value(), point.term.value())
+pub(crate) const fn sort_key(last_included: EntryId) -> (u64, u64) {
+    (last_included.index.value(), last_included.term.value())
 }
 
 /// The header of a snapshot file.
@@ -89,7 +90,7 @@ pub(crate) const fn sort_key(point: EntryId) -> (u64, u64) {
 pub(crate) struct Header {
     pub(crate) cluster: u64,
     /// The last entry that the snapshot covers.
-    pub(crate) point: EntryId,
+    pub(crate) last_included: EntryId,
     pub(crate) meta_bytes: u32,
     pub(crate) meta_crc: u32,
 }
@@ -100,8 +101,8 @@ impl Header {
         bytes[0..8].copy_from_slice(&HEADER_MAGIC);
         put_u32(&mut bytes, 12, VERSION);
         put_u64(&mut bytes, 16, self.cluster);
-        put_u64(&mut bytes, 24, self.point.index.value());
-        put_u64(&mut bytes, 32, self.point.term.value());
+        put_u64(&mut bytes, 24, self.last_included.index.value());
+        put_u64(&mut bytes, 32, self.last_included.term.value());
         put_u32(&mut bytes, 40, self.meta_bytes);
         put_u32(&mut bytes, 44, self.meta_crc);
         let crc = crc32c::crc32c(&bytes[12..]);
@@ -121,10 +122,11 @@ impl Header {
             VERSION => {}
             version => return Err(HeaderError::Version(version)),
         }
-        let point = EntryId::new(Term::new(u64_at(bytes, 32)), Index::new(u64_at(bytes, 24)));
+        let last_included =
+            EntryId::new(Term::new(u64_at(bytes, 32)), Index::new(u64_at(bytes, 24)));
         Ok(Self {
             cluster: u64_at(bytes, 16),
-            point,
+            last_included,
             meta_bytes: u32_at(bytes, 40),
             meta_crc: u32_at(bytes, 44),
         })
@@ -285,15 +287,15 @@ mod tests {
 
     #[test]
     fn file_names_round_trip_and_other_names_are_rejected() {
-        let point = EntryId::new(Term::new(0xa7), Index::new(u64::MAX));
+        let last_included = EntryId::new(Term::new(0xa7), Index::new(u64::MAX));
         for kind in NameKind::ALL {
-            for id in [point.into(), FileId { point, after: Some(7) }] {
+            for id in [last_included.into(), FileId { last_included, after: Some(7) }] {
                 assert_eq!(parse_name(&file_name(kind, id)), Some((kind, id)));
             }
         }
         let name = "snapshot-0000000000000010-0000000000000002.snap";
-        let point = EntryId::new(Term::new(2), Index::new(16));
-        assert_eq!(parse_name(name), Some((NameKind::Complete, point.into())));
+        let last_included = EntryId::new(Term::new(2), Index::new(16));
+        assert_eq!(parse_name(name), Some((NameKind::Complete, last_included.into())));
         for other in [
             "snapshot-10-2.snap",
             "snapshot-0000000000000010-0000000000000002",

@@ -37,12 +37,12 @@ impl<D: Disk> SnapshotFile<D> {
     /// If the file is missing, damaged, from another cluster or from a later version, or if its
     /// name does not match its header.
     pub fn open(disk: &D, identity: Identity, name: &str) -> Result<Self, SnapshotError> {
-        let Some((NameKind::Complete, FileId { point, .. })) = parse_name(name) else {
+        let Some((NameKind::Complete, FileId { last_included, .. })) = parse_name(name) else {
             let error = io::Error::new(io::ErrorKind::InvalidInput, "not the name of a snapshot");
             return Err(SnapshotError::io(&disk.path_of(name), 0, error));
         };
         let found = Self::open_any(disk, name)?;
-        found.check_header(identity, point)?;
+        found.check_header(identity, last_included)?;
         Ok(found)
     }
 
@@ -71,13 +71,13 @@ impl<D: Disk> SnapshotFile<D> {
         expected: EntryId,
     ) -> Result<(), SnapshotError> {
         let file = self.path.clone();
-        let (cluster, point) = (self.head.header.cluster, self.head.header.point);
+        let (cluster, last_included) = (self.head.header.cluster, self.head.header.last_included);
         if cluster != identity.cluster {
             let expected = identity.cluster;
             return Err(SnapshotError::Foreign { file, found: cluster, expected });
         }
-        if point != expected {
-            return Err(SnapshotError::Mismatch { file, found: point, expected });
+        if last_included != expected {
+            return Err(SnapshotError::Mismatch { file, found: last_included, expected });
         }
         Ok(())
     }
@@ -89,8 +89,8 @@ impl<D: Disk> SnapshotFile<D> {
 
     /// Returns the last entry that the snapshot covers.
     #[must_use]
-    pub const fn point(&self) -> EntryId {
-        self.head.header.point
+    pub const fn last_included(&self) -> EntryId {
+        self.head.header.last_included
     }
 
     /// Returns the replica's metadata.

@@ -32,19 +32,19 @@ pub struct SnapshotSink<W> {
 }
 
 impl<W: Write> SnapshotSink<W> {
-    /// Starts a snapshot that covers the entries up to `point`. `meta` is opaque metadata of at
-    /// most [`SNAPSHOT_META_BYTES_MAX`] bytes.
+    /// Starts a snapshot that covers the entries up to `last_included`. `meta` is opaque metadata
+    /// of at most [`SNAPSHOT_META_BYTES_MAX`] bytes.
     ///
     /// # Errors
     /// Any error of `out`, or [`io::ErrorKind::InvalidInput`] if `meta` is too long.
-    pub fn create(out: W, cluster: u64, point: EntryId, meta: &[u8]) -> io::Result<Self> {
+    pub fn create(out: W, cluster: u64, last_included: EntryId, meta: &[u8]) -> io::Result<Self> {
         if meta.len() > SNAPSHOT_META_BYTES_MAX {
             let (bytes, bytes_max) = (meta.len(), SNAPSHOT_META_BYTES_MAX);
             let what = format!("the metadata has {bytes} bytes, more than {bytes_max}");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
         }
         let meta_bytes = field(meta.len());
-        let header = Header { cluster, point, meta_bytes, meta_crc: crc32c::crc32c(meta) };
+        let header = Header { cluster, last_included, meta_bytes, meta_crc: crc32c::crc32c(meta) };
         let bytes = header.encode();
         let header_crc = Header::checksum_of(&bytes);
         let chunk = vec![0; CHUNK_HEADER_BYTES];

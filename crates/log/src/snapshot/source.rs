@@ -94,8 +94,8 @@ impl<R: Read> SnapshotSource<R> {
 
     /// Returns the last entry that the snapshot covers.
     #[must_use]
-    pub const fn point(&self) -> EntryId {
-        self.header.point
+    pub const fn last_included(&self) -> EntryId {
+        self.header.last_included
     }
 
     /// Returns the metadata.

@@ -50,7 +50,7 @@ pub struct SnapshotWriter<D: Disk> {
 }
 
 impl<D: Disk> SnapshotWriter<D> {
-    /// Starts a snapshot or a segment of a checkpoint. `meta` is opaque metadata of at
+    /// Starts a snapshot or a delta of a checkpoint. `meta` is opaque metadata of at
     /// most [`SNAPSHOT_META_BYTES_MAX`] bytes.
     ///
     /// No other writer may be active for the same `id`.
@@ -75,7 +75,7 @@ impl<D: Disk> SnapshotWriter<D> {
         let file = disk.create(&name).map_err(|error| SnapshotError::io(&path, 0, error))?;
         let header = Header {
             cluster: identity.cluster,
-            point: id.point,
+            last_included: id.last_included,
             meta_bytes: field(meta.len()),
             meta_crc: crc32c::crc32c(meta),
         };

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_log::{ReadJob, RealDisk, SyncFailure, Synced};
 use quorate_raft::{Membership, NodeId};
 use quorate_replica::{
-    AppendRead, ApplyDone, HistoryId, Impairment, Members, PeerMessage, Segments, SnapshotDone,
+    AppendRead, ApplyDone, Deltas, HistoryId, Impairment, Members, PeerMessage, SnapshotDone,
     StateMachine, Survivor,
 };
 use tokio::sync::{Notify, oneshot};
@@ -69,8 +69,8 @@ pub(crate) enum Event<M: StateMachine> {
     AppendRead(Box<AppendRead>),
     /// A background job panicked, which must stop the member.
     Panicked(Box<dyn Any + Send>),
-    /// A client requests the segments of the newest checkpoint.
-    Segments(oneshot::Sender<Segments<RealDisk>>),
+    /// A client requests the deltas of the newest checkpoint.
+    Deltas(oneshot::Sender<Deltas<RealDisk>>),
     /// The application requests a snapshot.
     TakeSnapshot,
     /// The application reports that this member cannot serve.

@@ -258,7 +258,7 @@ impl<M: Machine> Driver<M> {
                 }
             }
             Event::Panicked(panic) => std::panic::resume_unwind(panic),
-            Event::Segments(waiter) => drop(waiter.send(self.replica.segments())),
+            Event::Deltas(waiter) => drop(waiter.send(self.replica.deltas())),
             Event::TakeSnapshot => self.replica.take_snapshot(),
             Event::Impair(impairment) => self.replica.impair(impairment),
             Event::Stop => self.stop(),
@@ -408,7 +408,7 @@ impl<M: Machine> Driver<M> {
         metrics.on_leader(&mut self.last_leader, status.leader);
         metrics.last_index.set(status.last.index.value());
         metrics.durable_index.set(status.durable_index.value());
-        metrics.snapshot_index.set(self.replica.snapshot_point().index.value());
+        metrics.snapshot_index.set(self.replica.last_included().index.value());
         metrics.proposals_pending.set(self.replica.pending_proposals());
         metrics.reads_waiting.set(self.pending.reads() as u64);
         for &peer in &self.peers {

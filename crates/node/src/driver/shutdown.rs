@@ -53,7 +53,7 @@ impl<M: Machine> Driver<M> {
                 | Event::TransferLeadership(..)
                 | Event::Membership(_)
                 | Event::Members(_)
-                | Event::Segments(_)
+                | Event::Deltas(_)
                 | Event::TakeSnapshot
                 | Event::Detail(..)
                 | Event::Change(..)

@@ -304,7 +304,7 @@ mod tests {
         let (transport, inbox, address) = start_with(ME, SHORT);
         transport.admit([(ME, Vec::new())].into());
         let channel = Endpoint::from_shared(format!("http://{address}")).unwrap().connect_lazy();
-        let body = Body::SnapshotRequest { point: EntryId::ZERO, segment: 0, offset: 0 };
+        let body = Body::SnapshotRequest { last_included: EntryId::ZERO, delta: 0, offset: 0 };
         let message =
             PeerMessage { from: PEER, to: ME, term: Term::new(1), history: HistoryId::EMPTY, body };
         let Outgoing::Forward(download) = encode(message) else { panic!("a follower sends it") };

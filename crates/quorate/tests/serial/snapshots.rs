@@ -108,18 +108,18 @@ async fn grow(client: &Client, numbers: std::ops::Range<usize>) {
     }
 }
 
-/// Returns a member's complete segments, oldest first.
-fn segments(member: &Member) -> Vec<PathBuf> {
+/// Returns a member's complete deltas, oldest first.
+fn deltas(member: &Member) -> Vec<PathBuf> {
     let names = fs::read_dir(&member.data_dir).unwrap();
     let names = names.map(|file| file.unwrap().file_name().into_string().unwrap());
-    let names = names.filter(|name| name.starts_with("segment-") && name.ends_with(".snap"));
+    let names = names.filter(|name| name.starts_with("delta-") && name.ends_with(".snap"));
     let mut paths: Vec<_> = names.map(|name| member.data_dir.join(name)).collect();
     paths.sort();
     paths
 }
 
 #[test]
-fn a_lagging_member_fetches_only_the_segments_that_it_lacks() {
+fn a_lagging_member_fetches_only_the_deltas_that_it_lacks() {
     let _guard = exclusive();
     let mut cluster = eager(3);
     cluster.start_all();
@@ -133,7 +133,7 @@ fn a_lagging_member_fetches_only_the_segments_that_it_lacks() {
     }
     let member = &mut cluster.members[away];
     member.kill();
-    let written_at = |member: &Member| segments(member)[0].metadata().unwrap().modified().unwrap();
+    let written_at = |member: &Member| deltas(member)[0].metadata().unwrap().modified().unwrap();
     let before = written_at(member);
     runtime.block_on(grow(&client, 8..120));
     member.start();
@@ -144,7 +144,7 @@ fn a_lagging_member_fetches_only_the_segments_that_it_lacks() {
 }
 
 #[test]
-fn a_damaged_segment_is_not_backed_up_and_is_written_again() {
+fn a_damaged_delta_is_not_backed_up_and_is_written_again() {
     let _guard = exclusive();
     let mut cluster = eager(1);
     cluster.start_all();
@@ -154,13 +154,13 @@ fn a_damaged_segment_is_not_backed_up_and_is_written_again() {
     runtime.block_on(grow(&client, 0..10));
     member.process().stderr.wait_for("took a snapshot");
     let url = member.client_url();
-    // Returns whether the backup has a copied segment, and the hash of its content.
+    // Returns whether the backup has a copied delta, and the hash of its content.
     let save = |name| {
         let file = directory.path().join(name);
         let mut command = Command::new(program());
         command.args(["snapshot", "save", "--endpoints", &url]).arg(&file);
         assert!(command.output().unwrap().status.success());
-        let is_copy = fs::read(&file).unwrap()[..1024].windows(7).any(|name| name == b"segment");
+        let is_copy = fs::read(&file).unwrap()[..1024].windows(7).any(|name| name == b"delta");
         (
             is_copy,
             Backup::load(&file, HashCheck::Verify)
@@ -174,13 +174,13 @@ fn a_damaged_segment_is_not_backed_up_and_is_written_again() {
     };
     let (is_copy, hash) = save("intact");
     assert!(is_copy);
-    let file = fs::File::options().write(true).open(&segments(member)[0]).unwrap();
+    let file = fs::File::options().write(true).open(&deltas(member)[0]).unwrap();
     file.write_all_at(b"damage", 100_000).unwrap();
     assert_eq!(save("damaged"), (false, hash));
     runtime.block_on(grow(&client, 10..18));
-    member.process().stderr.wait_for("has replaced an unusable segment");
+    member.process().stderr.wait_for("has replaced an unusable delta");
     runtime.block_on(client.compact(11, CompactOptions::new())).unwrap();
-    assert!(!save("compacted").0, "the segments have compacted versions");
+    assert!(!save("compacted").0, "the deltas have compacted versions");
     member.kill();
     member.start();
     member.wait_until_ready();

@@ -133,7 +133,7 @@ pub enum Event {
     /// A snapshot replaced the log.
     SnapshotInstalled {
         /// The last entry included in the snapshot.
-        point: EntryId,
+        last_included: EntryId,
         /// The last entry of the discarded log.
         last: EntryId,
     },

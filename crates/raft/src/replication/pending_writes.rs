@@ -110,20 +110,21 @@ impl PendingWrites {
         self.staged_entries = Some(Staged { first, source });
     }
 
-    /// Stages a reset that discards the log and restarts it after `point`. Call this *before*
-    /// changing `log_terms`.
+    /// Stages a reset that discards the log and restarts it after `last_included`. Call this
+    /// *before* changing `log_terms`.
     ///
-    /// The durable index moves to `point` immediately, because the snapshot is already durable.
-    /// After a crash, the member resumes from the snapshot even if the reset was not written.
-    pub(crate) fn reset(&mut self, log_terms: &LogTerms, point: EntryId) {
+    /// The durable index moves to `last_included` immediately, because the snapshot is already
+    /// durable. After a crash, the member resumes from the snapshot even if the reset was not
+    /// written.
+    pub(crate) fn reset(&mut self, log_terms: &LogTerms, last_included: EntryId) {
         if self.staged_entries.is_some() {
             self.seal(log_terms);
         }
-        self.index = point.index;
+        self.index = last_included.index;
         for pending in &mut self.pending {
-            pending.covers = pending.covers.map(|covers| covers.min(point.index));
+            pending.covers = pending.covers.map(|covers| covers.min(last_included.index));
         }
-        self.staged_reset = Some(point);
+        self.staged_reset = Some(last_included);
     }
 
     /// Returns whether [`Self::take_write`] would return a write.
@@ -330,14 +331,14 @@ mod tests {
         log.put(1, 1, 9, Source::Received);
         let first = log.take();
         log.put(10, 1, 1, Source::Received);
-        let point = EntryId::new(Term::new(2), at(7));
-        log.writes.reset(&log.log_terms, point);
-        log.log_terms.reset(point);
+        let last_included = EntryId::new(Term::new(2), at(7));
+        log.writes.reset(&log.log_terms, last_included);
+        log.log_terms.reset(last_included);
         log.put(8, 2, 2, Source::Received);
         assert_eq!(log.writes.durable_index(), at(7));
         let (second, third) = (log.take(), log.take());
         assert!(second.reset.is_none() && second.entries.is_some(), "it was staged before");
-        assert_eq!(third.reset, Some(point));
+        assert_eq!(third.reset, Some(last_included));
         assert_eq!(third.entries.expect("entries were staged").first, at(8));
         log.writes.persisted(first.receipt);
         log.writes.persisted(second.receipt);

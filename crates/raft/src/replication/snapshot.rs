@@ -29,50 +29,52 @@ pub enum Installed {
 }
 
 impl Raft {
-    /// Installs a durable snapshot of all entries up to `point`. `membership` is the membership in
-    /// effect at `point`, with its index. Unless the result is [`Installed::Nothing`], the caller
-    /// must use the snapshot's state.
+    /// Installs a durable snapshot of all entries up to `last_included`. `membership` is the
+    /// membership in effect at `last_included`, with its index. Unless the result is
+    /// [`Installed::Nothing`], the caller must use the snapshot's state.
     ///
     /// # Panics
-    /// Panics if the membership is invalid or its index is after `point`.
+    /// Panics if the membership is invalid or its index is after `last_included`.
     pub fn install(
         &mut self,
         now: Instant,
-        point: EntryId,
+        last_included: EntryId,
         membership: (Index, Membership),
     ) -> Installed {
         self.core.advance(now);
-        assert!(membership.0 <= point.index, "a snapshot includes its membership entry");
+        assert!(membership.0 <= last_included.index, "a snapshot includes its membership entry");
         assert!(membership.1.is_valid(), "a snapshot's membership is valid");
-        if !self.would_install(point) {
+        if !self.would_install(last_included) {
             return Installed::Nothing;
         }
         let core = &mut self.core;
-        if core.log_terms.term_at(point.index) == Some(point.term) {
-            core.commit_to(point.index);
+        if core.log_terms.term_at(last_included.index) == Some(last_included.term) {
+            core.commit_to(last_included.index);
             return Installed::Kept;
         }
         let last = core.log_terms.last();
-        core.writes.reset(&core.log_terms, point);
-        core.log_terms.reset(point);
-        core.commit_index = point.index;
-        core.emit(Event::SnapshotInstalled { point, last });
+        core.writes.reset(&core.log_terms, last_included);
+        core.log_terms.reset(last_included);
+        core.commit_index = last_included.index;
+        core.emit(Event::SnapshotInstalled { last_included, last });
         core.reset_membership(membership);
         self.update_election_timer();
         Installed::Reset
     }
 
-    /// Returns whether installing a snapshot at `point` would have an effect. Call this before
-    /// replacing the state machine.
+    /// Returns whether installing a snapshot at `last_included` would have an effect. Call this
+    /// before replacing the state machine.
     #[must_use]
-    pub fn would_install(&self, point: EntryId) -> bool {
+    pub fn would_install(&self, last_included: EntryId) -> bool {
         let core = &self.core;
         // A leader has every committed entry (§5.4), so it ignores a snapshot whose last entry is
         // not in its log.
-        let may_have_it =
-            !self.is_leader() || core.log_terms.term_at(point.index) == Some(point.term);
+        let may_have_it = !self.is_leader()
+            || core.log_terms.term_at(last_included.index) == Some(last_included.term);
         // An entry must not become durable before its term does.
-        core.commit_index < point.index && point.term <= core.writes.durable_term() && may_have_it
+        core.commit_index < last_included.index
+            && last_included.term <= core.writes.durable_term()
+            && may_have_it
     }
 
     /// Discards the entries up to `base`. They must be applied and included in a durable snapshot.

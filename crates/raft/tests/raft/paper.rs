@@ -382,10 +382,14 @@ fn section_7_an_older_snapshot_changes_nothing() {
     let raft = member.raft.as_mut().expect("it runs");
     let before = raft.status();
     for older in [2, 4, 5, 6] {
-        let point = entry(older, 1);
-        assert!(!raft.would_install(point), "{point}");
-        assert_eq!(raft.install(now, point, membership.clone()), Installed::Nothing, "{point}");
-        assert_eq!(raft.status(), before, "{point}");
+        let last_included = entry(older, 1);
+        assert!(!raft.would_install(last_included), "{last_included}");
+        assert_eq!(
+            raft.install(now, last_included, membership.clone()),
+            Installed::Nothing,
+            "{last_included}"
+        );
+        assert_eq!(raft.status(), before, "{last_included}");
     }
 }
 

@@ -32,7 +32,7 @@ pub(crate) enum Task<D: Disk> {
     Apply(Vec<Block>),
     /// Reads entries from disk and applies them.
     Replay(ReadJob<D>),
-    /// Captures the state for a checkpoint whose segments end at this revision.
+    /// Captures the state for a checkpoint whose deltas end at this revision.
     Capture(u64),
     /// Replaces the state with a peer's checkpoint.
     Restore(StoredCheckpoint<D>),

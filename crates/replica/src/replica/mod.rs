@@ -250,8 +250,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             Body::Proposals(proposals) => self.on_proposals(now, from, term, proposals),
             Body::ProposalsRejected { reason } => self.on_rejected(now, from, term, reason),
             Body::Lag { lag, wants_reply } => self.on_lag(now, from, lag, wants_reply),
-            Body::SnapshotRequest { point, segment, offset } => {
-                self.on_snapshot_request(now, from, (point, segment, offset));
+            Body::SnapshotRequest { last_included, delta, offset } => {
+                self.on_snapshot_request(now, from, (last_included, delta, offset));
             }
             Body::SnapshotChunk(chunk) => self.on_snapshot_chunk(now, from, chunk),
             Body::Digest { index, digest } => self.on_digest(now, from, index, digest),
@@ -299,9 +299,9 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         while let Some((_, done)) = self.writes.pop_front_if(|(sequence, _)| *sequence <= durable) {
             receipt = Some(done);
         }
-        if let Some((_, point)) = self.reset.take_if(|(reset, _)| *reset <= durable) {
+        if let Some((_, last_included)) = self.reset.take_if(|(reset, _)| *reset <= durable) {
             // Free the entries that the snapshot replaced.
-            self.compact(point);
+            self.compact(last_included);
         }
         if let Some(receipt) = receipt {
             self.raft.step(now, Input::Persisted(receipt));
@@ -389,8 +389,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
 
     /// Returns the last entry of the newest local snapshot, or zero without a snapshot.
     #[must_use]
-    pub fn snapshot_point(&self) -> EntryId {
-        self.snapshots.point()
+    pub fn last_included(&self) -> EntryId {
+        self.snapshots.last_included()
     }
 
     /// Returns the status of the Raft core.

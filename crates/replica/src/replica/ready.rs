@@ -101,12 +101,12 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         };
         let sequence = match write.reset {
             None => self.log.append(write.hard_state, &blocks),
-            Some(point) => {
+            Some(last_included) => {
                 if write.hard_state.is_some() {
                     self.log.append(write.hard_state, []);
                 }
-                let reset = self.log.reset(point);
-                self.reset = Some((reset, point.index));
+                let reset = self.log.reset(last_included);
+                self.reset = Some((reset, last_included.index));
                 if blocks.is_empty() { reset } else { self.log.append(None, &blocks) }
             }
         };

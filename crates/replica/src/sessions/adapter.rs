@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::envelope::{self, Envelope, RequestHeader};
 use super::{Limits, SavedReply, SessionError, SessionTable};
 use crate::state_machine::{
-    Checkpoint, Command, ReplyMode, SegmentReader, StateMachine, WriteSnapshot,
+    Checkpoint, Command, DeltaReader, ReplyMode, StateMachine, WriteSnapshot,
 };
 
 /// A state machine that applies each client request once. See [the module](super).
@@ -148,11 +148,11 @@ impl<M: StateMachine<Reply: SavedReply>> StateMachine for Sessions<M> {
 
     fn restore_checkpoint(
         &mut self,
-        segments: Vec<SegmentReader>,
+        deltas: Vec<DeltaReader>,
         from: &mut dyn Read,
     ) -> io::Result<()> {
         let table = SessionTable::read(from, self.table.limits())?;
-        self.machine.restore_checkpoint(segments, from)?;
+        self.machine.restore_checkpoint(deltas, from)?;
         self.table = table;
         Ok(())
     }

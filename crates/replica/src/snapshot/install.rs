@@ -34,11 +34,11 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     pub(crate) fn on_fetched(&mut self, now: Instant, checkpoint: StoredCheckpoint<D>) {
         self.snapshots.fetch = None;
         self.snapshots.begun = None;
-        let point = checkpoint.point();
+        let last_included = checkpoint.last_included();
         let meta = Meta::decode(checkpoint.file.meta());
-        let Some(meta) = meta.filter(|meta| meta.is_valid_at(point)) else {
+        let Some(meta) = meta.filter(|meta| meta.is_valid_at(last_included)) else {
             self.snapshots.fetch_retry.start(now);
-            self.effects.notices.push(Notice::NotUnderstood { point });
+            self.effects.notices.push(Notice::NotUnderstood { last_included });
             return;
         };
         self.install.get_or_insert(Install { checkpoint, meta, restored: None });
@@ -47,11 +47,11 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// Returns the task that restores the queued checkpoint, unless the checkpoint is obsolete.
     pub(crate) fn begin_restore(&mut self, now: Instant) -> Option<Task<D>> {
         let checkpoint = &self.install.as_ref()?.checkpoint;
-        let point = checkpoint.point();
+        let last_included = checkpoint.last_included();
         let lacks_state = self.lacks_state();
         let repairs_state = lacks_state
-            && (self.log.base().index..=self.raft.commit_index()).contains(&point.index);
-        if !repairs_state && !self.raft.would_install(point) {
+            && (self.log.base().index..=self.raft.commit_index()).contains(&last_included.index);
+        if !repairs_state && !self.raft.would_install(last_included) {
             // The log caught up first, or the snapshot's term is not yet durable here. The file is
             // pruned after a later snapshot.
             if lacks_state {
@@ -69,12 +69,12 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         result: io::Result<()>,
     ) -> Result<(), Fatal> {
         let install = self.install.take().expect("a checkpoint was being restored");
-        // A local segment may have caused the failure, so the next transfer fetches all segments.
+        // A local delta may have caused the failure, so the next transfer fetches all deltas.
         self.snapshots.reuses = result.is_ok();
         if let Err(error) = result {
             self.snapshots.fetch_retry.start(now);
-            let point = install.checkpoint.point();
-            self.effects.notices.push(Notice::NotRestored { point, error });
+            let last_included = install.checkpoint.last_included();
+            self.effects.notices.push(Notice::NotRestored { last_included, error });
             return Ok(());
         }
         self.install = Some(Install { restored: self.machine.take(), ..install });
@@ -89,39 +89,41 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     pub(crate) fn maybe_install(&mut self, now: Instant) -> Result<(), Fatal> {
         let raft = &self.raft;
         let is_ready = |install: &mut Install<D, M>| {
-            let point = install.checkpoint.point();
+            let last_included = install.checkpoint.last_included();
             install.restored.is_some()
-                && (point.index <= raft.commit_index() || raft.would_install(point))
+                && (last_included.index <= raft.commit_index() || raft.would_install(last_included))
         };
         let Some(Install { checkpoint, meta, restored }) = self.install.take_if(is_ready) else {
             return Ok(());
         };
         if !self.own.can_have_outcome(meta.applied_proposals.of(self.own.incarnation())) {
-            return Err(Fatal::UnexpectedProposal { index: checkpoint.point().index });
+            return Err(Fatal::UnexpectedProposal { index: checkpoint.last_included().index });
         }
         self.machine = restored;
-        let point = checkpoint.point();
+        let last_included = checkpoint.last_included();
         let (index, members) = &meta.membership;
-        let installed = self.raft.install(now, point, (*index, members.membership.clone()));
+        let installed = self.raft.install(now, last_included, (*index, members.membership.clone()));
         match installed {
             Installed::Reset => {
                 self.membership_history = MembershipHistory::new([meta.membership.clone()])
             }
             // The log still has the membership entries.
-            Installed::Kept | Installed::Nothing => self.membership_history.compact(point.index),
+            Installed::Kept | Installed::Nothing => {
+                self.membership_history.compact(last_included.index)
+            }
         }
-        self.applied = point;
+        self.applied = last_included;
         self.membership = meta.membership;
         self.applied_proposals = meta.applied_proposals;
         let outcome = self.applied_proposals.of(self.own.incarnation());
-        let unanswered = self.own.on_snapshot(outcome, point.term);
+        let unanswered = self.own.on_snapshot(outcome, last_included.term);
         self.effects.unanswered = self.effects.unanswered.max(unanswered);
         self.snapshots.restart_interval();
         self.checks.on_snapshot();
-        if self.snapshots.point().index < point.index {
+        if self.snapshots.last_included().index < last_included.index {
             self.snapshots.set_newest(checkpoint);
         }
-        self.effects.notices.push(Notice::Installed { point });
+        self.effects.notices.push(Notice::Installed { last_included });
         self.process_ready();
         Ok(())
     }

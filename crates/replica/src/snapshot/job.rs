@@ -33,7 +33,7 @@ pub enum SnapshotJob<D: Disk> {
     Begin {
         /// The data directory.
         disk: D,
-        /// The snapshot or segment.
+        /// The snapshot or delta.
         id: FileId,
         /// The size of the complete file.
         file_bytes: u64,
@@ -47,19 +47,19 @@ pub enum SnapshotJob<D: Disk> {
         /// The received bytes.
         bytes: Bytes,
     },
-    /// Verifies a received snapshot file, and finds its local segments.
+    /// Verifies a received snapshot file, and finds its local deltas.
     Finish {
         /// The data directory.
         disk: D,
-        /// True if local segments may replace those of the peer.
+        /// True if local deltas may replace those of the peer.
         reuses: bool,
         /// The completely received file.
         part: SnapshotDownload<D>,
         /// The identity to verify the file against.
         identity: Identity,
     },
-    /// Verifies a received segment, and adds it to its checkpoint.
-    FinishSegment {
+    /// Verifies a received delta, and adds it to its checkpoint.
+    FinishDelta {
         /// The completely received file.
         part: SnapshotDownload<D>,
         /// The checkpoint.
@@ -95,9 +95,9 @@ pub enum SnapshotJob<D: Disk> {
         keep: EntryId,
         /// The cluster and member that own the snapshots.
         identity: Identity,
-        /// The entry from which on all segments are kept, if a checkpoint is being written.
+        /// The entry from which on all deltas are kept, if a checkpoint is being written.
         before: Option<Index>,
-        /// The segments that this member uses.
+        /// The deltas that this member uses.
         in_use: Vec<FileId>,
     },
 }
@@ -111,7 +111,7 @@ pub enum SnapshotDone<D: Disk> {
     Begun(Result<SnapshotDownload<D>, SnapshotError>),
     /// The result of [`SnapshotJob::WritePart`].
     PartWritten(Result<SnapshotDownload<D>, SnapshotError>),
-    /// The result of [`SnapshotJob::Finish`] or [`SnapshotJob::FinishSegment`].
+    /// The result of [`SnapshotJob::Finish`] or [`SnapshotJob::FinishDelta`].
     Finished(Result<Fetched<D>, SnapshotError>),
     /// The result of [`SnapshotJob::Read`].
     Read {
@@ -142,7 +142,7 @@ impl<D: Disk> SnapshotJob<D> {
             Self::Begin { .. }
             | Self::WritePart { .. }
             | Self::Finish { .. }
-            | Self::FinishSegment { .. }
+            | Self::FinishDelta { .. }
             | Self::Read { .. }
             | Self::Verify { .. }
             | Self::Prune { .. } => false,
@@ -178,7 +178,7 @@ impl<D: Disk> SnapshotJob<D> {
             Self::Finish { disk, reuses, part, identity } => {
                 SnapshotDone::Finished(Assembly::begin(disk, identity, part, reuses))
             }
-            Self::FinishSegment { part, assembly } => SnapshotDone::Finished(assembly.add(part)),
+            Self::FinishDelta { part, assembly } => SnapshotDone::Finished(assembly.add(part)),
             Self::Read { file, to, chunk, bytes_max } => {
                 let mut buffer = vec![0; bytes_max];
                 let chunk = file.read_raw(chunk.offset, &mut buffer).and_then(|count| {
@@ -204,11 +204,11 @@ impl<D: Disk> SnapshotJob<D> {
 pub(crate) fn write<D: Disk>(
     disk: &D,
     identity: Identity,
-    point: EntryId,
+    last_included: EntryId,
     meta: &[u8],
     body: WriteSnapshot,
 ) -> io::Result<SnapshotFile<D>> {
-    let mut writer = SnapshotWriter::create(disk, identity, point, meta)?;
+    let mut writer = SnapshotWriter::create(disk, identity, last_included, meta)?;
     body(&mut writer)?;
     writer.finish()
 }

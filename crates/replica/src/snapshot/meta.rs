@@ -7,8 +7,8 @@
 //! 4. The index up to which incarnations were evicted (64 bits).
 //! 5. The number of incarnations (32 bits).
 //! 6. For each incarnation: its id, its last sequence number and the log index (64 bits each).
-//! 7. The number of segments (32 bits).
-//! 8. For each segment: the fields of [`SegmentInfo`] (64 bits each).
+//! 7. The number of deltas (32 bits).
+//! 8. For each delta: the fields of [`DeltaInfo`] (64 bits each).
 
 use quorate_log::FileId;
 use quorate_raft::{EntryId, Index, NUMBER_MAX, Term};
@@ -18,24 +18,24 @@ use crate::proposals::dedup::AppliedProposals;
 
 const VERSION: u8 = 3;
 
-/// A reference to a segment of a checkpoint.
+/// A reference to a delta of a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct SegmentInfo {
-    /// The last entry of the checkpoint that wrote the segment.
-    pub(crate) point: EntryId,
-    /// The revision after which the segment begins.
+pub(crate) struct DeltaInfo {
+    /// The last entry of the checkpoint that wrote the delta.
+    pub(crate) last_included: EntryId,
+    /// The revision after which the delta begins.
     pub(crate) after: u64,
-    /// The last revision of the segment.
+    /// The last revision of the delta.
     pub(crate) through: u64,
     pub(crate) file_bytes: u64,
 }
 
-impl SegmentInfo {
+impl DeltaInfo {
     pub(crate) fn id(&self) -> FileId {
-        FileId { point: self.point, after: Some(self.after) }
+        FileId { last_included: self.last_included, after: Some(self.after) }
     }
 
-    /// Returns whether the segment contains the revision after `revision`.
+    /// Returns whether the delta contains the revision after `revision`.
     pub(crate) fn continues(&self, revision: u64) -> bool {
         (self.after..self.through).contains(&revision)
     }
@@ -44,7 +44,12 @@ impl SegmentInfo {
         let (numbers, _) = bytes.as_chunks::<8>();
         let [index, term, after, through, file_bytes] =
             std::array::from_fn(|at| u64::from_le_bytes(numbers[at]));
-        Self { point: EntryId::new(Term::new(term), Index::new(index)), after, through, file_bytes }
+        Self {
+            last_included: EntryId::new(Term::new(term), Index::new(index)),
+            after,
+            through,
+            file_bytes,
+        }
     }
 }
 
@@ -54,17 +59,18 @@ pub(crate) struct Meta {
     /// The membership and the index of its entry. The initial membership has index 0.
     pub(crate) membership: (Index, Members),
     pub(crate) applied_proposals: AppliedProposals,
-    /// The segments of the checkpoint, oldest first.
-    pub(crate) segments: Vec<SegmentInfo>,
+    /// The deltas of the checkpoint, oldest first.
+    pub(crate) deltas: Vec<DeltaInfo>,
 }
 
 impl Meta {
-    /// Returns whether a member can have written this metadata for a snapshot that ends at `point`.
-    pub(crate) fn is_valid_at(&self, point: EntryId) -> bool {
+    /// Returns whether a member can have written this metadata for a snapshot that ends at
+    /// `last_included`.
+    pub(crate) fn is_valid_at(&self, last_included: EntryId) -> bool {
         let is_in_range = |number| (1..=NUMBER_MAX).contains(&number);
-        is_in_range(point.index.value())
-            && is_in_range(point.term.value())
-            && self.membership.0 <= point.index
+        is_in_range(last_included.index.value())
+            && is_in_range(last_included.term.value())
+            && self.membership.0 <= last_included.index
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -84,9 +90,15 @@ impl Meta {
                 out.extend_from_slice(&number.to_le_bytes());
             }
         }
-        out.extend_from_slice(&number(self.segments.len()));
-        for &SegmentInfo { point, after, through, file_bytes } in &self.segments {
-            let numbers = [point.index.value(), point.term.value(), after, through, file_bytes];
+        out.extend_from_slice(&number(self.deltas.len()));
+        for &DeltaInfo { last_included, after, through, file_bytes } in &self.deltas {
+            let numbers = [
+                last_included.index.value(),
+                last_included.term.value(),
+                after,
+                through,
+                file_bytes,
+            ];
             out.extend_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
         }
         out
@@ -109,18 +121,18 @@ impl Meta {
         let length = usize::try_from(u32::from_le_bytes(*count)).ok()?.checked_mul(24)?;
         let (incarnations, rest) = rest.split_at_checked(length)?;
         let (count, rest) = rest.split_first_chunk::<4>()?;
-        let (segments, rest) = rest.as_chunks();
-        if !rest.is_empty() || u32::try_from(segments.len()) != Ok(u32::from_le_bytes(*count)) {
+        let (deltas, rest) = rest.as_chunks();
+        if !rest.is_empty() || u32::try_from(deltas.len()) != Ok(u32::from_le_bytes(*count)) {
             return None;
         }
-        let segments = segments.iter().map(SegmentInfo::decode).collect();
+        let deltas = deltas.iter().map(DeltaInfo::decode).collect();
         for incarnation in incarnations.chunks(24) {
             let (incarnation, rest) = number(incarnation)?;
             let (sequence, rest) = number(rest)?;
             let (index, _) = number(rest)?;
             applied_proposals.incarnations.insert(incarnation, (sequence, Index::new(index)));
         }
-        Some(Self { membership: (Index::new(index), members), applied_proposals, segments })
+        Some(Self { membership: (Index::new(index), members), applied_proposals, deltas })
     }
 }
 
@@ -142,10 +154,10 @@ mod tests {
         applied_proposals.record(9, 4, Index::new(7));
         applied_proposals.record(u64::MAX, 1, Index::new(8));
         let membership = Membership::of_voters([NodeId::new(1), NodeId::new(2)]);
-        let point = EntryId::new(Term::new(2), Index::new(6));
-        let segments = vec![SegmentInfo { point, after: 0, through: 4, file_bytes: 300 }];
+        let last_included = EntryId::new(Term::new(2), Index::new(6));
+        let deltas = vec![DeltaInfo { last_included, after: 0, through: 4, file_bytes: 300 }];
         let meta =
-            Meta { membership: (Index::new(5), membership.into()), applied_proposals, segments };
+            Meta { membership: (Index::new(5), membership.into()), applied_proposals, deltas };
         let bytes = meta.encode();
         assert_eq!(Meta::decode(&bytes), Some(meta));
         for end in 0..bytes.len() {
@@ -157,9 +169,9 @@ mod tests {
     fn a_snapshot_ends_at_a_possible_entry_and_not_before_its_membership() {
         let is_valid = |membership, term, index| {
             let membership = (Index::new(membership), Members::default());
-            let (applied_proposals, segments) = Default::default();
-            let point = EntryId::new(Term::new(term), Index::new(index));
-            Meta { membership, applied_proposals, segments }.is_valid_at(point)
+            let (applied_proposals, deltas) = Default::default();
+            let last_included = EntryId::new(Term::new(term), Index::new(index));
+            Meta { membership, applied_proposals, deltas }.is_valid_at(last_included)
         };
         assert!(is_valid(1, 1, 1) && is_valid(0, NUMBER_MAX, NUMBER_MAX));
         assert!(!is_valid(2, 1, 1) && !is_valid(0, 0, 1) && !is_valid(0, 1, 0));

@@ -30,7 +30,7 @@ use crate::snapshot::fetch::Fetch;
 use crate::snapshot::fetch::window::WINDOW_MAX;
 use crate::snapshot::job::{SnapshotDone, SnapshotJob};
 use crate::snapshot::meta::Meta;
-use crate::snapshot::stored::{Segments, StoredCheckpoint};
+use crate::snapshot::stored::{Deltas, StoredCheckpoint};
 use crate::snapshot::verify::Verification;
 use crate::snapshot::write::{CheckpointWrite, Stage, Written};
 use crate::state_machine::{Checkpoint, StateMachine};
@@ -48,17 +48,17 @@ const HELD_INTERVALS: u64 = 6;
 pub struct SnapshotPolicy {
     /// The bytes of applied entries between two snapshots. The default is 64 MiB.
     ///
-    /// The actual interval is at least half the size of the last snapshot without its segments. The
+    /// The actual interval is at least half the size of the last snapshot without its deltas. The
     /// log holds up to two such intervals, or more while a peer catches up.
     pub log_bytes: u64,
     /// The minimum bytes of entries kept before a snapshot, so that a slightly lagging member needs
-    /// no snapshot. The default is 16 MiB. Compaction removes whole segments (32 MiB), so up to one
-    /// more segment is kept.
+    /// no snapshot. The default is 16 MiB. Compaction removes whole deltas (32 MiB), so up to one
+    /// more delta is kept.
     pub trailing_bytes: u64,
     /// The bytes of a snapshot file sent in one message. The default is 512 KiB.
     pub part_bytes: usize,
-    /// The number of segments at which the next checkpoint merges some. The default is 32.
-    pub segments_max: usize,
+    /// The number of deltas at which the next checkpoint merges some. The default is 32.
+    pub deltas_max: usize,
     /// The pause between two verifications of the newest checkpoint. The default is one hour. A
     /// verification reads at most 8 MiB per election timeout.
     pub verify_interval: Duration,
@@ -70,7 +70,7 @@ impl Default for SnapshotPolicy {
             log_bytes: 64 << 20,
             trailing_bytes: 16 << 20,
             part_bytes: 512 << 10,
-            segments_max: 32,
+            deltas_max: 32,
             verify_interval: Duration::from_hours(1),
         }
     }
@@ -108,12 +108,12 @@ pub(crate) struct Snapshots<D: Disk> {
     taken_bytes: u64,
     /// Samples of the applied index and `applied_bytes`, oldest first.
     samples: VecDeque<(Index, u64)>,
-    /// The value of `applied_bytes` when the segments were last verified. It is `None` after a
+    /// The value of `applied_bytes` when the deltas were last verified. It is `None` after a
     /// failed checkpoint, which may have found damage without repairing it.
     verified_bytes: Option<u64>,
     pub(crate) verification: Verification<D>,
-    /// False after a failure that a local segment may have caused. The next checkpoint or transfer
-    /// then uses no existing segment.
+    /// False after a failure that a local delta may have caused. The next checkpoint or transfer
+    /// then uses no existing delta.
     reuses: bool,
     /// True if the state machine's next job captures a snapshot.
     pub(crate) is_requested: bool,
@@ -121,7 +121,7 @@ pub(crate) struct Snapshots<D: Disk> {
     pub(crate) writing: Option<Index>,
     /// Snapshots before this entry are removed once the log no longer needs them.
     prune_before: Option<EntryId>,
-    /// True while a job removes unlisted segments, which would include that of a new checkpoint.
+    /// True while a job removes unlisted deltas, which would include that of a new checkpoint.
     is_pruning: bool,
     /// The queue of short jobs, which run one at a time.
     pub(crate) jobs: VecDeque<SnapshotJob<D>>,
@@ -170,8 +170,8 @@ impl<D: Disk> Snapshots<D> {
     }
 
     /// Returns the last entry of the newest snapshot.
-    pub(crate) fn point(&self) -> EntryId {
-        self.newest.as_ref().map_or(EntryId::ZERO, |kept| kept.checkpoint.point())
+    pub(crate) fn last_included(&self) -> EntryId {
+        self.newest.as_ref().map_or(EntryId::ZERO, |kept| kept.checkpoint.last_included())
     }
 
     /// Records that `bytes` of entries were applied, up to `index`.
@@ -190,7 +190,7 @@ impl<D: Disk> Snapshots<D> {
         self.policy.log_bytes.max(last / 2)
     }
 
-    /// Returns an interval that grows with the whole state, for work that reads all segments.
+    /// Returns an interval that grows with the whole state, for work that reads all deltas.
     fn long_interval(&self) -> u64 {
         let last = self.newest.as_ref().map_or(0, |kept| kept.checkpoint.bytes());
         self.policy.log_bytes.max(last / 2)
@@ -235,9 +235,9 @@ impl<D: Disk> Snapshots<D> {
         self.prune();
     }
 
-    /// Schedules the removal of all snapshots except the last two, and of unused segments.
+    /// Schedules the removal of all snapshots except the last two, and of unused deltas.
     pub(crate) fn prune(&mut self) {
-        let older = self.older.as_ref().map(|kept| kept.checkpoint.point());
+        let older = self.older.as_ref().map(|kept| kept.checkpoint.last_included());
         self.prune_before = Some(older.unwrap_or(EntryId::ZERO));
     }
 
@@ -255,11 +255,11 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         self.snapshots.is_requested = true;
     }
 
-    /// Returns the segments of the newest checkpoint.
+    /// Returns the deltas of the newest checkpoint.
     #[must_use]
-    pub fn segments(&self) -> Segments<D> {
+    pub fn deltas(&self) -> Deltas<D> {
         let newest = self.snapshots.newest.as_ref();
-        newest.map_or(Segments(Vec::new()), |kept| kept.checkpoint.segments.clone())
+        newest.map_or(Deltas(Vec::new()), |kept| kept.checkpoint.deltas.clone())
     }
 
     /// Returns the task that captures the state for a requested snapshot.
@@ -272,21 +272,22 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
         let applied = self.applied;
         let snapshots = &mut self.snapshots;
-        let is_current = applied.index <= snapshots.point().index && !snapshots.needs_repair();
+        let is_current =
+            applied.index <= snapshots.last_included().index && !snapshots.needs_repair();
         if snapshots.writing.is_some() || is_current {
             return None;
         }
         snapshots.writing = Some(snapshots.cut(applied.index));
         snapshots.taken_bytes = snapshots.applied_bytes;
-        Some(Task::Capture(self.segments().revision()))
+        Some(Task::Capture(self.deltas().revision()))
     }
 
     /// Starts to write a captured state.
     pub(crate) fn on_captured(&mut self, Checkpoint { head, history }: Checkpoint) {
         let reuses = self.snapshots.reuses && !self.snapshots.needs_repair() && history.is_some();
-        let segments = if reuses { self.segments() } else { Segments(Vec::new()) };
+        let deltas = if reuses { self.deltas() } else { Deltas(Vec::new()) };
         let snapshots = &mut self.snapshots;
-        // Segments can stay for a long time, and only the state in memory can repair them.
+        // Deltas can stay for a long time, and only the state in memory can repair them.
         let is_old = |verified| snapshots.long_interval() <= snapshots.applied_bytes - verified;
         let verifies = snapshots.verified_bytes.is_none_or(is_old);
         if verifies {
@@ -295,16 +296,16 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         let meta = Meta {
             membership: self.membership.clone(),
             applied_proposals: self.applied_proposals.clone(),
-            segments: Vec::new(),
+            deltas: Vec::new(),
         };
         self.effects.snapshot_jobs.push(SnapshotJob::Write(Box::new(CheckpointWrite {
             head,
             disk: snapshots.disk.clone(),
             identity: snapshots.identity,
             policy: snapshots.policy,
-            point: self.applied,
+            last_included: self.applied,
             meta,
-            segments,
+            deltas,
             verifies,
             damage: None,
             stage: history.map_or(Stage::Head, |history| Stage::Check(0, history)),
@@ -328,7 +329,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             return false;
         }
         let silence_max = self.election_timeout * SILENCE_MAX;
-        let cut = self.snapshots.point().index;
+        let cut = self.snapshots.last_included().index;
         let catches_up = |peer: &PeerView| {
             peer.state != ReplicationState::Snapshot
                 && !full.contains(&peer.id)
@@ -343,7 +344,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// Passes the short jobs to the driver, one at a time.
     pub(crate) fn dispatch_snapshot_jobs(&mut self) {
         let snapshots = &mut self.snapshots;
-        // No snapshot file lists the segments of a transfer yet.
+        // No snapshot file lists the deltas of a transfer yet.
         let is_fetching = snapshots.fetch.as_ref().is_some_and(Fetch::has_begun);
         if snapshots.jobs.is_empty()
             && !self.log.has_leftovers()
@@ -353,14 +354,14 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             && let Some(keep) = snapshots.prune_before.take()
         {
             let retained = snapshots.newest.iter().chain(&snapshots.older);
-            let in_use = retained.flat_map(|kept| &kept.checkpoint.segments.0);
+            let in_use = retained.flat_map(|kept| &kept.checkpoint.deltas.0);
             snapshots.is_pruning = true;
             snapshots.jobs.push_back(SnapshotJob::Prune {
                 disk: snapshots.disk.clone(),
                 keep,
                 identity: snapshots.identity,
-                before: snapshots.writing.map(|_| snapshots.point().index),
-                in_use: in_use.map(|segment| segment.info.id()).collect(),
+                before: snapshots.writing.map(|_| snapshots.last_included().index),
+                in_use: in_use.map(|delta| delta.info.id()).collect(),
             });
         }
         if !snapshots.is_job_running
@@ -405,22 +406,23 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             }
         };
         self.snapshots.reuses = true;
-        self.effects.notices.extend(damage.map(|error| Notice::SegmentReplaced { error }));
-        let (point, bytes) = (checkpoint.point(), checkpoint.bytes());
-        let new = checkpoint.segments.0.last().filter(|segment| segment.info.point == point);
+        self.effects.notices.extend(damage.map(|error| Notice::DeltaReplaced { error }));
+        let (last_included, bytes) = (checkpoint.last_included(), checkpoint.bytes());
+        let new =
+            checkpoint.deltas.0.last().filter(|delta| delta.info.last_included == last_included);
         let written = checkpoint.file.file_bytes() + new.map_or(0, |new| new.file.body_bytes());
-        self.effects.notices.push(Notice::Taken { point, bytes, written });
-        if point == self.snapshots.point() {
+        self.effects.notices.push(Notice::Taken { last_included, bytes, written });
+        if last_included == self.snapshots.last_included() {
             // This repair has replaced the snapshot file, so the older snapshot and the log stay.
             self.snapshots.newest = Some(Retained::new(checkpoint, self.snapshots.taken_bytes));
             return self.snapshots.prune();
         }
-        if point.index < self.snapshots.point().index {
+        if last_included.index < self.snapshots.last_included().index {
             // A newer snapshot was installed in the meantime.
             return;
         }
         // Keep the log back to the previous snapshot, in case the new one gets damaged.
-        let cut = cut.min(self.snapshots.point().index);
+        let cut = cut.min(self.snapshots.last_included().index);
         self.snapshots.set_newest(checkpoint);
         // A leader may have applied entries that it has not persisted yet.
         let cut = cut.min(self.raft.status().durable_index);
@@ -443,40 +445,45 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         &mut self,
         now: Instant,
         from: NodeId,
-        (point, segment, offset): (EntryId, u32, u64),
+        (last_included, delta, offset): (EntryId, u32, u64),
     ) {
-        if self.history.restored == Some(self.snapshots.point()) {
+        if self.history.restored == Some(self.snapshots.last_included()) {
             // The peer repeats its request, and then receives a snapshot that names the history.
             return self.take_snapshot();
         }
         let snapshots = &mut self.snapshots;
-        let (kept, (segment, offset)) = match &mut snapshots.older {
-            Some(older) if older.checkpoint.point() == point => (older, (segment, offset)),
+        let (kept, (delta, offset)) = match &mut snapshots.older {
+            Some(older) if older.checkpoint.last_included() == last_included => {
+                (older, (delta, offset))
+            }
             Some(_) | None => {
                 let Some(newest) = &mut snapshots.newest else { return };
-                let is_same = newest.checkpoint.point() == point;
-                (newest, if is_same { (segment, offset) } else { (0, 0) })
+                let is_same = newest.checkpoint.last_included() == last_included;
+                (newest, if is_same { (delta, offset) } else { (0, 0) })
             }
         };
         if snapshots.verification.is_damaged(&kept.checkpoint) {
             return self.send(from, Body::SnapshotChunk(SnapshotChunk::DAMAGED));
         }
         kept.requested_at = Some(now);
-        let Some(file) = kept.checkpoint.numbered_file(segment).cloned() else { return };
-        let (point, file_bytes) = (kept.checkpoint.point(), file.file_bytes());
+        let Some(file) = kept.checkpoint.numbered_file(delta).cloned() else { return };
+        let (last_included, file_bytes) = (kept.checkpoint.last_included(), file.file_bytes());
         let mut waiting = 0;
         for job in &snapshots.jobs {
             if let SnapshotJob::Read { to, chunk, .. } = job
                 && *to == from
             {
                 waiting += 1;
-                if (chunk.point, chunk.segment, chunk.offset) == (point, segment, offset) {
+                if (chunk.last_included, chunk.delta, chunk.offset)
+                    == (last_included, delta, offset)
+                {
                     return;
                 }
             }
         }
         if waiting < WINDOW_MAX && offset < file_bytes {
-            let chunk = SnapshotChunk { point, segment, file_bytes, offset, bytes: Bytes::new() };
+            let chunk =
+                SnapshotChunk { last_included, delta, file_bytes, offset, bytes: Bytes::new() };
             let bytes_max = snapshots.policy.part_bytes;
             snapshots.jobs.push_back(SnapshotJob::Read { file, to: from, chunk, bytes_max });
         }

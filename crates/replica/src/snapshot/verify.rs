@@ -4,7 +4,7 @@
 //! checkpoint on a timer, in paced steps.
 //!
 //! **Invariants**
-//! - A checkpoint with known damage is never sent, and none of its segments is reused.
+//! - A checkpoint with known damage is never sent, and none of its deltas is reused.
 //! - A repair needs no new entry, so it also works while nothing can be committed.
 
 use std::sync::{Arc, Weak};

@@ -19,7 +19,7 @@ pub(crate) mod survivor;
 
 use bytes::Bytes;
 use quorate_log::{
-    Disk, FoundSnapshot, Identity, Log, Options, Recovered, partial_snapshot, prune_segments,
+    Disk, FoundSnapshot, Identity, Log, Options, Recovered, partial_snapshot, prune_deltas,
     snapshots, sweep_snapshots,
 };
 use quorate_raft::{EntryId, HardState, Index, Instant, Membership, Raft, Restored};
@@ -51,7 +51,7 @@ struct Found<D: Disk> {
 
 /// The snapshot that a member starts from.
 struct StartSnapshot<D: Disk> {
-    point: EntryId,
+    last_included: EntryId,
     meta: Meta,
     /// The checkpoint, if the state machine was restored from it. Otherwise only `meta` is usable.
     restored: Option<StoredCheckpoint<D>>,
@@ -107,12 +107,12 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         let Found { mut log, mut recovered, start, needs_pruning } =
             LogOpener { disk: &disk, setup: &mut setup, may_rejoin, notices: &mut notices }
                 .find(&mut machine)?;
-        let point = start.as_ref().map_or(EntryId::ZERO, |start| start.point);
-        if log.term_at(point.index) != Some(point.term) {
-            reset_log(&mut log, &mut recovered, point)?;
+        let last_included = start.as_ref().map_or(EntryId::ZERO, |start| start.last_included);
+        if log.term_at(last_included.index) != Some(last_included.term) {
+            reset_log(&mut log, &mut recovered, last_included)?;
         }
         let (applied, meta) = match &start {
-            Some(start) if start.restored.is_some() => (point, Some(&start.meta)),
+            Some(start) if start.restored.is_some() => (last_included, Some(&start.meta)),
             Some(start) => (EntryId::ZERO, Some(&start.meta)),
             None => (EntryId::ZERO, None),
         };
@@ -130,7 +130,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
         if setup.force_new_cluster {
             // An interrupted transfer may have left a history that the new cluster will not have.
-            prune_segments(&disk, |id| log.last().index < id.point.index)?;
+            prune_deltas(&disk, |id| log.last().index < id.last_included.index)?;
         }
         let force = setup.force_new_cluster.then_some((setup.incarnation, setup.raft.id));
         notices.extend(force_new_cluster::apply_flag(
@@ -150,14 +150,14 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                 .map(|(at, entry)| (*at, entry.membership.clone()))
                 .collect(),
             founders: founders(&setup, &membership.1, &history),
-            commit_index: point.index,
+            commit_index: last_included.index,
         };
         let election_timeout = setup.raft.election_timeout_min;
         let interval = setup.raft.heartbeat_interval;
         let checks =
             Checks::new(setup.checks, interval, election_timeout, log.last().index, is_cleared);
         let fork = cluster_ids.newest(&history).map(|fork| fork.cluster);
-        let backup = membership.1.is_restored().then_some(point);
+        let backup = membership.1.is_restored().then_some(last_included);
         let raft = Raft::new(setup.raft, restored, now)?;
         let begun = partial_snapshot(&disk)?;
         let kept = start.map_or([None, None], |start| [start.restored, start.older]);
@@ -223,8 +223,8 @@ impl<D: Disk> LogOpener<'_, D> {
         let open = |file| StoredCheckpoint::open(disk, identity, file);
         let mut damaged = None;
         let mut found = found.into_iter();
-        while let Some(FoundSnapshot { name, point, file }) = found.next() {
-            if point.index < base {
+        while let Some(FoundSnapshot { name, last_included, file }) = found.next() {
+            if last_included.index < base {
                 break;
             }
             let file = match file {
@@ -234,25 +234,31 @@ impl<D: Disk> LogOpener<'_, D> {
                     continue;
                 }
             };
-            let Some(meta) = Meta::decode(file.meta()).filter(|meta| meta.is_valid_at(point))
+            let Some(meta) =
+                Meta::decode(file.meta()).filter(|meta| meta.is_valid_at(last_included))
             else {
                 let error = format!("{name} has metadata in an unsupported format");
                 notices.push(Notice::SnapshotUnusable { error });
                 continue;
             };
             // A restore's snapshot is useless after a quarantine, because it has no history.
-            if meta.membership.1.is_restored() && point.index != base {
+            if meta.membership.1.is_restored() && last_included.index != base {
                 continue;
             }
             let opened = open(file).map_err(std::io::Error::from);
             match opened.and_then(|checkpoint| checkpoint.restore(machine).map(|()| checkpoint)) {
                 Ok(checkpoint) => {
                     let older = found.find_map(|found| found.file.and_then(open).ok());
-                    return Some(StartSnapshot { point, meta, restored: Some(checkpoint), older });
+                    return Some(StartSnapshot {
+                        last_included,
+                        meta,
+                        restored: Some(checkpoint),
+                        older,
+                    });
                 }
                 Err(error) => {
                     notices.push(Notice::SnapshotUnusable { error: error.to_string() });
-                    let start = StartSnapshot { point, meta, restored: None, older: None };
+                    let start = StartSnapshot { last_included, meta, restored: None, older: None };
                     damaged = damaged.or(Some(start));
                 }
             }
@@ -261,22 +267,22 @@ impl<D: Disk> LogOpener<'_, D> {
     }
 }
 
-/// Resets the log so that it continues after the snapshot at `point`. This is needed if the member
-/// stopped between persisting a snapshot and resetting its log.
+/// Resets the log so that it continues after the snapshot at `last_included`. This is needed if the
+/// member stopped between persisting a snapshot and resetting its log.
 fn reset_log<D: Disk>(
     log: &mut Log<D>,
     recovered: &mut Recovered,
-    point: EntryId,
+    last_included: EntryId,
 ) -> Result<(), OpenError> {
-    if recovered.hard_state.term < point.term {
+    if recovered.hard_state.term < last_included.term {
         // Clearing the vote is safe: no vote was ever sent in a term above the durable one.
-        recovered.hard_state = HardState { term: point.term, voted_for: None };
+        recovered.hard_state = HardState { term: last_included.term, voted_for: None };
         log.append(Some(recovered.hard_state), []);
     }
-    log.reset(point);
+    log.reset(last_included);
     sync(log)?;
-    log.compact(point.index);
-    recovered.base = point;
+    log.compact(last_included.index);
+    recovered.base = last_included;
     recovered.runs.clear();
     recovered.memberships.clear();
     Ok(())
@@ -348,7 +354,7 @@ pub fn bootstrap<D: Disk>(
     identity: Identity,
     options: Options,
     members: Members,
-    point: EntryId,
+    last_included: EntryId,
     body: WriteSnapshot,
 ) -> Result<(), OpenError> {
     let (mut log, recovered) = Log::open(disk.clone(), identity, options)?;
@@ -358,10 +364,10 @@ pub fn bootstrap<D: Disk>(
     let meta = Meta {
         membership: (Index::ZERO, members),
         applied_proposals: AppliedProposals::default(),
-        segments: Vec::new(),
+        deltas: Vec::new(),
     };
-    write(disk, identity, point, &meta.encode(), body)?;
+    write(disk, identity, last_included, &meta.encode(), body)?;
     let mut recovered = recovered;
-    reset_log(&mut log, &mut recovered, point)?;
+    reset_log(&mut log, &mut recovered, last_included)?;
     log.close().map_err(OpenError::Close)
 }

@@ -96,7 +96,7 @@ pub(crate) fn missing(base: EntryId, notices: &[Notice]) -> OpenError {
 /// Describes the damage if every snapshot that reaches `base` is damaged.
 pub(crate) fn damage<D: Disk>(found: &[FoundSnapshot<D>], base: Index) -> Option<String> {
     let mut damage = None;
-    for found in found.iter().filter(|found| base <= found.point.index) {
+    for found in found.iter().filter(|found| base <= found.last_included.index) {
         match &found.file {
             Err(error @ SnapshotError::Damaged { .. }) => damage = Some(error.to_string()),
             Ok(_) | Err(_) => return None,

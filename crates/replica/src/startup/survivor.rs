@@ -66,11 +66,14 @@ impl Survivor {
         let mut last = log.last();
         let mut members = recovered.memberships.last().and_then(|(_, body)| Members::decode(body));
         let mut found = snapshots(disk, identity)?.into_iter();
-        let newest = found.find_map(|it| Some((it.point, Meta::decode(it.file.ok()?.meta())?)));
-        if let Some((point, meta)) = newest {
+        let newest =
+            found.find_map(|it| Some((it.last_included, Meta::decode(it.file.ok()?.meta())?)));
+        if let Some((last_included, meta)) = newest {
             // The member may have stopped before it reset its log to an installed snapshot.
-            if recovered.base.index <= point.index && log.term_at(point.index) != Some(point.term) {
-                (last, members) = (point, None);
+            if recovered.base.index <= last_included.index
+                && log.term_at(last_included.index) != Some(last_included.term)
+            {
+                (last, members) = (last_included, None);
             }
             members = members.or(Some(meta.membership.1));
         }

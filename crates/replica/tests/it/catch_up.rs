@@ -10,7 +10,7 @@ const POLICY: SnapshotPolicy = SnapshotPolicy {
     log_bytes: 2000,
     trailing_bytes: 0,
     part_bytes: 256,
-    segments_max: 4,
+    deltas_max: 4,
     verify_interval: Duration::from_secs(1),
 };
 

@@ -11,7 +11,7 @@ const OFTEN: SnapshotPolicy = SnapshotPolicy {
     log_bytes: 3000,
     trailing_bytes: 200,
     part_bytes: 500,
-    segments_max: 4,
+    deltas_max: 4,
     verify_interval: std::time::Duration::from_secs(1),
 };
 

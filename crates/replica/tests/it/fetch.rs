@@ -71,8 +71,14 @@ fn needs(index: u64) -> Body {
 
 fn part_of(index: u64) -> Body {
     let bytes = Bytes::from_static(&[0; 100]);
-    let point = entry(index);
-    Body::SnapshotChunk(SnapshotChunk { segment: 0, point, file_bytes: 4000, offset: 0, bytes })
+    let last_included = entry(index);
+    Body::SnapshotChunk(SnapshotChunk {
+        delta: 0,
+        last_included,
+        file_bytes: 4000,
+        offset: 0,
+        bytes,
+    })
 }
 
 /// The leader of term 1 requires a snapshot up to index 50, and then disappears. Its successor

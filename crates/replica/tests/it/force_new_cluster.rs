@@ -203,9 +203,9 @@ fn a_joint_membership_ends() {
 #[test]
 fn a_snapshot_without_log_entries_is_enough() {
     let disk = MemDisk::new();
-    let point = EntryId::new(Term::new(2), Index::new(9));
+    let last_included = EntryId::new(Term::new(2), Index::new(9));
     let body: WriteSnapshot = Box::new(|_| Ok(()));
-    bootstrap(&disk, IDENTITY, options(), three().into(), point, body).expect("it works");
+    bootstrap(&disk, IDENTITY, options(), three().into(), last_included, body).expect("it works");
     let (mut replica, _) = open(&disk, true).expect("there is data");
     assert_eq!(replica.status().last, EntryId::new(Term::new(3), Index::new(10)));
     run(&mut replica);

@@ -85,8 +85,8 @@ fn a_log_whose_beginning_is_missing_is_not_replaced() {
 /// The peers decide whether the log is replaced. The snapshot and the quarantined files are kept.
 #[test]
 fn a_damaged_log_is_replaced_if_the_member_may_rejoin() {
-    let point = EntryId::new(Term::new(3), Index::new(40));
-    let disk = snapshotted(point, Membership::of_voters([1, 2, 3].map(NodeId::new)));
+    let last_included = EntryId::new(Term::new(3), Index::new(40));
+    let disk = snapshotted(last_included, Membership::of_voters([1, 2, 3].map(NodeId::new)));
     let log = disk.list().expect("a list").into_iter().find(|name| name.ends_with(".seg"));
     assert!(disk.rot(&log.expect("there is one"), 300, 1));
     let mut next = None;
@@ -104,10 +104,10 @@ fn a_damaged_log_is_replaced_if_the_member_may_rejoin() {
     assert!(matches!(rejected, Err(OpenError::Log(_))), "{rejected:?}");
     let (replica, notices) = open().expect("the member may rejoin");
     assert!(matches!(notices[..], [Notice::Quarantined { .. }]), "{notices:?}");
-    assert_eq!((replica.raft().last(), replica.raft().id()), (point, NEXT));
+    assert_eq!((replica.raft().last(), replica.raft().id()), (last_included, NEXT));
     drop(replica);
     let (replica, notices) = open().expect("the data is intact");
-    assert_eq!((replica.raft().last(), replica.raft().id()), (point, NEXT));
+    assert_eq!((replica.raft().last(), replica.raft().id()), (last_included, NEXT));
     assert!(notices.is_empty(), "{notices:?}");
     assert!(disk.list().expect("a list").iter().any(|name| name.contains(".damaged-")));
 }
@@ -115,8 +115,8 @@ fn a_damaged_log_is_replaced_if_the_member_may_rejoin() {
 /// A compacted log needs its snapshot. If the snapshot's header is damaged, both are replaced.
 #[test]
 fn a_log_behind_a_damaged_snapshot_is_replaced() {
-    let point = EntryId::new(Term::new(3), Index::new(40));
-    let disk = snapshotted(point, Membership::of_voters([1, 2, 3].map(NodeId::new)));
+    let last_included = EntryId::new(Term::new(3), Index::new(40));
+    let disk = snapshotted(last_included, Membership::of_voters([1, 2, 3].map(NodeId::new)));
     let opened = Replica::open(setup(), disk.clone(), Stateless, Instant::default());
     drop(opened.expect("the data is intact"));
     let snapshot = disk.list().expect("a list").into_iter().find(|name| name.contains("snap"));
@@ -131,10 +131,11 @@ fn a_log_behind_a_damaged_snapshot_is_replaced() {
 }
 
 /// Returns a disk that was bootstrapped from a snapshot.
-fn snapshotted(point: EntryId, membership: Membership) -> MemDisk {
+fn snapshotted(last_included: EntryId, membership: Membership) -> MemDisk {
     let disk = MemDisk::new();
     let body: WriteSnapshot = Box::new(|_| Ok(()));
-    bootstrap(&disk, IDENTITY, options(), membership.into(), point, body).expect("the disk works");
+    bootstrap(&disk, IDENTITY, options(), membership.into(), last_included, body)
+        .expect("the disk works");
     disk
 }
 
@@ -147,20 +148,20 @@ fn sole_voter() -> Membership {
 #[test]
 fn a_log_that_does_not_match_the_snapshot_is_reset() {
     for (term, index) in [(1, 30), (2, 30), (2, 20), (2, 10)] {
-        let point = EntryId::new(Term::new(term), Index::new(index));
+        let last_included = EntryId::new(Term::new(term), Index::new(index));
         let disk = written();
-        let from = snapshotted(point, sole_voter());
+        let from = snapshotted(last_included, sole_voter());
         let (name, _) = from.files().into_iter().find(|(name, _)| name.ends_with(".snap")).unwrap();
         disk.set_content(&name, from.content(&name).expect("it is there"));
         for round in 0..2 {
             let opened = Replica::open(setup(), disk.clone(), Stateless, Instant::default());
             let (replica, _) = opened.expect("the snapshot is intact");
             let status = replica.status();
-            let expected = (point, point, point.index, point.term);
+            let expected = (last_included, last_included, last_included.index, last_included.term);
             let found = (status.base, status.last, status.commit_index, status.term);
-            assert_eq!(found, expected, "start {round} with {point}");
-            assert_eq!(replica.applied(), point);
-            assert_eq!(replica.log().base(), point);
+            assert_eq!(found, expected, "start {round} with {last_included}");
+            assert_eq!(replica.applied(), last_included);
+            assert_eq!(replica.log().base(), last_included);
             replica.into_log().close().expect("the disk works");
         }
     }
@@ -169,26 +170,30 @@ fn a_log_that_does_not_match_the_snapshot_is_reset() {
 /// A log that contains the snapshot's last entry keeps the later entries.
 #[test]
 fn a_log_that_extends_past_the_snapshot_is_kept() {
-    let point = EntryId::new(Term::new(1), Index::new(10));
+    let last_included = EntryId::new(Term::new(1), Index::new(10));
     let disk = written();
-    let from = snapshotted(point, sole_voter());
+    let from = snapshotted(last_included, sole_voter());
     let (name, _) = from.files().into_iter().find(|(name, _)| name.ends_with(".snap")).unwrap();
     disk.set_content(&name, from.content(&name).expect("it is there"));
     let opened = Replica::open(setup(), disk, Stateless, Instant::default());
     let (replica, _) = opened.expect("the snapshot is intact");
     let status = replica.status();
-    assert_eq!((status.last.index, status.commit_index), (Index::new(20), point.index));
-    assert_eq!(replica.applied(), point);
+    assert_eq!((status.last.index, status.commit_index), (Index::new(20), last_included.index));
+    assert_eq!(replica.applied(), last_included);
 }
 
 /// The snapshot's membership overrides the initial settings.
 #[test]
 fn the_members_are_those_of_the_snapshot() {
-    let point = EntryId::new(Term::new(1), Index::new(10));
+    let last_included = EntryId::new(Term::new(1), Index::new(10));
     let mut others = sole_voter();
     others.incoming.insert(NodeId::new(2));
-    let opened =
-        Replica::open(setup(), snapshotted(point, others.clone()), Stateless, Instant::default());
+    let opened = Replica::open(
+        setup(),
+        snapshotted(last_included, others.clone()),
+        Stateless,
+        Instant::default(),
+    );
     let (replica, _) = opened.expect("the snapshot is intact");
     assert_eq!(replica.raft().membership(), &others);
     assert_eq!(replica.status().member_kind, MemberKind::Voter);
@@ -218,17 +223,17 @@ impl StateMachine for Lost {
 /// it neither applies entries nor writes snapshots.
 #[test]
 fn a_missing_state_is_never_used() {
-    let point = EntryId::new(Term::new(1), Index::new(10));
+    let last_included = EntryId::new(Term::new(1), Index::new(10));
     // Add a peer from which the state could be fetched. Without a peer, startup would fail.
     let mut members = sole_voter();
     members.learners.insert(NodeId::new(2));
-    let disk = snapshotted(point, members);
+    let disk = snapshotted(last_included, members);
     let snapshots = SnapshotPolicy { log_bytes: 0, trailing_bytes: 0, ..Default::default() };
     let setup = Setup { snapshots, ..setup() };
     let opened = Replica::open(setup, disk, Lost, Instant::default());
     let (mut replica, notices) = opened.expect("the log is intact");
     let is_missing =
-        |notice: &Notice| matches!(notice, Notice::StateMissing { base } if *base == point);
+        |notice: &Notice| matches!(notice, Notice::StateMissing { base } if *base == last_included);
     assert!(notices.iter().any(is_missing), "{notices:?}");
     let now = Instant::default().after(Duration::from_secs(1));
     replica.timeout(now);
@@ -242,7 +247,7 @@ fn a_missing_state_is_never_used() {
         assert!(now < replica.deadline(), "it would never sleep");
     }
     let status = replica.status();
-    assert!(point.index < status.commit_index, "it leads: {status:?}");
+    assert!(last_included.index < status.commit_index, "it leads: {status:?}");
     assert_eq!(replica.applied(), EntryId::ZERO);
 }
 
@@ -295,7 +300,7 @@ fn a_snapshot_of_an_unknown_term_is_not_installed() {
                 let rest = bytes.slice(usize::try_from(offset).expect("small")..);
                 let file_bytes = bytes.len() as u64;
                 let chunk =
-                    SnapshotChunk { segment: 0, point: new, file_bytes, offset, bytes: rest };
+                    SnapshotChunk { delta: 0, last_included: new, file_bytes, offset, bytes: rest };
                 let (from, to, term) = (message.to, message.from, Term::new(1));
                 let body = Body::SnapshotChunk(chunk);
                 replica

@@ -63,7 +63,7 @@ fn only_member() -> Setup {
         log_bytes: LOG_BYTES,
         trailing_bytes: 0,
         part_bytes: 1000,
-        segments_max: 4,
+        deltas_max: 4,
         ..SnapshotPolicy::default()
     };
     Setup { snapshots, incarnation: INCARNATIONS.fetch_add(1, Ordering::Relaxed), ..setup([1]) }
@@ -94,7 +94,7 @@ impl Member {
             self.notices.extend(effects.notices);
             for message in effects.messages {
                 if let Body::SnapshotChunk(chunk) = message.body {
-                    parts.push(chunk.point);
+                    parts.push(chunk.last_included);
                 }
             }
             let is_idle = effects.job.is_none() && effects.snapshot_jobs.is_empty();
@@ -120,9 +120,9 @@ impl Member {
     }
 
     /// Requests a snapshot part as a peer. Returns the snapshot that the response belongs to.
-    fn request(&mut self, point: EntryId) -> EntryId {
+    fn request(&mut self, last_included: EntryId) -> EntryId {
         let (from, to, term) = (NodeId::new(2), NodeId::new(1), self.replica.raft().term());
-        let body = Body::SnapshotRequest { segment: 0, point, offset: 0 };
+        let body = Body::SnapshotRequest { delta: 0, last_included, offset: 0 };
         self.replica
             .receive(self.now, PeerMessage { from, to, term, history: HistoryId::EMPTY, body });
         let parts = self.settle();
@@ -217,20 +217,20 @@ fn the_only_member_does_not_start_without_its_state() {
 fn a_snapshot_that_is_fetched_stays_with_the_log_behind_it() {
     let mut member = Member::open(&MemDisk::new()).expect("a new member");
     member.write(120);
-    let point = member.replica.snapshot_point();
-    assert_eq!(member.request(EntryId::ZERO), point);
+    let last_included = member.replica.last_included();
+    assert_eq!(member.request(EntryId::ZERO), last_included);
     for _ in 0..200 {
         member.write(1);
-        assert_eq!(member.request(point), point);
+        assert_eq!(member.request(last_included), last_included);
     }
-    assert!(point < member.replica.snapshot_point(), "a newer one was taken");
-    assert!(member.replica.log().base().index <= point.index);
+    assert!(last_included < member.replica.last_included(), "a newer one was taken");
+    assert!(member.replica.log().base().index <= last_included.index);
 
     // Once the peer stops requesting parts, the snapshot is removed and the log is compacted.
     member.wait(40 * ELECTION_TIMEOUT);
     member.write(60);
-    assert_eq!(member.request(point), member.replica.snapshot_point());
-    assert!(point.index < member.replica.log().base().index);
+    assert_eq!(member.request(last_included), member.replica.last_included());
+    assert!(last_included.index < member.replica.log().base().index);
 }
 
 /// A member that never stops fetching does not fill the disk.
@@ -242,7 +242,7 @@ fn the_log_grows_to_a_bound_for_a_member_that_fetches() {
     for _ in 0..1000 {
         member.write(1);
         member.request(EntryId::ZERO);
-        member.request(member.replica.snapshot_point());
+        member.request(member.replica.last_included());
         let log = member.replica.log();
         most = most.max(log.fit(log.base().index.next(), u64::MAX, u64::MAX).1);
     }

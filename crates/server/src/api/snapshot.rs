@@ -76,18 +76,18 @@ async fn start(
 ) -> Result<Responses<SnapshotResponse>, Error> {
     // Read the applied index first, so that the data covers at least that index.
     let node = member.node.status();
-    let (segments, version) = match format {
+    let (deltas, version) = match format {
         Format::Etcd { .. } => (None, STORAGE_VERSION),
-        Format::Native => (Some(member.node.segments().await?), backup::WRITTEN_BY),
+        Format::Native => (Some(member.node.deltas().await?), backup::WRITTEN_BY),
     };
     // Read between two commands, so that the store and the topics reflect the same log index.
     let content = member.node.stale_read(|machine| Content::of(&machine.state)).await;
-    let content = Content { segments, ..content? };
+    let content = Content { deltas, ..content? };
     let info = BackupInfo {
         cluster: member.cluster,
         member: member.id,
         members,
-        point: EntryId::new(Term::new(node.term), Index::new(node.applied_index)),
+        last_included: EntryId::new(Term::new(node.term), Index::new(node.applied_index)),
     };
     let (chunks, written) = mpsc::channel(CHUNKS_MAX);
     let (sender, receiver) = mpsc::channel(CHUNKS_MAX);

@@ -4,10 +4,10 @@ use std::io::{self, Write};
 use std::sync::Arc;
 
 use quorate_log::RealDisk;
-use quorate_replica::Segments;
+use quorate_replica::Deltas;
 use quorate_state::ServerState;
 use quorate_state::snapshot::Head;
-use quorate_store::Segment;
+use quorate_store::Delta;
 
 /// A consistent snapshot of the store, the topics and the users.
 #[derive(Debug)]
@@ -18,42 +18,41 @@ pub struct Content {
     pub topics: quorate_queue::Snapshot,
     /// The users and roles.
     pub auth: Arc<quorate_auth::View>,
-    /// The segments of an earlier checkpoint of the same store.
-    pub segments: Option<Segments<RealDisk>>,
+    /// The deltas of an earlier checkpoint of the same store.
+    pub deltas: Option<Deltas<RealDisk>>,
 }
 
 impl Content {
     /// Captures the state without copying it.
     pub fn of(state: &ServerState) -> Self {
         let (store, topics) = (state.store().snapshot(), state.topics().snapshot());
-        Self { store, topics, auth: state.auth().view(), segments: None }
+        Self { store, topics, auth: state.auth().view(), deltas: None }
     }
 
-    /// Writes the users, the topics and the store, without flushing `out`. Copies the segments if
+    /// Writes the users, the topics and the store, without flushing `out`. Copies the deltas if
     /// possible, and encodes the remaining history from memory.
     ///
     /// # Errors
     /// Fails if a write fails.
     pub fn write_to(&self, out: &mut dyn Write) -> io::Result<()> {
-        let segments = self.segments.as_ref().filter(|segments| self.can_copy(segments));
-        let stored = segments.map_or(0, Segments::revision).cast_signed();
-        let copies = segments.map(Segments::readers).unwrap_or_default();
+        let deltas = self.deltas.as_ref().filter(|deltas| self.can_copy(deltas));
+        let stored = deltas.map_or(0, Deltas::revision).cast_signed();
+        let copies = deltas.map(Deltas::readers).unwrap_or_default();
         let keys = |out: &mut dyn Write| self.store.write_after(stored, out);
         // The members and the alarms belong to the old cluster.
         let (members, alarms) = Default::default();
         Head { members, alarms, auth: &self.auth, topics: &self.topics }.write(out, copies, keys)
     }
 
-    /// Returns whether the segments are intact and free of compacted versions. A backup must not
+    /// Returns whether the deltas are intact and free of compacted versions. A backup must not
     /// contain values that were deleted and compacted.
-    fn can_copy(&self, segments: &Segments<RealDisk>) -> bool {
+    fn can_copy(&self, deltas: &Deltas<RealDisk>) -> bool {
         let compacted = self.store.view().status().compacted;
-        let is_current =
-            |reader| Segment::open(reader).is_ok_and(|one| one.compacted() == compacted);
-        let warn = |error: &_| tracing::warn!(%error, "the backup does not use a damaged segment");
-        self.store.can_continue(segments.revision().cast_signed())
-            && segments.readers().into_iter().all(is_current)
-            && segments.verify().inspect_err(warn).is_ok()
+        let is_current = |reader| Delta::open(reader).is_ok_and(|one| one.compacted() == compacted);
+        let warn = |error: &_| tracing::warn!(%error, "the backup does not use a damaged delta");
+        self.store.can_continue(deltas.revision().cast_signed())
+            && deltas.readers().into_iter().all(is_current)
+            && deltas.verify().inspect_err(warn).is_ok()
     }
 
     /// Returns the approximate encoded size.

@@ -108,10 +108,10 @@ impl Backup {
         {
             return Err(other());
         }
-        let (cluster, point) = (source.cluster(), source.point());
+        let (cluster, last_included) = (source.cluster(), source.last_included());
         source.into_inner().verify(padding(file_bytes) + LENGTH_BYTES, bytes - SHA_BYTES)?;
         let Meta { written_by, member, members, .. } = meta;
-        let source = Some(BackupInfo { cluster, member, members, point });
+        let source = Some(BackupInfo { cluster, member, members, last_included });
         Ok(Self {
             bytes,
             source,

@@ -4,27 +4,27 @@ use std::io::Read;
 use std::sync::mpsc::sync_channel;
 use std::thread;
 
-use quorate_replica::SegmentReader;
+use quorate_replica::DeltaReader;
 use quorate_state::snapshot::ReadError;
-use quorate_store::Segment;
+use quorate_store::Delta;
 
-/// The number of batches by which a segment's decoder may be ahead of the merge.
+/// The number of batches by which a delta's decoder may be ahead of the merge.
 const BATCHES_AHEAD: usize = 2;
 
-/// Loads the store. Each segment is read, verified and decoded on its own thread.
+/// Loads the store. Each delta is read, verified and decoded on its own thread.
 pub(crate) fn load_store(
-    segments: Vec<SegmentReader>,
+    deltas: Vec<DeltaReader>,
     last: &mut dyn Read,
 ) -> Result<quorate_store::Loaded, ReadError> {
     thread::scope(|scope| {
         let mut decoded = Vec::new();
-        for segment in segments {
+        for delta in deltas {
             let (sender, receiver) = sync_channel(BATCHES_AHEAD);
-            let (segment, mut decoder) = Segment::open(segment)?.replace(receiver.into_iter());
+            let (delta, mut decoder) = Delta::open(delta)?.replace(receiver.into_iter());
             // Sending fails only if the merge has failed.
             let decode = move || decoder.try_for_each(|batch| sender.send(batch)).is_ok();
             thread::Builder::new().name("quorate-load".into()).spawn_scoped(scope, decode)?;
-            decoded.push(segment);
+            decoded.push(delta);
         }
         Ok(quorate_store::load(decoded, last)?)
     })

@@ -39,8 +39,8 @@ pub(super) fn store(puts: usize) -> Store {
 
 pub(super) fn info() -> BackupInfo {
     let member = Member { id: 1, name: "n1".into(), ..Member::default() };
-    let point = EntryId::new(Term::new(3), Index::new(40));
-    BackupInfo { cluster: CLUSTER, member: 1, members: vec![member], point }
+    let last_included = EntryId::new(Term::new(3), Index::new(40));
+    BackupInfo { cluster: CLUSTER, member: 1, members: vec![member], last_included }
 }
 
 fn bytes(store: &Store) -> Vec<u8> {
@@ -52,7 +52,7 @@ pub(super) fn content(store: &Store, topics: &Topics) -> Content {
         store: store.snapshot(),
         topics: topics.snapshot(),
         auth: Default::default(),
-        segments: None,
+        deltas: None,
     }
 }
 

@@ -22,7 +22,7 @@ pub struct BackupInfo {
     /// All members.
     pub members: Vec<Member>,
     /// A log entry up to which the backup includes all changes. Later changes may be included too.
-    pub point: EntryId,
+    pub last_included: EntryId,
 }
 
 /// Streams a backup to `out`, and returns `out` without flushing it.
@@ -43,7 +43,8 @@ pub fn write<W: Write>(content: &Content, info: BackupInfo, out: W) -> io::Resul
         messages: topics.messages,
     };
     let out = Hashing::new(out);
-    let mut sink = SnapshotSink::create(out, info.cluster, info.point, &meta.encode_to_vec())?;
+    let mut sink =
+        SnapshotSink::create(out, info.cluster, info.last_included, &meta.encode_to_vec())?;
     content.write_to(&mut sink)?;
     let (mut out, file_bytes) = sink.finish()?;
     io::copy(&mut io::Read::take(io::repeat(0), padding(file_bytes)), &mut out)?;

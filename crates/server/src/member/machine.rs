@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_replica::{Checkpoint, Command, SegmentReader, StateMachine, WriteSnapshot};
+use quorate_replica::{Checkpoint, Command, DeltaReader, StateMachine, WriteSnapshot};
 use quorate_state::{Changes, Reply, ServerState};
 use tokio::sync::{Notify, watch};
 
@@ -83,10 +83,10 @@ impl StateMachine for MeasuredState {
 
     fn restore_checkpoint(
         &mut self,
-        segments: Vec<SegmentReader>,
+        deltas: Vec<DeltaReader>,
         head: &mut dyn Read,
     ) -> io::Result<()> {
-        self.state.restore_checkpoint(segments, head)?;
+        self.state.restore_checkpoint(deltas, head)?;
         self.compaction.compacted = self.state.store().status().compacted;
         self.signal_changes();
         self.quota.record(&self.state);

@@ -1,4 +1,5 @@
-//! `GET /metrics`: the tables of the node and of the server, and the metrics that a scrape computes.
+//! `GET /metrics`: the tables of the node and of the server, and the metrics that a scrape
+//! computes.
 //!
 //! **Invariant:** a scrape neither waits for the node nor delays it. It reads only atomics, store
 //! statistics and `/proc`, so it also works without a leader and after the member has stopped.

@@ -7,8 +7,8 @@ use std::io::{self, Read, Write};
 
 use prost::Message;
 use quorate_proto::etcdserverpb::Member;
-use quorate_replica::SegmentReader;
-use quorate_store::Segment;
+use quorate_replica::DeltaReader;
+use quorate_store::Delta;
 
 use self::sections::{Label, Section, array, expect_end};
 use crate::Alarms;
@@ -18,20 +18,20 @@ const MEMBERS: Label<'_> = ("members", 2);
 const ALARMS: Label<'_> = ("alarms", 2);
 const AUTH: Label<'_> = ("auth", 1);
 const TOPICS: Label<'_> = ("topics", 1);
-/// A copy of one segment of a checkpoint. Only backups have such sections.
-const SEGMENT: Label<'_> = ("segment", 1);
-/// The part of the store that follows all segments.
+/// A copy of one delta of a checkpoint. Only backups have such sections.
+const DELTA: Label<'_> = ("delta", 1);
+/// The part of the store that follows all deltas.
 const KEYS: Label<'_> = ("keys", 2);
 
-/// The maximum number of segments in a backup. Loading needs a thread for each.
-const SEGMENTS_MAX: usize = 1024;
+/// The maximum number of deltas in a backup. Loading needs a thread for each.
+const DELTAS_MAX: usize = 1024;
 
-/// The unit in which the segments of a backup are buffered and freed.
+/// The unit in which the deltas of a backup are buffered and freed.
 const BUFFER_BYTES: u64 = 1 << 18;
 
-/// A function that loads the store from segments, oldest first, and from the part after them.
+/// A function that loads the store from deltas, oldest first, and from the part after them.
 pub type LoadStore =
-    fn(Vec<SegmentReader>, &mut dyn Read) -> Result<quorate_store::Loaded, ReadError>;
+    fn(Vec<DeltaReader>, &mut dyn Read) -> Result<quorate_store::Loaded, ReadError>;
 
 /// A capture of the state without the store and the sessions.
 #[derive(Debug)]
@@ -47,15 +47,15 @@ pub struct Head<'a> {
 }
 
 impl Head<'_> {
-    /// Writes a section for each part that is in use. The store follows as copies of `segments`,
+    /// Writes a section for each part that is in use. The store follows as copies of `deltas`,
     /// and as the output of `keys`.
     ///
     /// # Errors
-    /// Fails if a write fails, or a read of a segment.
+    /// Fails if a write fails, or a read of a delta.
     pub fn write(
         &self,
         out: &mut dyn Write,
-        segments: Vec<SegmentReader>,
+        deltas: Vec<DeltaReader>,
         keys: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> io::Result<()> {
         let Self { members, alarms, auth, topics } = self;
@@ -72,8 +72,8 @@ impl Head<'_> {
         if !topics.is_untouched() {
             sections::write(out, TOPICS, |out| topics.write_to(out))?;
         }
-        for mut segment in segments {
-            sections::write(out, SEGMENT, |out| io::copy(&mut segment, out).map(drop))?;
+        for mut delta in deltas {
+            sections::write(out, DELTA, |out| io::copy(&mut delta, out).map(drop))?;
         }
         sections::write(out, KEYS, keys)?;
         sections::end(out)
@@ -128,13 +128,13 @@ pub struct Loaded {
     pub store: quorate_store::Loaded,
 }
 
-/// Reads the output of [`Head::write`]. A checkpoint has `segments`; a backup contains its own.
+/// Reads the output of [`Head::write`]. A checkpoint has `deltas`; a backup contains its own.
 ///
 /// # Errors
 /// Fails if the input fails, or if it is truncated, damaged or in an unknown format.
 pub fn read(
     from: &mut dyn Read,
-    mut segments: Vec<SegmentReader>,
+    mut deltas: Vec<DeltaReader>,
     load_store: LoadStore,
 ) -> Result<Loaded, ReadError> {
     if array(from)? != sections::MAGIC {
@@ -156,11 +156,11 @@ pub fn read(
                 }
                 topics = quorate_queue::load(&mut section)?;
             }
-            SEGMENT if store.is_some() || segments.len() == SEGMENTS_MAX => {
-                return Err(invalid("there are too many segments").into());
+            DELTA if store.is_some() || deltas.len() == DELTAS_MAX => {
+                return Err(invalid("there are too many deltas").into());
             }
-            SEGMENT => segments.push(Box::new(Buffered::of(&mut section)?)),
-            KEYS => store = Some(load_store(std::mem::take(&mut segments), &mut section)?),
+            DELTA => deltas.push(Box::new(Buffered::of(&mut section)?)),
+            KEYS => store = Some(load_store(std::mem::take(&mut deltas), &mut section)?),
             (name, version) => {
                 return Err(ReadError::UnknownSection { name: name.to_owned(), version });
             }
@@ -173,11 +173,11 @@ pub fn read(
 
 /// Loads the store on the calling thread.
 pub(crate) fn load_store(
-    segments: Vec<SegmentReader>,
+    deltas: Vec<DeltaReader>,
     last: &mut dyn Read,
 ) -> Result<quorate_store::Loaded, ReadError> {
-    let segments = segments.into_iter().map(Segment::open).collect::<Result<_, _>>()?;
-    Ok(quorate_store::load(segments, last)?)
+    let deltas = deltas.into_iter().map(Delta::open).collect::<Result<_, _>>()?;
+    Ok(quorate_store::load(deltas, last)?)
 }
 
 /// Bytes in memory that are freed while they are read.

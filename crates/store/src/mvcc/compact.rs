@@ -13,13 +13,13 @@ pub(crate) struct Floor {
     /// The oldest readable revision.
     pub(crate) revision: i64,
     /// The revision after which a key's last tombstone is retained, even if it is compacted. The
-    /// next segment needs the tombstone, because an earlier segment may contain the key.
+    /// next delta needs the tombstone, because an earlier delta may contain the key.
     pub(crate) tombstones_after: i64,
 }
 
 impl Floor {
-    /// Returns the floor at `revision` for a checkpoint whose segments end at `stored`. Without
-    /// segments, `stored` is 0.
+    /// Returns the floor at `revision` for a checkpoint whose deltas end at `stored`. Without
+    /// deltas, `stored` is 0.
     pub(crate) fn new(revision: i64, stored: i64) -> Self {
         let tombstones_after = if stored == 0 { revision } else { stored.min(revision) };
         Self { revision, tombstones_after }

@@ -56,7 +56,7 @@ pub(crate) struct Versions {
     pub(crate) status: Status,
     /// The state hash that corresponds to `status`.
     pub(crate) hash: StateHash,
-    /// The revision after which the next segment may begin, or 0 if no segments exist.
+    /// The revision after which the next delta may begin, or 0 if no deltas exist.
     pub(crate) stored: i64,
     /// The latest changes, for watchers.
     pub(crate) journal: Journal,
@@ -100,7 +100,7 @@ pub struct Status {
     /// The estimated memory of all versions and of the tree.
     pub usage: Usage,
     /// The XOR of the checksums of all live keys. Unlike the state hash, a restore recomputes it,
-    /// so it reveals a segment of a member that had diverged.
+    /// so it reveals a delta of a member that had diverged.
     pub(crate) checksum: u32,
 }
 
@@ -204,7 +204,7 @@ impl Shared {
 }
 
 impl Versions {
-    /// Returns the history that new views and the next segment need.
+    /// Returns the history that new views and the next delta need.
     pub(crate) fn floor(&self) -> Floor {
         Floor::new(self.status.compacted, self.stored)
     }

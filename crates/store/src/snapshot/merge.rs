@@ -1,7 +1,7 @@
-//! Merging segments into one history.
+//! Merging deltas into one history.
 //!
-//! Segments may overlap, because each member ends its segments at other revisions. The merge reads
-//! each revision from the first segment that covers it.
+//! Deltas may overlap, because each member ends its deltas at other revisions. The merge reads
+//! each revision from the first delta that covers it.
 //!
 //! The new state is built separately from the current one, so an invalid snapshot changes nothing.
 
@@ -11,7 +11,7 @@ use std::collections::binary_heap::PeekMut;
 use std::io::Read;
 use std::vec;
 
-use super::read::{Batch, Decoded, Header, Segment};
+use super::read::{Batch, Decoded, Delta, Header};
 use super::{Preamble, RestoreError};
 use crate::hash::StateHash;
 use crate::lease::{Attachment, LeaseTable};
@@ -26,30 +26,30 @@ pub struct Loaded {
     pub(crate) tree: Tree,
     pub(crate) status: Status,
     pub(crate) hash: StateHash,
-    /// The revision at which the checkpoint's segments end, or 0.
+    /// The revision at which the checkpoint's deltas end, or 0.
     pub(crate) stored: i64,
     pub(crate) leases: LeaseTable,
 }
 
-/// Loads the state from `segments`, oldest first, and from the `last` segment.
+/// Loads the state from `deltas`, oldest first, and from the `last` delta.
 ///
 /// # Errors
-/// Fails if a segment is unreadable or invalid, or if the segments do not cover all revisions.
-pub fn load<I>(segments: Vec<Segment<I>>, last: &mut dyn Read) -> Result<Loaded, RestoreError>
+/// Fails if a delta is unreadable or invalid, or if the deltas do not cover all revisions.
+pub fn load<I>(deltas: Vec<Delta<I>>, last: &mut dyn Read) -> Result<Loaded, RestoreError>
 where
     I: Iterator<Item = Result<Batch, RestoreError>>,
 {
     type Batches<'a> = Box<dyn Iterator<Item = Result<Batch, RestoreError>> + 'a>;
-    let mut last = Segment::open(last)?.map(|batches| -> Batches<'_> { Box::new(batches) });
+    let mut last = Delta::open(last)?.map(|batches| -> Batches<'_> { Box::new(batches) });
     let mut leases = LeaseTable::new(std::mem::take(&mut last.leases));
     let is_head = last.preamble.revisions.after == last.preamble.revisions.through;
-    let segments = segments.into_iter();
-    let segments = segments.map(|one| one.map(|batches| -> Batches<'_> { Box::new(batches) }));
-    let mut merge = Merge::new(segments.collect(), last)?;
+    let deltas = deltas.into_iter();
+    let deltas = deltas.map(|one| one.map(|batches| -> Batches<'_> { Box::new(batches) }));
+    let mut merge = Merge::new(deltas.collect(), last)?;
     let Preamble { revisions, hash, checksum } = merge.preamble;
     let Revisions { after, through: revision, compacted } = revisions;
     if after != 0 {
-        return Err(RestoreError::Mismatch("the first segment is missing"));
+        return Err(RestoreError::Mismatch("the first delta is missing"));
     }
     // Sizes are recomputed, because the memory layout is not part of the format.
     let mut status = Status::empty(revision, compacted);
@@ -85,9 +85,9 @@ fn attach(leases: &mut LeaseTable, live: &Version) -> Result<(), RestoreError> {
     Ok(())
 }
 
-/// A cursor over the keys of several segments. It omits the versions that were compacted since.
+/// A cursor over the keys of several deltas. It omits the versions that were compacted since.
 pub(super) struct Merge<I> {
-    /// The preamble of the merged segment.
+    /// The preamble of the merged delta.
     pub(super) preamble: Preamble,
     /// The current key.
     pub(super) key: Vec<u8>,
@@ -95,25 +95,25 @@ pub(super) struct Merge<I> {
     pub(super) history: Vec<Version>,
     /// The checksum of the last version in `history`.
     checksum: u32,
-    /// The segments that have more versions.
+    /// The deltas that have more versions.
     cursors: BinaryHeap<Box<Cursor<I>>>,
 }
 
 impl<I: Iterator<Item = Result<Batch, RestoreError>>> Merge<I> {
-    pub(super) fn new(segments: Vec<Segment<I>>, last: Segment<I>) -> Result<Self, RestoreError> {
+    pub(super) fn new(deltas: Vec<Delta<I>>, last: Delta<I>) -> Result<Self, RestoreError> {
         let mut preamble = last.preamble;
-        preamble.revisions.after = segments.first().unwrap_or(&last).preamble.revisions.after;
+        preamble.revisions.after = deltas.first().unwrap_or(&last).preamble.revisions.after;
         let mut covered = preamble.revisions.after;
         let mut cursors = BinaryHeap::new();
-        for segment in segments.into_iter().chain([last]) {
-            let Revisions { after, through, compacted } = segment.preamble.revisions;
-            // A whole snapshot lacks the tombstones that would cancel keys of earlier segments.
+        for delta in deltas.into_iter().chain([last]) {
+            let Revisions { after, through, compacted } = delta.preamble.revisions;
+            // A whole snapshot lacks the tombstones that would cancel keys of earlier deltas.
             let is_next = (after..=through).contains(&covered) && (0 < after || covered == 0);
             if !is_next || preamble.revisions.compacted < compacted {
-                return Err(RestoreError::Mismatch("a segment is missing or out of order"));
+                return Err(RestoreError::Mismatch("a delta is missing or out of order"));
             }
             let (keys, versions) = Default::default();
-            let mut cursor = Cursor { batches: segment.batches, after: covered, keys, versions };
+            let mut cursor = Cursor { batches: delta.batches, after: covered, keys, versions };
             if cursor.fill()? {
                 cursors.push(Box::new(cursor));
             }
@@ -166,17 +166,17 @@ impl<I: Iterator<Item = Result<Batch, RestoreError>>> Merge<I> {
     }
 }
 
-/// The position in one segment. The cursor with the next version of the merge is the greatest.
+/// The position in one delta. The cursor with the next version of the merge is the greatest.
 struct Cursor<I> {
     batches: I,
-    /// The last revision that earlier segments cover.
+    /// The last revision that earlier deltas cover.
     after: i64,
     keys: Vec<u8>,
     versions: vec::IntoIter<Decoded>,
 }
 
 impl<I: Iterator<Item = Result<Batch, RestoreError>>> Cursor<I> {
-    /// Reads batches until a version is available. Returns false at the end of the segment.
+    /// Reads batches until a version is available. Returns false at the end of the delta.
     fn fill(&mut self) -> Result<bool, RestoreError> {
         while self.versions.as_slice().is_empty() {
             let Some(mut batch) = self.batches.next().transpose()? else { return Ok(false) };

@@ -3,14 +3,14 @@
 //! `docs/internals/snapshots.md` describes the format. The bytes depend only on the applied
 //! commands, not on readers or the progress of physical compaction.
 //!
-//! A *segment* is the part of a snapshot after some revision. A whole snapshot is the segment after
-//! revision 0. Segments that cover all revisions merge into the same state as one snapshot.
+//! A *delta* is the part of a snapshot after some revision. A whole snapshot is the delta after
+//! revision 0. Deltas that cover all revisions merge into the same state as one snapshot.
 //!
 //! # Invariants
 //!
 //! - A snapshot contains exactly the versions that remain after a complete physical compaction. It
 //!   is rejected if it contains other versions, or if its keys or versions are out of order.
-//! - A later segment also contains compacted tombstones, which cancel keys of earlier segments.
+//! - A later delta also contains compacted tombstones, which cancel keys of earlier deltas.
 //! - No input causes a panic in [`load`] or in later commands. Loaded counters are at most
 //!   [`NUMBER_MAX`], so they cannot overflow.
 //!
@@ -31,10 +31,10 @@ use crate::mvcc::leaf::Revisions;
 
 pub use import::{Import, ImportError};
 pub use merge::{Loaded, load};
-pub use read::{Batch, Decoder, Segment};
+pub use read::{Batch, Decoder, Delta};
 pub use write::Snapshot;
 
-/// The beginning of a segment.
+/// The beginning of a delta.
 #[derive(Clone, Copy, Debug)]
 struct Preamble {
     revisions: Revisions,
@@ -60,8 +60,8 @@ pub enum RestoreError {
         /// A description of the damage.
         what: &'static str,
     },
-    /// The segments are valid, but are not parts of one history.
-    #[error("the segments of the snapshot do not match: {0}")]
+    /// The deltas are valid, but are not parts of one history.
+    #[error("the deltas of the snapshot do not match: {0}")]
     Mismatch(&'static str),
     /// Another version of quorate wrote the snapshot.
     #[error("snapshot format {found} is not format {VERSION}; use the version that wrote it")]

@@ -1,4 +1,4 @@
-//! Decoding one segment.
+//! Decoding one delta.
 
 use std::io::Read;
 use std::ops::{Range, RangeInclusive};
@@ -10,20 +10,20 @@ use crate::lease::{LEASE_TTL_MAX, Lease};
 use crate::mvcc::leaf::Revisions;
 use crate::mvcc::version::{Fields, Version};
 
-/// An open segment, whose versions come from the iterator `I`.
+/// An open delta, whose versions come from the iterator `I`.
 #[derive(Debug)]
-pub struct Segment<I> {
+pub struct Delta<I> {
     pub(super) preamble: Preamble,
     pub(super) batches: I,
-    /// The leases of the store. Only the last segment lists them.
+    /// The leases of the store. Only the last delta lists them.
     pub(super) leases: Vec<(i64, Lease)>,
 }
 
-impl<R: Read> Segment<Decoder<R>> {
-    /// Reads the beginning of a segment. `source` must contain nothing but the segment.
+impl<R: Read> Delta<Decoder<R>> {
+    /// Reads the beginning of a delta. `source` must contain nothing but the delta.
     ///
     /// # Errors
-    /// Fails if `source` fails or does not begin with a segment of a known format.
+    /// Fails if `source` fails or does not begin with a delta of a known format.
     pub fn open(source: R) -> Result<Self, RestoreError> {
         let mut input = Input::new(source);
         check_format(&mut input)?;
@@ -40,23 +40,23 @@ impl<R: Read> Segment<Decoder<R>> {
     }
 }
 
-impl<I> Segment<I> {
-    /// Returns the compacted revision at the time when the segment was written.
+impl<I> Delta<I> {
+    /// Returns the compacted revision at the time when the delta was written.
     pub fn compacted(&self) -> i64 {
         self.preamble.revisions.compacted
     }
 
     /// Exchanges the iterator, so that another thread can run it and send its items to `batches`.
-    pub fn replace<J>(self, batches: J) -> (Segment<J>, I) {
-        (Segment { preamble: self.preamble, leases: self.leases, batches }, self.batches)
+    pub fn replace<J>(self, batches: J) -> (Delta<J>, I) {
+        (Delta { preamble: self.preamble, leases: self.leases, batches }, self.batches)
     }
 
-    pub(super) fn map<J>(self, wrap: impl FnOnce(I) -> J) -> Segment<J> {
-        Segment { preamble: self.preamble, leases: self.leases, batches: wrap(self.batches) }
+    pub(super) fn map<J>(self, wrap: impl FnOnce(I) -> J) -> Delta<J> {
+        Delta { preamble: self.preamble, leases: self.leases, batches: wrap(self.batches) }
     }
 }
 
-/// Consecutive decoded versions of a segment.
+/// Consecutive decoded versions of a delta.
 #[derive(Debug, Default)]
 pub struct Batch {
     /// The keys, concatenated. Merging compares these copies, which share few cache lines.
@@ -75,7 +75,7 @@ pub(super) struct Decoded {
     pub(super) version: Version,
 }
 
-/// An iterator that decodes and validates a segment. It ends after an error.
+/// An iterator that decodes and validates a delta. It ends after an error.
 #[derive(Debug)]
 pub struct Decoder<R> {
     input: Input<R>,

@@ -1,4 +1,4 @@
-//! Encoding snapshots and segments.
+//! Encoding snapshots and deltas.
 
 use std::io::{self, Read, Write};
 use std::ops::ControlFlow;
@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::merge::Merge;
-use super::{MAGIC, Preamble, Segment, VERSION};
+use super::{Delta, MAGIC, Preamble, VERSION};
 use crate::View;
 use crate::hash::StateHash;
 use crate::lease::Lease;
@@ -66,12 +66,12 @@ impl Snapshot {
         self.write_after(0, out)
     }
 
-    /// Returns whether the snapshot can continue segments that end at revision `stored`.
+    /// Returns whether the snapshot can continue deltas that end at revision `stored`.
     pub fn can_continue(&self, stored: i64) -> bool {
         (self.view.pin.floor.tombstones_after.max(1)..=self.view.revision()).contains(&stored)
     }
 
-    /// Writes the segment after revision `stored`, like [`write_to`](Self::write_to).
+    /// Writes the delta after revision `stored`, like [`write_to`](Self::write_to).
     ///
     /// # Errors
     /// Fails if `out` fails.
@@ -89,7 +89,7 @@ impl Snapshot {
         page.write_to(out)
     }
 
-    /// Returns the empty segment that completes the segments up to the snapshot's revision. It has
+    /// Returns the empty delta that completes the deltas up to the snapshot's revision. It has
     /// the current compacted revision, hash and leases, which can change without a new revision.
     pub fn head(&self) -> Vec<u8> {
         let mut page = Page::new(&self.preamble(self.view.revision()), &self.leases);
@@ -97,15 +97,15 @@ impl Snapshot {
         page.bytes
     }
 
-    /// Returns one segment that contains the `earlier` segments and the changes after `stored`.
-    /// The earlier segments must end at `stored`. The reader encodes the segment as it is read.
+    /// Returns one delta that contains the `earlier` deltas and the changes after `stored`.
+    /// The earlier deltas must end at `stored`. The reader encodes the delta as it is read.
     ///
     /// # Errors
-    /// Fails if an earlier segment is unreadable or invalid.
+    /// Fails if an earlier delta is unreadable or invalid.
     ///
     /// # Panics
     /// Panics like [`write_after`](Self::write_after).
-    pub fn into_segment(
+    pub fn into_delta(
         self,
         earlier: Vec<Box<dyn Read + Send>>,
         stored: i64,
@@ -120,8 +120,8 @@ impl Snapshot {
         if earlier.is_empty() {
             return Ok(changes);
         }
-        let earlier = earlier.into_iter().map(Segment::open).collect::<Result<_, _>>()?;
-        let mut merge = Merge::new(earlier, Segment::open(changes)?)?;
+        let earlier = earlier.into_iter().map(Delta::open).collect::<Result<_, _>>()?;
+        let mut merge = Merge::new(earlier, Delta::open(changes)?)?;
         let preamble = merge.preamble;
         Ok(Pages::boxed(&preamble, &[], move |page: &mut Page| {
             if !merge.advance()? {
@@ -140,7 +140,7 @@ impl Snapshot {
     }
 }
 
-/// A reader that encodes a segment page by page.
+/// A reader that encodes a delta page by page.
 pub(super) struct Pages<F> {
     page: Page,
     /// The number of bytes of the page that were read.
@@ -209,7 +209,7 @@ impl Page {
         bytes.extend(preamble.hash.value().to_le_bytes());
         bytes.extend(after.to_le_bytes());
         if after != 0 {
-            bytes.extend(preamble.checksum.expect("a later segment has a checksum").to_le_bytes());
+            bytes.extend(preamble.checksum.expect("a later delta has a checksum").to_le_bytes());
         }
         put_number(&mut bytes, count(leases.len()));
         for (id, lease) in leases {

@@ -177,16 +177,16 @@ pub(crate) fn sample(kind: usize, random: &mut Random, body_bytes_max: usize) ->
         15 => Body::Raft(Message::TimeoutNow),
         16 => Body::Raft(Message::InstallSnapshot { last: random.entry() }),
         17 => Body::SnapshotRequest {
-            point: random.entry(),
-            segment: random.byte().into(),
+            last_included: random.entry(),
+            delta: random.byte().into(),
             offset: random.number(),
         },
         18 => {
             let length = random.below(body_bytes_max + 1);
             Body::SnapshotChunk(SnapshotChunk {
-                point: random.entry(),
+                last_included: random.entry(),
                 file_bytes: random.number(),
-                segment: random.byte().into(),
+                delta: random.byte().into(),
                 offset: random.number(),
                 bytes: (0..length).map(|_| random.byte()).collect(),
             })

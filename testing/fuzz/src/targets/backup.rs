@@ -49,7 +49,7 @@ fn content(backup: &Backup) -> Content {
         store: backup.store.snapshot(),
         topics: backup.topics.snapshot(),
         auth: backup.auth.clone().into(),
-        segments: None,
+        deltas: None,
     }
 }
 
@@ -58,7 +58,12 @@ fn write(content: &Content) -> Vec<u8> {
 }
 
 pub(super) fn info() -> BackupInfo {
-    BackupInfo { cluster: 1, member: 1, members: vec![Default::default()], point: EntryId::ZERO }
+    BackupInfo {
+        cluster: 1,
+        member: 1,
+        members: vec![Default::default()],
+        last_included: EntryId::ZERO,
+    }
 }
 
 /// Returns the contents of an empty cluster, of one with keys, and of one with all kinds of data.

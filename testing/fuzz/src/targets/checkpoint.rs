@@ -40,7 +40,7 @@ fn file(part: &[u8]) -> Option<(String, Vec<u8>)> {
     let (end, mut content) = (str::from_utf8(fields.next()?).ok()?, fields.next()?.to_vec());
     repair::file(&mut content);
     let number = |offset| Some(u64::from_le_bytes(*content.get(offset..)?.first_chunk()?));
-    let kind = if end.starts_with('-') { "segment" } else { "snapshot" };
+    let kind = if end.starts_with('-') { "delta" } else { "snapshot" };
     Some((format!("{kind}-{:016x}-{:016x}{end}", number(24)?, number(32)?), content))
 }
 
@@ -53,9 +53,9 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
         member.settle().expect("the member is healthy");
         member.replica.take_snapshot();
         member.settle().expect("the member is healthy");
-        let newest = format!("snapshot-{:016x}", member.replica.snapshot_point().index.value());
+        let newest = format!("snapshot-{:016x}", member.replica.last_included().index.value());
         let names = disk.files().into_iter().map(|(name, _)| name);
-        let names = names.filter(|name| name.starts_with("segment") || name.starts_with(&newest));
+        let names = names.filter(|name| name.starts_with("delta") || name.starts_with(&newest));
         seeds.push(join(names.filter_map(|name| {
             let end = name.splitn(3, '-').last()?.get(16..)?;
             Some([end.as_bytes(), b" ", &disk.content(&name)?].concat())

@@ -36,8 +36,8 @@ impl<W: Workload> World<W> {
         let Some(replica) = &self.members[member].replica else { return };
         let (raft, applied) = (replica.raft(), replica.applied().index);
         let installed = notes.iter().find_map(|note| {
-            let Notice::Installed { point } = note else { return None };
-            Some(*point)
+            let Notice::Installed { last_included } = note else { return None };
+            Some(*last_included)
         });
         let changes = self.safety.on_event(member, raft, applied, installed);
         invariants::check_state(raft);
@@ -111,8 +111,8 @@ impl<W: Workload> World<W> {
         if let CoreEvent::Truncated { first, .. } = event {
             self.on_truncated(member, *first);
         }
-        if let CoreEvent::SnapshotInstalled { point, .. } = event {
-            self.on_reset(member, *point);
+        if let CoreEvent::SnapshotInstalled { last_included, .. } = event {
+            self.on_reset(member, *last_included);
         }
         // No member is malicious here. An invalid message was either forged by `maybe_forge` or
         // caused by a bug.

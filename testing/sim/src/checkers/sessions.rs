@@ -121,7 +121,7 @@ impl Model {
         operation: u64,
     ) -> Result<Verdict, SessionError> {
         let expired = SessionError::Expired { at: Index::new(index) };
-        let is_before = |point: u64| head.since.is_some_and(|since| since < point);
+        let is_before = |last_included: u64| head.since.is_some_and(|since| since < last_included);
         if !self.sessions.contains_key(&head.client) {
             if is_before(self.evicted_index) {
                 return Err(expired);

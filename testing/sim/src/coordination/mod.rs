@@ -2,7 +2,8 @@
 //!
 //! These clients keep state at the members, so they cannot be a [`Workload`](crate::Workload). They
 //! are tasks that run at frequent ticks, and use the production watch streams, background
-//! tasks and Lock service. Their commands follow the same path as those of other clients (`world/coordination.rs`).
+//! tasks and Lock service. Their commands follow the same path as those of other clients
+//! (`world/coordination.rs`).
 //!
 //! A [`Model`] applies the log before any task runs, so it is never behind a member.
 

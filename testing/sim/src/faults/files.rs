@@ -13,7 +13,7 @@ use crate::workload::Workload;
 use crate::world::{Health, World, intact_checkpoints, setup};
 
 /// The beginnings of the names of each kind of file. Each kind is lost equally often.
-const KINDS: [&str; 5] = ["identity", "sealed", "log-", "snapshot-", "segment-"];
+const KINDS: [&str; 5] = ["identity", "sealed", "log-", "snapshot-", "delta-"];
 
 /// Returns the name and the length of a random file.
 pub(crate) fn choose_file(disk: &MemDisk, random: &mut Random) -> Option<(String, u64)> {
@@ -65,7 +65,7 @@ impl<W: Workload> World<W> {
     /// Removes a file of a running member's checkpoints, and requests a snapshot that repairs them.
     pub(crate) fn lose_checkpoint_file(&mut self, member: usize, random: &mut Random) {
         let here = &self.members[member];
-        let is_due = |it: &Replica<_, _>| it.snapshot_point().index < it.applied().index;
+        let is_due = |it: &Replica<_, _>| it.last_included().index < it.applied().index;
         let mut files = here.disk.files();
         files.retain(|(name, _)| name.ends_with(".snap"));
         let Some((name, _)) = files.get(random.index(files.len())) else { return };
@@ -127,8 +127,10 @@ impl<W: Workload> World<W> {
     pub(crate) fn is_complete(&self, member: usize, disk: &MemDisk) -> bool {
         let Some((base, has_all)) = self.log_of(member, disk) else { return false };
         let identity = setup(&self.schedule.settings, 0, self.members[member].id, 0).identity;
-        let point = intact_checkpoints(disk, identity).next().map(|newest| newest.point());
-        let point = point.unwrap_or(EntryId::ZERO);
-        base.index <= point.index && (has_all || self.safety.seen[member].durable.last <= point)
+        let last_included =
+            intact_checkpoints(disk, identity).next().map(|newest| newest.last_included());
+        let last_included = last_included.unwrap_or(EntryId::ZERO);
+        base.index <= last_included.index
+            && (has_all || self.safety.seen[member].durable.last <= last_included)
     }
 }

@@ -72,10 +72,18 @@ impl Site<'_> {
     fn restore(&mut self, host: usize, backup: u32) {
         let empty = self.empty_directory(host);
         let (_, setup) = self.setup(empty.id, None);
-        let (ledger, point) = (Ledger(vec![backup]), EntryId::new(Term::new(1), Index::new(1)));
+        let (ledger, last_included) =
+            (Ledger(vec![backup]), EntryId::new(Term::new(1), Index::new(1)));
         let members = setup.founders.restored([ledger.digest()]);
-        bootstrap(&empty.disk, setup.identity, setup.log, members, point, ledger.snapshot())
-            .expect("the disk works");
+        bootstrap(
+            &empty.disk,
+            setup.identity,
+            setup.log,
+            members,
+            last_included,
+            ledger.snapshot(),
+        )
+        .expect("the disk works");
         let directory = Directory { is_restored: true, is_only_founder: false, ..empty };
         self.mount(host, Some(directory), &format!("is restored from backup {backup}"));
     }

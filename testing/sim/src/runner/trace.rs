@@ -201,8 +201,8 @@ impl fmt::Display for MessageSummary<'_> {
             Body::Lag { lag, wants_reply } => {
                 write!(f, "Lag {{ {lag:?}, wants a reply: {wants_reply} }}")
             }
-            Body::SnapshotRequest { point, segment, offset } => {
-                write!(f, "SnapshotRequest {{ of {point}, from {offset} of file {segment} }}")
+            Body::SnapshotRequest { last_included, delta, offset } => {
+                write!(f, "SnapshotRequest {{ of {last_included}, from {offset} of file {delta} }}")
             }
             Body::Digest { index, digest } => {
                 write!(f, "Digest {{ {digest:016x} at {index} }}")
@@ -210,7 +210,7 @@ impl fmt::Display for MessageSummary<'_> {
             Body::SnapshotChunk(chunk) => write!(
                 f,
                 "SnapshotChunk {{ of {}, {} bytes of {} from {} }}",
-                chunk.point,
+                chunk.last_included,
                 chunk.bytes.len(),
                 chunk.file_bytes,
                 chunk.offset

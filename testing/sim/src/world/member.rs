@@ -38,7 +38,7 @@ pub(crate) struct Member<M: Tested> {
     pub(crate) damages: u32,
     /// True if the only damage is a lost file.
     pub(crate) lacks_only_a_file: bool,
-    /// The checkpoints of which a fault has removed a segment.
+    /// The checkpoints of which a fault has removed a delta.
     pub(crate) broken_checkpoints: Vec<EntryId>,
     pub(crate) clock: Clock,
     /// The log write in progress.
@@ -315,7 +315,7 @@ pub(crate) fn setup(settings: &Settings, seed: u64, id: NodeId, incarnation: u32
             },
             trailing_bytes: settings.trailing_bytes,
             part_bytes: usize::try_from(settings.part_bytes).expect("it is at most 2^30"),
-            segments_max: 2 + usize::from(random.to_le_bytes()[0] % 5),
+            deltas_max: 2 + usize::from(random.to_le_bytes()[0] % 5),
             verify_interval: Duration::from_secs(1 << (random.to_le_bytes()[1] % 8)),
         },
         checks: CHECKS,

@@ -88,7 +88,7 @@ impl<W: Workload> World<W> {
         };
         let delay = self.snapshot_delay(&job);
         if matches!(&job, SnapshotJob::Write(write) if write.is_merging()) {
-            self.marks.hit(Mark::SegmentsMerged);
+            self.marks.hit(Mark::DeltasMerged);
         }
         let is_first_file = matches!(job, SnapshotJob::Finish { .. });
         let is_prune = matches!(job, SnapshotJob::Prune { .. });
@@ -101,7 +101,7 @@ impl<W: Workload> World<W> {
                 return self.begin_snapshot_job(member, rest);
             }
         };
-        self.check_segments(member, &done, before.as_ref());
+        self.check_deltas(member, &done, before.as_ref());
         let moment = if let SnapshotDone::Finished(Ok(Fetched::Complete(_))) = done {
             Moment::Fetched
         } else if let SnapshotDone::Written(_) | SnapshotDone::Pruned(_) = done {
@@ -121,7 +121,7 @@ impl<W: Workload> World<W> {
             SnapshotDone::Finished(Ok(Fetched::Incomplete(assembly)))
                 if is_first_file && Some(1) < assembly.missing_number() =>
             {
-                self.marks.hit(Mark::SegmentsReused);
+                self.marks.hit(Mark::DeltasReused);
             }
             SnapshotDone::Written(_)
             | SnapshotDone::Begun(_)
@@ -143,14 +143,9 @@ impl<W: Workload> World<W> {
         self.process_effects(member);
     }
 
-    /// Checks that a job left no checkpoint without its segments. `before` is the disk before a
+    /// Checks that a job left no checkpoint without its deltas. `before` is the disk before a
     /// job that prunes, on which some checkpoints may already be incomplete.
-    fn check_segments(
-        &self,
-        member: usize,
-        done: &SnapshotDone<MemDisk>,
-        before: Option<&MemDisk>,
-    ) {
+    fn check_deltas(&self, member: usize, done: &SnapshotDone<MemDisk>, before: Option<&MemDisk>) {
         let here = &self.members[member];
         let Some(replica) = here.replica.as_ref().filter(|_| here.health == Health::Healthy) else {
             return;
@@ -159,34 +154,35 @@ impl<W: Workload> World<W> {
         let oldest = if let SnapshotDone::Pruned(_) = done {
             EntryId::ZERO
         } else if let SnapshotDone::Written(Ok(_)) | SnapshotDone::Finished(Ok(_)) = done {
-            replica.snapshot_point()
+            replica.last_included()
         } else {
             return;
         };
-        for point in self.incomplete_checkpoints(member, &self.members[member].disk) {
-            let was_incomplete = |disk| self.incomplete_checkpoints(member, disk).contains(&point);
+        for last_included in self.incomplete_checkpoints(member, &self.members[member].disk) {
+            let was_incomplete =
+                |disk| self.incomplete_checkpoints(member, disk).contains(&last_included);
             ensure!(
-                point < oldest
+                last_included < oldest
                     || before.is_some_and(was_incomplete)
-                    || self.members[member].broken_checkpoints.contains(&point),
+                    || self.members[member].broken_checkpoints.contains(&last_included),
                 Durability,
-                "member {} has removed a segment of its checkpoint at {point}",
+                "member {} has removed a delta of its checkpoint at {last_included}",
                 member + 1
             );
         }
     }
 
-    /// Returns the checkpoints that list a missing segment.
+    /// Returns the checkpoints that list a missing delta.
     pub(crate) fn incomplete_checkpoints(&self, member: usize, disk: &MemDisk) -> Vec<EntryId> {
         let here = &self.members[member];
         let identity = setup(&self.schedule.settings, 0, here.id, 0).identity;
         let names = disk.files().into_iter().filter(|(name, _)| name.starts_with("snapshot-"));
         let incomplete = names.filter_map(|(name, _)| {
             let file = SnapshotFile::open(disk, identity, &name).ok()?;
-            let point = file.point();
+            let last_included = file.last_included();
             let error = StoredCheckpoint::open(disk, identity, file).err()?;
             matches!(error, SnapshotError::Io { error, .. } if error.kind() == ErrorKind::NotFound)
-                .then_some(point)
+                .then_some(last_included)
         });
         incomplete.collect()
     }
@@ -197,9 +193,9 @@ impl<W: Workload> World<W> {
             self.trace.append(format_args!(" ({note})"));
         }
         let mark = match note {
-            Notice::SegmentReplaced { .. } => Mark::SegmentReplaced,
-            Notice::Taken { point, bytes, written } => {
-                self.on_snapshot_taken(member, *point);
+            Notice::DeltaReplaced { .. } => Mark::DeltaReplaced,
+            Notice::Taken { last_included, bytes, written } => {
+                self.on_snapshot_taken(member, *last_included);
                 self.on_log_shortened(member, false);
                 if written < bytes {
                     self.marks.hit(Mark::CheckpointIncremental);
@@ -207,18 +203,22 @@ impl<W: Workload> World<W> {
                 self.maybe_reconnect_lagging();
                 Mark::SnapshotTaken
             }
-            Notice::Installed { point } => {
+            Notice::Installed { last_included } => {
                 let here = &mut self.members[member];
                 here.snapshots.on_disturbed();
                 if here.snapshot_jobs.iter().any(|job| job.is_long) {
                     self.marks.hit(Mark::SnapshotOverlapped);
                 }
-                if here.replica.as_ref().is_some_and(|it| it.raft().base().index < point.index) {
+                if here
+                    .replica
+                    .as_ref()
+                    .is_some_and(|it| it.raft().base().index < last_included.index)
+                {
                     self.marks.hit(Mark::SnapshotOvertaken);
                 }
                 self.maybe_rehearse(member, Moment::Reset);
                 let leader = self.leader().and_then(|at| self.members[at].replica.as_ref());
-                if leader.is_some_and(|leader| *point < leader.snapshot_point()) {
+                if leader.is_some_and(|leader| *last_included < leader.last_included()) {
                     self.marks.hit(Mark::SnapshotSuperseded);
                 }
                 if let Some(coordination) = &mut self.coordination {
@@ -276,13 +276,13 @@ impl<W: Workload> World<W> {
 
     /// Records that a snapshot replaced a member's log. The snapshot is durable and supersedes any
     /// write in progress.
-    pub(crate) fn on_reset(&mut self, member: usize, point: EntryId) {
+    pub(crate) fn on_reset(&mut self, member: usize, last_included: EntryId) {
         self.marks.hit(Mark::LogReset);
-        self.safety.on_reset(member, point);
+        self.safety.on_reset(member, last_included);
         self.on_log_shortened(member, true);
         self.members[member].has_lost_entries = true;
         if let Some(job) = &mut self.members[member].job {
-            job.covers.last = point;
+            job.covers.last = last_included;
         }
     }
 
@@ -290,13 +290,14 @@ impl<W: Workload> World<W> {
     pub(crate) fn check_snapshots(&self, member: usize, disk: &impl Disk, base: Index) {
         let id = self.members[member].id;
         let identity = setup(&self.schedule.settings, 0, id, 0).identity;
-        let point =
-            intact_checkpoints(disk, identity).next().map_or(Index::ZERO, |one| one.point().index);
+        let last_included = intact_checkpoints(disk, identity)
+            .next()
+            .map_or(Index::ZERO, |one| one.last_included().index);
         ensure!(
-            base <= point,
+            base <= last_included,
             Durability,
             "the log of member {id} begins after {base}, but its newest valid snapshot ends at \
-             {point}"
+             {last_included}"
         );
     }
 }

@@ -12,7 +12,7 @@ use std::rc::Rc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_replica::sessions::{Limits, RequestHeader, SessionError, Sessions, plain};
-use quorate_replica::{Checkpoint, Command, ReplyMode, SegmentReader, StateMachine, WriteSnapshot};
+use quorate_replica::{Checkpoint, Command, DeltaReader, ReplyMode, StateMachine, WriteSnapshot};
 
 use crate::checkers::{AppliedLog, ApplyReport, ensure};
 use crate::clients::Token;
@@ -175,10 +175,10 @@ impl<M: Tested> StateMachine for Machine<M> {
 
     fn restore_checkpoint(
         &mut self,
-        segments: Vec<SegmentReader>,
+        deltas: Vec<DeltaReader>,
         from: &mut dyn Read,
     ) -> io::Result<()> {
-        self.sessions.restore_checkpoint(segments, from)?;
+        self.sessions.restore_checkpoint(deltas, from)?;
         self.first = None;
         Ok(())
     }
@@ -243,10 +243,10 @@ impl<M: Tested> StateMachine for Inner<M> {
 
     fn restore_checkpoint(
         &mut self,
-        segments: Vec<SegmentReader>,
+        deltas: Vec<DeltaReader>,
         from: &mut dyn Read,
     ) -> io::Result<()> {
-        self.machine.restore_checkpoint(segments, from)
+        self.machine.restore_checkpoint(deltas, from)
     }
 
     fn digest(&self) -> u64 {

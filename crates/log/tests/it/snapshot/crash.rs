@@ -154,13 +154,13 @@ fn a_crash_while_pruning_keeps_the_needed_snapshots() {
             leave(disk, 3, "part");
             leave(disk, 5, "tmp");
             leave(disk, 10, "part");
-            prune(disk, kept.point).is_ok()
+            prune(disk, kept.last_included).is_ok()
         },
         |crashed, is_done| {
             let found = listed(crashed);
             assert_eq!(found[..2], [newer.clone(), kept.clone()]);
             assert!(!is_done || found.len() == 2);
-            prune(crashed, kept.point).unwrap();
+            prune(crashed, kept.last_included).unwrap();
             let names = crashed.crash(&mut Choices::first()).list().unwrap();
             assert_eq!(names, [kept.file(), newer.file(), name(at(10, 2), "part")]);
         },
@@ -203,7 +203,8 @@ fn a_partial_download_is_verified_after_a_crash() {
     for seed in 0..40 {
         let crashed = disk.crash(&mut Choices::seeded(seed));
         let length = u64::try_from(bytes.len()).unwrap();
-        let begin = || quorate_log::SnapshotDownload::begin(&crashed, new.point, length, LIMIT);
+        let begin =
+            || quorate_log::SnapshotDownload::begin(&crashed, new.last_included, length, LIMIT);
         let mut part = begin().unwrap();
         send(&mut part, &bytes, 10_000, u64::MAX).unwrap();
         match part.finish(IDENTITY) {

@@ -146,9 +146,9 @@ fn reordered_and_foreign_chunks_are_noticed() {
         blank[chunk_range(one)].fill(0);
         check(blank, one, "blank");
         let other_state = Sample { body: crate::snapshot::body(4 * PAYLOAD, 99), ..sample.clone() };
-        let other_point = Sample { point: at(6, 2), ..sample.clone() };
+        let other_entry = Sample { last_included: at(6, 2), ..sample.clone() };
         let other_meta = Sample { meta: b"Members at 7".to_vec(), ..sample.clone() };
-        for other in [other_point, other_meta, other_state] {
+        for other in [other_entry, other_meta, other_state] {
             let mut stale = intact.clone();
             stale[chunk_range(one)].copy_from_slice(&other.bytes()[chunk_range(one)]);
             // If both files have the same header, the other file's first chunk has a valid
@@ -167,7 +167,7 @@ fn reordered_and_foreign_chunks_are_noticed() {
 fn a_mix_of_two_files_is_rejected() {
     let one = Sample::new(7, 100);
     let others = [
-        Sample { point: at(6, 2), ..one.clone() },
+        Sample { last_included: at(6, 2), ..one.clone() },
         Sample { meta: b"Members at 7".to_vec(), ..one.clone() },
         Sample { body: crate::snapshot::body(100, 99), ..one.clone() },
     ];
@@ -186,7 +186,7 @@ fn a_mix_of_two_files_is_rejected() {
 }
 
 #[test]
-fn a_wrong_cluster_point_or_version_is_distinguished_from_damage() {
+fn a_wrong_cluster_entry_or_version_is_distinguished_from_damage() {
     let sample = Sample::new(7, 100);
     let disk = MemDisk::new();
     sample.write(&disk).unwrap();
@@ -199,10 +199,10 @@ fn a_wrong_cluster_point_or_version_is_distinguished_from_damage() {
     let peer = Identity { cluster: IDENTITY.cluster, member: 9, directory: 0xd1 };
     sample.check(&SnapshotFile::open(&disk, peer, &sample.file()).unwrap());
 
-    let renamed = Sample { point: at(8, 2), ..sample.clone() };
+    let renamed = Sample { last_included: at(8, 2), ..sample.clone() };
     let error = open(&renamed, sample.bytes()).unwrap_err();
     let SnapshotError::Mismatch { found, expected, .. } = error else { panic!("{error}") };
-    assert_eq!((found, expected), (sample.point, renamed.point));
+    assert_eq!((found, expected), (sample.last_included, renamed.last_included));
 
     let mut later = sample.bytes();
     later[12] = 2;

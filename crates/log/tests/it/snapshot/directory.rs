@@ -3,8 +3,8 @@
 use std::io;
 
 use quorate_log::{
-    Disk, FileId, Identity, Log, MemDisk, Options, SnapshotError, SnapshotWriter, partial_snapshot,
-    prune, prune_segments, segments, snapshots, sweep_snapshots,
+    Disk, FileId, Identity, Log, MemDisk, Options, SnapshotError, SnapshotWriter, deltas,
+    partial_snapshot, prune, prune_deltas, snapshots, sweep_snapshots,
 };
 
 use crate::snapshot::{IDENTITY, Sample, at, listed, name};
@@ -15,10 +15,10 @@ fn snapshots_are_listed_with_the_newest_first() {
     assert_eq!(listed(&disk), []);
     let points = [(10, 2), (9, 2), (0x100, 7), (2, 1), (10, 3), (11, 1)];
     for (index, term) in points {
-        let sample = Sample { point: at(index, term), ..Sample::new(index, 30) };
+        let sample = Sample { last_included: at(index, term), ..Sample::new(index, 30) };
         sample.write(&disk).unwrap();
     }
-    let found: Vec<_> = listed(&disk).iter().map(|sample| sample.point).collect();
+    let found: Vec<_> = listed(&disk).iter().map(|sample| sample.last_included).collect();
     assert_eq!(found, [at(0x100, 7), at(11, 1), at(10, 3), at(10, 2), at(9, 2), at(2, 1)]);
 }
 
@@ -27,7 +27,10 @@ fn unusable_files_are_kept_and_listed_with_their_error() {
     let disk = MemDisk::new();
     let [foreign, damaged, intact, moved] = [9, 8, 7, 6].map(|index| Sample::new(index, 30));
     let other_cluster = Identity { cluster: 0xbad, member: 1, directory: 0xd1 };
-    SnapshotWriter::create(&disk, other_cluster, foreign.point, &[]).unwrap().finish().unwrap();
+    SnapshotWriter::create(&disk, other_cluster, foreign.last_included, &[])
+        .unwrap()
+        .finish()
+        .unwrap();
     damaged.write(&disk).unwrap();
     disk.rot(&damaged.file(), 3, 1);
     intact.write(&disk).unwrap();
@@ -38,9 +41,10 @@ fn unusable_files_are_kept_and_listed_with_their_error() {
     let files = disk.files();
 
     let found = snapshots(&disk, IDENTITY).unwrap();
-    let names: Vec<_> = found.iter().map(|found| (found.name.clone(), found.point)).collect();
+    let names: Vec<_> =
+        found.iter().map(|found| (found.name.clone(), found.last_included)).collect();
     let all = [&foreign, &damaged, &intact, &moved];
-    assert_eq!(names, all.map(|sample| (sample.file(), sample.point)));
+    assert_eq!(names, all.map(|sample| (sample.file(), sample.last_included)));
     let error = |at: usize| found[at].file.as_ref().unwrap_err();
     assert!(matches!(error(0), SnapshotError::Foreign { found: 0xbad, .. }), "{}", error(0));
     assert!(matches!(error(1), SnapshotError::Damaged { offset: 0, .. }), "{}", error(1));
@@ -93,9 +97,9 @@ fn pruning_never_leaves_a_directory_without_a_snapshot_to_start_from() {
     prune(&disk, at(5, 2)).unwrap();
     let sample = Sample::new(4, 100);
     sample.write(&disk).unwrap();
-    // Neither a partial download nor a segment can replace the snapshot.
-    let segment = format!("segment-{:016x}-{:016x}-{:016x}.snap", 9, 2, 7);
-    for other in [name(at(9, 2), "part"), segment] {
+    // Neither a partial download nor a delta can replace the snapshot.
+    let delta = format!("delta-{:016x}-{:016x}-{:016x}.snap", 9, 2, 7);
+    for other in [name(at(9, 2), "part"), delta] {
         disk.set_content(&other, vec![1; 600]);
     }
     for keep in [at(5, 2), at(4, 3)] {
@@ -134,13 +138,13 @@ fn snapshots_share_a_directory_with_the_log() {
 }
 
 #[test]
-fn segments_and_partial_downloads_are_listed_separately() {
+fn deltas_and_partial_downloads_are_listed_separately() {
     let disk = MemDisk::new();
     Sample::new(4, 100).write(&disk).unwrap();
-    let segment = FileId { point: at(5, 2), after: Some(7) };
-    SnapshotWriter::create(&disk, IDENTITY, segment, &[]).unwrap().finish().unwrap();
-    disk.set_content(&format!("segment-{:016x}-{:016x}-{:016x}.part", 9, 2, 7), vec![1; 600]);
-    assert_eq!(segments(&disk).unwrap(), [segment]);
+    let delta = FileId { last_included: at(5, 2), after: Some(7) };
+    SnapshotWriter::create(&disk, IDENTITY, delta, &[]).unwrap().finish().unwrap();
+    disk.set_content(&format!("delta-{:016x}-{:016x}-{:016x}.part", 9, 2, 7), vec![1; 600]);
+    assert_eq!(deltas(&disk).unwrap(), [delta]);
     assert_eq!(partial_snapshot(&disk).unwrap(), None);
     for index in [8, 6] {
         disk.set_content(&name(at(index, 2), "part"), vec![1; 600]);
@@ -148,17 +152,17 @@ fn segments_and_partial_downloads_are_listed_separately() {
     assert_eq!(partial_snapshot(&disk).unwrap(), Some(at(8, 2)));
 
     let files = disk.list().unwrap().len();
-    prune_segments(&disk, |id| id != segment).unwrap();
+    prune_deltas(&disk, |id| id != delta).unwrap();
     assert_eq!(disk.list().unwrap().len(), files);
-    prune_segments(&disk, |_| true).unwrap();
-    assert_eq!((segments(&disk).unwrap(), disk.list().unwrap().len()), (vec![], files - 1));
+    prune_deltas(&disk, |_| true).unwrap();
+    assert_eq!((deltas(&disk).unwrap(), disk.list().unwrap().len()), (vec![], files - 1));
 }
 
 #[test]
 fn pruning_skips_a_file_that_was_removed_after_the_listing() {
     let disk = MemDisk::new();
-    let segment = FileId { point: at(5, 2), after: Some(7) };
-    let file = SnapshotWriter::create(&disk, IDENTITY, segment, &[]).unwrap().finish().unwrap();
-    prune_segments(&disk, |_| disk.remove(file.name()).is_ok()).unwrap();
+    let delta = FileId { last_included: at(5, 2), after: Some(7) };
+    let file = SnapshotWriter::create(&disk, IDENTITY, delta, &[]).unwrap().finish().unwrap();
+    prune_deltas(&disk, |_| disk.remove(file.name()).is_ok()).unwrap();
     assert_eq!(disk.files(), []);
 }

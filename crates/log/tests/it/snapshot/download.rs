@@ -23,7 +23,8 @@ fn a_download_equals_the_sent_file() {
         let sent = sample.write(&sender).unwrap();
         for piece in [1 << 20, 4096, 700] {
             let disk = MemDisk::new();
-            let begun = SnapshotDownload::begin(&disk, sent.point(), sent.file_bytes(), LIMIT);
+            let begun =
+                SnapshotDownload::begin(&disk, sent.last_included(), sent.file_bytes(), LIMIT);
             let mut part = begun.unwrap();
             let mut buffer = vec![0; piece];
             while !part.is_complete() {
@@ -32,7 +33,7 @@ fn a_download_equals_the_sent_file() {
                 part.write_at(received, &buffer[..count]).unwrap();
             }
             assert_eq!(part.received(), part.file_bytes());
-            assert_eq!(part.point(), sample.point);
+            assert_eq!(part.last_included(), sample.last_included);
             let peer = Identity { cluster: IDENTITY.cluster, member: 2, directory: 0xd1 };
             let file = part.finish(peer).unwrap();
             sample.check(&file);
@@ -157,7 +158,7 @@ fn the_part_of_another_snapshot_is_dropped() {
     let old = Sample::new(6, 300);
     old.write(&disk).unwrap();
     for (index, term) in [(8, 2), (9, 2), (9, 3), (7, 4)] {
-        let sample = Sample { point: at(index, term), ..Sample::new(7, 500) };
+        let sample = Sample { last_included: at(index, term), ..Sample::new(7, 500) };
         let mut part = sample.begin(&disk).unwrap();
         assert_eq!(part.received(), 0);
         send(&mut part, &sample.bytes(), 100, 300).unwrap();
@@ -204,7 +205,7 @@ fn resuming_discards_unusable_data() {
     let bytes = sample.bytes();
     let end = bytes.len() - FOOTER;
     let longer = [&bytes[..], &[0]].concat();
-    let moved = Sample { point: at(6, 2), ..sample.clone() }.bytes();
+    let moved = Sample { last_included: at(6, 2), ..sample.clone() }.bytes();
     let other = Sample { body: crate::snapshot::body(2 * PAYLOAD, 5), ..sample.clone() }.bytes();
     let mixed = [&bytes[..end], &other[end..]].concat();
     for (part, received) in [(longer, 0), (moved, 0), (mixed, end), (bytes, end + FOOTER)] {
@@ -245,9 +246,9 @@ fn damage_in_transit_restarts_the_download() {
 fn a_file_that_differs_from_its_announcement_is_rejected() {
     let sample = Sample::new(7, 100);
     let bytes = sample.bytes();
-    let receive = |point, bytes: &[u8], identity| {
+    let receive = |last_included, bytes: &[u8], identity| {
         let disk = MemDisk::new();
-        let mut part = SnapshotDownload::begin(&disk, point, length(bytes), LIMIT).unwrap();
+        let mut part = SnapshotDownload::begin(&disk, last_included, length(bytes), LIMIT).unwrap();
         send(&mut part, bytes, 64, u64::MAX).unwrap();
         let error = part.finish(identity).unwrap_err();
         assert_eq!(disk.files(), [], "{error}");
@@ -255,21 +256,22 @@ fn a_file_that_differs_from_its_announcement_is_rejected() {
     };
     let error = receive(at(7, 3), &bytes, IDENTITY);
     let SnapshotError::Mismatch { found, expected, .. } = error else { panic!("{error}") };
-    assert_eq!((found, expected), (sample.point, at(7, 3)));
+    assert_eq!((found, expected), (sample.last_included, at(7, 3)));
 
-    let error = receive(sample.point, &bytes, Identity { cluster: 5, member: 1, directory: 0xd1 });
+    let error =
+        receive(sample.last_included, &bytes, Identity { cluster: 5, member: 1, directory: 0xd1 });
     assert!(matches!(error, SnapshotError::Foreign { found: 0xc1, expected: 5, .. }), "{error}");
 
     let mut later = bytes.clone();
     later[12] = 2;
     let crc = crc32c::crc32c(&later[12..HEADER]);
     later[8..12].copy_from_slice(&crc.to_le_bytes());
-    let error = receive(sample.point, &later, IDENTITY);
+    let error = receive(sample.last_included, &later, IDENTITY);
     assert!(matches!(error, SnapshotError::Newer { version: 2, .. }), "{error}");
 
     // The file is shorter than announced and is padded with zeros.
     let longer = [&bytes[..], &[0; 100]].concat();
-    let error = receive(sample.point, &longer, IDENTITY);
+    let error = receive(sample.last_included, &longer, IDENTITY);
     assert!(matches!(error, SnapshotError::Damaged { .. }), "{error}");
 }
 
@@ -304,7 +306,7 @@ fn writing_and_receiving_do_not_disturb_each_other() {
     let (written, received) = (Sample::new(6, 200), Sample::new(7, 300));
     let mut part = received.begin(&disk).unwrap();
     send(&mut part, &received.bytes(), 100, 200).unwrap();
-    let begun = SnapshotWriter::create(&disk, IDENTITY, written.point, &written.meta);
+    let begun = SnapshotWriter::create(&disk, IDENTITY, written.last_included, &written.meta);
     let mut writer = begun.unwrap();
     send(&mut part, &received.bytes(), 100, u64::MAX).unwrap();
     part.finish(IDENTITY).unwrap();
@@ -319,7 +321,8 @@ fn writers_and_downloads_sync_after_every_4_mib() {
     let (writer, receiver) = (MemDisk::new(), MemDisk::new());
     sample.write(&writer).unwrap();
     let bytes = writer.content(&sample.file()).unwrap();
-    let mut part = SnapshotDownload::begin(&receiver, sample.point, length(&bytes), LIMIT).unwrap();
+    let mut part =
+        SnapshotDownload::begin(&receiver, sample.last_included, length(&bytes), LIMIT).unwrap();
     send(&mut part, &bytes, 100_000, u64::MAX).unwrap();
     part.finish(IDENTITY).unwrap();
     for disk in [writer, receiver] {
@@ -337,7 +340,8 @@ fn downloading_works_on_a_real_disk() {
     let disk = RealDisk::at(&path).unwrap();
     let sample = Sample::new(7, 2 * PAYLOAD);
     let bytes = sample.bytes();
-    let begin = || SnapshotDownload::begin(&disk, sample.point, length(&bytes), LIMIT).unwrap();
+    let begin =
+        || SnapshotDownload::begin(&disk, sample.last_included, length(&bytes), LIMIT).unwrap();
     let mut part = begin();
     part.write_at(0, &bytes[..PAYLOAD + 500]).unwrap();
     drop(part);

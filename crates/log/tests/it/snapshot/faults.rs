@@ -60,8 +60,8 @@ fn fail_everywhere(
 #[test]
 fn a_snapshot_cannot_finish_after_a_failed_sync() {
     let disk = MemDisk::new();
-    let point = Sample::new(5, 0).point;
-    let mut writer = SnapshotWriter::create(&disk, IDENTITY, point, b"meta").unwrap();
+    let last_included = Sample::new(5, 0).last_included;
+    let mut writer = SnapshotWriter::create(&disk, IDENTITY, last_included, b"meta").unwrap();
     disk.fail(OperationKind::SyncData, 0, Fault::Io);
     let body = vec![7; 16 << 20];
     writer.write_all(&body).expect_err("a large body is synced periodically");
@@ -74,7 +74,7 @@ fn a_snapshot_cannot_finish_after_a_failed_sync() {
 fn a_failing_disk_under_a_writer_harms_no_other_snapshot() {
     let (old, new) = (Sample::new(5, 100), Sample::new(6, PAYLOAD + 100));
     let prepare = |disk: &MemDisk| {
-        disk.set_content(&crate::snapshot::name(new.point, "tmp"), vec![1; 600]);
+        disk.set_content(&crate::snapshot::name(new.last_included, "tmp"), vec![1; 600]);
     };
     for fault in [Fault::Io, Fault::Full, Fault::Quota] {
         let failures = fail_everywhere(&KINDS, fault, &old, prepare, |disk| {
@@ -177,11 +177,11 @@ fn a_failing_disk_under_pruning_and_sweeping_harms_nothing() {
             Sample::new(index, 9).write(disk).unwrap();
         }
         Sample::new(4, 10).begin(disk).unwrap();
-        disk.set_content(&crate::snapshot::name(old.point, "tmp"), vec![1; 600]);
+        disk.set_content(&crate::snapshot::name(old.last_included, "tmp"), vec![1; 600]);
     };
     let failures = fail_everywhere(&KINDS, Fault::Io, &old, prepare, |disk| {
         sweep_snapshots(disk).map_err(|error| error.to_string())?;
-        prune(disk, old.point).map_err(|error| error.to_string())
+        prune(disk, old.last_included).map_err(|error| error.to_string())
     });
     assert_eq!(failures, 4 + 2, "four files, and the directory twice");
 }

@@ -32,8 +32,8 @@ pub fn at(index: u64, term: u64) -> EntryId {
     EntryId::new(Term::new(term), Index::new(index))
 }
 
-pub fn name(point: EntryId, ending: &str) -> String {
-    let (index, term) = (point.index.value(), point.term.value());
+pub fn name(last_included: EntryId, ending: &str) -> String {
+    let (index, term) = (last_included.index.value(), last_included.term.value());
     format!("snapshot-{index:016x}-{term:016x}.{ending}")
 }
 
@@ -50,7 +50,7 @@ pub fn body(length: usize, seed: u64) -> Vec<u8> {
 /// The content of a test snapshot.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Sample {
-    pub point: EntryId,
+    pub last_included: EntryId,
     pub meta: Vec<u8>,
     pub body: Vec<u8>,
 }
@@ -58,11 +58,11 @@ pub struct Sample {
 impl Sample {
     pub fn new(index: u64, body_bytes: usize) -> Self {
         let body = body(body_bytes, index);
-        Self { point: at(index, 2), meta: format!("members at {index}").into(), body }
+        Self { last_included: at(index, 2), meta: format!("members at {index}").into(), body }
     }
 
     pub fn write(&self, disk: &MemDisk) -> io::Result<SnapshotFile<MemDisk>> {
-        let mut writer = SnapshotWriter::create(disk, IDENTITY, self.point, &self.meta)?;
+        let mut writer = SnapshotWriter::create(disk, IDENTITY, self.last_included, &self.meta)?;
         writer.write_all(&self.body)?;
         writer.finish()
     }
@@ -76,17 +76,17 @@ impl Sample {
 
     /// Returns the final file name.
     pub fn file(&self) -> String {
-        name(self.point, "snap")
+        name(self.last_included, "snap")
     }
 
     /// Returns the file name during a download.
     pub fn part(&self) -> String {
-        name(self.point, "part")
+        name(self.last_included, "part")
     }
 
     pub fn begin(&self, disk: &MemDisk) -> Result<SnapshotDownload<MemDisk>, SnapshotError> {
         let length = u64::try_from(self.bytes().len()).unwrap();
-        SnapshotDownload::begin(disk, self.point, length, LIMIT)
+        SnapshotDownload::begin(disk, self.last_included, length, LIMIT)
     }
 
     /// Downloads the missing bytes in pieces and finishes the file.
@@ -108,14 +108,14 @@ impl Sample {
     pub fn of(file: &SnapshotFile<MemDisk>) -> Self {
         let body = read(file).unwrap();
         assert_eq!(u64::try_from(body.len()).unwrap(), file.body_bytes());
-        Self { point: file.point(), meta: file.meta().to_vec(), body }
+        Self { last_included: file.last_included(), meta: file.meta().to_vec(), body }
     }
 }
 
 impl fmt::Debug for Sample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { point, meta, body } = self;
-        write!(f, "{point} {} {}:{:x}", meta.len(), body.len(), crc32c::crc32c(body))
+        let Self { last_included, meta, body } = self;
+        write!(f, "{last_included} {} {}:{:x}", meta.len(), body.len(), crc32c::crc32c(body))
     }
 }
 

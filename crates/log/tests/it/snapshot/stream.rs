@@ -12,7 +12,8 @@ use crate::snapshot::{IDENTITY, PAYLOAD, Sample};
 fn sink(sample: &Sample, piece: usize) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut sink =
-        SnapshotSink::create(&mut bytes, IDENTITY.cluster, sample.point, &sample.meta).unwrap();
+        SnapshotSink::create(&mut bytes, IDENTITY.cluster, sample.last_included, &sample.meta)
+            .unwrap();
     for piece in sample.body.chunks(piece) {
         sink.write_all(piece).unwrap();
     }
@@ -39,7 +40,8 @@ fn source(bytes: &[u8], length: usize) -> Result<(Sample, Vec<u8>), SnapshotErro
         }
     }
     assert_eq!(source.read(&mut piece).unwrap(), 0, "the end stays the end");
-    let sample = Sample { point: source.point(), meta: source.meta().to_vec(), body };
+    let sample =
+        Sample { last_included: source.last_included(), meta: source.meta().to_vec(), body };
     Ok((sample, source.into_inner().to_vec()))
 }
 
@@ -90,17 +92,20 @@ fn only_a_meta_part_that_is_too_long_is_rejected() {
     let bytes = sink(&longest, 9);
     assert_eq!(source(&bytes, bytes.len()).unwrap().0, longest);
     let meta = vec![0; SNAPSHOT_META_BYTES_MAX + 1];
-    let error = SnapshotSink::create(io::sink(), 1, Sample::new(1, 0).point, &meta).unwrap_err();
+    let error =
+        SnapshotSink::create(io::sink(), 1, Sample::new(1, 0).last_included, &meta).unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::InvalidInput);
 }
 
 #[test]
 fn one_write_fills_the_rest_of_a_chunk() {
     let sample = Sample::new(9, 2 * PAYLOAD);
-    let mut sink = SnapshotSink::create(io::sink(), IDENTITY.cluster, sample.point, &[]).unwrap();
+    let mut sink =
+        SnapshotSink::create(io::sink(), IDENTITY.cluster, sample.last_included, &[]).unwrap();
     sink.write_all(&[1; 10]).unwrap();
     assert_eq!(sink.write(&sample.body).unwrap(), PAYLOAD - 10);
-    let mut writer = SnapshotWriter::create(&MemDisk::new(), IDENTITY, sample.point, &[]).unwrap();
+    let mut writer =
+        SnapshotWriter::create(&MemDisk::new(), IDENTITY, sample.last_included, &[]).unwrap();
     writer.write_all(&[1; 10]).unwrap();
     assert_eq!(writer.write(&sample.body).unwrap(), PAYLOAD - 10);
 }

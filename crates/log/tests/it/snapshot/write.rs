@@ -15,7 +15,8 @@ fn snapshots_of_any_length_round_trip() {
             let disk = MemDisk::new();
             let sample = Sample::new(7, length);
             let mut writer =
-                SnapshotWriter::create(&disk, IDENTITY, sample.point, &sample.meta).unwrap();
+                SnapshotWriter::create(&disk, IDENTITY, sample.last_included, &sample.meta)
+                    .unwrap();
             for piece in sample.body.chunks(piece) {
                 writer.write_all(piece).unwrap();
                 writer.flush().unwrap();
@@ -38,7 +39,8 @@ fn snapshots_of_any_length_round_trip() {
 
 #[test]
 fn the_encoding_is_the_documented_one() {
-    let sample = Sample { point: at(0x1234, 0x56), meta: b"meta".into(), body: b"body!".into() };
+    let sample =
+        Sample { last_included: at(0x1234, 0x56), meta: b"meta".into(), body: b"body!".into() };
     let mut header = Vec::from(*b"\x01\0\0\0");
     header.extend(0xc1_u64.to_le_bytes());
     header.extend(0x1234_u64.to_le_bytes());
@@ -71,7 +73,7 @@ fn the_encoding_is_the_documented_one() {
 fn the_meta_part_has_a_bound() {
     let disk = MemDisk::new();
     for length in [0, 1, SNAPSHOT_META_BYTES_MAX] {
-        let sample = Sample { point: at(3, 1), meta: body(length, 3), body: body(9, 4) };
+        let sample = Sample { last_included: at(3, 1), meta: body(length, 3), body: body(9, 4) };
         sample.check(&sample.write(&disk).unwrap());
     }
     let before = disk.files();
@@ -140,7 +142,7 @@ fn an_open_snapshot_stays_readable_after_pruning() {
     let mut body = vec![0; 1000];
     reader.read_exact(&mut body).unwrap();
     new.write(&disk).unwrap();
-    prune(&disk, new.point).unwrap();
+    prune(&disk, new.last_included).unwrap();
     assert_eq!(disk.files().len(), 1);
     reader.read_to_end(&mut body).unwrap();
     assert_eq!(body, old.body);
@@ -150,7 +152,7 @@ fn an_open_snapshot_stays_readable_after_pruning() {
 fn a_dropped_writer_leaves_no_file() {
     let disk = MemDisk::new();
     let sample = Sample::new(5, 10);
-    let mut writer = SnapshotWriter::create(&disk, IDENTITY, sample.point, &[]).unwrap();
+    let mut writer = SnapshotWriter::create(&disk, IDENTITY, sample.last_included, &[]).unwrap();
     writer.write_all(&body(200_000, 1)).unwrap();
     assert_eq!(disk.files().len(), 1);
     drop(writer);
@@ -161,7 +163,7 @@ fn a_dropped_writer_leaves_no_file() {
 fn a_new_writer_replaces_only_its_own_temporary_file() {
     let disk = MemDisk::new();
     let sample = Sample::new(5, 10);
-    for left in [sample.point, at(4, 1), at(6, 3)] {
+    for left in [sample.last_included, at(4, 1), at(6, 3)] {
         disk.set_content(&name(left, "tmp"), vec![1; 100_000]);
     }
     sample.check(&sample.write(&disk).unwrap());
@@ -174,8 +176,10 @@ fn concurrent_writers_never_finish_an_incomplete_file() {
     // Two writers are forbidden, but must still not produce an incomplete snapshot.
     let disk = MemDisk::new();
     let sample = Sample::new(5, 10);
-    let first = SnapshotWriter::create(&disk, IDENTITY, sample.point, &sample.meta).unwrap();
-    let mut second = SnapshotWriter::create(&disk, IDENTITY, sample.point, &sample.meta).unwrap();
+    let first =
+        SnapshotWriter::create(&disk, IDENTITY, sample.last_included, &sample.meta).unwrap();
+    let mut second =
+        SnapshotWriter::create(&disk, IDENTITY, sample.last_included, &sample.meta).unwrap();
     let error = first.finish().unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{error}");
     second.write_all(&sample.body).unwrap();
@@ -188,7 +192,8 @@ fn concurrent_writers_never_finish_an_incomplete_file() {
 fn a_full_disk_can_be_cleared_under_a_writer() {
     let disk = MemDisk::new();
     let sample = Sample::new(5, 300_000);
-    let mut writer = SnapshotWriter::create(&disk, IDENTITY, sample.point, &sample.meta).unwrap();
+    let mut writer =
+        SnapshotWriter::create(&disk, IDENTITY, sample.last_included, &sample.meta).unwrap();
     disk.limit_space(Some(100_000));
     let mut written = 0;
     let error = loop {
@@ -209,7 +214,8 @@ fn writing_works_on_a_real_disk() {
     let directory = tempfile::tempdir().unwrap();
     let disk = RealDisk::at(directory.path().join("member")).unwrap();
     let sample = Sample::new(5, 2 * PAYLOAD + 9);
-    let mut writer = SnapshotWriter::create(&disk, IDENTITY, sample.point, &sample.meta).unwrap();
+    let mut writer =
+        SnapshotWriter::create(&disk, IDENTITY, sample.last_included, &sample.meta).unwrap();
     writer.write_all(&sample.body).unwrap();
     let written = writer.finish().unwrap();
     assert_eq!(disk.list().unwrap(), [sample.file()]);
@@ -217,7 +223,7 @@ fn writing_works_on_a_real_disk() {
     for file in [&written, &opened] {
         let mut body = Vec::new();
         file.reader().read_to_end(&mut body).unwrap();
-        assert_eq!((file.point(), file.meta()), (sample.point, &*sample.meta));
+        assert_eq!((file.last_included(), file.meta()), (sample.last_included, &*sample.meta));
         assert_eq!(body, sample.body);
     }
 }

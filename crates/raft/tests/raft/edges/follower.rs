@@ -64,8 +64,9 @@ fn a_snapshot_promotes_and_removes_a_member() {
     let others = Membership::of_voters([node(2), node(3)]);
     let mut solo = Solo::new(disk(Membership { learners: [node(1)].into(), ..others.clone() }, 0));
     for (at, membership, is_voter) in [(5, members(3, &[]), true), (9, others, false)] {
-        let (index, point) = (index(at), entry(at, 1));
-        let installed = solo.act(|raft, now| raft.install(now, point, (index, membership.clone())));
+        let (index, last_included) = (index(at), entry(at, 1));
+        let installed =
+            solo.act(|raft, now| raft.install(now, last_included, (index, membership.clone())));
         assert_eq!((installed, solo.raft.membership()), (Installed::Reset, &membership));
         assert!(solo.events.contains(&Event::MembershipCommitted { index }));
         assert_eq!(solo.events.contains(&Event::Removed { index }), !is_voter);

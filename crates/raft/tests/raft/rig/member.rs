@@ -184,12 +184,12 @@ impl Member {
         membership: (Index, Membership),
     ) -> Installed {
         let raft = self.raft.as_mut().expect("the member runs");
-        let point = last_of(snapshot);
-        if raft.would_install(point) {
+        let last_included = last_of(snapshot);
+        if raft.would_install(last_included) {
             self.disk.snapshot = snapshot.to_vec();
             self.disk.snapshot_membership = Some(membership.clone());
         }
-        let installed = raft.install(now, point, membership);
+        let installed = raft.install(now, last_included, membership);
         if installed == Installed::Reset {
             self.log = snapshot.to_vec();
         }
@@ -300,8 +300,8 @@ impl Member {
             if let Some(hard_state) = write.hard_state {
                 self.disk.hard_state = hard_state;
             }
-            if let Some(point) = write.reset {
-                self.disk.base = position(point.index);
+            if let Some(last_included) = write.reset {
+                self.disk.base = position(last_included.index);
                 self.disk.entries = self.disk.snapshot[..self.disk.base].to_vec();
                 self.disk.memberships.clear();
             }

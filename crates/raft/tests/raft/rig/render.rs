@@ -77,8 +77,8 @@ pub fn write(write: &Write) -> String {
         let vote = hard_state.voted_for.map_or("nobody".to_owned(), |id| id.to_string());
         parts.push(format!("term {}, vote for {vote}", hard_state.term));
     }
-    if let Some(point) = write.reset {
-        parts.push(format!("reset to {point}"));
+    if let Some(last_included) = write.reset {
+        parts.push(format!("reset to {last_included}"));
     }
     if let Some(entries) = &write.entries {
         let source = match &entries.source {
@@ -164,8 +164,8 @@ pub fn event(event: &Event) -> String {
         Event::SnapshotWanted { from, last } => {
             format!("needs a snapshot up to {last} from {from}")
         }
-        Event::SnapshotInstalled { point, last } => {
-            format!("replaces its log up to {last} with a snapshot up to {point}")
+        Event::SnapshotInstalled { last_included, last } => {
+            format!("replaces its log up to {last} with a snapshot up to {last_included}")
         }
         Event::PeerProbed { peer, next_index, cause } => {
             let cause = match cause {

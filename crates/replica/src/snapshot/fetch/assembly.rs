@@ -1,31 +1,31 @@
-//! Completes a peer's snapshot file with segments.
+//! Completes a peer's snapshot file with deltas.
 //!
-//! All members have the same history, so a local segment can replace a peer's segments for the
-//! revisions that it covers. This includes the segments of an interrupted transfer.
+//! All members have the same history, so a local delta can replace a peer's deltas for the
+//! revisions that it covers. This includes the deltas of an interrupted transfer.
 //!
-//! **Invariant.** The peer's snapshot file never gets a final name. Once all segments are durable,
-//! this member writes a copy that lists its own choice of segments.
+//! **Invariant.** The peer's snapshot file never gets a final name. Once all deltas are durable,
+//! this member writes a copy that lists its own choice of deltas.
 
 use std::io;
 use std::sync::Arc;
 
-use quorate_log::{Disk, Identity, SnapshotDownload, SnapshotError, SnapshotFile, segments};
+use quorate_log::{Disk, Identity, SnapshotDownload, SnapshotError, SnapshotFile, deltas};
 use quorate_raft::EntryId;
 
 use crate::snapshot::job::write;
-use crate::snapshot::meta::{Meta, SegmentInfo};
-use crate::snapshot::stored::{Segment, Segments, StoredCheckpoint, invalid_meta};
+use crate::snapshot::meta::{DeltaInfo, Meta};
+use crate::snapshot::stored::{Delta, Deltas, StoredCheckpoint, invalid_meta};
 
 /// The state of a transfer after one file was received.
 #[derive(Debug)]
 pub enum Fetched<D: Disk> {
     /// The checkpoint is complete and durable.
     Complete(StoredCheckpoint<D>),
-    /// Another segment must be fetched.
+    /// Another delta must be fetched.
     Incomplete(Box<Assembly<D>>),
 }
 
-/// A peer's checkpoint for which segments are still missing.
+/// A peer's checkpoint for which deltas are still missing.
 #[derive(Debug)]
 pub struct Assembly<D: Disk> {
     disk: D,
@@ -33,14 +33,14 @@ pub struct Assembly<D: Disk> {
     /// The peer's snapshot file, which is open but no longer in the directory.
     file: SnapshotFile<D>,
     meta: Meta,
-    /// The verified segments, which cover all revisions up to their end.
-    chosen: Segments<D>,
-    /// The unverified local segments, oldest first.
-    local: Vec<Segment<D>>,
+    /// The verified deltas, which cover all revisions up to their end.
+    chosen: Deltas<D>,
+    /// The unverified local deltas, oldest first.
+    local: Vec<Delta<D>>,
 }
 
 impl<D: Disk> Assembly<D> {
-    /// Verifies a received snapshot file. Uses local segments for it if `reuses` is set.
+    /// Verifies a received snapshot file. Uses local deltas for it if `reuses` is set.
     pub(crate) fn begin(
         disk: D,
         identity: Identity,
@@ -51,47 +51,47 @@ impl<D: Disk> Assembly<D> {
             Ok(file) => file,
             Err(error) => return Err(download.reject(error)),
         };
-        let Some(meta) = Meta::decode(file.meta()).filter(|meta| !meta.segments.is_empty()) else {
+        let Some(meta) = Meta::decode(file.meta()).filter(|meta| !meta.deltas.is_empty()) else {
             return Ok(Fetched::Complete(download.finish(identity)?.into()));
         };
         // A later transfer must not resume this file. Another sender's file for the same entry may
-        // have the same size, but list other segments.
+        // have the same size, but list other deltas.
         download.discard()?;
-        let mut ids = segments(&disk)?;
-        // A later segment may lack versions that were not yet compacted at the snapshot's entry.
-        ids.retain(|id| reuses && id.point.index <= file.point().index);
-        let local = ids.into_iter().filter_map(|id| Segment::open(&disk, identity, id).ok());
-        let (local, chosen) = (local.collect(), Segments(Vec::new()));
+        let mut ids = deltas(&disk)?;
+        // A later delta may lack versions that were not yet compacted at the snapshot's entry.
+        ids.retain(|id| reuses && id.last_included.index <= file.last_included().index);
+        let local = ids.into_iter().filter_map(|id| Delta::open(&disk, identity, id).ok());
+        let (local, chosen) = (local.collect(), Deltas(Vec::new()));
         Box::new(Self { disk, identity, file, meta, chosen, local }).advance()
     }
 
-    pub(crate) fn point(&self) -> EntryId {
-        self.file.point()
+    pub(crate) fn last_included(&self) -> EntryId {
+        self.file.last_included()
     }
 
-    /// Returns the number of the peer's segment that is needed next, or `None` if none is needed.
+    /// Returns the number of the peer's delta that is needed next, or `None` if none is needed.
     #[must_use]
     pub fn missing_number(&self) -> Option<u32> {
         self.missing().map(|(number, _)| number)
     }
 
-    pub(crate) fn missing(&self) -> Option<(u32, SegmentInfo)> {
+    pub(crate) fn missing(&self) -> Option<(u32, DeltaInfo)> {
         let covered = self.chosen.revision();
-        (1..).zip(self.meta.segments.iter().copied()).find(|(_, info)| covered < info.through)
+        (1..).zip(self.meta.deltas.iter().copied()).find(|(_, info)| covered < info.through)
     }
 
-    /// Verifies and adds the segment that was missing.
+    /// Verifies and adds the delta that was missing.
     pub(crate) fn add(
         mut self: Box<Self>,
         download: SnapshotDownload<D>,
     ) -> Result<Fetched<D>, SnapshotError> {
         let id = download.id();
         download.finish(self.identity)?;
-        let segment = Segment::open(&self.disk, self.identity, id)?;
-        if !segment.info.continues(self.chosen.revision()) {
-            return Err(invalid_meta(&self.disk, &segment.file));
+        let delta = Delta::open(&self.disk, self.identity, id)?;
+        if !delta.info.continues(self.chosen.revision()) {
+            return Err(invalid_meta(&self.disk, &delta.file));
         }
-        self.chosen.push(segment);
+        self.chosen.push(delta);
         self.advance()
     }
 
@@ -101,9 +101,9 @@ impl<D: Disk> Assembly<D> {
             let Some(at) = self.local.iter().rposition(|one| one.info.continues(covered)) else {
                 return Ok(Fetched::Incomplete(self));
             };
-            let segment = self.local.remove(at);
-            if segment.file.verify().is_ok() {
-                self.chosen.push(segment);
+            let delta = self.local.remove(at);
+            if delta.file.verify().is_ok() {
+                self.chosen.push(delta);
             }
         }
         let file = self.disk.path_of(self.file.name());
@@ -112,12 +112,12 @@ impl<D: Disk> Assembly<D> {
     }
 
     fn finish(self) -> io::Result<StoredCheckpoint<D>> {
-        // The writer of a local segment may have stopped before it synced the directory.
+        // The writer of a local delta may have stopped before it synced the directory.
         self.disk.sync_dir()?;
-        let meta = Meta { segments: self.chosen.infos(), ..self.meta }.encode();
+        let meta = Meta { deltas: self.chosen.infos(), ..self.meta }.encode();
         let mut body = self.file.reader();
         let copy = Box::new(move |out: &mut dyn io::Write| io::copy(&mut body, out).map(drop));
-        let file = write(&self.disk, self.identity, self.file.point(), &meta, copy)?;
-        Ok(StoredCheckpoint { file: Arc::new(file), segments: self.chosen })
+        let file = write(&self.disk, self.identity, self.file.last_included(), &meta, copy)?;
+        Ok(StoredCheckpoint { file: Arc::new(file), deltas: self.chosen })
     }
 }

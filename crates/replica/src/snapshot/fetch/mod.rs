@@ -1,4 +1,4 @@
-//! Fetches a snapshot from a peer in parts (§7): first its file, then the missing segments.
+//! Fetches a snapshot from a peer in parts (§7): first its file, then the missing deltas.
 //!
 //! The receiver drives the transfer. It requests several parts at once (`window.rs`) and retries
 //! after a timeout. It switches to another peer if the sender stays silent or has no suitable
@@ -34,7 +34,7 @@ pub(crate) struct Fetch<D: Disk> {
     /// The index that the snapshot must reach.
     index_min: Index,
     state: State<D>,
-    /// The checkpoint whose segments are being fetched.
+    /// The checkpoint whose deltas are being fetched.
     assembly: Option<Box<Assembly<D>>>,
     /// The response timeout. Each request and each response restarts it.
     retry: Retry,
@@ -57,9 +57,9 @@ enum State<D: Disk> {
 #[derive(Debug)]
 struct Transfer<D: Disk> {
     /// The last entry of the snapshot.
-    point: EntryId,
-    /// The number of the segment, or 0 for the snapshot file.
-    segment: u32,
+    last_included: EntryId,
+    /// The number of the delta, or 0 for the snapshot file.
+    delta: u32,
     id: FileId,
     file_bytes: u64,
     parts: ReceiveWindow,
@@ -168,18 +168,18 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// Requests a snapshot, or the next parts of the current one.
     fn request_parts(&mut self, now: Instant) {
         let Some(fetch) = &mut self.snapshots.fetch else { return };
-        let (point, segment, offsets) = match &mut fetch.state {
+        let (last_included, delta, offsets) = match &mut fetch.state {
             // Prefer a snapshot that is already partly on disk.
             State::Requesting => (self.snapshots.begun.unwrap_or(EntryId::ZERO), 0, vec![0]),
             State::Receiving(transfer) => {
-                (transfer.point, transfer.segment, transfer.parts.request(now))
+                (transfer.last_included, transfer.delta, transfer.parts.request(now))
             }
             State::Busy(_) => return,
         };
         fetch.retry.start(now);
         let to = fetch.from;
         for offset in offsets {
-            self.send(to, Body::SnapshotRequest { point, segment, offset });
+            self.send(to, Body::SnapshotRequest { last_included, delta, offset });
         }
     }
 
@@ -199,7 +199,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
 
     /// Handles a received part of a snapshot.
     pub(crate) fn on_snapshot_chunk(&mut self, now: Instant, from: NodeId, chunk: SnapshotChunk) {
-        let SnapshotChunk { point, segment, file_bytes, offset, bytes } = chunk;
+        let SnapshotChunk { last_included, delta, file_bytes, offset, bytes } = chunk;
         let Some(fetch) = self.snapshots.fetch.as_mut().filter(|fetch| fetch.from == from) else {
             return;
         };
@@ -213,10 +213,10 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                 self.effects.notices.push(Notice::SenderDamaged { sender: from });
             }
             State::Receiving(transfer)
-                if (transfer.point, transfer.segment, transfer.file_bytes)
-                    == (point, segment, file_bytes) =>
+                if (transfer.last_included, transfer.delta, transfer.file_bytes)
+                    == (last_included, delta, file_bytes) =>
             {
-                if point.index < fetch.index_min {
+                if last_included.index < fetch.index_min {
                     // The leader has compacted the entries that follow this snapshot.
                     self.restart_transfer(now);
                 } else if transfer.parts.on_part(now, offset, bytes, self.election_timeout) {
@@ -226,21 +226,21 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                 }
             }
             // This is a late response, because a transfer begins with the snapshot file.
-            State::Requesting | State::Receiving(_) if segment != 0 => {}
+            State::Requesting | State::Receiving(_) if delta != 0 => {}
             // Ignore this part of a different snapshot, which may be a late response to an earlier
             // request. If the sender has deleted the snapshot being fetched, it offers the newer
             // one again after the next timeout.
             State::Receiving(transfer)
-                if fetch.timeouts == 0 || point.index <= transfer.point.index => {}
+                if fetch.timeouts == 0 || last_included.index <= transfer.last_included.index => {}
             State::Receiving(_) => {
                 self.restart_transfer(now);
-                self.begin(point.into(), file_bytes, bytes.len());
+                self.begin(last_included.into(), file_bytes, bytes.len());
             }
-            State::Requesting if point.index < fetch.index_min => {
+            State::Requesting if last_included.index < fetch.index_min => {
                 // The snapshot is too old. Another peer is tried after the timeout.
                 self.snapshots.begun = None;
             }
-            State::Requesting => self.begin(point.into(), file_bytes, bytes.len()),
+            State::Requesting => self.begin(last_included.into(), file_bytes, bytes.len()),
         }
     }
 
@@ -255,11 +255,11 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// Abandons the current snapshot because it is no longer available or is too old.
     fn restart_transfer(&mut self, now: Instant) {
         let Some(fetch) = &mut self.snapshots.fetch else { return };
-        if let State::Receiving(Transfer { point, file_bytes, parts, .. }) = &fetch.state
+        if let State::Receiving(Transfer { last_included, file_bytes, parts, .. }) = &fetch.state
             && 0 < parts.end()
         {
-            let (point, file_bytes, received) = (*point, *file_bytes, parts.end());
-            self.effects.notices.push(Notice::StartedOver { point, received, file_bytes });
+            let (last_included, file_bytes, received) = (*last_included, *file_bytes, parts.end());
+            self.effects.notices.push(Notice::StartedOver { last_included, received, file_bytes });
         }
         fetch.state = State::Requesting;
         fetch.assembly = None;
@@ -294,19 +294,20 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         };
         let (id, file_bytes) = (file.id(), file.file_bytes());
         if id.after.is_none() {
-            self.snapshots.begun = Some(id.point);
+            self.snapshots.begun = Some(id.last_included);
         }
         let Some(fetch) = &mut self.snapshots.fetch else { return };
         let State::Busy(part_bytes) = fetch.state else { return };
-        let missing = fetch.assembly.as_ref().and_then(|one| Some((one.point(), one.missing()?)));
-        let (point, segment) = match missing {
-            Some((point, (segment, info))) if info.id() == id => (point, segment),
-            None if id.after.is_none() => (id.point, 0),
+        let missing =
+            fetch.assembly.as_ref().and_then(|one| Some((one.last_included(), one.missing()?)));
+        let (last_included, delta) = match missing {
+            Some((last_included, (delta, info))) if info.id() == id => (last_included, delta),
+            None if id.after.is_none() => (id.last_included, 0),
             // The file belongs to an abandoned transfer.
             Some(_) | None => return,
         };
         let parts = ReceiveWindow::new(file.received(), file_bytes, part_bytes);
-        let transfer = Transfer { point, segment, id, file_bytes, parts, file: None };
+        let transfer = Transfer { last_included, delta, id, file_bytes, parts, file: None };
         fetch.state = State::Receiving(transfer);
         self.on_part_written(now, Ok(file));
     }
@@ -329,7 +330,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                     let identity = self.snapshots.identity;
                     let (disk, reuses) = (self.snapshots.disk.clone(), self.snapshots.reuses);
                     self.snapshots.jobs.push_back(match fetch.assembly.take() {
-                        Some(assembly) => SnapshotJob::FinishSegment { part, assembly },
+                        Some(assembly) => SnapshotJob::FinishDelta { part, assembly },
                         None => SnapshotJob::Finish { disk, reuses, part, identity },
                     });
                 } else {
@@ -351,20 +352,20 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             (self.snapshots.failed, self.snapshots.begun) = (from, None);
         }
         if matches!(&error, SnapshotError::Io { error, .. } if is_full(error)) {
-            // The segments of abandoned transfers may have filled the disk.
+            // The deltas of abandoned transfers may have filled the disk.
             self.snapshots.prune();
         }
         self.snapshots.fetch_retry.start(now);
         self.effects.notices.push(Notice::NotReceived { error });
     }
 
-    /// Handles the result of [`SnapshotJob::Finish`] or [`SnapshotJob::FinishSegment`].
+    /// Handles the result of [`SnapshotJob::Finish`] or [`SnapshotJob::FinishDelta`].
     pub(crate) fn on_received(&mut self, now: Instant, fetched: Result<Fetched<D>, SnapshotError>) {
         match fetched {
             Ok(Fetched::Complete(checkpoint)) => self.on_fetched(now, checkpoint),
             Ok(Fetched::Incomplete(assembly)) => {
                 let Some(fetch) = &mut self.snapshots.fetch else { return };
-                let (_, info) = assembly.missing().expect("a segment is missing");
+                let (_, info) = assembly.missing().expect("a delta is missing");
                 fetch.assembly = Some(assembly);
                 self.begin(info.id(), info.file_bytes, self.snapshots.policy.part_bytes);
             }

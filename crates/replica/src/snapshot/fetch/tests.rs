@@ -112,20 +112,20 @@ fn installing_a_snapshot_restores_its_metadata() {
         AppliedProposals { evicted_through: Index::new(2), ..AppliedProposals::default() };
     applied_proposals.record(9, 4, Index::new(7));
     let meta = Meta {
-        segments: Vec::new(),
+        deltas: Vec::new(),
         membership: (Index::new(6), members(&[1, 2, 3])),
         applied_proposals,
     };
-    let point = EntryId::new(Term::new(5), Index::new(10));
+    let last_included = EntryId::new(Term::new(5), Index::new(10));
     let body: WriteSnapshot = Box::new(|_| Ok(()));
-    let file = write(&MemDisk::new(), IDENTITY, point, &meta.encode(), body);
+    let file = write(&MemDisk::new(), IDENTITY, last_included, &meta.encode(), body);
     install(&mut replica, now, file.expect("the disk works"));
 
-    assert_eq!(replica.applied, point);
+    assert_eq!(replica.applied, last_included);
     assert_eq!(replica.applied_proposals, meta.applied_proposals);
     assert_eq!(replica.membership, meta.membership);
     assert_eq!(replica.raft.membership(), &meta.membership.1.membership);
-    assert_eq!(replica.raft.last(), point);
+    assert_eq!(replica.raft.last(), last_included);
 }
 
 fn install(replica: &mut Replica<MemDisk, Stateless>, now: Instant, file: SnapshotFile<MemDisk>) {
@@ -137,13 +137,13 @@ fn install(replica: &mut Replica<MemDisk, Stateless>, now: Instant, file: Snapsh
 fn the_log_is_kept_and_no_fetch_starts_until_the_restore_has_finished() {
     let now = Instant::default();
     let (mut replica, file) = (fetching_follower(now), large(10));
-    let point = file.point();
+    let last_included = file.last_included();
     replica.on_fetched(now, file.into());
     let job = replica.poll(now).unwrap().apply.expect("the restore runs in the background");
-    replica.want_snapshot(now, NodeId::new(2), point.index);
-    assert!(replica.snapshots.fetch.is_none() && replica.raft.last() < point);
+    replica.want_snapshot(now, NodeId::new(2), last_included.index);
+    assert!(replica.snapshots.fetch.is_none() && replica.raft.last() < last_included);
     replica.apply_done(now, job.run()).unwrap();
-    assert_eq!((replica.applied, replica.raft.last()), (point, point));
+    assert_eq!((replica.applied, replica.raft.last()), (last_included, last_included));
 }
 
 /// Returns a follower in term 5 that needs a snapshot.
@@ -171,13 +171,13 @@ fn fetching_follower_of(all: &[u64], now: Instant) -> Replica<MemDisk, Stateless
 /// Returns a snapshot that is slightly larger than three parts.
 fn large(index: u64) -> SnapshotFile<MemDisk> {
     let meta = Meta {
-        segments: Vec::new(),
+        deltas: Vec::new(),
         membership: (Index::ZERO, members(&[1, 2])),
         applied_proposals: AppliedProposals::default(),
     };
-    let point = EntryId::new(Term::new(5), Index::new(index));
+    let last_included = EntryId::new(Term::new(5), Index::new(index));
     let body: WriteSnapshot = Box::new(move |out| out.write_all(&vec![0; 3 * PART_BYTES + 7]));
-    write(&MemDisk::new(), IDENTITY, point, &meta.encode(), body).expect("the disk works")
+    write(&MemDisk::new(), IDENTITY, last_included, &meta.encode(), body).expect("the disk works")
 }
 
 /// Delivers a part, runs the resulting jobs, and returns any warnings.
@@ -190,8 +190,8 @@ fn deliver(
     let mut buffer = vec![0; PART_BYTES];
     let count = file.read_raw(offset, &mut buffer).expect("the disk works");
     let bytes = Bytes::copy_from_slice(&buffer[..count]);
-    let (point, file_bytes) = (file.point(), file.file_bytes());
-    let chunk = SnapshotChunk { segment: 0, point, file_bytes, offset, bytes };
+    let (last_included, file_bytes) = (file.last_included(), file.file_bytes());
+    let chunk = SnapshotChunk { delta: 0, last_included, file_bytes, offset, bytes };
     replica.on_snapshot_chunk(now, NodeId::new(2), chunk);
     let mut notices = Vec::new();
     loop {
@@ -228,7 +228,7 @@ fn parts_are_assembled_in_order() {
         }
     }
     assert!(warnings.is_empty(), "{warnings:?}");
-    assert_eq!(replica.applied, file.point());
+    assert_eq!(replica.applied, file.last_included());
 }
 
 /// During a transfer, the sender switches to a newer snapshot of the same size. The receiver
@@ -246,7 +246,7 @@ fn parts_of_two_snapshots_are_not_put_together() {
     assert_eq!(received(&replica), Some(next), "it may be a late answer to an earlier request");
     assert!(warnings.is_empty(), "{warnings:?}");
     now = now.after(replica.election_timeout);
-    assert_eq!(requested(&mut replica, now), [(before.point(), next)]);
+    assert_eq!(requested(&mut replica, now), [(before.last_included(), next)]);
     let over = deliver(&mut replica, now, &file, 0);
     assert!(matches!(over[..], [Notice::StartedOver { .. }]), "{over:?}");
     for _ in 0..10 {
@@ -255,15 +255,15 @@ fn parts_of_two_snapshots_are_not_put_together() {
         next = wanted;
     }
     assert!(warnings.is_empty(), "{warnings:?}");
-    assert_eq!(replica.applied, file.point());
+    assert_eq!(replica.applied, file.last_included());
 }
 
 /// Returns the snapshot and offset of each request that the replica sends now.
 fn requested(replica: &mut Replica<MemDisk, Stateless>, now: Instant) -> Vec<(EntryId, u64)> {
     let messages = replica.poll_blocking(now).expect("the log can be read").messages;
     let requests = messages.into_iter().filter_map(|message| {
-        let Body::SnapshotRequest { point, offset, .. } = message.body else { return None };
-        Some((point, offset))
+        let Body::SnapshotRequest { last_included, offset, .. } = message.body else { return None };
+        Some((last_included, offset))
     });
     requests.collect()
 }
@@ -283,7 +283,7 @@ fn a_partial_transfer_resumes_after_a_restart() {
     let opened = Replica::open(setup(members(&[1, 2])), disk, Stateless, now);
     let (mut replica, _) = opened.expect("the data is intact");
     replica.want_snapshot(now, NodeId::new(2), Index::new(10));
-    assert_eq!(requested(&mut replica, now), [(file.point(), 0)]);
+    assert_eq!(requested(&mut replica, now), [(file.last_included(), 0)]);
     let warnings = deliver(&mut replica, now, &file, 0);
     assert!(warnings.is_empty(), "{warnings:?}");
     assert!(received(&replica) > Some(1 << 17), "all complete chunks are kept");
@@ -300,11 +300,11 @@ fn requests_to_a_silent_sender_are_retried_with_backoff() {
     let mut timeout = replica.election_timeout;
     for _ in 1..REQUESTS_MAX {
         now = now.after(timeout);
-        assert_eq!(requested(&mut replica, now), [(file.point(), next)]);
+        assert_eq!(requested(&mut replica, now), [(file.last_included(), next)]);
         timeout *= 2;
     }
     now = now.after(timeout);
-    assert_eq!(requested(&mut replica, now), [(file.point(), 0)], "the fetch restarts");
+    assert_eq!(requested(&mut replica, now), [(file.last_included(), 0)], "the fetch restarts");
 }
 
 /// The leader may be unaware that its snapshot is damaged, so the next fetch must use another peer.
@@ -363,33 +363,33 @@ fn an_older_snapshot_that_arrives_late_changes_nothing() {
     assert_eq!(applied.index, Index::new(4));
 
     let meta = Meta {
-        segments: Vec::new(),
+        deltas: Vec::new(),
         membership: (Index::ZERO, members(&[1, 2])),
         applied_proposals: AppliedProposals::default(),
     };
-    let point = EntryId::new(applied.term, Index::new(2));
+    let last_included = EntryId::new(applied.term, Index::new(2));
     let body: WriteSnapshot = Box::new(|_| Ok(()));
-    let file = write(&MemDisk::new(), IDENTITY, point, &meta.encode(), body);
+    let file = write(&MemDisk::new(), IDENTITY, last_included, &meta.encode(), body);
     install(&mut replica, now, file.expect("the disk works"));
     assert_eq!(replica.applied, applied);
     assert_eq!(replica.membership, (Index::ZERO, members(&[1])));
-    assert_eq!(replica.snapshots.point(), EntryId::ZERO, "the snapshot is not kept");
+    assert_eq!(replica.snapshots.last_included(), EntryId::ZERO, "the snapshot is not kept");
 }
 
 #[test]
 fn compaction_waits_until_the_log_reset_is_durable() {
     let now = Instant::default();
     let (mut replica, file) = (fetching_follower(now), large(10));
-    let point = file.point();
+    let last_included = file.last_included();
     install(&mut replica, now, file);
-    assert_eq!(replica.raft.last(), point);
+    assert_eq!(replica.raft.last(), last_included);
     // Simulate a local snapshot that completes at this moment.
-    replica.compact(point.index);
+    replica.compact(last_included.index);
     settle(&mut replica, now);
     assert!(replica.reset.is_none(), "it is durable now");
-    assert_eq!(replica.log.base(), point);
+    assert_eq!(replica.log.base(), last_included);
     settle(&mut replica, now);
-    assert!(!replica.log.has_leftovers(), "the old segments are removed");
+    assert!(!replica.log.has_leftovers(), "the old deltas are removed");
 }
 
 /// A newer snapshot is installed while a local one is being written.
@@ -397,7 +397,7 @@ fn compaction_waits_until_the_log_reset_is_durable() {
 fn a_late_local_snapshot_does_not_replace_a_newer_one() {
     let now = Instant::default();
     let (mut replica, newer) = (fetching_follower(now), large(10));
-    let point = newer.point();
+    let last_included = newer.last_included();
     replica.snapshots.writing = Some(Index::new(4));
     install(&mut replica, now, newer);
     settle(&mut replica, now);
@@ -405,6 +405,6 @@ fn a_late_local_snapshot_does_not_replace_a_newer_one() {
         now,
         SnapshotDone::Written(Ok(Written { checkpoint: large(4).into(), damage: None })),
     );
-    assert_eq!(replica.snapshot_point(), point);
+    assert_eq!(replica.last_included(), last_included);
     assert!(replica.snapshots.writing.is_none(), "the next may be taken");
 }

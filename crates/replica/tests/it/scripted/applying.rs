@@ -139,8 +139,8 @@ fn sessions_pass_the_optional_methods_to_their_state_machine() {
 
     let (checkpoint, mut head) = (sessions.checkpoint(0), Vec::new());
     (checkpoint.head)(&mut head).unwrap();
-    let segment = (checkpoint.history.unwrap().encode)(Vec::new(), 0).unwrap();
+    let delta = (checkpoint.history.unwrap().encode)(Vec::new(), 0).unwrap();
     let mut restored = Sessions::new(Journal::default());
-    restored.restore_checkpoint(vec![segment], &mut &head[..]).unwrap();
+    restored.restore_checkpoint(vec![delta], &mut &head[..]).unwrap();
     assert_eq!((restored.machine(), restored.table().keys()), (sessions.machine(), 1));
 }

@@ -1,4 +1,4 @@
-//! Tests of the schedule, the segments and the pruning of checkpoints.
+//! Tests of the schedule, the deltas and the pruning of checkpoints.
 
 use std::ops::ControlFlow;
 
@@ -8,7 +8,7 @@ use quorate_replica::{Body, Notice, Setup, SnapshotJob, SnapshotPolicy};
 
 use super::{FULL, Journal, Member, internal, millis, three};
 
-/// The bytes that a command occupies in a segment, in addition to its body.
+/// The bytes that a command occupies in a delta, in addition to its body.
 const OVERHEAD: u64 = 16;
 
 fn with(change: impl FnOnce(&mut SnapshotPolicy)) -> Setup {
@@ -27,16 +27,16 @@ fn large() -> String {
 }
 
 impl Member {
-    fn segment_count(&self) -> usize {
-        self.replica.segments().readers().len()
+    fn delta_count(&self) -> usize {
+        self.replica.deltas().readers().len()
     }
 
     /// Calls `write` several times, and returns the numbers of the calls that caused a snapshot.
     fn snapshots_during(&mut self, count: u64, write: impl Fn(&mut Self)) -> Vec<u64> {
         let causes_snapshot = |_: &u64| {
-            let before = self.replica.snapshot_point();
+            let before = self.replica.last_included();
             write(self);
-            before != self.replica.snapshot_point()
+            before != self.replica.last_included()
         };
         (1..=count).filter(causes_snapshot).collect()
     }
@@ -47,8 +47,8 @@ impl Member {
         assert_eq!(restarted.journal(), self.journal());
     }
 
-    fn has_replaced_segment(&mut self) -> bool {
-        self.notices.drain(..).any(|notice| matches!(notice, Notice::SegmentReplaced { .. }))
+    fn has_replaced_delta(&mut self) -> bool {
+        self.notices.drain(..).any(|notice| matches!(notice, Notice::DeltaReplaced { .. }))
     }
 
     /// Removes all notices, and returns the number of those about damaged files.
@@ -57,9 +57,9 @@ impl Member {
         self.notices.drain(..).filter(is_damage).count()
     }
 
-    /// Flips a bit in the middle of the oldest segment.
-    fn damage_segment(&self) {
-        let name = &self.files("segment-")[0];
+    /// Flips a bit in the middle of the oldest delta.
+    fn damage_delta(&self) {
+        let name = &self.files("delta-")[0];
         assert!(self.disk.rot(name, self.file_bytes(name) / 2, 1));
     }
 
@@ -73,13 +73,15 @@ fn a_checkpoint_writes_only_the_changes() {
     let mut member = Member::follower(three());
     for (body, count, total) in [("one", 1, 3 + OVERHEAD), ("three", 2, 8 + 2 * OVERHEAD)] {
         let expected = member.checkpoint(body);
-        let segments = member.replica.segments();
-        assert_eq!((member.segment_count() as u64, segments.revision()), (count, count));
-        assert_eq!(segments.bytes(), total);
+        let deltas = member.replica.deltas();
+        assert_eq!((member.delta_count() as u64, deltas.revision()), (count, count));
+        assert_eq!(deltas.bytes(), total);
         let head = member.file_bytes(&member.files("snapshot-").pop().unwrap());
-        let Some(Notice::Taken { point, bytes, written }) = member.notices.pop() else { panic!() };
+        let Some(Notice::Taken { last_included, bytes, written }) = member.notices.pop() else {
+            panic!()
+        };
         let new = body.len() as u64 + OVERHEAD;
-        assert_eq!((point, bytes, written), (expected, head + total, head + new));
+        assert_eq!((last_included, bytes, written), (expected, head + total, head + new));
         member.assert_restorable();
     }
     member.snapshot();
@@ -89,17 +91,17 @@ fn a_checkpoint_writes_only_the_changes() {
     member.snapshot();
     let head = member.file_bytes(&member.files("snapshot-").pop().unwrap());
     assert!(matches!(member.notices[..], [Notice::Taken { written, .. }] if written == head));
-    assert_eq!(member.segment_count(), 2, "the history has not changed");
+    assert_eq!(member.delta_count(), 2, "the history has not changed");
 }
 
 #[test]
-fn small_segments_are_merged_in_steps_and_large_ones_stay() {
+fn small_deltas_are_merged_in_steps_and_large_ones_stay() {
     let mut member =
-        Member::follower(with(|policy| (policy.segments_max, policy.part_bytes) = (3, 10)));
+        Member::follower(with(|policy| (policy.deltas_max, policy.part_bytes) = (3, 10)));
     for body in [&"x".repeat(100), "a", "b"] {
         member.checkpoint(body);
     }
-    let oldest = member.files("segment-").remove(0);
+    let oldest = member.files("delta-").remove(0);
     member.holds_snapshot_jobs = true;
     member.checkpoint("c");
     let (mut job, mut merge_steps) = (member.snapshot_jobs.pop().unwrap(), 0);
@@ -113,11 +115,11 @@ fn small_segments_are_merged_in_steps_and_large_ones_stay() {
     };
     member.replica.snapshot_done(member.now, done);
     member.release_snapshot_jobs();
-    assert_eq!((merge_steps, member.segment_count()), (6, 2), "51 bytes are copied, 10 at a time");
-    assert_eq!(member.files("segment-").len(), 4, "the older snapshot lists the merged segments");
+    assert_eq!((merge_steps, member.delta_count()), (6, 2), "51 bytes are copied, 10 at a time");
+    assert_eq!(member.files("delta-").len(), 4, "the older snapshot lists the merged deltas");
     member.checkpoint("d");
-    assert_eq!((member.files("segment-").len(), member.files("snapshot-").len()), (3, 2));
-    assert_eq!(member.files("segment-")[0], oldest);
+    assert_eq!((member.files("delta-").len(), member.files("snapshot-").len()), (3, 2));
+    assert_eq!(member.files("delta-")[0], oldest);
     member.assert_restorable();
 }
 
@@ -128,61 +130,61 @@ fn the_history_is_rewritten_if_it_is_mostly_obsolete_or_cannot_be_continued() {
         let mut member = Member::follower(with(|policy| policy.log_bytes = 4000));
         member.checkpoint(&"x".repeat(stored - 16));
         member.checkpoint(body);
-        assert_eq!(member.segment_count(), count, "{body} after {stored} bytes");
+        assert_eq!(member.delta_count(), count, "{body} after {stored} bytes");
         member.assert_restorable();
     }
 }
 
 #[test]
-fn segments_are_verified_once_per_interval_and_replaced_if_damaged() {
+fn deltas_are_verified_once_per_interval_and_replaced_if_damaged() {
     let mut member = Member::follower(frequent());
     member.commit(&large());
-    member.damage_segment();
-    member.replica.segments().verify().unwrap_err();
+    member.damage_delta();
+    member.replica.deltas().verify().unwrap_err();
     member.checkpoint("a");
-    assert!(!member.has_replaced_segment(), "the last verification is recent");
+    assert!(!member.has_replaced_delta(), "the last verification is recent");
     member.commit(&large());
-    assert!(member.has_replaced_segment());
-    member.replica.segments().verify().unwrap();
+    assert!(member.has_replaced_delta());
+    member.replica.deltas().verify().unwrap();
     member.assert_restorable();
 }
 
-/// A pass has one step for each of the three files, newest segment first.
+/// A pass has one step for each of the three files, newest delta first.
 #[test]
 fn an_idle_member_verifies_and_repairs_its_checkpoint_on_a_timer() {
     type Fault = fn(&Member);
     let faults: [(Fault, u64); 4] = [
-        (|member| member.disk.remove(&member.files("segment-")[1]).unwrap(), 1000),
-        (Member::damage_segment, 1100),
+        (|member| member.disk.remove(&member.files("delta-")[1]).unwrap(), 1000),
+        (Member::damage_delta, 1100),
         (|member| assert!(member.disk.rot(&member.files("snapshot-")[1], 130, 1)), 1200),
         (|member| member.disk.remove(&member.files("snapshot-")[1]).unwrap(), 1200),
     ];
     for (damage, expected) in faults {
         let mut member = Member::follower(with(|policy| policy.verify_interval = millis(1000)));
         member.checkpoint(&large());
-        let point = member.checkpoint("a");
+        let last_included = member.checkpoint("a");
         assert_eq!(member.times(1200, |member| 0 < member.damage_notices()), []);
         damage(&member);
         assert_eq!(member.times(3000, |member| 0 < member.damage_notices()), [expected]);
-        assert_eq!((member.replica.snapshot_point(), member.segment_count()), (point, 1));
+        assert_eq!((member.replica.last_included(), member.delta_count()), (last_included, 1));
         member.assert_restorable();
     }
 }
 
 #[test]
-fn a_sole_member_wakes_up_to_verify_a_large_segment_in_steps() {
+fn a_sole_member_wakes_up_to_verify_a_large_delta_in_steps() {
     let mut member = Member::leader(crate::setup([1]));
     for _ in 0..18 {
         member.write(&"x".repeat(1 << 20), &[]);
     }
     member.snapshot();
-    member.damage_segment();
+    member.damage_delta();
     for (time, notices) in [(3_600_000, 0), (100, 1)] {
         let before = member.now;
         member.expire();
         assert_eq!((member.now.since(before), member.damage_notices()), (millis(time), notices));
     }
-    member.replica.segments().verify().unwrap();
+    member.replica.deltas().verify().unwrap();
 }
 
 #[test]
@@ -190,24 +192,24 @@ fn a_failed_checkpoint_causes_a_rewrite_unless_the_disk_was_full() {
     for (fault, count) in [(Fault::Io, 1), (Fault::Full, 2)] {
         let mut member = Member::follower(three());
         let first = member.checkpoint("a");
-        // The new segment is written, but the snapshot file is not.
+        // The new delta is written, but the snapshot file is not.
         member.disk.fail(OperationKind::Create, 1, fault);
         assert_eq!(member.checkpoint("b"), first);
         assert!(matches!(member.notices.last(), Some(Notice::NotTaken { .. })));
-        assert_eq!(member.files("segment-").len(), 1, "the unlisted segment is removed");
+        assert_eq!(member.files("delta-").len(), 1, "the unlisted delta is removed");
         member.checkpoint("c");
-        assert_eq!(member.segment_count(), count);
+        assert_eq!(member.delta_count(), count);
         member.checkpoint("d");
-        assert_eq!(member.segment_count(), count + 1);
+        assert_eq!(member.delta_count(), count + 1);
     }
 }
 
 #[test]
-fn a_missing_segment_makes_a_member_start_from_the_older_checkpoint() {
+fn a_missing_delta_makes_a_member_start_from_the_older_checkpoint() {
     let mut member = Member::follower(three());
     let older = member.checkpoint("a");
     member.checkpoint("b");
-    member.disk.remove(&member.files("segment-")[1]).unwrap();
+    member.disk.remove(&member.files("delta-")[1]).unwrap();
     let restarted = member.restarted(Journal::default());
     assert!(matches!(restarted.notices[..], [Notice::SnapshotUnusable { .. }]));
     assert_eq!(restarted.replica.applied(), older);
@@ -264,9 +266,9 @@ fn snapshots_do_not_wait_for_a_peer_that_is_silent_stuck_or_full() {
     let delay = |prepare: fn(&mut Member)| {
         let mut member = Member::leader(frequent());
         assert_eq!(member.snapshots_during(2, |member| member.write(&large(), &[2])), [1]);
-        let first = member.replica.snapshot_point();
+        let first = member.replica.last_included();
         prepare(&mut member);
-        member.time_until(|member| member.replica.snapshot_point() != first)
+        member.time_until(|member| member.replica.last_included() != first)
     };
     assert_eq!(delay(|member| member.responsive = vec![2]), Some(100));
     assert_eq!(delay(|_| {}), Some(3000));
@@ -278,9 +280,12 @@ fn a_snapshot_waits_while_a_peer_fetches_the_one_that_it_would_remove() {
     let delay = |choose: fn([EntryId; 2]) -> EntryId| {
         let mut member = Member::follower(frequent());
         let points = [member.checkpoint("a"), member.checkpoint("b")];
-        member.receive(3, Body::SnapshotRequest { point: choose(points), segment: 0, offset: 0 });
+        member.receive(
+            3,
+            Body::SnapshotRequest { last_included: choose(points), delta: 0, offset: 0 },
+        );
         member.commit(&large());
-        member.time_until(|member| member.replica.snapshot_point() != points[1])
+        member.time_until(|member| member.replica.last_included() != points[1])
     };
     assert_eq!(delay(|[older, _]| older), Some(3000));
     assert_eq!(delay(|[_, newest]| newest), Some(1));

@@ -5,14 +5,14 @@ use std::io::{self, Cursor, Read};
 
 use bytes::Bytes;
 use quorate_replica::{
-    Checkpoint, Command, History, ReplyMode, SegmentReader, StateMachine, WriteSnapshot,
+    Checkpoint, Command, DeltaReader, History, ReplyMode, StateMachine, WriteSnapshot,
 };
 
 /// A list of commands. Its revision, its digest and its reply are the number of applied commands.
 ///
 /// Some commands have an additional effect:
 /// - `clear` makes all earlier commands obsolete.
-/// - `forget` prevents the next checkpoint from continuing the stored segments.
+/// - `forget` prevents the next checkpoint from continuing the stored deltas.
 /// - `pad` adds 40,000 bytes to the head of each checkpoint.
 /// - `defer` leaves work for three calls of `maintain`.
 /// - `long` is the only command that is not short.
@@ -108,8 +108,8 @@ impl StateMachine for Journal {
         let padding = 40_000 * self.commands.values().filter(|body| *body == b"pad").count();
         let (frozen, bytes) = (self.clone(), self.encode(0).len() as u64);
         let encode = Box::new(move |earlier, stored| {
-            let new: SegmentReader = Box::new(Cursor::new(frozen.encode(stored)));
-            Ok(Box::new(concatenate(earlier).chain(new)) as SegmentReader)
+            let new: DeltaReader = Box::new(Cursor::new(frozen.encode(stored)));
+            Ok(Box::new(concatenate(earlier).chain(new)) as DeltaReader)
         });
         let history = Some(History { revision: self.revision, bytes, can_continue, encode });
         Checkpoint { head: Box::new(move |out| out.write_all(&vec![0; padding])), history }
@@ -117,17 +117,13 @@ impl StateMachine for Journal {
 
     fn restore_checkpoint(
         &mut self,
-        segments: Vec<SegmentReader>,
+        deltas: Vec<DeltaReader>,
         head: &mut dyn Read,
     ) -> io::Result<()> {
-        if segments.is_empty() {
-            self.restore(head)
-        } else {
-            self.restore(&mut concatenate(segments))
-        }
+        if deltas.is_empty() { self.restore(head) } else { self.restore(&mut concatenate(deltas)) }
     }
 }
 
-fn concatenate(segments: Vec<SegmentReader>) -> SegmentReader {
-    segments.into_iter().fold(Box::new(io::empty()), |all, next| Box::new(all.chain(next)))
+fn concatenate(deltas: Vec<DeltaReader>) -> DeltaReader {
+    deltas.into_iter().fold(Box::new(io::empty()), |all, next| Box::new(all.chain(next)))
 }

@@ -357,7 +357,7 @@ impl Member {
     fn snapshot(&mut self) -> EntryId {
         self.replica.take_snapshot();
         self.settle();
-        self.replica.snapshot_point()
+        self.replica.last_included()
     }
 
     /// Commits a command at a follower, and takes a snapshot.

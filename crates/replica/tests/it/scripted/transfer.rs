@@ -1,4 +1,4 @@
-//! Tests of the sender and the receiver of a checkpoint with segments.
+//! Tests of the sender and the receiver of a checkpoint with deltas.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use quorate_replica::{Body, Fatal, Notice, Setup, SnapshotChunk, SnapshotPolicy}
 
 use super::{Journal, Member, PEER_INCARNATION, commands, millis, three};
 
-/// The snapshot, the segment number and the offset of a part.
+/// The snapshot, the delta number and the offset of a part.
 type Part = (EntryId, u32, u64);
 
 const PART_BYTES: usize = 50;
@@ -29,8 +29,8 @@ fn with_checkpoints(count: usize) -> Member {
     member
 }
 
-fn request((point, segment, offset): Part) -> Body {
-    Body::SnapshotRequest { point, segment, offset }
+fn request((last_included, delta, offset): Part) -> Body {
+    Body::SnapshotRequest { last_included, delta, offset }
 }
 
 impl Member {
@@ -40,8 +40,8 @@ impl Member {
 
     fn part_requests(&mut self) -> Vec<(u64, Part)> {
         self.sent(|body| {
-            let Body::SnapshotRequest { point, segment, offset } = body else { return None };
-            Some((point, segment, offset))
+            let Body::SnapshotRequest { last_included, delta, offset } = body else { return None };
+            Some((last_included, delta, offset))
         })
     }
 
@@ -76,18 +76,19 @@ impl Member {
     }
 
     fn fetch(&mut self, sender: &mut Self) -> Vec<u32> {
-        self.require(sender.replica.snapshot_point());
+        self.require(sender.replica.last_included());
         self.fetch_with(sender, Some)
     }
 
     fn assert_installed(&self, sender: &Self) {
-        let point = sender.replica.snapshot_point();
+        let last_included = sender.replica.last_included();
+        let notice = self.notices.last();
         assert!(
-            matches!(self.notices.last(), Some(Notice::Installed { point: at }) if *at == point),
+            matches!(notice, Some(Notice::Installed { last_included: at }) if *at == last_included),
             "{:?}",
             self.notices
         );
-        assert_eq!((self.replica.applied(), self.backlog()), (point, vec![]));
+        assert_eq!((self.replica.applied(), self.backlog()), (last_included, vec![]));
         assert_eq!(self.journal(), sender.journal());
         assert_eq!(self.restarted(Journal::default()).journal(), sender.journal());
     }
@@ -106,7 +107,7 @@ fn a_sender_serves_its_two_snapshots_and_otherwise_offers_the_newest() {
     ] {
         let chunk = sender.serve(part);
         assert!(chunk.iter().all(|chunk| chunk.bytes.len() == PART_BYTES));
-        assert_eq!(chunk.map(|chunk| (chunk.point, chunk.segment, chunk.offset)), expected);
+        assert_eq!(chunk.map(|chunk| (chunk.last_included, chunk.delta, chunk.offset)), expected);
     }
     let end = sender.serve((newest, 0, 0)).unwrap().file_bytes;
     assert_eq!(sender.serve((newest, 0, end - 1)).unwrap().bytes.len(), 1);
@@ -119,17 +120,15 @@ fn a_sender_serves_its_two_snapshots_and_otherwise_offers_the_newest() {
 /// No entry is committed after the damage, and only the sender is running.
 #[test]
 fn a_sender_repairs_a_damaged_file_and_the_receiver_names_the_sender() {
-    for (prefix, position, has_later_entry) in [
-        ("segment-", 0, false),
-        ("segment-", 0, true),
-        ("segment-", 2, false),
-        ("snapshot-", 1, false),
-    ] {
+    for (prefix, position, has_later_entry) in
+        [("delta-", 0, false), ("delta-", 0, true), ("delta-", 2, false), ("snapshot-", 1, false)]
+    {
         let (mut receiver, mut sender) = (with_checkpoints(0), with_checkpoints(3));
         if has_later_entry {
             sender.commit("later");
         }
-        let (point, name) = (sender.replica.snapshot_point(), &sender.files(prefix)[position]);
+        let (last_included, name) =
+            (sender.replica.last_included(), &sender.files(prefix)[position]);
         assert!(sender.disk.rot(name, 130, 1));
         receiver.fetch(&mut sender);
         let notices = &receiver.notices[..];
@@ -138,7 +137,7 @@ fn a_sender_repairs_a_damaged_file_and_the_receiver_names_the_sender() {
         assert_eq!(sender.restarted(Journal::default()).journal(), sender.journal());
 
         receiver.wait(100);
-        receiver.require(point);
+        receiver.require(last_included);
         assert_eq!(receiver.part_requests()[0].0, 3, "another peer is tried first");
         receiver.wait(100);
         receiver.fetch_with(&mut sender, Some);
@@ -149,22 +148,23 @@ fn a_sender_repairs_a_damaged_file_and_the_receiver_names_the_sender() {
 #[test]
 fn a_damaged_snapshot_is_not_sent_while_its_repair_fails() {
     let mut sender = with_checkpoints(1);
-    let point = sender.replica.snapshot_point();
-    assert!(sender.disk.rot(&sender.files("segment-")[0], 200, 1));
+    let last_included = sender.replica.last_included();
+    assert!(sender.disk.rot(&sender.files("delta-")[0], 200, 1));
     sender.disk.fail(OperationKind::Create, 0, Fault::Full);
-    assert_eq!(sender.serve((point, 1, 100)).unwrap().file_bytes, 0);
-    let is_served = |sender: &mut Member| sender.serve((point, 0, 0)).unwrap().file_bytes != 0;
+    assert_eq!(sender.serve((last_included, 1, 100)).unwrap().file_bytes, 0);
+    let is_served =
+        |sender: &mut Member| sender.serve((last_included, 0, 0)).unwrap().file_bytes != 0;
     assert_eq!(sender.time_until(is_served), Some(1000));
-    sender.replica.segments().verify().unwrap();
+    sender.replica.deltas().verify().unwrap();
 }
 
 #[test]
 fn a_sender_queues_at_most_eight_distinct_parts_for_each_peer() {
     let mut sender = with_checkpoints(1);
-    let point = sender.replica.snapshot_point();
+    let last_included = sender.replica.last_included();
     for peer in [2, 3] {
         for offset in 0..24 {
-            sender.deliver(peer, Term::new(1), request((point, 0, offset / 2)));
+            sender.deliver(peer, Term::new(1), request((last_included, 0, offset / 2)));
         }
     }
     sender.settle();
@@ -173,7 +173,7 @@ fn a_sender_queues_at_most_eight_distinct_parts_for_each_peer() {
 }
 
 #[test]
-fn a_receiver_fetches_only_the_segments_that_it_lacks() {
+fn a_receiver_fetches_only_the_deltas_that_it_lacks() {
     for (own, files) in [(0, &[0, 1, 2, 3][..]), (2, &[0, 3])] {
         let (mut receiver, mut sender) = (with_checkpoints(own), with_checkpoints(3));
         assert_eq!(receiver.fetch(&mut sender), files);
@@ -182,28 +182,28 @@ fn a_receiver_fetches_only_the_segments_that_it_lacks() {
 }
 
 #[test]
-fn a_fetched_segment_replaces_the_local_ones_that_it_contains() {
+fn a_fetched_delta_replaces_the_local_ones_that_it_contains() {
     let (mut receiver, mut sender) = (with_checkpoints(2), with_checkpoints(2));
     sender.checkpoint("forget");
     assert_eq!(receiver.fetch(&mut sender), [0, 1]);
-    assert_eq!(receiver.replica.segments().bytes(), sender.replica.segments().bytes());
+    assert_eq!(receiver.replica.deltas().bytes(), sender.replica.deltas().bytes());
     receiver.assert_installed(&sender);
 }
 
 #[test]
-fn a_damaged_local_segment_is_fetched_again() {
+fn a_damaged_local_delta_is_fetched_again() {
     let (mut receiver, mut sender) = (with_checkpoints(2), with_checkpoints(3));
-    let name = &receiver.files("segment-")[1];
+    let name = &receiver.files("delta-")[1];
     assert!(receiver.disk.rot(name, receiver.disk.content(name).unwrap().len() as u64 / 2, 1));
     assert_eq!(receiver.fetch(&mut sender), [0, 2, 3]);
     receiver.assert_installed(&sender);
 }
 
 #[test]
-fn complete_segments_survive_a_restart_of_the_receiver() {
+fn complete_deltas_survive_a_restart_of_the_receiver() {
     let (mut receiver, mut sender) = (with_checkpoints(2), with_checkpoints(4));
-    receiver.require(sender.replica.snapshot_point());
-    receiver.fetch_with(&mut sender, |chunk| (chunk.segment < 4).then_some(chunk));
+    receiver.require(sender.replica.last_included());
+    receiver.fetch_with(&mut sender, |chunk| (chunk.delta < 4).then_some(chunk));
     let mut receiver = receiver.restarted(Journal::default());
     assert_eq!(receiver.fetch(&mut sender), [0, 4]);
     receiver.assert_installed(&sender);
@@ -211,20 +211,20 @@ fn complete_segments_survive_a_restart_of_the_receiver() {
 
 /// The new cluster writes another history for the same revisions.
 #[test]
-fn a_forced_cluster_discards_the_segments_after_its_log() {
+fn a_forced_cluster_discards_the_deltas_after_its_log() {
     let (mut receiver, mut sender) = (with_checkpoints(2), with_checkpoints(4));
-    let own = receiver.files("segment-");
-    receiver.require(sender.replica.snapshot_point());
-    receiver.fetch_with(&mut sender, |chunk| (chunk.segment < 4).then_some(chunk));
-    let fetched = &sender.files("segment-")[2];
-    assert!(receiver.files("segment-").contains(fetched));
+    let own = receiver.files("delta-");
+    receiver.require(sender.replica.last_included());
+    receiver.fetch_with(&mut sender, |chunk| (chunk.delta < 4).then_some(chunk));
+    let fetched = &sender.files("delta-")[2];
+    assert!(receiver.files("delta-").contains(fetched));
     receiver.setup.force_new_cluster = true;
-    let kept = receiver.restarted(Journal::default()).files("segment-");
+    let kept = receiver.restarted(Journal::default()).files("delta-");
     assert!(kept.starts_with(&own) && !kept.contains(fetched), "{kept:?}");
 }
 
 #[test]
-fn a_failed_restore_is_retried_later_without_local_segments() {
+fn a_failed_restore_is_retried_later_without_local_deltas() {
     let mut receiver = Member::follower_with(small_parts(), Journal::failing_once());
     let mut sender = with_checkpoints(2);
     assert_eq!(receiver.fetch(&mut sender), [0, 1, 2]);
@@ -240,20 +240,20 @@ fn a_failed_restore_is_retried_later_without_local_segments() {
 fn only_a_damaged_file_makes_the_receiver_change_the_sender() {
     for (is_damaged, next) in [(true, 3), (false, 2)] {
         let (mut receiver, mut sender) = (with_checkpoints(0), with_checkpoints(1));
-        let point = sender.replica.snapshot_point();
-        receiver.require(point);
+        let last_included = sender.replica.last_included();
+        receiver.require(last_included);
         if !is_damaged {
             receiver.disk.fail(OperationKind::Rename, 0, Fault::Io);
         }
         receiver.fetch_with(&mut sender, |mut chunk| {
-            if is_damaged && chunk.segment == 1 {
+            if is_damaged && chunk.delta == 1 {
                 chunk.bytes = vec![0; chunk.bytes.len()].into();
             }
             Some(chunk)
         });
         assert!(matches!(receiver.notices[..], [Notice::NotReceived { .. }]));
         receiver.wait(100);
-        receiver.require(point);
+        receiver.require(last_included);
         assert_eq!(receiver.part_requests()[0].0, next);
     }
 }
@@ -275,13 +275,14 @@ fn silent_senders_are_tried_in_turn_with_the_leader_as_every_second() {
 }
 
 #[test]
-fn parts_from_another_peer_and_early_segments_are_ignored() {
+fn parts_from_another_peer_and_early_deltas_are_ignored() {
     let (mut receiver, mut sender) = (with_checkpoints(0), with_checkpoints(1));
-    let point = sender.replica.snapshot_point();
-    receiver.require(point);
+    let last_included = sender.replica.last_included();
+    receiver.require(last_included);
     receiver.messages.clear();
-    for (from, segment, requests) in [(3, 0, 0), (2, 1, 0), (2, 0, 1)] {
-        receiver.receive(from, Body::SnapshotChunk(sender.serve((point, segment, 0)).unwrap()));
+    for (from, delta, requests) in [(3, 0, 0), (2, 1, 0), (2, 0, 1)] {
+        receiver
+            .receive(from, Body::SnapshotChunk(sender.serve((last_included, delta, 0)).unwrap()));
         assert_eq!(receiver.part_requests().len(), requests);
     }
 }
@@ -290,10 +291,10 @@ fn parts_from_another_peer_and_early_segments_are_ignored() {
 fn a_transfer_starts_over_if_the_leader_requires_a_later_snapshot() {
     for (passed, notices) in [(0, 1), (100, 2)] {
         let (mut receiver, mut sender) = (with_checkpoints(0), with_checkpoints(1));
-        let first = sender.replica.snapshot_point();
+        let first = sender.replica.last_included();
         receiver.require(first);
         receiver.fetch_with(&mut sender, |chunk| {
-            (chunk.segment == 0 || chunk.offset < passed).then_some(chunk)
+            (chunk.delta == 0 || chunk.offset < passed).then_some(chunk)
         });
         receiver.require(sender.checkpoint("b"));
         receiver.receive(2, Body::SnapshotChunk(sender.serve((first, 1, passed)).unwrap()));

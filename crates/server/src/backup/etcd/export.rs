@@ -25,8 +25,8 @@ pub(crate) struct Export<'a> {
 impl<'a> Export<'a> {
     /// Measures the backup, which requires encoding all of it once.
     pub(crate) fn new(content: &'a Content, info: BackupInfo) -> io::Result<Self> {
-        let BackupInfo { cluster, member, members, point } = info;
-        let (term, index) = (point.term.value(), point.index.value());
+        let BackupInfo { cluster, member, members, last_included } = info;
+        let (term, index) = (last_included.term.value(), last_included.index.value());
         let source =
             Source { written_by: WRITTEN_BY.into(), cluster, member, members, term, index };
         let export = Self { content, source, layout: Layout::default() };

@@ -110,8 +110,8 @@ impl<R: Read + Seek> Database<R> {
         };
         let Source { written_by, cluster, member, members, term, index } =
             Source::decode(source).map_err(|_| Problem::content("the metadata is invalid"))?;
-        let point = EntryId::new(Term::new(term), Index::new(index));
-        Ok((written_by, Some(BackupInfo { cluster, member, members, point })))
+        let last_included = EntryId::new(Term::new(term), Index::new(index));
+        Ok((written_by, Some(BackupInfo { cluster, member, members, last_included })))
     }
 
     fn store(&mut self, meta: &BTreeMap<Bytes, Bytes>) -> Result<Store, Problem> {

@@ -225,7 +225,7 @@ fn the_kept_keys_of_a_span_exclude_only_compacted_deletions() {
 }
 
 #[test]
-fn a_compacted_tombstone_is_removed_once_a_segment_contains_it() {
+fn a_compacted_tombstone_is_removed_once_a_delta_contains_it() {
     for (stored, is_removed) in [(2, false), (3, true)] {
         let mut leaf = leaf(1, &[2, -3]);
         leaf.compact(0, Floor::new(9, stored), &mut 20, &mut Removed::default());

@@ -18,7 +18,7 @@ fn every_byte_is_as_described() {
         &[7, 0, 0, 0, 0, 0, 0, 0],
         &[3, 0, 0, 0, 0, 0, 0, 0],
         &hash,
-        // The segment begins after revision 0, and lists no leases.
+        // The delta begins after revision 0, and lists no leases.
         &[0; 8],
         &[0],
     ];

@@ -3,12 +3,12 @@
 mod advance;
 mod concurrent;
 mod damage;
+mod deltas;
 mod format;
 mod import;
 mod random;
 mod records;
 mod restore;
-mod segments;
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};

@@ -144,7 +144,8 @@ impl Promises {
                 keeps!(message, proposals.count <= limit, "a batch has at most {limit} proposals");
             }
             Body::SnapshotChunk(chunk) => {
-                let is_valid = chunk.file_bytes == 0 || sender.safety.is_committed(chunk.point);
+                let is_valid =
+                    chunk.file_bytes == 0 || sender.safety.is_committed(chunk.last_included);
                 keeps!(message, is_valid, "it is not committed");
                 let limit = sender.settings.part_bytes;
                 keeps!(message, wide(chunk.bytes.len()) <= limit, "the limit is {limit} bytes");

@@ -167,11 +167,11 @@ impl SafetyChecker {
         self.lost.insert(id, durable);
     }
 
-    /// Records that a durable snapshot up to `point` replaced a member's log.
-    pub(crate) fn on_reset(&mut self, member: usize, point: EntryId) {
+    /// Records that a durable snapshot up to `last_included` replaced a member's log.
+    pub(crate) fn on_reset(&mut self, member: usize, last_included: EntryId) {
         let seen = &mut self.seen[member];
-        seen.durable.last = point;
-        seen.durable_before.last = point;
+        seen.durable.last = last_included;
+        seen.durable_before.last = last_included;
     }
 
     /// Records a successful log write.

@@ -35,31 +35,33 @@ impl SnapshotRecord {
 
 impl<W: Workload> World<W> {
     /// Records a new snapshot, and checks that it was due.
-    pub(crate) fn on_snapshot_taken(&mut self, member: usize, point: EntryId) {
+    pub(crate) fn on_snapshot_taken(&mut self, member: usize, last_included: EntryId) {
         let here = &mut self.members[member];
         let Some(replica) = &here.replica else { return };
         let record = &mut here.snapshots;
         record.has_failed = false;
         // A leader compacts only the entries that it has stored.
-        if replica.snapshot_point() != point || replica.raft().durable_index() < point.index {
+        if replica.last_included() != last_included
+            || replica.raft().durable_index() < last_included.index
+        {
             return record.on_disturbed();
         }
         let [previous, _] = record.regular;
-        if previous == Some(point.index) {
+        if previous == Some(last_included.index) {
             // A repair has written the same snapshot again.
             return record.on_disturbed();
         }
-        record.regular = [Some(point.index), previous];
+        record.regular = [Some(last_included.index), previous];
         let Some(previous) = previous.filter(|_| !record.was_requested) else { return };
-        let bytes = bytes_between(replica.log(), previous, point.index);
+        let bytes = bytes_between(replica.log(), previous, last_included.index);
         let interval = self.schedule.settings.snapshot_bytes;
         // The size of entries on disk is only an estimate.
-        let read = || replica.log().read(previous.next(), point.index.next(), u64::MAX);
+        let read = || replica.log().read(previous.next(), last_included.index.next(), u64::MAX);
         let exact = |blocks: Vec<Block>| blocks.iter().map(Block::bytes_len).sum::<u64>();
         ensure!(
             interval / 4 * 3 <= bytes || read().map_or(interval, exact) >= interval,
             SteadyState,
-            "member {} writes a snapshot at {point}, only {bytes} bytes after the one at \
+            "member {} writes a snapshot at {last_included}, only {bytes} bytes after the one at \
              {previous}; the interval is {interval} bytes",
             member + 1
         );
@@ -135,19 +137,19 @@ impl<W: Workload> World<W> {
         let sizes = |prefix: &'static str| {
             files.iter().filter(move |(name, _)| name.starts_with(prefix)).map(|(_, bytes)| *bytes)
         };
-        let (log, point) = (replica.log(), replica.snapshot_point().index);
+        let (log, last_included) = (replica.log(), replica.last_included().index);
         let head = sizes("snapshot-").max().unwrap_or(0);
         let mut limit = settings.snapshot_bytes.max(head / 2);
         if here.snapshots.was_served {
-            let whole = head + sizes("segment-").sum::<u64>();
+            let whole = head + sizes("delta-").sum::<u64>();
             limit += HELD_INTERVALS * settings.snapshot_bytes.max(whole / 2);
         }
-        let bytes = bytes_between(log, point, log.last().index);
+        let bytes = bytes_between(log, last_included, log.last().index);
         ensure!(
             bytes <= limit + limit / 4 || here.snapshots.has_failed,
             Memory,
-            "member {} has applied {bytes} bytes since its snapshot at {point}; the next one was \
-             due after {limit}",
+            "member {} has applied {bytes} bytes since its snapshot at {last_included}; the next \
+             one was due after {limit}",
             member + 1
         );
         let [Some(newest), Some(older)] = here.snapshots.regular else { return };
@@ -183,7 +185,7 @@ impl<W: Workload> World<W> {
         self.marks.hit(Mark::SteadyFiles);
         let (disk, setup) = (here.disk.fork(), setup(&self.schedule.settings, 0, here.id, 0));
         let kept: Vec<_> = intact_checkpoints(&disk, setup.identity)
-            .filter(|checkpoint| older <= checkpoint.point().index)
+            .filter(|checkpoint| older <= checkpoint.last_included().index)
             .collect();
         let is_kept = |name: &str| kept.iter().any(|one| one.files().any(|it| it.name() == name));
         let mut files = disk.files().into_iter().filter(|(name, _)| name.ends_with(".snap"));

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use quorate_auth::Auth;
 use quorate_queue::Topics;
 use quorate_replica::sessions::SavedReply;
-use quorate_replica::{Checkpoint, Command, SegmentReader, StateMachine, WriteSnapshot};
+use quorate_replica::{Checkpoint, Command, DeltaReader, StateMachine, WriteSnapshot};
 use quorate_state::{Attributes, Reply, Saved, ServerState};
 use quorate_store::Store;
 
@@ -72,7 +72,7 @@ impl StateMachine for CheckedState {
         self.0.snapshot()
     }
 
-    /// Adds a hash of the content. The digest is only copied, so it cannot reveal a wrong segment.
+    /// Adds a hash of the content. The digest is only copied, so it cannot reveal a wrong delta.
     fn checkpoint(&mut self, stored: u64) -> Checkpoint {
         let (Checkpoint { head, history }, hash) = (self.0.checkpoint(stored), self.content_hash());
         Checkpoint {
@@ -87,19 +87,19 @@ impl StateMachine for CheckedState {
 
     fn restore_checkpoint(
         &mut self,
-        segments: Vec<SegmentReader>,
+        deltas: Vec<DeltaReader>,
         head: &mut dyn Read,
     ) -> io::Result<()> {
-        if segments.is_empty() {
+        if deltas.is_empty() {
             return self.restore(head);
         }
         let mut expected = [0; 4];
         head.read_exact(&mut expected)?;
         let has_failed = Arc::new(AtomicBool::new(false));
-        let observe = |from| Box::new(Observed(from, Arc::clone(&has_failed))) as SegmentReader;
-        let segments = segments.into_iter().map(observe).collect();
+        let observe = |from| Box::new(Observed(from, Arc::clone(&has_failed))) as DeltaReader;
+        let deltas = deltas.into_iter().map(observe).collect();
         let mut head = Observed(head, Arc::clone(&has_failed));
-        if let Err(error) = self.0.restore_checkpoint(segments, &mut head) {
+        if let Err(error) = self.0.restore_checkpoint(deltas, &mut head) {
             // If all reads succeeded, the checksums were valid, so no fault explains the error.
             ensure!(has_failed.load(Relaxed), StateMachineSafety, "{error}");
             return Err(error);

@@ -1,57 +1,58 @@
 //! Races between background jobs that the simulator rarely produces.
 
-use quorate_log::{BlockBuilder, EntryKind, SnapshotWriter, segments};
+use quorate_log::{BlockBuilder, EntryKind, SnapshotWriter, deltas};
 
 use super::*;
-use crate::snapshot::stored::{Segment, Segments};
+use crate::snapshot::stored::{Delta, Deltas};
 use crate::snapshot::write::{CheckpointWrite, Stage};
-use crate::state_machine::{History, SegmentReader};
+use crate::state_machine::{DeltaReader, History};
 use crate::{Append, Pulled, SnapshotPolicy};
 
-/// Writes an empty segment for the revisions up to 7.
-fn segment(disk: &MemDisk, index: u64) -> Segment<MemDisk> {
-    let id = FileId { point: EntryId::new(Term::new(5), Index::new(index)), after: Some(0) };
+/// Writes an empty delta for the revisions up to 7.
+fn delta(disk: &MemDisk, index: u64) -> Delta<MemDisk> {
+    let id =
+        FileId { last_included: EntryId::new(Term::new(5), Index::new(index)), after: Some(0) };
     SnapshotWriter::create(disk, IDENTITY, id, &7_u64.to_le_bytes()).unwrap().finish().unwrap();
-    Segment::open(disk, IDENTITY, id).unwrap()
+    Delta::open(disk, IDENTITY, id).unwrap()
 }
 
-/// Requests a prune, and returns whether a segment that no snapshot file lists survives.
-fn keeps_unlisted_segment(replica: &mut Replica<MemDisk, Stateless>) -> bool {
-    let id = segment(&replica.snapshots.disk, 10).info.id();
+/// Requests a prune, and returns whether a delta that no snapshot file lists survives.
+fn keeps_unlisted_delta(replica: &mut Replica<MemDisk, Stateless>) -> bool {
+    let id = delta(&replica.snapshots.disk, 10).info.id();
     replica.snapshots.prune();
     for job in replica.poll_blocking(Instant::default()).unwrap().snapshot_jobs {
         replica.snapshot_done(Instant::default(), job.run());
     }
-    segments(&replica.snapshots.disk).unwrap().contains(&id)
+    deltas(&replica.snapshots.disk).unwrap().contains(&id)
 }
 
 #[test]
-fn the_segments_of_unfinished_checkpoints_are_not_pruned() {
+fn the_deltas_of_unfinished_checkpoints_are_not_pruned() {
     let now = Instant::default();
     let mut replica = fetching_follower(now);
-    assert!(!keeps_unlisted_segment(&mut replica));
+    assert!(!keeps_unlisted_delta(&mut replica));
     replica.snapshots.writing = Some(Index::ZERO);
-    assert!(keeps_unlisted_segment(&mut replica), "a checkpoint is being written");
+    assert!(keeps_unlisted_delta(&mut replica), "a checkpoint is being written");
     replica.snapshots.writing = None;
     deliver(&mut replica, now, &large(10), 0);
-    assert!(keeps_unlisted_segment(&mut replica), "a checkpoint is being fetched");
+    assert!(keeps_unlisted_delta(&mut replica), "a checkpoint is being fetched");
 }
 
 #[test]
-fn a_checkpoint_does_not_reuse_a_deleted_segment() {
+fn a_checkpoint_does_not_reuse_a_deleted_delta() {
     let (disk, plain) = (MemDisk::new(), large(20));
-    let deleted = segment(&disk, 10);
+    let deleted = delta(&disk, 10);
     disk.remove(deleted.file.name()).unwrap();
-    let encode = Box::new(|_, _| Ok(Box::new(io::empty()) as SegmentReader));
+    let encode = Box::new(|_, _| Ok(Box::new(io::empty()) as DeltaReader));
     let history = History { revision: 7, bytes: 1 << 20, can_continue: true, encode };
     let mut write = CheckpointWrite {
         head: Box::new(|_| Ok(())),
         disk,
         identity: IDENTITY,
         policy: SnapshotPolicy::default(),
-        point: plain.point(),
+        last_included: plain.last_included(),
         meta: Meta::decode(plain.meta()).unwrap(),
-        segments: Segments(vec![deleted]),
+        deltas: Deltas(vec![deleted]),
         verifies: false,
         damage: None,
         stage: Stage::Check(0, history),
@@ -61,20 +62,21 @@ fn a_checkpoint_does_not_reuse_a_deleted_segment() {
 }
 
 #[test]
-fn only_local_segments_up_to_the_snapshot_are_reused() {
+fn only_local_deltas_up_to_the_snapshot_are_reused() {
     let (peer, plain) = (MemDisk::new(), large(10));
-    let segments = vec![segment(&peer, 10).info];
-    let meta = Meta { segments, ..Meta::decode(plain.meta()).unwrap() }.encode();
-    let file = write(&peer, IDENTITY, plain.point(), &meta, Box::new(|_| Ok(()))).unwrap();
+    let deltas = vec![delta(&peer, 10).info];
+    let meta = Meta { deltas, ..Meta::decode(plain.meta()).unwrap() }.encode();
+    let file = write(&peer, IDENTITY, plain.last_included(), &meta, Box::new(|_| Ok(()))).unwrap();
     for (local, reuses, is_reused) in [(9, true, true), (11, true, false), (9, false, false)] {
         let disk = MemDisk::new();
-        segment(&disk, local);
-        let begin = || SnapshotDownload::begin(&disk, file.point(), file.file_bytes(), u64::MAX);
+        delta(&disk, local);
+        let begin =
+            || SnapshotDownload::begin(&disk, file.last_included(), file.file_bytes(), u64::MAX);
         let mut download = begin().unwrap();
         download.write_at(0, &peer.content(file.name()).unwrap()).unwrap();
         let fetched = Assembly::begin(disk.clone(), IDENTITY, download, reuses).unwrap();
         assert_eq!(matches!(fetched, Fetched::Complete(_)), is_reused, "{local}");
-        assert_eq!(begin().unwrap().received(), 0, "another sender lists other segments");
+        assert_eq!(begin().unwrap().received(), 0, "another sender lists other deltas");
     }
 }
 
@@ -82,22 +84,25 @@ fn only_local_segments_up_to_the_snapshot_are_reused() {
 fn a_restored_state_is_used_even_if_the_log_has_caught_up() {
     let now = Instant::default();
     let (mut replica, file) = (fetching_follower(now), large(10));
-    let point = file.point();
+    let last_included = file.last_included();
     replica.on_fetched(now, file.into());
     let restore = replica.poll(now).unwrap().apply.unwrap();
     let mut builder = BlockBuilder::new();
     (0..11).for_each(|_| builder.push(EntryKind::NoOp, 0, 0, &[]));
     let later = members(&[1, 2, 3]);
     builder.push(EntryKind::Membership, 0, 0, &later.encode());
-    let (blocks, commit_index) = (vec![builder.finish(Index::new(1), point.term)], Index::new(12));
+    let (blocks, commit_index) =
+        (vec![builder.finish(Index::new(1), last_included.term)], Index::new(12));
     let body = Body::Append(Append { previous: EntryId::ZERO, blocks, commit_index });
     let (from, to) = (NodeId::new(2), NodeId::new(1));
-    replica
-        .receive(now, PeerMessage { from, to, term: point.term, history: HistoryId::EMPTY, body });
+    replica.receive(
+        now,
+        PeerMessage { from, to, term: last_included.term, history: HistoryId::EMPTY, body },
+    );
     settle(&mut replica, now);
     assert_eq!(replica.raft.commit_index(), commit_index);
     replica.apply_done(now, restore.run()).unwrap();
-    assert_eq!(replica.applied, point, "no entry of the snapshot is applied again");
+    assert_eq!(replica.applied, last_included, "no entry of the snapshot is applied again");
     assert_eq!(replica.members(), &later, "the log keeps its later membership");
 }
 

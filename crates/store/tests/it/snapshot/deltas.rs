@@ -1,43 +1,43 @@
-//! Segments: incremental, merged, and combined from different members.
+//! Deltas: incremental, merged, and combined from different members.
 
 use std::io::{Cursor, Read};
 
 use proptest::prelude::*;
-use quorate_store::{RestoreError, Segment, Snapshot, Store};
+use quorate_store::{Delta, RestoreError, Snapshot, Store};
 
 use super::{bytes, written};
 use crate::fixture::Fixture;
 use crate::requests::{Step, steps};
 
-/// Encoded segments, each with its last revision.
-type Segments = Vec<(i64, Vec<u8>)>;
+/// Encoded deltas, each with its last revision.
+type Deltas = Vec<(i64, Vec<u8>)>;
 
-fn readers(segments: Segments) -> Vec<Box<dyn Read + Send>> {
+fn readers(deltas: Deltas) -> Vec<Box<dyn Read + Send>> {
     let reader = |(_, bytes)| -> Box<dyn Read + Send> { Box::new(Cursor::new(bytes)) };
-    segments.into_iter().map(reader).collect()
+    deltas.into_iter().map(reader).collect()
 }
 
-fn end(segments: &Segments) -> i64 {
-    segments.last().map_or(0, |(revision, _)| *revision)
+fn end(deltas: &Deltas) -> i64 {
+    deltas.last().map_or(0, |(revision, _)| *revision)
 }
 
-/// Appends a segment, into which up to `merged` segments are merged.
-fn extend(segments: &mut Segments, snapshot: Snapshot, merged: usize) {
-    let (stored, revision) = (end(segments), snapshot.view().revision());
-    let earlier = readers(segments.split_off(segments.len().saturating_sub(merged)));
+/// Appends a delta, into which up to `merged` deltas are merged.
+fn extend(deltas: &mut Deltas, snapshot: Snapshot, merged: usize) {
+    let (stored, revision) = (end(deltas), snapshot.view().revision());
+    let earlier = readers(deltas.split_off(deltas.len().saturating_sub(merged)));
     let mut bytes = Vec::new();
-    snapshot.into_segment(earlier, stored).unwrap().read_to_end(&mut bytes).unwrap();
-    segments.push((revision, bytes));
+    snapshot.into_delta(earlier, stored).unwrap().read_to_end(&mut bytes).unwrap();
+    deltas.push((revision, bytes));
 }
 
-fn checkpoint(fixture: &mut Fixture, segments: &mut Segments) {
-    extend(segments, fixture.store.checkpoint(end(segments)), 0);
+fn checkpoint(fixture: &mut Fixture, deltas: &mut Deltas) {
+    extend(deltas, fixture.store.checkpoint(end(deltas)), 0);
 }
 
-/// Returns the whole snapshot of the state that the segments restore.
-fn load(segments: Segments, head: &[u8]) -> Result<Vec<u8>, RestoreError> {
+/// Returns the whole snapshot of the state that the deltas restore.
+fn load(deltas: Deltas, head: &[u8]) -> Result<Vec<u8>, RestoreError> {
     let mut store = Store::new();
-    store.restore_segments(readers(segments), &mut &*head).map(|()| bytes(&store))
+    store.restore_deltas(readers(deltas), &mut &*head).map(|()| bytes(&store))
 }
 
 proptest! {
@@ -49,22 +49,22 @@ proptest! {
 
     /// Two members write checkpoints at different times, while later commands are applied.
     #[test]
-    fn segments_of_any_members_restore_the_same_history(
+    fn deltas_of_any_members_restore_the_same_history(
         steps in steps(),
         choices in prop::collection::vec((0..4_usize, 0..6_usize), 64),
     ) {
-        let mut members = [(); 2].map(|()| (Fixture::new(), Segments::new(), None::<Snapshot>));
+        let mut members = [(); 2].map(|()| (Fixture::new(), Deltas::new(), None::<Snapshot>));
         for (step, &(at, merged)) in steps.iter().zip(choices.iter().cycle()) {
             let Step::Apply(command) = step else { continue };
             members.iter_mut().for_each(|(fixture, ..)| drop(fixture.apply(command)));
-            let Some((fixture, segments, captured)) = members.get_mut(at) else { continue };
+            let Some((fixture, deltas, captured)) = members.get_mut(at) else { continue };
             let Some(snapshot) = captured.take() else {
-                *captured = Some(fixture.store.checkpoint(end(segments)));
+                *captured = Some(fixture.store.checkpoint(end(deltas)));
                 continue;
             };
             let (head, expected) = (snapshot.head(), written(&snapshot));
-            extend(segments, snapshot, merged.saturating_sub(3));
-            let mut own = segments.clone();
+            extend(deltas, snapshot, merged.saturating_sub(3));
+            let mut own = deltas.clone();
             prop_assert_eq!(&load(own.clone(), &head).unwrap(), &expected);
             let mut mixed = members[1 - at].1.clone();
             mixed.retain(|(revision, _)| *revision < end(&own));
@@ -77,105 +77,104 @@ proptest! {
 }
 
 #[test]
-fn a_compacted_tombstone_is_retained_until_a_segment_has_it() {
-    let (mut fixture, mut segments) = (Fixture::with(&[("gone", "1")]), Segments::new());
-    checkpoint(&mut fixture, &mut segments);
+fn a_compacted_tombstone_is_retained_until_a_delta_has_it() {
+    let (mut fixture, mut deltas) = (Fixture::with(&[("gone", "1")]), Deltas::new());
+    checkpoint(&mut fixture, &mut deltas);
     fixture.delete("gone", "");
     let revision = fixture.put("kept", "2");
     fixture.compact(revision).unwrap();
     // This checkpoint fails, so the next one must still find the tombstone.
-    drop(fixture.store.checkpoint(end(&segments)));
+    drop(fixture.store.checkpoint(end(&deltas)));
     while fixture.store.free_compacted() {}
-    checkpoint(&mut fixture, &mut segments);
-    let head = fixture.store.checkpoint(end(&segments)).head();
-    assert_eq!(load(segments, &head).unwrap(), bytes(&fixture.store));
+    checkpoint(&mut fixture, &mut deltas);
+    let head = fixture.store.checkpoint(end(&deltas)).head();
+    assert_eq!(load(deltas, &head).unwrap(), bytes(&fixture.store));
     while fixture.store.free_compacted() {}
     assert_eq!(fixture.store.status().versions, 1);
     assert!(!fixture.store.snapshot().can_continue(2), "the tombstone was freed");
 }
 
 #[test]
-fn a_segment_has_only_the_changes_and_none_may_be_missing() {
-    let (mut fixture, mut segments) = (Fixture::new(), Segments::new());
+fn a_delta_has_only_the_changes_and_none_may_be_missing() {
+    let (mut fixture, mut deltas) = (Fixture::new(), Deltas::new());
     for key in ["a", "b", "a"] {
         fixture.put(key, &"v".repeat(100_000));
-        checkpoint(&mut fixture, &mut segments);
+        checkpoint(&mut fixture, &mut deltas);
     }
-    assert!(segments.iter().all(|(_, bytes)| bytes.len() < 100_100));
+    assert!(deltas.iter().all(|(_, bytes)| bytes.len() < 100_100));
     let head = fixture.store.snapshot().head();
-    for missing in 0..segments.len() {
-        let mut others = segments.clone();
+    for missing in 0..deltas.len() {
+        let mut others = deltas.clone();
         others.remove(missing);
         assert!(matches!(load(others, &head), Err(RestoreError::Mismatch(_))), "{missing}");
     }
-    extend(&mut segments, fixture.store.snapshot(), 2);
-    assert_eq!(load(segments, &head).unwrap(), bytes(&fixture.store));
+    extend(&mut deltas, fixture.store.snapshot(), 2);
+    assert_eq!(load(deltas, &head).unwrap(), bytes(&fixture.store));
 }
 
 #[test]
-fn segments_of_different_histories_are_rejected() {
+fn deltas_of_different_histories_are_rejected() {
     for diverged in [[("a", "1"), ("c", "1")], [("a", "wrong"), ("b", "1")]] {
-        let (mut correct, mut segments) =
-            (Fixture::with(&[("a", "1"), ("b", "1")]), Segments::new());
-        checkpoint(&mut Fixture::with(&diverged), &mut segments);
+        let (mut correct, mut deltas) = (Fixture::with(&[("a", "1"), ("b", "1")]), Deltas::new());
+        checkpoint(&mut Fixture::with(&diverged), &mut deltas);
         correct.put("b", "2");
-        checkpoint(&mut correct, &mut segments);
+        checkpoint(&mut correct, &mut deltas);
         let head = correct.store.snapshot().head();
-        assert!(matches!(load(segments, &head), Err(RestoreError::Mismatch(_))));
+        assert!(matches!(load(deltas, &head), Err(RestoreError::Mismatch(_))));
     }
 }
 
 #[test]
-fn a_merged_later_segment_keeps_its_compacted_tombstones() {
-    let (mut fixture, mut segments) = (Fixture::with(&[("gone", "1")]), Segments::new());
-    checkpoint(&mut fixture, &mut segments);
+fn a_merged_later_delta_keeps_its_compacted_tombstones() {
+    let (mut fixture, mut deltas) = (Fixture::with(&[("gone", "1")]), Deltas::new());
+    checkpoint(&mut fixture, &mut deltas);
     fixture.delete("gone", "");
-    checkpoint(&mut fixture, &mut segments);
+    checkpoint(&mut fixture, &mut deltas);
     let revision = fixture.put("kept", "2");
     fixture.compact(revision).unwrap();
-    extend(&mut segments, fixture.store.snapshot(), 1);
-    assert_eq!(load(segments, &fixture.store.snapshot().head()).unwrap(), bytes(&fixture.store));
+    extend(&mut deltas, fixture.store.snapshot(), 1);
+    assert_eq!(load(deltas, &fixture.store.snapshot().head()).unwrap(), bytes(&fixture.store));
 }
 
 #[test]
-fn a_segment_has_no_version_from_before_its_first_revision() {
-    let mut segment = Vec::new();
+fn a_delta_has_no_version_from_before_its_first_revision() {
+    let mut delta = Vec::new();
     let fixture = Fixture::with(&[("a", ""), ("b", ""), ("c", "")]);
-    fixture.store.snapshot().write_after(3, &mut segment).unwrap();
-    let stamp = segment.len() - 9;
-    assert_eq!(segment[stamp - 1..=stamp], [b'c', 4 << 1]);
-    segment[stamp] = 3 << 1;
-    let (_, mut batches) = Segment::open(&segment[..]).unwrap().replace(());
+    fixture.store.snapshot().write_after(3, &mut delta).unwrap();
+    let stamp = delta.len() - 9;
+    assert_eq!(delta[stamp - 1..=stamp], [b'c', 4 << 1]);
+    delta[stamp] = 3 << 1;
+    let (_, mut batches) = Delta::open(&delta[..]).unwrap().replace(());
     let error = batches.next().unwrap().unwrap_err();
     assert!(error.to_string().ends_with("a version has an invalid revision"), "{error}");
     assert!(batches.next().is_none());
 }
 
 #[test]
-fn a_segment_can_be_decoded_ahead_in_bounded_batches() {
-    let (mut fixture, mut segments) = (Fixture::new(), Segments::new());
+fn a_delta_can_be_decoded_ahead_in_bounded_batches() {
+    let (mut fixture, mut deltas) = (Fixture::new(), Deltas::new());
     for key in 0..10 {
         fixture.put(&key.to_string(), &"v".repeat(100_000));
     }
     fixture.compact(5).unwrap();
-    checkpoint(&mut fixture, &mut segments);
-    let (segment, decoder) = Segment::open(&segments[0].1[..]).unwrap().replace(());
+    checkpoint(&mut fixture, &mut deltas);
+    let (delta, decoder) = Delta::open(&deltas[0].1[..]).unwrap().replace(());
     let batches: Vec<_> = decoder.collect();
-    assert_eq!((segment.compacted(), batches.len()), (5, 4));
-    let (segment, ()) = segment.replace(batches.into_iter());
+    assert_eq!((delta.compacted(), batches.len()), (5, 4));
+    let (delta, ()) = delta.replace(batches.into_iter());
     let (head, mut store) = (fixture.store.snapshot().head(), Store::new());
-    store.replace(quorate_store::load(vec![segment], &mut &head[..]).unwrap());
+    store.replace(quorate_store::load(vec![delta], &mut &head[..]).unwrap());
     assert!(bytes(&store) == bytes(&fixture.store));
 }
 
 #[test]
-fn a_store_that_was_restored_from_segments_can_continue_them() {
-    let (mut fixture, mut segments) = (Fixture::with(&[("gone", "1")]), Segments::new());
-    checkpoint(&mut fixture, &mut segments);
+fn a_store_that_was_restored_from_deltas_can_continue_them() {
+    let (mut fixture, mut deltas) = (Fixture::with(&[("gone", "1")]), Deltas::new());
+    checkpoint(&mut fixture, &mut deltas);
     let (head, whole) = (fixture.store.snapshot().head(), bytes(&fixture.store));
-    for (earlier, last, can_continue) in [(segments, head, true), (Segments::new(), whole, false)] {
+    for (earlier, last, can_continue) in [(deltas, head, true), (Deltas::new(), whole, false)] {
         let mut copy = Fixture::new();
-        copy.store.restore_segments(readers(earlier), &mut &last[..]).unwrap();
+        copy.store.restore_deltas(readers(earlier), &mut &last[..]).unwrap();
         copy.delete("gone", "");
         let revision = copy.put("kept", "2");
         copy.compact(revision).unwrap();
@@ -184,7 +183,7 @@ fn a_store_that_was_restored_from_segments_can_continue_them() {
 }
 
 #[test]
-fn overlapping_segments_are_merged_unless_a_later_one_is_whole_or_less_compacted() {
+fn overlapping_deltas_are_merged_unless_a_later_one_is_whole_or_less_compacted() {
     let mut fixture = Fixture::with(&[("a", "1"), ("a", "2")]);
     let after = |fixture: &Fixture, stored| {
         let mut bytes = Vec::new();
@@ -201,7 +200,7 @@ fn overlapping_segments_are_merged_unless_a_later_one_is_whole_or_less_compacted
 }
 
 #[test]
-fn a_version_must_continue_its_key_in_the_earlier_segment() {
+fn a_version_must_continue_its_key_in_the_earlier_delta() {
     let mut deleted = Fixture::with(&[("a", "1"), ("b", "1")]);
     deleted.delete("a", "");
     let changed = Fixture::with(&[("a", "1"), ("b", "1"), ("a", "2")]);
