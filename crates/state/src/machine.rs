@@ -68,12 +68,6 @@ impl ServerState {
         }
     }
 
-    /// Sets the limits of the sessions, which must be equal on all members.
-    #[must_use]
-    pub fn with_session_limits(self, limits: Limits) -> Self {
-        Self { sessions: SessionTable::new(limits), ..self }
-    }
-
     /// Sets the function that loads the store from a checkpoint, such as one that uses threads.
     #[must_use]
     pub fn with_loader(self, load_store: LoadStore) -> Self {
@@ -266,7 +260,7 @@ impl StateMachine for ServerState {
         deltas: Vec<DeltaReader>,
         head: &mut dyn Read,
     ) -> io::Result<()> {
-        let sessions = SessionTable::read(head, self.sessions.limits())?;
+        let sessions = SessionTable::read(head, Limits::STANDARD)?;
         let loaded = snapshot::read(head, deltas, self.load_store)?;
         let data = &mut self.data;
         // No reader may see the new keys with the old permissions.
