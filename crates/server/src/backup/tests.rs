@@ -309,8 +309,8 @@ fn a_disk_that_fails_leaves_nothing_behind_and_may_be_tried_again() {
 #[test]
 fn a_backup_with_the_earlier_section_of_keys_is_refused() {
     let error = snapshot::read(&mut &b"quorsec\n\x04keys\x01\0\0\0"[..], vec![], super::load_store);
-    let error = BackupError::of_content(Path::new("old"), error.unwrap_err());
-    assert!(matches!(error, BackupError::Incompatible { version: 1, .. }), "{error}");
+    let error = Problem::of_content(error.unwrap_err());
+    assert!(matches!(error, Problem::Incompatible { version: 1 }), "{error:?}");
 }
 
 #[test]
