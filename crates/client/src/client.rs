@@ -476,13 +476,10 @@ impl SnapshotStream {
         if let Some(first) = self.first.take() {
             return Ok(Some(first));
         }
-        let chunk = match timeout(self.chunk_timeout, self.chunks.message()).await {
-            Ok(chunk) => chunk,
-            Err(_) => {
-                let text = format!("no data received within {:?}", self.chunk_timeout);
-                Err(Status::deadline_exceeded(text))
-            }
-        };
+        let chunk = timeout(self.chunk_timeout, self.chunks.message()).await.unwrap_or_else(|_| {
+            let text = format!("no data received within {:?}", self.chunk_timeout);
+            Err(Status::deadline_exceeded(text))
+        });
         chunk.map_err(|status| Error::NoAnswer {
             endpoint: self.endpoint.clone(),
             code: status.code(),

@@ -2,7 +2,10 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::num::NonZeroU16;
 use std::str::FromStr;
+
+const EXAMPLE: &str = "use host:port, such as 127.0.0.1:2379";
 
 /// The address of one member's client port.
 ///
@@ -58,7 +61,7 @@ impl Endpoint {
     }
 
     pub(crate) fn error(&self, cause: impl Into<String>, fix: &str) -> EndpointError {
-        EndpointError { text: self.text.clone(), cause: cause.into(), fix: fix.to_owned() }
+        EndpointError::new(&self.text, cause, fix)
     }
 }
 
@@ -74,32 +77,27 @@ impl FromStr for Endpoint {
     fn from_str(given: &str) -> Result<Self, EndpointError> {
         let text = given.trim();
         let text = text.strip_suffix('/').unwrap_or(text);
-        let fail = |cause: &str, fix: String| EndpointError {
-            text: given.to_owned(),
-            cause: cause.to_owned(),
-            fix,
-        };
+        let fail = |cause: &str, fix: &str| EndpointError::new(given, cause, fix);
         if text.is_empty() {
-            return Err(fail("it is empty", example()));
+            return Err(fail("it is empty", EXAMPLE));
         }
         if let Some((_, rest)) = text.rsplit_once('@') {
-            let fix = "remove everything up to and including the @".to_owned();
+            let fix = "remove everything up to and including the @";
             // The text may contain a password.
-            let text = format!("…@{rest}");
-            return Err(EndpointError { text, ..fail("it contains a user name", fix) });
+            return Err(EndpointError::new(&format!("…@{rest}"), "it contains a user name", fix));
         }
         let (authority, is_tls) = match text.split_once("://") {
             None => (text, false),
             Some(("http", rest)) => (rest, false),
             Some(("https", rest)) => (rest, true),
             Some((_, rest)) => {
-                return Err(fail("its scheme is not http or https", format!("use {rest}")));
+                return Err(fail("its scheme is not http or https", &format!("use {rest}")));
             }
         };
         if authority.contains(['/', '?', '#']) {
-            return Err(fail("it has a path", "use only the host and the port".to_owned()));
+            return Err(fail("it has a path", "use only the host and the port"));
         }
-        check_authority(authority).map_err(|(cause, fix)| fail(cause, fix))?;
+        check_authority(authority).map_err(|(cause, fix)| fail(cause, &fix))?;
         Ok(Self { text: text.to_owned(), authority: authority.to_owned(), is_tls })
     }
 }
@@ -108,9 +106,7 @@ impl FromStr for Endpoint {
 fn check_authority(authority: &str) -> Result<(), (&'static str, String)> {
     let (host, port) = match authority.rsplit_once(':') {
         Some((host, port)) if !host.ends_with(':') && !port.ends_with(']') => (host, port),
-        Some(_) | None => {
-            return Err(("it has no port", format!("use {authority}:2379")));
-        }
+        Some(_) | None => return Err(("it has no port", format!("use {authority}:2379"))),
     };
     if host.is_empty() {
         return Err(("it has no host", format!("use 127.0.0.1:{port}")));
@@ -119,20 +115,13 @@ fn check_authority(authority: &str) -> Result<(), (&'static str, String)> {
         let fix = format!("use [{host}]:{port}");
         return Err(("an IPv6 address needs brackets", fix));
     }
-    match port.parse::<u16>() {
-        Ok(0) | Err(_) => {
-            return Err(("its port is not a number from 1 to 65535", format!("use {host}:2379")));
-        }
-        Ok(_) => {}
+    if port.parse::<NonZeroU16>().is_err() {
+        return Err(("its port is not a number from 1 to 65535", format!("use {host}:2379")));
     }
     // The transport decides which characters are valid in a host.
     tonic::transport::Endpoint::from_shared(format!("http://{authority}"))
         .map(|_| ())
-        .map_err(|_| ("its host contains an invalid character", example()))
-}
-
-fn example() -> String {
-    "use host:port, such as 127.0.0.1:2379".to_owned()
+        .map_err(|_| ("its host contains an invalid character", EXAMPLE.to_owned()))
 }
 
 /// An invalid endpoint, with the cause and a suggested fix.
@@ -145,13 +134,14 @@ pub struct EndpointError {
 }
 
 impl EndpointError {
+    fn new(text: &str, cause: impl Into<String>, fix: &str) -> Self {
+        Self { text: text.to_owned(), cause: cause.into(), fix: fix.to_owned() }
+    }
+
     /// Returns the error for an empty list of endpoints.
     pub(crate) fn none() -> Self {
-        Self {
-            text: String::new(),
-            cause: "the list of endpoints is empty".to_owned(),
-            fix: "specify at least one, such as 127.0.0.1:2379".to_owned(),
-        }
+        let fix = "specify at least one, such as 127.0.0.1:2379";
+        Self::new("", "the list of endpoints is empty", fix)
     }
 }
 

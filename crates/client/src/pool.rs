@@ -1,6 +1,6 @@
 //! The connection pool: one connection per member, opened on demand.
 
-use std::error::Error as _;
+use std::error::Error;
 use std::sync::PoisonError;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -277,12 +277,13 @@ pub(crate) fn text(status: &Status) -> String {
 }
 
 /// Returns the root cause of an error, which has the most specific message.
-fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
-    let mut bottom = error;
-    while let Some(source) = bottom.source() {
-        bottom = source;
-    }
-    bottom.to_string()
+fn root_cause(error: &(dyn Error + 'static)) -> String {
+    causes(error).last().unwrap_or(error).to_string()
+}
+
+/// Returns the sources of an error, the innermost last.
+pub(crate) fn causes(error: &dyn Error) -> impl Iterator<Item = &(dyn Error + 'static)> {
+    std::iter::successors(error.source(), |&error| error.source())
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+pub use quorate_proto::etcdserverpb::range_request::SortTarget as SortBy;
 use quorate_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, MemberListRequest, PutRequest, RangeRequest,
     range_request,
@@ -51,14 +52,8 @@ impl Span {
 
 /// Returns the first key after all keys with `prefix`, or a zero byte if there is no such key.
 pub fn prefix_end(prefix: &[u8]) -> Bytes {
-    let mut end = prefix.to_vec();
-    while let Some(last) = end.pop() {
-        if let Some(next) = last.checked_add(1) {
-            end.push(next);
-            return end.into();
-        }
-    }
-    ZERO
+    let Some(last) = prefix.iter().rposition(|&byte| byte < u8::MAX) else { return ZERO };
+    [&prefix[..last], &[prefix[last] + 1]].concat().into()
 }
 
 /// The direction in which results are sorted.
@@ -68,21 +63,6 @@ pub enum SortOrder {
     Ascending,
     /// Largest first.
     Descending,
-}
-
-/// The field by which results are sorted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SortBy {
-    /// The key.
-    Key,
-    /// The number of changes since the key was created.
-    Version,
-    /// The revision that created the key.
-    Create,
-    /// The revision that last changed the key.
-    Modify,
-    /// The value.
-    Value,
 }
 
 /// Options for a read.
@@ -144,13 +124,6 @@ impl RangeOptions {
     /// Sorts the results.
     #[must_use]
     pub fn sort(mut self, by: SortBy, order: SortOrder) -> Self {
-        let target = match by {
-            SortBy::Key => range_request::SortTarget::Key,
-            SortBy::Version => range_request::SortTarget::Version,
-            SortBy::Create => range_request::SortTarget::Create,
-            SortBy::Modify => range_request::SortTarget::Mod,
-            SortBy::Value => range_request::SortTarget::Value,
-        };
         let order = match (by, order) {
             // The server already returns keys in ascending order. Requesting that order explicitly
             // would cause a needless sort.
@@ -158,7 +131,7 @@ impl RangeOptions {
             (_, SortOrder::Ascending) => range_request::SortOrder::Ascend,
             (_, SortOrder::Descending) => range_request::SortOrder::Descend,
         };
-        self.rest.set_sort_target(target);
+        self.rest.set_sort_target(by);
         self.rest.set_sort_order(order);
         self
     }

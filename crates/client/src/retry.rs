@@ -13,7 +13,7 @@ use tonic::{Code, ConnectError, Response, Status, Streaming};
 use crate::auth::login::{Channel, NO_USER, is_denial, is_token_error};
 use crate::endpoint::Endpoint;
 use crate::error::{Attempt, Error};
-use crate::pool::{Pool, SessionSupport, Slot, text, unconnected};
+use crate::pool::{Pool, SessionSupport, Slot, causes, text, unconnected};
 use crate::session::{self, SessionOutcome, Ticket};
 
 /// The initial backoff after all endpoints have failed. It doubles up to [`BACKOFF_MAX`].
@@ -126,14 +126,7 @@ fn is_undecodable(status: &Status) -> bool {
 }
 
 fn is_connect_error(status: &Status) -> bool {
-    let mut source = std::error::Error::source(status);
-    while let Some(error) = source {
-        if error.is::<ConnectError>() {
-            return true;
-        }
-        source = error.source();
-    }
-    false
+    causes(status).any(|error| error.is::<ConnectError>())
 }
 
 /// The state of one request across its attempts.
@@ -294,12 +287,9 @@ impl<'a> RetryState<'a> {
                 self.unanswered.take_if(|error| !error.is_outcome_unknown());
                 return Err(self.into_error());
             }
-            // No endpoint is reachable, so fail without waiting for the deadline.
-            if self.unanswered.is_none() {
-                return Err(self.into_error());
-            }
             let wake = Instant::now() + backoff;
-            if wake >= deadline {
+            // If no endpoint is reachable, fail without waiting for the deadline.
+            if self.unanswered.is_none() || wake >= deadline {
                 return Err(self.into_error());
             }
             sleep_until(wake).await;
@@ -412,22 +402,18 @@ impl<'a> RetryState<'a> {
     /// Records a retryable error, unless it would hide the unknown outcome of an earlier attempt.
     fn record_no_answer(&mut self, slot: &Slot, status: &Status) {
         if !self.may_be_applied {
-            self.unanswered = Some(no_answer(slot, status));
+            let (endpoint, code) = (slot.endpoint.clone(), status.code());
+            self.unanswered = Some(Error::NoAnswer { endpoint, code, message: text(status) });
         }
     }
 
     /// Returns the deadline of one attempt. Unless this is the last endpoint, half of the time left
     /// after `hold` is reserved for the other endpoints.
     fn attempt_deadline(&self, is_last: bool) -> Instant {
-        match is_last {
-            true => self.deadline,
-            false => {
-                let now = Instant::now();
-                let left = self.deadline.saturating_duration_since(now);
-                let hold = self.hold.min(left);
-                now + hold + (left - hold) / 2
-            }
-        }
+        let now = Instant::now();
+        let left = self.deadline.saturating_duration_since(now);
+        let hold = self.hold.min(left);
+        if is_last { self.deadline } else { now + hold + (left - hold) / 2 }
     }
 
     /// Handles an attempt that timed out.
@@ -495,11 +481,6 @@ impl<'a> RetryState<'a> {
     fn into_error(self) -> Error {
         self.unanswered.unwrap_or(Error::NotConnected { attempts: self.unconnected })
     }
-}
-
-fn no_answer(slot: &Slot, status: &Status) -> Error {
-    let (endpoint, code) = (slot.endpoint.clone(), status.code());
-    Error::NoAnswer { endpoint, code, message: text(status) }
 }
 
 fn outcome_unknown(slot: &Slot, status: &Status) -> Error {

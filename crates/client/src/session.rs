@@ -76,10 +76,6 @@ impl Sessions {
     pub(crate) fn learn(&self, index: u64) {
         self.index.fetch_max(index, Ordering::Relaxed);
     }
-
-    fn index(&self) -> u64 {
-        self.index.load(Ordering::Relaxed)
-    }
 }
 
 impl Session {
@@ -107,7 +103,7 @@ pub(crate) struct Ticket {
 impl Ticket {
     /// Returns the session header for an attempt.
     pub(crate) fn header(&mut self, sessions: &Sessions) -> HeaderValue {
-        let since = *self.since.get_or_insert_with(|| sessions.index());
+        let since = *self.since.get_or_insert_with(|| sessions.index.load(Ordering::Relaxed));
         let Self { session, sequence, acknowledged, .. } = self;
         let value = format!("{}-{sequence}-{acknowledged}-{since}", session.name);
         let mut value = HeaderValue::try_from(value).expect("digits are ASCII");

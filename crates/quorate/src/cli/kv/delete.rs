@@ -48,10 +48,7 @@ pub(crate) struct Delete {
 
 impl Delete {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let mut options = DeleteOptions::new();
-        if let Some(end) = self.end {
-            options = options.until(kv::bytes(end));
-        }
+        let mut options = DeleteOptions::new().until(kv::range_end(self.end));
         if self.prefix {
             options = options.prefix();
         }

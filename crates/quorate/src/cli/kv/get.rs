@@ -147,17 +147,12 @@ impl Get {
 
     fn range_options(&self) -> RangeOptions {
         let mut options = RangeOptions::new().revision(self.rev).limit(self.limit);
-        if let Some(end) = &self.end {
-            options = options.until(kv::bytes(end.clone()));
-        }
+        options = options.until(kv::range_end(self.end.clone())).sort(self.by(), self.order());
         if self.prefix {
             options = options.prefix();
         }
         if self.from_key {
             options = options.from_key();
-        }
-        if self.order.is_some() || self.sort_by.is_some() {
-            options = options.sort(self.by(), self.order());
         }
         if self.keys_only {
             options = options.keys_only();
@@ -179,7 +174,7 @@ impl Get {
             None | Some(By::Key) => SortBy::Key,
             Some(By::Version) => SortBy::Version,
             Some(By::Create) => SortBy::Create,
-            Some(By::Modify) => SortBy::Modify,
+            Some(By::Modify) => SortBy::Mod,
             Some(By::Value) => SortBy::Value,
         }
     }

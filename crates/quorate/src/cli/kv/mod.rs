@@ -12,6 +12,11 @@ use std::ffi::OsString;
 
 use bytes::Bytes;
 
+/// Returns the end of a range. The empty end selects a single key.
+fn range_end(argument: Option<OsString>) -> Bytes {
+    argument.map(bytes).unwrap_or_default()
+}
+
 /// Returns the raw bytes of an argument. Keys and values need not be UTF-8.
 pub(super) fn bytes(argument: OsString) -> Bytes {
     argument.into_encoded_bytes().into()

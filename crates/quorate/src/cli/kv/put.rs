@@ -51,12 +51,6 @@ pub(crate) struct Put {
     #[arg(long)]
     prev_kv: bool,
 
-    #[command(flatten)]
-    expiry: Expiry,
-}
-
-#[derive(Args, Debug)]
-struct Expiry {
     /// Delete the key when this lease ends; the id is hexadecimal
     #[arg(long, value_name = "ID", value_parser = lease::parse_id)]
     lease: Option<i64>,
@@ -66,7 +60,7 @@ struct Expiry {
     ttl: Option<i64>,
 }
 
-impl Expiry {
+impl Put {
     /// Returns the options that attach a key to the lease. For `--ttl`, it grants the lease.
     async fn options(&self, session: &Session) -> Result<PutOptions, Failure> {
         Ok(PutOptions::new().lease(match self.ttl {
@@ -74,24 +68,31 @@ impl Expiry {
             None => self.lease.unwrap_or(0),
         }))
     }
-}
 
-impl Put {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        if let Some(json) = self.json {
-            return put_all(session, json, &self.expiry).await;
+        if let Some(json) = &self.json {
+            return self.put_all(session, json).await;
         }
-        let key = kv::bytes(self.key.unwrap_or_default());
+        let key = kv::bytes(self.key.clone().unwrap_or_default());
         if key.is_empty() {
             return Err(Failure::new("the key is empty; use a key of at least one byte"));
         }
-        let value = match self.value {
+        let value = match self.value.clone() {
             Some(value) => kv::bytes(value),
             None => value_from_stdin()?,
         };
-        let options = self.expiry.options(session).await?;
+        let options = self.options(session).await?;
         let options = if self.prev_kv { options.prev_kv() } else { options };
         session.print(&session.client.put(key, value, options).await?)
+    }
+
+    /// Sets all pairs of a JSON object in one transaction.
+    async fn put_all(&self, session: &Session, json: &str) -> Result<(), Failure> {
+        let object = if json == "-" { stdin("the object")? } else { json.into() };
+        let pairs = parse(&object)?;
+        let options = self.options(session).await?;
+        let puts = pairs.into_iter().map(|(k, v)| Operation::put(k, v, options.clone()));
+        session.print(&AllDone(session.client.txn(Txn::new().and_then(puts)).await?))
     }
 }
 
@@ -116,15 +117,6 @@ pub(in crate::cli) fn stdin(what: &str) -> Result<Vec<u8>, Failure> {
         Failure::new(format!("cannot read {what} from standard input: {error}"))
     })?;
     Ok(bytes)
-}
-
-/// Sets all pairs of a JSON object in one transaction.
-async fn put_all(session: &Session, json: String, expiry: &Expiry) -> Result<(), Failure> {
-    let object = if json == "-" { stdin("the object")? } else { json.into_bytes() };
-    let pairs = parse(&object)?;
-    let options = expiry.options(session).await?;
-    let puts = pairs.into_iter().map(|(k, v)| Operation::put(k, v, options.clone()));
-    session.print(&AllDone(session.client.txn(Txn::new().and_then(puts)).await?))
 }
 
 /// Parses a JSON object into the key-value pairs to store, in order.

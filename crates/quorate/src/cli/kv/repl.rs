@@ -39,15 +39,9 @@ impl Repl {
             // Read on a separate thread, so that the connections are polled while waiting for
             // input.
             let read = tokio::task::spawn_blocking(|| io::stdin().lines().next().transpose());
-            let line = match read.await {
-                Ok(Ok(Some(line))) => line,
-                Ok(Ok(None)) => break,
-                Ok(Err(error)) => {
-                    return Err(Failure::new(format!("cannot read line {}: {error}", number + 1)));
-                }
-                Err(error) => return Err(Failure::new(error)),
-            };
             number += 1;
+            let failed_read = |error| Failure::new(format!("cannot read line {number}: {error}"));
+            let Some(line) = read.await.map_err(Failure::new)?.map_err(failed_read)? else { break };
             match classify(&line) {
                 LineKind::Blank => continue,
                 LineKind::Quit => break,
@@ -114,27 +108,24 @@ impl Target for Session {
     }
 
     async fn create(&self, topic: &str) -> Result<bool, Failure> {
-        unless(Code::AlreadyExists, self.client.create_topic(topic).await)
+        Ok(unless(Code::AlreadyExists, self.client.create_topic(topic).await)?.is_some())
     }
 
     async fn append(&self, topic: &str, message: Bytes) -> Result<bool, Failure> {
-        unless(Code::NotFound, self.client.append(topic, [message]).await)
+        Ok(unless(Code::NotFound, self.client.append(topic, [message]).await)?.is_some())
     }
 
     async fn pop(&self, topic: &str) -> Result<Option<Bytes>, Failure> {
-        match self.client.take(topic, 1).await {
-            Ok(messages) => Ok(messages.into_iter().next().map(|message| message.body)),
-            Err(Error::Rejected { code: Code::NotFound, .. }) => Ok(None),
-            Err(error) => Err(error.into()),
-        }
+        let messages = unless(Code::NotFound, self.client.take(topic, 1).await)?;
+        Ok(messages.into_iter().flatten().next().map(|message| message.body))
     }
 }
 
-/// Returns true on success, and false if the request was rejected with the code `rejection`.
-fn unless<T>(rejection: Code, outcome: Result<T, Error>) -> Result<bool, Failure> {
+/// Returns the response, or `None` if the request was rejected with the code `rejection`.
+fn unless<T>(rejection: Code, outcome: Result<T, Error>) -> Result<Option<T>, Failure> {
     match outcome {
-        Ok(_) => Ok(true),
-        Err(Error::Rejected { code, .. }) if code == rejection => Ok(false),
+        Ok(response) => Ok(Some(response)),
+        Err(Error::Rejected { code, .. }) if code == rejection => Ok(None),
         Err(error) => Err(error.into()),
     }
 }

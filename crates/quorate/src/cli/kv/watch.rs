@@ -69,10 +69,8 @@ impl Watch {
         if self.key.is_empty() && !self.prefix && self.end.is_none() {
             return Err(Failure::new("the key is empty; use --prefix to watch all keys"));
         }
-        let mut options = WatchOptions::new().start_revision(self.rev);
-        if let Some(end) = self.end {
-            options = options.until(kv::bytes(end));
-        }
+        let mut options =
+            WatchOptions::new().start_revision(self.rev).until(kv::range_end(self.end));
         if self.prefix {
             options = options.prefix();
         }
