@@ -3,21 +3,15 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use quorate::settings::{Plan, Settings};
 use serde::Serialize;
 
 use crate::output;
 
 /// Validate configuration files.
-#[derive(Args, Debug)]
-pub(crate) struct Config {
-    #[command(subcommand)]
-    command: ConfigCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum ConfigCommand {
+pub(crate) enum Config {
     /// Validate a file for 'quorate serve --config' and print the members that it defines
     #[command(after_help = "\
 Does not start a member, bind a port or write a file. Flags and environment variables, which would
@@ -28,23 +22,20 @@ Examples:
   quorate config check cluster.json --json | jq '.members[].client_urls'
 
 Exit status: 0 if the file is valid, 1 if it is not, 2 for a usage error.")]
-    Check(Check),
-}
+    Check {
+        /// A TOML file for one member or a cluster, or a JSON file for a cluster
+        file: PathBuf,
 
-#[derive(Args, Debug)]
-struct Check {
-    /// A TOML file for one member or a cluster, or a JSON file for a cluster
-    file: PathBuf,
-
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
 }
 
 impl Config {
     /// Runs the command.
     pub(crate) fn run(self) -> Result<()> {
-        let ConfigCommand::Check(Check { file, json }) = self.command;
+        let Self::Check { file, json } = self;
         let plans = Settings::all_in_file(&file)?.into_iter().map(Settings::plan);
         let report = Report::new(&file, &plans.collect::<Result<Vec<_>>>()?);
         let text = if json { serde_json::to_string(&report)? + "\n" } else { report.text() };

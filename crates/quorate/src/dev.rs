@@ -307,14 +307,10 @@ fn advice(members: &[Member], servers: &[Server], took: Duration, certs: Option<
     let leader = members.iter().zip(servers).find(|(_, server)| server.is_leader());
     let leader = leader.map_or("a member", |(member, _)| &member.name);
     let program = std::env::args().next().unwrap_or_else(|| "quorate".into());
-    let program = match certs {
-        Some(certs) => format!("{program} --certs {}", certs.join(ROOT).display()),
-        None => program,
-    };
-    // A browser has neither the CA nor a client certificate.
-    let browser = match certs {
-        Some(_) => String::new(),
-        None => format!("open {}/ in a browser, or ", members[0].client_url),
+    let (program, browser) = match certs {
+        // A browser has neither the CA nor a client certificate.
+        Some(certs) => (format!("{program} --certs {}", certs.join(ROOT).display()), String::new()),
+        None => (program, format!("open {}/ in a browser, or ", members[0].client_url)),
     };
     let all: Vec<_> =
         members.iter().map(|member| member.client_url.trim_start_matches("http://")).collect();

@@ -51,6 +51,7 @@ enum Command {
     Serve(Box<serve::Serve>),
     #[command(flatten)]
     Client(cli::ClientCommand),
+    #[command(subcommand)]
     Config(config::Config),
 }
 
@@ -125,14 +126,10 @@ fn serve(command: impl Future<Output = Result<()>>) -> Result<ExitCode> {
     }
     allocator::start_purging()?;
     let threads = available_parallelism().map_or(1, NonZero::get).div_ceil(2);
-    let mut builder = match threads {
-        1 => Builder::new_current_thread(),
-        _ => Builder::new_multi_thread(),
+    let runtime = match threads {
+        1 => Builder::new_current_thread().enable_all().build()?,
+        _ => Builder::new_multi_thread().worker_threads(threads).enable_all().build()?,
     };
-    if threads > 1 {
-        builder.worker_threads(threads);
-    }
-    let runtime = builder.enable_all().build()?;
     runtime.block_on(command)?;
     Ok(ExitCode::SUCCESS)
 }

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use clap::{ArgMatches, Args};
 use quorate::settings::etcd::Compatibility;
 use quorate::settings::{Settings, Sources, address_of};
@@ -104,17 +104,11 @@ impl Serve {
         }
         supervisor::notify("STOPPING=1");
         server.prepare_stop().await;
-        match server.stop().await {
-            failed @ Halted::Failed(_) => bail!("unclean shutdown: {failed}"),
-            Halted::Requested
-            | Halted::Removed
-            | Halted::Replaced
-            | Halted::NotAFounder
-            | Halted::MustRejoin => {
-                tracing::info!("stopped");
-                Ok(())
-            }
+        if let failed @ Halted::Failed(_) = server.stop().await {
+            bail!("unclean shutdown: {failed}");
         }
+        tracing::info!("stopped");
+        Ok(())
     }
 }
 
@@ -136,16 +130,7 @@ fn warn_of_unspecified(urls: &[String]) {
 /// removed from the cluster while serving, the command succeeds, so that a supervisor does not
 /// restart it. If the member was removed before it became ready, the command fails.
 fn ended(halted: &Halted, was_ready: bool) -> Result<()> {
-    match halted {
-        Halted::Removed if was_ready => {
-            tracing::warn!("{halted}");
-            Ok(())
-        }
-        Halted::Requested
-        | Halted::Removed
-        | Halted::Replaced
-        | Halted::NotAFounder
-        | Halted::MustRejoin
-        | Halted::Failed(_) => bail!("the member stopped: {halted}"),
-    }
+    ensure!(*halted == Halted::Removed && was_ready, "the member stopped: {halted}");
+    tracing::warn!("{halted}");
+    Ok(())
 }

@@ -19,7 +19,7 @@ mod snapshot;
 
 use std::process::ExitCode;
 
-use clap::{Arg, Subcommand};
+use clap::Subcommand;
 use quorate_client::{Client, Options};
 
 use cluster::{member, move_leader, probe, status};
@@ -28,7 +28,7 @@ use coordination::{elect, lease, lock};
 use failure::Failure;
 use kv::{compact, delete, get, put};
 pub(crate) use options::ClientOptions;
-use options::WithOptions;
+use options::{JsonOptions, WithOptions, WithSubcommand};
 use output::{Printer, Report};
 
 /// The commands that talk to running members.
@@ -45,8 +45,7 @@ pub(crate) enum ClientCommand {
     /// Print the changes of a key or a range of keys
     Watch(WithOptions<kv::watch::Watch>),
     /// Grant, renew and revoke leases, which make keys expire
-    #[command(mut_args = global)]
-    Lease(WithOptions<lease::Lease>),
+    Lease(WithSubcommand<lease::Lease>),
     /// Hold a lock while a command runs
     Lock(WithOptions<lock::Lock>),
     /// Campaign in an election, or print its leaders
@@ -54,8 +53,7 @@ pub(crate) enum ClientCommand {
     /// Discard history before a revision
     Compact(WithOptions<compact::Compact>),
     /// Create, list and delete topics (message queues)
-    #[command(mut_args = global)]
-    Topic(WithOptions<queue::Topic>),
+    Topic(WithSubcommand<queue::Topic>),
     /// Append messages to a topic
     Send(WithOptions<queue::Send>),
     /// Remove and print the oldest message of a topic
@@ -71,40 +69,29 @@ pub(crate) enum ClientCommand {
     /// Check that the local member is ready, without credentials
     Probe(probe::Probe),
     /// List, add and remove members
-    #[command(mut_args = global)]
-    Member(WithOptions<member::Member>),
+    Member(WithSubcommand<member::Member>),
     /// Transfer leadership to another member
     MoveLeader(WithOptions<move_leader::MoveLeader>),
     /// Back up and restore the cluster
+    #[command(subcommand)]
     Snapshot(snapshot::Snapshot),
     /// Keep another cluster equal to a running one, and report when to switch
     Mirror(mirror::Mirror),
     /// Create, renew and revoke the certificates for mutual TLS
     Certs(security::certs::Certs),
     /// Add, list and delete users, and grant roles to them
-    #[command(mut_args = global)]
-    User(security::user::User),
+    User(WithSubcommand<security::user::User, JsonOptions>),
     /// Add, list and delete roles, and grant permissions to them
-    #[command(mut_args = global)]
-    Role(security::role::Role),
+    Role(WithSubcommand<security::role::Role, JsonOptions>),
     /// Enable or disable access control
-    #[command(mut_args = global)]
-    Auth(security::auth::Auth),
-}
-
-/// Lets an option of a command also follow the name of its subcommand.
-fn global(option: Arg) -> Arg {
-    option.global(true)
+    Auth(WithSubcommand<security::auth::Auth, JsonOptions>),
 }
 
 /// Runs a command, prints any error, and returns the exit code.
 ///
 /// `before` holds the options that precede the command name.
 pub(crate) async fn run(before: ClientOptions, command: ClientCommand) -> ExitCode {
-    match try_run(before, command).await {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => failure.report(),
-    }
+    try_run(before, command).await.map_or_else(|failure| failure.report(), |()| ExitCode::SUCCESS)
 }
 
 async fn try_run(before: ClientOptions, command: ClientCommand) -> Result<(), Failure> {
@@ -129,10 +116,10 @@ async fn try_run(before: ClientOptions, command: ClientCommand) -> Result<(), Fa
         ClientCommand::Member(it) => it.command.run(&connect(it.options)?).await,
         ClientCommand::MoveLeader(it) => it.command.run(&connect(it.options)?).await,
         ClientCommand::Mirror(mirror) => mirror.run(&connect(mirror.options())?).await,
-        ClientCommand::User(user) => user.command.run(&connect(user.options.client())?).await,
-        ClientCommand::Role(role) => role.command.run(&connect(role.options.client())?).await,
+        ClientCommand::User(it) => it.command.run(&connect(it.options.client())?).await,
+        ClientCommand::Role(it) => it.command.run(&connect(it.options.client())?).await,
         // These commands may work offline. They then need no password and no certificate.
-        ClientCommand::Auth(auth) => auth.run(before).await,
+        ClientCommand::Auth(it) => it.command.run(it.options.client().or(before)).await,
         ClientCommand::Snapshot(snapshot) => snapshot.run(before).await,
         ClientCommand::Certs(certs) => certs.run(before),
         ClientCommand::Probe(probe) => probe.run().await,
@@ -190,7 +177,7 @@ mod tests {
         ] {
             let Arguments { before, command } = parse(line).expect(line);
             let (ClientCommand::Get(WithOptions { options, .. })
-            | ClientCommand::Member(WithOptions { options, .. })) = command
+            | ClientCommand::Member(WithSubcommand { options, .. })) = command
             else {
                 panic!("{line} is another command");
             };

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, Subcommand};
 use quorate::duration;
 use quorate_client::{Client, Options};
 
@@ -58,9 +58,20 @@ pub(crate) struct WithOptions<T: Args> {
     pub(super) options: ClientOptions,
 }
 
+/// A subcommand, and the options that may precede or follow its name.
+#[derive(Args, Debug)]
+#[command(mut_args = |option| option.global(true))]
+pub(crate) struct WithSubcommand<T: Subcommand, O: Args = ClientOptions> {
+    #[command(subcommand)]
+    pub(super) command: T,
+
+    #[command(flatten)]
+    pub(super) options: O,
+}
+
 /// The flag `--json` of `user`, `role` and `auth`, followed by the client options.
 #[derive(Args, Debug)]
-pub(super) struct JsonOptions {
+pub(crate) struct JsonOptions {
     /// Print JSON, like --write-out json
     #[arg(long)]
     json: bool,

@@ -37,14 +37,8 @@ Examples:
   quorate topic len jobs            prints the number of messages";
 
 /// Create, list and delete topics (message queues)
-#[derive(Args, Debug)]
-pub(crate) struct Topic {
-    #[command(subcommand)]
-    command: TopicCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum TopicCommand {
+pub(crate) enum Topic {
     /// Create a topic
     #[command(after_help = CREATE_EXAMPLES)]
     Create(Named),
@@ -61,7 +55,7 @@ enum TopicCommand {
 
 /// The arguments of a subcommand that operates on one topic.
 #[derive(Args, Debug)]
-struct Named {
+pub(crate) struct Named {
     /// The topic
     #[arg(value_name = "TOPIC")]
     topic: String,
@@ -74,16 +68,16 @@ impl Topic {
             let outcome = Outcome::new(None, [number.to_string()]).field(name, number);
             session.print(&outcome.with_table(Table::single(heading, number)))
         };
-        match self.command {
-            TopicCommand::Create(Named { topic }) => {
+        match self {
+            Self::Create(Named { topic }) => {
                 let created = client.create_topic(topic).await?;
                 session.print(&Outcome::new(None, ["OK".into()]).field("created", created))
             }
-            TopicCommand::List => session.print(&Topics(client.topics().await?)),
-            TopicCommand::Delete(Named { topic }) => {
+            Self::List => session.print(&Topics(client.topics().await?)),
+            Self::Delete(Named { topic }) => {
                 number("deleted", "DELETED", client.delete_topic(topic).await?)
             }
-            TopicCommand::Len(Named { topic }) => {
+            Self::Len(Named { topic }) => {
                 number("length", "MESSAGES", client.topic_length(topic).await?)
             }
         }

@@ -1,6 +1,6 @@
 //! `member`: lists the members and changes the membership.
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use quorate_client::MemberListOptions;
 use quorate_client::message::{Member as ApiMember, MemberListResponse, ResponseHeader};
 use serde::Serialize;
@@ -54,14 +54,8 @@ Examples:
 The other members switch to the new URLs immediately. Restart the member at the new address.";
 
 /// List, add and remove members
-#[derive(Args, Debug)]
-pub(crate) struct Member {
-    #[command(subcommand)]
-    command: MemberCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum MemberCommand {
+pub(crate) enum Member {
     /// List the members
     #[command(after_help = EXAMPLES)]
     List,
@@ -111,11 +105,10 @@ impl Member {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         let (client, style) = (&session.client, session.printer.style);
         let changed = |id, change, header| Outcome::new(header, [describe(id, change, header)]);
-        let (outcome, members) = match self.command {
-            MemberCommand::List => {
-                return session.print(&client.member_list(MemberListOptions::new()).await?);
-            }
-            MemberCommand::Add { name, peer_urls, learner } => {
+        let list = || client.member_list(MemberListOptions::new());
+        let (outcome, members) = match self {
+            Self::List => return session.print(&list().await?),
+            Self::Add { name, peer_urls, learner } => {
                 let done = client.member_add(&peer_urls, learner).await?;
                 let member = done.member.unwrap_or_default();
                 let settings = start_with(&name, &member, &done.members);
@@ -123,18 +116,18 @@ impl Member {
                 let outcome = Outcome::new(done.header, lines);
                 (outcome.field("member", json(&member, style)), done.members)
             }
-            MemberCommand::Remove { target } => {
-                let id = id_of(session, &target).await?;
+            Self::Remove { target } => {
+                let id = find(&list().await?.members, &target)?;
                 let done = client.member_remove(id).await?;
                 (changed(id, "removed from", done.header), done.members)
             }
-            MemberCommand::Promote { target } => {
-                let id = id_of(session, &target).await?;
+            Self::Promote { target } => {
+                let id = find(&list().await?.members, &target)?;
                 let done = client.member_promote(id).await?;
                 (changed(id, "promoted in", done.header), done.members)
             }
-            MemberCommand::Update { target, peer_urls } => {
-                let id = id_of(session, &target).await?;
+            Self::Update { target, peer_urls } => {
+                let id = find(&list().await?.members, &target)?;
                 let done = client.member_update(id, &peer_urls).await?;
                 (changed(id, "updated in", done.header), done.members)
             }
@@ -146,12 +139,6 @@ impl Member {
 /// Describes a membership change. `change` is a verb phrase, such as "added to".
 fn describe(id: u64, change: &str, header: Option<ResponseHeader>) -> String {
     format!("Member {id:x} {change} cluster {:x}", header.unwrap_or_default().cluster_id)
-}
-
-/// Returns the id of the member with this name, peer URL or id.
-async fn id_of(session: &Session, target: &str) -> Result<u64, Failure> {
-    let members = session.client.member_list(MemberListOptions::new()).await?.members;
-    find(&members, target)
 }
 
 /// Returns the environment variables with which to start a new member.

@@ -77,12 +77,8 @@ pub(super) fn find(members: &[Member], target: &str) -> Result<u64, Failure> {
     let url = target.trim_end_matches('/');
     let by_name = members.iter().find(|member| !target.is_empty() && member.name == target);
     let by_url = || members.iter().find(|member| member.peer_ur_ls.iter().any(|own| own == url));
-    if let Some(member) = by_name.or_else(by_url) {
-        return Ok(member.id);
-    }
-    let id = u64::from_str_radix(target, 16).ok();
-    let known = id.filter(|id| members.iter().any(|member| member.id == *id));
-    known.ok_or_else(|| {
+    let by_id = || members.iter().find(|member| u64::from_str_radix(target, 16) == Ok(member.id));
+    by_name.or_else(by_url).or_else(by_id).map(|member| member.id).ok_or_else(|| {
         let shown = |member: &Member| match member.name.as_str() {
             "" => format!("{:x} at {} (not started)", member.id, member.peer_ur_ls.join(",")),
             name => format!("{name} ({:x})", member.id),

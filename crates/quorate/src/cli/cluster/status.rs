@@ -71,7 +71,7 @@ impl Status {
         let (rows, failures) = fetch_statuses(session, endpoints).await;
         let all = rows.len() + failures.len();
         if !rows.is_empty() {
-            let rows = Rows { rows };
+            let rows = Rows(rows);
             session.print(&rows)?;
             rows.print_warnings();
             rows.check_one_cluster()?;
@@ -125,8 +125,7 @@ async fn members(session: &Session) -> Result<Vec<Endpoint>, Failure> {
 /// Returns the client addresses of these members.
 pub(super) fn endpoints_of(members: &[Member]) -> Result<Vec<Endpoint>, Failure> {
     let urls = members.iter().flat_map(|member| &member.client_ur_ls);
-    let parsed = urls.map(|url| url.parse().map_err(Error::from)).collect::<Result<_, _>>()?;
-    Ok(parsed)
+    urls.map(|url| url.parse().map_err(|error| Error::Endpoint(error).into())).collect()
 }
 
 /// Requests the status of all endpoints concurrently. Returns the answers and the errors, both in
@@ -147,15 +146,13 @@ pub(in crate::cli) async fn fetch_statuses(
 }
 
 /// The endpoints that responded.
-struct Rows {
-    rows: Vec<State>,
-}
+struct Rows(Vec<State>);
 
 impl Rows {
     /// Fails if two endpoints cannot belong to one cluster.
     fn check_one_cluster(&self) -> Result<(), Failure> {
-        for (position, first) in self.rows.iter().enumerate() {
-            for second in &self.rows[position + 1..] {
+        for (position, first) in self.0.iter().enumerate() {
+            for second in &self.0[position + 1..] {
                 if let Some(reason) = first.conflict(second) {
                     let [first, second] = [first, second].map(|row| row.endpoint.as_given());
                     return Err(Failure::new(format!(
@@ -170,12 +167,12 @@ impl Rows {
 
     /// Prints the members' warnings to stderr, so that scripts still find their fields in stdout.
     fn print_warnings(&self) {
-        for State { endpoint, status } in &self.rows {
+        for State { endpoint, status } in &self.0 {
             for warning in &status.quorate_warnings {
                 note(&format!("Warning: {}: {warning}", endpoint.as_given()));
             }
         }
-        let mut errors = self.rows.iter().flat_map(|row| &row.status.errors);
+        let mut errors = self.0.iter().flat_map(|row| &row.status.errors);
         if errors.any(|error| member_without_space(error).is_some()) {
             note(&format!("Warning: alarm NOSPACE rejects writes; {NO_SPACE_HINT}"));
         }
@@ -232,11 +229,12 @@ impl State {
         let status = &self.status;
         // An etcd server reports only its commit index.
         let last_index = status.quorate_last_index.max(status.raft_index);
+        let bytes = status.db_size.unsigned_abs();
         [
             self.endpoint.as_given().to_owned(),
             format!("{:x}", self.id()),
             status.version.clone(),
-            if status.quorate_is_stale { "-".to_owned() } else { size(status.db_size) },
+            if status.quorate_is_stale { "-".to_owned() } else { size(bytes) },
             self.is_leader().to_string(),
             status.is_learner.to_string(),
             status.raft_term.to_string(),
@@ -286,11 +284,11 @@ impl Report for Rows {
     const IS_TABLE_ON_TERMINAL: bool = true;
 
     fn simple(&self, _: Style, out: &mut Vec<u8>) {
-        self.rows.iter().for_each(|row| text(out, row.cells().join(", ")));
+        self.0.iter().for_each(|row| text(out, row.cells().join(", ")));
     }
 
     fn json(&self, style: Style) -> impl Serialize {
-        Vec::from_iter(self.rows.iter().map(|row| row.json(style)))
+        Vec::from_iter(self.0.iter().map(|row| row.json(style)))
     }
 
     fn table(&self, _: Style) -> Option<Table> {
@@ -308,28 +306,21 @@ impl Report for Rows {
             "APPLIED INDEX",
             "ERRORS",
         ];
-        Some(Table::new(heading, self.rows.iter().map(State::table_cells)))
+        Some(Table::new(heading, self.0.iter().map(State::table_cells)))
     }
 }
 
 /// Formats a size in powers of 1000, as etcdctl does: `25 kB`, `2.1 MB`.
-pub(in crate::cli) fn size(bytes: i64) -> String {
-    const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
-    let bytes = bytes.unsigned_abs();
-    let mut scale: u64 = 1;
-    let mut unit = 0;
-    while bytes / scale >= 1000 && unit + 1 < UNITS.len() {
-        scale *= 1000;
-        unit += 1;
-    }
-    // Round to tenths. The whole part is computed separately to avoid an overflow.
-    let whole = bytes / scale;
-    let tenths = (bytes % scale * 10 + scale / 2) / scale;
-    let (whole, tenths) = if tenths == 10 { (whole + 1, 0) } else { (whole, tenths) };
-    match (unit, whole) {
-        (0, _) => format!("{bytes} B"),
-        (_, 0..10) => format!("{whole}.{tenths} {}", UNITS[unit]),
-        (_, _) => format!("{} {}", (bytes + scale / 2) / scale, UNITS[unit]),
+pub(in crate::cli) fn size(bytes: u64) -> String {
+    const UNITS: [&str; 6] = ["kB", "MB", "GB", "TB", "PB", "EB"];
+    let scales = (1..).zip(UNITS).map(|(power, unit)| (1000_u64.pow(power), unit));
+    let Some((scale, unit)) = scales.take_while(|(scale, _)| *scale <= bytes).last() else {
+        return format!("{bytes} B");
+    };
+    let rounded = |step: u64| bytes.saturating_add(step / 2) / step;
+    match rounded(scale / 10) {
+        tenths @ ..100 => format!("{}.{} {unit}", tenths / 10, tenths % 10),
+        _ => format!("{} {unit}", rounded(scale)),
     }
 }
 
@@ -350,7 +341,7 @@ mod tests {
             ..StatusResponse::default()
         };
         let rows = vec![State { endpoint: "h:1".parse().unwrap(), status }];
-        let report = Rows { rows };
+        let report = Rows(rows);
         let shown = |format, is_terminal| {
             let printer = Printer { format, style: Style::Plain };
             String::from_utf8(printer.render(&report, is_terminal)).unwrap()
@@ -386,6 +377,6 @@ mod tests {
         assert_eq!(size(45_056), "45 kB");
         assert_eq!(size(2_097_152), "2.1 MB");
         assert_eq!(size(9_960_000), "10 MB");
-        assert_eq!(size(i64::MAX), "9.2 EB");
+        assert_eq!(size(1 << 63), "9.2 EB");
     }
 }

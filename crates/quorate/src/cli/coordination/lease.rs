@@ -22,27 +22,18 @@ Ids are hexadecimal. In JSON they are numbers, unless --hex is set.
 keep-alive exits with status 1 once the lease has ended or may have expired.";
 
 /// Grant, renew and revoke leases, which make keys expire
-#[derive(Args, Debug)]
-#[command(after_help = EXAMPLES)]
-pub(crate) struct Lease {
-    #[command(subcommand)]
-    command: LeaseCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum LeaseCommand {
+#[command(after_help = EXAMPLES, mut_subcommands = |it| it.after_help(EXAMPLES))]
+pub(crate) enum Lease {
     /// Create a lease
-    #[command(after_help = EXAMPLES)]
     Grant {
         /// The time to live, in seconds or with a unit, such as 60 or 5m
         #[arg(value_parser = parse_ttl)]
         ttl: i64,
     },
     /// End a lease and delete its keys
-    #[command(after_help = EXAMPLES)]
     Revoke(Target),
     /// Renew a lease until the command is interrupted
-    #[command(after_help = EXAMPLES)]
     KeepAlive {
         /// Renew the lease once and exit
         #[arg(long)]
@@ -51,7 +42,7 @@ enum LeaseCommand {
         target: Target,
     },
     /// Print the remaining time of a lease
-    #[command(after_help = EXAMPLES, visible_alias = "timetolive")]
+    #[command(visible_alias = "timetolive")]
     Ttl {
         /// Also print the attached keys
         #[arg(long)]
@@ -60,12 +51,11 @@ enum LeaseCommand {
         target: Target,
     },
     /// List all leases
-    #[command(after_help = EXAMPLES)]
     List,
 }
 
 #[derive(Args, Debug)]
-struct Target {
+pub(crate) struct Target {
     /// The id of the lease, in hexadecimal
     #[arg(value_parser = parse_id)]
     id: i64,
@@ -79,16 +69,16 @@ impl Lease {
             Outcome::new(None, [format!("lease {} {change}", format_id(id))])
                 .field("ID", json::id(id.cast_unsigned(), style))
         };
-        session.print(&match self.command {
-            LeaseCommand::Grant { ttl } => {
+        session.print(&match self {
+            Self::Grant { ttl } => {
                 let LeaseGrantResponse { id, ttl, .. } = client.lease_grant(ttl).await?;
                 changed(id, &format!("granted with TTL({ttl}s)")).field("TTL", ttl)
             }
-            LeaseCommand::Revoke(Target { id }) => {
+            Self::Revoke(Target { id }) => {
                 client.lease_revoke(id).await?;
                 changed(id, "revoked")
             }
-            LeaseCommand::KeepAlive { once, target: Target { id } } => {
+            Self::KeepAlive { once, target: Target { id } } => {
                 let lease = client.keep_alive(id).await?;
                 let ttl = lease.ttl().as_secs();
                 let renewed = changed(id, &format!("keepalived with TTL({ttl})")).field("TTL", ttl);
@@ -100,10 +90,10 @@ impl Lease {
                     lease.renewed().await.map_err(quorate_client::Error::Lost)?;
                 }
             }
-            LeaseCommand::Ttl { keys, target } => {
+            Self::Ttl { keys, target } => {
                 found(&client.lease_time_to_live(target.id, keys).await?, keys, style)
             }
-            LeaseCommand::List => {
+            Self::List => {
                 let leases = client.lease_list().await?.leases;
                 let mut lines = vec![format!("found {} leases", leases.len())];
                 lines.extend(leases.iter().map(|lease| format_id(lease.id)));

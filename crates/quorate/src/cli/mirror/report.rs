@@ -5,13 +5,6 @@ use serde::Serialize;
 use super::Revisions;
 use crate::cli::output::{Report, Style, text};
 
-/// Corresponding revisions of both sides.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub(super) struct Position {
-    pub(super) source_revision: i64,
-    pub(super) target_revision: i64,
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "state", rename_all = "snake_case")]
 pub(super) enum State {
@@ -29,14 +22,15 @@ pub(super) enum State {
 pub(super) struct Progress {
     #[serde(flatten)]
     pub(super) state: State,
-    #[serde(flatten)]
-    pub(super) position: Position,
+    pub(super) source_revision: i64,
+    /// The target's revision that corresponds to `source_revision`.
+    pub(super) target_revision: i64,
     pub(super) revisions: Revisions,
 }
 
 impl Report for Progress {
     fn simple(&self, _: Style, out: &mut Vec<u8>) {
-        let Position { source_revision: source, target_revision: target } = self.position;
+        let (source, target) = (self.source_revision, self.target_revision);
         let revisions = match self.revisions {
             Revisions::Identical => "revisions and versions are identical on both sides",
             Revisions::Different => {

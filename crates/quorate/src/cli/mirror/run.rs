@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::compare::{Comparison, Pages, Scope};
 use super::leases::Leases;
-use super::report::{Position, Progress, State};
+use super::report::{Progress, State};
 use super::side::Side;
 use super::write::{Change, OPERATIONS_MAX};
 use super::writer::{WINDOW_MAX, Writer};
@@ -299,9 +299,8 @@ impl<'a> Job<'a> {
     }
 
     fn progress(&self, state: State) -> Progress {
-        let position =
-            Position { source_revision: self.applied, target_revision: self.writer.revision };
-        Progress { state, position, revisions: self.scope().revisions }
+        let (source_revision, target_revision) = (self.applied, self.writer.revision);
+        Progress { state, source_revision, target_revision, revisions: self.scope().revisions }
     }
 
     /// Prints a line, unless it repeats the last line or updates it too soon.

@@ -213,20 +213,13 @@ impl Table {
         let rule: String =
             widths.iter().map(|width| format!("+{}", "-".repeat(width + 2))).collect();
         let rule = rule + "+\n";
-        let mut text = rule.clone();
-        for (position, cells) in lines().enumerate() {
-            for (cell, width) in cells.iter().zip(&widths) {
-                text.push_str(&format!("| {cell:<width$} "));
-            }
-            text.push_str("|\n");
-            if position == 0 {
-                text.push_str(&rule);
-            }
-        }
-        if !self.rows.is_empty() {
-            text.push_str(&rule);
-        }
-        text
+        let line = |cells: &Vec<String>| {
+            let cells = cells.iter().zip(&widths).map(|(cell, width)| format!("| {cell:<width$} "));
+            cells.collect::<String>() + "|\n"
+        };
+        let rows: String = self.rows.iter().map(line).collect();
+        let end = if rows.is_empty() { "" } else { &rule };
+        format!("{rule}{}{rule}{rows}{end}", line(&self.heading))
     }
 }
 

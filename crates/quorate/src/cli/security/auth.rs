@@ -1,12 +1,15 @@
 //! `auth`: enables and disables access control.
 
-use clap::{Args, Subcommand};
+use std::path::PathBuf;
+
+use clap::Subcommand;
 use quorate_client::message::AuthEnableResponse;
 use quorate_client::{Client, Error};
 
 use super::EXIT_CODES;
+use super::user::PasswordInput;
 use crate::cli::failure::Failure;
-use crate::cli::options::{ClientOptions, JsonOptions};
+use crate::cli::options::ClientOptions;
 use crate::cli::output::Outcome;
 
 const EXAMPLES: &str = "\
@@ -16,18 +19,9 @@ Examples:
   quorate auth disable --user root
   quorate auth reset-root --data-dir /var/lib/quorate";
 
-#[derive(Args, Debug)]
-#[command(after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
-pub(crate) struct Auth {
-    #[command(subcommand)]
-    command: Command,
-
-    #[command(flatten)]
-    options: JsonOptions,
-}
-
 #[derive(Debug, Subcommand)]
-enum Command {
+#[command(after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
+pub(crate) enum Auth {
     /// Require a user for all requests; the user root must exist, and receives the role root
     Enable,
     /// Allow all requests without a user; users and roles are kept
@@ -35,23 +29,35 @@ enum Command {
     /// Show whether access control is enabled
     Status,
     /// Set a lost root password through the data directory of a stopped member
-    ResetRoot(super::reset::ResetRoot),
+    ResetRoot {
+        /// Data directory of one stopped member; the others may keep running
+        #[arg(long, value_name = "DIR")]
+        data_dir: PathBuf,
+
+        #[command(flatten)]
+        input: PasswordInput,
+    },
 }
 
 impl Auth {
-    pub(in crate::cli) async fn run(self, before: ClientOptions) -> Result<(), Failure> {
-        let options = self.options.client().or(before);
-        options.printer().print(&match self.command {
-            Command::Enable => {
+    pub(in crate::cli) async fn run(self, options: ClientOptions) -> Result<(), Failure> {
+        options.printer().print(&match self {
+            Self::Enable => {
                 let header = enable(&options.connect()?.client).await?.header;
                 Outcome::new(header, ["Authentication Enabled".into()])
             }
-            Command::Disable => {
+            Self::Disable => {
                 let header = options.connect()?.client.auth_disable().await?.header;
                 Outcome::new(header, ["Authentication Disabled".into()])
             }
-            Command::ResetRoot(reset) => reset.run()?,
-            Command::Status => {
+            Self::ResetRoot { data_dir, input } => {
+                quorate_server::reset_root(&data_dir, &input.read("root")?)
+                    .map_err(Failure::new)?;
+                let text =
+                    "Reset prepared; start the member to set root's password in the whole cluster";
+                Outcome::new(None, [text.into()])
+            }
+            Self::Status => {
                 let status = options.connect()?.client.auth_status().await?;
                 let lines = [
                     format!("Authentication Status: {}", status.enabled),

@@ -3,7 +3,6 @@
 pub(super) mod auth;
 pub(super) mod certs;
 pub(super) mod credentials;
-mod reset;
 pub(super) mod role;
 pub(super) mod user;
 

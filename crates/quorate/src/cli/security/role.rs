@@ -10,7 +10,6 @@ use quorate_client::{Keys, PermissionType, prefix_end};
 use super::EXIT_CODES;
 use crate::cli::Session;
 use crate::cli::failure::Failure;
-use crate::cli::options::JsonOptions;
 use crate::cli::output::json::{Object, base64};
 use crate::cli::output::{Outcome, Style, cell};
 
@@ -26,18 +25,9 @@ Examples:
 
 A lock or an election needs readwrite on the prefix NAME/.";
 
-#[derive(Args, Debug)]
-#[command(after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
-pub(crate) struct Role {
-    #[command(subcommand)]
-    pub(in crate::cli) command: Command,
-
-    #[command(flatten)]
-    pub(in crate::cli) options: JsonOptions,
-}
-
 #[derive(Debug, Subcommand)]
-pub(in crate::cli) enum Command {
+#[command(after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
+pub(crate) enum Role {
     /// Add a role without permissions
     Add { role: String },
     /// Delete a role, and revoke it from all users
@@ -67,14 +57,14 @@ pub(in crate::cli) enum Command {
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-pub(in crate::cli) enum Access {
+pub(crate) enum Access {
     Read,
     Write,
     Readwrite,
 }
 
 #[derive(Args, Debug)]
-pub(in crate::cli) struct Selection {
+pub(crate) struct Selection {
     /// The key, or the start of the range
     #[arg(required_unless_present = "topic")]
     key: Option<OsString>,
@@ -111,7 +101,7 @@ impl Selection {
     }
 }
 
-impl Command {
+impl Role {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         let (client, style) = (&session.client, session.printer.style);
         session.print(&match self {

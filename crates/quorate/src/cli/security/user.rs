@@ -10,7 +10,6 @@ use super::credentials::{Secret, parse_boolean, prompt};
 use super::role;
 use crate::cli::Session;
 use crate::cli::failure::Failure;
-use crate::cli::options::JsonOptions;
 use crate::cli::output::Outcome;
 use crate::cli::output::json::Object;
 
@@ -24,18 +23,9 @@ Examples:
 
 While access control is enabled, changes need the role root: add --user root or --certs DIR/root.";
 
-#[derive(Args, Debug)]
-#[command(after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
-pub(crate) struct User {
-    #[command(subcommand)]
-    pub(in crate::cli) command: Command,
-
-    #[command(flatten)]
-    pub(in crate::cli) options: JsonOptions,
-}
-
 #[derive(Debug, Subcommand)]
-pub(in crate::cli) enum Command {
+#[command(after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
+pub(crate) enum User {
     /// Add a user
     Add(Add),
     /// Delete a user
@@ -63,7 +53,7 @@ pub(in crate::cli) enum Command {
     RevokeRole { user: String, role: String },
 }
 
-impl Command {
+impl User {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         let client = &session.client;
         session.print(&match self {
@@ -114,7 +104,7 @@ async fn get(session: &Session, name: &str, has_detail: bool) -> Result<Outcome,
 }
 
 #[derive(Args, Debug)]
-pub(in crate::cli) struct Add {
+pub(crate) struct Add {
     #[arg(value_name = "NAME[:PASSWORD]")]
     name: Secret,
 
@@ -148,7 +138,7 @@ impl Add {
 }
 
 #[derive(Args, Debug)]
-pub(in crate::cli) struct PasswordInput {
+pub(crate) struct PasswordInput {
     /// If false, read the new password from the first line of standard input [default: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", value_parser = parse_boolean)]

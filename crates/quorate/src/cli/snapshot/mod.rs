@@ -13,24 +13,19 @@ use super::failure::Failure;
 use super::options::{ClientOptions, WithOptions};
 
 /// Back up and restore the cluster
-#[derive(Args, Debug)]
-pub(crate) struct Snapshot {
-    #[command(subcommand)]
-    command: Command,
-}
-
 #[derive(Debug, Subcommand)]
-enum Command {
+pub(crate) enum Snapshot {
     /// Save all keys, history, leases, topics and users to a file
     Save(WithOptions<save::Save>),
     /// Verify a backup file and summarize its contents
-    Status(WithOptions<status::Status>),
+    #[command(after_help = status::EXAMPLES)]
+    Status(WithOptions<BackupFile>),
     /// Restore a backup into a data directory for a new cluster
     Restore(Box<WithOptions<restore::Restore>>),
 }
 
 #[derive(Args, Debug)]
-struct BackupFile {
+pub(crate) struct BackupFile {
     /// A file written by `snapshot save` of quorate or etcdctl
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -51,10 +46,10 @@ impl BackupFile {
 
 impl Snapshot {
     pub(super) async fn run(self, before: ClientOptions) -> Result<(), Failure> {
-        match self.command {
-            Command::Save(it) => it.command.run(&it.options.or(before).connect()?).await,
-            Command::Status(it) => it.options.or(before).printer().print(&it.command.run()?),
-            Command::Restore(it) => it.options.or(before).printer().print(&it.command.run()?),
+        match self {
+            Self::Save(it) => it.command.run(&it.options.or(before).connect()?).await,
+            Self::Status(it) => it.options.or(before).printer().print(&status::run(&it.command)?),
+            Self::Restore(it) => it.options.or(before).printer().print(&it.command.run()?),
         }
     }
 }

@@ -34,7 +34,7 @@ If the members will use TLS, --initial-cluster must already have their https URL
 /// Restore a backup into a data directory for a new cluster
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
-pub(super) struct Restore {
+pub(crate) struct Restore {
     #[command(flatten)]
     file: BackupFile,
 

@@ -33,7 +33,7 @@ file is not encrypted, and only its owner can read it.";
 /// Save all keys, history, leases and topics to a file
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
-pub(super) struct Save {
+pub(crate) struct Save {
     /// The file to write
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -173,7 +173,7 @@ async fn download(
     let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
     File::open(folder.unwrap_or(Path::new("."))).and_then(|it| it.sync_all()).map_err(failed)?;
     let (file, endpoint) = (file.display().to_string(), snapshot.endpoint().as_given());
-    let size = size(i64::try_from(bytes).unwrap_or(i64::MAX));
+    let size = size(bytes);
     let text = format!("Snapshot saved at {file}\n{size}, revision {revision}, from {endpoint}");
     Ok(Outcome::new(None, [text])
         .field("file", file)

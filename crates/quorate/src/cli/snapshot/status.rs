@@ -1,6 +1,5 @@
 //! `snapshot status`: verifies and summarizes a backup without contacting a member.
 
-use clap::Args;
 use quorate_server::backup::hash_kv;
 
 use super::BackupFile;
@@ -8,7 +7,7 @@ use crate::cli::cluster::status::size;
 use crate::cli::failure::Failure;
 use crate::cli::output::{Outcome, Table};
 
-const EXAMPLES: &str = "\
+pub(super) const EXAMPLES: &str = "\
 Examples:
   quorate snapshot status backup.snap
   quorate snapshot status backup.snap -w table
@@ -20,51 +19,41 @@ that etcd wrote has no cluster id.
 
 Exit status: 0 if the file is valid, 1 if it is not.";
 
-/// Verify a backup file and summarize its contents
-#[derive(Args, Debug)]
-#[command(after_help = EXAMPLES)]
-pub(super) struct Status {
-    #[command(flatten)]
-    file: BackupFile,
-}
-
-impl Status {
-    pub(super) fn run(self) -> Result<Outcome, Failure> {
-        let backup = self.file.load()?;
-        let view = backup.store.reader().view();
-        let hash = hash_kv(&view, 0).map_err(Failure::new)?;
-        let status = view.status();
-        let topics = backup.topics.status();
-        let source = backup.source.as_ref();
-        let mut members: Vec<String> = source
-            .iter()
-            .flat_map(|source| &source.members)
-            .map(|member| format!("{}={}", member.name, member.peer_ur_ls.join(",")))
-            .collect();
-        members.sort();
-        let cluster = source.map(|source| format!("{:x}", source.cluster));
-        let cells = [
-            format!("{hash:x}"),
-            status.revision.to_string(),
-            status.keys.to_string(),
-            size(i64::try_from(backup.bytes).unwrap_or(i64::MAX)),
-            cluster.clone().unwrap_or_else(|| "-".into()),
-        ];
-        let heading = ["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "CLUSTER"];
-        // The first five fields are those of etcdctl.
-        Ok(Outcome::new(None, [cells.join(", ")])
-            .with_table(Table::new(heading, [cells]))
-            .field("hash", hash)
-            .field("revision", status.revision)
-            .field("totalKey", status.keys)
-            .field("totalSize", backup.bytes)
-            .field("version", &backup.written_by)
-            .field("compacted", status.compacted)
-            .field("topics", topics.topics)
-            .field("messages", topics.messages)
-            .field("cluster", cluster)
-            .field("member", source.map(|source| format!("{:x}", source.member)))
-            .field("members", members)
-            .field("warnings", &backup.warnings))
-    }
+pub(super) fn run(file: &BackupFile) -> Result<Outcome, Failure> {
+    let backup = file.load()?;
+    let view = backup.store.reader().view();
+    let hash = hash_kv(&view, 0).map_err(Failure::new)?;
+    let status = view.status();
+    let topics = backup.topics.status();
+    let source = backup.source.as_ref();
+    let mut members: Vec<String> = source
+        .iter()
+        .flat_map(|source| &source.members)
+        .map(|member| format!("{}={}", member.name, member.peer_ur_ls.join(",")))
+        .collect();
+    members.sort();
+    let cluster = source.map(|source| format!("{:x}", source.cluster));
+    let cells = [
+        format!("{hash:x}"),
+        status.revision.to_string(),
+        status.keys.to_string(),
+        size(backup.bytes),
+        cluster.clone().unwrap_or_else(|| "-".into()),
+    ];
+    let heading = ["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "CLUSTER"];
+    // The first five fields are those of etcdctl.
+    Ok(Outcome::new(None, [cells.join(", ")])
+        .with_table(Table::new(heading, [cells]))
+        .field("hash", hash)
+        .field("revision", status.revision)
+        .field("totalKey", status.keys)
+        .field("totalSize", backup.bytes)
+        .field("version", &backup.written_by)
+        .field("compacted", status.compacted)
+        .field("topics", topics.topics)
+        .field("messages", topics.messages)
+        .field("cluster", cluster)
+        .field("member", source.map(|source| format!("{:x}", source.member)))
+        .field("members", members)
+        .field("warnings", &backup.warnings))
 }

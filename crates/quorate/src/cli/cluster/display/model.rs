@@ -32,7 +32,7 @@ pub(super) struct Model {
     last: BTreeMap<String, LastStatus>,
     /// Recent commit indexes, each with the time of its sample.
     commits: VecDeque<(Duration, u64)>,
-    /// Committed entries per second, or `None` if unknown.
+    /// Committed entries per second, newest first. `None` stands for an unknown rate.
     rates: VecDeque<Option<u64>>,
     /// The events, newest first.
     events: VecDeque<(Duration, String)>,
@@ -164,10 +164,8 @@ impl Model {
     }
 
     fn push_rate(&mut self, rate: Option<u64>) {
-        self.rates.push_back(rate);
-        while self.rates.len() > RATES_MAX {
-            self.rates.pop_front();
-        }
+        self.rates.push_front(rate);
+        self.rates.truncate(RATES_MAX);
     }
 }
 
@@ -189,9 +187,14 @@ impl Model {
         Some((known, self.failure.is_none() && known.at == self.seen_at))
     }
 
+    /// Returns the role of a member, if it responded to the latest poll.
+    pub(super) fn role(&self, id: &str) -> Option<Role> {
+        self.known(id).filter(|(_, is_new)| *is_new).map(|(known, _)| known.status.role)
+    }
+
     /// Returns the rates in entries per second, oldest first.
     pub(super) fn rates(&self) -> impl DoubleEndedIterator<Item = Option<u64>> {
-        self.rates.iter().copied()
+        self.rates.iter().rev().copied()
     }
 
     /// Returns the events, newest first.
@@ -240,10 +243,8 @@ impl Model {
         };
         let Some((leader, status)) = cluster.leader() else {
             let voters = cluster.members.iter().filter(|member| !member.is_learner);
-            let (count, answering) = voters.fold((0, 0), |(count, answering), member| {
-                (count + 1, answering + usize::from(member.status.is_some()))
-            });
-            let what = match answering * 2 > count {
+            let answering = voters.clone().filter_map(Member::status).count();
+            let what = match answering * 2 > voters.count() {
                 true => "An election is in progress.",
                 false => "Start a majority of the voters.",
             };
@@ -277,16 +278,6 @@ impl Model {
 pub(super) enum Direction {
     Up,
     Down,
-}
-
-/// Returns the label of a role. `None` stands for a member that does not respond.
-pub(super) fn role_label(role: Option<Role>) -> &'static str {
-    match role {
-        Some(Role::Leader) => "Leader",
-        Some(Role::Follower) => "Follower",
-        Some(Role::Candidate) => "Candidate",
-        None => "Down",
-    }
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 //! ratatui's hook handles.
 
 use std::io::{self, IsTerminal};
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -28,10 +29,8 @@ type Sample = Result<(String, Cluster), String>;
 /// An input of the event loop.
 enum Input {
     Sample(Sample),
-    /// A key press or a resize.
-    Terminal(Event),
-    /// Reading from the terminal failed.
-    Closed(io::Error),
+    /// A key press, a resize, or the failure to read from the terminal.
+    Terminal(io::Result<Event>),
 }
 
 /// Shows the display until the user quits or a signal arrives.
@@ -53,9 +52,7 @@ pub(in crate::cli) async fn run(client: Client, interval: Duration) -> Result<()
         outcome = show(&mut terminal, inputs, begun) => outcome.map_err(fail),
         outcome = send_samples(client, interval, sender) => outcome.map_err(Failure::from),
         // Catch signals, so that the terminal is restored.
-        signal = supervisor::shutdown_signal() => {
-            signal.map(drop).map_err(fail)
-        }
+        signal = supervisor::shutdown_signal() => signal.map(drop).map_err(fail),
     };
     ratatui::restore();
     outcome
@@ -72,30 +69,24 @@ async fn show(
         match inputs.recv().await {
             Some(Input::Sample(answer)) => model.record(begun.elapsed(), answer),
             // Only presses and repeats trigger an action. Every event causes a redraw.
-            Some(Input::Terminal(Event::Key(key))) if key.kind != KeyEventKind::Release => {
-                if on_key(&mut model, key) == Flow::Quit {
+            Some(Input::Terminal(Ok(Event::Key(key)))) if key.kind != KeyEventKind::Release => {
+                if on_key(&mut model, key).is_break() {
                     return Ok(());
                 }
             }
-            Some(Input::Terminal(_)) => {}
-            Some(Input::Closed(error)) => return Err(error),
+            Some(Input::Terminal(Ok(_))) => {}
+            Some(Input::Terminal(Err(error))) => return Err(error),
             None => return Ok(()),
         }
     }
 }
 
-/// The effect of a key on the event loop.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Flow {
-    Continue,
-    Quit,
-}
-
+/// Applies a key to the model. `Break` ends the event loop.
 #[expect(clippy::wildcard_enum_match_arm, reason = "most keys have no binding")]
-fn on_key(model: &mut Model, key: KeyEvent) -> Flow {
+fn on_key(model: &mut Model, key: KeyEvent) -> ControlFlow<()> {
     match key.code {
-        KeyCode::Char('q') | KeyCode::Esc => return Flow::Quit,
-        KeyCode::Char('c') if key.modifiers.contains(KeyModifiers::CONTROL) => return Flow::Quit,
+        KeyCode::Char('q') | KeyCode::Esc => return Break(()),
+        KeyCode::Char('c') if key.modifiers.contains(KeyModifiers::CONTROL) => return Break(()),
         KeyCode::Down | KeyCode::Right | KeyCode::Tab | KeyCode::Char('j') => {
             model.select(Direction::Down);
         }
@@ -106,19 +97,16 @@ fn on_key(model: &mut Model, key: KeyEvent) -> Flow {
         KeyCode::Char('p' | ' ') => model.is_paused = !model.is_paused,
         _ => {}
     }
-    Flow::Continue
+    Continue(())
 }
 
 /// Forwards terminal events until the receiver is dropped. The blocking read cannot be interrupted,
 /// so the thread may live until the process exits.
 fn send_keys(to: &Sender<Input>) {
     loop {
-        let input = match event::read() {
-            Ok(event) => Input::Terminal(event),
-            Err(error) => Input::Closed(error),
-        };
-        let is_over = matches!(input, Input::Closed(_));
-        if to.blocking_send(input).is_err() || is_over {
+        let event = event::read();
+        let is_over = event.is_err();
+        if to.blocking_send(Input::Terminal(event)).is_err() || is_over {
             return;
         }
     }
@@ -199,7 +187,7 @@ mod tests {
     use super::*;
     use crate::cli::cluster::display::model::tests::{HEALTHY, cluster, model};
 
-    fn press(model: &mut Model, code: KeyCode) -> Flow {
+    fn press(model: &mut Model, code: KeyCode) -> ControlFlow<()> {
         on_key(model, KeyEvent::from(code))
     }
 
@@ -213,7 +201,7 @@ mod tests {
             (KeyCode::Up, "n2"),
             (KeyCode::BackTab, "n1"),
         ] {
-            assert_eq!(press(&mut model, key), Flow::Continue);
+            assert_eq!(press(&mut model, key), Continue(()));
             assert_eq!(name(&model), expected, "{key:?}");
         }
         press(&mut model, KeyCode::Enter);
@@ -222,12 +210,12 @@ mod tests {
         press(&mut model, KeyCode::Enter);
         press(&mut model, KeyCode::Char('p'));
         assert!(!model.is_zoomed && !model.is_paused);
-        assert_eq!(press(&mut model, KeyCode::Char('c')), Flow::Continue);
+        assert_eq!(press(&mut model, KeyCode::Char('c')), Continue(()));
         for key in [KeyCode::Char('q'), KeyCode::Esc] {
-            assert_eq!(press(&mut model, key), Flow::Quit, "{key:?}");
+            assert_eq!(press(&mut model, key), Break(()), "{key:?}");
         }
         let interrupt = KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL);
-        assert_eq!(on_key(&mut model, interrupt), Flow::Quit);
+        assert_eq!(on_key(&mut model, interrupt), Break(()));
     }
 
     #[tokio::test]

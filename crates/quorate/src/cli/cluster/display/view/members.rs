@@ -7,7 +7,7 @@ use ratatui::text::{Line, Text};
 use ratatui::widgets::{Cell, Row, Table};
 
 use super::{bar, pane, quiet, role_style};
-use crate::cli::cluster::display::model::{Model, role_label};
+use crate::cli::cluster::display::model::Model;
 use crate::cli::cluster::display::sample::{Cluster, Member, Role};
 
 const WIDTHS: [Constraint; 8] = [
@@ -68,15 +68,11 @@ fn row<'a>(
 ) -> Row<'a> {
     let is_selected = model.selected().is_some_and(|selected| selected.id == member.id);
     let marker = if is_selected { "▸ " } else { "  " };
-    let known = model.known(&member.id);
-    let role = known.filter(|(_, is_new)| *is_new).map(|(known, _)| known.status.role);
-    let status = known.map(|(known, _)| &known.status);
+    let role = model.role(&member.id);
+    let status = model.known(&member.id).map(|(known, _)| &known.status);
     let number = |value: Option<u64>| right(value.map_or("–".to_owned(), |v| v.to_string()));
-    let (sign, style) = role_style(role);
-    let what = match (role, member.is_learner) {
-        (Some(Role::Follower), true) => "Learner",
-        (role, _) => role_label(role),
-    };
+    let (sign, label, style) = role_style(role);
+    let what = if member.is_learner && role == Some(Role::Follower) { "Learner" } else { label };
     let vote = status.and_then(|status| status.voted_for.as_deref());
     let timer = status.and_then(|status| status.election_timer).filter(|_| role.is_some());
     let row = Row::new([

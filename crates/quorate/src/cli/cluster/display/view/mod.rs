@@ -48,10 +48,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, model: &Model, now: Duration) {
 fn body(frame: &mut Frame<'_>, area: Rect, model: &Model, now: Duration) {
     let Some((cluster, _)) = model.cluster() else { return };
     let count = u16::try_from(cluster.members.len()).unwrap_or(u16::MAX);
-    let table = match model.is_zoomed {
-        true => 0,
-        false => members::height(count),
-    };
+    let table = if model.is_zoomed { 0 } else { members::height(count) };
     let rows =
         [Constraint::Length(table), Constraint::Length(panes::height(count)), Constraint::Fill(1)];
     let [table, middle, bottom] = Layout::vertical(rows).areas(area);
@@ -62,23 +59,14 @@ fn body(frame: &mut Frame<'_>, area: Rect, model: &Model, now: Duration) {
     let [left, right] = Layout::horizontal(halves).areas(middle);
     panes::throughput(frame, left, model);
     panes::details(frame, right, model, now);
-    let (log, events) = match (area.width < WIDTH_WIDE, model.is_zoomed) {
-        (true, false) => (bottom, None),
-        (true, true) => {
-            let rows = [Constraint::Length(12), Constraint::Fill(1)];
-            let [log, events] = Layout::vertical(rows).areas(bottom);
-            (log, Some(events))
-        }
-        (false, _) => {
-            let columns = [Constraint::Fill(1), Constraint::Fill(1)];
-            let [log, events] = Layout::horizontal(columns).areas(bottom);
-            (log, Some(events))
-        }
+    let layout = match (area.width < WIDTH_WIDE, model.is_zoomed) {
+        (true, false) => return panes::log(frame, bottom, model),
+        (true, true) => Layout::vertical([Constraint::Length(12), Constraint::Fill(1)]),
+        (false, _) => Layout::horizontal([Constraint::Fill(1), Constraint::Fill(1)]),
     };
+    let [log, events] = layout.areas(bottom);
     panes::log(frame, log, model);
-    if let Some(events) = events {
-        panes::events(frame, events, model, now);
-    }
+    panes::events(frame, events, model, now);
 }
 
 /// Returns the header lines: the title, the health, the problems and the latest event.
@@ -142,13 +130,13 @@ fn quiet() -> Style {
     Style::new().add_modifier(Modifier::DIM)
 }
 
-/// Returns the symbol and style of a role. `None` stands for a member that does not respond.
-fn role_style(role: Option<Role>) -> (&'static str, Style) {
+/// Returns the symbol, label and style of a role. `None` stands for an unresponsive member.
+fn role_style(role: Option<Role>) -> (&'static str, &'static str, Style) {
     match role {
-        Some(Role::Leader) => ("◆", Style::new().fg(Color::Magenta).bold()),
-        Some(Role::Follower) => ("●", Style::new().fg(Color::Green)),
-        Some(Role::Candidate) => ("▲", Style::new().fg(Color::Yellow).bold()),
-        None => ("✕", Style::new().fg(Color::Red).bold()),
+        Some(Role::Leader) => ("◆", "Leader", Style::new().fg(Color::Magenta).bold()),
+        Some(Role::Follower) => ("●", "Follower", Style::new().fg(Color::Green)),
+        Some(Role::Candidate) => ("▲", "Candidate", Style::new().fg(Color::Yellow).bold()),
+        None => ("✕", "Down", Style::new().fg(Color::Red).bold()),
     }
 }
 

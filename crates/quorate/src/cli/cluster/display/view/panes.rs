@@ -9,7 +9,7 @@ use ratatui::text::{Line, Span};
 use ratatui::widgets::{Paragraph, Sparkline, Wrap};
 
 use super::{age, bar, pane, quiet, role_style};
-use crate::cli::cluster::display::model::{LastStatus, Model, role_label};
+use crate::cli::cluster::display::model::{LastStatus, Model};
 use crate::cli::cluster::display::sample::{Cluster, Entry, Member, Role, Status};
 
 /// Returns the height of the throughput and details panes. The details of a leader need one line
@@ -42,33 +42,23 @@ pub(super) fn throughput(frame: &mut Frame<'_>, area: Rect, model: &Model) {
 /// Draws the details of the selected member.
 pub(super) fn details(frame: &mut Frame<'_>, area: Rect, model: &Model, now: Duration) {
     let (Some((cluster, _)), Some(member)) = (model.cluster(), model.selected()) else { return };
-    let known = model.known(&member.id);
-    let role = known.filter(|(_, is_new)| *is_new).map(|(known, _)| known.status.role);
-    let (sign, style) = role_style(role);
+    let (sign, label, style) = role_style(model.role(&member.id));
     // The title would otherwise inherit the dim style of the border.
-    let style = style.not_dim();
-    let block = pane(member.name()).title(
-        Line::from(Span::styled(format!(" {sign} {} ", role_label(role)), style)).right_aligned(),
-    );
+    let role = Span::styled(format!(" {sign} {label} "), style.not_dim());
+    let block = pane(member.name()).title(Line::from(role).right_aligned());
     let inner = block.inner(area);
     frame.render_widget(block, area);
-    let lines = match known {
+    let lines = match model.known(&member.id) {
         Some((LastStatus { status, .. }, true)) => match status.role {
             Role::Leader => leader(model, cluster, status),
             Role::Follower | Role::Candidate => follower(model, cluster, status, inner.width),
         },
-        Some((known, false)) => silent(model, member, Some((known, now))),
-        None => silent(model, member, None),
+        Some((_, false)) | None => silent(model, member, now),
     };
     frame.render_widget(Paragraph::new(lines).wrap(Wrap { trim: false }), inner);
 }
 
-fn follower<'a>(
-    model: &'a Model,
-    cluster: &'a Cluster,
-    status: &'a Status,
-    width: u16,
-) -> Vec<Line<'a>> {
+fn follower(model: &Model, cluster: &Cluster, status: &Status, width: u16) -> Vec<Line<'static>> {
     let timer = status.election_timer.map_or("none".to_owned(), |timer| {
         let words = format!("{} of {} ms", timer.elapsed_ms, timer.limit_ms);
         let taken = u16::try_from(words.len()).unwrap_or(u16::MAX);
@@ -78,18 +68,14 @@ fn follower<'a>(
     let leader = status.leader.as_deref().map_or("unknown", |id| cluster.name(id));
     let mut lines =
         vec![fact("timer", timer), log_indexes(status), fact("leader", leader.to_owned())];
-    if model.is_zoomed {
-        lines.extend(numbers(status));
-    }
+    lines.extend(model.is_zoomed.then(|| numbers(status)));
     lines
 }
 
 /// Returns the detail lines of a leader, with the progress of each peer.
-fn leader<'a>(model: &'a Model, cluster: &'a Cluster, status: &'a Status) -> Vec<Line<'a>> {
+fn leader(model: &Model, cluster: &Cluster, status: &Status) -> Vec<Line<'static>> {
     let mut lines = vec![log_indexes(status)];
-    if model.is_zoomed {
-        lines.extend(numbers(status));
-    }
+    lines.extend(model.is_zoomed.then(|| numbers(status)));
     lines.extend(status.peers.iter().map(|peer| {
         let behind = model.lag(&peer.id).map_or("?".to_owned(), |lag| lag.to_string());
         let heard = match peer.silent_ms {
@@ -104,19 +90,15 @@ fn leader<'a>(model: &'a Model, cluster: &'a Cluster, status: &'a Status) -> Vec
 
 /// Returns a line with the term, commit index and applied index. It is shown while the member table
 /// is hidden.
-fn numbers(status: &Status) -> [Line<'static>; 1] {
+fn numbers(status: &Status) -> Line<'static> {
     let Status { term, commit_index, applied_index, .. } = status;
-    [fact("term", format!("{term}, committed {commit_index}, applied {applied_index}"))]
+    fact("term", format!("{term}, committed {commit_index}, applied {applied_index}"))
 }
 
-fn silent<'a>(
-    model: &'a Model,
-    member: &'a Member,
-    known: Option<(&'a LastStatus, Duration)>,
-) -> Vec<Line<'a>> {
+fn silent(model: &Model, member: &Member, now: Duration) -> Vec<Line<'static>> {
     let cause = model.failure().or(member.error.as_deref()).unwrap_or("unknown cause");
     let mut lines = vec![Line::from(format!("Unreachable: {cause}"))];
-    if let Some((known, now)) = known {
+    if let Some((known, _)) = model.known(&member.id) {
         let age = age(now.saturating_sub(known.at));
         lines.push(Line::from(format!("Last status, {age} ago:")).style(quiet()));
         lines.push(log_indexes(&known.status));
