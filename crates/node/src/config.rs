@@ -150,12 +150,10 @@ impl NodeConfig {
         if found != self.member {
             return Err(ConfigError::OtherMember { id: self.member, found });
         }
-        let mut seen = BTreeSet::from([self.member]);
-        for id in self.peers.iter().map(|peer| peer.id).chain([self.member]) {
-            if id == NodeId::ZERO {
-                return Err(ConfigError::IdZero);
-            }
+        if self.member == NodeId::ZERO || self.peers.iter().any(|peer| peer.id == NodeId::ZERO) {
+            return Err(ConfigError::IdZero);
         }
+        let mut seen = BTreeSet::from([self.member]);
         for peer in &self.peers {
             if !seen.insert(peer.id) {
                 return Err(ConfigError::DuplicateId { id: peer.id });

@@ -113,20 +113,41 @@ impl fmt::Debug for StartError {
 }
 
 /// The reason why a node stopped.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Halted {
     /// The application stopped the node.
+    #[error("the member was stopped")]
     Requested,
     /// The member was removed from the cluster.
+    #[error(
+        "this member was removed from the cluster. To bring the host back, add a new \
+         member ('quorate member add'), and start it with an empty data directory and \
+         '--initial-cluster-state existing'"
+    )]
     Removed,
     /// A newer data directory of this member replaced this one.
+    #[error(
+        "this data directory was replaced: the member has since rejoined with another \
+         data directory. This directory was left unchanged. Start the member with the \
+         other directory, or with an empty one"
+    )]
     Replaced,
     /// The node started with an empty data directory, but is not a member of the running cluster.
+    #[error(
+        "the cluster is already running, and this member was removed from it. The data \
+         directory stays empty. To join the cluster, add a new member ('quorate member \
+         add'), and start it with '--initial-cluster-state existing'"
+    )]
     NotAFounder,
     /// The node started as an empty founder, but a running cluster lists it under other ids, for
     /// example after a restore. It joins that cluster at its next start.
+    #[error(
+        "the data directory is empty, but this member belongs to a running cluster; start \
+         it again to rejoin that cluster"
+    )]
     MustRejoin,
     /// The node hit a fatal error. The text contains the cause and the fix.
+    #[error("{0}")]
     Failed(String),
 }
 
@@ -138,33 +159,5 @@ impl Halted {
         }
         let is_replaced = membership.members().any(|id| id.value() == member.value());
         Some(if is_replaced { Self::Replaced } else { Self::Removed })
-    }
-}
-
-impl fmt::Display for Halted {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Requested => f.write_str("the member was stopped"),
-            Self::Removed => f.write_str(
-                "this member was removed from the cluster. To bring the host back, add a new \
-                 member ('quorate member add'), and start it with an empty data directory and \
-                 '--initial-cluster-state existing'",
-            ),
-            Self::Replaced => f.write_str(
-                "this data directory was replaced: the member has since rejoined with another \
-                 data directory. This directory was left unchanged. Start the member with the \
-                 other directory, or with an empty one",
-            ),
-            Self::NotAFounder => f.write_str(
-                "the cluster is already running, and this member was removed from it. The data \
-                 directory stays empty. To join the cluster, add a new member ('quorate member \
-                 add'), and start it with '--initial-cluster-state existing'",
-            ),
-            Self::MustRejoin => f.write_str(
-                "the data directory is empty, but this member belongs to a running cluster; start \
-                 it again to rejoin that cluster",
-            ),
-            Self::Failed(reason) => f.write_str(reason),
-        }
     }
 }

@@ -94,6 +94,8 @@ mod transport;
 #[doc = include_str!("../../../docs/using/embedding.md")]
 struct Guide;
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 pub use builder::NodeBuilder;
 pub use bytes::Bytes;
 pub use config::{ConfigError, Names, NodeConfig, Peer, Timing};
@@ -118,3 +120,7 @@ pub use quorate_replica::{
 pub use quorate_tls::{Error as TlsError, Tls, TlsConfig, Version as TlsVersion};
 pub use status::{EntryDetail, Leadership, NodeDetail, NodeStatus, PeerDetail, TimerDetail};
 pub use transport::calls::{CallError, PeerCall};
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

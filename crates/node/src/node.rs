@@ -10,14 +10,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_log::RealDisk;
 use quorate_raft::{Membership, NodeId};
-use quorate_replica::{Availability, ConnectionClass, Deltas, HistoryId, Impairment, StateMachine};
+use quorate_replica::{
+    Availability, ConnectionClass, Deltas, HistoryId, Impairment, Members, StateMachine,
+};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::builder::NodeBuilder;
 use crate::config::{NodeConfig, peer_url};
 use crate::driver;
-use crate::driver::inbox::{Consistency, Event, Inbox};
-use crate::driver::replies::{Outbox, new_query};
+use crate::driver::inbox::{Event, Inbox};
+use crate::driver::replies::{Outbox, Query, new_query};
 use crate::driver::timeline::Stages;
 use crate::error::{Error, Halted, LeadershipTransferError, StartError};
 use crate::membership::MemberMetadata;
@@ -25,7 +27,7 @@ use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeRepl
 use crate::metrics::{Attempt, NodeMetrics, PeerMetrics, READ_SLOW};
 use crate::status::{Leadership, NodeDetail, NodeStatus, SharedStatus};
 use crate::transport::calls::{self, CallError, PeerCall};
-use crate::transport::{LocalIdentity, Peers, SharedPeers, Timeouts, member_number, members};
+use crate::transport::{LocalIdentity, Peers, SharedPeers, member_number, members};
 
 /// The maximum size of a command. Heartbeats can be delayed behind a command, so handling a command
 /// must take far less than an election timeout.
@@ -76,7 +78,6 @@ struct Inner<M: StateMachine> {
     leadership: watch::Receiver<Leadership>,
     availability: watch::Receiver<Availability>,
     local: LocalIdentity,
-    timeouts: Timeouts,
 }
 
 impl<M: StateMachine> Drop for Inner<M> {
@@ -111,10 +112,9 @@ where
         let metrics = Arc::new(NodeMetrics::default());
         let peers = SharedPeers::new(Peers::new(config.names.clone()));
         let (halt, halted) = watch::channel(None);
-        let outbox = Outbox::start();
         let shared = driver::Shared {
             inbox: inbox.clone(),
-            outbox,
+            outbox: Outbox::start(),
             status: status.clone(),
             metrics: metrics.clone(),
             peers: peers.clone(),
@@ -123,19 +123,9 @@ where
         };
         let leadership = shared.leadership.subscribe();
         let availability = shared.availability.subscribe();
-        let timeouts = Timeouts { silence_max: config.timing.election_timeout_max };
         let local = driver::start(config, machine, shared, halt).await?;
-        let inner = Inner {
-            inbox,
-            status,
-            metrics,
-            peers,
-            halted,
-            leadership,
-            availability,
-            local,
-            timeouts,
-        };
+        let inner =
+            Inner { inbox, status, metrics, peers, halted, leadership, availability, local };
         Ok(Self { inner: Arc::new(inner) })
     }
 
@@ -188,7 +178,7 @@ where
         T: Send + 'static,
         F: FnOnce(&M) -> T + Send + 'static,
     {
-        self.query(query, Consistency::Linearizable).await
+        self.query(query, Event::Query).await
     }
 
     /// Reads the local state machine, which may be arbitrarily stale. The state contains only
@@ -204,16 +194,16 @@ where
         T: Send + 'static,
         F: FnOnce(&M) -> T + Send + 'static,
     {
-        self.query(query, Consistency::Local).await
+        self.query(query, Event::StaleQuery).await
     }
 
-    async fn query<T, F>(&self, query: F, consistency: Consistency) -> Result<T, Error>
-    where
-        T: Send + 'static,
-        F: FnOnce(&M) -> T + Send + 'static,
-    {
+    async fn query<T: Send + 'static>(
+        &self,
+        query: impl FnOnce(&M) -> T + Send + 'static,
+        event: fn(Box<dyn Query<M>>) -> Event<M>,
+    ) -> Result<T, Error> {
         let (query, found) = new_query(query);
-        self.inner.inbox.push(Event::Query(query, consistency));
+        self.inner.inbox.push(event(query));
         match found.await {
             Ok(Ok(found)) => found,
             Ok(Err(panic)) => resume_unwind(panic),
@@ -275,8 +265,7 @@ where
         &self,
         to: Option<NodeId>,
     ) -> Result<NodeId, LeadershipTransferError> {
-        let (waiter, taken) = oneshot::channel();
-        self.inner.inbox.push(Event::TransferLeadership(to, waiter));
+        let taken = self.inner.inbox.ask(|waiter| Event::TransferLeadership(to, waiter));
         taken.await.unwrap_or(Err(LeadershipTransferError::Stopped))
     }
 
@@ -285,10 +274,8 @@ where
     /// # Errors
     /// Fails if the node stops.
     pub async fn membership(&self) -> Result<Membership, Error> {
-        let (waiter, membership) = oneshot::channel();
-        self.inner.inbox.push(Event::Membership(waiter));
         let Membership { incoming, outgoing, learners, learners_next } =
-            membership.await.map_err(|_| Error::Stopped)?;
+            self.current_members().await?.membership;
         let numbers =
             |ids: BTreeSet<NodeId>| ids.into_iter().map(member_number).collect::<BTreeSet<_>>();
         let (incoming, mut learners) = (numbers(incoming), numbers(learners));
@@ -304,19 +291,20 @@ where
     /// # Errors
     /// Fails if the node stops.
     pub async fn members(&self) -> Result<Vec<MemberInfo>, Error> {
-        let (waiter, members) = oneshot::channel();
-        self.inner.inbox.push(Event::Members(waiter));
-        let members = members.await.map_err(|_| Error::Stopped)?.current;
+        let members = self.current_members().await?;
         let mut infos: BTreeMap<u64, MemberInfo> = BTreeMap::new();
         for id in members.membership.members() {
-            let context = members.contexts.get(&id).and_then(|known| MemberMetadata::decode(known));
             let new = MemberInfo { id: member_number(id), urls: Vec::new(), is_voter: false };
             // A member appears twice while its data directory is being replaced.
             let info = infos.entry(id.value()).or_insert(new);
-            info.urls = context.unwrap_or_default().urls;
+            info.urls = MemberMetadata::of(&members, id).unwrap_or_default().urls;
             info.is_voter |= members.membership.is_voter(id);
         }
         Ok(infos.into_values().collect())
+    }
+
+    async fn current_members(&self) -> Result<Members, Error> {
+        Ok(self.inner.inbox.ask(Event::Members).await.map_err(|_| Error::Stopped)?.current)
     }
 
     /// Changes the membership of the running cluster (§6, thesis 4). A follower forwards the
@@ -337,14 +325,12 @@ where
             usable.map_err(|text| ChangeError::new(ChangeErrorKind::Invalid, text))?;
         }
         loop {
-            let (waiter, changed) = oneshot::channel();
-            self.inner.inbox.push(Event::Change(change.clone(), waiter));
+            let changed = self.inner.inbox.ask(|waiter| Event::Change(change.clone(), waiter));
             let error = match changed.await.map_err(|_| ChangeError::stopped())? {
                 ChangeReply::Done => return Ok(()),
                 ChangeReply::Redirect(None) => ChangeError::not_leader(),
                 ChangeReply::Redirect(Some((leader, urls))) => {
-                    let timeouts = self.inner.timeouts;
-                    match members::forward(local, leader, &urls, timeouts, &change).await {
+                    match members::forward(local, leader, &urls, &change).await {
                         Ok(()) => {
                             self.wait_until_applied(&change).await;
                             return Ok(());
@@ -378,9 +364,8 @@ where
     /// # Errors
     /// As [`Self::change`].
     pub async fn add_learner(&self, id: u64, address: &str) -> Result<(), ChangeError> {
-        let (id, urls) =
-            (NodeId::new(id), vec![peer_url(address, self.inner.local.dialer.has_tls())]);
-        self.change(Change::Add { id, urls, promote: false }).await
+        let urls = vec![peer_url(address, self.inner.local.dialer.has_tls())];
+        self.change(Change::Add { id: NodeId::new(id), urls, promote: false }).await
     }
 
     /// Promotes a learner that has caught up.
@@ -404,17 +389,14 @@ where
     /// # Errors
     /// As [`Self::change`].
     pub async fn update(&self, id: u64, address: &str) -> Result<(), ChangeError> {
-        let (id, urls) =
-            (NodeId::new(id), vec![peer_url(address, self.inner.local.dialer.has_tls())]);
-        self.change(Change::Update { id, urls }).await
+        let urls = vec![peer_url(address, self.inner.local.dialer.has_tls())];
+        self.change(Change::Update { id: NodeId::new(id), urls }).await
     }
 
     /// Waits until all earlier proposals at this member are answered, or the node has stopped. The
     /// call keeps waiting while there is no leader.
     pub async fn flush(&self) {
-        let (waiter, flushed) = oneshot::channel();
-        self.inner.inbox.push(Event::Flush(waiter));
-        flushed.await.ok();
+        self.inner.inbox.ask(Event::Flush).await.ok();
     }
 
     /// Returns the cluster id. It differs from the configured id only after a member used
@@ -508,8 +490,7 @@ where
     /// # Errors
     /// Fails if the node stops.
     pub async fn detail(&self, entries_max: u64) -> Result<NodeDetail, Error> {
-        let (waiter, detail) = oneshot::channel();
-        self.inner.inbox.push(Event::Detail(entries_max, waiter));
+        let detail = self.inner.inbox.ask(|waiter| Event::Detail(entries_max, waiter));
         let (detail, read) = detail.await.map_err(|_| Error::Stopped)?;
         tokio::task::spawn_blocking(|| detail.with_entries(read)).await.map_err(|_| Error::Stopped)
     }
@@ -525,9 +506,7 @@ where
     /// # Errors
     /// Fails if the node stops.
     pub async fn deltas(&self) -> Result<Deltas<RealDisk>, Error> {
-        let (waiter, deltas) = oneshot::channel();
-        self.inner.inbox.push(Event::Deltas(waiter));
-        deltas.await.map_err(|_| Error::Stopped)
+        self.inner.inbox.ask(Event::Deltas).await.map_err(|_| Error::Stopped)
     }
 
     /// Returns the metrics of the node, without waiting for the driver thread.

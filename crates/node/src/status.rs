@@ -1,8 +1,8 @@
 //! The status of a node: a summary that any thread can read, and a detailed view from the driver.
 
 use std::cmp::Reverse;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use quorate_raft::{
 use quorate_replica::Replica;
 
 use crate::driver::Machine;
+use crate::lock;
 use crate::transport::member_number;
 
 /// A summary of a node's state. The fields may be from slightly different moments. Before the
@@ -104,34 +105,17 @@ pub(crate) struct Space {
 /// The value of `leader` while no leader is known.
 const NO_LEADER: u64 = 0;
 
-/// The roles by their code. Code 0 is the initial role.
+/// The roles in the order of their declaration. The first is the initial role.
 const ROLES: [RoleName; 4] =
     [RoleName::Follower, RoleName::PreCandidate, RoleName::Candidate, RoleName::Leader];
 
-const fn role_code(role: RoleName) -> u8 {
-    match role {
-        RoleName::Follower => 0,
-        RoleName::PreCandidate => 1,
-        RoleName::Candidate => 2,
-        RoleName::Leader => 3,
-    }
-}
-
-/// The member kinds by their code.
+/// The member kinds in the order of their declaration.
 const MEMBER_KINDS: [MemberKind; 3] =
     [MemberKind::Voter, MemberKind::Learner, MemberKind::NonMember];
 
-const fn kind_code(member_kind: MemberKind) -> u8 {
-    match member_kind {
-        MemberKind::Voter => 0,
-        MemberKind::Learner => 1,
-        MemberKind::NonMember => 2,
-    }
-}
-
 impl SharedStatus {
     pub(crate) fn publish(&self, status: &Status, applied_index: u64) {
-        self.role.store(role_code(status.role), Ordering::Relaxed);
+        self.role.store(status.role as u8, Ordering::Relaxed);
         self.term.store(status.term.value(), Ordering::Relaxed);
         let leader = status.leader.map_or(NO_LEADER, NodeId::value);
         self.leader.store(leader, Ordering::Relaxed);
@@ -139,28 +123,27 @@ impl SharedStatus {
         self.applied_index.store(applied_index, Ordering::Relaxed);
         self.last_term.store(status.last.term.value(), Ordering::Relaxed);
         self.last_index.store(status.last.index.value(), Ordering::Relaxed);
-        self.member_kind.store(kind_code(status.member_kind), Ordering::Relaxed);
+        self.member_kind.store(status.member_kind as u8, Ordering::Relaxed);
     }
 
     /// Publishes the disk space, which rarely changes.
     pub(crate) fn publish_space(&self, space: &Space) {
         self.disk_full.store(space.disk_full, Ordering::Relaxed);
         self.rejects_writes.store(space.rejects_writes, Ordering::Relaxed);
-        self.full.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&space.full);
+        lock(&self.full).clone_from(&space.full);
     }
 
     /// Returns the members whose disks are known to be full.
     pub(crate) fn full(&self) -> Vec<NodeId> {
-        self.full.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.full).clone()
     }
 
     pub(crate) fn publish_founders_missing(&self, missing: &[NodeId]) {
-        let mut shown = self.founders_missing.lock().unwrap_or_else(PoisonError::into_inner);
-        *shown = missing.to_vec();
+        *lock(&self.founders_missing) = missing.to_vec();
     }
 
     pub(crate) fn founders_missing(&self) -> Vec<NodeId> {
-        self.founders_missing.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.founders_missing).clone()
     }
 
     /// Returns the published status. The fields may be from slightly different moments.
@@ -358,10 +341,10 @@ mod tests {
     #[test]
     fn role_and_kind_codes_round_trip() {
         for role in ROLES {
-            assert_eq!(ROLES[usize::from(role_code(role))], role);
+            assert_eq!(ROLES[role as usize], role);
         }
         for member_kind in MEMBER_KINDS {
-            assert_eq!(MEMBER_KINDS[usize::from(kind_code(member_kind))], member_kind);
+            assert_eq!(MEMBER_KINDS[member_kind as usize], member_kind);
         }
     }
 }

@@ -1,12 +1,12 @@
 //! The driver's event queue, which it processes in batches.
 
 use std::any::Any;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_log::{ReadJob, RealDisk, SyncFailure, Synced};
-use quorate_raft::{Membership, NodeId};
+use quorate_raft::NodeId;
 use quorate_replica::{
     AppendRead, ApplyDone, Deltas, HistoryId, Impairment, Members, PeerMessage, SnapshotDone,
     StateMachine, Survivor,
@@ -17,6 +17,7 @@ use super::pending::TransferWaiter;
 use super::replies::{Query, ReadWaiter, ReplyWaiter};
 use super::timeline::{RoundTimelines, Stages, Stopwatch, Timeline};
 use crate::error::Halted;
+use crate::lock;
 use crate::membership::change::{Change, ChangeWaiter};
 use crate::status::NodeDetail;
 
@@ -28,13 +29,13 @@ pub(crate) enum Event<M: StateMachine> {
     Read(ReadWaiter),
     /// A client wants a read with this maximum staleness.
     ReadWithin(Duration, ReadWaiter),
-    /// A client wants to run a query on the state machine.
-    Query(Box<dyn Query<M>>, Consistency),
+    /// A client wants to run a linearizable query on the state machine.
+    Query(Box<dyn Query<M>>),
+    /// A client wants to run a query on the local state, which may be stale.
+    StaleQuery(Box<dyn Query<M>>),
     /// A client requests a leadership transfer. Without a target, the leader picks the voter that
     /// can take over soonest.
     TransferLeadership(Option<NodeId>, TransferWaiter),
-    /// A client requests the membership.
-    Membership(oneshot::Sender<Membership>),
     /// A client requests the members with their metadata.
     Members(oneshot::Sender<MembersView>),
     /// A peer that is about to force a new cluster requests the state of the log.
@@ -90,15 +91,6 @@ pub(crate) struct MembersView {
     pub(crate) leader: Option<NodeId>,
 }
 
-/// The consistency level of a query.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Consistency {
-    /// The state reflects every command that any member answered before the query.
-    Linearizable,
-    /// The state is the local one, which may be stale.
-    Local,
-}
-
 /// The driver's event queue. Only a push to an empty queue needs to wake the driver.
 ///
 /// The queue needs no limit, because its sources are limited: the waiting requests, each peer's
@@ -120,6 +112,16 @@ impl<M: StateMachine> Inbox<M> {
         self.push_with(event, |_| ());
     }
 
+    /// Adds an event that carries a reply channel. The reply fails if the driver drops the event.
+    pub(crate) fn ask<T>(
+        &self,
+        event: impl FnOnce(oneshot::Sender<T>) -> Event<M>,
+    ) -> oneshot::Receiver<T> {
+        let (waiter, reply) = oneshot::channel();
+        self.push(event(waiter));
+        reply
+    }
+
     /// Adds a proposal or a read. Dropping the result passes the request's stages to `report`.
     pub(crate) fn push_timed<F: FnMut(Stages)>(
         &self,
@@ -139,7 +141,7 @@ impl<M: StateMachine> Inbox<M> {
         event: Event<M>,
         join: impl FnOnce(&mut RoundTimelines) -> T,
     ) -> Option<T> {
-        let mut queue = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queue = lock(&self.events);
         let (events, timelines) = queue.as_mut()?;
         let first = events.is_empty();
         events.push(event);
@@ -164,7 +166,7 @@ impl<M: StateMachine> Inbox<M> {
     /// Swaps the queued events with `into`, which must be empty. Returns their timelines.
     pub(crate) fn take(&self, into: &mut Vec<Event<M>>) -> RoundTimelines {
         debug_assert!(into.is_empty(), "the previous batch was processed");
-        let mut queue = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queue = lock(&self.events);
         let Some((events, timelines)) = queue.as_mut() else { return RoundTimelines::default() };
         std::mem::swap(events, into);
         std::mem::take(timelines)
@@ -172,7 +174,6 @@ impl<M: StateMachine> Inbox<M> {
 
     /// Closes the queue and returns the remaining events.
     pub(crate) fn close(&self) -> Vec<Event<M>> {
-        let mut queue = self.events.lock().unwrap_or_else(PoisonError::into_inner);
-        queue.take().unwrap_or_default().0
+        lock(&self.events).take().unwrap_or_default().0
     }
 }

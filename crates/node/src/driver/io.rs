@@ -20,42 +20,97 @@ use crate::metrics::NodeMetrics;
 /// that space was freed.
 const FULL_PAUSE: Duration = Duration::from_millis(250);
 
-/// The thread that writes and syncs the log. Only one job is in flight, so the queue needs no
-/// bound.
-#[derive(Debug)]
-pub(crate) struct DiskThread {
-    jobs: Sender<SyncJob<RealDisk>>,
+/// The threads for the replica's background jobs. Each result arrives in the inbox.
+///
+/// The replica limits the jobs in flight, so the queues need no bound.
+pub(crate) struct Workers<M: Machine> {
+    log_writes: Sender<SyncJob<RealDisk>>,
+    apply: Sender<ApplyJob<RealDisk, M>>,
+    log_reads: Sender<AppendJob<RealDisk>>,
+    checkpoints: Sender<SnapshotJob<RealDisk>>,
+    /// The other snapshot jobs, so that a transfer never waits for a checkpoint.
+    transfers: Sender<SnapshotJob<RealDisk>>,
     is_stopping: Arc<AtomicBool>,
+    /// The number of jobs in flight, without the log write.
+    in_flight: u32,
 }
 
-impl DiskThread {
-    /// Starts the thread. It exits when this handle is dropped.
-    pub(crate) fn start<M: Machine>(
-        inbox: &Arc<Inbox<M>>,
-        metrics: &Arc<NodeMetrics>,
-    ) -> io::Result<Self> {
-        let (jobs, queue) = channel::<SyncJob<RealDisk>>();
-        let is_stopping = Arc::new(AtomicBool::new(false));
-        let ending = is_stopping.clone();
-        let (inbox, metrics) = (inbox.clone(), metrics.clone());
-        thread::Builder::new().name("quorate-disk".into()).spawn(move || {
-            while let Ok(job) = queue.recv() {
-                inbox.push(Event::Synced(run_sync_job(job, &inbox, &ending, &metrics)));
-            }
-        })?;
-        Ok(Self { jobs, is_stopping })
+impl<M: Machine> Workers<M> {
+    /// Starts the threads. They exit when this handle is dropped.
+    pub(crate) fn start(inbox: &Arc<Inbox<M>>, metrics: &Arc<NodeMetrics>) -> io::Result<Self> {
+        let is_stopping = Arc::<AtomicBool>::default();
+        let (flag, shared) = (is_stopping.clone(), metrics.clone());
+        let snapshot =
+            move |job| Event::SnapshotDone(Box::new(run_snapshot_job(job, &flag, &shared)));
+        let shared = metrics.clone();
+        let apply = move |job: ApplyJob<_, M>| {
+            Event::Applied(Box::new(shared.measure_apply(job.is_restore(), || job.run())))
+        };
+        let read = |job: AppendJob<_>| Event::AppendRead(Box::new(job.run()));
+        Ok(Self {
+            log_writes: spawn_disk_thread(inbox.clone(), is_stopping.clone(), metrics.clone())?,
+            apply: spawn_worker("quorate-apply", || (), inbox, apply)?,
+            log_reads: spawn_worker("quorate-read", || (), inbox, read)?,
+            checkpoints: spawn_worker("quorate-snapshot", lower_priority, inbox, snapshot.clone())?,
+            transfers: spawn_worker("quorate-snapio", lower_priority, inbox, snapshot)?,
+            is_stopping,
+            in_flight: 0,
+        })
     }
 
-    /// Submits a job. The result arrives in the inbox.
-    pub(crate) fn submit(&self, job: SyncJob<RealDisk>) {
+    /// Submits a log write, even after [`Self::end`].
+    pub(crate) fn sync(&self, job: SyncJob<RealDisk>) {
         // Sending fails only if the thread has died, which ends the process.
-        drop(self.jobs.send(job));
+        drop(self.log_writes.send(job));
     }
 
-    /// Aborts a job that waits for disk space, so that the member can shut down.
+    pub(crate) fn apply(&mut self, job: ApplyJob<RealDisk, M>) {
+        self.in_flight += u32::from(self.submit(&self.apply, job));
+    }
+
+    pub(crate) fn read(&mut self, job: AppendJob<RealDisk>) {
+        self.in_flight += u32::from(self.submit(&self.log_reads, job));
+    }
+
+    pub(crate) fn snapshot(&mut self, job: SnapshotJob<RealDisk>) {
+        let queue = if job.is_long() { &self.checkpoints } else { &self.transfers };
+        self.in_flight += u32::from(self.submit(queue, job));
+    }
+
+    /// Returns whether the job was queued. After [`Self::end`], jobs are dropped.
+    fn submit<J>(&self, queue: &Sender<J>, job: J) -> bool {
+        !self.is_stopping.load(Ordering::Relaxed) && queue.send(job).is_ok()
+    }
+
+    /// Records that a job has finished.
+    pub(crate) fn on_done(&mut self) {
+        self.in_flight -= 1;
+    }
+
+    /// Returns whether no job other than a log write is in flight.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.in_flight == 0
+    }
+
+    /// Aborts a snapshot, and a log write that waits for disk space. Stops accepting jobs.
     pub(crate) fn end(&self) {
         self.is_stopping.store(true, Ordering::Relaxed);
     }
+}
+
+/// Starts the thread that writes and syncs the log.
+fn spawn_disk_thread<M: Machine>(
+    inbox: Arc<Inbox<M>>,
+    is_stopping: Arc<AtomicBool>,
+    metrics: Arc<NodeMetrics>,
+) -> io::Result<Sender<SyncJob<RealDisk>>> {
+    let (jobs, queue) = channel();
+    thread::Builder::new().name("quorate-disk".into()).spawn(move || {
+        while let Ok(job) = queue.recv() {
+            inbox.push(Event::Synced(run_sync_job(job, &inbox, &is_stopping, &metrics)));
+        }
+    })?;
+    Ok(jobs)
 }
 
 /// Runs a job, retrying while the disk is full. This is safe because nothing was acknowledged yet.
@@ -92,76 +147,6 @@ fn run_sync_job<M: Machine>(
             }
             Err(failed @ SyncFailure::Failed { .. }) => return Err(failed),
         }
-    }
-}
-
-/// The threads for the replica's background jobs. Each result arrives in the inbox.
-///
-/// The replica limits the jobs in flight, so the queues need no bound.
-pub(crate) struct Workers<M: Machine> {
-    apply: Sender<ApplyJob<RealDisk, M>>,
-    log_reads: Sender<AppendJob<RealDisk>>,
-    checkpoints: Sender<SnapshotJob<RealDisk>>,
-    /// The other snapshot jobs, so that a transfer never waits for a checkpoint.
-    transfers: Sender<SnapshotJob<RealDisk>>,
-    is_stopping: Arc<AtomicBool>,
-    /// The number of jobs in flight.
-    in_flight: u32,
-}
-
-impl<M: Machine> Workers<M> {
-    /// Starts the threads. They exit when this handle is dropped.
-    pub(crate) fn start(inbox: &Arc<Inbox<M>>, metrics: &Arc<NodeMetrics>) -> io::Result<Self> {
-        let is_stopping = Arc::<AtomicBool>::default();
-        let (flag, shared) = (is_stopping.clone(), metrics.clone());
-        let snapshot =
-            move |job| Event::SnapshotDone(Box::new(run_snapshot_job(job, &flag, &shared)));
-        let shared = metrics.clone();
-        let apply = move |job: ApplyJob<_, M>| {
-            Event::Applied(Box::new(shared.measure_apply(job.is_restore(), || job.run())))
-        };
-        let read = |job: AppendJob<_>| Event::AppendRead(Box::new(job.run()));
-        Ok(Self {
-            apply: spawn_worker("quorate-apply", || (), inbox, apply)?,
-            log_reads: spawn_worker("quorate-read", || (), inbox, read)?,
-            checkpoints: spawn_worker("quorate-snapshot", lower_priority, inbox, snapshot.clone())?,
-            transfers: spawn_worker("quorate-snapio", lower_priority, inbox, snapshot)?,
-            is_stopping,
-            in_flight: 0,
-        })
-    }
-
-    pub(crate) fn apply(&mut self, job: ApplyJob<RealDisk, M>) {
-        self.in_flight += u32::from(self.submit(&self.apply, job));
-    }
-
-    pub(crate) fn read(&mut self, job: AppendJob<RealDisk>) {
-        self.in_flight += u32::from(self.submit(&self.log_reads, job));
-    }
-
-    pub(crate) fn snapshot(&mut self, job: SnapshotJob<RealDisk>) {
-        let queue = if job.is_long() { &self.checkpoints } else { &self.transfers };
-        self.in_flight += u32::from(self.submit(queue, job));
-    }
-
-    /// Returns whether the job was queued. After [`Self::end`], jobs are dropped.
-    fn submit<J>(&self, queue: &Sender<J>, job: J) -> bool {
-        !self.is_stopping.load(Ordering::Relaxed) && queue.send(job).is_ok()
-    }
-
-    /// Records that a job has finished.
-    pub(crate) fn on_done(&mut self) {
-        self.in_flight -= 1;
-    }
-
-    /// Returns whether no job is in flight.
-    pub(crate) fn is_idle(&self) -> bool {
-        self.in_flight == 0
-    }
-
-    /// Aborts the snapshot that is being written, and stops accepting jobs.
-    pub(crate) fn end(&self) {
-        self.is_stopping.store(true, Ordering::Relaxed);
     }
 }
 

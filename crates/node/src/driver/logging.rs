@@ -114,17 +114,12 @@ impl PeerWarnings {
 /// Logs that this member lost its leader. If the member had no leader, logs only the pre-vote, at
 /// debug level.
 fn lost_leader(term: u64, cause: CampaignCause, name: impl Fn(&NodeId) -> String) {
-    match cause {
-        CampaignCause::NoLeader => tracing::debug!(term, "starting a pre-vote"),
-        CampaignCause::LeaderSilent { leader } => {
-            let reason = "no heartbeat for an election timeout";
-            tracing::warn!(term, reason, "lost the leader {}", name(&leader));
-        }
-        CampaignCause::LeaderDisconnected { leader } => {
-            let reason = "connection lost";
-            tracing::warn!(term, reason, "lost the leader {}", name(&leader));
-        }
-    }
+    let (leader, reason) = match cause {
+        CampaignCause::NoLeader => return tracing::debug!(term, "starting a pre-vote"),
+        CampaignCause::LeaderSilent { leader } => (leader, "no heartbeat for an election timeout"),
+        CampaignCause::LeaderDisconnected { leader } => (leader, "connection lost"),
+    };
+    tracing::warn!(term, reason, "lost the leader {}", name(&leader));
 }
 
 /// Logs the start of a membership change.

@@ -14,8 +14,7 @@ use super::{Driver, Machine, logging};
 use crate::error::Halted;
 use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeReply, ChangeWaiter};
 use crate::membership::join::save_rejoin_urls;
-use crate::membership::removal::RemovalCheck;
-use crate::membership::{MemberMetadata, PeerUrls, peer_urls};
+use crate::membership::{MemberMetadata, PeerUrls, peer_urls, removal, urls};
 use crate::metrics::NodeMetrics;
 use crate::transport::{Removed, member_number};
 
@@ -97,10 +96,6 @@ impl MembershipState {
 pub(super) fn voter(membership: &Membership, member: NodeId) -> NodeId {
     let mut voters = membership.incoming.iter().copied();
     voters.find(|id| id.value() == member.value()).unwrap_or(member)
-}
-
-fn urls(context: &Bytes) -> Vec<String> {
-    MemberMetadata::decode(context).unwrap_or_default().urls
 }
 
 impl<M: Machine> Driver<M> {
@@ -294,8 +289,7 @@ impl<M: Machine> Driver<M> {
         peers.retain(|id, _| id.value() != own.value());
         self.transport.connect_to(&peers);
         let awaits_promotion = |id: &NodeId| {
-            let context = contexts.get(id).and_then(|context| MemberMetadata::decode(context));
-            context.is_some_and(|context| context.auto_promote)
+            MemberMetadata::of(&members, *id).is_some_and(|metadata| metadata.auto_promote)
         };
         let learners = members.membership.learners.iter().copied();
         self.membership.to_promote = learners.filter(awaits_promotion).collect();
@@ -339,10 +333,8 @@ impl<M: Machine> Driver<M> {
             return;
         }
         let members = self.membership.complete(self.replica.members());
-        let (local, timeouts) = (self.transport.local().clone(), self.transport.timeouts());
-        let removal_check = RemovalCheck::new(local, &members, timeouts);
-        self.membership.removal_check =
-            Some(tokio::spawn(removal_check.run(self.shared.inbox.clone())));
+        let (local, inbox) = (self.transport.local().clone(), self.shared.inbox.clone());
+        self.membership.removal_check = Some(tokio::spawn(removal::check(local, members, inbox)));
     }
 
     /// Schedules the shutdown after the log or a quorum has confirmed that this member was removed

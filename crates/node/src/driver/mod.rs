@@ -26,14 +26,13 @@ use tokio::sync::watch;
 use tokio::task::yield_now;
 use tokio::time::sleep_until;
 
-use self::inbox::{Consistency, Event, Inbox};
-use self::io::{DiskThread, Workers};
+use self::inbox::{Event, Inbox};
+use self::io::Workers;
 use self::leadership::Leadership;
 use self::logging::PeerWarnings;
 use self::members::{MembershipState, voter};
 use self::pending::{PendingRequests, PendingTransfers};
 use self::replies::{Answers, Outbox, Reader, ReplyWaiter};
-use self::shutdown::Failure;
 pub use self::start::new_directory_id;
 pub(crate) use self::start::start;
 use self::timeline::{Timeline, Timelines};
@@ -45,6 +44,9 @@ use crate::transport::{SharedPeers, Transport, member_number};
 /// The maximum number of rounds (iterations of the event loop) before the driver yields to the peer
 /// streams, which share its thread.
 const ROUNDS_IN_A_ROW: u32 = 8;
+
+/// A fatal error that stops the driver.
+type Failure = Box<dyn std::error::Error>;
 
 /// The state that the driver shares with the rest of the node.
 pub(crate) struct Shared<M: Machine> {
@@ -74,7 +76,6 @@ struct Driver<M: Machine> {
     transport: Transport<M>,
     membership: MembershipState,
     leadership: Leadership,
-    disk: DiskThread,
     workers: Workers<M>,
     shared: Shared<M>,
     clock: Clock,
@@ -115,7 +116,7 @@ impl<M: Machine> Driver<M> {
                 Ok(NextRound::Now) => yield_now().await,
                 Ok(NextRound::Later) => self.wait().await,
                 Ok(NextRound::Never) => break self.reason.clone(),
-                Err(failure) => break Halted::Failed(failure.reason()),
+                Err(failure) => break Halted::Failed(failure.to_string()),
             }
             rounds = (rounds + 1) % ROUNDS_IN_A_ROW;
             if rounds == 0 {
@@ -181,7 +182,7 @@ impl<M: Machine> Driver<M> {
         if self.replica.deadline() <= now {
             self.replica.timeout(now);
         }
-        let effects = self.replica.poll(now).map_err(Failure::Log)?;
+        let effects = self.replica.poll(now)?;
         self.execute_effects(now, effects)
     }
 
@@ -191,24 +192,15 @@ impl<M: Machine> Driver<M> {
                 self.commands.push(command);
                 self.proposers.push(waiter);
             }
-            Event::ReadWithin(staleness, waiter) => {
-                if self.replica.is_fresh(now, staleness) {
-                    self.answers.reads.push((waiter, Ok(())));
-                } else {
-                    self.readers.push(Reader::Confirm(waiter));
-                }
+            Event::ReadWithin(staleness, waiter) if self.replica.is_fresh(now, staleness) => {
+                self.answers.reads.push((waiter, Ok(())));
             }
-            Event::Read(waiter) => self.readers.push(Reader::Confirm(waiter)),
-            Event::Query(query, Consistency::Linearizable) => {
-                self.readers.push(Reader::Query(query))
+            Event::Read(waiter) | Event::ReadWithin(_, waiter) => {
+                self.readers.push(Reader::Confirm(waiter));
             }
-            Event::Query(query, Consistency::Local) => self.pending.query(query, &mut self.answers),
-            Event::Membership(waiter) => {
-                waiter.send(self.members_view().current.membership).ok();
-            }
-            Event::Members(waiter) => {
-                waiter.send(self.members_view()).ok();
-            }
+            Event::Query(query) => self.readers.push(Reader::Query(query)),
+            Event::StaleQuery(query) => self.pending.query(query, &mut self.answers),
+            Event::Members(waiter) => drop(waiter.send(self.members_view())),
             Event::Survey(waiter) => drop(waiter.send(self.as_survivor())),
             Event::Detail(entries_max, waiter) => {
                 waiter.send(NodeDetail::of(&self.replica, now, entries_max)).ok();
@@ -242,18 +234,18 @@ impl<M: Machine> Driver<M> {
             Event::Synced(Err(SyncFailure::Full { .. })) if self.stopping => {
                 self.sync_in_flight = false
             }
-            Event::Synced(Err(failure)) => return Err(Failure::Disk(failure)),
+            Event::Synced(Err(failure)) => return Err(failure.to_string().into()),
             Event::SnapshotDone(done) => {
                 self.workers.on_done();
                 self.replica.snapshot_done(now, *done);
             }
             Event::Applied(done) => {
                 self.workers.on_done();
-                self.replica.apply_done(now, *done).map_err(Failure::Log)?;
+                self.replica.apply_done(now, *done)?;
             }
             Event::AppendRead(read) => {
                 self.workers.on_done();
-                if let Some(append) = self.replica.append_read(*read).map_err(Failure::Log)? {
+                if let Some(append) = self.replica.append_read(*read)? {
                     self.transport.send(append);
                 }
             }
@@ -268,7 +260,6 @@ impl<M: Machine> Driver<M> {
 
     fn stop(&mut self) {
         self.stopping = true;
-        self.disk.end();
         self.workers.end();
     }
 
@@ -324,7 +315,7 @@ impl<M: Machine> Driver<M> {
         } = effects;
         if let Some(job) = job {
             self.sync_in_flight = true;
-            self.disk.submit(job);
+            self.workers.sync(job);
         }
         if let Some(ticket) = reads {
             self.pending.serve(ticket, &mut self.answers);
@@ -443,7 +434,7 @@ impl<M: Machine> Driver<M> {
     /// Sends pending entries to a peer while its stream has capacity.
     fn replicate(&mut self, now: Instant, peer: NodeId) -> Result<(), Failure> {
         while self.transport.has_capacity(peer) {
-            match self.replica.pull(now, peer).map_err(Failure::Log)? {
+            match self.replica.pull(now, peer)? {
                 Some(Pulled::Message(message)) => self.transport.send(message),
                 Some(Pulled::Read(job)) => self.workers.read(job),
                 None => break,

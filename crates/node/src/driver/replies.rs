@@ -4,12 +4,13 @@
 //! of a round with one wake-up, and a task in the clients' runtime completes the requests.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread;
 
 use tokio::sync::{Notify, oneshot};
 
 use crate::error::Error;
+use crate::lock;
 
 /// A caller that waits for the reply to a command.
 pub(crate) type ReplyWaiter<R> = oneshot::Sender<Result<R, Error>>;
@@ -69,9 +70,7 @@ impl<R: Send + 'static> Outbox<R> {
         let mut answers = Answers::default();
         while !answers.is_last {
             self.wake.notified().await;
-            let mut queue = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
-            std::mem::swap(&mut *queue, &mut answers);
-            drop(queue);
+            std::mem::swap(&mut *lock(&self.answers), &mut answers);
             answers.complete();
         }
     }
@@ -81,7 +80,7 @@ impl<R: Send + 'static> Outbox<R> {
         if round.is_empty() {
             return;
         }
-        let mut answers = self.answers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut answers = lock(&self.answers);
         if answers.is_empty() {
             std::mem::swap(&mut *answers, round);
         } else {

@@ -1,27 +1,11 @@
 //! The shutdown of the driver.
 
-use quorate_log::{RealDisk, SyncFailure, remove_blank};
-use quorate_replica::Fatal;
+use quorate_log::{RealDisk, remove_blank};
 
 use super::inbox::Event;
 use super::replies::Reader;
 use super::{Driver, Machine};
 use crate::error::{Error, Halted};
-
-/// A fatal error that stops the driver.
-pub(super) enum Failure {
-    Log(Fatal),
-    Disk(SyncFailure<RealDisk>),
-}
-
-impl Failure {
-    pub(super) fn reason(self) -> String {
-        match self {
-            Self::Log(fatal) => fatal.to_string(),
-            Self::Disk(failure) => failure.to_string(),
-        }
-    }
-}
 
 impl<M: Machine> Driver<M> {
     /// Fails all pending requests and, after a clean stop, closes the log. Returns the final stop
@@ -33,11 +17,13 @@ impl<M: Machine> Driver<M> {
                 Event::Read(waiter) | Event::ReadWithin(_, waiter) => {
                     self.readers.push(Reader::Confirm(waiter));
                 }
-                Event::Query(query, _) => self.readers.push(Reader::Query(query)),
+                Event::Query(query) | Event::StaleQuery(query) => {
+                    self.readers.push(Reader::Query(query));
+                }
                 // Report a failed sync instead of the failure that stopped the driver, because the
                 // sync is the root cause.
                 Event::Synced(Err(failure)) if matches!(reason, Halted::Failed(_)) => {
-                    reason = Halted::Failed(Failure::Disk(failure).reason());
+                    reason = Halted::Failed(failure.to_string());
                 }
                 Event::Message(_)
                 | Event::Contacted(..)
@@ -51,7 +37,6 @@ impl<M: Machine> Driver<M> {
                 | Event::Panicked(_)
                 // Dropping these events closes their reply channels, if any.
                 | Event::TransferLeadership(..)
-                | Event::Membership(_)
                 | Event::Members(_)
                 | Event::Deltas(_)
                 | Event::TakeSnapshot

@@ -13,7 +13,7 @@ use quorate_replica::{CheckPolicy, HistoryId, Members, Notice, Replica, Setup, S
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{oneshot, watch};
 
-use super::io::{DiskThread, Workers};
+use super::io::Workers;
 use super::leadership::Leadership;
 use super::logging::PeerWarnings;
 use super::members::MembershipState;
@@ -26,19 +26,16 @@ use crate::error::{Halted, StartError};
 use crate::membership::join::RejoinCheck;
 use crate::membership::survivors::survey;
 use crate::status::Space;
-use crate::transport::{Dialer, Listeners, LocalIdentity, Timeouts, Transport};
+use crate::transport::{Dialer, Listeners, LocalIdentity, Transport};
 
 /// Starts the driver thread. Returns the member's identity once the log is open and the peer URL is
 /// served. `halt` later receives the stop reason.
-pub(crate) async fn start<M>(
+pub(crate) async fn start<M: Machine>(
     config: NodeConfig,
     machine: M,
     shared: Shared<M>,
     halt: watch::Sender<Option<Halted>>,
-) -> Result<LocalIdentity, StartError>
-where
-    M: Machine,
-{
+) -> Result<LocalIdentity, StartError> {
     let (opened, open) = oneshot::channel();
     let io = |what| move |error| StartError::Io { what, error };
     thread::Builder::new()
@@ -125,20 +122,16 @@ impl<M: Machine> Driver<M> {
             first.clone_from(&replica.members_applied().contexts);
         }
         notices.iter().for_each(|notice| logging::note(notice, &shared.peers));
-        let disk = DiskThread::start(&shared.inbox, &shared.metrics)
-            .map_err(io("cannot start a thread"))?;
         let workers =
             Workers::start(&shared.inbox, &shared.metrics).map_err(io("cannot start a thread"))?;
         let local =
             local_identity(&config, replica.cluster(), replica.raft().id(), replica.history());
-        let timeouts = Timeouts { silence_max: config.timing.election_timeout_max };
         let listeners = Listeners {
             clear: config.listeners,
             tls: config.tls_listeners,
             checks_address: !config.skip_client_san_verification,
         };
-        let peers = shared.peers.clone();
-        let transport = Transport::start(local, listeners, timeouts, peers, &shared.inbox)
+        let transport = Transport::start(local, listeners, shared.peers.clone(), &shared.inbox)
             .map_err(io("cannot serve the peer URL"))?;
         let timeout = config.timing.election_timeout;
         let leadership = Leadership::new(clock.now(), timeout, replica.raft().is_blank());
@@ -147,7 +140,6 @@ impl<M: Machine> Driver<M> {
             transport,
             membership: MembershipState::new(first, timeout),
             leadership,
-            disk,
             workers,
             shared,
             clock,

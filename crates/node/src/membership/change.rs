@@ -5,7 +5,6 @@
 //! a voter, so any leader can promote it once it has caught up.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use bytes::Bytes;
 use quorate_proto::peer::change_request::Change as Wire;
@@ -122,20 +121,13 @@ impl ChangeErrorKind {
 }
 
 /// The reason why a membership change failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{text}")]
 pub struct ChangeError {
     /// The category of the error.
     pub kind: ChangeErrorKind,
     text: String,
 }
-
-impl fmt::Display for ChangeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
-    }
-}
-
-impl std::error::Error for ChangeError {}
 
 impl ChangeError {
     pub(crate) fn new(kind: ChangeErrorKind, text: impl Into<String>) -> Self {
@@ -251,28 +243,21 @@ impl Change {
                     return Err(ChangeError::new(ChangeErrorKind::NotALearner, text));
                 }
                 target.voters.insert(id);
-                let known =
-                    members.contexts.get(&id).and_then(|known| MemberMetadata::decode(known));
-                if let Some(known) = known {
+                if let Some(known) = MemberMetadata::of(members, id) {
                     contexts.insert(id, MemberMetadata { auto_promote: false, ..known }.encode());
                 }
             }
+            Self::Remove { id } | Self::Update { id, .. } if ids_of(now, *id).next().is_none() => {
+                return Err(ChangeError::not_found(*id));
+            }
             Self::Remove { id } => {
-                if ids_of(now, *id).next().is_none() {
-                    return Err(ChangeError::not_found(*id));
-                }
                 target.voters.retain(|voter| voter.value() != id.value());
                 target.learners.retain(|learner| learner.value() != id.value());
             }
             Self::Update { id, urls } => {
-                if ids_of(now, *id).next().is_none() {
-                    return Err(ChangeError::not_found(*id));
-                }
                 check_urls(members, *id, urls)?;
                 for id in ids_of(now, *id) {
-                    let known =
-                        members.contexts.get(&id).and_then(|known| MemberMetadata::decode(known));
-                    let known = known.unwrap_or_default();
+                    let known = MemberMetadata::of(members, id).unwrap_or_default();
                     contexts.insert(id, MemberMetadata { urls: urls.clone(), ..known }.encode());
                 }
             }

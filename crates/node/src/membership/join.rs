@@ -8,17 +8,16 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use bytes::Bytes;
 use quorate_log::{IDENTITY_FILE, QUARANTINE_FILE, RealDisk, identity, remove_blank};
 use quorate_raft::{Membership, NodeId};
 use quorate_replica::{Members, members_before_loss};
 use quorate_tls::Tls;
 use tokio::time::{Instant, sleep};
 
+use super::urls;
 use crate::config::{NodeConfig, Timing};
 use crate::error::StartError;
-use crate::membership::MemberMetadata;
-use crate::transport::{Dialer, Timeouts, members};
+use crate::transport::{Dialer, members};
 
 /// The time for which a joining member retries. Its peers may still be starting, or may not know it
 /// yet.
@@ -136,15 +135,14 @@ impl Joined {
         timing: Timing,
         tls: Option<&Tls>,
     ) -> Result<Self, JoinError> {
-        let dialer = Dialer::for_join(tls, own);
-        let timeouts = Timeouts { silence_max: timing.election_timeout_max };
+        let dialer = Dialer::for_join(tls, own, timing);
         let ends_at = Instant::now() + JOIN_TIMEOUT;
         let mut is_logged = false;
         loop {
             let mut failed =
                 JoinError::Unreachable { reason: "no other peer URL is configured".to_owned() };
             for url in peer_urls.iter().filter(|url| !own.contains(url)) {
-                match members::list(&dialer, None, url, timeouts).await {
+                match members::list(&dialer, None, url).await {
                     Ok((cluster, members)) => match find_own(&members, own) {
                         Some(member) => return Ok(Self::begin(cluster, member, members)),
                         None => failed = JoinError::Unknown { urls: own.join(",") },
@@ -182,11 +180,8 @@ impl Joined {
 
 /// Returns the member that has one of these URLs.
 fn find_own(members: &Members, own: &[String]) -> Option<NodeId> {
-    let is_own = |context: &Bytes| {
-        let known = MemberMetadata::decode(context).unwrap_or_default().urls;
-        known.iter().any(|url| own.contains(url))
-    };
-    let found = members.contexts.iter().find(|(_, context)| is_own(context));
+    let is_own = |context| urls(context).iter().any(|url| own.contains(url));
+    let found = members.contexts.iter().find(|&(_, context)| is_own(context));
     found.map(|(id, _)| *id).filter(|id| members.membership.is_member(*id))
 }
 
@@ -198,7 +193,6 @@ pub(crate) struct RejoinCheck {
     member: NodeId,
     urls: Vec<String>,
     dialer: Dialer,
-    timing: Timing,
 }
 
 impl RejoinCheck {
@@ -207,12 +201,12 @@ impl RejoinCheck {
     pub(crate) fn of(config: &NodeConfig) -> Self {
         let dialer = Dialer::of(config);
         let known = last_members(&config.data_dir).unwrap_or_default().contexts.into_values();
-        let known = known.map(|context| MemberMetadata::decode(&context).unwrap_or_default().urls);
+        let known = known.map(|context| urls(&context));
         let peers = config.peers.iter().map(|peer| peer.urls.clone()).chain(known);
         let mut urls: Vec<_> = peers.flat_map(|urls| dialer.select(&urls)).collect();
         let mut seen = BTreeSet::from_iter(config.urls.clone());
         urls.retain(|url| seen.insert(url.clone()));
-        Self { member: config.member, urls, dialer, timing: config.timing }
+        Self { member: config.member, urls, dialer }
     }
 
     /// Returns the members if `cluster` is available and still lists this member. `reason`
@@ -231,12 +225,10 @@ impl RejoinCheck {
     }
 
     async fn ask(&self, cluster: u64) -> Option<Members> {
-        let timeouts = Timeouts { silence_max: self.timing.election_timeout_max };
         let ends_at = Instant::now() + JOIN_TIMEOUT;
         loop {
             for url in &self.urls {
-                if let Ok((founded, members)) =
-                    members::list(&self.dialer, None, url, timeouts).await
+                if let Ok((founded, members)) = members::list(&self.dialer, None, url).await
                     && members.cluster(founded) == cluster
                 {
                     let is_own = |id: NodeId| id.value() == self.member.value();
@@ -255,6 +247,7 @@ impl RejoinCheck {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::membership::MemberMetadata;
 
     fn members() -> Members {
         let context =

@@ -20,9 +20,14 @@ const VERSION: u8 = 1;
 pub(crate) type PeerUrls = BTreeMap<NodeId, Vec<String>>;
 
 pub(crate) fn peer_urls(members: &Members) -> PeerUrls {
-    let metadata = |id| MemberMetadata::decode(members.contexts.get(&id)?);
+    let metadata = |id| MemberMetadata::of(members, id);
     let ids = members.membership.members();
     ids.map(|id| (member_number(id), metadata(id).unwrap_or_default().urls)).collect()
+}
+
+/// Returns the peer URLs in a member's context. The list is empty if the context is malformed.
+pub(crate) fn urls(context: &Bytes) -> Vec<String> {
+    MemberMetadata::decode(context).unwrap_or_default().urls
 }
 
 impl Peer {
@@ -51,6 +56,11 @@ pub(crate) struct MemberMetadata {
 }
 
 impl MemberMetadata {
+    /// Returns the metadata of the member `id`, if it has a valid context.
+    pub(crate) fn of(members: &Members, id: NodeId) -> Option<Self> {
+        Self::decode(members.contexts.get(&id)?)
+    }
+
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = vec![VERSION, u8::from(self.auto_promote)];
         out.extend_from_slice(self.urls.join("\n").as_bytes());

@@ -4,96 +4,67 @@
 //! member requests the member list from each voter, which serves it as a linearizable read. The
 //! claim of a single peer therefore cannot stop a member.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use quorate_raft::{Membership, NodeId};
+use quorate_raft::Membership;
 use quorate_replica::Members;
 use tokio::task::JoinSet;
 
 use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox};
 use crate::error::Halted;
-use crate::membership::MemberMetadata;
-use crate::transport::{LocalIdentity, Timeouts, members};
+use crate::membership::urls;
+use crate::transport::{LocalIdentity, members};
 
-/// A request to the voters to confirm the removal.
-pub(crate) struct RemovalCheck {
-    local: LocalIdentity,
-    /// The voters, of which a quorum must confirm the removal.
-    voters: Membership,
-    urls: BTreeMap<NodeId, Vec<String>>,
-    timeouts: Timeouts,
-}
-
-impl RemovalCheck {
-    /// Creates a check that contacts the voters in `members`, the membership in the local log.
-    pub(crate) fn new(local: LocalIdentity, members: &Members, timeouts: Timeouts) -> Self {
-        let Membership { incoming, outgoing, .. } = &members.membership;
-        // The local log may already hold the joint configuration that removes this member. The
-        // incoming voters then know the outcome, so ask only them.
-        let is_leaving = !outgoing.is_empty() && !incoming.contains(&local.member);
-        let outgoing = if is_leaving { BTreeSet::new() } else { outgoing.clone() };
-        let voters = Membership { incoming: incoming.clone(), outgoing, ..Membership::default() };
-        let urls = |context: &Bytes| MemberMetadata::decode(context).unwrap_or_default().urls;
-        let urls = members.contexts.iter().map(|(id, context)| (*id, urls(context))).collect();
-        Self { local, voters, urls, timeouts }
+/// Asks the voters in `known`, the membership in the local log, and pushes [`Event::Removed`] if a
+/// quorum confirms the removal. If any voter lists a newer data directory of this member, the
+/// reason is [`Halted::Replaced`].
+pub(crate) async fn check<M: Machine>(local: LocalIdentity, known: Members, inbox: Arc<Inbox<M>>) {
+    let Membership { incoming, mut outgoing, .. } = known.membership;
+    // The local log may already hold the joint configuration that removes this member. The
+    // incoming voters then know the outcome, so ask only them.
+    if !incoming.contains(&local.member) {
+        outgoing.clear();
     }
-
-    /// Sends the requests, and pushes [`Event::Removed`] if a quorum confirms the removal. If any
-    /// voter lists a newer data directory of this member, the reason is [`Halted::Replaced`].
-    pub(crate) async fn run<M: Machine>(self, inbox: Arc<Inbox<M>>) {
-        let Self { local, voters, urls, timeouts } = self;
-        let mut requests = JoinSet::new();
-        for voter in voters.members().filter(|voter| *voter != local.member) {
-            let (local, urls) = (local.clone(), urls.get(&voter).cloned().unwrap_or_default());
-            requests
-                .spawn(async move { (voter, stop_reason(&local, voter, &urls, timeouts).await) });
-        }
-        let mut agreed = BTreeMap::new();
-        while let Some(answer) = requests.join_next().await {
-            if let Ok((voter, Some(stop_reason))) = answer {
-                agreed.insert(voter, stop_reason);
-            }
-        }
-        if voters.is_quorum(|voter| agreed.contains_key(&voter)) {
-            let is_replaced = agreed.values().any(|stop_reason| *stop_reason == Halted::Replaced);
-            inbox.push(Event::Removed(if is_replaced {
-                Halted::Replaced
-            } else {
-                Halted::Removed
-            }));
-        } else {
-            tracing::error!(
-                "a peer reports that this member was removed from the cluster, but no quorum \
-                 confirms it, so the member keeps running. Check with 'quorate member list' at \
-                 another member, and stop this member if it is not listed"
-            );
+    let voters = Membership { incoming, outgoing, ..Membership::default() };
+    let mut requests = JoinSet::new();
+    for voter in voters.members().filter(|voter| *voter != local.member) {
+        let (local, urls) = (local.clone(), known.contexts.get(&voter).map(urls));
+        requests.spawn(async move {
+            let listed = members::list_at(&local, voter, &urls.unwrap_or_default()).await.ok()?;
+            Some((voter, Halted::of_member(local.member, &listed.membership)?))
+        });
+    }
+    let mut agreed = BTreeMap::new();
+    while let Some(answer) = requests.join_next().await {
+        if let Ok(Some((voter, reason))) = answer {
+            agreed.insert(voter, reason);
         }
     }
-}
-
-/// Returns the reason why this member must stop, according to the peer at `urls`. Returns `None` if
-/// the peer still lists this member or does not reply.
-async fn stop_reason(
-    local: &LocalIdentity,
-    peer: NodeId,
-    urls: &[String],
-    timeouts: Timeouts,
-) -> Option<Halted> {
-    let members = members::list_at(local, peer, urls, timeouts).await.ok()?;
-    Halted::of_member(local.member, &members.membership)
+    if voters.is_quorum(|voter| agreed.contains_key(&voter)) {
+        let is_replaced = agreed.values().any(|reason| *reason == Halted::Replaced);
+        inbox.push(Event::Removed(if is_replaced { Halted::Replaced } else { Halted::Removed }));
+    } else {
+        tracing::error!(
+            "a peer reports that this member was removed from the cluster, but no quorum confirms \
+             it, so the member keeps running. Check with 'quorate member list' at another member, \
+             and stop this member if it is not listed"
+        );
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
     use std::net::TcpListener;
-    use std::time::Duration;
+
+    use quorate_raft::NodeId;
 
     use super::*;
     use crate::Node;
     use crate::driver::EmptyMachine;
+    use crate::membership::MemberMetadata;
 
     const ME: NodeId = NodeId::new(9);
 
@@ -104,9 +75,8 @@ mod tests {
         let contexts = [(1, vec![url.to_owned()]), (2, vec!["http://127.0.0.1:1".to_owned()])];
         let contexts = contexts.map(|(id, urls)| (NodeId::new(id), context(urls))).into();
         let members = Members { contexts, ..membership.into() };
-        let timeouts = Timeouts { silence_max: Duration::from_secs(5) };
         let inbox: Arc<Inbox<EmptyMachine>> = Arc::new(Inbox::new());
-        RemovalCheck::new(local, &members, timeouts).run(inbox.clone()).await;
+        check(local, members, inbox.clone()).await;
         let mut events = Vec::new();
         inbox.take(&mut events);
         matches!(events[..], [Event::Removed(Halted::Removed)])

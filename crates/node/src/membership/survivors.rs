@@ -21,9 +21,7 @@ use crate::config::NodeConfig;
 use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox};
 use crate::error::StartError;
-use crate::transport::{
-    Listeners, LocalIdentity, Peers, Timeouts, Transport, member_number, members,
-};
+use crate::transport::{Listeners, LocalIdentity, Peers, Transport, member_number, members};
 
 /// The pause before a member is asked again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -77,15 +75,14 @@ pub(crate) async fn survey<M: Machine>(
     local: LocalIdentity,
     own: &Survivor,
 ) -> Result<(), StartError> {
-    let timeouts = Timeouts { silence_max: config.timing.election_timeout_max };
     let inbox = Arc::new(Inbox::<M>::new());
     let states = Arc::new(Peers::new(config.names.clone()));
     let _transport = listeners(config)
-        .and_then(|listeners| Transport::start(local.clone(), listeners, timeouts, states, &inbox))
+        .and_then(|listeners| Transport::start(local.clone(), listeners, states, &inbox))
         .map_err(|error| StartError::Io { what: "cannot serve the peer URL", error })?;
-    let duration = ELECTION_TIMEOUTS_MAX * timeouts.silence_max;
+    let duration = ELECTION_TIMEOUTS_MAX * config.timing.election_timeout_max;
     tracing::info!("asking the other members for their last log entries, for up to {duration:?}");
-    let survey = Survey { config, local, own, timeouts, ends_at: Instant::now() + duration };
+    let survey = Survey { config, local, own, ends_at: Instant::now() + duration };
     let urls = survey.urls();
     tokio::select! {
         answers = try_join_all(urls.iter().map(|url| survey.ask(url))) => Ok(answers.map(drop)?),
@@ -118,7 +115,6 @@ struct Survey<'a> {
     config: &'a NodeConfig,
     local: LocalIdentity,
     own: &'a Survivor,
-    timeouts: Timeouts,
     ends_at: Instant,
 }
 
@@ -136,7 +132,7 @@ impl Survey<'_> {
         let mut failure = Some("it did not respond".to_owned());
         let asking = async {
             loop {
-                match members::survey(&self.local.dialer, url, self.timeouts).await {
+                match members::survey(&self.local.dialer, url).await {
                     Ok(other) if other.member == member_number(self.own.member) => return Ok(()),
                     Ok(other) => {
                         self.compare(&other, url)?;

@@ -5,7 +5,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -13,15 +12,16 @@ use hyper_util::rt::TokioIo;
 use quorate_raft::{Config, NodeId};
 use quorate_tls::{Connection, Connector, Tls};
 use tonic::Status;
-use tonic::codegen::{BoxFuture, Service};
 use tonic::transport::{Channel, Endpoint, Uri};
+use tower::service_fn;
 
+use super::Timeouts;
 use super::accept::Handshakes;
 use super::certificates::check_name;
 use super::outbound::causes;
-use crate::config::{Names, NodeConfig, is_https};
+use crate::config::{Names, NodeConfig, Timing, is_https};
 
-/// The settings for outbound connections. The default uses clear text.
+/// The settings for outbound connections.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Dialer {
     pub(super) tls: Option<Tls>,
@@ -31,6 +31,7 @@ pub(crate) struct Dialer {
     /// The longest pause between two attempts to connect. A sole founder that lost its disk waits
     /// only briefly for its peers.
     pub(super) backoff_max: Duration,
+    pub(super) timeouts: Timeouts,
     names: Names,
     /// The thread for handshakes. It is `None` until the transport has started.
     pub(super) handshakes: Option<Handshakes>,
@@ -42,13 +43,15 @@ impl Dialer {
         let (tls, names) = (config.tls.clone(), config.names.clone());
         let own_urls = config.urls.as_slice().into();
         let backoff_max = Config::reconnect_time_max(config.timing.election_timeout) / 4;
-        Self { tls, requires_tls, own_urls, backoff_max, names, handshakes: None }
+        let timeouts = Timeouts { silence_max: config.timing.election_timeout_max };
+        Self { tls, requires_tls, own_urls, backoff_max, timeouts, names, handshakes: None }
     }
 
     /// Returns the dialer of a member that is about to join with the `own` URLs.
-    pub(crate) fn for_join(tls: Option<&Tls>, own: &[String]) -> Self {
+    pub(crate) fn for_join(tls: Option<&Tls>, own: &[String], timing: Timing) -> Self {
         let requires_tls = tls.is_some() && own.iter().all(|url| is_https(url));
-        Self { tls: tls.cloned(), requires_tls, own_urls: own.into(), ..Self::default() }
+        let timeouts = Timeouts { silence_max: timing.election_timeout_max };
+        Self { tls: tls.cloned(), requires_tls, own_urls: own.into(), timeouts, ..Self::default() }
     }
 
     pub(crate) const fn has_tls(&self) -> bool {
@@ -85,7 +88,7 @@ impl Dialer {
     }
 }
 
-/// One connection to a peer, as a connector for tonic.
+/// One connection to a peer.
 #[derive(Clone)]
 pub(super) struct Dial {
     dialer: Dialer,
@@ -95,7 +98,9 @@ pub(super) struct Dial {
 
 impl Dial {
     pub(super) async fn connect(&self, endpoint: Endpoint) -> Result<Channel, Status> {
-        let connected = endpoint.connect_with_connector(self.clone()).await;
+        let dial = self.clone();
+        let connector = service_fn(move |uri: Uri| dial.clone().open(uri));
+        let connected = endpoint.connect_with_connector(connector).await;
         connected.map_err(|error| self.explain(Status::unavailable(causes(&error))))
     }
 
@@ -116,19 +121,5 @@ impl Dial {
             check_name(&certificate, peer, &dialer.names).map_err(io::Error::other)?;
         }
         Ok(TokioIo::new(connection))
-    }
-}
-
-impl Service<Uri> for Dial {
-    type Response = TokioIo<Connection>;
-    type Error = io::Error;
-    type Future = BoxFuture<Self::Response, io::Error>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, uri: Uri) -> Self::Future {
-        Box::pin(self.clone().open(uri))
     }
 }

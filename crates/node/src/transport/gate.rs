@@ -220,7 +220,7 @@ impl<M: Machine> Gate<M> {
         }
         for (&id, urls) in known.iter().filter(|(id, _)| **id != member_number(self.local.member)) {
             let (local, urls) = (self.local.clone(), urls.clone());
-            requests.spawn(async move { members::list_at(&local, id, &urls, timeouts).await });
+            requests.spawn(async move { members::list_at(&local, id, &urls).await });
         }
         let mut leaders = BTreeSet::new();
         let listing = loop {

@@ -1,12 +1,10 @@
 //! The service at the peer URL, which accepts streams from peers.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_core::Stream;
+use futures_util::{StreamExt, stream};
 use prost::Message;
 use quorate_proto::peer::application_server::ApplicationServer;
 use quorate_proto::peer::members_server::MembersServer;
@@ -19,6 +17,7 @@ use quorate_raft::{Message as RaftMessage, NodeId};
 use quorate_replica::{Body, StateMachine};
 use quorate_wire::Incoming;
 use tokio::sync::mpsc;
+use tonic::codegen::BoxStream;
 use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
@@ -77,10 +76,10 @@ impl<M: Machine> Service<M> {
         mut request: Request<Streaming<Q>>,
         sender_of: fn(&mut Replies) -> &mut Option<mpsc::Sender<A>>,
         ended: fn(NodeId) -> Option<Event<M>>,
-    ) -> Result<Response<Answers<A>>, Status> {
+    ) -> Result<Response<BoxStream<A>>, Status> {
         let admitted: Admitted = request.extensions_mut().remove().expect("it passed the gate");
         let (gate, route) = (self.0.clone(), admitted.route);
-        let (sender, answers) = mpsc::channel(QUEUE_MAX);
+        let (sender, mut answers) = mpsc::channel(QUEUE_MAX);
         let state = gate.states.admit(route.from).ok_or_else(|| {
             Status::resource_exhausted(
                 "too many connections from unknown peers; check what is connecting to the peer \
@@ -121,7 +120,8 @@ impl<M: Machine> Service<M> {
                 }
             }
         });
-        let mut response = Response::new(Answers(answers));
+        let answers = stream::poll_fn(move |context| answers.poll_recv(context));
+        let mut response = Response::new(answers.map(Ok).boxed());
         identity::name_directory(response.metadata_mut(), self.0.local.member);
         Ok(response)
     }
@@ -136,18 +136,9 @@ async fn receive<Q: Incoming + Message, M: Machine>(
     loop {
         match requests.message().await {
             Ok(Some(request)) => {
-                state.received.bytes.add(request.encoded_len() as u64);
-                match request.decode(route) {
-                    Ok(message) => {
-                        if is_confirmed.load(Ordering::Relaxed) || !needs_member(&message.body) {
-                            inbox.push(Event::Message(message));
-                        }
-                    }
-                    Err(malformed) => {
-                        state.received.malformed.increment();
-                        tracing::warn!(peer = %state.name(), %malformed, "connection ended");
-                        return;
-                    }
+                let Ok(message) = state.decode(request, route) else { return };
+                if is_confirmed.load(Ordering::Relaxed) || !needs_member(&message.body) {
+                    inbox.push(Event::Message(message));
                 }
             }
             Ok(None) => return,
@@ -176,9 +167,9 @@ const fn needs_member(body: &Body) -> bool {
 
 #[tonic::async_trait]
 impl<M: Machine> Raft for Service<M> {
-    type AppendEntriesStream = Answers<AppendEntriesResponse>;
-    type RequestVoteStream = Answers<RequestVoteResponse>;
-    type ForwardStream = Answers<ForwardResponse>;
+    type AppendEntriesStream = BoxStream<AppendEntriesResponse>;
+    type RequestVoteStream = BoxStream<RequestVoteResponse>;
+    type ForwardStream = BoxStream<ForwardResponse>;
 
     async fn append_entries(
         &self,
@@ -205,22 +196,14 @@ impl<M: Machine> Raft for Service<M> {
     }
 }
 
-/// Adapts a queue of replies to a tonic stream.
-struct Answers<A>(mpsc::Receiver<A>);
-
-impl<A> Stream for Answers<A> {
-    type Item = Result<A, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_recv(context).map(|answer| answer.map(Ok))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::convert::Infallible;
     use std::net::SocketAddr;
+    use std::pin::Pin;
+    use std::task::{Context, Poll};
 
+    use futures_core::Stream;
     use quorate_proto::peer::raft_client::RaftClient;
     use quorate_raft::{EntryId, Index, Instant, Membership, Message, Term};
     use quorate_replica::{Body, HistoryId, Members, PeerMessage};

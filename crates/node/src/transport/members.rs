@@ -11,10 +11,11 @@ use quorate_proto::peer::{
 };
 use quorate_raft::{EntryId, Index, NodeId, Term};
 use quorate_replica::{Members, StateMachine, Survivor};
-use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
+use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
+use super::dialer::Dial;
 use super::{Dialer, LocalIdentity, Timeouts, identity, outbound};
 use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox, MembersView};
@@ -38,10 +39,8 @@ impl<M: Machine> MembersApi for MembersService<M> {
     }
 
     async fn survey(&self, _: Request<SurveyRequest>) -> Result<Response<SurveyResponse>, Status> {
-        let (waiter, own) = oneshot::channel();
-        self.inbox.push(Event::Survey(waiter));
         let Survivor { founded, member, last, members, is_forcing, leader } =
-            own.await.map_err(|_| stopped())?;
+            self.inbox.ask(Event::Survey).await.map_err(|_| stopped())?;
         Ok(Response::new(SurveyResponse {
             cluster: founded,
             member: member.value(),
@@ -59,8 +58,7 @@ impl<M: Machine> MembersApi for MembersService<M> {
     ) -> Result<Response<ChangeResponse>, Status> {
         let change = Change::of_request(request.into_inner())
             .ok_or_else(|| Status::invalid_argument("unknown kind of membership change"))?;
-        let (waiter, changed) = oneshot::channel();
-        self.inbox.push(Event::Change(change, waiter));
+        let changed = self.inbox.ask(|waiter| Event::Change(change, waiter));
         let error = match changed.await.map_err(|_| stopped())? {
             ChangeReply::Done => return Ok(Response::new(ChangeResponse::default())),
             ChangeReply::Redirect(_) => ChangeError::not_leader(),
@@ -83,9 +81,7 @@ pub(super) async fn list_locally<M: Machine>(
     // stale list might not show the caller as a voter.
     let read = async {
         loop {
-            let (waiter, confirmed) = oneshot::channel();
-            inbox.push(Event::Read(waiter));
-            if let Ok(Ok(())) = confirmed.await {
+            if let Ok(Ok(())) = inbox.ask(Event::Read).await {
                 return Ok(view(inbox).await?.applied);
             }
             sleep(PAUSE).await;
@@ -112,9 +108,7 @@ pub(super) async fn list_locally<M: Machine>(
 }
 
 async fn view<M: Machine>(inbox: &Inbox<M>) -> Result<MembersView, Status> {
-    let (waiter, view) = oneshot::channel();
-    inbox.push(Event::Members(waiter));
-    view.await.map_err(|_| stopped())
+    inbox.ask(Event::Members).await.map_err(|_| stopped())
 }
 
 fn stopped() -> Status {
@@ -126,33 +120,25 @@ pub(crate) async fn forward(
     local: &LocalIdentity,
     leader: NodeId,
     urls: &[String],
-    timeouts: Timeouts,
     change: &Change,
 ) -> Result<(), ChangeError> {
-    let mut why = ChangeError::not_leader();
     for url in &local.dialer.select(urls) {
-        let Ok(endpoint) = outbound::endpoint(url, timeouts) else { continue };
-        let dial = local.dialer.dial(Some(leader), HttpConnector::new());
-        let Ok(channel) = dial.connect(endpoint).await else { continue };
+        let Ok((mut client, dial)) = connect(&local.dialer, Some(leader), url).await else {
+            continue;
+        };
         let mut request = Request::new(change.to_request());
         identity::introduce(&mut request, local, leader);
-        match MembersClient::new(channel).change(request).await {
-            Ok(response) => {
-                let ChangeResponse { error, text } = response.into_inner();
-                return match error {
-                    0 => Ok(()),
-                    number => Err(ChangeError::new(ChangeErrorKind::of_number(number), text)),
-                };
-            }
-            Err(status) => {
-                let status = dial.explain(status);
-                // The change may have reached the leader's log.
-                why = ChangeError::new(ChangeErrorKind::Unknown, status.message().to_owned());
-                break;
-            }
-        }
+        // After an error, the change may have reached the leader's log.
+        let response = client.change(request).await.map_err(|status| {
+            ChangeError::new(ChangeErrorKind::Unknown, dial.explain(status).message())
+        })?;
+        let ChangeResponse { error, text } = response.into_inner();
+        return match error {
+            0 => Ok(()),
+            number => Err(ChangeError::new(ChangeErrorKind::of_number(number), text)),
+        };
     }
-    Err(why)
+    Err(ChangeError::not_leader())
 }
 
 /// Fetches the member list from a member of this cluster and this history.
@@ -160,11 +146,10 @@ pub(crate) async fn list_at(
     local: &LocalIdentity,
     peer: NodeId,
     urls: &[String],
-    timeouts: Timeouts,
 ) -> Result<Members, Status> {
     let mut failure = Status::unavailable("the member has no usable URL");
     for url in &local.dialer.select(urls) {
-        match list(&local.dialer, Some(peer), url, timeouts).await {
+        match list(&local.dialer, Some(peer), url).await {
             Ok((founded, members)) => {
                 let is_own = members.cluster(founded) == local.cluster
                     && local.history().conflict(members.history_id()).is_none();
@@ -191,47 +176,47 @@ pub(crate) async fn list(
     dialer: &Dialer,
     peer: Option<NodeId>,
     url: &str,
-    timeouts: Timeouts,
 ) -> Result<(u64, Members), Status> {
-    let endpoint = outbound::endpoint(url, timeouts);
-    let endpoint = endpoint.map_err(|error| Status::invalid_argument(error.to_string()))?;
-    let dial = dialer.dial(peer, HttpConnector::new());
-    let mut client = MembersClient::new(dial.connect(endpoint).await?);
+    let (mut client, dial) = connect(dialer, peer, url).await?;
     let mut request = Request::new(ListRequest {});
     identity::advertise_urls(&mut request, &dialer.own_urls);
-    let listed = timeout(timeouts.list(), client.list(request)).await;
+    let listed = timeout(dialer.timeouts.list(), client.list(request)).await;
     let listed = listed.map_err(|_| {
         Status::deadline_exceeded("the member did not send the member list in time")
     })?;
     let listed = listed.map_err(|status| dial.explain(status))?.into_inner();
-    match Members::decode(&listed.members) {
-        Some(members) => Ok((listed.cluster, members)),
-        None => Err(Status::internal("the response has an unknown format")),
-    }
+    Ok((listed.cluster, decode(&listed.members)?))
 }
 
 /// Fetches the state of a peer's log, which needs no leader.
-pub(crate) async fn survey(
-    dialer: &Dialer,
-    url: &str,
-    timeouts: Timeouts,
-) -> Result<Survivor, Status> {
-    let endpoint = outbound::endpoint(url, timeouts);
-    let endpoint = endpoint.map_err(|error| Status::invalid_argument(error.to_string()))?;
-    let dial = dialer.dial(None, HttpConnector::new());
-    let mut client = MembersClient::new(dial.connect(endpoint).await?);
+pub(crate) async fn survey(dialer: &Dialer, url: &str) -> Result<Survivor, Status> {
+    let (mut client, dial) = connect(dialer, None, url).await?;
     let mut request = Request::new(SurveyRequest {});
     identity::advertise_urls(&mut request, &dialer.own_urls);
     let found = client.survey(request).await.map_err(|status| dial.explain(status))?.into_inner();
-    let members = Members::decode(&found.members);
     Ok(Survivor {
         founded: found.cluster,
         member: NodeId::new(found.member),
         last: EntryId::new(Term::new(found.last_term), Index::new(found.last_index)),
-        members: members.ok_or_else(|| Status::internal("the response has an unknown format"))?,
+        members: decode(&found.members)?,
         is_forcing: found.is_forcing,
         leader: found.leader.map(NodeId::new),
     })
+}
+
+async fn connect(
+    dialer: &Dialer,
+    peer: Option<NodeId>,
+    url: &str,
+) -> Result<(MembersClient<Channel>, Dial), Status> {
+    let endpoint = outbound::endpoint(url, dialer.timeouts);
+    let endpoint = endpoint.map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let dial = dialer.dial(peer, HttpConnector::new());
+    Ok((MembersClient::new(dial.connect(endpoint).await?), dial))
+}
+
+fn decode(members: &[u8]) -> Result<Members, Status> {
+    Members::decode(members).ok_or_else(|| Status::internal("the response has an unknown format"))
 }
 
 #[cfg(test)]
@@ -255,8 +240,8 @@ mod tests {
         if is_only {
             node.linearize().await.unwrap();
         }
-        let timeouts = Timeouts { silence_max: Duration::from_secs(5) };
-        let result = list(&Dialer::default(), None, &format!("http://{own}"), timeouts).await;
+        let dialer = LocalIdentity::for_test(1, NodeId::new(9)).dialer;
+        let result = list(&dialer, None, &format!("http://{own}")).await;
         node.stop().await;
         result
     }

@@ -34,7 +34,7 @@ mod outbound;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use prost::Message;
@@ -44,9 +44,10 @@ use quorate_proto::peer::{
 };
 use quorate_raft::{Message as RaftMessage, NodeId};
 use quorate_replica::{Body, ConnectionClass, HistoryId, PeerMessage, StateMachine};
-use quorate_wire::Outgoing;
+use quorate_wire::{Incoming, Outgoing, Route};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
+use tonic::Status;
 
 use self::accept::{Acceptor, Rejections};
 pub(crate) use self::dialer::Dialer;
@@ -54,6 +55,7 @@ use self::gate::Gate;
 use crate::config::Names;
 use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox};
+use crate::lock;
 use crate::membership::PeerUrls;
 use crate::metrics::{Counter, Gauge, PeerMetrics, ReceivedMetrics, SentMetrics};
 
@@ -97,7 +99,8 @@ impl LocalIdentity {
 
     #[cfg(test)]
     pub(crate) fn for_test(cluster: u64, member: NodeId) -> Self {
-        let (history, founders, dialer) = (Arc::default(), "".into(), Dialer::default());
+        let (history, founders, mut dialer) = (Arc::default(), "".into(), Dialer::default());
+        dialer.timeouts = Timeouts { silence_max: Duration::from_secs(5) };
         Self { cluster, founded: cluster, token: cluster, member, history, founders, dialer }
     }
 }
@@ -189,6 +192,16 @@ impl PeerState {
     fn name(&self) -> String {
         self.names.of(self.id)
     }
+
+    /// Counts and decodes a frame from this peer. After an error, the connection must end.
+    fn decode(&self, frame: impl Incoming + Message, route: Route) -> Result<PeerMessage, Status> {
+        self.received.bytes.add(frame.encoded_len() as u64);
+        frame.decode(route).map_err(|malformed| {
+            self.received.malformed.increment();
+            tracing::warn!(peer = %self.name(), %malformed, "connection ended");
+            Status::invalid_argument(malformed.to_string())
+        })
+    }
 }
 
 impl Replies {
@@ -260,10 +273,11 @@ impl Peers {
         Some(states.entry(id).or_insert_with(new).clone())
     }
 
-    /// Forgets the callers that are not peers and have no open stream.
+    /// Marks the peers, and forgets the other callers that have no open stream.
     fn tidy(&self, is_peer: impl Fn(NodeId) -> bool) {
         let mut states = self.states.write().unwrap_or_else(PoisonError::into_inner);
         states.retain(|id, state| {
+            state.is_peer.store(is_peer(*id), Ordering::Relaxed);
             let replies = lock(&state.replies);
             is_peer(*id) || replies.control.is_open() || replies.data.is_open()
         });
@@ -284,13 +298,6 @@ impl Peers {
         metrics.collect()
     }
 
-    fn mark(&self, is_peer: impl Fn(NodeId) -> bool) {
-        let states = self.states.read().unwrap_or_else(PoisonError::into_inner);
-        for (id, state) in states.iter() {
-            state.is_peer.store(is_peer(*id), Ordering::Relaxed);
-        }
-    }
-
     fn is_removed(&self, id: NodeId) -> bool {
         self.removed.read().unwrap_or_else(PoisonError::into_inner).contains(id)
     }
@@ -300,7 +307,6 @@ impl Peers {
 pub(crate) struct Transport<M: StateMachine> {
     local: LocalIdentity,
     _acceptor: Acceptor,
-    timeouts: Timeouts,
     inbox: Arc<Inbox<M>>,
     states: SharedPeers,
     /// The tasks that connect to the peers.
@@ -308,10 +314,10 @@ pub(crate) struct Transport<M: StateMachine> {
 }
 
 /// The timeouts of the transport.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Timeouts {
+#[derive(Clone, Copy, Debug, Default)]
+struct Timeouts {
     /// The timeout for connecting, and for a keep-alive response.
-    pub(crate) silence_max: Duration,
+    silence_max: Duration,
 }
 
 impl Timeouts {
@@ -326,11 +332,10 @@ impl<M: Machine> Transport<M> {
     pub(crate) fn start(
         mut local: LocalIdentity,
         listeners: Listeners,
-        timeouts: Timeouts,
         states: SharedPeers,
         inbox: &Arc<Inbox<M>>,
     ) -> std::io::Result<Self> {
-        let acceptor = Acceptor::start()?;
+        let (acceptor, timeouts) = (Acceptor::start()?, local.dialer.timeouts);
         local.dialer.handshakes = Some(acceptor.handshakes.clone());
         let gate = Arc::new(Gate {
             local: local.clone(),
@@ -349,15 +354,11 @@ impl<M: Machine> Transport<M> {
             inbound::start(&gate, acceptor.listen(listener, Some(tls), timeouts)?);
         }
         let inbox = inbox.clone();
-        Ok(Self { local, _acceptor: acceptor, timeouts, inbox, states, links: BTreeMap::new() })
+        Ok(Self { local, _acceptor: acceptor, inbox, states, links: BTreeMap::new() })
     }
 
     pub(crate) const fn local(&self) -> &LocalIdentity {
         &self.local
-    }
-
-    pub(crate) const fn timeouts(&self) -> Timeouts {
-        self.timeouts
     }
 
     /// Connects to exactly these peers. For a peer without URLs, keeps the existing connection, or
@@ -399,10 +400,9 @@ impl<M: Machine> Transport<M> {
             *lock(&state.urls) = urls;
             self.links
                 .entry(id)
-                .or_insert_with(|| outbound::start(&self.local, self.timeouts, state, &self.inbox));
+                .or_insert_with(|| outbound::start(&self.local, state, &self.inbox));
         }
         self.states.tidy(|id| peers.contains_key(&id));
-        self.states.mark(|id| peers.contains_key(&id));
     }
 
     /// Sets the members whose calls are admitted without a request to the cluster.
@@ -497,10 +497,6 @@ fn offer<T: Message>(stream: Option<&mpsc::Sender<T>>, message: T) -> Option<usi
     let stream = stream?;
     let bytes = message.encoded_len();
     stream.try_send(message).ok().map(|()| bytes)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

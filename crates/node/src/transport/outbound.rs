@@ -1,12 +1,10 @@
 //! The two connections that this member opens to a peer, and their streams.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_core::Stream;
+use futures_util::{Stream, stream};
 use hyper_util::client::legacy::connect::HttpConnector;
 use prost::Message;
 use quorate_proto::peer::raft_client::RaftClient;
@@ -37,12 +35,11 @@ const BACKOFF_REMOVED: Duration = Duration::from_secs(5);
 /// aborted.
 pub(super) fn start<M: Machine>(
     local: &LocalIdentity,
-    timeouts: Timeouts,
     state: Arc<PeerState>,
     inbox: &Arc<Inbox<M>>,
 ) -> JoinHandle<()> {
     let link = Link { local: local.clone(), id: state.id, state, inbox: inbox.clone() };
-    tokio::spawn(link.maintain(timeouts))
+    tokio::spawn(link.maintain())
 }
 
 struct Link<M: StateMachine> {
@@ -64,8 +61,8 @@ enum End {
 }
 
 impl<M: Machine> Link<M> {
-    async fn maintain(self, timeouts: Timeouts) {
-        let mut backoff = BACKOFF_MIN;
+    async fn maintain(self) {
+        let (timeouts, mut backoff) = (self.local.dialer.timeouts, BACKOFF_MIN);
         for attempt in 0.. {
             let began = Instant::now();
             let urls = self.local.dialer.select(&lock(&self.state.urls));
@@ -95,12 +92,10 @@ impl<M: Machine> Link<M> {
             };
             match end {
                 End::Lost(status) => {
-                    let status = explain(status);
-                    self.report("lost the connection to a peer", url, &status);
+                    self.report("lost the connection to a peer", url, &explain(status));
                 }
                 End::Broken(status) => {
-                    let status = explain(status);
-                    self.report("cannot connect to a peer", url, &status);
+                    self.report("cannot connect to a peer", url, &explain(status));
                 }
                 End::Rejected(status) => {
                     let (peer, reason) = (self.state.name(), status.message());
@@ -199,31 +194,30 @@ impl<M: Machine> Link<M> {
         let route = Route { from, to: self.local.member };
         loop {
             match replies.message().await {
-                Ok(Some(reply)) => {
-                    self.state.received.bytes.add(reply.encoded_len() as u64);
-                    match reply.decode(route) {
-                        Ok(message) => self.inbox.push(Event::Message(message)),
-                        Err(malformed) => {
-                            self.state.received.malformed.increment();
-                            let peer = self.state.name();
-                            tracing::warn!(%peer, %malformed, "connection ended");
-                            return Status::invalid_argument(malformed.to_string());
-                        }
-                    }
-                }
+                Ok(Some(reply)) => match self.state.decode(reply, route) {
+                    Ok(message) => self.inbox.push(Event::Message(message)),
+                    Err(status) => return status,
+                },
                 Ok(None) => return Status::unavailable("the peer closed the connection"),
                 Err(status) => return status,
             }
         }
     }
 
-    fn request<T>(
+    /// Returns a request that streams `queue`, and wakes the driver if it waits for capacity.
+    fn request<T: Send + 'static>(
         &self,
-        queue: mpsc::Receiver<T>,
+        mut queue: mpsc::Receiver<T>,
         class: ConnectionClass,
-    ) -> Request<Signalling<T, M>> {
-        let link = Signal { state: self.state.clone(), inbox: self.inbox.clone() };
-        let mut request = Request::new(Signalling { queue, link });
+    ) -> Request<impl Stream<Item = T> + Send + use<T, M>> {
+        let (state, inbox) = (self.state.clone(), self.inbox.clone());
+        let mut request = Request::new(stream::poll_fn(move |context| {
+            let next = queue.poll_recv(context);
+            if next.is_ready() && state.wants_capacity.swap(false, Ordering::Relaxed) {
+                inbox.poke();
+            }
+            next
+        }));
         identity::introduce(&mut request, &self.local, self.id);
         identity::name_connection(&mut request, class);
         if let Some(url) = lock(&self.state.urls).first() {
@@ -301,28 +295,4 @@ pub(super) fn causes(error: &dyn std::error::Error) -> String {
         cause = error.source();
     }
     text
-}
-
-/// The handles needed to wake the driver when a full queue has capacity again.
-struct Signal<M: StateMachine> {
-    state: Arc<PeerState>,
-    inbox: Arc<Inbox<M>>,
-}
-
-/// Adapts a queue of requests to a tonic stream.
-struct Signalling<T, M: StateMachine> {
-    queue: mpsc::Receiver<T>,
-    link: Signal<M>,
-}
-
-impl<T, M: Machine> Stream for Signalling<T, M> {
-    type Item = T;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<T>> {
-        let next = self.queue.poll_recv(context);
-        if next.is_ready() && self.link.state.wants_capacity.swap(false, Ordering::Relaxed) {
-            self.link.inbox.poke();
-        }
-        next
-    }
 }

@@ -28,12 +28,12 @@ pub(super) fn start(member: NodeId) -> Started {
 pub(super) fn start_with(member: NodeId, timeouts: Timeouts) -> Started {
     let listener = StdListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    let local = LocalIdentity::for_test(1, member);
+    let mut local = LocalIdentity::for_test(1, member);
+    local.dialer.timeouts = timeouts;
     local.publish_history(HistoryId::from_numbers([0xa, 0, 0]));
     let inbox = Arc::new(Inbox::new());
     let listeners = Listeners { clear: vec![listener], tls: Vec::new(), checks_address: true };
-    let transport =
-        Transport::start(local, listeners, timeouts, SharedPeers::default(), &inbox).unwrap();
+    let transport = Transport::start(local, listeners, SharedPeers::default(), &inbox).unwrap();
     transport.admit([(ME, Vec::new()), (PEER, Vec::new())].into());
     (transport, inbox, address)
 }
