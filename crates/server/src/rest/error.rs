@@ -6,7 +6,7 @@ use quorate_proto::Code;
 use quorate_replica::sessions::SessionError;
 use serde::Serialize;
 
-use super::response::{exact, json};
+use super::response::{exact, with_status};
 use crate::common::{Error, session};
 
 /// The error response to a request.
@@ -21,10 +21,8 @@ pub(crate) struct ApiError {
 }
 
 #[derive(Serialize)]
-struct Body<'a> {
-    success: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    error: Option<&'a str>,
+struct Body {
+    error: String,
 }
 
 impl ApiError {
@@ -91,10 +89,9 @@ impl ApiError {
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        let body = Body { success: false, error: self.error.as_deref() };
-        let mut response = match body.error {
-            Some(_) => json(self.status, &body),
-            None => exact(self.status, &body),
+        let mut response = match self.error {
+            Some(error) => with_status(self.status, &Body { error }),
+            None => exact(self.status, &()),
         };
         response.headers_mut().extend(self.header);
         response

@@ -1,8 +1,7 @@
 //! `POST /executeCommand`: a line of the command language.
 
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::StatusCode;
-use axum::response::Response;
 use bytes::Bytes;
 use quorate_command::{Command, Failure as CommandFailure, Outcome, Target, execute};
 use quorate_proto::etcdserverpb::PutRequest;
@@ -11,7 +10,7 @@ use quorate_replica::sessions::RequestHeader;
 use serde::{Deserialize, Serialize};
 
 use super::error::ApiError;
-use super::{Parsed, Web, kv, queue, request, response};
+use super::{Parsed, Reply, Web, kv, queue, request, response};
 use crate::api;
 
 const EXAMPLE: &str = r#"{"command":"SET x 1"}; {"command":"HELP"} lists the commands"#;
@@ -23,12 +22,11 @@ struct Line {
 
 #[derive(Serialize)]
 struct CommandResponse<'a> {
-    success: bool,
     result: &'a str,
 }
 
 /// Handles `POST /executeCommand`.
-pub(super) async fn run(State(web): State<Web>, request: Request) -> Result<Response, ApiError> {
+pub(super) async fn run(web: Web, request: Request) -> Reply {
     let Parsed { session, body, .. } = Parsed::of(&web, request).await?;
     let Line { command } = request::json(&body, EXAMPLE)?;
     let command: Command = command.parse()?;
@@ -38,7 +36,7 @@ pub(super) async fn run(State(web): State<Web>, request: Request) -> Result<Resp
         Outcome::Text(text) => text,
         Outcome::Failed(failure) => return Err(failure.into()),
     };
-    Ok(response::json(StatusCode::OK, &CommandResponse { success: true, result: &result }))
+    Ok(response::ok(&CommandResponse { result: &result }))
 }
 
 impl From<CommandFailure> for ApiError {

@@ -1,8 +1,7 @@
 //! `/lease`: leases, which delete their keys if no client keeps them alive.
 
-use axum::extract::{Request, State};
-use axum::http::{HeaderMap, StatusCode, Uri};
-use axum::response::Response;
+use axum::extract::Request;
+use axum::http::{HeaderMap, Uri};
 use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
 };
@@ -12,7 +11,7 @@ use super::error::ApiError;
 use super::kv::listing::Key;
 use super::request::parameters::query;
 use super::request::{self, idempotency};
-use super::{Parsed, PathTail, Web, response};
+use super::{Parsed, PathTail, Reply, Web, response};
 use crate::api::leases;
 
 const EXAMPLE: &str = r#"{"ttl":30}"#;
@@ -70,26 +69,25 @@ struct NewLease {
 /// The response to a grant or a keep-alive.
 #[derive(Serialize)]
 struct Granted {
-    success: bool,
     lease: LeaseId,
     ttl: i64,
 }
 
 /// Handles `POST /lease`.
-pub(super) async fn grant(State(web): State<Web>, request: Request) -> Result<Response, ApiError> {
+pub(super) async fn grant(web: Web, request: Request) -> Reply {
     let Parsed { session, body, .. } = Parsed::of(&web, request).await?;
     let NewLease { ttl: Ttl(ttl) } = request::json(&body, EXAMPLE)?;
     let lease = leases::grant(&web.member, session, LeaseGrantRequest { ttl, id: 0 }).await?;
-    let granted = Granted { success: true, lease: LeaseId(lease.id), ttl: lease.ttl };
-    Ok(response::json(StatusCode::OK, &granted))
+    let granted = Granted { lease: LeaseId(lease.id), ttl: lease.ttl };
+    Ok(response::ok(&granted))
 }
 
 /// Handles `POST /lease/ID/keep-alive`.
-pub(super) async fn keep_alive(State(web): State<Web>, id: PathTail) -> Result<Response, ApiError> {
+pub(super) async fn keep_alive(web: Web, id: PathTail) -> Reply {
     let lease = LeaseId::of_path(id)?;
     match leases::keep_alive(&web.member, lease.0).await? {
         ..=0 => Err(quorate_store::Error::LeaseNotFound.into()),
-        ttl => Ok(response::json(StatusCode::OK, &Granted { success: true, lease, ttl })),
+        ttl => Ok(response::ok(&Granted { lease, ttl })),
     }
 }
 
@@ -103,7 +101,6 @@ struct Params {
 
 #[derive(Serialize)]
 struct Shown<'a> {
-    success: bool,
     lease: LeaseId,
     /// The remaining seconds.
     ttl: i64,
@@ -113,11 +110,7 @@ struct Shown<'a> {
 }
 
 /// Handles `GET /lease/ID`.
-pub(super) async fn show(
-    State(web): State<Web>,
-    id: PathTail,
-    uri: Uri,
-) -> Result<Response, ApiError> {
+pub(super) async fn show(web: Web, id: PathTail, uri: Uri) -> Reply {
     let lease = LeaseId::of_path(id)?;
     let Params { keys } = query(&uri)?;
     let request = LeaseTimeToLiveRequest { id: lease.0, keys };
@@ -127,30 +120,25 @@ pub(super) async fn show(
     }
     let keys = keys.then(|| found.keys.iter().map(|key| Key::of(key)).collect());
     let (ttl, granted_ttl) = (found.ttl, found.granted_ttl);
-    Ok(response::of_read(&Shown { success: true, lease, ttl, granted_ttl, keys }))
+    Ok(response::of_read(&Shown { lease, ttl, granted_ttl, keys }))
 }
 
 #[derive(Serialize)]
 struct Listed {
-    success: bool,
     leases: Vec<LeaseId>,
 }
 
 /// Handles `GET /lease`.
-pub(super) async fn list(State(web): State<Web>) -> Result<Response, ApiError> {
+pub(super) async fn list(web: Web) -> Reply {
     let found = leases::list(&web.member, LeaseLeasesRequest {}).await?;
     let leases = found.leases.iter().map(|lease| LeaseId(lease.id)).collect();
-    Ok(response::of_read(&Listed { success: true, leases }))
+    Ok(response::of_read(&Listed { leases }))
 }
 
 /// Handles `DELETE /lease/ID`.
-pub(super) async fn revoke(
-    State(web): State<Web>,
-    id: PathTail,
-    headers: HeaderMap,
-) -> Result<Response, ApiError> {
+pub(super) async fn revoke(web: Web, id: PathTail, headers: HeaderMap) -> Reply {
     let session = idempotency::session(&headers)?;
     let request = LeaseRevokeRequest { id: LeaseId::of_path(id)?.0 };
     leases::revoke(&web.member, session, request).await?;
-    Ok(response::done())
+    Ok(response::ok(&()))
 }

@@ -3,21 +3,20 @@
 //! A claim belongs to its lease, not to a request. It outlives a long poll, so a client keeps its
 //! position in the queue across timeouts and failovers.
 
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::{StatusCode, Uri};
-use axum::response::Response;
 use quorate_proto::etcdserverpb::DeleteRangeRequest;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_state::locks::key;
 use serde::{Deserialize, Serialize};
 
 use super::error::ApiError;
-use super::kv::listing::{Key, PairValue};
+use super::kv::listing::Pair;
 use super::lease::LeaseId;
 use super::request::encoding::Encoding;
 use super::request::parameters::query;
 use super::request::{self, idempotency};
-use super::{Parsed, PathTail, Web, kv, response};
+use super::{Parsed, PathTail, Reply, Web, kv, response};
 use crate::api::{self, elections, locks};
 
 /// The query parameter that identifies a claim.
@@ -28,11 +27,8 @@ struct Params {
 
 #[derive(Serialize)]
 struct Holder<'a> {
-    success: bool,
     #[serde(flatten)]
-    key: Key<'a>,
-    #[serde(flatten)]
-    value: PairValue<'a>,
+    pair: Pair<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
     lease: Option<LeaseId>,
     token: i64,
@@ -42,26 +38,19 @@ struct Holder<'a> {
 
 impl<'a> Holder<'a> {
     fn of(pair: &'a KeyValue, revision: i64, encoding: Encoding) -> Self {
-        let (key, value) = (Key::of(&pair.key), PairValue::of(&pair.value, encoding));
         let (lease, token) = (LeaseId::of(pair.lease), pair.create_revision);
-        Self { success: true, key, value, lease, token, revision }
+        Self { pair: Pair::of(pair, encoding), lease, token, revision }
     }
 }
 
 /// Handles `POST /lock/NAME`.
-pub(super) async fn acquire(
-    State(web): State<Web>,
-    PathTail(name): PathTail,
-    request: Request,
-) -> Result<Response, ApiError> {
+pub(super) async fn acquire(web: Web, PathTail(name): PathTail, request: Request) -> Reply {
     let Params { lease } = query(request.uri())?;
     let wait = request::wait(request.uri())?;
     let Parsed { encoding, body, .. } = Parsed::of(&web, request).await?;
     let value = if body.is_empty() { body } else { kv::value_of(&body, encoding)? };
     match elections::try_lock(&web.member, name.as_bytes(), lease.0, value, wait).await? {
-        Some((revision, pair)) => {
-            Ok(response::json(StatusCode::OK, &Holder::of(&pair, revision, encoding)))
-        }
+        Some((revision, pair)) => Ok(response::ok(&Holder::of(&pair, revision, encoding))),
         None => Err(ApiError::new(
             StatusCode::LOCKED,
             "another lease holds the lock; repeat the request, or leave the queue with DELETE",
@@ -70,11 +59,7 @@ pub(super) async fn acquire(
 }
 
 /// Handles `GET /lock/NAME`.
-pub(super) async fn show(
-    State(web): State<Web>,
-    PathTail(name): PathTail,
-    uri: Uri,
-) -> Result<Response, ApiError> {
+pub(super) async fn show(web: Web, PathTail(name): PathTail, uri: Uri) -> Reply {
     let encoding = Encoding::of(&uri)?;
     let (revision, pair) = locks::holder(&web.member, name.as_bytes()).await?;
     let pair = pair.ok_or_else(|| ApiError::not_found("the lock has no holder"))?;
@@ -82,17 +67,13 @@ pub(super) async fn show(
 }
 
 /// Handles `DELETE /lock/NAME`.
-pub(super) async fn release(
-    State(web): State<Web>,
-    PathTail(name): PathTail,
-    request: Request,
-) -> Result<Response, ApiError> {
+pub(super) async fn release(web: Web, PathTail(name): PathTail, request: Request) -> Reply {
     let session = idempotency::session(request.headers())?;
     let Params { lease } = query(request.uri())?;
     let key = key(name.as_bytes(), lease.0);
     let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
     match api::kv::delete_range(&web.member, session, delete).await?.deleted {
         0 => Err(ApiError::not_found("the lease neither holds the lock nor waits for it")),
-        _ => Ok(response::done()),
+        _ => Ok(response::ok(&())),
     }
 }

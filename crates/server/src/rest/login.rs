@@ -2,9 +2,9 @@
 //!
 //! No response sets a cookie, so a browser has no token that it could send for another page.
 
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::{HeaderMap, StatusCode, header};
-use axum::response::{IntoResponse, Response};
+use axum::response::IntoResponse;
 use quorate_auth::{Access, Error as Denial};
 use quorate_proto::etcdserverpb::AuthenticateRequest;
 use serde::Deserialize;
@@ -14,7 +14,7 @@ use crate::api::users;
 use crate::common::Error;
 use crate::member::auth::login::{Credentials, LOGIN_BYTES_MAX};
 use crate::rest::error::ApiError;
-use crate::rest::{Web, request, response};
+use crate::rest::{Reply, Web, request, response};
 
 const EXAMPLE: &str = r#"{"name":"root","password":"…"}"#;
 
@@ -25,15 +25,16 @@ struct Login {
 }
 
 /// Handles `GET /login`.
-pub(crate) async fn show(State(web): State<Web>) -> Result<Response, ApiError> {
+pub(crate) async fn show(web: Web) -> Reply {
     let identity = web.member.authorize(Access::AnyUser).await?;
     let user = identity.as_ref().map(|identity| &*identity.user);
     let is_admin = web.member.is_allowed(Access::Admin);
-    Ok(response::of_read(&json!({ "success": true, "user": user, "is_admin": is_admin })))
+    let body = json!({ "success": true, "user": user, "is_admin": is_admin });
+    Ok(response::retryable(response::json(StatusCode::OK, &body)))
 }
 
 /// Handles `POST /login`.
-pub(crate) async fn log_in(State(web): State<Web>, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn log_in(web: Web, request: Request) -> Reply {
     let body = request::read(request, LOGIN_BYTES_MAX).await?;
     // The parser's own error may quote the password.
     let Login { name, password } = request::json(&body, EXAMPLE)
@@ -53,12 +54,9 @@ fn failure(error: Error) -> ApiError {
 }
 
 /// Handles `POST /logout`.
-pub(crate) async fn log_out(
-    State(web): State<Web>,
-    headers: HeaderMap,
-) -> Result<Response, ApiError> {
+pub(crate) async fn log_out(web: Web, headers: HeaderMap) -> Reply {
     if let Some(Credentials::Token(token)) = Credentials::of(&headers) {
         users::log_out(&web.member, token).await?;
     }
-    Ok(response::done())
+    Ok(response::ok(&()))
 }

@@ -23,9 +23,9 @@ mod queue;
 pub(crate) mod request;
 pub(crate) mod response;
 
+use std::convert::Infallible;
 use std::sync::Arc;
 
-use axum::extract::rejection::PathRejection;
 use axum::extract::{FromRequestParts, Path, Request};
 use axum::http::header;
 use axum::http::request::Parts;
@@ -36,6 +36,7 @@ use tokio::sync::Semaphore;
 use error::ApiError;
 use kv::{listing, watch};
 use request::{encoding, idempotency};
+use response::Reply;
 
 use crate::limits::sizes;
 use crate::member::LocalMember;
@@ -50,10 +51,19 @@ pub(crate) struct Web {
     watches: Arc<Semaphore>,
 }
 
+impl FromRequestParts<Self> for Web {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(_: &mut Parts, web: &Self) -> Result<Self, Infallible> {
+        Ok(web.clone())
+    }
+}
+
 /// Returns every path with its handlers.
 pub(crate) fn routes(member: &Arc<LocalMember>) -> Vec<(&'static str, MethodRouter)> {
     let body_max = sizes::rest_body(member.request_bytes_max);
-    let web = Web { member: member.clone(), body_max, watches: watch::permits() };
+    let watches = Arc::new(Semaphore::new(watch::WATCHES_MAX));
+    let web = Web { member: member.clone(), body_max, watches };
     table().into_iter().map(|(path, methods)| (path, methods.with_state(web.clone()))).collect()
 }
 
@@ -85,15 +95,12 @@ impl<S: Send + Sync> FromRequestParts<S> for PathTail {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, ApiError> {
-        let rest: Result<Path<String>, PathRejection> =
-            Path::from_request_parts(parts, state).await;
-        match rest {
-            Ok(Path(rest)) => Ok(Self(rest)),
-            Err(error) => Err(ApiError::bad_request(format!(
-                "{}; the path must be percent-encoded UTF-8",
-                error.body_text()
-            ))),
-        }
+        let Path(tail) =
+            Path::<String>::from_request_parts(parts, state).await.map_err(|error| {
+                let text = error.body_text();
+                ApiError::bad_request(format!("{text}; the path must be percent-encoded UTF-8"))
+            })?;
+        Ok(Self(tail))
     }
 }
 

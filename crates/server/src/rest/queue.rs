@@ -4,9 +4,8 @@
 //!
 //! A take may wait for a message (`?wait_ms=`), as over gRPC: see [`crate::api::queue`].
 
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::{Method, StatusCode};
-use axum::response::Response;
 use bytes::Bytes;
 use quorate_command::Failure as CommandFailure;
 use quorate_proto::v1::{
@@ -22,8 +21,8 @@ use super::error::ApiError;
 use super::request::encoding::{Value, shown_message};
 use super::request::parameters::query;
 use super::request::{self, idempotency};
-use super::response::{self, Done, retryable};
-use super::{Parsed, PathTail, Web};
+use super::response::{self, retryable};
+use super::{Parsed, PathTail, Reply, Web};
 use crate::api::queue;
 use crate::common::Error;
 
@@ -37,47 +36,39 @@ struct NewTopic {
 }
 
 /// Handles `PUT /topic`.
-pub(super) async fn create_topic(
-    State(web): State<Web>,
-    request: Request,
-) -> Result<Response, ApiError> {
+pub(super) async fn create_topic(web: Web, request: Request) -> Reply {
     let Parsed { session, body, .. } = Parsed::of(&web, request).await?;
     let NewTopic { topic } = request::json(&body, TOPIC_EXAMPLE)?;
     match create(&web, session, topic).await? {
-        true => Ok(response::exact(StatusCode::OK, &Done::BODY)),
+        true => Ok(response::exact(StatusCode::OK, &())),
         false => Err(ApiError::bare(StatusCode::CONFLICT)),
     }
 }
 
 #[derive(Serialize)]
 struct Topics {
-    success: bool,
     topics: Vec<String>,
 }
 
 /// Handles `GET /topic`.
-pub(super) async fn list_topics(State(web): State<Web>) -> Result<Response, ApiError> {
+pub(super) async fn list_topics(web: Web) -> Reply {
     let listed = queue::list_topics(&web.member, ListTopicsRequest::default()).await?;
     let topics = listed.topics.into_iter().map(|topic| topic.name).collect();
-    Ok(retryable(response::exact(StatusCode::OK, &Topics { success: true, topics })))
+    Ok(retryable(response::exact(StatusCode::OK, &Topics { topics })))
 }
 
 #[derive(Serialize)]
 struct Shown<'a> {
-    success: bool,
     topic: &'a str,
     length: u64,
 }
 
 /// Handles `GET /topic/T`.
-pub(super) async fn show_topic(
-    State(web): State<Web>,
-    PathTail(topic): PathTail,
-) -> Result<Response, ApiError> {
+pub(super) async fn show_topic(web: Web, PathTail(topic): PathTail) -> Reply {
     let request = LenRequest { topic: topic.clone(), serializable: false };
     match queue::length(&web.member, request).await {
         Ok(LenResponse { length }) => {
-            let shown = Shown { success: true, topic: &topic, length };
+            let shown = Shown { topic: &topic, length };
             Ok(retryable(response::exact(StatusCode::OK, &shown)))
         }
         Err(Error::Queue(NotFound)) => {
@@ -94,22 +85,18 @@ struct NewMessage {
 }
 
 /// Handles `PUT /message`.
-pub(super) async fn append_message(
-    State(web): State<Web>,
-    request: Request,
-) -> Result<Response, ApiError> {
+pub(super) async fn append_message(web: Web, request: Request) -> Reply {
     let Parsed { session, body, .. } = Parsed::of(&web, request).await?;
     let NewMessage { topic, message } = request::json(&body, MESSAGE_EXAMPLE)?;
     let message = Bytes::copy_from_slice(message.get().as_bytes());
     match append(&web, session, topic, message).await? {
-        true => Ok(response::exact(StatusCode::OK, &Done::BODY)),
+        true => Ok(response::exact(StatusCode::OK, &())),
         false => Err(ApiError::bare(StatusCode::NOT_FOUND)),
     }
 }
 
 #[derive(Serialize)]
 struct Taken<'a> {
-    success: bool,
     message: Value<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
     delivery: Option<u64>,
@@ -118,11 +105,7 @@ struct Taken<'a> {
 }
 
 /// Handles `GET /message/T`. It consumes the message, so `HEAD` is rejected.
-pub(super) async fn take_message(
-    State(web): State<Web>,
-    PathTail(topic): PathTail,
-    request: Request,
-) -> Result<Response, ApiError> {
+pub(super) async fn take_message(web: Web, PathTail(topic): PathTail, request: Request) -> Reply {
     if request.method() != Method::GET {
         return Err(ApiError::get_only());
     }
@@ -145,7 +128,6 @@ pub(super) async fn take_message(
     match message_of(taken)? {
         Some(message) => {
             let taken = Taken {
-                success: true,
                 message: shown_message(&message.body),
                 delivery: ack_within_ms.map(|_| message.delivery),
                 delivery_count: ack_within_ms.map(|_| message.delivery_count),
@@ -157,8 +139,7 @@ pub(super) async fn take_message(
 }
 
 /// The query parameters of `GET /message/T`.
-#[derive(Default, Deserialize)]
-#[serde(default)]
+#[derive(Deserialize)]
 struct TakeParams {
     /// The time for the acknowledgement.
     ack_within_ms: Option<u64>,
@@ -171,15 +152,12 @@ struct Ack {
 }
 
 /// Handles `POST /ack`.
-pub(super) async fn ack_message(
-    State(web): State<Web>,
-    request: Request,
-) -> Result<Response, ApiError> {
+pub(super) async fn ack_message(web: Web, request: Request) -> Reply {
     let Parsed { session, body, .. } = Parsed::of(&web, request).await?;
     let Ack { topic, delivery } = request::json(&body, ACK_EXAMPLE)?;
     let request = AckRequest { topic, deliveries: vec![delivery] };
     if queue::ack(&web.member, session, request).await?.unknown.is_empty() {
-        return Ok(response::done());
+        return Ok(response::ok(&()));
     }
     Err(ApiError::not_found(format!(
         "delivery {delivery} is not in flight in this topic; acknowledge each delivery once, \

@@ -11,19 +11,46 @@ use super::error::ApiError;
 use crate::limits::budget::Charge;
 use crate::limits::metered_body::Metered;
 
+/// The result of a handler.
+pub(crate) type Reply = Result<Response, ApiError>;
+
+/// A body that begins with the field `success`, followed by the fields of `T`.
+#[derive(Serialize)]
+struct Envelope<T> {
+    success: bool,
+    #[serde(flatten)]
+    fields: T,
+}
+
 /// Returns a JSON response with a trailing newline, for readability in a terminal.
 pub(crate) fn json(status: StatusCode, body: &impl Serialize) -> Response {
+    of_bytes(status, line_of(body))
+}
+
+/// Returns a response like [`json`]. Its body has the field `success`, followed by `fields`.
+pub(crate) fn with_status(status: StatusCode, fields: &impl Serialize) -> Response {
+    json(status, &Envelope { success: status.is_success(), fields })
+}
+
+/// Returns a response like [`with_status`], without the newline. Queue clients compare these bodies
+/// byte for byte.
+pub(crate) fn exact(status: StatusCode, fields: &impl Serialize) -> Response {
+    of_bytes(status, bytes_of(&Envelope { success: status.is_success(), fields }))
+}
+
+/// Returns the response to a successful request. `()` adds no fields.
+pub(crate) fn ok(fields: &impl Serialize) -> Response {
+    with_status(StatusCode::OK, fields)
+}
+
+/// Returns JSON with a trailing newline.
+pub(crate) fn line_of(body: &impl Serialize) -> Vec<u8> {
     let mut bytes = bytes_of(body);
     bytes.push(b'\n');
-    of_bytes(status, bytes)
+    bytes
 }
 
-/// Returns a JSON response without a newline. Queue clients compare these bodies byte for byte.
-pub(crate) fn exact(status: StatusCode, body: &impl Serialize) -> Response {
-    of_bytes(status, bytes_of(body))
-}
-
-pub(crate) fn bytes_of(body: &impl Serialize) -> Vec<u8> {
+fn bytes_of(body: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(body).expect("a response serializes to JSON")
 }
 
@@ -33,29 +60,14 @@ pub(crate) fn of_bytes(status: StatusCode, bytes: Vec<u8>) -> Response {
 }
 
 /// Returns a retryable JSON response to a read.
-pub(crate) fn of_read(body: &impl Serialize) -> Response {
-    retryable(json(StatusCode::OK, body))
+pub(crate) fn of_read(fields: &impl Serialize) -> Response {
+    retryable(ok(fields))
 }
 
 /// Marks a response as [`Retryable`].
 pub(crate) fn retryable(mut response: Response) -> Response {
     response.extensions_mut().insert(Retryable);
     response
-}
-
-/// The response to a successful write without a result.
-#[derive(Serialize)]
-pub(crate) struct Done {
-    success: bool,
-}
-
-impl Done {
-    pub(crate) const BODY: Self = Self { success: true };
-}
-
-/// Returns `{"success":true}`.
-pub(crate) fn done() -> Response {
-    json(StatusCode::OK, &Done::BODY)
 }
 
 /// A marker for a response that may be replaced with a 429 error if it exceeds the memory budget.
@@ -96,6 +108,22 @@ mod tests {
             response.extensions_mut().insert(Retryable);
         }
         response
+    }
+
+    #[tokio::test]
+    async fn the_field_success_comes_first() {
+        #[derive(Serialize)]
+        struct Fields {
+            message: Box<serde_json::value::RawValue>,
+        }
+        let fields = Fields { message: serde_json::from_str("[1, 2]").unwrap() };
+        for (response, expected) in [
+            (ok(&()), "{\"success\":true}\n"),
+            (exact(StatusCode::NOT_FOUND, &()), r#"{"success":false}"#),
+            (exact(StatusCode::OK, &fields), r#"{"success":true,"message":[1, 2]}"#),
+        ] {
+            assert_eq!(axum::body::to_bytes(response.into_body(), 100).await.unwrap(), expected);
+        }
     }
 
     #[test]

@@ -24,6 +24,7 @@ use super::Shared;
 use crate::common::initial_cluster::hex_id;
 use crate::member::LocalMember;
 use crate::rest::error::ApiError;
+use crate::rest::response;
 
 /// The peer call that requests a status. No protobuf message begins with a zero byte.
 pub(crate) const STATUS_CALL: Bytes = Bytes::from_static(b"\0status");
@@ -68,10 +69,7 @@ pub(crate) async fn show(State(shared): State<Arc<Shared>>) -> Result<Response, 
     let bytes = match &*last {
         Some((made_at, bytes)) if made_at.elapsed() < AGE_MAX => bytes.clone(),
         Some(_) | None => {
-            let body = gather(&shared.member).await?;
-            let mut bytes = serde_json::to_vec(&body).expect("a response serializes to JSON");
-            bytes.push(b'\n');
-            let bytes = Bytes::from(bytes);
+            let bytes = Bytes::from(response::line_of(&gather(&shared.member).await?));
             *last = Some((Instant::now(), bytes.clone()));
             bytes
         }
@@ -114,17 +112,13 @@ async fn fetch_status(member: &LocalMember, id: u64) -> Result<Box<RawValue>, St
 }
 
 fn row(record: MemberRecord, status: Result<Box<RawValue>, String>) -> Row {
-    let (status, error) = match status {
-        Ok(status) => (Some(status), None),
-        Err(error) => (None, Some(error)),
-    };
     Row {
         id: hex_id(record.id),
         name: record.name,
         client_urls: record.client_ur_ls,
         peer_urls: record.peer_ur_ls,
         is_learner: record.is_learner,
-        status,
-        error,
+        error: status.as_ref().err().cloned(),
+        status: status.ok(),
     }
 }

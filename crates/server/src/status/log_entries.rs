@@ -107,12 +107,9 @@ fn removal(delete: &DeleteRangeRequest) -> String {
 /// Describes a transaction. If it has no conditions and begins with a put, the description shows
 /// that put's key. Otherwise it shows the size of the transaction.
 fn transaction(txn: &TxnRequest) -> String {
-    let first = |op: &RequestOp| match &op.request {
-        Some(Request::RequestPut(put)) => Some(key(&put.key)),
-        Some(
-            Request::RequestRange(_) | Request::RequestDeleteRange(_) | Request::RequestTxn(_),
-        )
-        | None => None,
+    let first = |op: &RequestOp| {
+        let Some(Request::RequestPut(put)) = &op.request else { return None };
+        Some(key(&put.key))
     };
     let is_plain = txn.compare.is_empty() && txn.failure.is_empty();
     match (&txn.success[..], txn.success.first().and_then(first)) {

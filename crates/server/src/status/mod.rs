@@ -18,8 +18,7 @@ use axum::extract::State;
 use axum::response::Response;
 use axum::routing::{MethodRouter, get};
 use quorate_node::{
-    Availability, MemberKind, NodeDetail, NodeId, PeerDetail, ReplicationState, RoleName,
-    TimerDetail,
+    Availability, MemberKind, NodeId, PeerDetail, ReplicationState, RoleName, TimerDetail,
 };
 use quorate_state::Cause;
 use serde::Serialize;
@@ -131,8 +130,7 @@ struct Peer {
 
 /// Handles `GET /status`, which needs no leader.
 async fn show(State(shared): State<Arc<Shared>>) -> Result<Response, ApiError> {
-    let mut bytes = response::bytes_of(&body(&shared.member).await?);
-    bytes.push(b'\n');
+    let bytes = response::line_of(&body(&shared.member).await?);
     redaction::redact(&shared.member, &bytes).await
 }
 
@@ -149,6 +147,7 @@ pub(crate) async fn body(member: &LocalMember) -> Result<Body, ApiError> {
     let peers = detail.peers.iter().map(|detail| peer(detail, &names)).collect();
     let watches = member.reader.watch_status();
     let is_hidden = redaction::may_lack_permissions(member, &detail.entries);
+    let entries = if is_hidden { &[] } else { &detail.entries[..] };
     let is_current = member.caught_up.initialized();
     Ok(Body {
         role: role(detail.role),
@@ -167,7 +166,7 @@ pub(crate) async fn body(member: &LocalMember) -> Result<Body, ApiError> {
         snapshot_index: detail.snapshot_index,
         election_timer: detail.election_timer.map(timer),
         peers,
-        log: if is_hidden { Vec::new() } else { log(&detail) },
+        log: entries.iter().map(log_entries::shown).collect(),
         topics: if is_current { topics(member) } else { Vec::new() },
         watchers: watches.watchers,
         slow_watchers: watches.slow_watchers,
@@ -247,10 +246,6 @@ fn peer(peer: &PeerDetail, names: &BTreeMap<u64, String>) -> Peer {
         next_index: peer.next_index,
         silent_ms: millis(peer.silence),
     }
-}
-
-fn log(detail: &NodeDetail) -> Vec<Entry> {
-    detail.entries.iter().map(log_entries::shown).collect()
 }
 
 fn millis(duration: Duration) -> u64 {

@@ -4,9 +4,8 @@
 //! last key returned, so concurrent writes cause neither gaps nor duplicates. If the revision is
 //! compacted in the meantime, the next request fails with 410.
 
-use axum::extract::{Request, State};
-use axum::http::{StatusCode, Uri};
-use axum::response::Response;
+use axum::extract::Request;
+use axum::http::Uri;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
@@ -24,7 +23,7 @@ use crate::rest::lease::LeaseId;
 use crate::rest::request::encoding::{self, Encoding, Value};
 use crate::rest::request::idempotency;
 use crate::rest::request::parameters::query;
-use crate::rest::{Web, response};
+use crate::rest::{Reply, Web, response};
 
 /// The default number of pairs on a page.
 const LIMIT_DEFAULT: usize = 1_000;
@@ -51,7 +50,6 @@ struct Params {
 
 #[derive(Serialize)]
 struct Listed<'a> {
-    success: bool,
     /// The revision at which the keys were read.
     revision: i64,
     /// The number of remaining keys, including those on this page.
@@ -60,23 +58,21 @@ struct Listed<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pairs: Option<Vec<Pair<'a>>>,
+    pairs: Option<Vec<ListedPair<'a>>>,
 }
 
 /// A key, with its value if requested.
 #[derive(Serialize)]
-struct Pair<'a> {
+struct ListedPair<'a> {
     #[serde(flatten)]
-    key: Key<'a>,
-    #[serde(flatten)]
-    value: Option<PairValue<'a>>,
+    pair: Pair<'a>,
     revision: i64,
     #[serde(skip_serializing_if = "Option::is_none")]
     lease: Option<LeaseId>,
 }
 
 /// Handles `GET /kv`.
-pub(crate) async fn list(State(web): State<Web>, uri: Uri) -> Result<Response, ApiError> {
+pub(crate) async fn list(web: Web, uri: Uri) -> Reply {
     let params: Params = query(&uri)?;
     let encoding = Encoding::of(&uri)?;
     let page = params.page.as_deref().map(Cursor::of_token).transpose()?;
@@ -96,14 +92,13 @@ fn listed<'a>(
 ) -> Listed<'a> {
     let last = response.kvs.last().filter(|_| response.more);
     let next = last.map(|pair| Cursor { revision, key: pair.key.clone() }.token());
-    let pair = |pair: &'a KeyValue| Pair {
-        key: Key::of(&pair.key),
-        value: (!params.keys_only).then(|| PairValue::of(&pair.value, encoding)),
+    let pair = |pair: &'a KeyValue| ListedPair {
+        pair: Pair::new(&pair.key, (!params.keys_only).then_some(&pair.value), encoding),
         revision: pair.mod_revision,
         lease: LeaseId::of(pair.lease),
     };
     let pairs = (!params.count_only).then(|| response.kvs.iter().map(pair).collect());
-    Listed { success: true, revision, count: response.count, more: next.is_some(), next, pairs }
+    Listed { revision, count: response.count, more: next.is_some(), next, pairs }
 }
 
 #[derive(Debug, Deserialize)]
@@ -113,12 +108,11 @@ struct DeleteParams {
 
 #[derive(Serialize)]
 struct Removed {
-    success: bool,
     deleted: i64,
 }
 
 /// Handles `DELETE /kv`, which deletes atomically. The prefix is required, but may be empty.
-pub(crate) async fn remove(State(web): State<Web>, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn remove(web: Web, request: Request) -> Reply {
     let session = idempotency::session(request.headers())?;
     let fence = FencingToken::of(request.uri())?;
     let DeleteParams { prefix } = query(request.uri())?;
@@ -127,8 +121,8 @@ pub(crate) async fn remove(State(web): State<Web>, request: Request) -> Result<R
     let (key, range_end) = prefix_range(prefix.as_bytes());
     let delete = DeleteRangeRequest { key, range_end, prev_kv: false };
     let reply = super::delete_range(&web, session, fence, delete).await?;
-    let removed = Removed { success: true, deleted: reply.deleted };
-    Ok(with_etag(response::json(StatusCode::OK, &removed), super::revision(&reply.header)))
+    let removed = Removed { deleted: reply.deleted };
+    Ok(with_etag(response::ok(&removed), super::revision(&reply.header)))
 }
 
 /// Builds the range request for a page.
@@ -202,6 +196,25 @@ impl Cursor {
     }
 }
 
+/// A key in a response, and optionally its value.
+#[derive(Serialize)]
+pub(crate) struct Pair<'a> {
+    #[serde(flatten)]
+    key: Key<'a>,
+    #[serde(flatten)]
+    value: Option<PairValue<'a>>,
+}
+
+impl<'a> Pair<'a> {
+    pub(crate) fn new(key: &'a [u8], value: Option<&'a Bytes>, encoding: Encoding) -> Self {
+        Self { key: Key::of(key), value: value.map(|value| PairValue::of(value, encoding)) }
+    }
+
+    pub(crate) fn of(pair: &'a KeyValue, encoding: Encoding) -> Self {
+        Self::new(&pair.key, Some(&pair.value), encoding)
+    }
+}
+
 /// A key in a response. Binary keys, which gRPC clients can create, use base64.
 #[derive(Debug, PartialEq, Serialize)]
 pub(crate) enum Key<'a> {
@@ -222,7 +235,7 @@ impl<'a> Key<'a> {
 
 /// A value in a response. It uses base64 if the requested encoding cannot represent it.
 #[derive(Debug, Serialize)]
-pub(crate) enum PairValue<'a> {
+enum PairValue<'a> {
     #[serde(rename = "value")]
     Encoded(Value<'a>),
     #[serde(rename = "value_base64")]
@@ -230,7 +243,7 @@ pub(crate) enum PairValue<'a> {
 }
 
 impl<'a> PairValue<'a> {
-    pub(crate) fn of(value: &'a [u8], encoding: Encoding) -> Self {
+    fn of(value: &'a [u8], encoding: Encoding) -> Self {
         match encoding.shown(value) {
             Ok(shown) => Self::Encoded(shown),
             Err(_) => Self::Base64(encoding::base64(value)),
@@ -286,20 +299,17 @@ mod tests {
     #[test]
     fn binary_data_uses_base64() {
         let json = |encoding| {
-            let pair = Pair {
-                key: Key::of(b"\xff"),
-                value: Some(PairValue::of(b"\0\xff", encoding)),
-                revision: 3,
-                lease: None,
-            };
-            serde_json::to_string(&pair).unwrap()
+            let value = Bytes::from_static(b"\0\xff");
+            let pair = Pair::new(b"\xff", Some(&value), encoding);
+            serde_json::to_string(&ListedPair { pair, revision: 3, lease: None }).unwrap()
         };
         assert_eq!(
             json(Encoding::Text),
             r#"{"key_base64":"/w==","value_base64":"AP8=","revision":3}"#
         );
         assert_eq!(json(Encoding::Base64), r#"{"key_base64":"/w==","value":"AP8=","revision":3}"#);
-        let text = Pair { key: Key::of(b"k"), value: None, revision: 3, lease: None };
+        let pair = Pair::new(b"k", None, Encoding::Json);
+        let text = ListedPair { pair, revision: 3, lease: None };
         assert_eq!(serde_json::to_string(&text).unwrap(), r#"{"key":"k","revision":3}"#);
     }
 }

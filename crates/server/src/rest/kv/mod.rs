@@ -6,7 +6,7 @@ mod fence;
 pub(super) mod listing;
 pub(super) mod watch;
 
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
@@ -25,13 +25,12 @@ use serde_json::value::RawValue;
 use self::etag::{Condition, with_etag};
 use self::expiry::Expiry;
 use self::fence::FencingToken;
-use self::listing::{Key, PairValue};
+use self::listing::Pair;
 use super::error::ApiError;
 use super::lease::{LeaseId, Ttl};
 use super::request::encoding::{Encoding, Value};
 use super::request::{self, bad_json};
-use super::response::{self, done};
-use super::{Parsed, PathTail, Web};
+use super::{Parsed, PathTail, Reply, Web, response};
 use crate::api::{kv, leases};
 use crate::common::Error;
 use crate::rest::request::parameters::query;
@@ -40,10 +39,7 @@ const OBJECT_EXAMPLE: &str = r#"an object, such as {"y":7,"name":"Ada"}"#;
 const VALUE_EXAMPLE: &str = r#"{"value":7}, or any other JSON as the value"#;
 
 /// Handles `PUT /kv`, which sets all pairs of an object atomically.
-pub(super) async fn put_all(
-    State(web): State<Web>,
-    request: Request,
-) -> Result<Response, ApiError> {
+pub(super) async fn put_all(web: Web, request: Request) -> Reply {
     let (expiry, fence) = (Expiry::of(request.uri())?, FencingToken::of(request.uri())?);
     let Parsed { session, encoding, body } = Parsed::of(&web, request).await?;
     let pairs = json::pairs(&body).map_err(|error| bad_json(&error, OBJECT_EXAMPLE))?;
@@ -62,21 +58,20 @@ pub(super) async fn put_all(
     };
     let success = pairs.into_iter().map(put).collect::<Result<_, ApiError>>()?;
     let txn = TxnRequest { success, ..TxnRequest::default() };
-    let (lease, reply) = transact_with(&web, session, fence, expiry, txn).await?;
+    let (lease, reply) = transact(&web, session, fence, expiry, txn).await?;
     Ok(written(lease, revision(&reply.header)))
 }
 
 /// The response to a put.
 #[derive(Serialize)]
 struct Written {
-    success: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     lease: Option<LeaseId>,
 }
 
 fn written(lease: i64, revision: i64) -> Response {
-    let body = Written { success: true, lease: LeaseId::of(lease) };
-    with_etag(response::json(StatusCode::OK, &body), revision)
+    let body = Written { lease: LeaseId::of(lease) };
+    with_etag(response::ok(&body), revision)
 }
 
 /// The body of `PUT /kv/K`.
@@ -98,11 +93,7 @@ pub(super) fn value_of(body: &[u8], encoding: Encoding) -> Result<Bytes, ApiErro
 }
 
 /// Handles `PUT /kv/K`.
-pub(super) async fn write(
-    State(web): State<Web>,
-    PathTail(key): PathTail,
-    request: Request,
-) -> Result<Response, ApiError> {
+pub(super) async fn write(web: Web, PathTail(key): PathTail, request: Request) -> Reply {
     let condition = Condition::of(request.headers())?;
     let (expiry, fence) = (Expiry::of(request.uri())?, FencingToken::of(request.uri())?);
     let Parsed { session, encoding, body } = Parsed::of(&web, request).await?;
@@ -118,7 +109,7 @@ pub(super) async fn write(
             change_if(condition, key.clone(), request_op::Request::RequestPut(put))
         }
     };
-    let (lease, reply) = transact_with(&web, session, fence, expiry, txn).await?;
+    let (lease, reply) = transact(&web, session, fence, expiry, txn).await?;
     match condition.filter(|_| !reply.succeeded) {
         Some(condition) => precondition_failed(condition, &key, &reply, encoding),
         None => Ok(written(lease, revision(&reply.header))),
@@ -128,7 +119,6 @@ pub(super) async fn write(
 /// The response to `GET /kv/K`.
 #[derive(Serialize)]
 struct Found<'a> {
-    success: bool,
     key: &'a str,
     value: Value<'a>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -136,24 +126,16 @@ struct Found<'a> {
 }
 
 /// Handles `GET /kv/K`.
-pub(super) async fn read(
-    State(web): State<Web>,
-    PathTail(key): PathTail,
-    request: Request,
-) -> Result<Response, ApiError> {
+pub(super) async fn read(web: Web, PathTail(key): PathTail, request: Request) -> Reply {
     let encoding = Encoding::of(request.uri())?;
     let Some(pair) = find(&web, &key).await? else { return Err(no_key(&key)) };
     let (value, lease) = (encoding.shown(&pair.value)?, LeaseId::of(pair.lease));
-    let found = Found { success: true, key: &key, value, lease };
+    let found = Found { key: &key, value, lease };
     Ok(with_etag(response::of_read(&found), pair.mod_revision))
 }
 
 /// Handles `DELETE /kv/K`.
-pub(super) async fn delete(
-    State(web): State<Web>,
-    PathTail(key): PathTail,
-    request: Request,
-) -> Result<Response, ApiError> {
+pub(super) async fn delete(web: Web, PathTail(key): PathTail, request: Request) -> Reply {
     let session = request::idempotency::session(request.headers())?;
     let condition = Condition::of(request.headers())?;
     let encoding = Encoding::of(request.uri())?;
@@ -166,7 +148,7 @@ pub(super) async fn delete(
             let key = delete.key.clone();
             let change = request_op::Request::RequestDeleteRange(delete);
             let txn = change_if(condition, key.clone(), change);
-            let reply = transact(&web, session, fence, txn).await?;
+            let (_, reply) = transact(&web, session, fence, Expiry::Never, txn).await?;
             if !reply.succeeded {
                 return precondition_failed(condition, &key, &reply, encoding);
             }
@@ -177,8 +159,9 @@ pub(super) async fn delete(
         return Err(no_key(&key));
     }
     let response = match removed.prev_kvs.first() {
-        Some(pair) => response::json(StatusCode::OK, &Previous::of(pair, encoding)),
-        None => done(),
+        // Binary data falls back to base64 instead of an error, because the key is already deleted.
+        Some(pair) => response::ok(&Pair::of(pair, encoding)),
+        None => response::ok(&()),
     };
     Ok(with_etag(response, revision(&removed.header)))
 }
@@ -191,33 +174,12 @@ struct Params {
     previous: bool,
 }
 
-/// A deleted key and its value. Binary data is returned as base64 instead of causing an error,
-/// because the key is already deleted.
-#[derive(Serialize)]
-struct Previous<'a> {
-    success: bool,
-    #[serde(flatten)]
-    key: Key<'a>,
-    #[serde(flatten)]
-    value: PairValue<'a>,
-}
-
-impl<'a> Previous<'a> {
-    fn of(pair: &'a KeyValue, encoding: Encoding) -> Self {
-        let value = PairValue::of(&pair.value, encoding);
-        Self { success: true, key: Key::of(&pair.key), value }
-    }
-}
-
 /// The response to a write whose precondition failed, with the current value.
 #[derive(Serialize)]
 struct PreconditionFailed<'a> {
-    success: bool,
     error: &'static str,
     #[serde(flatten)]
-    key: Key<'a>,
-    #[serde(flatten)]
-    value: Option<PairValue<'a>>,
+    pair: Pair<'a>,
 }
 
 fn precondition_failed(
@@ -225,16 +187,15 @@ fn precondition_failed(
     key: &[u8],
     reply: &TxnResponse,
     encoding: Encoding,
-) -> Result<Response, ApiError> {
+) -> Reply {
     let first = reply.responses.first().and_then(|op| op.response.as_ref());
     let Some(response_op::Response::ResponseRange(found)) = first else {
         return Err(Error::Mismatch.into());
     };
     let found = found.kvs.first();
-    let value = found.map(|pair| PairValue::of(&pair.value, encoding));
-    let (key, error) = (Key::of(key), condition.precondition_failed());
-    let body = PreconditionFailed { success: false, error, key, value };
-    let response = response::json(StatusCode::PRECONDITION_FAILED, &body);
+    let pair = Pair::new(key, found.map(|pair| &pair.value), encoding);
+    let body = PreconditionFailed { error: condition.precondition_failed(), pair };
+    let response = response::with_status(StatusCode::PRECONDITION_FAILED, &body);
     Ok(match found {
         Some(pair) => with_etag(response, pair.mod_revision),
         None => response,
@@ -265,7 +226,8 @@ async fn delete_range(
 ) -> Result<DeleteRangeResponse, ApiError> {
     if fence.is_some() {
         let txn = txn_of(request_op::Request::RequestDeleteRange(delete));
-        return removed_by(transact(web, session, fence, txn).await?);
+        let (_, reply) = transact(web, session, fence, Expiry::Never, txn).await?;
+        return removed_by(reply);
     }
     Ok(kv::delete_range(&web.member, session, delete).await?)
 }
@@ -288,18 +250,9 @@ fn change_if(condition: Condition, key: Bytes, change: request_op::Request) -> T
     }
 }
 
-/// Executes a transaction. Fails if the fencing token is stale.
+/// Executes a transaction with an expiry for its puts, and also returns their lease. Fails if the
+/// fencing token is stale.
 async fn transact(
-    web: &Web,
-    session: Option<RequestHeader>,
-    fence: Option<FencingToken>,
-    txn: TxnRequest,
-) -> Result<TxnResponse, ApiError> {
-    Ok(transact_with(web, session, fence, Expiry::Never, txn).await?.1)
-}
-
-/// Executes a transaction like [`transact`], with an expiry for its puts. Also returns their lease.
-async fn transact_with(
     web: &Web,
     session: Option<RequestHeader>,
     fence: Option<FencingToken>,

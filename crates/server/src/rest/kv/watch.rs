@@ -23,7 +23,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::State;
 use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -31,10 +30,10 @@ use futures_util::{StreamExt, stream};
 use quorate_proto::etcdserverpb::WatchCreateRequest;
 use quorate_store::{Event, Notification};
 use serde::{Deserialize, Serialize};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio::time::{sleep, timeout};
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::time::sleep;
 
-use super::listing::{Key, PairValue, prefix_range};
+use super::listing::{Key, Pair, prefix_range};
 use crate::api::watch;
 use crate::common::Error;
 use crate::member::LocalMember;
@@ -42,7 +41,7 @@ use crate::member::watches::Watch;
 use crate::rest::error::ApiError;
 use crate::rest::request::encoding::Encoding;
 use crate::rest::request::parameters::query;
-use crate::rest::{Web, response};
+use crate::rest::{Reply, Web, response};
 
 /// The maximum number of concurrent watches on this member.
 pub(crate) const WATCHES_MAX: usize = 1_000;
@@ -73,9 +72,7 @@ struct Params {
 enum Line<'a> {
     Put {
         #[serde(flatten)]
-        key: Key<'a>,
-        #[serde(flatten)]
-        value: PairValue<'a>,
+        pair: Pair<'a>,
         revision: i64,
     },
     Delete {
@@ -99,7 +96,7 @@ const COMPACTED: &str =
     "the requested revision is compacted; read the keys again and watch from their revision";
 
 /// Handles `GET /watch`.
-pub(crate) async fn stream(State(web): State<Web>, uri: Uri) -> Result<Response, ApiError> {
+pub(crate) async fn stream(web: Web, uri: Uri) -> Reply {
     crate::metrics::slow::exempt();
     let params: Params = query(&uri)?;
     let encoding = Encoding::of(&uri)?;
@@ -136,12 +133,11 @@ pub(crate) async fn stream(State(web): State<Web>, uri: Uri) -> Result<Response,
 pub(crate) fn compacted(web: &Web) -> Response {
     #[derive(Serialize)]
     struct Gone {
-        success: bool,
         error: &'static str,
         compacted: i64,
     }
     let compacted = web.member.reader.compacted();
-    response::json(StatusCode::GONE, &Gone { success: false, error: COMPACTED, compacted })
+    response::with_status(StatusCode::GONE, &Gone { error: COMPACTED, compacted })
 }
 
 /// One watch.
@@ -233,10 +229,10 @@ impl Stream {
 
     fn write_event(&mut self, event: &Event) {
         let pair = event.pair();
-        let (key, revision) = (Key::of(&pair.key), pair.mod_revision);
+        let revision = pair.mod_revision;
         self.write(&match event.is_delete() {
-            true => Line::Delete { key, revision },
-            false => Line::Put { key, value: PairValue::of(&pair.value, self.encoding), revision },
+            true => Line::Delete { key: Key::of(&pair.key), revision },
+            false => Line::Put { pair: Pair::of(&pair, self.encoding), revision },
         });
     }
 
@@ -258,14 +254,6 @@ impl Stream {
             return Ok(());
         }
         let chunk = std::mem::take(&mut self.lines).into();
-        match timeout(STALL_MAX, self.chunks.send(chunk)).await {
-            Ok(sent) => sent.map_err(|_| End::Disconnected),
-            Err(_) => Err(End::Disconnected),
-        }
+        self.chunks.send_timeout(chunk, STALL_MAX).await.map_err(|_| End::Disconnected)
     }
-}
-
-/// Creates the semaphore that limits concurrent watches.
-pub(crate) fn permits() -> Arc<Semaphore> {
-    Arc::new(Semaphore::new(WATCHES_MAX))
 }
