@@ -68,7 +68,7 @@ impl Call {
         Self { member, request, bytes_max, lists: None, status_of: Status::from }
     }
 
-    /// Counts the elements of the request before it is decoded.
+    /// Checks the number of elements in the request before it is decoded.
     pub(super) fn counting(self, lists: Lists) -> Self {
         Self { lists: Some(lists), ..self }
     }
@@ -155,7 +155,7 @@ pub(super) fn of_oversized(status: &Status) -> Option<Status> {
     Some(Error::MessageTooLarge { bytes: bytes.parse().ok()?, limit: limit.parse().ok()? }.into())
 }
 
-/// A codec or a decoder that counts the elements of a request first.
+/// A codec or a decoder that checks the number of elements before it decodes a request.
 struct Counting<T> {
     inner: T,
     lists: Option<Lists>,
