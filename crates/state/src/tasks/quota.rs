@@ -81,8 +81,8 @@ pub struct MemberHealth {
     pub has_disk_space: bool,
 }
 
-/// The task that manages the alarms and the size of the sessions. Each check proposes at most one
-/// operation. Its runner should wake it as soon as an alarm or a trim is due.
+/// The task that manages the alarms and the size of the sessions. Each check changes at most one
+/// alarm. Its runner should wake it as soon as an alarm or a trim is due.
 #[derive(Debug)]
 pub struct QuotaCheck {
     member: u64,
@@ -91,22 +91,28 @@ pub struct QuotaCheck {
     repeat_at: Duration,
     /// The compacted revision at the end of the previous check.
     compacted: Option<i64>,
+    /// True while this task waits for its trim of the sessions.
+    is_trimming: bool,
 }
 
 impl Task for QuotaCheck {
     fn step(&mut self, event: Event, context: &Context<'_>) -> Step {
         let Context { usage, alarms, .. } = *context;
+        let was_trimming = std::mem::take(&mut self.is_trimming);
         let step = match event {
             Event::Woken => {
                 let is_due = !alarms.is_empty() || usage.is_exceeded() || usage.trim().is_some();
                 is_due.then_some(Step::Linearize)
             }
             Event::Linearized => match usage.trim() {
-                Some(trim) => Some(Step::Propose(Operation::TrimSessions(trim))),
-                // An alarm stops the writes of the whole cluster, so the backups must go first.
-                None if usage.is_exceeded() => Some(Step::AbortBackups),
-                None => self.check_alarms(context),
+                Some(trim) => {
+                    self.is_trimming = true;
+                    Some(Step::Propose(Operation::TrimSessions(trim)))
+                }
+                None => self.check_usage(context),
             },
+            // Sessions may exceed their share at every check, so a trim must not end the check.
+            Event::Applied if was_trimming => self.check_usage(context),
             Event::NoBackups => self.check_alarms(context),
             Event::Members(members) => self.clear_for_absent(context, &members),
             Event::Applied | Event::RenewalsAnswered | Event::Failed => None,
@@ -120,7 +126,16 @@ impl QuotaCheck {
     #[must_use]
     pub fn new(member: u64, election_timeout: Duration) -> Self {
         let silence_max = SILENCE_MAX * election_timeout;
-        Self { member, silence_max, repeat_at: Duration::ZERO, compacted: None }
+        Self { member, silence_max, repeat_at: Duration::ZERO, compacted: None, is_trimming: false }
+    }
+
+    fn check_usage(&mut self, context: &Context<'_>) -> Option<Step> {
+        // An alarm stops the writes of the whole cluster, so the backups must go first.
+        if context.usage.is_exceeded() {
+            Some(Step::AbortBackups)
+        } else {
+            self.check_alarms(context)
+        }
     }
 
     fn check_alarms(&mut self, context: &Context<'_>) -> Option<Step> {
@@ -266,6 +281,10 @@ mod tests {
         member.usage.sessions += 1;
         let trim = Operation::TrimSessions(TrimSessions { bytes_max: 15 << 20 });
         assert_eq!(check(&member, &mut task), Step::Propose(trim));
+        // The check continues after the trim.
+        member.apply(Operation::RaiseAlarm(RaiseAlarm { member: task.member, quota: 1 }));
+        assert_eq!(member.step(&mut task, Event::Applied), clear(task.member));
+        assert_eq!(member.step(&mut task, Event::Applied), sleep_until(100));
     }
 
     #[test]
