@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{TryStreamExt, stream};
 use quorate_proto::etcdserverpb::request_op::Request::RequestPut;
-use quorate_proto::etcdserverpb::{LeaseGrantRequest, PutRequest};
+use quorate_proto::etcdserverpb::{LeaseGrantRequest, PutRequest, TxnRequest, TxnResponse};
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
@@ -15,10 +15,11 @@ use quorate_proto::v3electionpb::{
 };
 use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use quorate_state::locks::{change_if, deletion, is_claimed};
+use quorate_store::check::{self, Limits};
 use tokio::time::timeout;
 
 use super::locks::{self, Observer};
-use super::{Responses, interruptible, kv, leases};
+use super::{Responses, interruptible, leases};
 use crate::common::Error;
 use crate::member::LocalMember;
 
@@ -72,7 +73,7 @@ pub(crate) async fn unlock(
     member: &LocalMember,
     request: UnlockRequest,
 ) -> Result<UnlockResponse, Error> {
-    let deleted = kv::write_txn(member, None, change_if(Vec::new(), deletion(request.key))).await?;
+    let deleted = change(member, change_if(Vec::new(), deletion(request.key))).await?;
     Ok(UnlockResponse { header: deleted.header })
 }
 
@@ -97,7 +98,7 @@ pub(crate) async fn proclaim(
     let LeaderKey { key, rev, lease, .. } = leader.ok_or_else(no_leader_key)?;
     let lease = lease_or_default(member, lease).await?;
     let put = RequestPut(PutRequest { key: key.clone(), value, lease, ..Default::default() });
-    let txn = kv::write_txn(member, None, change_if(vec![is_claimed(key, rev)], put)).await?;
+    let txn = change(member, change_if(vec![is_claimed(key, rev)], put)).await?;
     if txn.succeeded { Ok(ProclaimResponse { header: txn.header }) } else { Err(not_leader()) }
 }
 
@@ -107,7 +108,7 @@ pub(crate) async fn resign(
 ) -> Result<ResignResponse, Error> {
     let LeaderKey { key, rev, .. } = request.leader.ok_or_else(no_leader_key)?;
     let txn = change_if(vec![is_claimed(key.clone(), rev)], deletion(key));
-    Ok(ResignResponse { header: kv::write_txn(member, None, txn).await?.header })
+    Ok(ResignResponse { header: change(member, txn).await?.header })
 }
 
 pub(crate) async fn leader(
@@ -137,6 +138,14 @@ pub(crate) async fn observe(
         kv: Some(pair),
     });
     Ok(interruptible(responses, interruption))
+}
+
+/// Applies a transaction that the service has built, to which `--max-txn-ops` does not apply.
+async fn change(member: &LocalMember, txn: TxnRequest) -> Result<TxnResponse, Error> {
+    check::txn(&txn, Limits::default())?;
+    let mut response = member.propose(None, txn).await?;
+    member.complete(&mut response.header);
+    Ok(response)
 }
 
 async fn lease_or_default(member: &LocalMember, lease: i64) -> Result<i64, Error> {

@@ -152,6 +152,20 @@ impl From<Error> for ApiError {
 }
 
 impl ApiError {
+    /// Converts an error of a lease, a lock, an acknowledgement, a waiting take or a login. These
+    /// routes report the same texts as gRPC, except for the quota and for denials.
+    pub(crate) fn with_grpc_text(error: Error) -> Self {
+        use Error::{DiskFull, Session, Stopped, TimedOut, TooManyRequests};
+        let text = error.to_string();
+        if matches!(error, Error::TooLarge) {
+            Self::bad_request(text)
+        } else if matches!(error, DiskFull | Session(_) | Stopped | TimedOut | TooManyRequests) {
+            Self { error: Some(text), ..error.into() }
+        } else {
+            error.into()
+        }
+    }
+
     /// Converts a session error, and names its kind in a header for session clients.
     fn of_session(error: SessionError) -> Self {
         let outcome = HeaderValue::from_static(session::outcome(&error));
@@ -234,6 +248,17 @@ impl From<quorate_command::ParseError> for ApiError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn leases_and_locks_report_the_texts_of_grpc() {
+        for (error, status, text) in [
+            (Error::TimedOut, StatusCode::SERVICE_UNAVAILABLE, "etcdserver: request timed out"),
+            (Error::TooLarge, StatusCode::BAD_REQUEST, "etcdserver: request is too large"),
+        ] {
+            let error = ApiError::with_grpc_text(error);
+            assert_eq!((error.status, error.text()), (status, text.to_owned()));
+        }
+    }
 
     /// After 429 or 503, a client would retry, and would receive the saved error again.
     #[test]

@@ -77,7 +77,9 @@ struct Granted {
 pub(super) async fn grant(web: Web, request: Request) -> Reply {
     let Parsed { session, body, .. } = Parsed::of(&web, request).await?;
     let NewLease { ttl: Ttl(ttl) } = request::json(&body, EXAMPLE)?;
-    let lease = leases::grant(&web.member, session, LeaseGrantRequest { ttl, id: 0 }).await?;
+    let lease = leases::grant(&web.member, session, LeaseGrantRequest { ttl, id: 0 })
+        .await
+        .map_err(ApiError::with_grpc_text)?;
     let granted = Granted { lease: LeaseId(lease.id), ttl: lease.ttl };
     Ok(response::ok(&granted))
 }
@@ -85,7 +87,7 @@ pub(super) async fn grant(web: Web, request: Request) -> Reply {
 /// Handles `POST /lease/ID/keep-alive`.
 pub(super) async fn keep_alive(web: Web, id: PathTail) -> Reply {
     let lease = LeaseId::of_path(id)?;
-    match leases::keep_alive(&web.member, lease.0).await? {
+    match leases::keep_alive(&web.member, lease.0).await.map_err(ApiError::with_grpc_text)? {
         ..=0 => Err(quorate_store::Error::LeaseNotFound.into()),
         ttl => Ok(response::ok(&Granted { lease, ttl })),
     }
@@ -114,7 +116,8 @@ pub(super) async fn show(web: Web, id: PathTail, uri: Uri) -> Reply {
     let lease = LeaseId::of_path(id)?;
     let Params { keys } = query(&uri)?;
     let request = LeaseTimeToLiveRequest { id: lease.0, keys };
-    let found = leases::time_to_live(&web.member, request).await?;
+    let found =
+        leases::time_to_live(&web.member, request).await.map_err(ApiError::with_grpc_text)?;
     if found.ttl < 0 {
         return Err(quorate_store::Error::LeaseNotFound.into());
     }
@@ -130,7 +133,8 @@ struct Listed {
 
 /// Handles `GET /lease`.
 pub(super) async fn list(web: Web) -> Reply {
-    let found = leases::list(&web.member, LeaseLeasesRequest {}).await?;
+    let found =
+        leases::list(&web.member, LeaseLeasesRequest {}).await.map_err(ApiError::with_grpc_text)?;
     let leases = found.leases.iter().map(|lease| LeaseId(lease.id)).collect();
     Ok(response::of_read(&Listed { leases }))
 }
@@ -139,6 +143,6 @@ pub(super) async fn list(web: Web) -> Reply {
 pub(super) async fn revoke(web: Web, id: PathTail, headers: HeaderMap) -> Reply {
     let session = idempotency::session(&headers)?;
     let request = LeaseRevokeRequest { id: LeaseId::of_path(id)?.0 };
-    leases::revoke(&web.member, session, request).await?;
+    leases::revoke(&web.member, session, request).await.map_err(ApiError::with_grpc_text)?;
     Ok(response::ok(&()))
 }

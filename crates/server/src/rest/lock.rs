@@ -49,7 +49,8 @@ pub(super) async fn acquire(web: Web, PathTail(name): PathTail, request: Request
     let wait = request::wait(request.uri())?;
     let Parsed { encoding, body, .. } = Parsed::of(&web, request).await?;
     let value = if body.is_empty() { body } else { kv::value_of(&body, encoding)? };
-    match elections::try_lock(&web.member, name.as_bytes(), lease.0, value, wait).await? {
+    let held = elections::try_lock(&web.member, name.as_bytes(), lease.0, value, wait).await;
+    match held.map_err(ApiError::with_grpc_text)? {
         Some((revision, pair)) => Ok(response::ok(&Holder::of(&pair, revision, encoding))),
         None => Err(ApiError::new(
             StatusCode::LOCKED,
@@ -61,7 +62,8 @@ pub(super) async fn acquire(web: Web, PathTail(name): PathTail, request: Request
 /// Handles `GET /lock/NAME`.
 pub(super) async fn show(web: Web, PathTail(name): PathTail, uri: Uri) -> Reply {
     let encoding = Encoding::of(&uri)?;
-    let (revision, pair) = locks::holder(&web.member, name.as_bytes()).await?;
+    let (revision, pair) =
+        locks::holder(&web.member, name.as_bytes()).await.map_err(ApiError::with_grpc_text)?;
     let pair = pair.ok_or_else(|| ApiError::not_found("the lock has no holder"))?;
     Ok(response::of_read(&Holder::of(&pair, revision, encoding)))
 }

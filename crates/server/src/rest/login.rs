@@ -49,14 +49,14 @@ pub(crate) async fn log_in(web: Web, request: Request) -> Reply {
 fn failure(error: Error) -> ApiError {
     match error.is(Denial::AuthFailed) || error.is(Denial::NoPasswordUser) {
         true => ApiError::unauthorized("the user name or the password is wrong"),
-        false => error.into(),
+        false => ApiError::with_grpc_text(error),
     }
 }
 
 /// Handles `POST /logout`.
 pub(crate) async fn log_out(web: Web, headers: HeaderMap) -> Reply {
     if let Some(Credentials::Token(token)) = Credentials::of(&headers) {
-        users::log_out(&web.member, token).await?;
+        users::log_out(&web.member, token).await.map_err(ApiError::with_grpc_text)?;
     }
     Ok(response::ok(&()))
 }

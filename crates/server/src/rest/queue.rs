@@ -118,14 +118,15 @@ pub(super) async fn take_message(web: Web, PathTail(topic): PathTail, request: R
     }
     let (max, within_ms) = (1, ack_within_ms.unwrap_or(0));
     let taken = if wait.is_zero() {
-        queue::take(&web.member, session, TakeRequest { topic, max, ack_within_ms: within_ms })
-            .await
+        let request = TakeRequest { topic, max, ack_within_ms: within_ms };
+        message_of(queue::take(&web.member, session, request).await)?
     } else {
         let wait_ms = wait.as_millis().try_into().expect("the wait is limited");
         let request = TakeWaitRequest { topic, max, wait_ms, ack_within_ms: within_ms };
-        queue::take_wait(&web.member, session, request).await
+        message_of(queue::take_wait(&web.member, session, request).await)
+            .map_err(ApiError::with_grpc_text)?
     };
-    match message_of(taken)? {
+    match taken {
         Some(message) => {
             let taken = Taken {
                 message: shown_message(&message.body),
@@ -156,7 +157,8 @@ pub(super) async fn ack_message(web: Web, request: Request) -> Reply {
     let Parsed { session, body, .. } = Parsed::of(&web, request).await?;
     let Ack { topic, delivery } = request::json(&body, ACK_EXAMPLE)?;
     let request = AckRequest { topic, deliveries: vec![delivery] };
-    if queue::ack(&web.member, session, request).await?.unknown.is_empty() {
+    let acked = queue::ack(&web.member, session, request).await;
+    if acked.map_err(ApiError::with_grpc_text)?.unknown.is_empty() {
         return Ok(response::ok(&()));
     }
     Err(ApiError::not_found(format!(
