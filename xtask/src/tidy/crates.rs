@@ -124,7 +124,7 @@ pub(super) fn reasons(tree: &Tree) -> Vec<Finding> {
     let list: Vec<_> = tree.text("Cargo.toml").map(entries).unwrap_or_default();
     let list = || list.iter().filter(|entry| entry.section == "workspace.dependencies");
     for entry in list() {
-        let is_ours = entry.key.starts_with("quorate-");
+        let is_ours = entry.key == "quorate" || entry.key.starts_with("quorate-");
         if !is_ours && !entry.comment.chars().any(char::is_alphabetic) {
             let cause = format!("{} has no reason", entry.key);
             let fix = "add a comment that states why it is needed";

@@ -56,7 +56,7 @@ async fn run(member: &LocalMember, mut task: impl Task, wake: &Notify) {
         event = tokio::select! {
             // A step that needs no wait is never skipped.
             biased;
-            result = perform(member, step, wake) => result.unwrap_or_else(|error| {
+            result = execute(member, step, wake) => result.unwrap_or_else(|error| {
                 tracing::debug!(%error, "a step of a background task failed and will be retried");
                 Event::Failed
             }),
@@ -65,7 +65,7 @@ async fn run(member: &LocalMember, mut task: impl Task, wake: &Notify) {
     }
 }
 
-async fn perform(member: &LocalMember, step: Step, wake: &Notify) -> Result<Event, Error> {
+async fn execute(member: &LocalMember, step: Step, wake: &Notify) -> Result<Event, Error> {
     let timers = &member.lease_timers;
     match step {
         Step::Sleep(deadline) => {

@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn the_alarms_of_an_operator_are_left_alone() {
+    fn the_alarms_of_an_operator_are_kept() {
         let (mut member, mut task) = member_using(EMPTY_BYTES);
         for id in [1, 2] {
             member.apply(Operation::ActivateAlarm(ActivateAlarm { member: id }));

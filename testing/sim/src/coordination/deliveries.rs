@@ -39,9 +39,9 @@ impl Deliveries {
     }
 
     /// Returns a message that `member` has found overdue. Returns false if it is not in flight.
-    pub(super) fn redeliver(&mut self, delivery: u64, member: usize, decided: &Moment) -> bool {
+    pub(super) fn redeliver(&mut self, delivery: u64, member: usize, found: &Moment) -> bool {
         let Some((sent, ack_within)) = self.in_flight.remove(&delivery) else { return false };
-        let elapsed = decided.since(&sent, member);
+        let elapsed = found.since(&sent, member);
         ensure!(
             ack_within <= elapsed,
             Workload,

@@ -47,15 +47,15 @@ impl Write for Busy<'_> {
             let number = (self.writes * 20 + round) * 7 % 2_500;
             let key = Bytes::from(format!("{number:05}"));
             let put = PutRequest { key, value: "later".into(), ..Default::default() };
-            Command::Put(put).apply(&mut self.store, ReplyMode::NoReply);
+            Command::Put(put).apply(self.store, ReplyMode::NoReply);
         }
         let put = PutRequest { key: "01000".into(), value: "later".into(), ..Default::default() };
-        Command::Put(put).apply(&mut self.store, ReplyMode::NoReply);
+        Command::Put(put).apply(self.store, ReplyMode::NoReply);
         let some = delete("01500", "01510");
-        Command::DeleteRange(some).apply(&mut self.store, ReplyMode::NoReply);
+        Command::DeleteRange(some).apply(self.store, ReplyMode::NoReply);
         let revision = self.store.status().revision - 5;
         let compact = CompactionRequest { revision, physical: true };
-        let reply = Command::Compact(compact).apply(&mut self.store, ReplyMode::Reply);
+        let reply = Command::Compact(compact).apply(self.store, ReplyMode::Reply);
         assert!(matches!(reply, Some(Reply::Compact(Ok(_)))), "{reply:?}");
         self.bytes.extend_from_slice(buffer);
         Ok(buffer.len())

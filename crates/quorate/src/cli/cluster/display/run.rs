@@ -204,11 +204,11 @@ mod tests {
             assert_eq!(press(&mut model, key), Continue(()));
             assert_eq!(name(&model), expected, "{key:?}");
         }
-        press(&mut model, KeyCode::Enter);
-        press(&mut model, KeyCode::Char('p'));
+        assert_eq!(press(&mut model, KeyCode::Enter), Continue(()));
+        assert_eq!(press(&mut model, KeyCode::Char('p')), Continue(()));
         assert!(model.is_zoomed && model.is_paused);
-        press(&mut model, KeyCode::Enter);
-        press(&mut model, KeyCode::Char('p'));
+        assert_eq!(press(&mut model, KeyCode::Enter), Continue(()));
+        assert_eq!(press(&mut model, KeyCode::Char('p')), Continue(()));
         assert!(!model.is_zoomed && !model.is_paused);
         assert_eq!(press(&mut model, KeyCode::Char('c')), Continue(()));
         for key in [KeyCode::Char('q'), KeyCode::Esc] {
