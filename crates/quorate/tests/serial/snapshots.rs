@@ -160,7 +160,7 @@ fn a_damaged_delta_is_not_backed_up_and_is_written_again() {
         let mut command = Command::new(program());
         command.args(["snapshot", "save", "--endpoints", &url]).arg(&file);
         assert!(command.output().unwrap().status.success());
-        let is_copy = fs::read(&file).unwrap()[..1024].windows(7).any(|name| name == b"delta");
+        let is_copy = fs::read(&file).unwrap()[..1024].windows(5).any(|name| name == b"delta");
         (
             is_copy,
             Backup::load(&file, HashCheck::Verify)
