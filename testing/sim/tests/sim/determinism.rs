@@ -172,7 +172,8 @@ fn with(before: &str, after: &str) -> String {
 fn an_unsupported_version_is_rejected() {
     for found in [0, 1, -1, i64::MAX] {
         // The version error is reported even if the rest of the file is missing.
-        for text in [with("version = 9", &format!("version = {found}")), format!("version={found}")]
+        for text in
+            [with("version = 10", &format!("version = {found}")), format!("version={found}")]
         {
             assert_eq!(Schedule::parse(&text), Err(ScheduleError::Version { found }));
         }
@@ -188,11 +189,11 @@ fn a_damaged_schedule_is_rejected() {
     };
     let damaged = [
         String::new(),
-        "version = 9".to_owned(),
+        "version = 10".to_owned(),
         "no schedule".to_owned(),
         "{\"version\": 2}".to_owned(),
-        with("version = 9", "version = \"2\""),
-        with("version = 9", "version = 4\nversion = 4"),
+        with("version = 10", "version = \"2\""),
+        with("version = 10", "version = 4\nversion = 4"),
         with("seed = \"0x", "seed = \""),
         with("seed = \"0x3\"", "seed = \"0x10000000000000000\""),
         with("seed = \"0x3\"", "seed = 3"),
