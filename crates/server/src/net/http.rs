@@ -55,7 +55,7 @@ async fn admit(member: &LocalMember, request: Request, next: Next) -> Response {
 async fn run(member: &LocalMember, request: Request, next: Next) -> Response {
     let row @ (route, rule) = routes::find(request.method(), request.uri().path());
     let authentication = Authentication::new(member, row, request.headers(), Source::current());
-    let checked = authentication.check(member).await.map_err(ApiError::from);
+    let checked = authentication.check(member).await.map_err(ApiError::with_grpc_text);
     if let Err(error) = checked.and_then(|()| parameters::check(route, request.uri())) {
         let response = authentication.finish(error.into_response());
         skip_body(member, request).await;

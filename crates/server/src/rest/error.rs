@@ -152,8 +152,8 @@ impl From<Error> for ApiError {
 }
 
 impl ApiError {
-    /// Converts an error of a lease, a lock, an acknowledgement, a waiting take or a login. These
-    /// routes report the same texts as gRPC, except for the quota and for denials.
+    /// Converts an error of a lease, a lock, an acknowledgement, a waiting take or a login.
+    /// These report the same texts as gRPC, except for the quota and for denials.
     pub(crate) fn with_grpc_text(error: Error) -> Self {
         use Error::{DiskFull, Session, Stopped, TimedOut, TooManyRequests};
         let text = error.to_string();
