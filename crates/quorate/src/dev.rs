@@ -99,7 +99,7 @@ impl Dev {
         let mut members = all.clone();
         members.retain(|member| !self.removed_dir(member).exists());
         self.ensure_any(&members)?;
-        self.check_scheme(&members[0], &all)?;
+        self.check_peer_urls(&members[0], &all)?;
         let mut servers = Vec::new();
         for config in self.configs(&members, &all)? {
             let directory = config.data_dir.display().to_string();
@@ -180,18 +180,27 @@ impl Dev {
         if self.certs.is_some() { ["https", "http"] } else { ["http", "https"] }
     }
 
-    /// Rejects the data of `member` if its stored peer URLs have the other scheme.
-    fn check_scheme(&self, member: &Member, all: &[Member]) -> Result<()> {
+    /// Rejects the data of `member` if its stored peer URLs have the other scheme. Other ports
+    /// cause only a warning, because `member update` may have changed the membership to match.
+    fn check_peer_urls(&self, member: &Member, all: &[Member]) -> Result<()> {
         let [own, other] =
             self.schemes().map(|it| Cluster::parse(&initial_cluster(all, it), TOKEN));
         let (own, other) = (own?.id, other?.id);
         let stored = StoredIdentity::load(&self.data_dir.join(&member.name), Some(own));
+        let Ok(Some(stored)) = stored else { return Ok(()) };
         ensure!(
-            !matches!(stored, Ok(Some(stored)) if stored.cluster == other),
+            stored.cluster != other,
             "the cluster in {} was created {} --certs; start it that way, or change --data-dir",
             self.data_dir.display(),
             if self.certs.is_some() { "without" } else { "with" },
         );
+        if stored.cluster != own && 1 < all.len() {
+            tracing::warn!(
+                "the cluster in {} was created with other ports or members, and may elect no \
+                 leader; start it as before, or change --data-dir",
+                self.data_dir.display(),
+            );
+        }
         Ok(())
     }
 

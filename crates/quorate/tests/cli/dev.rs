@@ -190,6 +190,16 @@ fn status_commands_and_common_errors() {
     dev.stop();
 }
 
+#[test]
+fn a_restart_with_other_ports_explains_the_missing_leader() {
+    let directory = tempfile::tempdir().unwrap();
+    Dev::start(&three_ports(), directory.path()).stop();
+    let others: Vec<_> = three_ports().iter().map(u16::to_string).collect();
+    let mut command = quorate(&["dev", "--client-ports", &others.join(",")]);
+    let process = Process::spawn(command.arg("--data-dir").arg(directory.path()));
+    process.stderr.wait_for("was created with other ports or members");
+}
+
 /// Asserts exit status 1, empty standard output, and one error line that contains `texts`.
 #[track_caller]
 fn fails(outcome: &Outcome, texts: &[&str]) {
