@@ -99,3 +99,10 @@ fn a_healthy_leader_keeps_its_leadership_on_slow_links() {
     let marks = run_all((1..=8).map(|seed| Schedule::generate(&profile, seed, Some(20 * SECOND))));
     assert!(0 < marks.count(Mark::Queued), "no link was so busy that entries waited");
 }
+
+/// In this run's steady phase, the leader compacts the entries that a slow follower needs next. Its
+/// probe after the offer of a snapshot repairs no lost message.
+#[test]
+fn a_probe_after_the_offer_of_a_snapshot_is_expected() {
+    assert_eq!(run(&Schedule::generate(&Profile::Standard, 858, None)).failure, None);
+}

@@ -41,6 +41,8 @@ struct Link {
     entries: u64,
     /// The highest index sent.
     sent: Index,
+    /// True if the sender has offered a snapshot, because it had compacted the next entries.
+    has_offered: bool,
 }
 
 impl<W: Workload> World<W> {
@@ -79,14 +81,17 @@ impl<W: Workload> World<W> {
         };
         let to = slot_of(message.to.value());
         let is_working = steady.is_working(from, to) && self.members[to].id == message.to;
-        let link = &mut steady.traffic.links[from][to];
+        // After an offer, the leader probes for the end of the peer's log, and the peer rejects.
+        let links = &mut steady.traffic.links;
+        let may_probe = links[from][to].has_offered || links[to][from].has_offered;
+        let link = &mut links[from][to];
         let is_repair = match &message.body {
             Body::Append(append) => {
                 let last = append.blocks.last().map_or(append.previous, |block| block.last());
                 link.entries += last.index.since(append.previous.index);
                 let sent = link.sent;
                 link.sent = sent.max(last.index);
-                append.previous.index < sent || append.blocks.is_empty()
+                (append.previous.index < sent || append.blocks.is_empty()) && !may_probe
             }
             Body::Proposals(proposals) => {
                 let is_resent = (message.term, proposals.last) <= self.members[from].forwarded;
@@ -108,7 +113,11 @@ impl<W: Workload> World<W> {
                 link.heartbeats += 1;
                 false
             }
-            Body::Raft(body) => matches!(body, Message::AppendRejected { .. }),
+            Body::Raft(Message::InstallSnapshot { .. }) => {
+                link.has_offered = true;
+                false
+            }
+            Body::Raft(body) => matches!(body, Message::AppendRejected { .. }) && !may_probe,
             Body::Lag { .. } | Body::SnapshotRequest { .. } | Body::SnapshotChunk(_) => return,
             Body::Digest { .. } => false,
         };
