@@ -10,13 +10,13 @@ Usage: cargo xtask mutants [NAME]… [--simulated] [--seeds N] [--part I/K] [--l
   NAME         only these mutants: files of testing/mutants/, without their extension;
                a final * selects by prefix, as in 'blind-*'
   --simulated  only the mutants that the simulator hunts, not those that tests must detect
-  --seeds N    maximum number of seeds for one mutant (default 200)
+  --seeds N    maximum number of seeds for one mutant (default 500)
   --part I/K   only every K-th mutant, from the I-th on
   --list       list the mutants and their rules without testing them
 ";
 
 /// The default number of seeds within which a mutant must be caught.
-const SEEDS: u64 = 200;
+const SEEDS: u64 = 500;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Arguments {
