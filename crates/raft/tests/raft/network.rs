@@ -325,6 +325,7 @@ fn a_fresh_cluster_elects_within_tens_of_milliseconds() {
     for seed in 0..300 {
         let mut cluster = Cluster::new(3, seed);
         while cluster.leader().is_none() {
+            assert!(cluster.now.since_epoch() < Duration::from_secs(60), "seed {seed}: no leader");
             let (deadline, id) = cluster.next_deadline().expect("members run");
             let message_at = cluster.now.after(Duration::from_millis(1));
             if cluster.network.is_empty() || deadline < message_at {
