@@ -32,7 +32,7 @@ use tonic::body::Body;
 use self::responses::Responses;
 pub(crate) use self::routes::{Route, is_gateway_path};
 use crate::common::{Error, ResponseFuture, methods};
-use crate::limits::budget::Budget;
+use crate::limits::old_budget::Budget;
 
 /// The size of a gRPC message's prefix: a compression flag and a big-endian length.
 const PREFIX_BYTES: usize = 5;

@@ -16,8 +16,8 @@ use tonic::{Code, Status};
 
 use super::{Gateway, from_json};
 use crate::common::Error;
-use crate::limits::budget::{Charge, Waiting};
 use crate::limits::metered_body::Metered;
+use crate::limits::old_budget::{Charge, Waiting};
 
 /// The size up to which a request in a stream bypasses the budget, as keep-alives do in gRPC.
 const UNCHARGED_BYTES_MAX: usize = 1024;
@@ -200,7 +200,7 @@ mod tests {
 
     use super::super::Route;
     use super::*;
-    use crate::limits::budget::Budget;
+    use crate::limits::old_budget::Budget;
 
     /// Opens a keep-alive stream whose client sends `text` and then pauses.
     async fn open(budget: &Arc<Budget>, text: String) -> Result<Body, Status> {

@@ -17,8 +17,8 @@ use super::{
     Deadline, Gateway, INLINE_BYTES_MAX, METADATA_PREFIX, PREFIX_BYTES, before, error, to_json,
 };
 use crate::common::Error;
-use crate::limits::budget::Charge;
 use crate::limits::metered_body::Metered;
+use crate::limits::old_budget::Charge;
 
 /// The remaining responses of a call.
 pub(super) struct Responses {
@@ -180,7 +180,7 @@ mod tests {
 
     use super::super::Route;
     use super::*;
-    use crate::limits::budget::Budget;
+    use crate::limits::old_budget::Budget;
 
     #[tokio::test]
     async fn unread_json_is_charged_and_only_large_responses_are_rejected() {

@@ -14,9 +14,9 @@ use tonic_prost::ProstCodec;
 use tower::service_fn;
 
 use crate::common::{Error, ResponseFuture, session};
-use crate::limits::budget::Charge;
 use crate::limits::lists::Lists;
 use crate::limits::metered_body::Metered;
+use crate::limits::old_budget::Charge;
 use crate::member::LocalMember;
 
 /// The size up to which a request can be neither long nor deep enough to need counting.

@@ -9,7 +9,7 @@
 //! with active calls. Then idle connections are closed, beginning with those idle the longest.
 //!
 //! A user's connection with an active call is closed only if it has left a response unread, and
-//! other clients need its resources ([`super::budget`]). The last few connections below the limit
+//! other clients need its resources ([`super::old_budget`]). The last few connections below the limit
 //! are reserved for health probes, so that a busy member is not mistaken for a dead one.
 //!
 //! The metrics URLs have their own, smaller table, in which all connections are anonymous.

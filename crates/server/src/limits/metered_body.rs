@@ -1,4 +1,4 @@
-//! The body wrapper that charges bytes to the [budget](super::budget) and records gRPC metrics.
+//! The body wrapper that charges bytes to the [budget](super::old_budget) and records gRPC metrics.
 //!
 //! A request body fails if it pauses for too long, or if its average rate is too low after a grace
 //! period. There is no fixed deadline, so a large request can still arrive over a slow link.
@@ -16,7 +16,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use tonic::codegen::StdError;
 use tonic::{Code, Status};
 
-use super::budget::{Budget, Charge, FrameCharge, Waiting};
+use super::old_budget::{Budget, Charge, FrameCharge, Waiting};
 use crate::common::Error;
 use crate::metrics::ServerMetrics;
 use crate::metrics::calls::CallMetrics;

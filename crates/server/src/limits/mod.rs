@@ -1,10 +1,10 @@
 //! The limits on memory, connections and concurrent work. Each one bounds a different resource.
 
-pub(crate) mod budget;
 pub(crate) mod connections;
 pub(crate) mod lists;
 pub(crate) mod memory;
 pub(crate) mod metered_body;
+pub(crate) mod old_budget;
 pub(crate) mod reads;
 pub(crate) mod reservations;
 pub(crate) mod sizes;

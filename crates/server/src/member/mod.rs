@@ -24,7 +24,7 @@ use tokio::time::timeout;
 
 use crate::common::Error;
 use crate::common::security::Security;
-use crate::limits::budget::Budget;
+use crate::limits::old_budget::Budget;
 use crate::limits::reads::{LongReads, Scans};
 use crate::member::auth::audit::AuditLog;
 use crate::member::auth::passwords::Passwords;

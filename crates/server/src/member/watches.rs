@@ -15,7 +15,7 @@ use tokio::task::{spawn_blocking, yield_now};
 use tokio::time::sleep;
 
 use crate::common::Error;
-use crate::limits::budget::Charge;
+use crate::limits::old_budget::Charge;
 use crate::member::LocalMember;
 use crate::member::auth::Caller;
 

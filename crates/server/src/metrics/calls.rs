@@ -234,8 +234,8 @@ mod tests {
     use hyper::body::{Body, Frame};
 
     use super::*;
-    use crate::limits::budget::Budget;
     use crate::limits::metered_body::Metered;
+    use crate::limits::old_budget::Budget;
     use crate::metrics::ServerMetrics;
 
     const FIRST: usize = 0;

@@ -10,7 +10,7 @@ use quorate_auth::{Access, Error as Denial};
 
 use crate::common::Error;
 use crate::common::methods::{Row, Rule};
-use crate::limits::budget::Budget;
+use crate::limits::old_budget::Budget;
 use crate::member::LocalMember;
 use crate::member::auth::audit::Audit;
 use crate::member::auth::caller::has_credentials;

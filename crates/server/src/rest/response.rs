@@ -8,8 +8,8 @@ use hyper::body::Body;
 use serde::Serialize;
 
 use super::error::ApiError;
-use crate::limits::budget::Charge;
 use crate::limits::metered_body::Metered;
+use crate::limits::old_budget::Charge;
 
 /// The result of a handler.
 pub(crate) type Reply = Result<Response, ApiError>;
@@ -100,7 +100,7 @@ pub(crate) fn metered(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::budget::Budget;
+    use crate::limits::old_budget::Budget;
 
     fn answer(bytes: usize, is_retryable: bool) -> Response {
         let mut response = "x".repeat(bytes).into_response();

@@ -13,7 +13,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use crate::common::Error;
-use crate::limits::budget::{Budget, Charge, Waiting};
+use crate::limits::old_budget::{Budget, Charge, Waiting};
 use crate::metrics::ServerMetrics;
 
 /// The size of a gRPC message's prefix: a compression flag and a big-endian length.
