@@ -7,6 +7,8 @@ use procfs::process::{MountInfo, Process};
 use procfs::{Current, Meminfo, ProcessCGroup};
 use quorate_store::WatchLimits;
 
+use super::budget::{Budget, Budgets};
+
 /// The variable that replaces the detected limit of the process.
 const VARIABLE: &str = "QUORATE_MEMORY_LIMIT";
 
@@ -65,6 +67,15 @@ impl Memory {
     /// Returns the limit on the bodies of all requests and responses.
     pub(crate) fn bodies(self) -> usize {
         self.share(16)
+    }
+
+    /// Returns the budgets for the calls of clients.
+    pub(crate) fn budgets(self) -> Budgets {
+        Budgets {
+            streams: Budget::new(self.share(8)),
+            requests: Budget::new(self.share(16)),
+            responses: Budget::new(self.share(16)),
+        }
     }
 
     /// Returns the number of the largest reads that fit.

@@ -1,5 +1,6 @@
 //! The limits on memory, connections and concurrent work. Each one bounds a different resource.
 
+pub(crate) mod budget;
 pub(crate) mod connections;
 pub(crate) mod lists;
 pub(crate) mod memory;

@@ -24,6 +24,7 @@ use tokio::time::timeout;
 
 use crate::common::Error;
 use crate::common::security::Security;
+use crate::limits::budget::Budgets;
 use crate::limits::old_budget::Budget;
 use crate::limits::reads::{LongReads, Scans};
 use crate::member::auth::audit::AuditLog;
@@ -73,6 +74,7 @@ pub(crate) struct LocalMember {
     pub(crate) limits: quorate_store::check::Limits,
     pub(crate) long_reads: LongReads,
     pub(crate) scans: Scans,
+    pub(crate) budgets: Budgets,
     pub(crate) budget: Arc<Budget>,
     /// The memory budget of callers that have not logged in.
     pub(crate) anonymous_budget: Arc<Budget>,

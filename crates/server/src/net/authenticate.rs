@@ -10,6 +10,7 @@ use quorate_auth::{Access, Error as Denial};
 
 use crate::common::Error;
 use crate::common::methods::{Row, Rule};
+use crate::limits::budget::Owner;
 use crate::limits::old_budget::Budget;
 use crate::member::LocalMember;
 use crate::member::auth::audit::Audit;
@@ -35,12 +36,21 @@ impl Authentication {
         let has_users = is_awaiting_users(member) || member.auth.is_enabled();
         let needs_caller =
             has_users || member.audit_log.is_some() || has_credentials(headers, &source);
+        let owner = match source.address {
+            Some(address) if !has_users => Owner::connection(address),
+            Some(_) | None => Owner::Anonymous,
+        };
         if !needs_caller || rule == Rule::Public {
-            return Self { caller: Caller::default(), rule: Rule::Public };
+            return Self { caller: Caller::unchecked(owner), rule: Rule::Public };
         }
         let audit = member.audit_log.clone().map(|log| Audit::new(log, name, source.address));
         let headers = if rule == Rule::Login { &HeaderMap::new() } else { headers };
-        Self { caller: Caller::new(row, headers, source, audit), rule }
+        Self { caller: Caller::new(row, headers, source, audit, owner), rule }
+    }
+
+    /// Returns the owner of the call's charges. A user is known only after [`Self::check`].
+    pub(super) fn owner(&self) -> Owner {
+        self.caller.owner()
     }
 
     /// Fails unless the rule allows the caller.

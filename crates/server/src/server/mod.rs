@@ -258,6 +258,7 @@ impl Server {
             limits: Limits { txn_ops_max: config.txn_ops_max },
             long_reads: LongReads::new(memory.long_reads()),
             scans: Scans::default(),
+            budgets: memory.budgets(),
             budget: Budget::new(sizes::budget(
                 config.request_bytes_max,
                 config.range_bytes_max,

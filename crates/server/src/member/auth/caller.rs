@@ -17,6 +17,7 @@ use super::audit::Audit;
 use super::login;
 use crate::common::Error;
 use crate::common::methods::Row;
+use crate::limits::budget::Owner;
 use crate::limits::connections::Connection;
 use crate::member::LocalMember;
 
@@ -52,7 +53,18 @@ impl Source {
 
 /// The caller of one request. The default is anonymous. It holds secrets, so it lacks `Debug`.
 #[derive(Clone, Default)]
-pub(crate) struct Caller(Option<Arc<Context>>);
+pub(crate) struct Caller {
+    context: Option<Arc<Context>>,
+    /// The owner of the call's charges, unless the caller is a user.
+    owner: Owner,
+}
+
+impl Owner {
+    /// Returns the owner of the running handler's charges. See [`Caller::current`].
+    pub(crate) fn current() -> Self {
+        CALLER.try_with(Caller::owner).unwrap_or_default()
+    }
+}
 
 struct Context {
     call: Row,
@@ -73,11 +85,26 @@ impl Caller {
         headers: &HeaderMap,
         source: Source,
         audit: Option<Audit>,
+        owner: Owner,
     ) -> Self {
         let copy = |name: &HeaderName| Some((name.clone(), headers.get(name)?.clone()));
         let credentials: HeaderMap = CREDENTIALS.iter().filter_map(copy).collect();
         let verified = OnceCell::new_with(credentials.is_empty().then_some(Ok(None)));
-        Self(Some(Arc::new(Context { call, source, credentials, verified, audit })))
+        Self {
+            context: Some(Arc::new(Context { call, source, credentials, verified, audit })),
+            owner,
+        }
+    }
+
+    /// Creates a caller whose credentials are not needed.
+    pub(crate) fn unchecked(owner: Owner) -> Self {
+        Self { context: None, owner }
+    }
+
+    /// Returns the owner of the call's charges. It can change when the caller is identified.
+    pub(crate) fn owner(&self) -> Owner {
+        let identity = (self.owner == Owner::Anonymous).then(|| self.identity().ok().flatten());
+        identity.flatten().map_or(self.owner, |identity| Owner::user(&identity.user))
     }
 
     /// Returns the caller of the running handler. Tasks and response streams do not inherit it.
@@ -96,12 +123,12 @@ impl Caller {
     }
 
     pub(crate) fn address(&self) -> Option<SocketAddr> {
-        self.0.as_ref()?.source.address
+        self.context.as_ref()?.source.address
     }
 
     /// Calls `record` if the member has an audit log.
     pub(crate) fn audit(&self, record: impl FnOnce(&Audit)) {
-        if let Some(audit) = self.0.as_ref().and_then(|context| context.audit.as_ref()) {
+        if let Some(audit) = self.context.as_ref().and_then(|context| context.audit.as_ref()) {
             record(audit);
         }
     }
@@ -113,19 +140,19 @@ impl Caller {
 
     /// Records on the connection that a user has called, if the caller is one.
     pub(crate) fn maybe_identify_connection(&self) {
-        let anonymous = self.0.as_ref().and_then(|context| context.source.anonymous.as_ref());
+        let anonymous = self.context.as_ref().and_then(|context| context.source.anonymous.as_ref());
         if let Some(connection) = anonymous.filter(|_| self.is_user()) {
             connection.on_identified();
         }
     }
 
     pub(crate) fn is_unidentified(&self) -> bool {
-        self.0.as_ref().is_some_and(|context| !context.verified.initialized())
+        self.context.as_ref().is_some_and(|context| !context.verified.initialized())
     }
 
     /// Verifies the credentials. Fails only for a temporary cause; a check reports invalid ones.
     pub(crate) async fn identify(&self, member: &LocalMember) -> Result<(), Error> {
-        let Some(context) = &self.0 else { return Ok(()) };
+        let Some(context) = &self.context else { return Ok(()) };
         let verify = || async {
             let verified =
                 login::identify(member, &context.credentials, context.source.address, context.call);
@@ -190,7 +217,7 @@ impl Caller {
     }
 
     fn identity(&self) -> Result<Option<Identity>, Denial> {
-        let Some(context) = &self.0 else { return Ok(None) };
+        let Some(context) = &self.context else { return Ok(None) };
         let verified = context.verified.get().ok_or(Denial::InvalidToken)?.clone()?;
         Ok(verified.or_else(|| {
             let name = context.source.certificate.as_ref()?.common_name()?;

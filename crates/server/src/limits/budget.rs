@@ -1,0 +1,456 @@
+//! A resource that clients share fairly, such as memory or pending work.
+//!
+//! - **An owner holds at most as much as it leaves free.** One owner thus gets half of the
+//!   capacity, and each further one still finds room (Choudhury and Hahne, "Dynamic queue length
+//!   thresholds for shared-memory packet switches").
+//! - **A reservation that does not fit waits.** Each owner has its own queue.
+//! - **One charge at a time is exempt.** The waiting owners take turns to receive this exemption.
+//!   Every reservation is therefore served, even if it exceeds the capacity.
+//!
+//! The memory in use is at most the capacity plus the largest reservation. The budget never takes
+//! a charge back. A holder that makes no progress must end once it is [`Budget::contended`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::sleep;
+
+/// The interval at which a stalled holder compares its share with those of the waiting owners.
+const CONTENTION_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The party that a charge counts against.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum Owner {
+    /// A user, on all connections. The number is a hash of the name.
+    User(u64),
+    /// A connection while users are disabled. The number is a hash of its address.
+    Connection(u64),
+    /// All callers without a user, while users are enabled.
+    Anonymous,
+    /// The member's own tasks.
+    #[default]
+    Member,
+}
+
+impl Owner {
+    pub(crate) fn user(name: &str) -> Self {
+        Self::User(hash(name))
+    }
+
+    pub(crate) fn connection(address: SocketAddr) -> Self {
+        Self::Connection(hash(address))
+    }
+}
+
+fn hash(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// The budgets for the memory of client calls, in bytes.
+///
+/// A call acquires them in the order of the fields, and never waits for a budget that it holds.
+#[derive(Clone, Debug)]
+pub(crate) struct Budgets {
+    /// The state of open calls, watchers and waiters.
+    pub(crate) streams: Budget,
+    /// The requests that are being received or executed.
+    pub(crate) requests: Budget,
+    /// The responses that are being built or sent.
+    pub(crate) responses: Budget,
+}
+
+/// A fair, weighted semaphore. Clones refer to the same budget.
+#[derive(Clone, Debug)]
+pub(crate) struct Budget(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    state: Mutex<State>,
+    /// The signal that the first owner has begun to wait.
+    shortage: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    free: usize,
+    /// True while a charge holds the exemption.
+    has_exempt: bool,
+    /// The owners that hold something or wait.
+    accounts: BTreeMap<Owner, Account>,
+    /// The waiting owners, by the free amount that their first waiter needs.
+    by_need: BTreeSet<(usize, Owner)>,
+    /// The waiting owners, in the order in which they receive the exemption.
+    by_turn: BTreeMap<u64, Owner>,
+    /// The last ticket or turn that was issued.
+    counter: u64,
+}
+
+#[derive(Debug, Default)]
+struct Account {
+    held: usize,
+    /// The waiters by their tickets.
+    queue: BTreeMap<u64, Waiter>,
+    /// The owner's key in [`State::by_turn`], while it waits.
+    turn: Option<u64>,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    amount: usize,
+    grant: oneshot::Sender<Grant>,
+}
+
+/// The part of a budget that a charge holds.
+#[derive(Clone, Copy, Debug, Default)]
+struct Grant {
+    /// The amount that counts against the capacity.
+    counted: usize,
+    /// The amount that the exemption covers, or 0.
+    exempt: usize,
+}
+
+/// Returns the free amount at which an owner that holds `held` may take `amount` more.
+fn need(held: usize, amount: usize) -> usize {
+    held.saturating_add(amount.saturating_mul(2))
+}
+
+impl Account {
+    fn need(&self) -> Option<usize> {
+        Some(need(self.held, self.queue.first_key_value()?.1.amount))
+    }
+}
+
+impl State {
+    /// Changes an account, and updates the indexes.
+    fn update<T>(&mut self, owner: Owner, change: impl FnOnce(&mut Account) -> T) -> T {
+        let account = self.accounts.entry(owner).or_default();
+        let (held, need) = (account.held, account.need());
+        let result = change(account);
+        self.free = self.free + held - account.held;
+        if let Some(need) = need {
+            self.by_need.remove(&(need, owner));
+        }
+        if let Some(need) = account.need() {
+            self.by_need.insert((need, owner));
+            if account.turn.is_none() {
+                self.counter += 1;
+                account.turn = Some(self.counter);
+                self.by_turn.insert(self.counter, owner);
+            }
+        } else {
+            if let Some(turn) = account.turn.take() {
+                self.by_turn.remove(&turn);
+            }
+            if account.held == 0 {
+                self.accounts.remove(&owner);
+            }
+        }
+        result
+    }
+
+    fn held(&self, owner: Owner) -> usize {
+        self.accounts.get(&owner).map_or(0, |account| account.held)
+    }
+
+    fn try_take(&mut self, owner: Owner, amount: usize) -> bool {
+        let free = self.free;
+        self.update(owner, |account| {
+            let fits = amount == 0 || need(account.held, amount) <= free;
+            account.held += if fits { amount } else { 0 };
+            fits
+        })
+    }
+
+    fn release(&mut self, owner: Owner, grant: Grant) {
+        self.update(owner, |account| account.held -= grant.counted);
+        self.has_exempt &= grant.exempt == 0;
+        self.serve_waiters();
+    }
+
+    fn serve_waiters(&mut self) {
+        loop {
+            let (owner, is_exempt) = match self.by_need.first() {
+                Some(&(need, owner)) if need <= self.free => (owner, false),
+                Some(_) if !self.has_exempt => {
+                    (self.by_turn.pop_first().expect("a waiting owner has a turn").1, true)
+                }
+                Some(_) | None => return,
+            };
+            self.has_exempt |= is_exempt;
+            self.update(owner, |account| {
+                let (_, Waiter { amount, grant }) =
+                    account.queue.pop_first().expect("a waiting owner has a waiter");
+                let (counted, exempt) = if is_exempt { (0, amount) } else { (amount, 0) };
+                account.held += counted;
+                account.turn = account.turn.filter(|_| !is_exempt);
+                // A `Ticket` removes its waiter before it drops the receiver.
+                grant.send(Grant { counted, exempt }).ok();
+            });
+        }
+    }
+}
+
+impl Budget {
+    pub(crate) fn new(capacity: usize) -> Self {
+        let state = Mutex::new(State { free: capacity, ..State::default() });
+        Self(Arc::new(Shared { state, shortage: Notify::new() }))
+    }
+
+    /// Reserves `amount` if it fits now. The exemption is not used.
+    pub(crate) fn try_reserve(&self, owner: Owner, amount: usize) -> Option<Charge> {
+        let fits = amount == 0 || self.state().try_take(owner, amount);
+        fits.then(|| self.charge(owner, Grant { counted: amount, exempt: 0 }))
+    }
+
+    /// Reserves `amount`, and waits for its turn if necessary. Cancelling it loses only the turn.
+    pub(crate) async fn reserve(&self, owner: Owner, amount: usize) -> Charge {
+        if let Some(charge) = self.try_reserve(owner, amount) {
+            return charge;
+        }
+        let mut ticket = self.enqueue(owner, amount);
+        let grant = (&mut ticket.grant).await.expect("only its ticket cancels a waiter");
+        self.charge(owner, grant)
+    }
+
+    /// Completes once a waiting owner has a claim to `charge`.
+    pub(crate) async fn contended(&self, charge: &Charge) {
+        loop {
+            let shortage = self.0.shortage.notified();
+            if charge.is_contended() {
+                return;
+            }
+            let has_waiters = !self.state().by_turn.is_empty();
+            if has_waiters { sleep(CONTENTION_INTERVAL).await } else { shortage.await }
+        }
+    }
+
+    fn enqueue(&self, owner: Owner, amount: usize) -> Ticket<'_> {
+        let (sender, grant) = oneshot::channel();
+        let mut state = self.state();
+        let is_first = state.by_turn.is_empty();
+        state.counter += 1;
+        let number = state.counter;
+        let waiter = Waiter { amount, grant: sender };
+        state.update(owner, |account| account.queue.insert(number, waiter));
+        state.serve_waiters();
+        if is_first && !state.by_turn.is_empty() {
+            self.0.shortage.notify_waiters();
+        }
+        Ticket { budget: self, owner, number, grant }
+    }
+
+    fn charge(&self, owner: Owner, grant: Grant) -> Charge {
+        Charge { budget: self.clone(), owner, grant }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A place in an owner's queue. Dropping it gives up the place, or a grant that was not received.
+struct Ticket<'a> {
+    budget: &'a Budget,
+    owner: Owner,
+    number: u64,
+    grant: oneshot::Receiver<Grant>,
+}
+
+impl Drop for Ticket<'_> {
+    fn drop(&mut self) {
+        let mut state = self.budget.state();
+        state.update(self.owner, |account| account.queue.remove(&self.number));
+        state.release(self.owner, self.grant.try_recv().unwrap_or_default());
+    }
+}
+
+/// A reserved amount, which is released on drop.
+#[derive(Debug)]
+pub(crate) struct Charge {
+    budget: Budget,
+    owner: Owner,
+    grant: Grant,
+}
+
+impl Charge {
+    pub(crate) fn amount(&self) -> usize {
+        self.grant.counted + self.grant.exempt
+    }
+
+    /// Reserves `amount` more. Returns false if that does not fit now.
+    pub(crate) fn try_grow(&mut self, amount: usize) -> bool {
+        let fits = self.budget.state().try_take(self.owner, amount);
+        self.grant.counted += if fits { amount } else { 0 };
+        fits
+    }
+
+    /// Releases all but `amount`. An exempt charge gives up the exemption if the rest fits.
+    pub(crate) fn shrink_to(&mut self, amount: usize) {
+        if self.amount() <= amount {
+            return;
+        }
+        let (mut state, counted) = (self.budget.state(), self.grant.counted);
+        let missing = amount.saturating_sub(counted);
+        if 0 < missing && !state.try_take(self.owner, missing) {
+            self.grant.exempt = missing;
+            return;
+        }
+        state.release(self.owner, Grant { counted: counted.saturating_sub(amount), ..self.grant });
+        self.grant = Grant { counted: amount, exempt: 0 };
+    }
+
+    /// Returns `buffer` with this charge, which then lasts until the last slice is freed.
+    pub(crate) fn attach(self: &Arc<Self>, buffer: Bytes) -> Bytes {
+        Bytes::from_owner(Charged { buffer, _charge: self.clone() })
+    }
+
+    /// Returns true if a waiting owner has a claim to this charge.
+    ///
+    /// An owner has a claim to the exemption, to its own charges, and to those of a larger holder.
+    pub(crate) fn is_contended(&self) -> bool {
+        let state = self.budget.state();
+        let held = state.held(self.owner);
+        let has_claim = |&owner: &Owner| {
+            0 < self.grant.exempt || owner == self.owner || state.held(owner) < held
+        };
+        0 < self.amount() && state.by_turn.values().any(has_claim)
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        if 0 < self.amount() {
+            self.budget.state().release(self.owner, self.grant);
+        }
+    }
+}
+
+struct Charged {
+    buffer: Bytes,
+    _charge: Arc<Charge>,
+}
+
+impl AsRef<[u8]> for Charged {
+    fn as_ref(&self) -> &[u8] {
+        &self.buffer
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::iter::from_fn;
+    use std::pin::pin;
+
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    const A: Owner = Owner::User(1);
+    const B: Owner = Owner::User(2);
+    const C: Owner = Owner::User(3);
+
+    fn take_all(budget: &Budget, owner: Owner) -> Vec<Charge> {
+        from_fn(|| budget.try_reserve(owner, 10)).collect()
+    }
+
+    fn exempt(budget: &Budget, owner: Owner) -> Charge {
+        budget.reserve(owner, usize::MAX).now_or_never().unwrap()
+    }
+
+    fn assert_unused(budget: &Budget, capacity: usize) {
+        let state = budget.state();
+        assert_eq!((state.free, state.has_exempt), (capacity, false));
+        assert!(state.accounts.is_empty() && state.by_need.is_empty() && state.by_turn.is_empty());
+    }
+
+    #[test]
+    fn each_owner_takes_half_of_what_the_others_leave() {
+        let budget = Budget::new(800);
+        let charges = [A, B, C].map(|owner| take_all(&budget, owner));
+        assert_eq!(charges.each_ref().map(Vec::len), [40, 20, 10]);
+        drop(charges);
+        assert_unused(&budget, 800);
+    }
+
+    #[test]
+    fn a_freed_amount_goes_to_the_smallest_holder() {
+        let budget = Budget::new(400);
+        let (_exempt, mut held) = (exempt(&budget, C), take_all(&budget, A));
+        let mut large = pin!(budget.reserve(A, 20));
+        let mut small = pin!(budget.reserve(B, 105));
+        assert!((&mut large).now_or_never().is_none() && (&mut small).now_or_never().is_none());
+        held.pop();
+        let granted = small.now_or_never();
+        assert!(granted.is_some() && large.now_or_never().is_none());
+    }
+
+    #[test]
+    fn owners_take_turns_to_exceed_the_capacity() {
+        let budget = Budget::new(100);
+        let mut holder = exempt(&budget, A);
+        let mut waiters = [A, A, B].map(|owner| Box::pin(budget.reserve(owner, 1000)));
+        assert!(waiters.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
+        assert!(budget.try_reserve(A, 50).is_some());
+        for next in [0, 2, 1] {
+            drop(holder);
+            holder = (&mut waiters[next]).now_or_never().unwrap();
+        }
+    }
+
+    #[test]
+    fn a_cancelled_waiter_keeps_nothing() {
+        let budget = Budget::new(100);
+        let holder = exempt(&budget, A);
+        let mut waiters = [B, C].map(|owner| Box::pin(budget.reserve(owner, 1000)));
+        assert!(waiters.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
+        let [granted, waiting] = waiters;
+        drop((holder, waiting, granted));
+        assert_unused(&budget, 100);
+    }
+
+    #[test]
+    fn shrinking_frees_the_exemption_once_the_rest_fits() {
+        let budget = Budget::new(100);
+        let (mut holder, mut waiter) = (exempt(&budget, A), Box::pin(budget.reserve(B, 1000)));
+        holder.shrink_to(51);
+        assert!((&mut waiter).now_or_never().is_none());
+        holder.shrink_to(40);
+        assert!(waiter.now_or_never().is_some());
+        assert!(holder.try_grow(10) && !holder.try_grow(1));
+        holder.shrink_to(5);
+        assert_eq!(budget.state().free, 95);
+        drop(holder);
+        assert_unused(&budget, 100);
+    }
+
+    #[test]
+    fn a_charge_lasts_until_the_last_slice_is_freed() {
+        let budget = Budget::new(100);
+        let charge = Arc::new(budget.try_reserve(A, 50).unwrap());
+        let tail = charge.attach(vec![0; 50].into()).slice(49..);
+        drop(charge);
+        assert!(budget.try_reserve(A, 1).is_none());
+        drop(tail);
+        assert_unused(&budget, 100);
+    }
+
+    #[tokio::test]
+    async fn a_greedy_owner_has_no_claim_to_a_smaller_holder() {
+        let budget = Budget::new(400);
+        let (exempt, small) = (exempt(&budget, C), budget.try_reserve(B, 10).unwrap());
+        let large = take_all(&budget, A);
+        let mut contended = pin!(budget.contended(&large[0]));
+        assert!((&mut contended).now_or_never().is_none());
+        let mut waiter = pin!(budget.reserve(A, 10));
+        assert!((&mut waiter).now_or_never().is_none());
+        assert!(contended.now_or_never().is_some());
+        assert!(exempt.is_contended() && !small.is_contended());
+    }
+}
