@@ -75,6 +75,8 @@ struct Shared {
     state: Mutex<State>,
     /// The signal that the first owner has begun to wait.
     shortage: Notify,
+    /// The amount that lasting charges leave for the others.
+    headroom: usize,
 }
 
 #[derive(Debug, Default)]
@@ -160,7 +162,11 @@ impl State {
     }
 
     fn try_take(&mut self, owner: Owner, amount: usize) -> bool {
-        let free = self.free;
+        self.try_take_leaving(owner, amount, 0)
+    }
+
+    fn try_take_leaving(&mut self, owner: Owner, amount: usize, headroom: usize) -> bool {
+        let free = self.free.saturating_sub(headroom);
         self.update(owner, |account| {
             let fits = amount == 0 || need(account.held, amount) <= free;
             account.held += if fits { amount } else { 0 };
@@ -200,13 +206,20 @@ impl State {
 impl Budget {
     pub(crate) fn new(capacity: usize) -> Self {
         let state = Mutex::new(State { free: capacity, ..State::default() });
-        Self(Arc::new(Shared { state, shortage: Notify::new() }))
+        Self(Arc::new(Shared { state, shortage: Notify::new(), headroom: capacity / 8 }))
     }
 
     /// Reserves `amount` if it fits now. The exemption is not used.
     pub(crate) fn try_reserve(&self, owner: Owner, amount: usize) -> Option<Charge> {
         let fits = amount == 0 || self.state().try_take(owner, amount);
         fits.then(|| self.charge(owner, Grant { counted: amount, exempt: 0 }))
+    }
+
+    /// Reserves `amount` for something that may last indefinitely, such as a watcher. Such charges
+    /// leave room for short calls, also for those of their own owner.
+    pub(crate) fn try_reserve_lasting(&self, owner: Owner, amount: usize) -> Option<Charge> {
+        let mut charge = self.charge(owner, Grant::default());
+        charge.try_grow_lasting(amount).then_some(charge)
     }
 
     /// Reserves `amount`, and waits for its turn if necessary. Cancelling it loses only the turn.
@@ -287,6 +300,13 @@ impl Charge {
     /// Reserves `amount` more. Returns false if that does not fit now.
     pub(crate) fn try_grow(&mut self, amount: usize) -> bool {
         let fits = self.budget.state().try_take(self.owner, amount);
+        self.grant.counted += if fits { amount } else { 0 };
+        fits
+    }
+
+    /// Reserves `amount` more, like [`Budget::try_reserve_lasting`].
+    pub(crate) fn try_grow_lasting(&mut self, amount: usize) -> bool {
+        let fits = self.budget.state().try_take_leaving(self.owner, amount, self.budget.0.headroom);
         self.grant.counted += if fits { amount } else { 0 };
         fits
     }
@@ -377,6 +397,13 @@ mod tests {
         assert_eq!(charges.each_ref().map(Vec::len), [40, 20, 10]);
         drop(charges);
         assert_unused(&budget, 800);
+    }
+
+    #[test]
+    fn lasting_charges_leave_room_for_the_short_calls_of_their_owner() {
+        let budget = Budget::new(800);
+        let lasting = Vec::from_iter(from_fn(|| budget.try_reserve_lasting(A, 10)));
+        assert_eq!((lasting.len(), take_all(&budget, A).len()), (35, 5));
     }
 
     #[test]
