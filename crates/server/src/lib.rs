@@ -33,6 +33,8 @@ pub use net::cors::WebAccess;
 #[doc(hidden)]
 pub use net::fuzzing;
 pub use net::listen::{ClientListener, Scope};
+#[doc(hidden)]
+pub use net::listing::Route;
 pub use quorate_state::tasks::AutoCompaction;
 pub use server::first_start::FirstStartError;
 pub use server::{Server, ServerConfig, ServerError};

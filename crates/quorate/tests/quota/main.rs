@@ -5,6 +5,7 @@
 mod alarms;
 mod backups;
 mod bodies;
+mod large_ranges;
 mod memory;
 
 use quorate_client::{Client, CompactOptions, DeleteOptions, Error};

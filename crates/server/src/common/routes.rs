@@ -6,7 +6,7 @@ use super::methods::Rule::{Diagnostic, Login, Public, User};
 use super::methods::{Row, UNKNOWN};
 
 /// The routes of REST and of the status. The gateway uses the rows of the gRPC methods.
-const TABLE: &[Row] = &[
+pub(crate) const TABLE: &[Row] = &[
     ("GET /kv/{*key}", User),
     ("PUT /kv/{*key}", User),
     ("DELETE /kv/{*key}", User),

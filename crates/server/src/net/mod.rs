@@ -12,5 +12,6 @@ pub mod fuzzing;
 mod grpc;
 mod http;
 pub(crate) mod listen;
+pub(crate) mod listing;
 pub(crate) mod peer_calls;
 pub(crate) mod router;

@@ -55,8 +55,21 @@ fn field(kind: &Kind, json: &mut Value) -> Field {
         (_, Value::Bool(flag)) => Field::Bool(*flag),
         (Kind::Enum(_), json) => Field::EnumNumber(json.as_i64().unwrap().try_into().unwrap()),
         (Kind::Uint64, json) => Field::U64(json.as_u64().unwrap()),
+        (Kind::Uint32, json) => Field::U32(json.as_u64().unwrap().try_into().unwrap()),
         (_, json) => Field::I64(json.as_i64().unwrap()),
     }
+}
+
+/// Encodes a request as a gRPC message with its prefix.
+pub(super) fn framed(name: &str, mut request: Value) -> Vec<u8> {
+    let bytes = message(&method(name).input(), &mut request).encode_to_vec();
+    [&[0][..], &u32::try_from(bytes.len()).unwrap().to_be_bytes(), &bytes].concat()
+}
+
+/// Encodes a request for the gateway.
+pub(super) fn gateway_body(name: &str, mut request: Value) -> String {
+    message(&method(name).input(), &mut request);
+    request.to_string()
 }
 
 #[derive(Clone)]
@@ -98,20 +111,13 @@ impl Caller {
         self.send(line, Body::new(Full::new(Bytes::copy_from_slice(body.as_ref())))).await
     }
 
-    pub(super) async fn gateway(&self, name: &str, path: &str, mut request: Value) -> Reply {
-        message(&method(name).input(), &mut request);
-        self.http(&format!("POST /v3/{path}"), request.to_string()).await
+    pub(super) async fn gateway(&self, name: &str, path: &str, request: Value) -> Reply {
+        self.http(&format!("POST /v3/{path}"), gateway_body(name, request)).await
     }
 
     pub(super) async fn open(&self, name: &str, requests: Vec<Value>) -> Reply {
-        let (method, mut body) = (method(name), Vec::new());
-        for mut request in requests {
-            let bytes = message(&method.input(), &mut request).encode_to_vec();
-            body.push(0);
-            body.extend(u32::try_from(bytes.len()).unwrap().to_be_bytes());
-            body.extend(bytes);
-        }
-        let line = format!("POST /{}/{name}", method.parent_service().full_name());
+        let body = Vec::from_iter(requests.into_iter().flat_map(|request| framed(name, request)));
+        let line = format!("POST /{}/{name}", method(name).parent_service().full_name());
         self.with("content-type", "application/grpc").http(&line, body).await
     }
 
