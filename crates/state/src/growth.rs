@@ -5,7 +5,7 @@
 
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
-use quorate_store::{CommandLimits, Reader};
+use quorate_store::Reader;
 
 use crate::{Entry, Operation};
 
@@ -97,5 +97,5 @@ fn reply_pairs(txn: &TxnRequest, store: &Reader) -> usize {
         | None => 0,
     };
     let pairs = txn.success.iter().chain(&txn.failure).map(of_operation);
-    pairs.fold(0, usize::saturating_add).min(CommandLimits::STANDARD.keys_max)
+    pairs.fold(0, usize::saturating_add).min(1 << 20)
 }

@@ -24,6 +24,11 @@ use crate::{Alarms, Entry, Error, Operation, Reply, Response, entry};
 /// The response to an operation that returns no data.
 const DONE: Response = Response::Done(Empty {});
 
+/// A number of pairs with which a reply is too large for a session to save it. An encoded pair has
+/// at least eight bytes.
+const UNSAVED_PAIRS: usize = 1 << 18;
+const _: () = assert!(Limits::STANDARD.reply_bytes_max < 8 * UNSAVED_PAIRS as u64);
+
 /// The published names and client URLs by member id, shared with request handlers.
 pub type Attributes = Arc<RwLock<BTreeMap<u64, Member>>>;
 
@@ -124,16 +129,19 @@ impl ServerState {
         }
         let repeated = session.map(|header| (header, entry.repeated_part(&command.body)));
         // A retry receives its saved reply even after a loss of rights, and during an alarm.
-        let run = |reply_mode| match denial {
+        let run = |reply_mode, pairs_max| match denial {
             Some(error) => Err(Error::Denied(error)),
             None if !data.alarms.is_empty() && 0 < entry.growth() => Err(Error::NoSpace),
-            None => data.execute(entry.operation, command.term, reply_mode),
+            None => data.execute(entry.operation, command.term, reply_mode, pairs_max),
         };
         let Some((header, request)) = repeated else {
-            return is_wanted.then_some(run(command.reply_mode));
+            return is_wanted
+                .then_some(run(command.reply_mode, if is_wanted { usize::MAX } else { 0 }));
         };
         // Every member builds the reply, because a retry may reach any of them.
-        let saved = sessions.apply_once(command, &header, request, || Saved(run(ReplyMode::Reply)));
+        let pairs_max = if is_wanted { usize::MAX } else { UNSAVED_PAIRS };
+        let saved = sessions
+            .apply_once(command, &header, request, || Saved(run(ReplyMode::Reply, pairs_max)));
         saved.map(|saved| saved?.0)
     }
 
@@ -155,12 +163,21 @@ impl Default for ServerState {
 }
 
 impl Data {
-    fn execute(&mut self, operation: Operation, term: Term, reply_mode: ReplyMode) -> Reply {
+    /// Runs an operation. Its reply may omit the pairs after the first `pairs_max`.
+    fn execute(
+        &mut self,
+        operation: Operation,
+        term: Term,
+        reply_mode: ReplyMode,
+        pairs_max: usize,
+    ) -> Reply {
         let Self { store, topics, attributes, .. } = self;
         Ok(match operation {
             Operation::Put(put) => Response::Put(store.put(&put, reply_mode)?),
-            Operation::DeleteRange(range) => Response::DeleteRange(store.delete_range(&range)?),
-            Operation::Txn(txn) => Response::Txn(store.txn(&txn)?),
+            Operation::DeleteRange(range) => {
+                Response::DeleteRange(store.delete_range_within(&range, pairs_max))
+            }
+            Operation::Txn(txn) => Response::Txn(store.txn_within(&txn, pairs_max)?),
             Operation::Compact(compact) => Response::Compact(store.compact(compact)?),
             Operation::LeaseGrant(grant) => Response::LeaseGrant(store.grant_lease(grant)?),
             Operation::NewLease(new) => Response::LeaseGrant(store.new_lease(new)?),

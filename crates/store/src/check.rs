@@ -16,8 +16,8 @@ use crate::ops::range::sorting;
 /// The request limits of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// The maximum number of operations in a transaction, including nested transactions. Each
-    /// transaction is charged the length of its longest list: `compare`, `success` or `failure`.
+    /// The maximum number of operations in a transaction, which is the length of its longest list:
+    /// `compare`, `success` or `failure`. As in etcd, each nested transaction may use the rest.
     pub txn_ops_max: usize,
 }
 
@@ -103,10 +103,10 @@ fn depth(request: &TxnRequest) -> usize {
     1 + request.success.iter().chain(&request.failure).map(inner).max().unwrap_or(0)
 }
 
-/// Checks each operation and the limit `ops_max`. Returns the unused part of the limit.
-fn ops(request: &TxnRequest, ops_max: usize) -> Result<usize, Error> {
+/// Checks each operation and the limit `ops_max`.
+fn ops(request: &TxnRequest, ops_max: usize) -> Result<(), Error> {
     let count = request.compare.len().max(request.success.len()).max(request.failure.len());
-    let mut rest = ops_max.checked_sub(count).ok_or(Error::TooManyOps)?;
+    let rest = ops_max.checked_sub(count).ok_or(Error::TooManyOps)?;
     for compare in &request.compare {
         has_key(&compare.key)?;
     }
@@ -115,11 +115,11 @@ fn ops(request: &TxnRequest, ops_max: usize) -> Result<usize, Error> {
             Some(Request::RequestRange(request)) => range(request)?,
             Some(Request::RequestPut(request)) => put(request)?,
             Some(Request::RequestDeleteRange(request)) => delete_range(request)?,
-            Some(Request::RequestTxn(request)) => rest = ops(request, rest)?,
+            Some(Request::RequestTxn(request)) => ops(request, rest)?,
             None => return Err(Error::KeyNotFound),
         }
     }
-    Ok(rest)
+    Ok(())
 }
 
 /// The keys that a list of operations may set or delete, in any branch.
@@ -298,17 +298,15 @@ mod tests {
     }
 
     #[test]
-    fn all_transactions_in_one_share_its_limit() {
+    fn each_nested_transaction_may_use_the_rest_of_the_limit() {
         assert_eq!(check(puts(128)), Ok(()));
         assert_eq!(check(puts(129)), Err(Error::TooManyOps));
         assert_eq!(check(vec![txn_op(puts(127), vec![])]), Ok(()));
         assert_eq!(check(vec![txn_op(puts(128), vec![])]), Err(Error::TooManyOps));
-        let (a, b) = (puts(63), puts(126).split_off(63));
-        assert_eq!(check(vec![txn_op(a.clone(), vec![]), txn_op(b.clone(), vec![])]), Ok(()));
-        assert_eq!(
-            check(vec![txn_op(a, vec![]), txn_op(b, vec![]), txn_op(vec![put_op("c")], vec![])]),
-            Err(Error::TooManyOps)
-        );
+        let two =
+            |count| vec![txn_op(puts(count), vec![]), txn_op(vec![], puts(252).split_off(126))];
+        assert_eq!(check(two(126)), Ok(()));
+        assert_eq!(check(two(127)), Err(Error::TooManyOps));
         let compare = vec![Compare { key: "a".into(), ..Default::default() }; 129];
         let request = TxnRequest { compare, ..Default::default() };
         assert_eq!(txn(&request, Limits::default()), Err(Error::TooManyOps));

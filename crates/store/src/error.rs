@@ -5,15 +5,13 @@
 
 use quorate_proto::Code;
 
-use crate::CommandLimits;
-
 /// The reason for rejecting a request. A rejected request changes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The response to a read exceeds the reader's size limit. etcd has no such limit.
+    /// The response to a read exceeds the reader's size limit.
     #[error(
         "quorate: the response has more than {bytes_max} bytes; read in pages with a limit, \
-         resuming after the last key, or raise --max-range-bytes"
+         resuming after the last key"
     )]
     ReadTooLarge {
         /// The limit, in bytes.
@@ -53,20 +51,13 @@ pub enum Error {
     /// The command has a value that no proposer chooses. etcd has no such error.
     #[error("quorate: cannot decode the command")]
     Malformed,
-    /// A command returns more than [`CommandLimits`] allow. etcd has no such limit.
+    /// The reads of a transaction repeat too many pairs. etcd has no such limit.
     #[error(
-        "quorate: the reply would have more than {} bytes, so nothing was changed; return fewer \
-         pairs, or split the request",
-        CommandLimits::STANDARD.reply_bytes_max
+        "quorate: the transaction's reads return over {} pairs more than the store has keys, so \
+         nothing was changed; set limits, or avoid overlapping ranges",
+        crate::ops::txn::REPEATED_PAIRS_MAX
     )]
     ReplyTooLarge,
-    /// A transaction examines more keys than [`CommandLimits`] allow. etcd has no such limit.
-    #[error(
-        "quorate: the transaction examines more than {} keys, so nothing was changed; narrow the \
-         ranges of its conditions and operations, or split it",
-        CommandLimits::STANDARD.keys_max
-    )]
-    TooManyKeys,
     /// Transactions are nested too deeply. etcd has no such limit.
     #[error(
         "quorate: the transaction has more than {} levels of nested transactions; use \
@@ -88,7 +79,7 @@ pub enum Error {
 
 impl Error {
     /// All errors of writes. Sessions save their positions, so only append to the list.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 16] = [
         Self::Compacted,
         Self::DuplicateKey,
         Self::EmptyKey,
@@ -102,7 +93,6 @@ impl Error {
         Self::ValueProvided,
         Self::WritesInRead,
         Self::ReplyTooLarge,
-        Self::TooManyKeys,
         Self::TooDeep,
         Self::LeaseExists,
         Self::LeaseTtlTooLarge,
@@ -122,9 +112,7 @@ impl Error {
             | Self::TooManyOps
             | Self::ValueProvided => Code::InvalidArgument,
             Self::LeaseNotFound => Code::NotFound,
-            Self::ReadTooLarge { .. } | Self::ReplyTooLarge | Self::TooManyKeys => {
-                Code::ResourceExhausted
-            }
+            Self::ReadTooLarge { .. } | Self::ReplyTooLarge => Code::ResourceExhausted,
             Self::Malformed | Self::WritesInRead => Code::Internal,
         }
     }
@@ -152,12 +140,5 @@ mod tests {
             assert_eq!(error.to_string(), text);
             assert_eq!(error.code().number(), code, "{error:?}");
         }
-    }
-
-    /// Members of all releases must enforce the same limits.
-    #[test]
-    fn the_errors_of_limits_state_the_standard_limits() {
-        assert!(Error::TooManyKeys.to_string().contains(" 1048576 keys"));
-        assert!(Error::ReplyTooLarge.to_string().contains(" 67108864 bytes"));
     }
 }

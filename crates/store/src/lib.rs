@@ -11,6 +11,8 @@
 //!   version of each key at or before revision 7.
 //! - All versions are stored in one ordered tree behind a lock. A long read works on immutable
 //!   leaves without the lock. Later writes do not affect it, because they have later revisions.
+//! - The tree counts the live keys of each subtree. At the current revision, a read in key order
+//!   thus costs only its result. A [`Cost`] estimates a request's work before it runs.
 //! - A compaction advances the oldest readable revision immediately. Later commands and
 //!   [`Store::free_compacted`] free the old versions incrementally, once no view needs them.
 //! - A [`WatchStream`] has cursors that read the changes to key ranges from the history.
@@ -22,8 +24,7 @@
 //!
 //! - The result of a command depends only on earlier commands. It never depends on clocks,
 //!   randomness, hash map order, member settings or readers.
-//! - Commands are atomic. If a transaction exceeds its [limits](CommandLimits) after its first
-//!   change, the store rolls it back before any reader can see it.
+//! - Commands are atomic. A command that fails does so before its first change.
 //! - No command causes a panic, even if it was not validated.
 //!
 //! # Out of scope
@@ -48,10 +49,10 @@ pub use mvcc::Status;
 pub use mvcc::activity::{Activity, Counter};
 pub use mvcc::records::Record;
 pub use mvcc::usage::Usage;
+pub use ops::cost::Cost;
 pub use ops::cursor::RangeCursor;
 pub use ops::range::has_filter;
 pub use ops::txn::{is_read_only, is_short_txn};
-pub use ops::work_limit::CommandLimits;
 pub use quorate_codec::ReplyMode;
 pub use snapshot::{
     Batch, Decoder, Delta, Import, ImportError, Loaded, RestoreError, Snapshot, load,

@@ -18,12 +18,11 @@ use crate::mvcc::compact::Compactor;
 use crate::mvcc::{Shared, Status};
 use crate::ops::range::header;
 use crate::ops::txn;
-use crate::ops::work_limit::WorkLimit;
 use crate::ops::write::{
     Change, check_ignore_flags, check_lease, delete_range, maybe_end_unused, put, revoke,
 };
 use crate::snapshot::{self, Delta, Loaded};
-use crate::{CommandLimits, Error, Reader, ReplyMode, RestoreError, Snapshot, WatchLimits};
+use crate::{Error, Reader, ReplyMode, RestoreError, Snapshot, WatchLimits};
 
 /// The state machine. One thread applies the log to it, and other threads use a
 /// [`reader`](Self::reader). The header of a response contains only the revision.
@@ -37,13 +36,7 @@ pub struct Store {
 impl Store {
     /// Creates an empty store at revision 1.
     pub fn new() -> Self {
-        Self::with_limits(CommandLimits::STANDARD)
-    }
-
-    /// Creates an empty store with custom limits. All members must use the same limits for the
-    /// lifetime of the log.
-    pub fn with_limits(limits: CommandLimits) -> Self {
-        let shared = Arc::new(Shared::new(limits));
+        let shared = Arc::new(Shared::new());
         Self { shared, hash: StateHash::new(), compactor: Compactor::new(-1) }
     }
 
@@ -66,44 +59,60 @@ impl Store {
         let mut versions = self.shared.write();
         check_lease(&versions, request)?;
         check_ignore_flags(&versions, versions.status.revision, request)?;
-        let mut change = Change::new(versions.status, &mut self.hash, None);
+        let mut change = Change::new(&self.shared, versions.status, &mut self.hash);
         let response = put(&mut versions, &mut change, request, reply_mode);
         change.publish(&mut versions);
         self.shared.activity.on_put(request);
         Ok(response)
     }
 
-    /// Deletes a range of keys. The size of the response is limited, so every member builds it.
+    /// Deletes a range of keys.
     ///
     /// # Errors
-    /// Fails if the response exceeds the [limits](CommandLimits).
+    /// Never fails.
     pub fn delete_range(
         &mut self,
         request: &DeleteRangeRequest,
     ) -> Result<DeleteRangeResponse, Error> {
-        let work_limit = WorkLimit::of_command(self.shared.limits);
-        let mut change = Change::new(self.status(), &mut self.hash, Some(&work_limit));
-        let response = delete_range(&self.shared, &mut change, request)?;
+        Ok(self.delete_range_within(request, usize::MAX))
+    }
+
+    /// Deletes a range of keys. The response omits the pairs after the first `pairs_max`.
+    pub fn delete_range_within(
+        &mut self,
+        request: &DeleteRangeRequest,
+        pairs_max: usize,
+    ) -> DeleteRangeResponse {
+        let mut change = Change::new(&self.shared, self.status(), &mut self.hash);
+        change.pairs_left = pairs_max;
+        let response = delete_range(&self.shared, &mut change, request);
         change.publish(&mut self.shared.write());
-        Ok(response)
+        response
     }
 
     /// Evaluates comparisons, then runs one of two lists of operations.
     ///
     /// # Errors
-    /// Fails if an operation fails, or if the transaction exceeds the [limits](CommandLimits).
+    /// Fails if an operation fails, or with [`Error::ReplyTooLarge`].
     pub fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, Error> {
-        let before = self.hash;
-        let work_limit = WorkLimit::of_command(self.shared.limits);
-        let mut change = Change::new(self.status(), &mut self.hash, Some(&work_limit));
-        let response = txn::apply(&self.shared, &mut change, request);
-        if response.is_ok() {
-            change.publish(&mut self.shared.write());
-        } else if change.has_writes() {
-            self.hash = before;
-            self.shared.rollback();
-        }
-        response
+        self.txn_within(request, usize::MAX)
+    }
+
+    /// Applies a transaction like [`txn`](Self::txn), but stops reading once the response has
+    /// `pairs_max` pairs. The response is complete only if it has fewer.
+    ///
+    /// # Errors
+    /// Fails like [`txn`](Self::txn), regardless of `pairs_max`.
+    pub fn txn_within(
+        &mut self,
+        request: &TxnRequest,
+        pairs_max: usize,
+    ) -> Result<TxnResponse, Error> {
+        let mut change = Change::new(&self.shared, self.status(), &mut self.hash);
+        change.pairs_left = pairs_max;
+        let response = txn::apply(&self.shared, &mut change, request)?;
+        change.publish(&mut self.shared.write());
+        Ok(response)
     }
 
     /// Discards the versions that no read at or after the revision needs.
@@ -156,7 +165,7 @@ impl Store {
     /// # Errors
     /// Fails if the lease does not exist.
     pub fn revoke_lease(&mut self, id: i64) -> Result<LeaseRevokeResponse, Error> {
-        revoke(&self.shared, Change::new(self.status(), &mut self.hash, None), id)?;
+        revoke(&self.shared, Change::new(&self.shared, self.status(), &mut self.hash), id)?;
         Ok(LeaseRevokeResponse { header: header(self.status().revision) })
     }
 
@@ -197,6 +206,12 @@ impl Store {
     /// same hash.
     pub fn state_hash(&self) -> u64 {
         self.hash.value()
+    }
+
+    /// Returns the work of all commands since the start of the process, in the unit of
+    /// [`Cost::steps`](crate::Cost::steps). Members count differently.
+    pub fn steps(&self) -> u64 {
+        self.shared.activity.apply_steps.value()
     }
 
     /// Returns the current revisions and size.

@@ -1,5 +1,6 @@
 //! Read handles and views.
 
+use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -8,15 +9,16 @@ use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnRe
 use crate::hash::content_hash;
 use crate::mvcc::records::{self, Record};
 use crate::mvcc::{Pin, ReadContext, Shared, Status, Versions};
-use crate::ops::range::{get, is_get, range, sorts_values};
+use crate::ops::range::{SizeLimit, get, is_get, range};
 use crate::ops::txn;
-use crate::ops::work_limit::WorkLimit;
 use crate::{Activity, Error, LeaseStatus, Snapshot, WatchStatus, WatchStream, watch};
 
 /// A handle that reads a store from any thread while commands are applied.
+///
+/// Its estimates of a [`Cost`](crate::Cost) are in `ops/cost.rs`.
 #[derive(Clone, Debug)]
 pub struct Reader {
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
     read_bytes_max: usize,
 }
 
@@ -64,25 +66,12 @@ impl Reader {
     /// Returns whether a read should finish within about a millisecond. The server moves longer
     /// reads to a blocking thread, so that they do not delay other clients.
     pub fn is_short(&self, request: &RangeRequest) -> bool {
-        let work_limit = WorkLimit::of_keys(SHORT_KEYS_MAX);
-        let examines_few =
-            || self.now(&work_limit).charge(&request.key, &request.range_end, 1).is_ok();
-        is_get(request) || (!sorts_values(request) && examines_few())
+        is_get(request) || self.cost_of_range(request).steps <= SHORT_STEPS_MAX
     }
 
     /// Returns whether a read-only transaction should finish within about a millisecond.
     pub fn is_short_txn(&self, request: &TxnRequest) -> bool {
-        let work_limit = WorkLimit::of_keys(SHORT_KEYS_MAX);
-        !txn::sorts_values(request) && txn::charge(&self.now(&work_limit), request).is_ok()
-    }
-
-    fn now<'a>(&'a self, work_limit: &'a WorkLimit) -> ReadContext<'a> {
-        ReadContext {
-            shared: &self.shared,
-            status: self.status(),
-            pin: None,
-            work_limit: Some(work_limit),
-        }
+        self.cost_of_txn(request).steps <= SHORT_STEPS_MAX
     }
 
     /// Pins the current revision, in constant time.
@@ -114,17 +103,35 @@ impl Reader {
 
     /// Returns the ids of all leases, in ascending order.
     pub fn leases(&self) -> Vec<i64> {
-        self.shared.read().leases.table.iter().map(|(id, _)| id).collect()
+        let mut ids = Vec::new();
+        loop {
+            let from = ids.last().copied().map_or(Bound::Unbounded, Bound::Excluded);
+            let part: Vec<_> = self.shared.read().leases.table.ids(from).take(LIST_STEP).collect();
+            ids.extend_from_slice(&part);
+            if part.len() < LIST_STEP {
+                return ids;
+            }
+        }
     }
 
-    /// Returns the sorted keys of a lease, or `None` if the lease does not exist.
+    /// Returns the sorted keys of a lease, or `None` if the lease does not exist. The list may
+    /// reflect only some changes of a concurrent command.
     pub fn lease_keys(&self, id: i64) -> Option<Vec<Bytes>> {
-        self.shared.read().leases.table.keys(id)
+        let mut keys: Vec<Bytes> = Vec::new();
+        loop {
+            let from = keys.last().map_or_else(Vec::new, |last| [&last[..], &[0]].concat());
+            let part = self.shared.read().leases.table.keys(id, &from, LIST_STEP)?;
+            let is_last = part.len() < LIST_STEP;
+            keys.extend(part);
+            if is_last {
+                return Some(keys);
+            }
+        }
     }
 
     /// Returns the lowest key of a lease that is not below `from`.
     pub fn lease_key_from(&self, id: i64, from: &[u8]) -> Option<Bytes> {
-        self.shared.read().leases.table.key_from(id, from)
+        self.shared.read().leases.table.keys(id, from, 1)?.pop()
     }
 
     /// Returns the number of leases, and the counters.
@@ -182,8 +189,7 @@ impl View {
     /// Fails if the revision is outside the view's history, a sort option is invalid, or the
     /// response is too large.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
-        let work_limit = WorkLimit::of_range(self.read_bytes_max);
-        range(&ReadContext { work_limit: Some(&work_limit), ..self.context() }, request)
+        range(&self.context(), request, Some(&mut SizeLimit::new(self.read_bytes_max)))
     }
 
     /// Executes a [read-only](crate::is_read_only) transaction.
@@ -192,8 +198,7 @@ impl View {
     /// Fails like [`range`](Self::range), or with [`Error::WritesInRead`] if the transaction
     /// writes.
     pub fn txn(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
-        let work_limit = WorkLimit::of_read_txn(self.shared.limits, self.read_bytes_max);
-        txn::read(&ReadContext { work_limit: Some(&work_limit), ..self.context() }, request)
+        txn::read(&self.context(), request, &mut SizeLimit::new(self.read_bytes_max))
     }
 
     /// Returns a hash of the readable history up to `revision`, where 0 or less means the view's
@@ -232,17 +237,15 @@ impl View {
     }
 
     pub(crate) fn context(&self) -> ReadContext<'_> {
-        ReadContext {
-            shared: &self.shared,
-            status: self.status,
-            pin: Some(self.pin),
-            work_limit: None,
-        }
+        ReadContext { shared: &self.shared, status: self.status, pin: Some(self.pin) }
     }
 }
 
-/// The maximum number of keys that a short read examines.
-const SHORT_KEYS_MAX: usize = 2_000;
+/// The maximum number of steps of a short read.
+const SHORT_STEPS_MAX: u64 = 4_000;
+
+/// The number of leases, or keys of a lease, that are listed before the lock is briefly released.
+const LIST_STEP: usize = 256;
 
 impl Drop for View {
     fn drop(&mut self) {

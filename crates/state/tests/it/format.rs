@@ -130,7 +130,7 @@ fn the_encoding_of_saved_responses_is_frozen() {
 fn the_encoding_of_saved_errors_is_frozen() {
     let store = "Compacted DuplicateKey EmptyKey FutureRevision InvalidSortOption KeyNotFound \
         LeaseNotFound LeaseProvided Malformed TooManyOps ValueProvided WritesInRead ReplyTooLarge \
-        TooManyKeys TooDeep LeaseExists LeaseTtlTooLarge";
+        TooDeep LeaseExists LeaseTtlTooLarge";
     let queue = "Exists NotFound EmptyName LongName NoMessages TooManyMessages MessageTooLarge \
         TooManyTopics AckTime AckCount TooManyInFlight";
     let auth = "RootUserNotFound RootRoleNotGranted UserExists UserEmpty UserNotFound RoleExists \

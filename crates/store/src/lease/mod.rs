@@ -58,14 +58,6 @@ pub(crate) struct Attachment {
     pub(crate) to: i64,
 }
 
-/// The keys of one lease.
-#[derive(Debug, Default)]
-pub(crate) struct Keys {
-    names: BTreeSet<Box<[u8]>>,
-    /// The estimated memory of `names`.
-    bytes: u64,
-}
-
 /// The replicated leases.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseTable {
@@ -73,8 +65,9 @@ pub(crate) struct LeaseTable {
     /// The time to live and id of each lease. Unless renewed, they expire in this order after an
     /// election.
     by_ttl: BTreeSet<(i64, i64)>,
-    keys: BTreeMap<i64, Keys>,
-    /// The sum of [`Keys::bytes`].
+    /// The keys of each lease.
+    keys: BTreeMap<i64, BTreeSet<Box<[u8]>>>,
+    /// The estimated memory of `keys`.
     key_bytes: u64,
 }
 
@@ -102,38 +95,38 @@ impl LeaseTable {
         self.leases.iter().map(|(id, lease)| (*id, *lease))
     }
 
-    /// Returns the sorted keys of a lease, or `None` if the lease does not exist.
-    pub(crate) fn keys(&self, id: i64) -> Option<Vec<Bytes>> {
-        let keys = self.keys.get(&id).into_iter().flat_map(|keys| &keys.names);
-        self.get(id).map(|_| keys.map(|key| Bytes::copy_from_slice(key)).collect())
+    /// Returns the ids from `from` on, in ascending order.
+    pub(crate) fn ids(&self, from: Bound<i64>) -> impl Iterator<Item = i64> {
+        self.leases.range((from, Bound::Unbounded)).map(|(id, _)| *id)
     }
 
-    pub(crate) fn key_from(&self, id: i64, from: &[u8]) -> Option<Bytes> {
-        let names = &self.keys.get(&id)?.names;
-        let key = names.range::<[u8], _>((Bound::Included(from), Bound::Unbounded)).next()?;
-        Some(Bytes::copy_from_slice(key))
+    /// Returns the first `count` keys of a lease that are not below `from`, or `None` if the lease
+    /// does not exist.
+    pub(crate) fn keys(&self, id: i64, from: &[u8], count: usize) -> Option<Vec<Bytes>> {
+        let range = (Bound::Included(from), Bound::Unbounded);
+        let keys = self.keys.get(&id).into_iter().flat_map(|it| it.range::<[u8], _>(range));
+        self.get(id).map(|_| keys.take(count).map(|key| Bytes::copy_from_slice(key)).collect())
+    }
+
+    pub(crate) fn key_count(&self, id: i64) -> usize {
+        self.keys.get(&id).map_or(0, BTreeSet::len)
     }
 
     /// Returns whether a lease has no keys, and must therefore end.
     pub(crate) fn is_unused(&self, id: i64) -> bool {
         self.get(id).is_some_and(|lease| lease.needs_keys)
-            && self.keys.get(&id).is_none_or(|keys| keys.names.is_empty())
+            && self.keys.get(&id).is_none_or(BTreeSet::is_empty)
     }
 
     pub(crate) fn attach(&mut self, Attachment { key, from, to }: Attachment) {
         let bytes = key.len() as u64 + ATTACHMENT_BYTES;
         if let Some(keys) = self.keys.get_mut(&from)
-            && keys.names.remove(&key)
+            && keys.remove(&key)
         {
-            keys.bytes -= bytes;
             self.key_bytes -= bytes;
         }
-        if to != 0 {
-            let keys = self.keys.entry(to).or_default();
-            if keys.names.insert(key) {
-                keys.bytes += bytes;
-                self.key_bytes += bytes;
-            }
+        if to != 0 && self.keys.entry(to).or_default().insert(key) {
+            self.key_bytes += bytes;
         }
     }
 }
@@ -163,15 +156,15 @@ impl Leases {
         }
     }
 
-    /// Removes a lease. Returns its keys, so that the caller can free them outside the lock.
-    pub(crate) fn revoke(&mut self, id: i64) -> Option<Keys> {
-        let lease = self.table.leases.remove(&id)?;
+    /// Removes a lease that has no keys.
+    pub(crate) fn revoke(&mut self, id: i64) {
+        let Some(lease) = self.table.leases.remove(&id) else { return };
         self.table.by_ttl.remove(&(lease.ttl, id));
         self.counters.revoked += 1;
         if let Some(timers) = &mut self.timers {
             timers.on_revoked(id);
         }
-        self.table.keys.remove(&id).inspect(|keys| self.table.key_bytes -= keys.bytes)
+        self.table.keys.remove(&id);
     }
 
     /// Installs the leases of a snapshot, and returns the old state. A leader that can confirm a

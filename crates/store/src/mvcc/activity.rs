@@ -19,6 +19,10 @@ pub struct Activity {
     pub txns: Counter,
     /// The versions that compactions have freed.
     pub freed: Counter,
+    /// The steps of commands. A step visits one node, key or version, or 256 bytes of a value.
+    pub apply_steps: Counter,
+    /// The steps of reads.
+    pub read_steps: Counter,
 }
 
 impl Activity {

@@ -14,7 +14,9 @@ use std::collections::VecDeque;
 use std::ops::{ControlFlow, Range};
 
 use crate::mvcc::compact::Floor;
-use crate::mvcc::span::{End, Span};
+use crate::mvcc::node::Summary;
+use crate::mvcc::span::{Direction, End, Span};
+use crate::mvcc::tree::Scan;
 use crate::mvcc::usage::Usage;
 use crate::mvcc::version::Version;
 use crate::watch::{EarliestChanges, Position, SearchCursor};
@@ -29,13 +31,10 @@ pub(crate) struct Leaf {
     ends: Vec<u32>,
     /// The history of each key.
     entries: Vec<Entry>,
-    /// The number of live keys.
-    live: usize,
+    summary: Summary,
     /// The number of versions that a compaction might remove: all except the newest version of each
     /// live key.
     stale: usize,
-    /// An upper bound on the revisions in this leaf.
-    newest: i64,
 }
 
 /// The history of one key.
@@ -50,28 +49,18 @@ struct Entry {
     older: Option<Box<VecDeque<Version>>>,
 }
 
-/// A visitor of the keys that are live at one revision, in key order.
+/// A visitor of the keys that are live at one revision, in the order of a scan.
 pub(crate) trait Visitor {
     /// Visits the version of the next key. `Break` ends the scan.
     fn visit(&mut self, version: &Version) -> ControlFlow<()>;
-    /// Returns whether the visitor needs only the number of remaining keys.
+    /// Returns whether the visitor needs only the number of remaining keys. Once true, it must
+    /// stay true.
     fn counts_only(&self) -> bool {
         false
     }
     /// Adds a number of keys to the total. The scan calls this instead of `visit` once
     /// [`counts_only`](Self::counts_only) is true.
     fn count(&mut self, _keys: usize) {}
-}
-
-/// The result of scanning a leaf.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Scanned {
-    /// The span ended, or the visitor stopped the scan.
-    Ended,
-    /// The budget ran out. The scan resumes at this slot.
-    Paused(usize),
-    /// The scan reached the end of the leaf.
-    EndOfLeaf,
 }
 
 /// The number and total size of the versions that a compaction removed.
@@ -131,15 +120,13 @@ impl Leaf {
                 let version = make(Some(&entry.newest));
                 let (was_live, is_live) = (!entry.newest.is_tombstone(), !version.is_tombstone());
                 assert!(entry.newest.revision() <= version.revision(), "a revision decreased");
-                self.newest = self.newest.max(version.revision());
-                self.live = self.live + usize::from(is_live) - usize::from(was_live);
+                self.summary.replace(Summary::of(key, &entry.newest), Summary::of(key, &version));
                 self.stale = self.stale + usize::from(was_live) + usize::from(!is_live);
                 entry.push(version);
             }
             Err(at) => {
                 let version = make(None);
-                self.newest = self.newest.max(version.revision());
-                self.live += usize::from(!version.is_tombstone());
+                self.summary.add(Summary::of(key, &version));
                 self.stale += usize::from(version.is_tombstone());
                 self.insert(at, key, version);
             }
@@ -152,8 +139,7 @@ impl Leaf {
         let newest = history.pop().expect("a key has a version");
         let older = (!history.is_empty()).then(|| Box::new(history.drain(..).collect()));
         let entry = Entry { newest, older };
-        self.newest = self.newest.max(entry.newest.revision());
-        self.live += usize::from(!entry.newest.is_tombstone());
+        self.summary.add(Summary::of(key, &entry.newest));
         self.stale += entry.stale();
         if self.is_empty() {
             self.keys.reserve_exact(BYTES_MAX.min(KEYS_MAX * key.len()));
@@ -177,42 +163,49 @@ impl Leaf {
         self.entries[self.find(key).ok()?].at(revision)
     }
 
-    /// Visits the keys of `span` that are live at `revision`, starting at slot `from`. Each key
-    /// costs one unit of `budget`. Counting or skipping a whole leaf also costs one unit.
+    /// Runs the part of a scan that lies in this leaf. Each key is one of the `steps`.
     pub(crate) fn scan(
         &self,
-        from: usize,
-        span: &Span<'_>,
-        revision: i64,
-        budget: &mut usize,
+        Scan { span, direction, revision }: Scan<'_>,
+        steps: &mut usize,
         visitor: &mut impl Visitor,
-    ) -> Scanned {
-        let counts_all = from == 0 && self.newest <= revision && visitor.counts_only();
-        if counts_all && self.last_key().is_some_and(|last| span.reaches(last)) {
-            *budget = budget.saturating_sub(1);
-            visitor.count(self.live);
-            return Scanned::EndOfLeaf;
+    ) -> ControlFlow<()> {
+        if self.summary.newest <= revision && span.is_all() && visitor.counts_only() {
+            visitor.count(self.summary.live);
+            return ControlFlow::Continue(());
         }
-        if self.live == 0 && self.newest <= revision {
-            *budget = budget.saturating_sub(1);
-            return Scanned::EndOfLeaf;
-        }
-        for at in from..self.entries.len() {
-            if !span.reaches(self.key(at)) {
-                return Scanned::Ended;
-            }
-            if *budget == 0 {
-                return Scanned::Paused(at);
-            }
-            *budget -= 1;
+        for at in direction.order(self.slots(span)) {
+            *steps += 1;
             let Some(version) = self.entries[at].at(revision) else { continue };
             if visitor.counts_only() {
                 visitor.count(1);
-            } else if visitor.visit(version).is_break() {
-                return Scanned::Ended;
+            } else {
+                visitor.visit(version)?;
             }
         }
-        Scanned::EndOfLeaf
+        ControlFlow::Continue(())
+    }
+
+    /// Returns the bound at which a scan enters this leaf, which must not be empty.
+    pub(crate) fn edge(&self, direction: Direction) -> Box<[u8]> {
+        match direction {
+            Direction::Ascending => self.key(0).into(),
+            Direction::Descending => [self.key(self.entries.len() - 1), &[0]].concat().into(),
+        }
+    }
+
+    pub(crate) fn summary(&self) -> Summary {
+        self.summary
+    }
+
+    /// Returns the summary of each key in `span`.
+    pub(crate) fn summaries(
+        &self,
+        span: Span<'_>,
+        direction: Direction,
+    ) -> impl Iterator<Item = Summary> {
+        let slots = direction.order(self.slots(span));
+        slots.map(|at| Summary::of(self.key(at), &self.entries[at].newest))
     }
 
     /// Removes the versions that are not needed at `floor` or later, starting at slot `from`. Each
@@ -258,7 +251,7 @@ impl Leaf {
         budget: &mut usize,
         visitor: &mut impl HistoryVisitor,
     ) -> Option<WalkCursor> {
-        if self.newest <= revisions.after {
+        if self.summary.newest <= revisions.after {
             *budget -= 1;
             return None;
         }
@@ -290,31 +283,8 @@ impl Leaf {
         None
     }
 
-    /// Returns the number of keys in `span`, starting at `from`, that survive a compaction at
-    /// `floor`.
-    pub(crate) fn count_kept(&self, from: &[u8], span: &Span<'_>, floor: i64) -> usize {
-        if self.live == 0 && self.newest < floor {
-            return 0;
-        }
-        let slot = |key: &[u8]| self.find(key).unwrap_or_else(|slot| slot);
-        let end = match span.end {
-            End::One => self.find(span.start).map_or_else(|slot| slot, |slot| slot + 1),
-            End::Before(end) => slot(end),
-            End::Open => self.entries.len(),
-        };
-        // If the end is before the start, the range is empty.
-        let entries = self.entries.get(slot(from)..end).unwrap_or_default();
-        if self.stale == 0 {
-            return entries.len();
-        }
-        let is_kept =
-            |entry: &&Entry| floor <= entry.newest.revision() || !entry.newest.is_tombstone();
-        entries.iter().filter(is_kept).count()
-    }
-
     /// Adds the changes to the keys of `span` to the collector `earliest`, starting at `from`. Each
-    /// key and each change costs one unit of `budget`. Skipping a leaf without recent changes also
-    /// costs one unit.
+    /// key and each change costs one unit of `budget`.
     pub(crate) fn changes(
         &self,
         from: &SearchCursor,
@@ -322,10 +292,6 @@ impl Leaf {
         budget: &mut usize,
         earliest: &mut EarliestChanges,
     ) -> Searched {
-        if self.newest < earliest.from().revision {
-            *budget = budget.saturating_sub(1);
-            return Searched::EndOfLeaf;
-        }
         let start = self.find(&from.key).unwrap_or_else(|slot| slot);
         for at in start..self.entries.len() {
             let key = self.key(at);
@@ -344,23 +310,6 @@ impl Leaf {
         Searched::EndOfLeaf
     }
 
-    /// Removes the versions after `revision`, and any key that is left without versions.
-    pub(crate) fn rollback(&mut self, revision: i64) {
-        if self.newest <= revision {
-            return;
-        }
-        let mut at = 0;
-        while at < self.entries.len() {
-            if self.entries[at].rollback(revision) {
-                at += 1;
-            } else {
-                self.remove(at);
-            }
-        }
-        self.newest = revision;
-        self.recount();
-    }
-
     /// Moves the upper half of the keys into a new leaf. If `added` is the last key, only that key
     /// moves, so sequential inserts produce full leaves.
     pub(crate) fn split(&mut self, added: &[u8]) -> Self {
@@ -373,16 +322,14 @@ impl Leaf {
             keys: self.keys.split_off(keys_end),
             ends: self.ends.split_off(middle),
             entries: self.entries.split_off(middle),
-            newest: self.newest,
-            live: 0,
+            summary: Summary::default(),
             stale: 0,
         };
         for end in &mut upper.ends {
             *end -= offset(keys_end);
         }
         upper.recount();
-        self.live -= upper.live;
-        self.stale -= upper.stale;
+        self.recount();
         upper.shrink();
         self.shrink();
         upper
@@ -422,6 +369,18 @@ impl Leaf {
         KEYS_MAX < self.entries.len() || (1 < self.entries.len() && BYTES_MAX < self.keys.len())
     }
 
+    /// Returns the slots of the keys in `span`.
+    fn slots(&self, span: Span<'_>) -> Range<usize> {
+        let first = self.find(span.start);
+        let start = first.unwrap_or_else(|slot| slot);
+        let end = match span.end {
+            End::One => start + usize::from(first.is_ok()),
+            End::Before(end) => self.find(end).unwrap_or_else(|slot| slot),
+            End::Open => self.entries.len(),
+        };
+        start..end
+    }
+
     fn key_start(&self, at: usize) -> usize {
         at.checked_sub(1).map_or(0, |before| self.key_end(before))
     }
@@ -453,6 +412,8 @@ impl Leaf {
 
     /// Removes a key that has no versions left.
     fn remove(&mut self, at: usize) {
+        let removed = Summary::of(self.key(at), &self.entries[at].newest);
+        self.summary.replace(removed, Summary::default());
         let start = self.key_start(at);
         let length = self.key_end(at) - start;
         self.keys.drain(start..start + length);
@@ -467,7 +428,7 @@ impl Leaf {
     }
 
     fn recount(&mut self) {
-        self.live = self.entries.iter().filter(|entry| !entry.newest.is_tombstone()).count();
+        self.summary = self.summaries(Span::new(b"", b"\0"), Direction::Ascending).collect();
         self.stale = self.entries.iter().map(Entry::stale).sum();
     }
 
@@ -557,17 +518,6 @@ impl Entry {
             earliest.add(version, at.checked_sub(1).map(|before| self.version(before)));
         }
         None
-    }
-
-    /// Removes the versions after `revision`. Returns whether a version remains.
-    fn rollback(&mut self, revision: i64) -> bool {
-        while revision < self.newest.revision() {
-            let older = self.older.as_mut().and_then(|older| older.pop_back());
-            let Some(older) = older else { return false };
-            self.newest = older;
-        }
-        self.older.take_if(|older| older.is_empty());
-        true
     }
 
     /// Returns the number of versions that a compaction might remove.

@@ -17,6 +17,7 @@
 pub(crate) mod activity;
 pub(crate) mod compact;
 pub(crate) mod leaf;
+pub(crate) mod node;
 pub(crate) mod records;
 pub(crate) mod span;
 pub(crate) mod tree;
@@ -26,22 +27,20 @@ pub(crate) mod version;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
+use crate::Error;
 use crate::hash::StateHash;
 use crate::lease::{LeaseTable, Leases};
 use crate::mvcc::activity::Activity;
 use crate::mvcc::compact::Floor;
 use crate::mvcc::leaf::{HistoryVisitor, Removed, Revisions, Visitor, WalkCursor};
-use crate::mvcc::span::{End, Span};
-use crate::mvcc::tree::Tree;
+use crate::mvcc::span::{Direction, Span};
+use crate::mvcc::tree::{Scan, Tree};
 use crate::mvcc::usage::Usage;
-use crate::ops::work_limit::WorkLimit;
 use crate::watch::{EarliestChanges, Journal, SearchCursor, Watches};
-use crate::{CommandLimits, Error};
 
 /// The versions, the pins and the watches.
 #[derive(Debug)]
 pub(crate) struct Shared {
-    pub(crate) limits: CommandLimits,
     pub(crate) activity: Activity,
     versions: RwLock<Versions>,
     pins: Mutex<Pins>,
@@ -60,7 +59,7 @@ pub(crate) struct Versions {
     pub(crate) stored: i64,
     /// The latest changes, for watchers.
     pub(crate) journal: Journal,
-    /// The leases that correspond to `status`.
+    /// The leases that correspond to `status`. Their sets of keys include unpublished changes.
     pub(crate) leases: Leases,
     /// The trees of earlier epochs that views still read.
     replaced: BTreeMap<u64, Tree>,
@@ -105,19 +104,13 @@ pub struct Status {
 }
 
 impl Shared {
-    pub(crate) fn new(limits: CommandLimits) -> Self {
+    pub(crate) fn new() -> Self {
         let status = Status::empty(1, -1);
         let (tree, hash) = (Tree::new(), StateHash::new());
         let (journal, leases, pins, watches) = Default::default();
         let versions =
             Versions { tree, status, hash, stored: 0, journal, leases, replaced: BTreeMap::new() };
-        Self {
-            limits,
-            activity: Activity::default(),
-            versions: RwLock::new(versions),
-            pins,
-            watches,
-        }
+        Self { activity: Activity::default(), versions: RwLock::new(versions), pins, watches }
     }
 
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Versions> {
@@ -183,17 +176,6 @@ impl Shared {
         drop((old, leases));
     }
 
-    /// Removes all changes that are not published.
-    pub(crate) fn rollback(&self) {
-        let revision = self.read().status.revision;
-        self.write().journal.rollback(revision);
-        let mut next = Some(Box::default());
-        while let Some(from) = next {
-            let mut versions = self.write();
-            next = versions.tree.rollback(&from, revision);
-        }
-    }
-
     pub(crate) fn open_views(&self) -> usize {
         self.pins().views.values().sum()
     }
@@ -246,28 +228,45 @@ impl Status {
     }
 }
 
-/// The state and the work limit that a read uses. The caller must hold a pin or be the thread that
-/// applies commands. Otherwise compaction could free versions during the read.
+/// The state that a read uses. The caller must hold a pin or be the thread that applies commands.
+/// Otherwise compaction could free versions during the read.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReadContext<'a> {
     pub(crate) shared: &'a Shared,
     pub(crate) status: Status,
     /// The view's pin, or `None` for the writer.
     pub(crate) pin: Option<Pin>,
-    /// The limits on work and reply size, or `None` for a scan that answers no request.
-    pub(crate) work_limit: Option<&'a WorkLimit>,
 }
 
 impl ReadContext<'_> {
-    /// Visits the keys of `span` that are live at `revision`.
+    /// Visits the keys of `span` that are live at `revision`, in ascending order.
     pub(crate) fn scan(&self, span: &Span<'_>, revision: i64, visitor: &mut impl Visitor) {
-        // Most scans end in their first step, which is cheaper than an excerpt.
-        let mut next =
-            self.shared.read().tree_of(self.pin).scan(span.start, span, revision, visitor);
-        let mut excerpt = None;
-        while let Some(from) = next {
-            next = self.step(&mut excerpt, &from, |tree| tree.scan(&from, span, revision, visitor));
+        self.run(Scan { span: *span, direction: Direction::Ascending, revision }, visitor);
+    }
+
+    /// Runs a scan, and holds the lock only for bounded parts of it.
+    pub(crate) fn run(&self, whole: Scan<'_>, visitor: &mut impl Visitor) {
+        let mut bound: Option<Box<[u8]>> = None;
+        loop {
+            let rest = bound.as_deref().map(|bound| whole.span.rest(whole.direction, bound));
+            let scan = Scan { span: rest.unwrap_or(whole.span), ..whole };
+            // Most scans end in their first part, which is cheaper without shared leaves.
+            let mut part = self.shared.read().tree_of(self.pin).scan(scan, rest.is_some(), visitor);
+            let flow = part.shared.into_iter().try_for_each(|(leaf, span)| {
+                leaf.scan(Scan { span, ..whole }, &mut part.steps, visitor)
+            });
+            self.on_steps(part.steps);
+            bound = part.rest;
+            if flow.is_break() || bound.is_none() {
+                return;
+            }
         }
+    }
+
+    /// Adds to the counter of the steps of commands or of reads.
+    pub(crate) fn on_steps(&self, steps: usize) {
+        let Activity { apply_steps, read_steps, .. } = &self.shared.activity;
+        if self.pin.is_some() { read_steps } else { apply_steps }.add(steps as u64);
     }
 
     /// Runs one step of a read at the key `from`, on `excerpt` if possible.
@@ -284,32 +283,15 @@ impl ReadContext<'_> {
         read(excerpt.insert(tree))
     }
 
-    /// Charges `weight` to the work limit for each key that an operation on this range examines.
-    pub(crate) fn charge(&self, key: &[u8], range_end: &[u8], weight: usize) -> Result<(), Error> {
-        let Some(work_limit) = self.work_limit else { return Ok(()) };
-        work_limit.charge_keys(weight)?;
-        let span = Span::new(key, range_end);
-        if matches!(span.end, End::One) {
-            return Ok(());
-        }
-        let mut next: Option<Box<[u8]>> = Some(span.start.into());
-        while let Some(from) = next {
-            let compacted = self.status.compacted;
-            let versions = self.shared.read();
-            let (keys, rest) = versions.tree_of(self.pin).count_kept(&from, &span, compacted);
-            drop(versions);
-            work_limit.charge_keys(keys.saturating_mul(weight))?;
-            next = rest;
-        }
-        Ok(())
-    }
-
     /// Collects the earliest changes to `span`.
     pub(crate) fn changes(&self, span: &Span<'_>, earliest: &mut EarliestChanges) {
         let mut next = Some(SearchCursor { key: span.start.into(), position: earliest.from() });
         let mut excerpt = None;
         while let Some(from) = next {
-            next = self.step(&mut excerpt, &from.key, |tree| tree.changes(&from, span, earliest));
+            let mut steps = 0;
+            let search = |tree: &Tree| tree.changes(&from, span, earliest, &mut steps);
+            next = self.step(&mut excerpt, &from.key, search);
+            self.on_steps(steps);
         }
     }
 
@@ -346,7 +328,7 @@ mod tests {
 
     #[test]
     fn a_replaced_tree_is_freed_with_its_last_view() {
-        let shared = Shared::new(CommandLimits::STANDARD);
+        let shared = Shared::new();
         let hash = StateHash::new();
         let status = shared.read().status;
         let first = shared.pin(&shared.read());
@@ -370,7 +352,7 @@ mod tests {
     /// A reader that drops its view must not delay the writer. The poisoned lock reveals any use.
     #[test]
     fn a_pin_of_the_current_tree_is_released_without_the_lock() {
-        let shared = Shared::new(CommandLimits::STANDARD);
+        let shared = Shared::new();
         let pin = shared.pin(&shared.read());
         let poison = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             let _versions = shared.write();

@@ -1,71 +1,100 @@
 //! The ordered tree of all keys.
 //!
-//! The tree is a map from *fence* keys to leaves. A leaf holds the keys from its own fence up to
-//! the next fence. The first fence is the empty key, so every key belongs to a leaf.
+//! Each node has a [`Summary`] of its keys. If no key of a subtree changed after the revision of a
+//! scan, the scan counts that subtree in one step, and skips it if all its keys are deleted.
 //!
 //! Leaves are copied on write, so a long read can work on an *excerpt* without the lock.
 
-use std::collections::BTreeMap;
-use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
 
 use crate::mvcc::compact::Floor;
-use crate::mvcc::leaf::{
-    HistoryVisitor, Leaf, Removed, Revisions, Scanned, Searched, Visitor, WalkCursor,
-};
-use crate::mvcc::span::Span;
+use crate::mvcc::leaf::{HistoryVisitor, Leaf, Removed, Revisions, Searched, Visitor, WalkCursor};
+use crate::mvcc::node::{Body, Next, Node, Summary};
+use crate::mvcc::span::{Direction, Span};
 use crate::mvcc::version::Version;
 use crate::watch::{EarliestChanges, SearchCursor};
 
 /// All keys with all their versions.
 #[derive(Debug)]
 pub(crate) struct Tree {
-    /// The leaves, by fence. The first leaf always exists, and is the only one that may be empty.
-    leaves: BTreeMap<Arc<[u8]>, Arc<Leaf>>,
+    root: Node,
     /// The fence at which an excerpt ends, if more leaves follow.
     end: Option<Arc<[u8]>>,
 }
 
+/// A scan of the keys that are live at one revision.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Scan<'s> {
+    pub(crate) span: Span<'s>,
+    pub(crate) direction: Direction,
+    pub(crate) revision: i64,
+}
+
+/// The result of one bounded part of a scan.
+#[derive(Debug, Default)]
+pub(crate) struct Scanned<'s> {
+    /// The leaves that the caller must visit next, each with its part of the span.
+    pub(crate) shared: Vec<(Arc<Leaf>, Span<'s>)>,
+    /// The bound of the [rest](Span::rest) of the span, which follows those leaves.
+    pub(crate) rest: Option<Box<[u8]>>,
+    /// The number of visited nodes and keys.
+    pub(crate) steps: usize,
+}
+
 impl Tree {
     pub(crate) fn new() -> Self {
-        Self { leaves: BTreeMap::from([Default::default()]), end: None }
+        Self { root: Node::default(), end: None }
     }
 
     /// Appends a version to a key's history. `make` builds it from the previous version, which may
     /// be a tombstone.
     pub(crate) fn push(&mut self, key: &[u8], make: impl FnOnce(Option<&Version>) -> Version) {
-        let leaf = self.leaf_mut(key);
-        leaf.push(key, make);
-        if leaf.is_too_large() {
-            let upper = leaf.split(key);
-            self.leaves.insert(upper.key(0).into(), Arc::new(upper));
-        }
+        self.change(Some(key), |leaf| {
+            leaf.push(key, make);
+            leaf.is_too_large().then(|| leaf.split(key))
+        });
     }
 
     /// Appends a key that is greater than all others, without a search. Drains its `history`.
     pub(crate) fn append(&mut self, key: &[u8], history: &mut Vec<Version>) {
-        let mut last = self.leaves.last_entry().expect("the first leaf always exists");
-        let leaf = Arc::make_mut(last.get_mut());
-        if leaf.fits(key) {
-            leaf.append(key, history);
-        } else {
-            Arc::make_mut(self.leaves.entry(key.into()).or_default()).append(key, history);
-        }
+        self.change(None, |last| {
+            let mut next = (!last.fits(key)).then(Leaf::default);
+            next.as_mut().unwrap_or(last).append(key, history);
+            next
+        });
+    }
+
+    /// Returns the leaf that holds `key`, or would hold it.
+    pub(crate) fn leaf(&self, key: &[u8]) -> &Leaf {
+        self.root.find(key).1
+    }
+
+    /// Removes versions or keys from the leaf of `key`.
+    pub(crate) fn edit<T>(&mut self, key: &[u8], remove: impl FnOnce(&mut Leaf) -> T) -> T {
+        let mut result = None;
+        self.change(Some(key), |leaf| {
+            result = Some(remove(leaf));
+            None
+        });
+        result.expect("every key belongs to a leaf")
     }
 
     /// Returns a tree that shares some leaves, for reads from the key `from` on. Returns `None` if
     /// copying the first leaf would delay the writer more than the lock does.
     pub(crate) fn excerpt(&self, from: &[u8]) -> Option<Self> {
-        let (mut leaves, mut end) = (Vec::with_capacity(EXCERPT_LEAVES), None);
-        for (fence, leaf) in self.leaves.range::<[u8], _>((Included(self.leaf(from).0), Unbounded))
-        {
-            if leaves.len() == EXCERPT_LEAVES || !leaf.is_cheap_to_copy() {
-                end = Some(fence.clone());
+        let (mut leaves, mut end) = (Vec::with_capacity(EXCERPT_LEAVES), None::<&Arc<[u8]>>);
+        loop {
+            let (node, leaf, next) = self.root.find(end.map_or(from, |end| end));
+            if !leaf.is_cheap_to_copy() {
                 break;
             }
-            leaves.push((fence.clone(), leaf.clone()));
+            leaves.push(node.with_fence(end));
+            end = next;
+            if end.is_none() || leaves.len() == EXCERPT_LEAVES {
+                break;
+            }
         }
-        (!leaves.is_empty()).then(|| Self { leaves: leaves.into_iter().collect(), end })
+        (!leaves.is_empty()).then(|| Self { root: Node::branch(leaves), end: end.cloned() })
     }
 
     /// Returns whether `key` is before the end of an excerpt.
@@ -75,40 +104,67 @@ impl Tree {
 
     /// Returns the version of `key` that is live at `revision`.
     pub(crate) fn at(&self, key: &[u8], revision: i64) -> Option<&Version> {
-        self.leaf(key).1.at(key, revision)
+        self.leaf(key).at(key, revision)
     }
 
-    /// Visits the keys of `span` that are live at `revision`, starting at `from`. Stops after a
-    /// bounded number of keys, and returns the key to resume at.
-    pub(crate) fn scan(
+    /// Runs a bounded part of a scan. If `shares` is true, it leaves most keys to the caller, who
+    /// visits them without the lock.
+    pub(crate) fn scan<'s>(
         &self,
-        from: &[u8],
-        span: &Span<'_>,
-        revision: i64,
+        Scan { span, direction, revision }: Scan<'s>,
+        shares: bool,
         visitor: &mut impl Visitor,
-    ) -> Option<Box<[u8]>> {
-        let mut budget = SCAN_STEP;
-        let (fence, first) = self.leaf(from);
-        let start = first.find(from).unwrap_or_else(|slot| slot);
-        match first.scan(start, span, revision, &mut budget, visitor) {
-            Scanned::Ended => return None,
-            Scanned::Paused(at) => return Some(first.key(at).into()),
-            Scanned::EndOfLeaf => {}
-        }
-        for (fence, leaf) in self.leaves.range::<[u8], _>((Excluded(fence), Unbounded)) {
-            if !span.reaches(fence) {
-                return None;
+    ) -> Scanned<'s> {
+        let (mut scanned, mut visited) = (Scanned::default(), 0);
+        let Scanned { shared, rest, steps } = &mut scanned;
+        let _ = self.root.traverse(span, direction, &mut |node, span| {
+            *steps += 1;
+            let Summary { live, newest, .. } = node.summary;
+            if newest <= revision && live == 0 {
+                return Next::Skip;
             }
-            if budget == 0 {
-                return Some(fence[..].into());
+            if newest <= revision && span.is_all() && visitor.counts_only() {
+                visitor.count(live);
+                return Next::Skip;
             }
-            match leaf.scan(0, span, revision, &mut budget, visitor) {
-                Scanned::Ended => return None,
-                Scanned::Paused(at) => return Some(leaf.key(at).into()),
-                Scanned::EndOfLeaf => {}
+            let Body::Leaf(leaf) = &node.body else { return Next::Enter };
+            if shares && leaf.is_cheap_to_copy() && shared.len() < EXCERPT_LEAVES {
+                shared.push((Arc::clone(leaf), span));
+                return Next::Skip;
             }
-        }
-        self.end.as_deref().filter(|end| span.reaches(end)).map(Box::from)
+            if !shared.is_empty() || visited == SCAN_LEAVES {
+                *rest = Some(leaf.edge(direction));
+                return Next::Stop;
+            }
+            visited += 1;
+            let flow = leaf.scan(Scan { span, direction, revision }, steps, visitor);
+            if flow.is_break() { Next::Stop } else { Next::Skip }
+        });
+        scanned
+    }
+
+    /// Returns the summary of `span`, from its beginning in `direction` up to `live_max` live keys.
+    /// It includes changes that are not published yet. The cost is logarithmic.
+    pub(crate) fn summary(&self, span: Span<'_>, direction: Direction, live_max: usize) -> Summary {
+        let mut total = Summary::default();
+        let _ = self.root.traverse(span, direction, &mut |node, span| {
+            if total.live == live_max {
+                return Next::Stop;
+            }
+            if span.is_all() && node.summary.live <= live_max - total.live {
+                total.add(node.summary);
+                return Next::Skip;
+            }
+            if let Body::Leaf(leaf) = &node.body {
+                for key in leaf.summaries(span, direction) {
+                    if total.live < live_max {
+                        total.add(key);
+                    }
+                }
+            }
+            Next::Enter
+        });
+        total
     }
 
     /// Visits the versions that are needed to read at `revisions`, starting at `from`. Stops after
@@ -120,10 +176,9 @@ impl Tree {
         visitor: &mut impl HistoryVisitor,
     ) -> Option<WalkCursor> {
         let mut budget = SCAN_STEP;
-        let (fence, _) = self.leaf(&from.key);
-        for (fence, leaf) in self.leaves.range::<[u8], _>((Included(fence), Unbounded)) {
+        for (fence, leaf) in self.leaves(&from.key) {
             if budget == 0 {
-                return Some(WalkCursor { key: fence[..].into(), visited: 0 });
+                return Some(WalkCursor { key: fence.into(), visited: 0 });
             }
             let next = leaf.walk(from, revisions, &mut budget, visitor);
             if next.is_some() {
@@ -140,25 +195,28 @@ impl Tree {
         from: &SearchCursor,
         span: &Span<'_>,
         earliest: &mut EarliestChanges,
+        steps: &mut usize,
     ) -> Option<SearchCursor> {
-        let mut budget = SCAN_STEP;
-        let (fence, _) = self.leaf(&from.key);
-        for (fence, leaf) in self.leaves.range::<[u8], _>((Included(fence), Unbounded)) {
-            // Skip this check for the first leaf, whose fence may lie before the span.
-            if *from.key < **fence && !span.reaches(fence) {
-                return None;
+        let (mut budget, mut next, mut is_ended) = (SCAN_STEP, None, false);
+        let rest = span.rest(Direction::Ascending, &from.key);
+        let _ = self.root.traverse(rest, Direction::Ascending, &mut |node, _| {
+            *steps += 1;
+            if node.summary.newest < earliest.from().revision {
+                return Next::Skip;
             }
-            if budget == 0 {
-                return Some(SearchCursor { key: fence[..].into(), position: earliest.from() });
-            }
+            let Body::Leaf(leaf) = &node.body else { return Next::Enter };
             match leaf.changes(from, span, &mut budget, earliest) {
-                Searched::Ended => return None,
-                Searched::Paused(next) => return Some(next),
-                Searched::EndOfLeaf => {}
+                Searched::Ended => is_ended = true,
+                Searched::Paused(cursor) => next = Some(cursor),
+                Searched::EndOfLeaf => return Next::Skip,
             }
-        }
-        let end = self.end.as_deref().filter(|end| span.reaches(end))?;
-        Some(SearchCursor { key: end.into(), position: earliest.from() })
+            Next::Stop
+        });
+        *steps += SCAN_STEP - budget;
+        next.or_else(|| {
+            let end = self.end.as_deref().filter(|end| !is_ended && span.reaches(end))?;
+            Some(SearchCursor { key: end.into(), position: earliest.from() })
+        })
     }
 
     /// Removes the versions that are not needed at `floor` or later, starting at `from`. Stops
@@ -170,94 +228,49 @@ impl Tree {
         removed: &mut Removed,
     ) -> Option<Box<[u8]>> {
         let mut budget = COMPACT_STEP;
-        let mut emptied = Vec::new();
-        let mut next = None;
-        let (fence, _) = self.leaf(from);
-        let fence: Box<[u8]> = fence.into();
-        for (fence, leaf) in self.leaves.range_mut::<[u8], _>((Included(&*fence), Unbounded)) {
-            if budget == 0 {
-                next = Some(fence[..].into());
-                break;
-            }
-            let start = leaf.find(from).unwrap_or_else(|slot| slot);
-            if let Some(at) = Arc::make_mut(leaf).compact(start, floor, &mut budget, removed) {
-                next = Some(leaf.key(at).into());
-                break;
-            }
-            if leaf.is_empty() && !fence.is_empty() {
-                emptied.push(fence.clone());
-            }
+        let mut from: Box<[u8]> = from.into();
+        while 0 < budget {
+            let next = self.root.find(&from).2.map(|fence| fence[..].into());
+            let paused = self.edit(&from, |leaf| {
+                let start = leaf.find(&from).unwrap_or_else(|slot| slot);
+                leaf.compact(start, floor, &mut budget, removed).map(|at| leaf.key(at).into())
+            });
+            from = paused.or(next)?;
         }
-        for fence in emptied {
-            self.leaves.remove(&fence);
-        }
-        next
+        Some(from)
     }
 
-    /// Returns the number of keys in `span`, starting at `from`, that survive a compaction at
-    /// `floor`. The total does not depend on the progress of physical compaction, so all members
-    /// agree on it. Stops after a bounded number of leaves, and also returns the key to resume at.
-    pub(crate) fn count_kept(
-        &self,
-        from: &[u8],
-        span: &Span<'_>,
-        floor: i64,
-    ) -> (usize, Option<Box<[u8]>>) {
-        let mut keys = 0;
-        let (fence, _) = self.leaf(from);
-        let leaves = self.leaves.range::<[u8], _>((Included(fence), Unbounded));
-        for (step, (fence, leaf)) in leaves.enumerate() {
-            // Skip this check for the first leaf, whose fence may lie before the span.
-            if *from < **fence && !span.reaches(fence) {
-                break;
-            }
-            if step == SCAN_STEP {
-                return (keys, Some(fence[..].into()));
-            }
-            keys += leaf.count_kept(from, span, floor);
-        }
-        (keys, None)
+    /// Returns the leaves from that of the key `from` on, each with the lowest key that it may have
+    /// from there on.
+    fn leaves<'t>(&'t self, from: &'t [u8]) -> impl Iterator<Item = (&'t [u8], &'t Leaf)> {
+        let mut from = Some(from);
+        std::iter::from_fn(move || {
+            let key = from?;
+            let (_, leaf, next) = self.root.find(key);
+            from = next.map(|fence| &fence[..]);
+            Some((key, leaf))
+        })
     }
 
-    /// Removes the versions after `revision`, starting at `from`. Stops after a bounded number of
-    /// leaves, and returns the key to resume at.
-    pub(crate) fn rollback(&mut self, from: &[u8], revision: i64) -> Option<Box<[u8]>> {
-        let (fence, _) = self.leaf(from);
-        let fence: Box<[u8]> = fence.into();
-        let mut emptied = Vec::new();
-        let mut next = None;
-        let leaves = self.leaves.range_mut::<[u8], _>((Included(&*fence), Unbounded));
-        for (step, (fence, leaf)) in leaves.enumerate() {
-            if step == SCAN_STEP {
-                next = Some(fence[..].into());
-                break;
-            }
-            Arc::make_mut(leaf).rollback(revision);
-            if leaf.is_empty() && !fence.is_empty() {
-                emptied.push(fence.clone());
-            }
+    /// Runs [`Node::edit`] on the root, and adjusts the height of the tree.
+    fn change(&mut self, key: Option<&[u8]>, change: impl FnOnce(&mut Leaf) -> Option<Leaf>) {
+        if let Some(upper) = self.root.edit(key, change) {
+            self.root = Node::branch(vec![std::mem::take(&mut self.root), upper]);
         }
-        for fence in emptied {
-            self.leaves.remove(&fence);
+        while let Body::Branch(children) = &mut self.root.body
+            && children.len() == 1
+        {
+            self.root = children.remove(0);
         }
-        next
-    }
-
-    fn leaf(&self, key: &[u8]) -> (&[u8], &Leaf) {
-        let below = self.leaves.range::<[u8], _>((Unbounded, Included(key))).next_back();
-        let (fence, leaf) = below.expect("the first fence is below every key");
-        (fence, leaf)
-    }
-
-    fn leaf_mut(&mut self, key: &[u8]) -> &mut Leaf {
-        let below = self.leaves.range_mut::<[u8], _>((Unbounded, Included(key))).next_back();
-        Arc::make_mut(below.expect("the first fence is below every key").1)
     }
 }
 
-/// The number of keys that a scan visits before it releases the lock, roughly ten microseconds of
+/// The number of keys that a walk visits before it releases the lock, roughly ten microseconds of
 /// work.
 const SCAN_STEP: usize = 128;
+
+/// The number of leaves whose keys a scan visits before it releases the lock.
+const SCAN_LEAVES: usize = 3;
 
 /// The maximum number of leaves in an excerpt.
 const EXCERPT_LEAVES: usize = 32;
@@ -282,6 +295,10 @@ mod tests {
         tree.push(key, |_| Version::tombstone(revision, 0, key));
     }
 
+    fn leaves(tree: &Tree) -> usize {
+        tree.leaves(b"").count()
+    }
+
     struct Count(usize);
 
     impl Visitor for Count {
@@ -297,7 +314,7 @@ mod tests {
         for number in 0..6_400 {
             push(&mut tree, format!("{number:05}").as_bytes(), 2 + number);
         }
-        assert_eq!(tree.leaves.len(), 100);
+        assert_eq!(leaves(&tree), 100);
     }
 
     #[test]
@@ -306,7 +323,7 @@ mod tests {
         for number in 0..10_u8 {
             push(&mut tree, &[number; 100_000], 2 + i64::from(number));
         }
-        assert!(9 <= tree.leaves.len());
+        assert!(9 <= leaves(&tree));
         assert!((0..10_u8).all(|number| tree.at(&[number; 100_000], 20).is_some()));
     }
 
@@ -325,24 +342,25 @@ mod tests {
         while let Some(from) = next {
             next = tree.compact(&from, Floor::new(3_000, 0), &mut removed);
         }
-        assert_eq!((tree.leaves.len(), removed.versions), (1, 2_000));
+        assert_eq!((leaves(&tree), removed.versions), (1, 2_000));
     }
 
     #[test]
-    fn a_scan_resumes_after_each_bounded_step() {
-        let mut tree = Tree::new();
-        for number in 0..1_000 {
-            push(&mut tree, format!("{number:05}").as_bytes(), 2 + number);
-        }
-        let span = Span::new(b"\0", b"\0");
-        let (mut count, mut steps) = (Count(0), 1);
-        let mut next = tree.scan(b"\0", &span, 1_001, &mut count);
-        while let Some(from) = next {
-            assert!(count.0 <= steps * SCAN_STEP);
-            next = tree.scan(&from, &span, 1_001, &mut count);
-            steps += 1;
-        }
-        assert_eq!((count.0, steps), (1_000, 8));
+    fn a_scan_visits_few_keys_under_the_lock() {
+        let mut tree = full(40);
+        let part = |tree: &Tree, direction, shares| {
+            let (span, mut count) = (Span::new(b"\0", b"\0"), Count(0));
+            let scanned = tree.scan(Scan { span, direction, revision: 2 }, shares, &mut count);
+            (count.0, scanned.shared.len(), scanned.rest.unwrap().into_vec())
+        };
+        assert_eq!(part(&tree, Direction::Ascending, false), (192, 0, key(192)));
+        assert_eq!(part(&tree, Direction::Ascending, true), (0, 32, key(32 * 64)));
+        let end = [key(37 * 64 - 1), vec![0]].concat();
+        assert_eq!(part(&tree, Direction::Descending, false), (192, 0, end));
+        (0..2_000).for_each(|_| push(&mut tree, &key(200), 3));
+        assert_eq!(part(&tree, Direction::Ascending, true), (0, 3, key(192)));
+        (0..2_000).for_each(|_| push(&mut tree, &key(0), 3));
+        assert_eq!(part(&tree, Direction::Ascending, true), (64, 2, key(192)));
     }
 
     fn key(number: usize) -> Vec<u8> {
@@ -362,41 +380,20 @@ mod tests {
         for key in (0..560).map(key) {
             tree.append(&key, &mut vec![Version::tombstone(2, 0, &key)]);
         }
-        assert_eq!((tree.leaves.len(), tree.leaf(&key(60)).0), (10, &key(56)[..]));
+        assert_eq!((leaves(&tree), tree.leaf(&key(60)).key(0)), (10, &key(56)[..]));
     }
 
     #[test]
     fn an_excerpt_has_few_leaves_and_none_that_is_expensive_to_copy() {
         let mut tree = full(40);
         let excerpt = tree.excerpt(&key(70)).unwrap();
-        assert_eq!(excerpt.leaves.len(), EXCERPT_LEAVES);
+        assert_eq!(leaves(&excerpt), EXCERPT_LEAVES);
         let end = 64 * (1 + EXCERPT_LEAVES);
         assert!(excerpt.reaches(&key(end - 1)) && !excerpt.reaches(&key(end)));
         assert!(tree.excerpt(&key(end)).unwrap().reaches(b"last"));
         (0..2_000).for_each(|_| push(&mut tree, &key(200), 3));
         assert!(tree.excerpt(&key(192)).is_none());
         let excerpt = tree.excerpt(&key(70)).unwrap();
-        let scan = |end| excerpt.scan(&key(190), &Span::new(b"0", &key(end)), 2, &mut Count(0));
-        assert_eq!((scan(192), scan(193)), (None, Some(key(192).into())));
-    }
-
-    #[test]
-    fn a_count_covers_the_span_in_bounded_steps() {
-        let tree = full(SCAN_STEP + 2);
-        let count = |from, end| tree.count_kept(&key(from), &Span::new(&key(from), &key(end)), 2);
-        let step = 64 * SCAN_STEP;
-        assert_eq!(count(10, 99_999), (step - 10, Some(key(step).into())));
-        assert_eq!(count(10, step), (step - 10, None));
-        assert_eq!(count(step, 99_999), (128, None));
-        assert_eq!(tree.count_kept(&key(70), &Span::new(&key(70), b""), 2), (1, None));
-    }
-
-    #[test]
-    fn a_rollback_removes_empty_leaves_in_bounded_steps() {
-        let mut tree = full(SCAN_STEP + 2);
-        let next = tree.rollback(b"", 1).unwrap();
-        assert_eq!((&next[..], tree.leaves.len()), (&key(64 * SCAN_STEP)[..], 3));
-        assert_eq!((tree.rollback(&next, 1), tree.leaves.len()), (None, 1));
-        assert!(tree.leaf(b"").1.is_empty());
+        assert!(excerpt.reaches(&key(191)) && !excerpt.reaches(&key(192)));
     }
 }

@@ -97,6 +97,11 @@ impl Version {
         i64::try_from(bytes).expect("a size fits")
     }
 
+    /// Returns the size of the metadata, the key and the value.
+    pub(crate) fn record_bytes(&self) -> usize {
+        self.record.len()
+    }
+
     /// Decodes the metadata.
     pub(crate) fn metadata(&self) -> Metadata {
         let mut rest = &self.record[CHECKSUM_BYTES..];

@@ -16,6 +16,7 @@ use crate::mvcc::ReadContext;
 use crate::mvcc::leaf::Visitor;
 use crate::mvcc::span::Span;
 use crate::mvcc::version::Version;
+use crate::ops::cost::STEP_BYTES;
 
 /// Returns whether all comparisons hold at the current revision.
 pub(crate) fn all_hold(context: &ReadContext<'_>, compares: &[Compare]) -> bool {
@@ -23,9 +24,10 @@ pub(crate) fn all_hold(context: &ReadContext<'_>, compares: &[Compare]) -> bool 
 }
 
 fn holds(context: &ReadContext<'_>, compare: &Compare) -> bool {
-    let mut comparer = Comparer { compare, holds: true, found: false };
+    let mut comparer = Comparer { compare, holds: true, found: false, bytes: 0 };
     let span = Span::new(&compare.key, &compare.range_end);
     context.scan(&span, context.status.revision, &mut comparer);
+    context.on_steps(comparer.bytes / STEP_BYTES);
     if comparer.found { comparer.holds } else { holds_for_none(compare) }
 }
 
@@ -34,11 +36,14 @@ struct Comparer<'r> {
     compare: &'r Compare,
     found: bool,
     holds: bool,
+    /// An upper bound on the compared bytes of values.
+    bytes: usize,
 }
 
 impl Visitor for Comparer<'_> {
     fn visit(&mut self, version: &Version) -> ControlFlow<()> {
         self.found = true;
+        self.bytes += value(self.compare).len().min(version.record_bytes());
         self.holds = holds_for(self.compare, version);
         if self.holds { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     }
@@ -93,7 +98,7 @@ fn number(compare: &Compare) -> i64 {
 }
 
 /// Returns the value operand, or an empty slice if the operand has another type.
-fn value(compare: &Compare) -> &[u8] {
+pub(super) fn value(compare: &Compare) -> &[u8] {
     match &compare.target_union {
         Some(TargetUnion::Value(value)) => value,
         Some(

@@ -1,8 +1,8 @@
 //! The execution of reads, writes and transactions.
 
 mod compare;
+pub(crate) mod cost;
 pub(crate) mod cursor;
 pub(crate) mod range;
 pub(crate) mod txn;
-pub(crate) mod work_limit;
 pub(crate) mod write;

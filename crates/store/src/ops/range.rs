@@ -7,10 +7,10 @@
 //!   in ascending order.
 //! - A revision below 1 means the current revision.
 //!
-//! The response size is limited. If every collected pair will be returned, the scan stops as soon
-//! as the size is exceeded. If the sort order determines which pairs are returned, the size is
-//! checked after sorting. To bound memory, the scan periodically sorts its pairs and drops those
-//! that cannot be returned.
+//! A read may limit the size of its response. If every collected pair will be returned, the scan
+//! stops as soon as the size is exceeded. If the sort order determines which pairs are returned,
+//! the size is checked after sorting. To bound memory, the scan periodically sorts its pairs and
+//! drops those that cannot be returned.
 
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
@@ -19,24 +19,62 @@ use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use quorate_proto::mvccpb::KeyValue;
 
-use crate::Error;
 use crate::mvcc::leaf::Visitor;
-use crate::mvcc::span::{End, Span};
+use crate::mvcc::span::{Direction, End, Span};
+use crate::mvcc::tree::Scan;
 use crate::mvcc::version::{Metadata, Version};
 use crate::mvcc::{ReadContext, Status};
-use crate::ops::work_limit::{VALUE_BLOCK, WorkLimit};
+use crate::ops::cost::STEP_BYTES;
+use crate::{Error, Reader};
+
+/// The limit on the size of a read's response.
+#[derive(Debug)]
+pub(crate) struct SizeLimit {
+    bytes_max: usize,
+    bytes_left: usize,
+}
+
+impl SizeLimit {
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        Self { bytes_max, bytes_left: bytes_max }
+    }
+
+    fn charge(&mut self, pair: &KeyValue) -> Result<(), Error> {
+        let bytes = pair.key.len() + pair.value.len() + Reader::PAIR_BYTES;
+        let error = Error::ReadTooLarge { bytes_max: self.bytes_max };
+        self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or(error)?;
+        Ok(())
+    }
+}
 
 /// Executes a range request.
 pub(crate) fn range(
     context: &ReadContext<'_>,
     request: &RangeRequest,
+    size_limit: Option<&mut SizeLimit>,
 ) -> Result<RangeResponse, Error> {
     context.shared.activity.ranges.add(1);
     let sorting = sorting(request)?;
     let revision = context.status.revision_to_read(request.revision)?;
-    let mut collector = Collector::new(request, sorting, context.work_limit);
-    context.scan(&Span::new(&request.key, &request.range_end), revision, &mut collector);
+    let mut collector = Collector::new(request, sorting, size_limit);
+    let span = Span::new(&request.key, &request.range_end);
+    context.run(Scan { span, direction: direction(request), revision }, &mut collector);
+    context.on_steps(collector.sorted_bytes / STEP_BYTES);
     collector.respond(context.status.revision)
+}
+
+/// Returns the direction in which a request scans its range.
+pub(super) fn direction(request: &RangeRequest) -> Direction {
+    let is_reversed =
+        request.sort_order() == SortOrder::Descend && request.sort_target() == SortTarget::Key;
+    if is_reversed { Direction::Descending } else { Direction::Ascending }
+}
+
+/// Returns whether the first keys that pass the filters suffice for the response.
+pub(super) fn ends_at_limit(request: &RangeRequest) -> bool {
+    // If the request has neither a sort order nor a filter, etcd applies the limit before it sorts.
+    request.sort_target() == SortTarget::Key
+        || (request.sort_order() == SortOrder::None && !has_filter(request))
 }
 
 /// Executes a single-key read, using `at` to look up the version.
@@ -88,7 +126,9 @@ struct Collector<'r> {
     pairs: Vec<KeyValue>,
     /// The number of keys visited.
     count: usize,
-    work_limit: Option<&'r WorkLimit>,
+    /// The total size of the values that were sorted.
+    sorted_bytes: usize,
+    size_limit: Option<&'r mut SizeLimit>,
     /// True if every collected pair, up to the limit, will be in the response.
     is_final: bool,
     /// True once `pairs` begins with the `usable` best pairs of an intermediate sort.
@@ -101,23 +141,19 @@ impl<'r> Collector<'r> {
     fn new(
         request: &'r RangeRequest,
         (order, target): (SortOrder, SortTarget),
-        work_limit: Option<&'r WorkLimit>,
+        size_limit: Option<&'r mut SizeLimit>,
     ) -> Self {
         let limit = limit(request);
-        let keeps_order = order != SortOrder::Descend && target == SortTarget::Key;
-        // If the request has neither a sort order nor a filter, etcd applies the limit before it
-        // sorts.
-        let ends_at_limit = keeps_order || (order == SortOrder::None && !has_filter(request));
-        let wanted = match (request.count_only, ends_at_limit) {
+        let wanted = match (request.count_only, ends_at_limit(request)) {
             (true, _) => 0,
             (false, true) => limit.saturating_add(1),
             (false, false) => usize::MAX,
         };
-        let usable =
-            limit.min(work_limit.map_or(usize::MAX, WorkLimit::too_many_pairs)).saturating_add(1);
-        // A sort by value is charged to the key limit during the scan. Its bytes are charged
-        // afterwards, so that `TooManyKeys` takes precedence over a size error.
-        let is_final = keeps_order || (limit == usize::MAX && target != SortTarget::Value);
+        let bytes_left = size_limit.as_ref().map_or(usize::MAX, |limit| limit.bytes_left);
+        let usable = limit.min(bytes_left / Reader::PAIR_BYTES + 1) + 1;
+        // With `keys_only`, a sort by value collects values that the response omits.
+        let is_final =
+            target == SortTarget::Key || (limit == usize::MAX && target != SortTarget::Value);
         let (pairs, count, error) = (Vec::new(), 0, None);
         Self {
             request,
@@ -127,7 +163,8 @@ impl<'r> Collector<'r> {
             usable,
             pairs,
             count,
-            work_limit,
+            sorted_bytes: 0,
+            size_limit,
             is_final,
             is_truncated: false,
             error,
@@ -139,7 +176,7 @@ impl<'r> Collector<'r> {
             return Err(error);
         }
         self.sort();
-        let Self { request, target, mut pairs, count, work_limit, is_final, .. } = self;
+        let Self { request, target, mut pairs, count, size_limit, is_final, .. } = self;
         let more = limit(request) < pairs.len();
         pairs.truncate(limit(request));
         if request.keys_only && target == SortTarget::Value {
@@ -147,8 +184,8 @@ impl<'r> Collector<'r> {
                 pair.value.clear();
             }
         }
-        if let Some(work_limit) = work_limit.filter(|_| !is_final) {
-            pairs.iter().try_for_each(|pair| work_limit.charge_pair(pair))?;
+        if let Some(size_limit) = size_limit.filter(|_| !is_final) {
+            pairs.iter().try_for_each(|pair| size_limit.charge(pair))?;
         }
         let count = i64::try_from(count).expect("the number of keys fits");
         Ok(RangeResponse { header: header(revision), kvs: pairs, more, count })
@@ -157,6 +194,9 @@ impl<'r> Collector<'r> {
     fn add(&mut self, version: &Version) {
         self.count += 1;
         let metadata = version.metadata();
+        if self.target == SortTarget::Value {
+            self.sorted_bytes += version.record_bytes();
+        }
         if !self.passes_filters(version, &metadata) || self.is_outranked(version, &metadata) {
             return;
         }
@@ -166,8 +206,9 @@ impl<'r> Collector<'r> {
         } else {
             version.key_value(&metadata)
         };
-        if let Some(work_limit) = self.work_limit {
-            self.error = self.charge(work_limit, &pair).err();
+        let is_returned = self.is_final && self.pairs.len() < limit(self.request);
+        if let Some(size_limit) = self.size_limit.as_mut().filter(|_| is_returned) {
+            self.error = size_limit.charge(&pair).err();
         }
         self.pairs.push(pair);
         if !self.is_final && self.pairs.len() >= self.usable.saturating_mul(2).max(SORT_PAIRS_MIN) {
@@ -187,21 +228,10 @@ impl<'r> Collector<'r> {
             SortTarget::Version => metadata.version.cmp(&last.version),
             SortTarget::Create => metadata.create_revision.cmp(&last.create_revision),
             SortTarget::Mod => version.revision().cmp(&last.mod_revision),
-            // Keys arrive in ascending order, and every value must be charged to the work limit.
-            SortTarget::Key | SortTarget::Value => return false,
+            SortTarget::Value => version.value(metadata).cmp(&last.value),
+            SortTarget::Key => return false,
         };
         if self.order == SortOrder::Descend { order.is_le() } else { order.is_ge() }
-    }
-
-    /// Charges the next pair to the work limit.
-    fn charge(&self, work_limit: &WorkLimit, pair: &KeyValue) -> Result<(), Error> {
-        if self.target == SortTarget::Value {
-            work_limit.charge_keys(pair.value.len() / VALUE_BLOCK)?;
-        }
-        if !self.is_final || limit(self.request) <= self.pairs.len() {
-            return Ok(());
-        }
-        work_limit.charge_pair(pair)
     }
 
     /// Sorts the pairs. The sort is stable, so ties stay in key order.
@@ -215,7 +245,8 @@ impl<'r> Collector<'r> {
             SortTarget::Value => left.value.cmp(&right.value),
         };
         let compare: &dyn Fn(&KeyValue, &KeyValue) -> Ordering = match (self.order, target) {
-            (SortOrder::None | SortOrder::Ascend, SortTarget::Key) => return,
+            // The scan has the direction of the order.
+            (_, SortTarget::Key) => return,
             (SortOrder::None | SortOrder::Ascend, _) => &compare,
             (SortOrder::Descend, _) => &|left, right| compare(right, left),
         };
@@ -270,7 +301,7 @@ pub fn has_filter(request: &RangeRequest) -> bool {
 }
 
 /// The minimum number of pairs that triggers an intermediate sort.
-const SORT_PAIRS_MIN: usize = 1024;
+const SORT_PAIRS_MIN: usize = 32;
 
 #[cfg(test)]
 mod tests {
@@ -278,8 +309,8 @@ mod tests {
     use crate::mvcc::version::Fields;
 
     /// Visits 3,000 keys with ascending revisions. Returns the final and peak number of pairs.
-    fn collect(request: &RangeRequest, work_limit: Option<&WorkLimit>) -> (usize, usize) {
-        let mut collector = Collector::new(request, sorting(request).unwrap(), work_limit);
+    fn collect(request: &RangeRequest, size_limit: Option<&mut SizeLimit>) -> (usize, usize) {
+        let mut collector = Collector::new(request, sorting(request).unwrap(), size_limit);
         let mut peak = 0;
         for revision in 2..3_002 {
             let fields = Fields { create_revision: revision, version: 1, lease: 0, value: b"" };
@@ -301,8 +332,8 @@ mod tests {
         let newest = |limit| sorted(SortTarget::Mod, SortOrder::Descend, limit);
         assert_eq!(collect(&newest(5), None).1, SORT_PAIRS_MIN - 1);
         assert_eq!(collect(&newest(999), None).1, 1_999);
-        let work_limit = WorkLimit::of_range(698 * crate::Reader::PAIR_BYTES);
-        assert_eq!(collect(&newest(5_000), Some(&work_limit)).1, 1_399);
+        let mut size_limit = SizeLimit::new(698 * Reader::PAIR_BYTES);
+        assert_eq!(collect(&newest(5_000), Some(&mut size_limit)).1, 1_399);
     }
 
     #[test]
@@ -315,9 +346,9 @@ mod tests {
             (sorted(SortTarget::Mod, SortOrder::Descend, 5), false),
             (sorted(SortTarget::Value, SortOrder::Descend, 0), false),
         ] {
-            let work_limit = WorkLimit::of_range(1);
+            let mut size_limit = SizeLimit::new(1);
             let mut collector =
-                Collector::new(&request, sorting(&request).unwrap(), Some(&work_limit));
+                Collector::new(&request, sorting(&request).unwrap(), Some(&mut size_limit));
             assert_eq!(collector.visit(&version).is_break(), stops, "{request:?}");
         }
     }

@@ -1,29 +1,36 @@
 //! Transactions.
 //!
-//! A transaction runs in four steps:
+//! A transaction runs in three steps:
 //!
-//! 1. Charge the work limit for every key that the transaction examines.
-//! 2. Evaluate the comparisons, including nested ones, to select the branches.
-//! 3. Validate the selected operations against the state.
-//! 4. Execute the operations.
+//! 1. Evaluate the comparisons, including nested ones, to select the branches.
+//! 2. Validate the selected operations against the state.
+//! 3. Execute the operations.
 //!
-//! Only the last step changes the store. It fails only if it exceeds the work limit, and the caller
-//! then rolls it back. Transactions are therefore atomic, with the same result on every member.
+//! Only the last step changes the store, and it cannot fail. Transactions are therefore atomic,
+//! with the same result on every member.
 
-use quorate_proto::etcdserverpb::compare::TargetUnion;
+use std::ops::ControlFlow;
+
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseHeader, ResponseOp,
-    TxnRequest, TxnResponse,
+    DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseHeader,
+    ResponseOp, TxnRequest, TxnResponse,
 };
 
+use crate::mvcc::leaf::Visitor;
+use crate::mvcc::span::Span;
+use crate::mvcc::version::Version;
 use crate::mvcc::{ReadContext, Shared};
 use crate::ops::compare;
-use crate::ops::range::{self, header, range, sorting};
-use crate::ops::work_limit::VALUE_BLOCK;
+use crate::ops::range::{SizeLimit, header, is_get, limit, range, sorting};
 use crate::ops::write::{Change, check_ignore_flags, check_lease, delete_range, put};
 use crate::{Error, ReplyMode};
+
+/// The number of pairs by which the reads of a transaction may exceed the number of keys in the
+/// store. Without this limit, a small request could repeat a large range until memory runs out.
+/// It must be equal on all members.
+pub(crate) const REPEATED_PAIRS_MAX: usize = 1 << 22;
 
 /// Returns whether all branches of a transaction, including nested ones, contain only reads. Such a
 /// transaction can bypass the log.
@@ -37,7 +44,7 @@ pub fn is_read_only(request: &TxnRequest) -> bool {
 }
 
 /// Returns whether a transaction has at most one comparison and one operation per branch, each for
-/// a single key. It then cannot exceed the standard limits, which would require a slow rollback.
+/// a single key.
 #[must_use]
 pub fn is_short_txn(request: &TxnRequest) -> bool {
     let is_single = |op: &RequestOp| match &op.request {
@@ -52,66 +59,23 @@ pub fn is_short_txn(request: &TxnRequest) -> bool {
         && success.iter().chain(failure).all(is_single)
 }
 
-/// Charges the work limit for the keys that a transaction examines in its comparisons and in both
-/// branches.
-pub(crate) fn charge(context: &ReadContext<'_>, request: &TxnRequest) -> Result<(), Error> {
-    for compare in &request.compare {
-        context.charge(&compare.key, &compare.range_end, weight(compare))?;
-    }
-    for op in request.success.iter().chain(&request.failure) {
-        match &op.request {
-            Some(Request::RequestRange(request)) => {
-                context.charge(&request.key, &request.range_end, 1)?;
-            }
-            Some(Request::RequestDeleteRange(request)) => {
-                context.charge(&request.key, &request.range_end, 1)?;
-            }
-            Some(Request::RequestPut(request)) => context.charge(&request.key, &[], 1)?,
-            Some(Request::RequestTxn(request)) => charge(context, request)?,
-            None => {}
-        }
-    }
-    Ok(())
-}
-
-/// Returns whether a transaction contains a read that sorts by value.
-pub(crate) fn sorts_values(request: &TxnRequest) -> bool {
-    request.success.iter().chain(&request.failure).any(|op| match &op.request {
-        Some(Request::RequestRange(request)) => range::sorts_values(request),
-        Some(Request::RequestTxn(request)) => sorts_values(request),
-        Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) | None => false,
-    })
-}
-
-/// Returns the number of keys to charge for each key that `compare` examines. A long value costs
-/// extra.
-fn weight(compare: &Compare) -> usize {
-    match &compare.target_union {
-        Some(TargetUnion::Value(value)) => 1 + value.len() / VALUE_BLOCK,
-        Some(
-            TargetUnion::Version(_)
-            | TargetUnion::CreateRevision(_)
-            | TargetUnion::ModRevision(_)
-            | TargetUnion::Lease(_),
-        )
-        | None => 1,
-    }
-}
-
 /// Executes a read-only transaction.
-pub(crate) fn read(context: &ReadContext<'_>, request: &TxnRequest) -> Result<TxnResponse, Error> {
+pub(crate) fn read(
+    context: &ReadContext<'_>,
+    request: &TxnRequest,
+    size_limit: &mut SizeLimit,
+) -> Result<TxnResponse, Error> {
     if !is_read_only(request) {
         return Err(Error::WritesInRead);
     }
     context.shared.activity.txns.add(1);
-    charge(context, request)?;
     let plan = Plan::new(context, request);
     plan.check(context)?;
-    Ok(TxnResponse { header: header(context.status.revision), ..plan.read(context)? })
+    let response = plan.read(context, size_limit)?;
+    Ok(TxnResponse { header: header(context.status.revision), ..response })
 }
 
-/// Applies a transaction. After an error it may have made some of its changes: the caller must roll
-/// them back.
+/// Applies a transaction. After an error, it has made no change.
 pub(crate) fn apply(
     shared: &Shared,
     change: &mut Change<'_>,
@@ -119,10 +83,9 @@ pub(crate) fn apply(
 ) -> Result<TxnResponse, Error> {
     shared.activity.txns.add(1);
     let context = change.context(shared);
-    charge(&context, request)?;
     let plan = Plan::new(&context, request);
     plan.check(&context)?;
-    let response = plan.apply(shared, change)?;
+    let response = plan.apply(shared, change).expect("the plan was checked");
     Ok(TxnResponse { header: header(change.visible_status().revision), ..response })
 }
 
@@ -159,40 +122,46 @@ impl<'r> Plan<'r> {
     /// Returns the first error in the plan. As in etcd, all puts, including nested ones, are
     /// checked before the reads.
     fn check(&self, context: &ReadContext<'_>) -> Result<(), Error> {
-        self.check_puts(context)?;
-        self.check_ranges(context)
+        let (mut puts, mut ranges) = (Vec::new(), Vec::new());
+        self.for_each(&mut |step| {
+            let Step::Put(request) = step else { return Ok(()) };
+            check_ignore_flags(&context.shared.read(), context.status.revision, request)?;
+            check_lease(&context.shared.read(), request)
+        })?;
+        self.for_each(&mut |step| {
+            let Step::Range(request) = step else { return Ok(()) };
+            ranges.extend((!is_get(request) && !request.count_only).then_some(*request));
+            check_range(context, request)
+        })?;
+        let limits = ranges.iter().map(|request| limit(request)).fold(0, usize::saturating_add);
+        if ranges.len() < 2 || limits <= REPEATED_PAIRS_MAX {
+            return Ok(());
+        }
+        self.for_each(&mut |step| {
+            let Step::Put(request) = step else { return Ok(()) };
+            puts.push(&request.key[..]);
+            Ok(())
+        })?;
+        check_pairs(context, &ranges, puts)
     }
 
-    fn check_puts(&self, context: &ReadContext<'_>) -> Result<(), Error> {
-        for step in &self.steps {
-            match step {
-                Step::Put(request) => {
-                    check_ignore_flags(&context.shared.read(), context.status.revision, request)?;
-                    check_lease(&context.shared.read(), request)?;
-                }
-                Step::Txn(plan) => plan.check_puts(context)?,
-                Step::Range(_) | Step::DeleteRange(_) | Step::Nothing => {}
-            }
-        }
-        Ok(())
-    }
-
-    fn check_ranges(&self, context: &ReadContext<'_>) -> Result<(), Error> {
-        for step in &self.steps {
-            match step {
-                Step::Range(request) => check_range(context, request)?,
-                Step::Txn(plan) => plan.check_ranges(context)?,
-                Step::Put(_) | Step::DeleteRange(_) | Step::Nothing => {}
-            }
-        }
-        Ok(())
+    /// Calls `visit` for each operation, including nested ones, until it fails.
+    fn for_each(
+        &self,
+        visit: &mut impl FnMut(&Step<'r>) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        self.steps.iter().try_for_each(|step| {
+            if let Step::Txn(plan) = step { plan.for_each(visit) } else { visit(step) }
+        })
     }
 
     /// Executes a read-only plan.
-    fn read(&self, context: &ReadContext<'_>) -> Result<TxnResponse, Error> {
+    fn read(&self, context: &ReadContext<'_>, size: &mut SizeLimit) -> Result<TxnResponse, Error> {
         self.respond(|step| match step {
-            Step::Range(request) => Ok(Some(Response::ResponseRange(range(context, request)?))),
-            Step::Txn(plan) => Ok(Some(Response::ResponseTxn(plan.read(context)?))),
+            Step::Range(request) => {
+                Ok(Some(Response::ResponseRange(range(context, request, Some(size))?)))
+            }
+            Step::Txn(plan) => Ok(Some(Response::ResponseTxn(plan.read(context, size)?))),
             Step::Put(_) | Step::DeleteRange(_) => Err(Error::WritesInRead),
             Step::Nothing => Ok(None),
         })
@@ -202,18 +171,17 @@ impl<'r> Plan<'r> {
     fn apply(&self, shared: &Shared, change: &mut Change<'_>) -> Result<TxnResponse, Error> {
         self.respond(|step| match step {
             Step::Range(request) => {
-                let response = range(&change.context(shared), request)?;
-                Ok(Some(Response::ResponseRange(response)))
+                Ok(Some(Response::ResponseRange(range_in_change(shared, change, request)?)))
             }
             Step::Put(request) => {
                 shared.activity.on_put(request);
-                let response = put(&mut shared.write(), change, request, ReplyMode::Reply);
-                change.charge(response.prev_kv.as_slice())?;
+                let reply_mode =
+                    if change.pairs_left == 0 { ReplyMode::NoReply } else { ReplyMode::Reply };
+                let response = put(&mut shared.write(), change, request, reply_mode);
                 Ok(Some(Response::ResponsePut(response)))
             }
             Step::DeleteRange(request) => {
-                let response = delete_range(shared, change, request)?;
-                Ok(Some(Response::ResponseDeleteRange(response)))
+                Ok(Some(Response::ResponseDeleteRange(delete_range(shared, change, request))))
             }
             Step::Txn(plan) => Ok(Some(Response::ResponseTxn(plan.apply(shared, change)?))),
             Step::Nothing => Ok(None),
@@ -243,4 +211,62 @@ fn check_range(context: &ReadContext<'_>, request: &RangeRequest) -> Result<(), 
         return Err(Error::Compacted);
     }
     context.status.revision_to_read(request.revision).map(|_| ())
+}
+
+/// Rejects reads that exceed [`REPEATED_PAIRS_MAX`]. A read counts with all keys that it would
+/// return without filters, including those of the transaction's `puts`.
+fn check_pairs(
+    context: &ReadContext<'_>,
+    ranges: &[&RangeRequest],
+    mut puts: Vec<&[u8]>,
+) -> Result<(), Error> {
+    puts.sort_unstable();
+    // An earlier revision may have more keys than the current one.
+    let mut keys = usize::try_from(context.status.keys).expect("the keys are in memory");
+    let mut pairs = 0_usize;
+    for request in ranges {
+        let (span, mut count) = (Span::new(&request.key, &request.range_end), Count(0));
+        context.scan(&span, context.status.revision_to_read(request.revision)?, &mut count);
+        let later = &puts[puts.partition_point(|key| *key < span.start)..];
+        let added = later.partition_point(|key| span.reaches(key));
+        keys = keys.max(count.0);
+        pairs = pairs.saturating_add(limit(request).min(count.0 + added));
+    }
+    if keys + REPEATED_PAIRS_MAX < pairs { Err(Error::ReplyTooLarge) } else { Ok(()) }
+}
+
+/// Executes a read of a command, but collects only the pairs that the command's reply needs.
+fn range_in_change(
+    shared: &Shared,
+    change: &mut Change<'_>,
+    request: &RangeRequest,
+) -> Result<RangeResponse, Error> {
+    let context = change.context(shared);
+    let response = match i64::try_from(change.pairs_left) {
+        Ok(0) => RangeResponse::default(),
+        Ok(left) if change.pairs_left < limit(request) => {
+            range(&context, &RangeRequest { limit: left, ..request.clone() }, None)?
+        }
+        Ok(_) | Err(_) => range(&context, request, None)?,
+    };
+    change.pairs_left -= response.kvs.len();
+    Ok(response)
+}
+
+/// A visitor that counts keys.
+struct Count(usize);
+
+impl Visitor for Count {
+    fn visit(&mut self, _version: &Version) -> ControlFlow<()> {
+        self.count(1);
+        ControlFlow::Continue(())
+    }
+
+    fn counts_only(&self) -> bool {
+        true
+    }
+
+    fn count(&mut self, keys: usize) {
+        self.0 += keys;
+    }
 }

@@ -6,21 +6,19 @@
 
 use std::ops::ControlFlow;
 
-use bytes::Bytes;
 use quorate_proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
 };
-use quorate_proto::mvccpb::KeyValue;
 
 use crate::hash::StateHash;
-use crate::lease::Attachment;
+use crate::lease::{Attachment, LeaseTable};
 use crate::mvcc::leaf::Visitor;
 use crate::mvcc::span::Span;
 use crate::mvcc::version::{Fields, Version};
 use crate::mvcc::{ReadContext, Shared, Status, Versions};
+use crate::ops::cost::{STEP_BYTES, WRITE_STEPS};
 use crate::ops::range::header;
-use crate::ops::work_limit::WorkLimit;
-use crate::{Error, ReplyMode};
+use crate::{Counter, Error, ReplyMode};
 
 /// The unpublished changes of one command.
 #[derive(Debug)]
@@ -30,39 +28,24 @@ pub(crate) struct Change<'c> {
     /// The number of changes.
     made: i64,
     hash: &'c mut StateHash,
-    /// The limits on the command. A put and a revocation have none.
-    work_limit: Option<&'c WorkLimit>,
-    /// The keys that change their lease. A rollback discards them.
-    attachments: Vec<Attachment>,
+    /// The number of pairs that the reply may still need.
+    pub(crate) pairs_left: usize,
+    /// The leases that have lost their last key, and end unless they get another.
+    unused: Vec<i64>,
+    /// The steps of the changes, and the counter that they are added to.
+    steps: (usize, &'c Counter),
 }
 
 impl<'c> Change<'c> {
-    /// Starts an empty change on top of `status`.
-    pub(crate) fn new(
-        status: Status,
-        hash: &'c mut StateHash,
-        work_limit: Option<&'c WorkLimit>,
-    ) -> Self {
-        Self { status, made: 0, hash, work_limit, attachments: Vec::new() }
+    /// Starts an empty change on top of `status`, whose reply needs no pairs.
+    pub(crate) fn new(shared: &'c Shared, status: Status, hash: &'c mut StateHash) -> Self {
+        let steps = (0, &shared.activity.apply_steps);
+        Self { status, made: 0, hash, pairs_left: 0, unused: Vec::new(), steps }
     }
 
     /// Returns the store as the command itself sees it.
-    pub(crate) fn context<'a>(&self, shared: &'a Shared) -> ReadContext<'a>
-    where
-        'c: 'a,
-    {
-        ReadContext {
-            shared,
-            status: self.visible_status(),
-            pin: None,
-            work_limit: self.work_limit,
-        }
-    }
-
-    /// Charges the returned pairs to the work limit.
-    pub(crate) fn charge(&self, pairs: &[KeyValue]) -> Result<(), Error> {
-        let Some(work_limit) = self.work_limit else { return Ok(()) };
-        pairs.iter().try_for_each(|pair| work_limit.charge_pair(pair))
+    pub(crate) fn context<'a>(&self, shared: &'a Shared) -> ReadContext<'a> {
+        ReadContext { shared, status: self.visible_status(), pin: None }
     }
 
     /// Returns the status as the command sees it. After its first change, the command sees the next
@@ -72,20 +55,11 @@ impl<'c> Change<'c> {
         Status { revision, ..self.status }
     }
 
-    /// Returns whether there are changes.
-    pub(crate) fn has_writes(&self) -> bool {
-        self.made > 0
-    }
-
     /// Makes the changes visible to readers.
     pub(crate) fn publish(self, versions: &mut Versions) {
         versions.status = self.visible_status();
-        let left = self.attachments.iter().map(|attachment| attachment.from);
-        let left: Vec<_> = left.filter(|id| *id != 0).collect();
-        for attachment in self.attachments {
-            versions.leases.table.attach(attachment);
-        }
-        for id in left {
+        self.steps.1.add(self.steps.0 as u64);
+        for id in self.unused {
             maybe_end_unused(versions, self.hash, id);
         }
         versions.hash = *self.hash;
@@ -96,15 +70,17 @@ impl<'c> Change<'c> {
         (self.status.revision + 1, self.made)
     }
 
-    fn attach(&mut self, key: &[u8], from: i64, to: i64) {
+    fn attach(&mut self, leases: &mut LeaseTable, key: &[u8], from: i64, to: i64) {
         if from != to {
-            self.attachments.push(Attachment { key: key.into(), from, to });
+            leases.attach(Attachment { key: key.into(), from, to });
+            self.unused.extend(leases.is_unused(from).then_some(from));
         }
     }
 
     fn count(&mut self, old: Option<&Version>, new: &Version) {
         let live = |version: &&Version| !version.is_tombstone();
         self.made += 1;
+        self.steps.0 += WRITE_STEPS + new.record_bytes() / STEP_BYTES;
         self.status.checksum ^= old.map_or(0, Version::checksum) ^ new.checksum();
         self.status.versions += 1;
         self.status.bytes += new.bytes();
@@ -173,7 +149,8 @@ pub(crate) fn put(
             .map_or(&request.value[..], |(old, metadata)| old.value(metadata));
         let lease =
             kept(request.ignore_lease).map_or(request.lease, |(_, metadata)| metadata.lease);
-        change.attach(&request.key, old.map_or(0, |(_, metadata)| metadata.lease), lease);
+        let old_lease = old.map_or(0, |(_, metadata)| metadata.lease);
+        change.attach(&mut versions.leases.table, &request.key, old_lease, lease);
         let fields = Fields {
             create_revision: old.map_or(revision, |(_, metadata)| metadata.create_revision),
             version: old.map_or(1, |(_, metadata)| metadata.version + 1),
@@ -190,54 +167,44 @@ pub(crate) fn put(
 }
 
 /// Deletes a range of keys by adding a tombstone to each.
-///
-/// # Errors
-/// Fails if the requested previous pairs exceed the work limit. No key is deleted in that case.
 pub(crate) fn delete_range(
     shared: &Shared,
     change: &mut Change<'_>,
     request: &DeleteRangeRequest,
-) -> Result<DeleteRangeResponse, Error> {
+) -> DeleteRangeResponse {
     shared.activity.deletes.add(1);
-    let context = change.context(shared);
-    let mut collector = DeleteCollector {
-        keys: Vec::new(),
-        pairs: Vec::new(),
-        wants_pairs: request.prev_kv,
-        work_limit: context.work_limit,
-        error: None,
-    };
     let span = Span::new(&request.key, &request.range_end);
-    context.scan(&span, context.status.revision, &mut collector);
-    if let Some(error) = collector.error {
-        return Err(error);
+    let (before, mut prev_kvs, mut batch) = (change.made, Vec::new(), DeleteBatch(Vec::new()));
+    loop {
+        // Each scan skips the keys that the earlier ones have deleted.
+        let context = change.context(shared);
+        context.scan(&span, context.status.revision, &mut batch);
+        let pairs = if request.prev_kv { change.pairs_left.min(batch.0.len()) } else { 0 };
+        prev_kvs.extend(batch.0[..pairs].iter().map(|old| old.key_value(&old.metadata())));
+        change.pairs_left -= pairs;
+        for step in batch.0.chunks(DELETE_STEP) {
+            let mut versions = shared.write();
+            step.iter().for_each(|old| delete(&mut versions, change, old.key_bytes()));
+        }
+        if batch.0.len() < DELETE_BATCH {
+            let header = header(change.visible_status().revision);
+            return DeleteRangeResponse { header, deleted: change.made - before, prev_kvs };
+        }
+        batch.0.clear();
     }
-    delete_all(shared, change, &collector.keys);
-    let deleted = i64::try_from(collector.keys.len()).expect("the number of keys fits");
-    let header = header(change.visible_status().revision);
-    Ok(DeleteRangeResponse { header, deleted, prev_kvs: collector.pairs })
 }
 
 /// Ends a lease, deletes its keys in order, and publishes both.
 pub(crate) fn revoke(shared: &Shared, mut change: Change<'_>, id: i64) -> Result<(), Error> {
-    let keys = shared.read().leases.table.keys(id).ok_or(Error::LeaseNotFound)?;
-    delete_all(shared, &mut change, &keys);
-    change.attachments.clear();
-    change.hash.revoke(id);
-    let mut versions = shared.write();
-    let keys = versions.leases.revoke(id);
-    change.publish(&mut versions);
-    // Freeing many keys is slow, so do it outside the lock.
-    drop(versions);
-    drop(keys);
-    Ok(())
-}
-
-fn delete_all(shared: &Shared, change: &mut Change<'_>, keys: &[Bytes]) {
-    for keys in keys.chunks(DELETE_STEP) {
+    loop {
         let mut versions = shared.write();
-        for key in keys {
-            delete(&mut versions, change, key);
+        let keys = versions.leases.table.keys(id, b"", DELETE_STEP).ok_or(Error::LeaseNotFound)?;
+        keys.iter().for_each(|key| delete(&mut versions, &mut change, key));
+        if keys.len() < DELETE_STEP {
+            change.hash.revoke(id);
+            versions.leases.revoke(id);
+            change.publish(&mut versions);
+            return Ok(());
         }
     }
 }
@@ -245,7 +212,8 @@ fn delete_all(shared: &Shared, change: &mut Change<'_>, keys: &[Bytes]) {
 fn delete(versions: &mut Versions, change: &mut Change<'_>, key: &[u8]) {
     let (revision, sub) = change.position();
     versions.tree.push(key, |newest| {
-        change.attach(key, newest.map_or(0, |old| old.metadata().lease), 0);
+        let lease = newest.map_or(0, |old| old.metadata().lease);
+        change.attach(&mut versions.leases.table, key, lease, 0);
         let new = Version::tombstone(revision, sub, key);
         change.hash.remove((revision, sub), key);
         change.count(newest, &new);
@@ -254,27 +222,18 @@ fn delete(versions: &mut Versions, change: &mut Change<'_>, key: &[u8]) {
     });
 }
 
-/// A visitor that collects the keys to delete.
-struct DeleteCollector<'b> {
-    keys: Vec<Bytes>,
-    pairs: Vec<KeyValue>,
-    wants_pairs: bool,
-    work_limit: Option<&'b WorkLimit>,
-    /// The error that stopped the scan.
-    error: Option<Error>,
-}
+/// A visitor that collects the next versions to delete.
+struct DeleteBatch(Vec<Version>);
 
-impl Visitor for DeleteCollector<'_> {
+impl Visitor for DeleteBatch {
     fn visit(&mut self, version: &Version) -> ControlFlow<()> {
-        self.keys.push(version.key());
-        if self.wants_pairs {
-            let pair = version.key_value(&version.metadata());
-            self.error = self.work_limit.and_then(|work_limit| work_limit.charge_pair(&pair).err());
-            self.pairs.push(pair);
-        }
-        if self.error.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        self.0.push(version.clone());
+        if self.0.len() < DELETE_BATCH { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     }
 }
+
+/// The number of keys that a deletion collects in one scan.
+const DELETE_BATCH: usize = 1024;
 
 /// The number of keys that are deleted before the lock is briefly released.
 const DELETE_STEP: usize = 64;

@@ -38,13 +38,6 @@ impl Journal {
         self.events.push(event);
     }
 
-    /// Removes the changes after `revision`, for a command that is rolled back.
-    pub(crate) fn rollback(&mut self, revision: i64) {
-        while let Some(last) = self.events.pop_if(|last| revision < last.revision()) {
-            self.bytes -= last.bytes();
-        }
-    }
-
     /// Discards all changes. The watchers then find them in the tree.
     pub(crate) fn clear(&mut self) {
         *self = Self::new(self.bytes_max);
@@ -157,11 +150,9 @@ mod tests {
         let mut journal = Journal::new(100 * size());
         record(&mut journal, &[(2, 0), (3, 0), (3, 1), (4, 0), (4, 1)]);
         assert_eq!(journal.bytes, 5 * size());
-        journal.rollback(3);
-        assert_eq!(journal.bytes, 3 * size());
         assert!(drain(&mut journal, 1).is_empty());
-        assert_eq!((drain(&mut journal, 2), journal.bytes), (vec![2], 2 * size()));
-        assert_eq!((drain(&mut journal, 9), journal.bytes), (vec![3, 3], 0));
+        assert_eq!((drain(&mut journal, 2), journal.bytes), (vec![2], 4 * size()));
+        assert_eq!((drain(&mut journal, 9), journal.bytes), (vec![3, 3, 4, 4], 0));
     }
 
     #[test]

@@ -198,7 +198,7 @@ mod tests {
             let mut earliest =
                 EarliestChanges { from, end: Position::start_of(9), limit: 999, found };
             let cursor = SearchCursor { key: [10].into(), position: from };
-            let next = tree.changes(&cursor, &Span::new(&[10], end), &mut earliest);
+            let next = tree.changes(&cursor, &Span::new(&[10], end), &mut earliest, &mut 0);
             (next.map(|next| next.key[0]), earliest.found.len())
         };
         assert_eq!(step(2, &[0]), (Some(74), 64));

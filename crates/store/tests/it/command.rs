@@ -31,10 +31,13 @@ pub(crate) enum Reply {
 impl Command {
     /// Applies the command as a server does. Returns the reply if the caller requested it.
     pub(crate) fn apply(&self, store: &mut Store, reply_mode: ReplyMode) -> Option<Reply> {
+        let pairs_max = if reply_mode == ReplyMode::Reply { usize::MAX } else { 0 };
         let reply = match self {
             Self::Put(request) => Reply::Put(store.put(request, reply_mode)),
-            Self::DeleteRange(request) => Reply::DeleteRange(store.delete_range(request)),
-            Self::Txn(request) => Reply::Txn(store.txn(request)),
+            Self::DeleteRange(request) => {
+                Reply::DeleteRange(Ok(store.delete_range_within(request, pairs_max)))
+            }
+            Self::Txn(request) => Reply::Txn(store.txn_within(request, pairs_max)),
             Self::Compact(request) => Reply::Compact(store.compact(*request)),
             Self::LeaseGrant(request) => Reply::LeaseGrant(store.grant_lease(*request)),
             Self::LeaseRevoke(request) => Reply::LeaseRevoke(store.revoke_lease(request.id)),

@@ -13,9 +13,7 @@ use quorate_proto::etcdserverpb::{
     RequestOp, ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest, WatchResponse,
 };
 use quorate_proto::mvccpb::{self, KeyValue};
-use quorate_store::{
-    CommandLimits, Error, Event, Notification, Reader, ReplyMode, Store, WatchStep, WatchStream,
-};
+use quorate_store::{Error, Event, Notification, Reader, ReplyMode, Store, WatchStep, WatchStream};
 
 use crate::command::{Command, Reply};
 
@@ -27,11 +25,7 @@ pub(crate) struct Fixture {
 
 impl Fixture {
     pub(crate) fn new() -> Self {
-        Self::with_limits(CommandLimits::STANDARD)
-    }
-
-    pub(crate) fn with_limits(limits: CommandLimits) -> Self {
-        Self::of(Store::with_limits(limits))
+        Self::of(Store::new())
     }
 
     pub(crate) fn of(store: Store) -> Self {

@@ -5,6 +5,7 @@
 mod accounting;
 mod command;
 mod concurrent;
+mod costs;
 mod fixture;
 mod model;
 mod requests;

@@ -180,7 +180,6 @@ marks! {
     SpareFileLost = "a file was lost, and the others still held all data",
     NeededFileLost = "a file with the only copy of some data was lost",
     // Limits and errors.
-    TooManyKeys = "a transaction examined too many keys",
     ResponseTooLarge = "a response was too large",
     NotFound = "a put needed a missing key or lease",
     InvalidTxn = "a transaction was too large, too deep, or wrote a key twice",

@@ -204,7 +204,6 @@ fn draw_requests(settings: &mut Settings, random: &mut Random) {
     let (keys, limits) = (u64::from(settings.keys), &mut settings.limits);
     let mut draw = |first, last| (random.below(3) == 0).then(|| random.magnitude(first, last));
     limits.txn_ops = draw(4, 64).map_or(limits.txn_ops, narrow);
-    limits.txn_keys = draw(8, 8 + 4 * keys).map_or(limits.txn_keys, narrow);
     limits.reply_bytes = draw(100, 1000 + 50 * keys).map_or(limits.reply_bytes, narrow);
 }
 

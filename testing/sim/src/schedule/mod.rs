@@ -177,9 +177,7 @@ pub struct Limits {
     pub idempotency_keys: u64,
     /// The maximum number of operations in a transaction.
     pub txn_ops: usize,
-    /// The maximum number of keys that a transaction examines.
-    pub txn_keys: usize,
-    /// The maximum size of the pairs in a response.
+    /// The maximum size of the pairs in the response to a read.
     pub reply_bytes: usize,
 }
 
@@ -193,7 +191,6 @@ impl Limits {
         incarnations: 1024,
         idempotency_keys: quorate_replica::sessions::Limits::STANDARD.keys_max,
         txn_ops: 128,
-        txn_keys: 1 << 20,
         reply_bytes: 64 << 20,
     };
 }

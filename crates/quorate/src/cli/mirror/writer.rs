@@ -19,8 +19,8 @@ use super::{Failure, Stop};
 pub(super) const WINDOW_MAX: usize = 64;
 
 /// The parts of error messages which mean that smaller transactions would succeed.
-const LIMIT_ERRORS: [&str; 5] =
-    ["too many operations", "too large", "larger than max", "examines more than", "duplicate key"];
+const LIMIT_ERRORS: [&str; 4] =
+    ["too many operations", "too large", "larger than max", "duplicate key"];
 
 pub(super) struct Writer<'a> {
     target: &'a Side,

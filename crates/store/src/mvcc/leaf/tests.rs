@@ -35,7 +35,7 @@ fn with_lengths(lengths: &[usize]) -> Leaf {
 }
 
 fn counters(leaf: &Leaf) -> (usize, usize, i64) {
-    (leaf.live, leaf.stale, leaf.newest)
+    (leaf.summary.live, leaf.stale, leaf.summary.newest)
 }
 
 fn capacities(leaf: &Leaf) -> [usize; 3] {
@@ -150,10 +150,7 @@ fn the_counters_follow_every_change() {
             let history = (0..revisions.len()).map(|at| entry.version(at).clone());
             appended.append(&key(at), &mut history.collect());
         }
-        let mut rolled_back = leaf(3, &[revisions, &[8, -9]].concat());
-        rolled_back.push(b"new", |_| set(b"new", 9));
-        rolled_back.rollback(expected.2);
-        assert_eq!([&pushed, &appended, &rolled_back].map(counters), [expected; 3]);
+        assert_eq!([&pushed, &appended].map(counters), [expected; 2]);
     }
     let mut leaf = leaf(3, &[2, 3, 4]);
     compact(&mut leaf, 3, 100);
@@ -167,20 +164,19 @@ fn a_long_history_makes_a_leaf_expensive_to_copy() {
 }
 
 #[test]
-fn a_scan_charges_each_key_unless_it_counts_or_skips_the_whole_leaf() {
-    let scan = |leaf: &Leaf, from, end: &[u8], revision, counts_only| {
-        let (mut budget, mut recorder) = (5, Recorder { counts_only, ..Recorder::default() });
-        let scanned = leaf.scan(from, &Span::new(b"0", end), revision, &mut budget, &mut recorder);
-        (scanned, budget, recorder.revisions.len(), recorder.counts)
+fn a_scan_examines_each_key_unless_it_counts_the_whole_leaf() {
+    let scan = |start: &[u8], end: &[u8], revision, counts_only| {
+        let (mut steps, mut recorder) = (0, Recorder { counts_only, ..Recorder::default() });
+        let scan = Scan { span: Span::new(start, end), direction: Direction::Ascending, revision };
+        assert!(leaf(8, &[2, 3]).scan(scan, &mut steps, &mut recorder).is_continue());
+        (steps, recorder.revisions.len(), recorder.counts)
     };
-    let (live, deleted) = (leaf(8, &[2, 3]), leaf(8, &[2, -3]));
-    assert_eq!(scan(&live, 0, b"1", 3, false), (Scanned::Paused(5), 0, 5, vec![]));
-    assert_eq!(scan(&live, 0, b"1", 3, true), (Scanned::EndOfLeaf, 4, 0, vec![8]));
-    assert_eq!(scan(&live, 6, b"1", 3, true), (Scanned::EndOfLeaf, 3, 0, vec![1; 2]));
-    assert_eq!(scan(&live, 0, b"0003", 3, true), (Scanned::Ended, 2, 0, vec![1; 3]));
-    assert_eq!(scan(&live, 0, b"1", 1, true), (Scanned::Paused(5), 0, 0, vec![]));
-    assert_eq!(scan(&deleted, 0, b"1", 3, false), (Scanned::EndOfLeaf, 4, 0, vec![]));
-    assert_eq!(scan(&deleted, 0, b"1", 2, false), (Scanned::Paused(5), 0, 5, vec![]));
+    assert_eq!(scan(b"", b"\0", 3, false), (8, 8, vec![]));
+    assert_eq!(scan(b"", b"\0", 3, true), (0, 0, vec![8]));
+    assert_eq!(scan(b"0006", b"\0", 3, true), (2, 0, vec![1; 2]));
+    assert_eq!(scan(b"", b"0003", 3, true), (3, 0, vec![1; 3]));
+    assert_eq!(scan(b"0005", b"0002", 3, true), (0, 0, vec![]));
+    assert_eq!(scan(b"", b"\0", 1, true), (8, 0, vec![]));
 }
 
 #[test]
@@ -206,22 +202,6 @@ fn a_walk_charges_each_version_and_each_skipped_key() {
     assert_eq!(walk(cursor(0, 0), 0, 1, 2), (Some(cursor(2, 0)), 0, vec![], vec![]));
     assert_eq!(walk(cursor(0, 0), 2, 4, 3), (Some(cursor(1, 1)), 0, vec![2, 2], vec![3, 4, 3]));
     assert_eq!(walk(cursor(2, 1), 2, 4, 9), (None, 6, vec![2], vec![4, 3, 4]));
-}
-
-#[test]
-fn the_kept_keys_of_a_span_exclude_only_compacted_deletions() {
-    let count = |leaf: &Leaf, start: &[u8], end: &[u8], floor| {
-        leaf.count_kept(start, &Span::new(start, end), floor)
-    };
-    let mut leaf = leaf(6, &[2]);
-    assert_eq!(count(&leaf, b"0002", b"", 9), 1);
-    assert_eq!(count(&leaf, b"0002x", b"", 9), 0);
-    assert_eq!(count(&leaf, b"0002", b"0005", 9), 3);
-    assert_eq!(count(&leaf, b"0005", b"0002", 9), 0);
-    for (deleted, key) in (1..).zip((0..6).map(key)) {
-        leaf.push(&key, |_| Version::tombstone(4, 0, &key));
-        assert_eq!([3, 4, 5].map(|floor| count(&leaf, b"0", b"\0", floor)), [6, 6, 6 - deleted]);
-    }
 }
 
 #[test]

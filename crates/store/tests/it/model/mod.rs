@@ -3,6 +3,7 @@
 //! The model shares only the message types with the store. It follows the published semantics of
 //! etcd v3, and copies the map on every change.
 
+mod large;
 mod naive;
 mod watchers;
 
@@ -14,21 +15,13 @@ use quorate_proto::etcdserverpb::{
     CompactionRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
     WatchCreateRequest,
 };
-use quorate_store::{
-    CommandLimits, Error, ReplyMode, Store, View, WatchLimits, check, is_read_only,
-};
+use quorate_store::{Error, ReplyMode, Store, View, WatchLimits, check, is_read_only};
 
 use crate::command::Command;
 use crate::fixture::read_events;
 use crate::requests::{Step, steps};
 use naive::Model;
 use watchers::{Image, span};
-
-/// Generates limits that some transactions exceed.
-fn limits() -> impl Strategy<Value = CommandLimits> {
-    (1_usize..1_000, 1_usize..5_000)
-        .prop_map(|(keys_max, reply_bytes_max)| CommandLimits { keys_max, reply_bytes_max })
-}
 
 proptest! {
     #![proptest_config(ProptestConfig {
@@ -39,11 +32,11 @@ proptest! {
 
     /// Every response matches the model, for any sequence of commands, reads and views.
     #[test]
-    fn replies_match_the_model(steps in steps(), limits in limits()) {
-        let mut store = Store::with_limits(limits);
-        let mut peer = Store::with_limits(limits);
+    fn replies_match_the_model(steps in steps()) {
+        let mut store = Store::new();
+        let mut peer = Store::new();
         let reader = store.reader();
-        let mut model = Model::new(limits);
+        let mut model = Model::new();
         let mut views: Vec<(View, Model)> = Vec::new();
         for step in steps {
             match step {
@@ -56,7 +49,10 @@ proptest! {
                     prop_assert_eq!(reader.lease_keys(7), model.lease_keys(7));
                 }
                 Step::Range(request) => {
-                    prop_assert_eq!(reader.range(&request), model.range(&request), "{:?}", request);
+                    let expected = model.range(&request);
+                    prop_assert_eq!(&reader.range(&request), &expected, "{:?}", request);
+                    let pairs = expected.map_or(0, |response| response.kvs.len() as u64);
+                    prop_assert!(pairs <= reader.cost_of_range(&request).pairs);
                     for (view, model) in &views {
                         prop_assert_eq!(view.range(&request), model.range(&request));
                     }
@@ -66,12 +62,7 @@ proptest! {
                         let expected = model.read_txn(&request);
                         prop_assert_eq!(reader.txn(&request), expected, "{:?}", request);
                         for (view, model) in &views {
-                            let answer = view.txn(&request);
-                            // Keys created after the view are also charged to its key limit. The
-                            // view may therefore exceed the limit where the model does not.
-                            if answer != Err(Error::TooManyKeys) {
-                                prop_assert_eq!(answer, model.read_txn(&request));
-                            }
+                            prop_assert_eq!(view.txn(&request), model.read_txn(&request));
                         }
                     } else {
                         prop_assert!(reader.txn(&request).is_err());
@@ -98,15 +89,14 @@ proptest! {
         (key, range_end) in span(),
         (recent_bytes_max, batch_bytes_max) in (1_usize..9_000, 1_usize..500),
         search_events_max in 1_usize..6,
-        limits in limits(),
     ) {
-        let mut store = Store::with_limits(limits).with_watch_limits(WatchLimits {
+        let mut store = Store::new().with_watch_limits(WatchLimits {
             recent_bytes_max,
             batch_bytes_max,
             search_events_max,
             ..WatchLimits::STANDARD
         });
-        let mut model = Model::new(limits);
+        let mut model = Model::new();
         let mut image = Image::new(key.clone(), range_end.clone());
         let request = WatchCreateRequest { key, range_end, prev_kv: true, ..Default::default() };
         let (reader, mut stream) = (store.reader(), store.reader().watch());

@@ -12,7 +12,7 @@ use quorate_proto::etcdserverpb::{
     RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 use quorate_proto::mvccpb::KeyValue;
-use quorate_store::{CommandLimits, Error, Reader};
+use quorate_store::Error;
 
 use crate::command::{Command, Reply};
 
@@ -24,9 +24,6 @@ pub(crate) struct Model {
     /// The map at revision 1, at revision 2 and so on.
     history: Vec<Map>,
     compacted: i64,
-    /// The last revision that changed each key.
-    changed: BTreeMap<Bytes, i64>,
-    limits: CommandLimits,
     leases: BTreeSet<i64>,
 }
 
@@ -36,15 +33,11 @@ struct Work<'m> {
     map: Map,
     /// The keys that the command changes.
     changed: BTreeSet<Bytes>,
-    /// The keys and the bytes that the command may still use.
-    keys_left: usize,
-    bytes_left: usize,
 }
 
 impl Model {
-    pub(crate) fn new(limits: CommandLimits) -> Self {
-        let (changed, leases) = Default::default();
-        Self { history: vec![Map::new()], compacted: -1, changed, limits, leases }
+    pub(crate) fn new() -> Self {
+        Self { history: vec![Map::new()], compacted: -1, leases: BTreeSet::new() }
     }
 
     pub(crate) fn revision(&self) -> i64 {
@@ -66,10 +59,8 @@ impl Model {
                 let mut work = self.work();
                 let response = work.delete(request);
                 let (map, changed) = (work.map, work.changed);
-                if response.is_ok() {
-                    self.finish(map, changed);
-                }
-                Reply::DeleteRange(response)
+                self.finish(map, changed);
+                Reply::DeleteRange(Ok(response))
             }
             Command::Txn(request) => Reply::Txn(self.txn(request)),
             Command::Compact(request) => Reply::Compact(self.compact(request)),
@@ -79,17 +70,15 @@ impl Model {
     }
 
     pub(crate) fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
-        Work { keys_left: usize::MAX, bytes_left: usize::MAX, ..self.work() }.range(request)
+        self.work().range(request)
     }
 
     pub(crate) fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, Error> {
-        let keys_left = self.limits.keys_max.checked_sub(self.keys_examined(request));
-        let keys_left = keys_left.ok_or(Error::TooManyKeys)?;
         let mut path = Vec::new();
         self.find_path(request, &mut path);
         self.check_path(request, &mut path.iter(), Self::check_put)?;
         self.check_path(request, &mut path.iter(), Self::check_range)?;
-        let mut work = Work { keys_left, ..self.work() };
+        let mut work = self.work();
         let mut response = work.txn(request, &mut path.iter())?;
         response.header = head(work.revision());
         let (map, changed) = (work.map, work.changed);
@@ -97,10 +86,9 @@ impl Model {
         Ok(response)
     }
 
-    /// Executes a read-only transaction, without a limit on the reply size.
+    /// Executes a read-only transaction.
     pub(crate) fn read_txn(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
-        let limits = CommandLimits { reply_bytes_max: usize::MAX, ..self.limits };
-        Self { limits, ..self.clone() }.txn(request)
+        self.clone().txn(request)
     }
 
     fn put(&mut self, request: &PutRequest) -> Result<PutResponse, Error> {
@@ -111,11 +99,11 @@ impl Model {
         if keeps && !self.current().contains_key(&request.key) {
             return Err(Error::KeyNotFound);
         }
-        let mut work = Work { bytes_left: usize::MAX, ..self.work() };
+        let mut work = self.work();
         let response = work.put(request);
         let (map, changed) = (work.map, work.changed);
         self.finish(map, changed);
-        response
+        Ok(response)
     }
 
     pub(crate) fn lease_keys(&self, id: i64) -> Option<Vec<Bytes>> {
@@ -154,56 +142,13 @@ impl Model {
     }
 
     fn work(&self) -> Work<'_> {
-        Work {
-            model: self,
-            map: self.current().clone(),
-            changed: BTreeSet::new(),
-            keys_left: usize::MAX,
-            bytes_left: self.limits.reply_bytes_max,
-        }
+        Work { model: self, map: self.current().clone(), changed: BTreeSet::new() }
     }
 
     fn finish(&mut self, map: Map, changed: BTreeSet<Bytes>) {
         if !changed.is_empty() {
             self.history.push(map);
         }
-        let revision = self.revision();
-        self.changed.extend(changed.into_iter().map(|key| (key, revision)));
-    }
-
-    /// Returns the number of keys that a transaction examines, including both branches.
-    fn keys_examined(&self, request: &TxnRequest) -> usize {
-        let conditions = request.compare.iter().map(|compare| {
-            let mut weight = 1;
-            if let Some(TargetUnion::Value(value)) = &compare.target_union {
-                weight += value.len() / 256;
-            }
-            self.keys_in(&compare.key, &compare.range_end) * weight
-        });
-        let operations =
-            request.success.iter().chain(&request.failure).map(|op| match &op.request {
-                Some(Request::RequestRange(range)) => self.keys_in(&range.key, &range.range_end),
-                Some(Request::RequestDeleteRange(delete)) => {
-                    self.keys_in(&delete.key, &delete.range_end)
-                }
-                Some(Request::RequestPut(_)) => 1,
-                Some(Request::RequestTxn(inner)) => self.keys_examined(inner),
-                None => 0,
-            });
-        conditions.chain(operations).sum()
-    }
-
-    /// Returns 1 plus the number of keys in the range that are live or were deleted since the last
-    /// compaction.
-    fn keys_in(&self, key: &Bytes, range_end: &Bytes) -> usize {
-        let is_kept = |key: &Bytes, changed: i64| {
-            self.current().contains_key(key) || self.compacted <= changed
-        };
-        let within = self
-            .changed
-            .iter()
-            .filter(|(other, _)| !range_end.is_empty() && has(key, range_end, other));
-        1 + within.filter(|(key, changed)| is_kept(key, **changed)).count()
     }
 
     /// Records the selected branch of each transaction, in depth-first order.
@@ -274,15 +219,7 @@ impl Work<'_> {
         self.model.revision() + i64::from(!self.changed.is_empty())
     }
 
-    /// Charges the returned pairs to the budget.
-    fn pay(&mut self, pairs: &[KeyValue]) -> Result<(), Error> {
-        let bytes = pairs.iter().map(|pair| pair.key.len() + pair.value.len() + Reader::PAIR_BYTES);
-        let left = self.bytes_left.checked_sub(bytes.sum());
-        self.bytes_left = left.ok_or(Error::ReplyTooLarge)?;
-        Ok(())
-    }
-
-    fn put(&mut self, request: &PutRequest) -> Result<PutResponse, Error> {
+    fn put(&mut self, request: &PutRequest) -> PutResponse {
         self.changed.insert(request.key.clone());
         let revision = self.revision();
         let old = self.map.get(&request.key).cloned();
@@ -306,11 +243,10 @@ impl Work<'_> {
         }
         self.map.insert(request.key.clone(), pair);
         let prev_kv = old.filter(|_| request.prev_kv);
-        self.pay(prev_kv.as_slice())?;
-        Ok(PutResponse { header: head(revision), prev_kv })
+        PutResponse { header: head(revision), prev_kv }
     }
 
-    fn delete(&mut self, request: &DeleteRangeRequest) -> Result<DeleteRangeResponse, Error> {
+    fn delete(&mut self, request: &DeleteRangeRequest) -> DeleteRangeResponse {
         let pairs = select(&self.map, &request.key, &request.range_end);
         for pair in &pairs {
             self.map.remove(&pair.key);
@@ -318,11 +254,10 @@ impl Work<'_> {
         }
         let deleted = pairs.len().try_into().unwrap();
         let prev_kvs = if request.prev_kv { pairs } else { Vec::new() };
-        self.pay(&prev_kvs)?;
-        Ok(DeleteRangeResponse { header: head(self.revision()), deleted, prev_kvs })
+        DeleteRangeResponse { header: head(self.revision()), deleted, prev_kvs }
     }
 
-    fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, Error> {
+    fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
         if !(0..3).contains(&request.sort_order) || !(0..5).contains(&request.sort_target) {
             return Err(Error::InvalidSortOption);
         }
@@ -365,10 +300,6 @@ impl Work<'_> {
             _ => 0,
         };
         let by_value = request.sort_target == 4;
-        if by_value {
-            let blocks = pairs.iter().map(|pair| pair.value.len() / 256).sum();
-            self.keys_left = self.keys_left.checked_sub(blocks).ok_or(Error::TooManyKeys)?;
-        }
         let value = |pair: &KeyValue| if by_value { pair.value.clone() } else { Bytes::new() };
         if request.sort_order == 2 {
             if request.sort_target == 0 {
@@ -386,7 +317,6 @@ impl Work<'_> {
         if request.keys_only {
             pairs.iter_mut().for_each(|pair| pair.value = Bytes::new());
         }
-        self.pay(&pairs)?;
         response.kvs = pairs;
         Ok(response)
     }
@@ -403,9 +333,9 @@ impl Work<'_> {
                 Some(Request::RequestRange(range)) => {
                     Some(Response::ResponseRange(self.range(range)?))
                 }
-                Some(Request::RequestPut(put)) => Some(Response::ResponsePut(self.put(put)?)),
+                Some(Request::RequestPut(put)) => Some(Response::ResponsePut(self.put(put))),
                 Some(Request::RequestDeleteRange(delete)) => {
-                    Some(Response::ResponseDeleteRange(self.delete(delete)?))
+                    Some(Response::ResponseDeleteRange(self.delete(delete)))
                 }
                 Some(Request::RequestTxn(inner)) => {
                     Some(Response::ResponseTxn(self.txn(inner, path)?))

@@ -23,9 +23,6 @@ use super::validate::{self, require};
 use super::{Answer, Query};
 use crate::schedule::Limits;
 
-/// The number of value bytes that cost as much as one key.
-const VALUE_BLOCK: usize = 256;
-
 #[derive(Debug)]
 pub(crate) struct Model {
     /// The versions of each key, oldest first. A tombstone has the version 0.
@@ -36,10 +33,8 @@ pub(crate) struct Model {
     limits: Limits,
     /// The key of each version that the current request has added.
     written: Vec<Bytes>,
-    /// The keys and bytes that the current request may still use.
-    left: (usize, usize),
-    /// The error for a response that is too large.
-    too_large: Error,
+    /// The bytes that the current request may still return.
+    bytes_left: usize,
 }
 
 /// The operations that the comparisons of a transaction select.
@@ -51,13 +46,11 @@ struct Branch<'a> {
 impl Model {
     pub(crate) fn new(limits: Limits) -> Self {
         let (keys, leases, written) = Default::default();
-        let (left, too_large) = ((0, 0), Error::ReplyTooLarge);
-        Self { keys, revision: 1, compacted: -1, leases, limits, written, left, too_large }
+        Self { keys, revision: 1, compacted: -1, leases, limits, written, bytes_left: 0 }
     }
 
     pub(crate) fn apply(&mut self, operation: &Operation) -> Result<Applied, Error> {
-        let Limits { txn_keys, reply_bytes, .. } = self.limits;
-        (self.left, self.too_large) = ((txn_keys, reply_bytes), Error::ReplyTooLarge);
+        self.bytes_left = usize::MAX;
         // The writes become one revision, or are undone after an error.
         let result = self.run(operation);
         if result.is_ok() {
@@ -76,16 +69,15 @@ impl Model {
     }
 
     pub(crate) fn answer(&mut self, query: &Query) -> Answer {
-        let Limits { txn_keys, reply_bytes, .. } = self.limits;
-        self.too_large = Error::ReadTooLarge { bytes_max: reply_bytes };
+        let Limits { reply_bytes, .. } = self.limits;
         let answer = match query {
             Query::Range(request) => {
                 let is_single = request.range_end.is_empty();
-                self.left = (usize::MAX, if is_single { usize::MAX } else { reply_bytes });
+                self.bytes_left = if is_single { usize::MAX } else { reply_bytes };
                 validate::range(request).and_then(|()| self.range(request)).map(Answer::Range)
             }
             Query::Txn(request) => {
-                self.left = (txn_keys, reply_bytes);
+                self.bytes_left = reply_bytes;
                 validate::txn(request, &self.limits)
                     .and_then(|()| self.txn(request))
                     .map(Answer::Txn)
@@ -101,13 +93,12 @@ impl Model {
     fn run(&mut self, operation: &Operation) -> Result<Applied, Error> {
         Ok(match operation {
             Operation::Put(request) => {
-                self.left.1 = usize::MAX;
                 // Unlike in a transaction, a missing lease has priority over a missing key.
                 self.check_lease(request)?;
                 self.check_put(request)?;
-                Applied::Put(self.put(request)?)
+                Applied::Put(self.put(request))
             }
-            Operation::DeleteRange(request) => Applied::DeleteRange(self.delete(request)?),
+            Operation::DeleteRange(request) => Applied::DeleteRange(self.delete(request)),
             Operation::Txn(request) => Applied::Txn(self.txn(request)?),
             Operation::Compact(request) => {
                 require(self.compacted < request.revision, Error::Compacted)?;
@@ -163,14 +154,10 @@ impl Model {
         })
     }
 
-    fn charge_keys(&mut self, count: usize) -> Result<(), Error> {
-        self.left.0 = self.left.0.checked_sub(count).ok_or(Error::TooManyKeys)?;
-        Ok(())
-    }
-
     fn charge_pairs(&mut self, pairs: &[KeyValue]) -> Result<(), Error> {
         let bytes = pairs.iter().map(|pair| Reader::PAIR_BYTES + pair.key.len() + pair.value.len());
-        self.left.1 = self.left.1.checked_sub(bytes.sum()).ok_or(self.too_large)?;
+        let too_large = Error::ReadTooLarge { bytes_max: self.limits.reply_bytes };
+        self.bytes_left = self.bytes_left.checked_sub(bytes.sum()).ok_or(too_large)?;
         Ok(())
     }
 
@@ -184,7 +171,7 @@ impl Model {
         self.check_lease(put)
     }
 
-    fn put(&mut self, request: &PutRequest) -> Result<PutResponse, Error> {
+    fn put(&mut self, request: &PutRequest) -> PutResponse {
         let old = self.live(&request.key, b"", self.visible()).next().cloned();
         let kept = |is_ignored: bool| old.as_ref().filter(|_| is_ignored);
         self.push(KeyValue {
@@ -196,11 +183,10 @@ impl Model {
             mod_revision: 0,
         });
         let prev_kv = old.filter(|_| request.prev_kv);
-        self.charge_pairs(prev_kv.as_slice())?;
-        Ok(PutResponse { header: self.header(), prev_kv })
+        PutResponse { header: self.header(), prev_kv }
     }
 
-    fn delete(&mut self, request: &DeleteRangeRequest) -> Result<DeleteRangeResponse, Error> {
+    fn delete(&mut self, request: &DeleteRangeRequest) -> DeleteRangeResponse {
         let found = self.live(&request.key, &request.range_end, self.visible());
         let mut prev_kvs: Vec<KeyValue> = found.cloned().collect();
         let deleted = i64::try_from(prev_kvs.len()).expect("keys are few");
@@ -208,8 +194,7 @@ impl Model {
             self.push(KeyValue { key: pair.key.clone(), ..tombstone() });
         }
         prev_kvs.retain(|_| request.prev_kv);
-        self.charge_pairs(&prev_kvs)?;
-        Ok(DeleteRangeResponse { header: self.header(), deleted, prev_kvs })
+        DeleteRangeResponse { header: self.header(), deleted, prev_kvs }
     }
 
     fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, Error> {
@@ -232,8 +217,6 @@ impl Model {
                 && is_within(pair.mod_revision, modified)
                 && is_within(pair.create_revision, created)
         });
-        let sorted = found.iter().filter(|_| request.sort_target == 4);
-        let blocks = sorted.map(|pair| pair.value.len() / VALUE_BLOCK).sum();
         found.sort_by(|one, other| {
             let order = match request.sort_target {
                 0 => one.key.cmp(&other.key),
@@ -248,13 +231,11 @@ impl Model {
         let mut kvs: Vec<_> =
             found.into_iter().take(limit.unwrap_or(usize::MAX)).cloned().collect();
         kvs.iter_mut().filter(|_| request.keys_only).for_each(|pair| pair.value.clear());
-        self.charge_keys(blocks)?;
         self.charge_pairs(&kvs)?;
         Ok(RangeResponse { header: self.header(), kvs, more, count })
     }
 
     fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, Error> {
-        self.charge_keys(self.cost(request))?;
         let branch = self.select(request);
         let mut selected = Vec::new();
         branch.flatten(&mut selected);
@@ -271,31 +252,6 @@ impl Model {
         }
         let response = self.execute(&branch)?;
         Ok(TxnResponse { header: self.header(), ..response })
-    }
-
-    /// Returns the number of keys that the comparisons and both branches examine.
-    fn cost(&self, request: &TxnRequest) -> usize {
-        let cost = |key: &Bytes, end: &Bytes| {
-            let newest = self.histories(key, end).filter_map(|versions| versions.last());
-            let kept =
-                newest.filter(|pair| pair.version > 0 || self.compacted <= pair.mod_revision);
-            1 + if end.is_empty() { 0 } else { kept.count() }
-        };
-        let compares = request.compare.iter().map(|compare| {
-            let bytes = match &compare.target_union {
-                Some(TargetUnion::Value(value)) => value.len(),
-                Some(_) | None => 0,
-            };
-            cost(&compare.key, &compare.range_end) * (1 + bytes / VALUE_BLOCK)
-        });
-        let operations = request.success.iter().chain(&request.failure);
-        let operations = operations.flat_map(|it| &it.request).map(|operation| match operation {
-            Request::RequestRange(range) => cost(&range.key, &range.range_end),
-            Request::RequestDeleteRange(delete) => cost(&delete.key, &delete.range_end),
-            Request::RequestPut(_) => 1,
-            Request::RequestTxn(inner) => self.cost(inner),
-        });
-        compares.chain(operations).sum()
     }
 
     /// Evaluates all comparisons, including nested ones, before any write.
@@ -320,8 +276,8 @@ impl Model {
         for (operation, inner) in &branch.operations {
             let response = match operation {
                 Request::RequestRange(request) => Response::ResponseRange(self.range(request)?),
-                Request::RequestPut(request) => Response::ResponsePut(self.put(request)?),
-                Request::RequestDeleteRange(it) => Response::ResponseDeleteRange(self.delete(it)?),
+                Request::RequestPut(request) => Response::ResponsePut(self.put(request)),
+                Request::RequestDeleteRange(it) => Response::ResponseDeleteRange(self.delete(it)),
                 Request::RequestTxn(_) => {
                     Response::ResponseTxn(self.execute(inner.as_ref().expect("it was selected"))?)
                 }

@@ -34,7 +34,7 @@ pub(super) fn txn(request: &TxnRequest, limits: &Limits) -> Result<(), Error> {
             level.iter().flat_map(|txn| nested(&txn.success).chain(nested(&txn.failure))).collect();
     }
     require(level.is_empty(), Error::TooDeep)?;
-    operations(request, &mut { limits.txn_ops })?;
+    operations(request, limits.txn_ops)?;
     writes(&request.success)?;
     writes(&request.failure).map(drop)
 }
@@ -55,11 +55,11 @@ fn nested(operations: &[RequestOp]) -> impl Iterator<Item = &TxnRequest> {
     })
 }
 
-/// Checks each operation. All transactions share the `left` operations.
-fn operations(request: &TxnRequest, left: &mut usize) -> Result<(), Error> {
+/// Checks each operation. Each nested transaction may use the operations that remain `left`.
+fn operations(request: &TxnRequest, left: usize) -> Result<(), Error> {
     let TxnRequest { compare, success, failure } = request;
     let longest = compare.len().max(success.len()).max(failure.len());
-    *left = left.checked_sub(longest).ok_or(Error::TooManyOps)?;
+    let left = left.checked_sub(longest).ok_or(Error::TooManyOps)?;
     require(compare.iter().all(|compare| !compare.key.is_empty()), Error::EmptyKey)?;
     success.iter().chain(failure).try_for_each(|operation| match &operation.request {
         Some(Request::RequestRange(request)) => range(request),

@@ -11,7 +11,7 @@ mod tests;
 use bytes::Bytes;
 use quorate_auth::Access;
 use quorate_state::{Cause, Entry, Error, Principal, Reply, ServerState};
-use quorate_store::{CommandLimits, Store};
+use quorate_store::Store;
 
 use super::{requests, store, topics, users};
 use crate::history;
@@ -116,8 +116,7 @@ impl Workload for ServerWorkload {
     }
 
     fn machine(&self) -> CheckedState {
-        let Limits { txn_keys: keys_max, reply_bytes: reply_bytes_max, .. } = *self.limits();
-        CheckedState::new(Store::with_limits(CommandLimits { keys_max, reply_bytes_max }))
+        CheckedState::new(Store::new())
     }
 
     fn next(&mut self, mut turn: Turn<'_>) -> Request<Command, Query> {

@@ -1,0 +1,190 @@
+//! The nodes of the tree, which is a B+ tree whose nodes summarize their keys.
+//!
+//! # Invariants
+//!
+//! - A child holds the keys from its *fence* up to the next child's fence. The first child also
+//!   holds the keys below its fence, so its fence is never compared.
+//! - Only the root may have no keys. Sparse nodes are not merged.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use crate::mvcc::leaf::Leaf;
+use crate::mvcc::span::{Direction, End, Span};
+use crate::mvcc::version::Version;
+
+/// A subtree.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Node {
+    fence: Arc<[u8]>,
+    pub(super) summary: Summary,
+    pub(super) body: Body,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Body {
+    Leaf(Arc<Leaf>),
+    Branch(Vec<Node>),
+}
+
+/// The totals of some keys, after all changes. They also hold at any revision from `newest` on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Summary {
+    /// The number of keys, including deleted ones that no compaction has freed yet.
+    pub(crate) keys: usize,
+    /// The number of live keys.
+    pub(crate) live: usize,
+    /// The total length of the live keys.
+    pub(crate) key_bytes: usize,
+    /// The total size of the live keys with their values and metadata.
+    pub(crate) bytes: usize,
+    /// An upper bound on the revisions.
+    pub(crate) newest: i64,
+}
+
+/// The decision of a traversal about a node.
+pub(super) enum Next {
+    /// Continue with the node's children, if it has any.
+    Enter,
+    /// Continue after the node.
+    Skip,
+    Stop,
+}
+
+impl Summary {
+    /// Returns the summary of one key.
+    pub(super) fn of(key: &[u8], newest: &Version) -> Self {
+        let deleted = Self { keys: 1, newest: newest.revision(), ..Self::default() };
+        if newest.is_tombstone() {
+            return deleted;
+        }
+        Self { live: 1, key_bytes: key.len(), bytes: newest.record_bytes(), ..deleted }
+    }
+
+    pub(super) fn add(&mut self, other: Self) {
+        self.replace(Self::default(), other);
+    }
+
+    /// Replaces the part `old` with `new`.
+    pub(super) fn replace(&mut self, old: Self, new: Self) {
+        self.keys = self.keys - old.keys + new.keys;
+        self.live = self.live - old.live + new.live;
+        self.key_bytes = self.key_bytes - old.key_bytes + new.key_bytes;
+        self.bytes = self.bytes - old.bytes + new.bytes;
+        self.newest = self.newest.max(new.newest);
+    }
+}
+
+impl FromIterator<Self> for Summary {
+    fn from_iter<I: IntoIterator<Item = Self>>(parts: I) -> Self {
+        let mut total = Self::default();
+        parts.into_iter().for_each(|part| total.add(part));
+        total
+    }
+}
+
+impl Default for Body {
+    fn default() -> Self {
+        Self::Leaf(Arc::default())
+    }
+}
+
+impl Node {
+    /// Creates a branch. `children` must not be empty.
+    pub(super) fn branch(children: Vec<Self>) -> Self {
+        let summary = children.iter().map(|child| child.summary).collect();
+        Self { fence: Arc::clone(&children[0].fence), summary, body: Body::Branch(children) }
+    }
+
+    /// Returns a copy for another branch, in which `fence` precedes it unless it is the first.
+    pub(super) fn with_fence(&self, fence: Option<&Arc<[u8]>>) -> Self {
+        Self { fence: fence.cloned().unwrap_or_default(), body: self.body.clone(), ..*self }
+    }
+
+    /// Returns the leaf for `key` with its node, and the fence of the next leaf.
+    pub(super) fn find(&self, key: &[u8]) -> (&Self, &Leaf, Option<&Arc<[u8]>>) {
+        let (mut node, mut next) = (self, None);
+        loop {
+            match &node.body {
+                Body::Leaf(leaf) => return (node, leaf, next),
+                Body::Branch(children) => {
+                    let at = slot(children, key);
+                    next = children.get(at + 1).map(|child| &child.fence).or(next);
+                    node = &children[at];
+                }
+            }
+        }
+    }
+
+    /// Changes the leaf for `key`, or the last leaf. `change` may return a leaf that follows it.
+    /// If this node splits as a result, returns its upper part.
+    pub(super) fn edit(
+        &mut self,
+        key: Option<&[u8]>,
+        change: impl FnOnce(&mut Leaf) -> Option<Leaf>,
+    ) -> Option<Self> {
+        let children = match &mut self.body {
+            Body::Leaf(leaf) => {
+                let upper = change(Arc::make_mut(leaf));
+                self.summary = leaf.summary();
+                return upper.map(|upper| Self {
+                    fence: upper.key(0).into(),
+                    summary: upper.summary(),
+                    body: Body::Leaf(Arc::new(upper)),
+                });
+            }
+            Body::Branch(children) => children,
+        };
+        let at = key.map_or(children.len() - 1, |key| slot(children, key));
+        let before = children[at].summary;
+        let upper = children[at].edit(key, change);
+        self.summary.replace(before, children[at].summary);
+        if let Some(upper) = upper {
+            self.summary.add(upper.summary);
+            children.insert(at + 1, upper);
+        } else if children[at].summary.keys == 0 {
+            children.remove(at);
+        }
+        if children.len() <= CHILDREN_MAX {
+            return None;
+        }
+        let upper = Self::branch(children.split_off(children.len() / 2));
+        children.shrink_to_fit();
+        self.summary = children.iter().map(|child| child.summary).collect();
+        Some(upper)
+    }
+
+    /// Offers the nodes that overlap `span` to `decide`, parents first. Each comes with a span that
+    /// has only the bounds which may lie inside that node.
+    pub(super) fn traverse<'s>(
+        &self,
+        span: Span<'s>,
+        direction: Direction,
+        decide: &mut impl FnMut(&Self, Span<'s>) -> Next,
+    ) -> ControlFlow<()> {
+        let children = match (decide(self, span), &self.body) {
+            (Next::Stop, _) => return ControlFlow::Break(()),
+            (Next::Skip, _) | (Next::Enter, Body::Leaf(_)) => return ControlFlow::Continue(()),
+            (Next::Enter, Body::Branch(children)) => children,
+        };
+        let first = slot(children, span.start);
+        let last = match span.end {
+            End::One => first,
+            End::Open => children.len() - 1,
+            End::Before(end) => children[1..].partition_point(|child| *child.fence < *end),
+        };
+        direction.order(first..last + 1).try_for_each(|at| {
+            let start = if at == first { span.start } else { &[] };
+            let end = if at == last { span.end } else { End::Open };
+            children[at].traverse(Span { start, end }, direction, decide)
+        })
+    }
+}
+
+/// Returns the position of the child that holds `key`.
+fn slot(children: &[Node], key: &[u8]) -> usize {
+    children[1..].partition_point(|child| *child.fence <= *key)
+}
+
+/// The maximum number of children of a branch.
+const CHILDREN_MAX: usize = 32;

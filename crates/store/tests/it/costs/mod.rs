@@ -1,0 +1,17 @@
+//! The cost of a call follows its result, and not the size of the store or of its history.
+
+mod ranges;
+
+use crate::fixture::Fixture;
+
+/// Returns the steps of all commands and reads so far.
+fn steps(fixture: &Fixture) -> u64 {
+    fixture.store.steps() + fixture.reader.activity().read_steps.value()
+}
+
+/// Checks that a store of ten times the size needed at most twice the steps.
+#[track_caller]
+fn at_most_doubles(call: &str, [small, large]: [u64; 2]) {
+    assert!(0 < small, "{call}: no steps were counted");
+    assert!(large <= 2 * small, "{call}: {small} steps became {large}");
+}

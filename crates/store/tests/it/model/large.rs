@@ -1,0 +1,79 @@
+//! The model test for a tree with several levels, whose nodes split and disappear.
+
+use proptest::prelude::*;
+use quorate_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RangeRequest};
+use quorate_store::Store;
+
+use super::naive::Model;
+use crate::command::Command;
+use crate::fixture::{Fixture, delete, op, put, range, txn};
+
+const KEYS: usize = 6_000;
+
+fn key(number: usize) -> String {
+    format!("{number:04}")
+}
+
+fn fill(first: usize, count: usize, stride: usize) -> Command {
+    let puts = (0..count).map(|at| (first + at * stride) % KEYS);
+    Command::Txn(txn(puts.map(|at| op(put(&key(at), &"v".repeat(at % 5)))).collect()))
+}
+
+fn command() -> impl Strategy<Value = Command> {
+    prop_oneof![
+        (0..KEYS, 1..1_500_usize, prop::sample::select(&[1, 7, 1_013][..]))
+            .prop_map(|(first, count, stride)| fill(first, count, stride)),
+        (0..KEYS, 1..3_000_usize).prop_map(|(first, count)| {
+            let request = delete(&key(first), &key(first + count));
+            Command::DeleteRange(DeleteRangeRequest { prev_kv: true, ..request })
+        }),
+        (1..9_i64)
+            .prop_map(|revision| Command::Compact(CompactionRequest { revision, physical: true })),
+    ]
+}
+
+fn read() -> impl Strategy<Value = RangeRequest> {
+    let limit = prop::sample::select(&[0, 1, 200, 2_500][..]);
+    (0..KEYS / 2, 0..2 * KEYS, limit, 0..3, -8..9_i64).prop_map(
+        |(first, end, limit, sort_order, revision)| {
+            let end = if KEYS < end { "\0".to_owned() } else { key(end) };
+            RangeRequest { limit, sort_order, revision, ..range(&key(first), &end) }
+        },
+    )
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: 8,
+        max_shrink_iters: 50,
+        failure_persistence: None,
+        ..Default::default()
+    })]
+
+    /// The counts, pairs and estimates that follow from the tree's summaries match the model.
+    #[test]
+    fn the_summaries_match_the_model(
+        rounds in prop::collection::vec((command(), prop::array::uniform3(read())), 10),
+    ) {
+        let (mut fixture, mut model) = (Fixture::new(), Model::new());
+        let first = fill(0, KEYS * 2 / 3, 1_013);
+        prop_assert_eq!(fixture.apply(&first), model.apply(&first));
+        for (round, (command, reads)) in rounds.into_iter().enumerate() {
+            if round == 6 {
+                let (mut bytes, mut store) = (Vec::new(), Store::new());
+                fixture.store.snapshot().write_to(&mut bytes).unwrap();
+                store.restore(&mut &bytes[..]).unwrap();
+                fixture = Fixture::of(store);
+            }
+            prop_assert_eq!(fixture.apply(&command), model.apply(&command));
+            for read in reads {
+                let expected = model.range(&read);
+                prop_assert_eq!(&fixture.reader.range(&read), &expected, "{:?}", read);
+                let Some(expected) = expected.ok().filter(|_| read.revision <= 0) else { continue };
+                let cost = fixture.reader.cost_of_range(&RangeRequest { keys_only: true, ..read });
+                let pairs = expected.kvs.len() as u64;
+                prop_assert_eq!((cost.pairs, cost.bytes), (pairs, pairs * (4 + 32)));
+            }
+        }
+    }
+}
