@@ -13,6 +13,7 @@ use tonic::{Request, Response, Status};
 use tonic_prost::ProstCodec;
 use tower::service_fn;
 
+use super::encode;
 use crate::common::{Error, ResponseFuture, session};
 use crate::limits::lists::Lists;
 use crate::limits::metered_body::Metered;
@@ -107,10 +108,10 @@ impl Call {
     where
         F: Future<Output = Result<Response<Out>, Error>> + Send,
     {
-        let (mut grpc, Self { member, request, status_of, .. }) = (self.grpc(), self);
-        let service =
-            service_fn(move |request| adapter(member.clone(), request).map_err(status_of));
-        Box::pin(async move { Ok(replace_oversized(grpc.unary(service, request).await)) })
+        self.respond(move |member, request, status_of| {
+            let (delivery, response) = (member.delivery(), adapter(member, request));
+            async move { encode::unary(delivery, response.await.map_err(status_of)?).await }
+        })
     }
 
     /// Serves a method that responds with a stream.
@@ -120,24 +121,38 @@ impl Call {
     ) -> ResponseFuture
     where
         F: Future<Output = Result<S, Error>> + Send,
-        S: Stream<Item = Result<Out, Error>> + Send + 'static,
+        S: Stream<Item = Result<Out, Error>> + Send + Unpin + 'static,
     {
-        let (mut grpc, Self { member, request, status_of, .. }) = (self.grpc(), self);
-        let respond = move |responses: S| Response::new(responses.map_err(status_of));
-        let service = service_fn(move |request| {
-            adapter(member.clone(), request).map_ok(respond).map_err(status_of)
-        });
-        Box::pin(
-            async move { Ok(replace_oversized(grpc.server_streaming(service, request).await)) },
-        )
+        self.respond(move |member, request, status_of| {
+            let (delivery, responses) = (member.delivery(), adapter(member, request));
+            let respond = move |it: S| encode::streaming(delivery, it.map_err(status_of));
+            responses.map_ok(respond).map_err(status_of)
+        })
     }
 
-    fn grpc<In: Message + Default + 'static, Out: Message + 'static>(
-        &self,
-    ) -> Grpc<Counting<ProstCodec<Out, In>>> {
+    fn respond<In: Message + Default + 'static, F>(
+        self,
+        respond: impl FnOnce(Arc<LocalMember>, Request<In>, fn(Error) -> Status) -> F + Send + 'static,
+    ) -> ResponseFuture
+    where
+        F: Future<Output = Result<http::Response<Body>, Status>> + Send,
+    {
         let charge = self.lists.and_then(|_| self.request.body().request_charge());
-        let codec = Counting { inner: ProstCodec::default(), lists: self.lists, charge };
-        Grpc::new(codec).max_decoding_message_size(self.bytes_max)
+        let codec = Counting { inner: ProstCodec::<(), In>::default(), lists: self.lists, charge };
+        let mut grpc = Grpc::new(codec).max_decoding_message_size(self.bytes_max);
+        let Self { member, request, status_of, .. } = self;
+        Box::pin(async move {
+            let mut decoded = None;
+            let keep = service_fn(|request| {
+                decoded = Some(request);
+                std::future::ready(Ok(Response::new(())))
+            });
+            let rejection = Some(grpc.unary(keep, request).await).filter(|_| decoded.is_none());
+            let Some(request) = decoded else {
+                return Ok(replace_oversized(rejection.expect("the request was not decoded")));
+            };
+            Ok(respond(member, request, status_of).await.unwrap_or_else(Status::into_http))
+        })
     }
 }
 

@@ -1,6 +1,7 @@
 //! The gRPC adapters. Each one decodes a request, calls [`crate::api`], and encodes the response.
 
 mod call;
+mod encode;
 mod metadata;
 mod watch;
 
@@ -11,7 +12,7 @@ use futures_util::TryStreamExt;
 use http::Request;
 use quorate_proto::etcdserverpb::LeaseKeepAliveRequest;
 use tonic::body::Body;
-use tonic::server::Grpc;
+use tonic::codec::Codec;
 use tonic::{Code, Status, Streaming};
 use tonic_prost::ProstCodec;
 
@@ -125,16 +126,16 @@ fn serve_keep_alives(
     request: Request<Body>,
     bytes_max: usize,
 ) -> ResponseFuture {
-    let adapter = move |request: tonic::Request<Streaming<LeaseKeepAliveRequest>>| {
-        let interruption = member.interruption(request.metadata().as_ref());
-        let counter = member.clone();
-        let requests = (request.into_inner())
-            .inspect_ok(move |_| counter.calls.on_streamed(KEEP_ALIVE))
-            .map_err(|status| of_oversized(&status).unwrap_or(status));
-        ready(Ok(tonic::Response::new(keep_alive::stream(member.clone(), requests, interruption))))
-    };
-    let mut grpc = Grpc::new(ProstCodec::default()).max_decoding_message_size(bytes_max);
-    Box::pin(async move { Ok(grpc.streaming(tower::service_fn(adapter), request).await) })
+    let interruption = member.interruption(request.headers());
+    let counter = member.clone();
+    let decoder = ProstCodec::<(), LeaseKeepAliveRequest>::default().decoder();
+    let requests = Streaming::new_request(decoder, request.into_body(), None, Some(bytes_max))
+        .inspect_ok(move |_| counter.calls.on_streamed(KEEP_ALIVE))
+        .map_err(|status| of_oversized(&status).unwrap_or(status));
+    Box::pin(async move {
+        let delivery = member.delivery();
+        Ok(encode::streaming(delivery, keep_alive::stream(member, requests, interruption)))
+    })
 }
 
 /// Reports invalid input and denials as `Unknown`, as etcd's Lock and Election services do.

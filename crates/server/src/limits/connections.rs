@@ -9,7 +9,7 @@
 //! with active calls. Then idle connections are closed, beginning with those idle the longest.
 //!
 //! A user's connection with an active call is closed only if it has left a response unread, and
-//! other clients need its resources ([`super::old_budget`]). The last few connections below the limit
+//! other clients need its resources ([`super::delivery`]). The last few connections below the limit
 //! are reserved for health probes, so that a busy member is not mistaken for a dead one.
 //!
 //! The metrics URLs have their own, smaller table, in which all connections are anonymous.
@@ -19,19 +19,16 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::net::{IpAddr, SocketAddr};
-use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
-use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use hyper::body::{Body, Frame, SizeHint};
 use rustix::process::{Resource, getrlimit};
-use tokio::sync::{Notify, Semaphore, SemaphorePermit, SetOnce, oneshot};
-use tokio::time::{timeout, timeout_at};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit, SetOnce};
+use tokio::time::timeout_at;
+
+use super::delivery::Outgoing;
 
 /// The maximum number of connections to client URLs. Further connections wait to be accepted.
 const CONNECTIONS_MAX: usize = 16_000;
@@ -52,19 +49,8 @@ const DESCRIPTORS_RESERVED: usize = 128;
 /// See [`Connections::first_call_max`].
 pub(crate) const FIRST_CALL_MAX: Duration = Duration::from_secs(10);
 
-/// The seconds without progress after which a response is considered stalled. Its client may be
-/// disconnected to free its resources.
-const STALL_SECONDS_MAX: u64 = 30;
-
 /// The time in which a client must read a response that is outside the memory budget.
 pub(crate) const READ_TIME_MAX: Duration = Duration::from_secs(10);
-
-/// The maximum size of a chunk passed to hyper. While the client's flow-control window is closed,
-/// hyper buffers a chunk. The memory budget does not cover that buffer, so chunks must be small.
-const CHUNK_BYTES_MAX: usize = 16 * 1024;
-
-/// The minimum interval between scans for stalled clients.
-const SEARCH_PAUSE: Duration = Duration::from_secs(1);
 
 /// The connections to the client URLs of all members in this process, which share its descriptors.
 pub(crate) static CONNECTIONS: LazyLock<Connections> = LazyLock::new(|| {
@@ -99,7 +85,7 @@ pub(crate) struct Connections {
     /// The time limit for the first call on a connection.
     first_call_max: Duration,
     open: Mutex<Open>,
-    /// The reference point of [`Connection::idle_since`] and [`Connection::unread`].
+    /// The reference point of [`Connection::idle_since`].
     epoch: Instant,
 }
 
@@ -109,8 +95,6 @@ struct Open {
     connections: BTreeMap<u64, Arc<Connection>>,
     /// The number of connections that are closing.
     ending: usize,
-    /// The time of the last scan for stalled clients.
-    searched_at: Option<Instant>,
 }
 
 /// An open connection.
@@ -123,8 +107,6 @@ pub(crate) struct Connection {
     is_anonymous: AtomicBool,
     /// The time when the last call ended or the connection opened, in milliseconds since `epoch`.
     idle_since: AtomicU64,
-    /// The number of responses that wait for the client, by the second of their last progress.
-    unread: Mutex<BTreeMap<u64, usize>>,
     /// True if the connection serves only probes.
     is_for_probes: bool,
     is_ending: AtomicBool,
@@ -160,14 +142,9 @@ impl Connections {
         }
     }
 
-    /// Waits for a free slot, and closes stalled connections in the meantime.
+    /// Waits for a free slot.
     pub(crate) async fn reserve(&self) -> SemaphorePermit<'_> {
-        loop {
-            match timeout(SEARCH_PAUSE, self.slots.acquire()).await {
-                Ok(permit) => return permit.expect("the semaphore is never closed"),
-                Err(_) => self.end_stalled(),
-            }
-        }
+        self.slots.acquire().await.expect("the semaphore is never closed")
     }
 
     /// Registers an accepted connection. If too many are open, closes some others.
@@ -179,7 +156,6 @@ impl Connections {
             address: SocketAddr::new(address.ip().to_canonical(), address.port()),
             is_anonymous: AtomicBool::new(true),
             idle_since: AtomicU64::new(milliseconds(self.epoch)),
-            unread: Mutex::default(),
             is_for_probes: open.connections.len() >= self.probe_threshold,
             is_ending: AtomicBool::new(false),
             is_stalled: AtomicBool::new(false),
@@ -195,31 +171,6 @@ impl Connections {
         open.connections.insert(number, connection.clone());
         let first_call_by = tokio::time::Instant::now() + self.first_call_max;
         Slot { connections: self, number, connection, first_call_by, _permit: permit }
-    }
-
-    /// Closes the connections with a response that made no progress for [`STALL_SECONDS_MAX`].
-    pub(crate) fn end_stalled(&self) {
-        let mut open = self.lock();
-        if open.searched_at.is_some_and(|time| time.elapsed() < SEARCH_PAUSE) {
-            return;
-        }
-        open.searched_at = Some(Instant::now());
-        let stalled_since = self.epoch.elapsed().as_secs().saturating_sub(STALL_SECONDS_MAX);
-        let is_stalled = |connection: &&Arc<Connection>| {
-            connection.unread().keys().next().is_some_and(|second| *second < stalled_since)
-                && !connection.is_ending.load(Ordering::Relaxed)
-        };
-        let stalled: Vec<_> = open.connections.values().filter(is_stalled).cloned().collect();
-        if stalled.is_empty() {
-            return;
-        }
-        let connections = stalled.len();
-        tracing::warn!(connections, "closing connections whose clients stopped reading");
-        for connection in &stalled {
-            connection.is_ending.store(true, Ordering::Relaxed);
-            connection.end_as_stalled();
-        }
-        open.ending += connections;
     }
 
     fn lock(&self) -> MutexGuard<'_, Open> {
@@ -311,13 +262,10 @@ impl Connection {
         self.is_ending.load(Ordering::Relaxed) && self.is_anonymous()
     }
 
-    fn end_as_stalled(&self) {
+    /// Closes the connection despite its active calls.
+    pub(crate) fn end_as_stalled(&self) {
         self.is_stalled.store(true, Ordering::Relaxed);
         self.end.notify_one();
-    }
-
-    fn unread(&self) -> MutexGuard<'_, BTreeMap<u64, usize>> {
-        self.unread.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns true if the connection may be dropped after the grace period.
@@ -365,7 +313,7 @@ impl Connection {
             // Close the connection after this call, to free the slot for the next probe.
             self.end.notify_one();
         }
-        Call { connection: self.clone() }
+        Call { connection: self.clone(), outgoing: Outgoing::new(self.clone()) }
     }
 }
 
@@ -373,6 +321,7 @@ impl Connection {
 #[derive(Debug)]
 pub(crate) struct Call {
     pub(crate) connection: Arc<Connection>,
+    pub(crate) outgoing: Arc<Outgoing>,
 }
 
 impl Call {
@@ -399,133 +348,17 @@ fn milliseconds(epoch: Instant) -> u64 {
     u64::try_from(epoch.elapsed().as_millis()).unwrap_or(u64::MAX)
 }
 
-/// A response body that keeps its call active until the body is dropped. It yields small chunks and
-/// records when each is read, so that a stalled client can be detected.
-#[derive(Debug)]
-pub(crate) struct CallBody<B> {
-    body: B,
-    call: Call,
-    /// The unsent remainder of the current frame.
-    rest: Bytes,
-    /// The second under which [`Connection::unread`] lists this response.
-    unread_since: Option<u64>,
-    chunk_bytes_max: usize,
-    /// The handle whose drop cancels the deadline. Each chunk has a copy.
-    deadline: Option<Arc<oneshot::Sender<()>>>,
-}
-
-impl<B> CallBody<B> {
-    /// Wraps a response body. It is unread even before the first poll, so that a client that
-    /// never reads is also detected as stalled.
-    pub(crate) fn new(body: B, call: Call) -> Self {
-        let (rest, unread_since, deadline) = Default::default();
-        let chunk_bytes_max = CHUNK_BYTES_MAX;
-        let mut response = Self { body, call, rest, unread_since, chunk_bytes_max, deadline };
-        response.on_progress(true);
-        response
-    }
-
-    /// Closes the connection unless the whole response is written within `time_max`. This
-    /// includes the chunks that hyper still buffers after the end of the body.
-    pub(crate) fn with_deadline(mut self, time_max: Duration) -> Self {
-        let (connection, (handle, dropped)) = (self.call.connection.clone(), oneshot::channel());
-        tokio::spawn(async move {
-            if timeout(time_max, dropped).await.is_err() {
-                connection.end_as_stalled();
-            }
-        });
-        self.deadline = Some(Arc::new(handle));
-        self
-    }
-
-    /// Sends each frame as one chunk, for clients that parse each chunk separately.
-    pub(crate) fn with_whole_frames(mut self) -> Self {
-        self.chunk_bytes_max = usize::MAX;
-        self
-    }
-
-    /// Records that the client has read the previous chunk, and whether another one waits.
-    fn on_progress(&mut self, has_more: bool) {
-        let connection = &self.call.connection;
-        let now = has_more.then(|| connection.epoch.elapsed().as_secs());
-        let before = std::mem::replace(&mut self.unread_since, now);
-        if before == now {
-            return;
-        }
-        let mut unread = connection.unread();
-        if let Some(Entry::Occupied(mut count)) = before.map(|second| unread.entry(second)) {
-            *count.get_mut() -= 1;
-            if *count.get() == 0 {
-                count.remove();
-            }
-        }
-        if let Some(second) = now {
-            *unread.entry(second).or_default() += 1;
-        }
-    }
-}
-
-/// Bytes that keep a value alive until their last slice is dropped.
-pub(crate) struct Guarded<G>(pub(crate) Bytes, pub(crate) G);
-
-impl<G> AsRef<[u8]> for Guarded<G> {
-    fn as_ref(&self) -> &[u8] {
-        &self.0
-    }
-}
-
-impl<B> Drop for CallBody<B> {
-    fn drop(&mut self) {
-        self.on_progress(false);
-    }
-}
-
-impl<B: Body<Data = Bytes> + Unpin> Body for CallBody<B> {
-    type Data = Bytes;
-    type Error = B::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
-        if self.rest.is_empty() {
-            let frame = Pin::new(&mut self.body).poll_frame(context).map_ok(Frame::into_data);
-            if let Poll::Ready(Some(Ok(Ok(data)))) = frame {
-                self.rest = data;
-            } else {
-                self.on_progress(false);
-                return frame.map_ok(|frame| frame.map_or_else(|trailers| trailers, Frame::data));
-            }
-        }
-        self.on_progress(true);
-        let length = self.rest.len().min(self.chunk_bytes_max);
-        let mut chunk = self.rest.split_to(length);
-        if let Some(deadline) = &self.deadline {
-            chunk = Bytes::from_owner(Guarded(chunk, deadline.clone()));
-        }
-        Poll::Ready(Some(Ok(Frame::data(chunk))))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.rest.is_empty() && self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        let (rest, body) = (self.rest.len() as u64, self.body.size_hint());
-        let mut hint = SizeHint::new();
-        hint.set_lower(body.lower() + rest);
-        if let Some(upper) = body.upper() {
-            hint.set_upper(upper + rest);
-        }
-        hint
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::pin::Pin;
+    use std::task::Context;
+
+    use bytes::Bytes;
+    use hyper::body::Body;
     use tokio::time::timeout;
 
     use super::*;
+    use crate::limits::delivery::CallBody;
 
     const HOST: SocketAddr = SocketAddr::new(IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 1);
 
@@ -587,32 +420,6 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn stalled_clients_are_disconnected_on_demand() {
-        let mut connections = Connections::new(100, FIRST_CALL_MAX);
-        // Pretend that the process started long ago.
-        connections.epoch -= Duration::from_secs(2 * STALL_SECONDS_MAX);
-        let slots = open(&connections, 3).await;
-        let respond = |slot| CallBody::new((), user_call(slot));
-        let mut responses: Vec<_> = slots.iter().map(respond).collect();
-        connections.end_stalled();
-        assert!(ending(&slots).is_empty(), "all have read just now");
-        connections.lock().searched_at = None;
-        for response in &mut responses {
-            response.unread_since = Some(0);
-            *response.call.connection.unread() = [(0, 1)].into();
-        }
-        responses[1].on_progress(true);
-        // Progress on another response of the same connection is no excuse.
-        drop(respond(&slots[2]));
-        responses.push(respond(&slots[2]));
-        connections.end_stalled();
-        assert_eq!(ending(&slots), [0, 2], "the other one reads");
-        assert!(slots[2].connection.can_end() && !slots[1].connection.can_end());
-        drop(responses);
-        assert!(slots.iter().all(|slot| slot.connection.unread().is_empty()));
-    }
-
-    #[tokio::test]
     async fn anonymous_calls_keep_no_slot_and_the_largest_crowd_goes_first() {
         let connections = Connections::new(100, FIRST_CALL_MAX);
         let user = open(&connections, 1).await;
@@ -642,31 +449,6 @@ mod tests {
         drop(written);
         assert!(timeout(5 * moment, slots[0].end()).await.is_err());
         slots[1].end().await;
-    }
-
-    /// A large response must be split into chunks, because hyper would otherwise buffer all of it
-    /// outside the memory budget.
-    #[tokio::test]
-    async fn a_large_response_is_tracked_until_it_is_read() {
-        let connections = Connections::new(100, FIRST_CALL_MAX);
-        let slot = connections.open(connections.reserve().await, HOST);
-        let unread = || slot.connection.unread().values().sum::<usize>();
-        let body = http_body_util::Full::new(Bytes::from(vec![7; 40_000]));
-        let mut response = CallBody::new(body, slot.connection.begin_call());
-        assert_eq!((unread(), response.size_hint().exact()), (1, Some(40_000)));
-        let mut context = Context::from_waker(std::task::Waker::noop());
-        for taken in [16_384, 16_384, 7232] {
-            assert!(!response.is_end_stream());
-            let Poll::Ready(Some(Ok(frame))) = Pin::new(&mut response).poll_frame(&mut context)
-            else {
-                panic!("there is more");
-            };
-            assert_eq!(frame.into_data().unwrap(), vec![7; taken]);
-            assert_eq!(unread(), 1);
-        }
-        assert!(response.is_end_stream());
-        drop(response);
-        assert_eq!(unread(), 0);
     }
 
     #[tokio::test]

@@ -18,9 +18,6 @@ const ASSUMED_BYTES: u64 = 2 << 30;
 /// The memory for the program, its threads and the peer connections.
 const FIXED_BYTES: u64 = 128 << 20;
 
-/// The memory limit for each long read. A million pairs and their encoding need a third of it.
-const LONG_READ_BYTES: u64 = 512 << 20;
-
 /// The memory that one member may use, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Memory(u64);
@@ -78,9 +75,9 @@ impl Memory {
         }
     }
 
-    /// Returns the number of the largest reads that fit.
-    pub(crate) fn long_reads(self) -> usize {
-        self.share(LONG_READ_BYTES)
+    /// Returns the memory beside the quota for compacted values that responses still hold.
+    pub(crate) fn retained_values(self) -> usize {
+        self.share(32)
     }
 
     pub(crate) fn watch_limits(self) -> WatchLimits {

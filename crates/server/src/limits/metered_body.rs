@@ -10,13 +10,13 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderMap, Response};
+use http::Response;
 use hyper::body::{Body, Frame, SizeHint};
 use tokio::time::{Instant, Sleep, sleep_until};
 use tonic::codegen::StdError;
 use tonic::{Code, Status};
 
-use super::old_budget::{Budget, Charge, FrameCharge, Waiting};
+use super::old_budget::{Charge, Waiting};
 use crate::common::Error;
 use crate::metrics::ServerMetrics;
 use crate::metrics::calls::CallMetrics;
@@ -32,7 +32,7 @@ pub(crate) struct Metered<B> {
 enum Meter {
     /// A request accumulates its charge as frames arrive.
     Request(RequestMeter),
-    /// A gRPC response is charged one frame at a time.
+    /// A gRPC response is only counted.
     GrpcResponse(ResponseMeter),
     /// An HTTP response is charged in full before it is sent. Dropping the body releases the
     /// charge.
@@ -62,13 +62,11 @@ impl<B> Metered<B> {
     /// Wraps the body of a gRPC response. Ends `call` now if the headers already contain a status.
     pub(crate) fn grpc_response(
         response: Response<B>,
-        budget: Arc<Budget>,
         mut call: CallMetrics,
         traffic: Arc<ServerMetrics>,
     ) -> Response<Self> {
         call.maybe_end(response.headers());
-        let charge = FrameCharge::new(budget);
-        let meter = ResponseMeter { charge, call, traffic, is_rejected: false };
+        let meter = ResponseMeter { call, traffic };
         response.map(|body| Self { body, meter: Meter::GrpcResponse(meter) })
     }
 
@@ -91,23 +89,17 @@ impl<B: Body<Data = Bytes, Error: Into<StdError>> + Unpin> Body for Metered<B> {
                 Poll::Ready(frame) => meter.record(frame),
                 Poll::Pending => fail(ready!(meter.poll_deadline(context))),
             },
-            Meter::GrpcResponse(meter) if meter.is_rejected => None,
             Meter::GrpcResponse(meter) => meter.record(ready!(poll())),
             Meter::HttpResponse { .. } => ready!(poll()),
         })
     }
 
     fn is_end_stream(&self) -> bool {
-        matches!(&self.meter, Meter::GrpcResponse(meter) if meter.is_rejected)
-            || self.body.is_end_stream()
+        self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        match self.meter {
-            // The response may still be rejected, which would change its length.
-            Meter::GrpcResponse(_) => SizeHint::default(),
-            Meter::Request(_) | Meter::HttpResponse { .. } => self.body.size_hint(),
-        }
+        self.body.size_hint()
     }
 }
 
@@ -208,24 +200,14 @@ impl RequestMeter {
 
 #[derive(Debug)]
 struct ResponseMeter {
-    charge: FrameCharge,
     call: CallMetrics,
     traffic: Arc<ServerMetrics>,
-    is_rejected: bool,
 }
 
 impl ResponseMeter {
-    /// Records an outgoing frame. Replaces it with error trailers if the budget rejects it.
-    fn record(&mut self, mut frame: NextFrame) -> NextFrame {
-        let length = data_len(&frame);
-        if !self.charge.try_replace(length) {
-            self.is_rejected = true;
-            let mut trailers = HeaderMap::new();
-            let written = Status::from(Error::ResponseDropped).add_header(&mut trailers);
-            frame = Some(written.map(|()| Frame::trailers(trailers)).map_err(Into::into));
-        } else if length > 0 {
-            self.traffic.sent_bytes.add(length as u64);
-        }
+    /// Records an outgoing frame.
+    fn record(&mut self, frame: NextFrame) -> NextFrame {
+        self.traffic.sent_bytes.add(data_len(&frame) as u64);
         let call = &mut self.call;
         match &frame {
             Some(Ok(frame)) => {
@@ -248,6 +230,7 @@ mod tests {
     use std::future::poll_fn;
 
     use super::*;
+    use crate::limits::old_budget::Budget;
 
     const LONG: Duration = Duration::from_secs(60);
     const LENIENT: ReceiveLimits =

@@ -2,6 +2,7 @@
 
 pub(crate) mod budget;
 pub(crate) mod connections;
+pub(crate) mod delivery;
 pub(crate) mod lists;
 pub(crate) mod memory;
 pub(crate) mod metered_body;

@@ -26,8 +26,6 @@ use std::task::Waker;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::connections::CONNECTIONS;
-
 /// The size of the budget for anonymous callers, who send only logins and rejected watch requests.
 pub(crate) const ANONYMOUS_BYTES_MAX: usize = 4 << 20;
 
@@ -99,8 +97,6 @@ impl Budget {
     /// fit.
     fn try_reserve(&self, bytes: usize) -> bool {
         let Some(before_max) = self.bytes_max.checked_sub(bytes) else {
-            // Evicting requests cannot help, but a stalled client may hold the exemption.
-            CONNECTIONS.end_stalled();
             return false;
         };
         let reserve = |before: usize| (before <= before_max).then(|| before + bytes);
@@ -125,9 +121,6 @@ impl Budget {
     /// released immediately, because the request fails at its next poll.
     fn evict(&self) -> bool {
         let Some((charge, waker)) = self.incomplete().pop_unprotected(self.bytes_max / 4) else {
-            // No request can be evicted, so unread responses may be holding the budget. Disconnect
-            // the clients that have stopped reading.
-            CONNECTIONS.end_stalled();
             return false;
         };
         charge.is_evicted.store(true, Ordering::Relaxed);
@@ -227,151 +220,9 @@ impl Drop for Waiting {
     }
 }
 
-/// The budget reservation for the current frame of a response stream. The stream is polled for
-/// another frame only after the client has read the current one. Each frame therefore stays charged
-/// until the next one replaces it.
-#[derive(Debug)]
-pub(crate) struct FrameCharge {
-    budget: Arc<Budget>,
-    bytes: usize,
-    exemption: Option<OwnedSemaphorePermit>,
-    has_started: bool,
-}
-
-impl FrameCharge {
-    pub(crate) fn new(budget: Arc<Budget>) -> Self {
-        Self { budget, bytes: 0, exemption: None, has_started: false }
-    }
-
-    /// Releases the previous frame and reserves `bytes` for the next. Returns false if the first
-    /// data frame does not fit. Later frames may exceed the budget.
-    pub(crate) fn try_replace(&mut self, bytes: usize) -> bool {
-        if self.bytes > 0 {
-            self.budget.release(std::mem::take(&mut self.bytes));
-        }
-        self.exemption = None;
-        if bytes == 0 {
-            return true;
-        }
-        if let Some(permit) = self.budget.try_exempt(bytes) {
-            (self.exemption, self.has_started) = (Some(permit), true);
-            return true;
-        }
-        if self.has_started {
-            self.budget.reserve(bytes);
-        } else if !self.budget.try_reserve(bytes) {
-            return false;
-        }
-        (self.bytes, self.has_started) = (bytes, true);
-        true
-    }
-}
-
-impl Drop for FrameCharge {
-    fn drop(&mut self) {
-        self.budget.release(self.bytes);
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::collections::VecDeque;
-    use std::pin::Pin;
-    use std::task::{Context, Poll};
-
-    use bytes::Bytes;
-    use http::{HeaderMap, Response};
-    use hyper::body::{Body, Frame};
-    use tonic::Status;
-
     use super::*;
-    use crate::common::methods::Method;
-    use crate::limits::metered_body::Metered;
-    use crate::metrics::calls::Calls;
-
-    /// A body that yields the given frames.
-    struct Parts(VecDeque<&'static [u8]>);
-
-    fn response(budget: &Arc<Budget>, parts: &[&'static [u8]]) -> Metered<Parts> {
-        let response = Response::new(Parts(parts.iter().copied().collect()));
-        let call = Calls::new().begin(&Method::all()[0], &HeaderMap::new());
-        Metered::grpc_response(response, budget.clone(), call, Arc::default()).into_body()
-    }
-
-    impl Body for Parts {
-        type Data = Bytes;
-        type Error = Status;
-
-        fn poll_frame(
-            mut self: Pin<&mut Self>,
-            _: &mut Context<'_>,
-        ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-            let next = self.0.pop_front();
-            Poll::Ready(next.map(|part| Ok(Frame::data(Bytes::from_static(part)))))
-        }
-    }
-
-    /// Returns the next data frame, or the gRPC code of the error or trailers.
-    fn next<B: Body<Data = Bytes> + Unpin>(body: &mut B) -> Option<Result<Bytes, i32>>
-    where
-        B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-    {
-        let mut context = Context::from_waker(Waker::noop());
-        let Poll::Ready(frame) = Pin::new(body).poll_frame(&mut context) else {
-            panic!("the body is always ready")
-        };
-        let frame = match frame? {
-            Ok(frame) => frame,
-            Err(error) => return Some(Err(Status::from_error(error.into()).code().into())),
-        };
-        Some(frame.into_data().map_err(|frame| {
-            let trailers = frame.into_trailers().expect("a frame holds data or trailers");
-            Status::from_header_map(&trailers).expect("there is a status").code().into()
-        }))
-    }
-
-    #[test]
-    fn unread_responses_exhaust_the_budget() {
-        let budget = Budget::new(10);
-        let answer = || response(&budget, &[b"12345678"]);
-        let (mut unread, mut rejected) = (answer(), answer());
-        assert!(next(&mut unread).is_some_and(|part| part.is_ok()));
-        // The request has already run, so the code must report an unknown outcome.
-        assert_eq!(next(&mut rejected), Some(Err(tonic::Code::Unavailable as i32)));
-        assert!(rejected.is_end_stream() && next(&mut rejected).is_none());
-        assert_eq!(next(&mut unread), None, "it was read to the end");
-        assert!(next(&mut answer()).is_some_and(|part| part.is_ok()));
-        assert_eq!(
-            budget.bytes.load(Ordering::Relaxed),
-            0,
-            "a dropped response releases its bytes"
-        );
-    }
-
-    #[test]
-    fn one_large_response_and_small_requests_do_not_exclude_each_other() {
-        let budget = Budget::new(2);
-        let small = Charge::new(&budget);
-        assert!(small.try_add(1));
-        let mut waiting = Waiting::new(small.clone());
-        waiting.wait(Waker::noop());
-        let mut large = response(&budget, &[b"1234"]);
-        assert!(next(&mut large).is_some_and(|part| part.is_ok()));
-        assert!(!Charge::new(&budget).try_add(4), "only one body is exempt");
-        assert!(budget.has_capacity() && small.try_add(1));
-        assert_eq!(next(&mut large), None);
-        assert!(Charge::new(&budget).try_add(4));
-    }
-
-    #[test]
-    fn a_stream_is_charged_for_one_frame() {
-        let budget = Budget::new(4);
-        let mut stream = response(&budget, &[b"1234", b"5678"]);
-        assert!(next(&mut stream).is_some_and(|part| part.is_ok()));
-        assert!(!budget.has_capacity());
-        assert!(next(&mut stream).is_some_and(|part| part.is_ok()));
-        assert_eq!(budget.bytes.load(Ordering::Relaxed), 4, "only the current frame is charged");
-    }
 
     /// A hundred clients send ten frames each in turns, and retry at once after an eviction.
     #[test]

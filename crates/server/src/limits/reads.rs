@@ -1,37 +1,33 @@
 //! The limits on concurrent reads that need much time or memory.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
 
+use super::budget::{Budget, Owner};
 use crate::common::Error;
 
-/// The maximum number of concurrent long reads. Each one needs a CPU, and memory for its response.
-const LONG_READS_MAX: usize = 4;
+/// The maximum number of concurrent long reads of the store.
+pub(crate) const LONG_READS_MAX: usize = 5;
 
-/// The limiter for a member's long reads.
+/// The threads for a member's long reads, which the clients share fairly.
 #[derive(Debug)]
-pub(crate) struct LongReads {
-    permits: Arc<Semaphore>,
-}
+pub(crate) struct LongReads(Budget);
 
 impl LongReads {
-    pub(crate) fn new(count: usize) -> Self {
-        Self { permits: Arc::new(Semaphore::new(count.clamp(1, LONG_READS_MAX))) }
+    pub(crate) fn new(threads: usize) -> Self {
+        // The budget's exemption is the last thread.
+        Self(Budget::new(threads - 1))
     }
 
-    /// Runs a read on a blocking thread, after waiting at most `request_timeout` for a permit.
+    /// Runs a read on a blocking thread, in the owner's turn.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
-        request_timeout: Duration,
+        owner: Owner,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
-        let permit = timeout(request_timeout, self.permits.clone().acquire_owned()).await;
-        let permit =
-            permit.or(Err(Error::TooManyRequests))?.expect("the semaphore is never closed");
+        let permit = self.0.reserve(owner, 1).await;
         let reading = spawn_blocking(move || {
             let answer = read();
             drop(permit);
@@ -63,26 +59,28 @@ impl Scans {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
     use std::thread;
+
+    use futures_util::FutureExt;
 
     use super::*;
 
     #[tokio::test]
     async fn a_long_read_leaves_its_thread_to_other_clients() {
-        let reads = LongReads::new(0);
-        let thread = reads.run(Duration::MAX, || thread::current().id()).await;
+        let thread = LongReads::new(1).run(Owner::Member, || thread::current().id()).await;
         assert_ne!(thread, Ok(thread::current().id()));
     }
 
     #[tokio::test]
-    async fn a_long_read_waits_for_the_others() {
-        let reads = LongReads::new(usize::MAX);
-        let others =
-            reads.permits.clone().acquire_many_owned(u32::try_from(LONG_READS_MAX).unwrap());
-        let others = others.await.unwrap();
-        let rejected = Error::TooManyRequests;
-        assert_eq!(reads.run(Duration::ZERO, || 1).await, Err(rejected));
-        let (answer, ()) = tokio::join!(reads.run(Duration::MAX, || 1), async { drop(others) });
-        assert_eq!(answer, Ok(1));
+    async fn a_long_read_waits_only_for_those_of_its_owner() {
+        let (reads, busy) = (LongReads::new(LONG_READS_MAX), Owner::User(1));
+        let running =
+            Vec::from_iter(std::iter::from_fn(|| reads.0.reserve(busy, 1).now_or_never()));
+        let mut waiting = pin!(reads.run(busy, || 1));
+        assert!(waiting.as_mut().now_or_never().is_none());
+        assert_eq!(reads.run(Owner::User(2), || 2).await, Ok(2));
+        drop(running);
+        assert_eq!(waiting.await, Ok(1));
     }
 }

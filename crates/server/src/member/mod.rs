@@ -25,6 +25,7 @@ use tokio::time::timeout;
 use crate::common::Error;
 use crate::common::security::Security;
 use crate::limits::budget::Budgets;
+use crate::limits::delivery::Deliveries;
 use crate::limits::old_budget::Budget;
 use crate::limits::reads::{LongReads, Scans};
 use crate::member::auth::audit::AuditLog;
@@ -75,6 +76,8 @@ pub(crate) struct LocalMember {
     pub(crate) long_reads: LongReads,
     pub(crate) scans: Scans,
     pub(crate) budgets: Budgets,
+    /// The calls that use `budgets.responses`.
+    pub(crate) deliveries: Arc<Deliveries>,
     pub(crate) budget: Arc<Budget>,
     /// The memory budget of callers that have not logged in.
     pub(crate) anonymous_budget: Arc<Budget>,

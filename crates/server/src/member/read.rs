@@ -5,6 +5,7 @@
 //! reads run on a blocking thread. They use an immutable view of the store, so they do not delay
 //! writes.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_auth::Access;
@@ -13,6 +14,8 @@ use quorate_store::Reader;
 
 use super::LocalMember;
 use crate::common::Error;
+use crate::limits::budget::Owner;
+use crate::limits::delivery::{Delivery, Retained};
 use crate::metrics::ServerMetrics;
 use crate::metrics::slow::{self, Part, Span};
 
@@ -97,6 +100,22 @@ impl LocalMember {
         &self,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
-        self.long_reads.run(self.request_timeout, read).await
+        self.long_reads.run(Owner::current(), read).await
+    }
+
+    /// Returns the handle for the memory of the running handler's response.
+    pub(crate) fn delivery(&self) -> Delivery {
+        Delivery::current(&self.deliveries, Owner::current())
+    }
+
+    /// Ends the responses whose memory others need, and never returns. Compacted values may use
+    /// `share`, and the unused part of the quota.
+    pub(crate) async fn supervise_responses(self: Arc<Self>, share: usize) {
+        let measure = || async {
+            let usage = self.quota.usage();
+            let unused = usize::try_from(usage.limit.saturating_sub(usage.used()));
+            Retained { bytes: 0, bytes_max: share.saturating_add(unused.unwrap_or(usize::MAX)) }
+        };
+        self.deliveries.supervise(measure).await;
     }
 }

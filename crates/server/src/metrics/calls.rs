@@ -235,7 +235,6 @@ mod tests {
 
     use super::*;
     use crate::limits::metered_body::Metered;
-    use crate::limits::old_budget::Budget;
     use crate::metrics::ServerMetrics;
 
     const FIRST: usize = 0;
@@ -264,8 +263,7 @@ mod tests {
     }
 
     fn metered<B>(calls: &Calls, response: Response<B>) -> Metered<B> {
-        let (budget, traffic) = (Budget::new(usize::MAX), TRAFFIC.with(Arc::clone));
-        Metered::grpc_response(response, budget, begin(calls), traffic).into_body()
+        Metered::grpc_response(response, begin(calls), TRAFFIC.with(Arc::clone)).into_body()
     }
 
     fn answer(calls: &Calls, frames: Vec<Result<Frame<Bytes>, Status>>) -> Metered<Frames> {

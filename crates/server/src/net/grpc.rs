@@ -32,15 +32,14 @@ pub(super) fn serve(
     let metrics = member.calls.begin(method, request.headers());
     let client = Some(call.connection.address);
     let trace = method.is_prompt().then(|| member.slow_log.begin(&request, client));
-    let (budget, traffic) = (budget(member, method).clone(), member.metrics.clone());
+    let traffic = member.metrics.clone();
     let (member, concurrent) = (member.clone(), call.concurrent());
     let response = async move {
         let response = run(&member, method, request, concurrent, &authentication).await;
         Ok(authentication.finish(response.unwrap_or_else(Status::into_http)))
     };
-    traced(trace, response).map_ok(move |response| {
-        Metered::grpc_response(response, budget, metrics, traffic).map(Body::new)
-    })
+    traced(trace, call.outgoing.scope(response))
+        .map_ok(move |response| Metered::grpc_response(response, metrics, traffic).map(Body::new))
 }
 
 /// Admits a call, meters its request, checks its caller, and calls its adapter.

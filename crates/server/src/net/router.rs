@@ -26,7 +26,8 @@ use crate::common::methods::{Method, Rule, UNKNOWN};
 use crate::common::routes::{self, is_probe};
 use crate::gateway::{self, Gateway, Route, is_gateway_path};
 use crate::grpc::{no_method, no_service};
-use crate::limits::connections::{Call, CallBody, Connection, READ_TIME_MAX};
+use crate::limits::connections::{Call, Connection, READ_TIME_MAX};
+use crate::limits::delivery::CallBody;
 use crate::limits::sizes;
 use crate::member::LocalMember;
 use crate::member::auth::Source;
@@ -152,7 +153,7 @@ impl Router {
             return reject(ApiError::too_many_requests(), call);
         }
         let trace = (!is_probe).then(|| self.member.slow_log.begin(&request, source.address));
-        let response = source.scope(self.http.clone().call(request));
+        let response = call.outgoing.scope(source.scope(self.http.clone().call(request)));
         Box::pin(traced(trace, response).map_ok(move |response| {
             let is_anonymous = call.connection.is_anonymous();
             match is_probe || is_anonymous && response.size_hint().exact().is_some() {
@@ -175,7 +176,7 @@ impl Router {
         }
         let is_http1 = request.version() < Version::HTTP_2;
         let respond = |request| self.call_as_json(gateway, request, &call, source);
-        let response = self.cors.guard(request, respond).await;
+        let response = call.outgoing.scope(self.cors.guard(request, respond)).await;
         Ok(match is_http1 && response.size_hint().exact().is_none() {
             true => response.map(|body| Body::new(CallBody::new(body, call).with_whole_frames())),
             false => with_call(response, call),

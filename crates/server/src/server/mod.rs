@@ -31,9 +31,10 @@ use self::first_start::{FirstStart, FirstStartError};
 use self::node::node_config;
 use crate::common::initial_cluster::{Cluster, ClusterError, InitialMember};
 use crate::common::security::Security;
+use crate::limits::delivery::Deliveries;
 use crate::limits::memory::Memory;
 use crate::limits::old_budget::{ANONYMOUS_BYTES_MAX, Budget};
-use crate::limits::reads::{LongReads, Scans};
+use crate::limits::reads::{LONG_READS_MAX, LongReads, Scans};
 use crate::limits::sizes;
 use crate::member::LocalMember;
 use crate::member::auth::audit::AuditLog;
@@ -234,6 +235,7 @@ impl Server {
         let mut tasks = JoinSet::new();
         tasks.spawn(watches::dispatch(reader.clone(), applied));
         let lease_timers = LeaseTimers::start(node.clone(), lessor, &mut tasks);
+        let budgets = memory.budgets();
         let member = Arc::new(LocalMember {
             node,
             quota,
@@ -256,9 +258,10 @@ impl Server {
             election_timeout: config.timing.election_timeout,
             request_bytes_max: config.request_bytes_max,
             limits: Limits { txn_ops_max: config.txn_ops_max },
-            long_reads: LongReads::new(memory.long_reads()),
+            long_reads: LongReads::new(LONG_READS_MAX),
             scans: Scans::default(),
-            budgets: memory.budgets(),
+            deliveries: Deliveries::new(budgets.responses.clone()),
+            budgets,
             budget: Budget::new(sizes::budget(
                 config.request_bytes_max,
                 config.range_bytes_max,
@@ -276,6 +279,7 @@ impl Server {
             expects_users,
             slow_log: SlowLog::new(config.slow_request_threshold),
         });
+        tasks.spawn(member.clone().supervise_responses(memory.retained_values()));
         Self::serve(member, tasks, config, first_start).await
     }
 

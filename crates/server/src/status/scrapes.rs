@@ -11,7 +11,7 @@ use bytes::Bytes;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 
-use crate::limits::connections::Guarded;
+use crate::limits::delivery::Guarded;
 
 /// The number of pages in memory at which a recent page is reused.
 const PAGES_MAX: usize = 4;

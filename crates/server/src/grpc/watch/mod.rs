@@ -1,8 +1,7 @@
 //! The adapter of etcd's Watch service (`docs/using/watches.md`).
 //!
-//! The adapter does its own gRPC framing. tonic would keep two buffers for each idle stream, and
-//! would copy a whole revision for each watcher. The stream runs only while hyper polls its body,
-//! so HTTP/2 flow control pauses the watchers of a slow client.
+//! The stream runs only while its body is polled, so HTTP/2 flow control pauses the watchers of a
+//! slow client.
 
 mod requests;
 mod responses;
@@ -13,8 +12,7 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderValue, Request, Response};
+use http::{HeaderMap, Request, Response};
 use hyper::body::Frame;
 use quorate_auth::Access;
 use tokio::task::coop::poll_proceed;
@@ -23,12 +21,10 @@ use tonic::body::Body;
 
 use self::requests::Requests;
 use self::responses::Responses;
+use super::encode::{State, respond};
 use crate::api::watch::Watchers;
 use crate::common::Error;
 use crate::member::LocalMember;
-
-/// The size at which a chunk is passed to hyper although more responses are available.
-const CHUNK_BYTES: usize = 16 * 1024;
 
 /// The maximum number of requests that a stream handles between two notifications.
 const REQUESTS_IN_A_ROW: usize = 64;
@@ -43,20 +39,20 @@ pub(super) async fn open(
     message_bytes_max: usize,
 ) -> Result<Response<Body>, Error> {
     let (head, body) = request.into_parts();
-    let watchers = Watchers::open(member.clone(), Responses::new(message_bytes_max)).await?;
+    let responses = Responses::new(member.delivery(), message_bytes_max);
+    let watchers = Watchers::open(member.clone(), responses).await?;
     let is_user = member.is_allowed(Access::AnyUser);
     let request_bytes_max = if is_user { message_bytes_max } else { ANONYMOUS_BYTES_MAX };
     let budget = if is_user { &member.budget } else { &member.anonymous_budget };
     let traffic = member.metrics.clone();
-    let mut response = Response::new(Body::new(Stream {
+    let stream = Stream {
         watchers,
         requests: Some(Requests::new(body, budget.clone(), traffic, request_bytes_max)),
         interruption: member.interruption(&head.headers),
         state: State::Open,
         member,
-    }));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    Ok(response)
+    };
+    Ok(respond(stream, HeaderMap::new()))
 }
 
 /// The response body of a watch stream.
@@ -67,13 +63,6 @@ struct Stream {
     requests: Option<Requests>,
     interruption: BoxFuture<'static, Error>,
     state: State,
-}
-
-enum State {
-    Open,
-    /// The stream ends with this error after its queued responses.
-    Failed(Status),
-    Closed,
 }
 
 impl Stream {
@@ -114,32 +103,20 @@ impl hyper::body::Body for Stream {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let turn = ready!(poll_proceed(context));
-        let mut chunk = Vec::new();
         // Requests wait until the earlier responses are sent, which bounds the queue.
-        if self.watchers.outbox.drain_into(&mut chunk)
+        if self.watchers.outbox.fill(context)
             && matches!(self.state, State::Open)
             && let Err(status) = self.poll_inputs(context)
         {
-            self.state = State::Failed(status);
+            self.state = State::Ending(Some(status));
         }
-        while self.watchers.outbox.drain_into(&mut chunk)
-            && chunk.len() < CHUNK_BYTES
+        while self.watchers.outbox.fill(context)
             && matches!(self.state, State::Open)
             && self.watchers.poll_next(context).is_ready()
         {}
-        if !chunk.is_empty() {
-            turn.made_progress();
-            return Poll::Ready(Some(Ok(Frame::data(chunk.into()))));
-        }
-        match &self.state {
-            State::Open => Poll::Pending,
-            State::Failed(status) => {
-                let mut trailers = HeaderMap::new();
-                status.add_header(&mut trailers)?;
-                self.state = State::Closed;
-                Poll::Ready(Some(Ok(Frame::trailers(trailers))))
-            }
-            State::Closed => Poll::Ready(None),
-        }
+        let Self { watchers, state, .. } = &mut *self;
+        let frame = ready!(watchers.outbox.encoder.next_frame(state));
+        turn.made_progress();
+        Poll::Ready(frame)
     }
 }

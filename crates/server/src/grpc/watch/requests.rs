@@ -17,7 +17,7 @@ use crate::limits::old_budget::{Budget, Charge, Waiting};
 use crate::metrics::ServerMetrics;
 
 /// The size of a gRPC message's prefix: a compression flag and a big-endian length.
-pub(super) const PREFIX_BYTES: usize = 5;
+const PREFIX_BYTES: usize = 5;
 
 pub(super) struct Requests {
     body: Body,

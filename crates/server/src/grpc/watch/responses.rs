@@ -1,68 +1,94 @@
 //! The encoder of a watch stream's responses. It copies events only as fast as the client reads.
 
 use std::collections::VecDeque;
+use std::task::Context;
 use std::vec;
 
-use bytes::BufMut;
 use prost::Message;
 use quorate_proto::etcdserverpb::WatchResponse;
 use quorate_store::Event;
 
-use super::CHUNK_BYTES;
-use super::requests::PREFIX_BYTES;
 use crate::api::watch::Outbox;
+use crate::grpc::encode::parts::{self, Parts};
+use crate::grpc::encode::{Content, Encoder};
+use crate::limits::delivery::Delivery;
+
+type Events = vec::IntoIter<Event>;
 
 /// The unsent responses.
 pub(super) struct Responses {
+    pub(super) encoder: Encoder,
     fragment_bytes_max: usize,
-    /// The responses that have not begun, with their events and their encoded length.
-    queue: VecDeque<(WatchResponse, Vec<Event>, usize)>,
-    /// The remaining events of the current response.
-    events: vec::IntoIter<Event>,
+    /// The responses that have not begun.
+    queue: VecDeque<Queued>,
+}
+
+struct Queued {
+    response: WatchResponse,
+    events: Events,
+    /// The number of `events` that belong to the message.
+    count: usize,
+    /// The encoded length of the message.
+    length: usize,
+    allows_fragments: bool,
 }
 
 impl Responses {
-    pub(super) fn new(fragment_bytes_max: usize) -> Self {
-        Self { fragment_bytes_max, queue: VecDeque::with_capacity(1), events: Default::default() }
+    pub(super) fn new(delivery: Delivery, fragment_bytes_max: usize) -> Self {
+        let queue = VecDeque::with_capacity(1);
+        Self { encoder: Encoder::new(delivery), fragment_bytes_max, queue }
     }
 
-    fn push_fragments(&mut self, last: WatchResponse, events: Vec<Event>) -> bool {
-        let fragment = WatchResponse { fragment: true, ..last.clone() };
-        let (mut part, mut length) = (Vec::new(), fragment.encoded_len());
-        for event in events {
-            if !part.is_empty() && self.fragment_bytes_max <= length + event.encoded_len() {
-                if !self.push_events(fragment.clone(), std::mem::take(&mut part), false) {
-                    return false;
-                }
-                length = fragment.encoded_len();
+    /// Encodes responses until the piece is full. Returns true if all are encoded, and it is not.
+    pub(super) fn fill(&mut self, context: &mut Context<'_>) -> bool {
+        while self.encoder.fill(context) {
+            let Some(mut next) = self.queue.pop_front() else {
+                self.queue.shrink_to(1);
+                return true;
+            };
+            let rest = next.split_fragment(self.fragment_bytes_max);
+            self.encoder.push(next.length, next, rest.is_none());
+            if let Some(rest) = rest {
+                self.queue.push_front(rest);
             }
-            length += event.encoded_len();
-            part.push(event);
         }
-        self.push_events(last, part, false)
+        false
+    }
+}
+
+impl Queued {
+    /// Shortens a response that needs fragments to the first one, and returns the rest.
+    fn split_fragment(&mut self, bytes_max: usize) -> Option<Self> {
+        if !self.allows_fragments || self.length < bytes_max {
+            return None;
+        }
+        let fragment = WatchResponse { fragment: true, ..self.response.clone() };
+        let (mut events, mut count, mut bytes) = (self.events.clone(), 0, 0);
+        for length in self.events.clone().map(|event| event.encoded_len()) {
+            if 0 < count && bytes_max <= fragment.encoded_len() + bytes + length {
+                let (response, length) = (self.response.clone(), self.length - bytes);
+                let rest = Self { response, events, count: self.count - count, length, ..*self };
+                (self.count, self.length) = (count, fragment.encoded_len() + bytes);
+                self.response = fragment;
+                return Some(rest);
+            }
+            events.next();
+            (count, bytes) = (count + 1, bytes + length);
+        }
+        None
+    }
+}
+
+impl Content for Queued {
+    fn encode(self, out: &mut Vec<u8>) {
+        self.response.encode(out).expect("the buffer grows as needed");
+        self.events.take(self.count).for_each(|event| event.encode(out));
     }
 
-    /// Encodes responses until `chunk` is full. Returns whether all responses are encoded.
-    pub(super) fn drain_into(&mut self, chunk: &mut Vec<u8>) -> bool {
-        while chunk.len() < CHUNK_BYTES {
-            if let Some(event) = self.events.next() {
-                event.encode(chunk);
-            } else if let Some((response, events, length)) = self.queue.pop_front() {
-                chunk.reserve(PREFIX_BYTES + length.min(CHUNK_BYTES));
-                chunk.put_u8(0);
-                chunk.put_u32(length.try_into().expect("the length was checked"));
-                response.encode(chunk).expect("the buffer grows as needed");
-                self.events = events.into_iter();
-            } else {
-                break;
-            }
-        }
-        let is_empty = self.events.len() == 0 && self.queue.is_empty();
-        if is_empty {
-            self.events = Default::default();
-            self.queue.shrink_to(1);
-        }
-        is_empty
+    fn split(self, _: usize) -> (Parts, usize) {
+        let bytes = size_of_val(self.events.as_slice());
+        let events = parts::events(self.events.take(self.count));
+        (Box::new(parts::whole(&self.response).chain(events)), bytes)
     }
 }
 
@@ -74,11 +100,15 @@ impl Outbox for Responses {
         allows_fragments: bool,
     ) -> bool {
         let length = response.encoded_len() + events.iter().map(Event::encoded_len).sum::<usize>();
-        if allows_fragments && self.fragment_bytes_max <= length {
-            return self.push_fragments(response, events);
-        }
-        let fits = i32::try_from(length).is_ok();
-        self.queue.extend(fits.then_some((response, events, length)));
+        let fits = allows_fragments || i32::try_from(length).is_ok();
+        let (count, events) = (events.len(), events.into_iter());
+        self.queue.extend(fits.then_some(Queued {
+            response,
+            events,
+            count,
+            length,
+            allows_fragments,
+        }));
         fits
     }
 }

@@ -16,6 +16,7 @@ use self::jwt::Jwt;
 use super::config::{AuthConfig, Provider};
 use crate::common::Error;
 use crate::common::methods::{Row, Rule};
+use crate::limits::budget::Owner;
 use crate::limits::reads::LongReads;
 use crate::member::LocalMember;
 
@@ -78,7 +79,7 @@ impl Tokens {
                     return Err(Denial::OldRevision.into());
                 }
                 let sign = move || jwt.issue(&user, view.revision(), now);
-                self.signatures.run(member.request_timeout, sign).await?.ok_or(Error::CannotSign)
+                self.run(member, sign).await?.ok_or(Error::CannotSign)
             }
             Provider::None => Err(Denial::AuthFailed.into()),
         }
@@ -142,11 +143,21 @@ impl Tokens {
         if claims.is_none() {
             let (jwt, token) = (jwt.clone(), token.to_owned());
             let verify = move || jwt.verify(&token, SystemTime::now());
-            claims = self.signatures.run(member.request_timeout, verify).await?;
+            claims = self.run(member, verify).await?;
         }
         let claims = claims.filter(|claims| claims.is_current(SystemTime::now()));
         let claims = claims.ok_or(INVALID)?;
         Ok(Identity { user: claims.username.into(), revision: claims.revision })
+    }
+
+    /// Signs or verifies a token on the thread for signatures.
+    async fn run<T: Send + 'static>(
+        &self,
+        member: &LocalMember,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let work = self.signatures.run(Owner::Anonymous, work);
+        member.in_time(work).await.or(Err(Error::TooManyRequests))?
     }
 }
 

@@ -1,0 +1,250 @@
+//! The memory of a response, from before it is built until its last byte is written.
+//!
+//! A call holds at most one charge for its response. The charge covers the response's lists, and
+//! the few pieces that are encoded but not yet written. Keys and values are not charged, because
+//! the store holds them anyway. A response that does not fit waits, and is never dropped.
+//!
+//! [`CallBody`] keeps the charge until the last piece is freed. [`Deliveries`] ends the responses
+//! whose memory others need.
+
+mod body;
+mod supervisor;
+#[cfg(test)]
+mod tests;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Waker;
+use std::time::Instant;
+
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+
+pub(crate) use self::body::{CallBody, Guarded};
+use self::supervisor::Registration;
+pub(crate) use self::supervisor::{Deliveries, Retained};
+use super::budget::{Charge, Owner};
+use super::connections::Connection;
+
+/// The size of the largest response that needs no charge. The call's own charge covers it.
+pub(crate) const PREPAID_BYTES: usize = 4 * 1024;
+
+/// The size of a piece of a large response, which is that of an HTTP/2 frame.
+pub(crate) const PIECE_BYTES: usize = 16 * 1024;
+
+/// The memory for the pieces of one response that are being encoded or written.
+pub(crate) const FLIGHT_BYTES: usize = 4 * PIECE_BYTES;
+
+/// The memory of a pair in a response, without its key and value.
+pub(crate) const PAIR_BYTES: usize = 192;
+
+tokio::task_local! {
+    static CURRENT: Arc<Outgoing>;
+}
+
+/// The handle through which a call reserves the memory of its response.
+#[derive(Clone, Debug)]
+pub(crate) struct Delivery {
+    outgoing: Arc<Outgoing>,
+    deliveries: Arc<Deliveries>,
+    owner: Owner,
+}
+
+impl Delivery {
+    /// Returns the handle of the current call. Outside a call, the charge ends with the handle.
+    pub(crate) fn current(deliveries: &Arc<Deliveries>, owner: Owner) -> Self {
+        let outgoing = CURRENT.try_with(Arc::clone).unwrap_or_default();
+        Self { outgoing, deliveries: deliveries.clone(), owner }
+    }
+
+    /// Releases the call's charge, and reserves `bytes` instead. The future completes once the
+    /// call holds them. The call takes its place in the queue before the first poll.
+    pub(crate) fn reserve(&self, bytes: usize) -> impl Future<Output = ()> + Send + use<> {
+        self.release();
+        // A stalled body is not polled. Its own task could thus not receive a granted charge.
+        let waiting = (!self.try_reserve(bytes)).then(|| {
+            let mut task = JoinSet::new();
+            task.spawn(Waiting::new(self.clone()).reserve(bytes));
+            task
+        });
+        async move {
+            if let Some(mut task) = waiting {
+                task.join_next().await;
+            }
+        }
+    }
+
+    /// Returns true if the call holds at least `bytes`, or could reserve them without waiting.
+    pub(crate) fn try_reserve(&self, bytes: usize) -> bool {
+        if bytes <= PREPAID_BYTES {
+            return true;
+        }
+        let state = &mut *self.outgoing.state();
+        let Some(charge) = &mut state.charge else {
+            let charge = self.deliveries.budget.try_reserve(self.owner, bytes);
+            return charge.map(|charge| self.install(state, charge)).is_some();
+        };
+        if state.is_released {
+            // A busy stream would otherwise keep its charge for ever.
+            if charge.is_contended() {
+                return false;
+            }
+            charge.shrink_to(bytes.max(FLIGHT_BYTES));
+        }
+        let fits = bytes <= charge.amount() || charge.try_grow(bytes - charge.amount());
+        state.is_released &= !fits;
+        fits
+    }
+
+    /// Builds a response whose size is unknown in advance. If it does not fit now, it is dropped,
+    /// and built again in the call's turn.
+    pub(crate) async fn build<T, E, F: Future<Output = Result<T, E>>>(
+        &self,
+        build: impl Fn() -> F,
+        bytes_of: impl Fn(&T) -> usize,
+    ) -> Result<T, E> {
+        loop {
+            let bytes = {
+                let built = build().await?;
+                let bytes = bytes_of(&built);
+                if self.try_reserve(bytes) {
+                    return Ok(built);
+                }
+                bytes
+            };
+            // The margin allows the data to grow while the call waits.
+            self.reserve(bytes.saturating_add(bytes / 8)).await;
+        }
+    }
+
+    /// Makes `charge` the call's charge.
+    pub(crate) fn hold(&self, charge: Charge) {
+        if 0 < charge.amount() {
+            self.install(&mut self.outgoing.state(), charge);
+        }
+    }
+
+    /// Returns the amount that the call holds and has not released.
+    pub(crate) fn held(&self) -> usize {
+        let state = self.outgoing.state();
+        state.charge.as_ref().filter(|_| !state.is_released).map_or(0, Charge::amount)
+    }
+
+    /// Gives back all but `bytes`, if the response turned out smaller than its estimate.
+    pub(crate) fn shrink_to(&self, bytes: usize) {
+        if bytes <= PREPAID_BYTES {
+            self.release();
+        } else if let Some(charge) = &mut self.outgoing.state().charge {
+            charge.shrink_to(bytes);
+        }
+    }
+
+    /// Ends the charge once all pieces up to now are written. A stream calls this between messages.
+    pub(crate) fn release(&self) {
+        self.outgoing.update(|state| state.is_released = true);
+    }
+
+    fn install(&self, state: &mut State, charge: Charge) {
+        (state.charge, state.is_released) = (Some(charge), false);
+        state.progressed_at = Some(Instant::now());
+        self.register(state);
+    }
+
+    fn register(&self, state: &mut State) {
+        state.registration.get_or_insert_with(|| self.deliveries.register(&self.outgoing));
+    }
+}
+
+/// A call's place in the budget's queue. The call may already hold values of the store.
+struct Waiting(Delivery);
+
+impl Waiting {
+    fn new(delivery: Delivery) -> Self {
+        delivery.outgoing.update(|state| {
+            state.waiting += 1;
+            delivery.register(state);
+        });
+        Self(delivery)
+    }
+
+    async fn reserve(self, bytes: usize) {
+        let Delivery { outgoing, deliveries, owner } = &self.0;
+        while outgoing.state().charge.is_some() {
+            outgoing.uncharged.notified().await;
+        }
+        self.0.hold(deliveries.budget.reserve(*owner, bytes).await);
+    }
+}
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        self.0.outgoing.update(|state| state.waiting -= 1);
+    }
+}
+
+/// The state of one call's response, which its handler, its body and its pieces share.
+#[derive(Debug, Default)]
+pub(crate) struct Outgoing {
+    state: Mutex<State>,
+    /// The signal that a released charge has ended.
+    uncharged: Notify,
+    connection: Option<Arc<Connection>>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    charge: Option<Charge>,
+    /// True if the charge ends with the unwritten pieces.
+    is_released: bool,
+    /// The number of reservations that wait.
+    waiting: usize,
+    /// The entry in [`Deliveries`], while the call holds a charge or waits for one.
+    registration: Option<Registration>,
+    /// The size of the pieces that are not yet written.
+    unwritten: usize,
+    /// True while the body encodes a piece.
+    is_encoding: bool,
+    /// True once the handler has returned. From then on, the client determines the progress.
+    has_begun: bool,
+    /// The time when the charge or the response began, or when the last piece was written.
+    progressed_at: Option<Instant>,
+    /// The waker of a body that waits until a piece is written.
+    waker: Option<Waker>,
+}
+
+impl Outgoing {
+    pub(super) fn new(connection: Arc<Connection>) -> Arc<Self> {
+        Arc::new(Self { connection: Some(connection), ..Self::default() })
+    }
+
+    /// Runs the handler of this response.
+    pub(crate) fn scope<F: Future>(
+        self: &Arc<Self>,
+        handler: F,
+    ) -> impl Future<Output = F::Output> + use<F> {
+        CURRENT.scope(self.clone(), handler)
+    }
+
+    fn abort(&self) {
+        if let Some(connection) = &self.connection {
+            connection.end_as_stalled();
+        }
+    }
+
+    /// Changes the state, and ends a released charge that no piece needs.
+    fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let mut state = self.state();
+        let result = change(&mut state);
+        let is_unused = state.is_released && state.unwritten == 0 && !state.is_encoding;
+        if state.charge.take_if(|_| is_unused).is_some() && 0 < state.waiting {
+            self.uncharged.notify_one();
+        }
+        if state.charge.is_none() && state.waiting == 0 {
+            state.registration = None;
+        }
+        result
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

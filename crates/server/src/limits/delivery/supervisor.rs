@@ -1,0 +1,135 @@
+//! The rules that end a response whose memory others need. Otherwise, a client may pause for as
+//! long as it likes, as in etcd.
+//!
+//! - A response that holds a charge is ended if it is stalled while others wait for that memory.
+//! - A response keeps its values alive even after a compaction. If the compacted values exceed the
+//!   spare memory, the responses that may hold them are ended: first the paused, then the oldest.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::{Duration, Instant};
+
+use tokio::sync::Notify;
+use tokio::time::sleep;
+
+use super::Outgoing;
+use crate::limits::budget::{Budget, Charge};
+
+/// The time without a written piece after which a response is stalled.
+pub(super) const STALL_MAX: Duration = Duration::from_secs(10);
+
+/// The time without a written piece after which a response is the first to lose compacted values.
+pub(super) const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// The interval between two checks, while any response holds memory.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The budget for responses, and the calls that hold a part of it or wait for one.
+#[derive(Debug)]
+pub(crate) struct Deliveries {
+    pub(super) budget: Budget,
+    calls: Mutex<Calls>,
+    registered: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Calls {
+    next: u64,
+    by_age: BTreeMap<u64, Weak<Outgoing>>,
+}
+
+/// The compacted values that are still in memory.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Retained {
+    pub(crate) bytes: usize,
+    pub(crate) bytes_max: usize,
+}
+
+/// The results of the earlier checks.
+#[derive(Debug, Default)]
+pub(super) struct History {
+    retained: Retained,
+    /// The first call that began after the retained values last grew. It holds none of them.
+    unaffected_from: u64,
+}
+
+impl Deliveries {
+    pub(crate) fn new(budget: Budget) -> Arc<Self> {
+        Arc::new(Self { budget, calls: Mutex::default(), registered: Notify::new() })
+    }
+
+    /// Applies the rules, and never returns. `measure` also frees the values that nobody holds.
+    pub(crate) async fn supervise<F: Future<Output = Retained>>(&self, measure: impl Fn() -> F) {
+        let mut history = History::default();
+        loop {
+            if self.calls().by_age.is_empty() {
+                self.registered.notified().await;
+            }
+            sleep(CHECK_INTERVAL).await;
+            let retained = measure().await;
+            self.check(Instant::now(), retained, &mut history);
+        }
+    }
+
+    pub(super) fn check(&self, now: Instant, retained: Retained, history: &mut History) {
+        let before = std::mem::replace(&mut history.retained, retained);
+        let calls: Vec<_> = {
+            let calls = self.calls();
+            if before.bytes < retained.bytes {
+                history.unaffected_from = calls.next;
+            }
+            calls.by_age.iter().filter_map(|(age, call)| Some((*age, call.upgrade()?))).collect()
+        };
+        let is_exceeded = |retained: Retained| retained.bytes_max < retained.bytes;
+        let holds_excess = |age| is_exceeded(retained) && age < history.unaffected_from;
+        let suspects = calls.iter().filter(|(age, _)| holds_excess(*age)).count();
+        // If ending the paused responses was not enough, each check ends a quarter of the others.
+        let oldest = if is_exceeded(before) { suspects.div_ceil(4) } else { 0 };
+        let (mut stalled, mut retaining) = (0, 0);
+        for (position, (age, call)) in calls.iter().enumerate() {
+            let state = call.state();
+            let progressed_at = state.progressed_at.filter(|_| state.has_begun);
+            let pause = progressed_at.map_or(Duration::ZERO, |time| now - time);
+            if STALL_MAX <= pause && state.charge.as_ref().is_some_and(Charge::is_contended) {
+                stalled += 1;
+            } else if holds_excess(*age) && (PAUSE_MAX <= pause || position < oldest) {
+                retaining += 1;
+            } else {
+                continue;
+            }
+            drop(state);
+            call.abort();
+        }
+        if 0 < stalled + retaining {
+            tracing::warn!(stalled, retaining, "ending unread responses to free their memory");
+        }
+    }
+
+    pub(super) fn register(self: &Arc<Self>, call: &Arc<Outgoing>) -> Registration {
+        let mut calls = self.calls();
+        if calls.by_age.is_empty() {
+            self.registered.notify_one();
+        }
+        let age = calls.next;
+        calls.next += 1;
+        calls.by_age.insert(age, Arc::downgrade(call));
+        Registration { deliveries: self.clone(), age }
+    }
+
+    fn calls(&self) -> MutexGuard<'_, Calls> {
+        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A call's entry in [`Deliveries`], which is removed on drop.
+#[derive(Debug)]
+pub(super) struct Registration {
+    deliveries: Arc<Deliveries>,
+    age: u64,
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.deliveries.calls().by_age.remove(&self.age);
+    }
+}
