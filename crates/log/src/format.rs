@@ -14,7 +14,7 @@ pub(crate) const VERSION: u32 = 1;
 
 /// The format version of the whole data directory, which the identity file records. It increases
 /// whenever the format of any file changes. A directory of another version is rejected.
-const DIRECTORY_VERSION: u32 = 4;
+const DIRECTORY_VERSION: u32 = 5;
 
 /// The name of the identity file.
 pub const IDENTITY_FILE: &str = "identity";

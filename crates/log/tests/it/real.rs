@@ -136,7 +136,7 @@ fn an_earlier_or_later_format_is_rejected_and_left_unchanged() {
     let directory = tempfile::tempdir().unwrap();
     drop(open(directory.path(), IDENTITY).unwrap());
     let segment = "log-0000000000000001.seg";
-    let identities = [1, 2, 3, 5].map(|version| ("identity", 64, version));
+    let identities = [1, 2, 3, 4, 6].map(|version| ("identity", 64, version));
     for (name, length, version) in identities.into_iter().chain([(segment, 128, 2)]) {
         let path = directory.path().join(name);
         let intact = fs::read(&path).unwrap();

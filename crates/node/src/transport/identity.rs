@@ -40,7 +40,7 @@ const REMOVED: &str = "quorate-removed";
 const LEADER: &str = "quorate-leader";
 
 /// The version of the peer protocol.
-const PROTOCOL_VERSION: u64 = 8;
+const PROTOCOL_VERSION: u64 = 9;
 
 /// Adds the identities of the caller and the receiver to a request.
 pub(super) fn introduce<T>(request: &mut Request<T>, local: &LocalIdentity, to: NodeId) {

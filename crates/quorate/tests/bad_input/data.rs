@@ -81,7 +81,7 @@ fn of_another_version() {
     let cluster = killed();
     let file = cluster.members[0].data_dir.join("identity");
     let mut bytes = fs::read(&file).unwrap();
-    for version in [3, 5_u32] {
+    for version in [4, 6_u32] {
         bytes[12..16].copy_from_slice(&version.to_le_bytes());
         let crc = crc32c::crc32c(&bytes[12..]);
         bytes[8..12].copy_from_slice(&crc.to_le_bytes());
