@@ -20,7 +20,7 @@ pub(crate) use profile::Profile;
 pub(crate) use random::{MILLION, Random, mix};
 
 /// The version of the format. Increase it if an old file would produce a different run.
-pub(crate) const VERSION: u32 = 10;
+pub(crate) const VERSION: u32 = 11;
 
 /// The maximum number of initial members.
 pub(crate) const MEMBERS_MAX: usize = 7;
