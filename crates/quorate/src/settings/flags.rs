@@ -142,10 +142,6 @@ pub struct Settings {
     #[arg(long, value_name = "BYTES", env = "QUORATE_SNAPSHOT_TRAILING_BYTES")]
     pub snapshot_trailing_bytes: Option<u64>,
 
-    /// Maximum size of a read response; larger reads are rejected [default: 2147483648]
-    #[arg(long, value_name = "BYTES", env = "QUORATE_MAX_RANGE_BYTES")]
-    pub max_range_bytes: Option<usize>,
-
     /// Unit of --auto-compaction-retention [default: periodic]
     #[arg(long, value_enum, value_name = "MODE", env = "QUORATE_AUTO_COMPACTION_MODE")]
     pub auto_compaction_mode: Option<CompactionMode>,

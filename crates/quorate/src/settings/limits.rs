@@ -21,28 +21,17 @@ pub(super) const REQUEST_BYTES: RangeInclusive<usize> = 1..=COMMAND_BYTES_MAX - 
 /// The minimum of `--snapshot-log-bytes`.
 const SNAPSHOT_LOG_BYTES_MIN: u64 = 4096;
 
-/// The valid range of `--max-range-bytes`. A response must be able to hold a large key-value pair,
-/// and etcd's clients reject responses above 2 GiB.
-const RANGE_BYTES: RangeInclusive<usize> = 1024 * 1024..=1 << 31;
-
 /// The valid range of `--client-timeout`. A value outside it was probably written in the wrong
 /// unit.
 const CLIENT_TIMEOUT_MS: RangeInclusive<u64> = 10..=3_600_000;
 
 pub(super) fn request_bytes(given: Option<usize>) -> Result<usize> {
-    bytes("--max-request-bytes", given.unwrap_or(ServerConfig::REQUEST_BYTES_MAX), &REQUEST_BYTES)
-}
-
-pub(super) fn range_bytes(given: Option<usize>) -> Result<usize> {
-    bytes("--max-range-bytes", given.unwrap_or(ServerConfig::RANGE_BYTES_MAX), &RANGE_BYTES)
-}
-
-fn bytes(flag: &str, bytes: usize, within: &RangeInclusive<usize>) -> Result<usize> {
+    let bytes = given.unwrap_or(ServerConfig::REQUEST_BYTES_MAX);
     ensure!(
-        within.contains(&bytes),
-        "{flag} is {bytes}; it must be between {} and {}",
-        within.start(),
-        within.end(),
+        REQUEST_BYTES.contains(&bytes),
+        "--max-request-bytes is {bytes}; it must be between {} and {}",
+        REQUEST_BYTES.start(),
+        REQUEST_BYTES.end(),
     );
     Ok(bytes)
 }

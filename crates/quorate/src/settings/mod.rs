@@ -142,7 +142,6 @@ impl Settings {
             watch_progress_interval: watch_progress_interval(self.watch_progress_notify_interval)?,
             request_bytes_max: limits::request_bytes(self.max_request_bytes)?,
             txn_ops_max: self.max_txn_ops.unwrap_or(ServerConfig::TXN_OPS_MAX),
-            range_bytes_max: limits::range_bytes(self.max_range_bytes)?,
             quota_bytes: limits::quota(self.quota_backend_bytes),
             slow_request_threshold: limits::slow_threshold(self.warning_unary_request_duration),
             web_access: web_access(self.host_whitelist.as_deref(), self.cors.as_deref())?,

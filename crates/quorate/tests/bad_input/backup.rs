@@ -3,12 +3,10 @@
 use std::fs;
 use std::path::Path;
 
-use prost::Message;
 use quorate_cluster::Cluster;
 use quorate_cluster::process::{Outcome, quorate, run_command};
+use quorate_proto::etcdserverpb::PutRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
-use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, RangeResponse};
-use tonic::Code;
 use tonic::transport::Endpoint;
 
 fn run(arguments: &[&str]) -> Outcome {
@@ -83,27 +81,4 @@ async fn backups_are_verified_and_not_overwritten() {
     damaged[70_000] ^= 1;
     is_rejected_as(&damaged, "is damaged at offset ");
     is_rejected(&["snapshot", "status", "/nowhere"], &["/nowhere cannot be read"]);
-}
-
-/// A read above the response size limit is rejected, and the error suggests a fix.
-#[tokio::test]
-async fn an_answer_that_is_too_large_is_rejected() {
-    let mut cluster = Cluster::new(1);
-    cluster.members[0].flags.push("--max-range-bytes=4194304".into());
-    cluster.start_all();
-    let endpoint = Endpoint::from_shared(cluster.members[0].client_url()).unwrap();
-    let kv = KvClient::new(endpoint.connect().await.unwrap());
-    let mut kv = kv.max_decoding_message_size(1 << 30);
-    for number in 0..5 {
-        let (key, value) = (format!("{number:02}").into(), vec![7; 1 << 20].into());
-        kv.put(PutRequest { key, value, ..PutRequest::default() }).await.unwrap();
-    }
-    let all = RangeRequest { key: "0".into(), range_end: "9".into(), ..RangeRequest::default() };
-    let status = kv.range(all.clone()).await.unwrap_err();
-    assert_eq!(status.code(), Code::ResourceExhausted);
-    let text = status.message();
-    assert!(text.contains("more than 4194304 bytes") && text.contains("with a limit"), "{text}");
-    let read: RangeResponse =
-        kv.range(RangeRequest { limit: 3, ..all }).await.unwrap().into_inner();
-    assert!(read.more && read.encoded_len() > 3 << 20);
 }

@@ -233,10 +233,6 @@ fn numbers_out_of_range() {
     Settings::valid()
         .with("--max-request-bytes", "1000000000")
         .is_rejected(&["--max-request-bytes"]);
-    for bytes in ["0", "1000", "2147483649"] {
-        let bounds = "it must be between 1048576 and 2147483648";
-        Settings::valid().with("--max-range-bytes", bytes).is_rejected(&[bytes, bounds]);
-    }
 }
 
 #[test]

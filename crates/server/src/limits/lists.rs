@@ -13,6 +13,10 @@ use tonic::Status;
 
 use crate::common::Error;
 
+/// The number of comparisons and operations that nested transactions may have in total. Every
+/// member decodes them at once. Only operations below 24 bytes reach it in a request of 1.5 MiB.
+const NESTED_OPS_MAX: usize = 1 << 16;
+
 /// A type of request with lists.
 #[derive(Clone, Copy)]
 pub(crate) enum Lists {
@@ -31,8 +35,8 @@ impl Lists {
         match self {
             Self::Txn(limits) => {
                 let count = count_txn(message, 1)?;
-                // The limit applies to the longest of three lists.
-                if limits.txn_ops_max < count.div_ceil(3) {
+                // The configured limit applies to the longest of three lists.
+                if limits.txn_ops_max < count.div_ceil(3) && NESTED_OPS_MAX < count {
                     return Err(Error::Store(quorate_store::Error::TooManyOps).into());
                 }
                 Ok(count * size_of::<RequestOp>())
@@ -112,12 +116,20 @@ mod tests {
 
     #[test]
     fn the_longest_valid_lists_are_the_limit() {
-        let (lists, empty) = (Lists::Txn(Limits { txn_ops_max: 2 }), vec![RequestOp::default(); 2]);
-        let compare = vec![Compare::default(); 2];
-        let full = TxnRequest { compare, success: empty.clone(), failure: empty };
-        assert!(accepts(lists, &full));
-        let failure = vec![RequestOp { request: Some(RequestTxn(full)) }];
-        assert!(!accepts(lists, &TxnRequest { failure, ..Default::default() }));
+        for (txn_ops_max, most) in [(128, NESTED_OPS_MAX), (30_000, 90_000)] {
+            let accepted = [most, most + 1].map(|count| {
+                let inner = TxnRequest {
+                    compare: vec![Compare::default(); count - 1],
+                    ..Default::default()
+                };
+                let failure = vec![RequestOp { request: Some(RequestTxn(inner)) }];
+                accepts(
+                    Lists::Txn(Limits { txn_ops_max }),
+                    &TxnRequest { failure, ..Default::default() },
+                )
+            });
+            assert_eq!(accepted, [true, false]);
+        }
         for (count, is_valid) in [(MESSAGES_MAX, true), (MESSAGES_MAX + 1, false)] {
             let append = AppendRequest { topic: "t".into(), messages: vec!["m".into(); count] };
             let ack = AckRequest { topic: "t".into(), deliveries: vec![u64::MAX; count] };

@@ -101,8 +101,6 @@ pub struct ServerConfig {
     pub request_bytes_max: usize,
     /// The maximum number of operations in a transaction.
     pub txn_ops_max: usize,
-    /// The maximum size of a read response.
-    pub range_bytes_max: usize,
     /// The interval between progress notifications for idle watchers.
     pub watch_progress_interval: Duration,
     /// The allowed origins and host names for browser requests.
@@ -136,7 +134,7 @@ impl ServerConfig {
     pub const REQUEST_BYTES_MAX: usize = quorate_state::REQUEST_BYTES_MAX;
     /// The default limit on operations in a transaction.
     pub const TXN_OPS_MAX: usize = 128;
-    /// The default size limit for a read response: 2 GiB, the most that etcd sends.
+    /// The size limit for a read response: 2 GiB, the most that etcd sends.
     pub const RANGE_BYTES_MAX: usize = 1 << 31;
 }
 
@@ -211,7 +209,7 @@ impl Server {
         );
         let store = Store::new().with_watch_limits(memory.watch_limits());
         let lessor = store.lessor(config.timing.election_timeout);
-        let reader = store.reader().with_read_bytes_max(config.range_bytes_max);
+        let reader = store.reader().with_read_bytes_max(ServerConfig::RANGE_BYTES_MAX);
         let attributes = Attributes::default();
         let waiters = Arc::new(Waiters::default());
         let topics = Topics::new().with_observer(waiters.clone());
@@ -264,7 +262,7 @@ impl Server {
             budgets,
             budget: Budget::new(sizes::budget(
                 config.request_bytes_max,
-                config.range_bytes_max,
+                ServerConfig::RANGE_BYTES_MAX,
                 memory,
             )),
             anonymous_budget: Budget::new(ANONYMOUS_BYTES_MAX),

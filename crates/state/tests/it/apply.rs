@@ -4,10 +4,10 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_auth::{Command as Users, PasswordHash};
 use quorate_proto::entry::{ClearAlarm, LeasedTxn, NewLease, RaiseAlarm, TrimSessions};
-use quorate_proto::etcdserverpb::request_op::Request::{RequestPut, RequestTxn};
+use quorate_proto::etcdserverpb::request_op::Request::{RequestPut, RequestRange, RequestTxn};
 use quorate_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
-    RequestOp, TxnRequest,
+    RangeRequest, RequestOp, TxnRequest,
 };
 use quorate_proto::v1::{AppendRequest, CreateTopicRequest, DeleteTopicRequest, TakeRequest};
 use quorate_queue::check::{MESSAGE_BYTES_MAX, REPLY_BYTES_MAX};
@@ -254,4 +254,24 @@ fn entries_free_compacted_versions_within_a_batch() {
     let mut state = ServerState::default();
     state.apply(&commands(&bodies, ReplyMode::NoReply), &mut Vec::new());
     assert_eq!(state.store().status().versions, 1);
+}
+
+/// A member without the client builds only as much of a reply as a session might save.
+#[test]
+fn members_agree_on_a_session_whatever_the_size_of_its_reply() {
+    let txn = |ops: Vec<_>| TxnRequest {
+        success: ops.into_iter().map(|op| RequestOp { request: Some(op) }).collect(),
+        ..TxnRequest::default()
+    };
+    let puts = (0..=u8::MAX).map(|key| PutRequest { key: vec![key].into(), ..put("", 0) });
+    let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
+    let reads = |count| txn(vec![RequestRange(all.clone()); count]);
+    let fill = plain(txn(puts.map(RequestPut).collect()));
+    let bodies = [fill, keyed(1, reads(300)), keyed(2, reads(1_100))];
+    let (mut proposer, mut other) = (ServerState::default(), ServerState::default());
+    let replies = apply(&mut proposer, &bodies);
+    other.apply(&commands(&bodies, ReplyMode::NoReply), &mut Vec::new());
+    assert_eq!(proposer.digest(), other.digest());
+    let retries = apply(&mut other, &bodies[1..]);
+    assert!(retries[0] == replies[1] && replies[2].is_ok() && retries[1].is_err());
 }

@@ -191,7 +191,7 @@ fn ends_the_call(path: &str, message: &[u8]) {
 #[test]
 fn many_incomplete_requests() {
     let mut cluster = Cluster::new(1);
-    let flags = ["--max-request-bytes=1000", "--max-range-bytes=1048576"];
+    let flags = ["--max-request-bytes=1000"];
     cluster.members[0].flags = flags.map(str::to_owned).to_vec();
     cluster.start_all();
     let port = cluster.members[0].client_port;

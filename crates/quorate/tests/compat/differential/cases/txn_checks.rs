@@ -61,6 +61,7 @@ pub(crate) async fn counts(s: &mut Session) {
         inside(128, all([])),
         inside(64, inside(32, all(gets(32)))),
         inside(126, inside(1, inside(1, all([])))),
+        all((0..8).map(|_| op(all(gets(120))))),
     ] {
         s.accepted(request).await;
     }
