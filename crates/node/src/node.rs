@@ -533,6 +533,9 @@ where
     /// requests fail with [`Error::Stopped`]; call [`Self::flush`] first to avoid this. On a
     /// leader, call [`Self::transfer_leadership`] first, so that the cluster need not wait for an
     /// election timeout.
+    ///
+    /// If the log since the last snapshot is long, the node first spends up to three seconds on
+    /// another one, so that its next start is short.
     pub async fn stop(&self) -> Halted {
         self.inner.inbox.push(Event::Stop);
         self.stopped().await

@@ -45,6 +45,9 @@ use crate::transport::{SharedPeers, Transport, member_number};
 /// streams, which share its thread.
 const ROUNDS_IN_A_ROW: u32 = 8;
 
+/// The longest time that a requested stop waits for a checkpoint, which shortens the next start.
+const LAST_CHECKPOINT_MAX: Duration = Duration::from_secs(3);
+
 /// A fatal error that stops the driver.
 type Failure = Box<dyn std::error::Error>;
 
@@ -93,6 +96,8 @@ struct Driver<M: Machine> {
     peer_warnings: PeerWarnings,
     /// The heartbeat interval. A timer that is late by more than this indicates a stall.
     heartbeat_interval: Duration,
+    /// The time at which a requested stop abandons its checkpoint.
+    stop_at: Option<Instant>,
     stopping: bool,
     /// The reason to report after a clean shutdown.
     reason: Halted,
@@ -137,6 +142,7 @@ impl<M: Machine> Driver<M> {
         let mut deadline = self.replica.deadline();
         if !self.stopping {
             deadline = deadline.min(self.membership.deadline()).min(self.leadership.deadline());
+            deadline = self.stop_at.map_or(deadline, |stop_at| deadline.min(stop_at));
         }
         tokio::select! {
             biased;
@@ -168,6 +174,9 @@ impl<M: Machine> Driver<M> {
             && let Some(reason) = self.shutdown_due(now)
         {
             self.reason = reason;
+            self.stop();
+        }
+        if self.stop_at.is_some_and(|at| at <= now || !self.replica.is_taking_snapshot()) {
             self.stop();
         }
         if self.stopping && !self.sync_in_flight && self.workers.is_idle() {
@@ -253,7 +262,10 @@ impl<M: Machine> Driver<M> {
             Event::Deltas(waiter) => drop(waiter.send(self.replica.deltas())),
             Event::TakeSnapshot => self.replica.take_snapshot(),
             Event::Impair(impairment) => self.replica.impair(impairment),
-            Event::Stop => self.stop(),
+            Event::Stop => {
+                self.replica.prepare_stop();
+                self.stop_at.get_or_insert(now.after(LAST_CHECKPOINT_MAX));
+            }
         }
         Ok(())
     }

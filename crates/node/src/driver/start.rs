@@ -153,6 +153,7 @@ impl<M: Machine> Driver<M> {
             space: Space::default(),
             peer_warnings: PeerWarnings::default(),
             heartbeat_interval: config.timing.heartbeat_interval,
+            stop_at: None,
             stopping: false,
             reason: Halted::Requested,
             data_dir: config.data_dir,

@@ -111,6 +111,24 @@ async fn any_member_accepts_commands_and_serves_reads() {
     assert_eq!(ids, [1, 2, 3].map(NodeId::new));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_clean_stop_takes_a_snapshot_if_the_log_is_long() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut snapshots, mut command) = (Vec::new(), String::new());
+    for _ in 0..2 {
+        let (address, listener) = listeners(1).remove(0);
+        let node = single(dir.path(), &address).listener(listener).start().await.unwrap();
+        snapshots.push(node.detail(0).await.unwrap().snapshot_index);
+        assert_eq!(text(&node).await, command);
+        command = "x".repeat(3 << 20);
+        for part in command.as_bytes().chunks(1 << 20) {
+            node.propose(part.to_vec()).await.unwrap();
+        }
+        assert_eq!(node.stop().await, Halted::Requested);
+    }
+    assert!(snapshots[0] == 0 && 3 < snapshots[1], "{snapshots:?}");
+}
+
 /// Waits until a member is the leader or has an election timer. A new member has no timer until it
 /// has caught up.
 async fn may_lead(node: &Node<Text>) {

@@ -25,6 +25,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         };
         let (awaited, has_digest) = (self.own.awaited(), self.has_digest);
         let job = ApplyJob { machine, task, awaited, has_digest };
+        self.snapshots.job_began = now;
         if is_blocking || (!self.needs_maintenance && job.is_short()) {
             return self.apply_done(now, job.run());
         }
@@ -68,6 +69,9 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             Outcome::Applied(applied) => {
                 let Applied { blocks, replies, digests } = applied?;
                 let (mut replies, mut digests) = (replies.into_iter(), digests.into_iter());
+                if !blocks.is_empty() {
+                    self.snapshots.apply_time += now.since(self.snapshots.job_began);
+                }
                 for block in &blocks {
                     self.on_block_applied(block, &mut replies, &mut digests)?;
                 }

@@ -140,6 +140,8 @@ pub(crate) struct Monitor {
     imposed: Option<Impairment>,
     /// True once the member has caught up after its start.
     has_caught_up: bool,
+    /// The last index of the log at the start. The commit index is unknown until a leader sends it.
+    recovered: Index,
     disk: Stopwatch<Sequence>,
     /// The first and the last time of the current period in which writes were slow.
     slow_writes: Option<(Instant, Instant)>,
@@ -169,11 +171,12 @@ pub(crate) struct Monitor {
 }
 
 impl Monitor {
-    pub(crate) fn new(election_timeout: Duration) -> Self {
+    pub(crate) fn new(election_timeout: Duration, recovered: Index) -> Self {
         Self {
             current: Availability::default(),
             imposed: None,
             has_caught_up: false,
+            recovered,
             disk: Stopwatch::default(),
             slow_writes: None,
             commit: Stopwatch::default(),
@@ -331,6 +334,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             && self.monitor.apply.lag(now) < self.election_timeout / 2;
         if !self.monitor.has_caught_up
             && self.applied.term == self.raft.term()
+            && self.monitor.recovered.min(self.raft.last().index) <= applied
             && (newest.is_none() || is_prompt)
         {
             // A start is no fault that could recur, so the member serves without a delay.

@@ -144,6 +144,7 @@ pub(crate) struct Parts<D: Disk, M> {
 
 impl<D: Disk, M: StateMachine> Replica<D, M> {
     pub(crate) fn new(parts: Parts<D, M>) -> Self {
+        let recovered = parts.raft.last().index;
         Self {
             cluster: parts.cluster,
             history: parts.history,
@@ -174,7 +175,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             resend: Retry::new(parts.election_timeout),
             admission: Admission::new(parts.election_timeout),
             slow_disk: SlowDiskDetector::new(parts.election_timeout),
-            monitor: Monitor::new(parts.election_timeout),
+            monitor: Monitor::new(parts.election_timeout, recovered),
             wants_space: false,
             election_timeout: parts.election_timeout,
             proposals_max: parts.proposals_max,
@@ -197,6 +198,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         [
             self.resend.deadline(),
             self.fetch_deadline(),
+            self.snapshots.deadline(),
             self.snapshots.verification.deadline(),
             self.check_deadline(),
             self.disk_full_deadline(),

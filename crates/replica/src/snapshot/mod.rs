@@ -43,6 +43,9 @@ const SILENCE_MAX: u32 = 30;
 /// [`Snapshots::long_interval`].
 const HELD_INTERVALS: u64 = 6;
 
+/// The fraction of an interval's bytes or work above which a clean stop takes a snapshot.
+const STOP_DIVISOR: u32 = 32;
+
 /// The policy for snapshots and log compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotPolicy {
@@ -51,6 +54,12 @@ pub struct SnapshotPolicy {
     /// The actual interval is at least half the size of the last snapshot without its deltas. The
     /// log holds up to two such intervals, or more while a peer catches up.
     pub log_bytes: u64,
+    /// The time that the state machine's jobs may need between two snapshots, and thus again after
+    /// a restart. The default is 5 seconds. It grows with the actual interval of `log_bytes`.
+    pub apply_time: Duration,
+    /// The time after which an applied entry is included in a snapshot. The default is 10 minutes.
+    /// It grows like `apply_time`.
+    pub entry_age: Duration,
     /// The minimum bytes of entries kept before a snapshot, so that a slightly lagging member needs
     /// no snapshot. The default is 16 MiB. Compaction removes whole deltas (32 MiB), so up to one
     /// more delta is kept.
@@ -68,6 +77,8 @@ impl Default for SnapshotPolicy {
     fn default() -> Self {
         Self {
             log_bytes: 64 << 20,
+            apply_time: Duration::from_secs(5),
+            entry_age: Duration::from_mins(10),
             trailing_bytes: 16 << 20,
             part_bytes: 512 << 10,
             deltas_max: 32,
@@ -92,6 +103,14 @@ impl<D: Disk> Retained<D> {
     }
 }
 
+/// The age of the oldest applied entry that no snapshot includes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Age {
+    NoEntry,
+    YoungUntil(Instant),
+    Old,
+}
+
 /// A member's snapshots.
 #[derive(Debug)]
 pub(crate) struct Snapshots<D: Disk> {
@@ -106,6 +125,11 @@ pub(crate) struct Snapshots<D: Disk> {
     applied_bytes: u64,
     /// The value of `applied_bytes` when the latest snapshot was started.
     taken_bytes: u64,
+    /// The time that applying entries has needed since the latest snapshot was started.
+    pub(crate) apply_time: Duration,
+    /// The start of the state machine's current job.
+    pub(crate) job_began: Instant,
+    age: Age,
     /// Samples of the applied index and `applied_bytes`, oldest first.
     samples: VecDeque<(Index, u64)>,
     /// The value of `applied_bytes` when the deltas were last verified. It is `None` after a
@@ -152,6 +176,9 @@ impl<D: Disk> Snapshots<D> {
             older: older.map(|one| Retained::new(one, 0)),
             applied_bytes: 0,
             taken_bytes: 0,
+            apply_time: Duration::ZERO,
+            job_began: Instant::default(),
+            age: Age::NoEntry,
             samples: VecDeque::new(),
             verified_bytes: Some(0),
             verification: Verification::new(election_timeout),
@@ -196,8 +223,43 @@ impl<D: Disk> Snapshots<D> {
         self.policy.log_bytes.max(last / 2)
     }
 
+    /// Lengthens a time of the policy like the interval, because a large snapshot file is costly.
+    fn scaled(&self, time: Duration) -> Duration {
+        let factor = self.interval().checked_div(self.policy.log_bytes).unwrap_or(1);
+        time.saturating_mul(factor.try_into().unwrap_or(u32::MAX))
+    }
+
+    /// Returns whether the bytes or the work since the latest snapshot reach this fraction of an
+    /// interval.
+    fn has_reached(&self, divisor: u32) -> bool {
+        self.interval() / u64::from(divisor) <= self.applied_bytes - self.taken_bytes
+            || self.scaled(self.policy.apply_time) / divisor <= self.apply_time
+    }
+
     fn is_due(&self) -> bool {
-        self.writing.is_none() && self.interval() <= self.applied_bytes - self.taken_bytes
+        self.writing.is_none() && (self.has_reached(1) || self.age == Age::Old)
+    }
+
+    fn update_age(&mut self, now: Instant) {
+        if self.age == Age::NoEntry && self.taken_bytes < self.applied_bytes {
+            self.age = Age::YoungUntil(now.after(self.scaled(self.policy.entry_age)));
+        }
+        if self.deadline().is_some_and(|deadline| deadline <= now) {
+            self.age = Age::Old;
+        }
+    }
+
+    /// Returns the time at which a snapshot becomes due without further entries.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        match self.age {
+            Age::YoungUntil(deadline) => Some(deadline),
+            Age::NoEntry | Age::Old => None,
+        }
+    }
+
+    fn on_taken(&mut self) {
+        self.taken_bytes = self.applied_bytes;
+        (self.apply_time, self.age) = (Duration::ZERO, Age::NoEntry);
     }
 
     /// Returns whether the log may grow further for a peer that needs it.
@@ -243,7 +305,7 @@ impl<D: Disk> Snapshots<D> {
 
     /// Restarts the snapshot interval after a received snapshot was installed.
     pub(crate) fn restart_interval(&mut self) {
-        self.taken_bytes = self.applied_bytes;
+        self.on_taken();
         self.samples.clear();
     }
 }
@@ -253,6 +315,18 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// applied since the last one.
     pub fn take_snapshot(&mut self) {
         self.snapshots.is_requested = true;
+    }
+
+    /// Requests a snapshot if a restart would otherwise replay a long log. Call this before a clean
+    /// stop, and then wait for a limited time while [`Self::is_taking_snapshot`].
+    pub fn prepare_stop(&mut self) {
+        self.snapshots.is_requested |= self.snapshots.has_reached(STOP_DIVISOR);
+    }
+
+    /// Returns whether a snapshot is requested or being written.
+    #[must_use]
+    pub fn is_taking_snapshot(&self) -> bool {
+        self.snapshots.is_requested || self.snapshots.writing.is_some()
     }
 
     /// Returns the deltas of the newest checkpoint.
@@ -278,7 +352,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             return None;
         }
         snapshots.writing = Some(snapshots.cut(applied.index));
-        snapshots.taken_bytes = snapshots.applied_bytes;
+        snapshots.on_taken();
         Some(Task::Capture(self.deltas().revision()))
     }
 
@@ -313,6 +387,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     }
 
     pub(crate) fn maybe_take_snapshot(&mut self, now: Instant) {
+        self.snapshots.update_age(now);
         let snapshots = &self.snapshots;
         if snapshots.is_due() && !(snapshots.may_grow_for_peers() && self.is_log_needed(now)) {
             self.take_snapshot();

@@ -8,6 +8,8 @@ use crate::cluster::{Cluster, Faults};
 
 const POLICY: SnapshotPolicy = SnapshotPolicy {
     log_bytes: 2000,
+    apply_time: Duration::MAX,
+    entry_age: Duration::MAX,
     trailing_bytes: 0,
     part_bytes: 256,
     deltas_max: 4,

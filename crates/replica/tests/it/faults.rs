@@ -9,6 +9,8 @@ use quorate_replica::{CheckPolicy, SnapshotPolicy};
 /// A policy with frequent snapshots and a short trailing log.
 const OFTEN: SnapshotPolicy = SnapshotPolicy {
     log_bytes: 3000,
+    apply_time: std::time::Duration::MAX,
+    entry_age: std::time::Duration::MAX,
     trailing_bytes: 200,
     part_bytes: 500,
     deltas_max: 4,

@@ -287,6 +287,10 @@ fn lease(settings: &Settings) -> Option<LeaseConfig> {
 pub(crate) fn setup(settings: &Settings, seed: u64, id: NodeId, incarnation: u32) -> Setup {
     let random = mix(seed ^ mix(id.value() << 32 | u64::from(incarnation)));
     let ahead = (settings.segment_bytes / 4).clamp(8 << 10, 64 << 10).min(settings.segment_bytes);
+    let time = |micros| match settings.snapshot_bytes {
+        0 => Duration::MAX,
+        _ => Duration::from_micros(micros),
+    };
     Setup {
         identity: Identity { cluster: 7, member: id.value(), directory: id.directory() },
         raft: Config {
@@ -313,6 +317,8 @@ pub(crate) fn setup(settings: &Settings, seed: u64, id: NodeId, incarnation: u32
             } else {
                 settings.snapshot_bytes
             },
+            apply_time: time(settings.election_timeout << (random.to_le_bytes()[2] % 6)),
+            entry_age: time(settings.election_timeout << (3 + random.to_le_bytes()[3] % 6)),
             trailing_bytes: settings.trailing_bytes,
             part_bytes: usize::try_from(settings.part_bytes).expect("it is at most 2^30"),
             deltas_max: 2 + usize::from(random.to_le_bytes()[0] % 5),

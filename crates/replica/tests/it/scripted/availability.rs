@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_log::{EntryKind, MemDisk};
-use quorate_raft::{Index, Message, RoleName, TransferError};
+use quorate_raft::{Index, Message, RoleName, Term, TransferError, VoteResult};
 use quorate_replica::Availability::{self, Draining, Impaired, Serving};
 use quorate_replica::Impairment::{
     CannotCommit, CatchingUp, DiskFull, DiskSlow, NoLeader, Stopping,
@@ -238,6 +238,42 @@ fn a_leader_that_does_not_apply_transfers_to_a_peer_that_does() {
     let lags = [(2, UNBOUNDED), (3, Duration::ZERO)];
     assert_eq!(member.changes(200, &lags), [(200, Draining(CatchingUp))]);
     assert_eq!(member.replica.raft().transferring(), Some(node(3)));
+}
+
+/// Such a leader commits the writes of others, but it cannot answer reads or renew leases.
+#[test]
+fn a_member_that_is_elected_during_its_replay_transfers_to_a_peer_that_is_up_to_date() {
+    let mut member = Member::follower(three());
+    member.commit("long");
+    let mut member = member.restarted(Journal::default());
+    member.holds_apply_job = true;
+    member.expire();
+    let (next_term, granted) = (Term::new(2), VoteResult::Granted);
+    for reply in [Message::PreVoteReply { next_term, granted }, Message::VoteReply { granted }] {
+        member.receive(3, Body::Raft(reply));
+    }
+    assert!(member.replica.raft().is_leader());
+    // The former leader has failed, so the successor needs this member for its quorum.
+    member.responsive = vec![3];
+    member.acknowledge(&[3]);
+    assert_eq!(member.changes(100, &FAST[1..]), [(100, Draining(CatchingUp))]);
+    assert_eq!(member.replica.raft().transferring(), Some(node(3)));
+}
+
+/// The checkpoint has the current term, and the first message has no commit index.
+#[test]
+fn a_member_with_unapplied_entries_from_before_its_start_rejects_the_leadership() {
+    let mut member = Member::follower(three());
+    member.checkpoint("a");
+    member.commit("long");
+    let mut member = member.restarted(Journal::default());
+    member.holds_apply_job = true;
+    member.follow(2, 1);
+    member.commit("b");
+    member.receive(2, Body::Raft(Message::TimeoutNow));
+    assert_eq!(member.replica.status().role, RoleName::Follower);
+    member.release_apply_job();
+    assert_eq!(member.replica.availability(), Serving);
 }
 
 #[test]

@@ -290,3 +290,64 @@ fn a_snapshot_waits_while_a_peer_fetches_the_one_that_it_would_remove() {
     assert_eq!(delay(|[older, _]| older), Some(3000));
     assert_eq!(delay(|[_, newest]| newest), Some(1));
 }
+
+impl Member {
+    /// Commits a command whose job needs this time.
+    fn commit_slowly(&mut self, milliseconds: u64) {
+        self.holds_apply_job = true;
+        self.commit("long");
+        self.wait(milliseconds);
+        self.release_apply_job();
+    }
+}
+
+#[test]
+fn the_work_of_small_commands_makes_a_snapshot_due() {
+    let mut member = Member::follower(with(|policy| policy.apply_time = millis(100)));
+    let write = |member: &mut Member| {
+        member.wait(200);
+        member.commit_slowly(40);
+    };
+    assert_eq!(member.snapshots_during(7, write), [3, 6]);
+}
+
+#[test]
+fn an_old_entry_makes_a_snapshot_due_and_an_idle_member_takes_none() {
+    let mut member = Member::follower(with(|policy| policy.entry_age = millis(500)));
+    let wait = |member: &mut Member| member.wait(100);
+    assert_eq!(member.snapshots_during(20, wait), [5]);
+    member.commit("a");
+    assert_eq!(member.snapshots_during(20, wait), [5]);
+}
+
+#[test]
+fn a_sole_member_wakes_for_the_age_of_its_entries() {
+    let mut setup = crate::setup([1]);
+    setup.snapshots.entry_age = millis(500);
+    let mut member = Member::open(setup, quorate_log::MemDisk::new(), Journal::default());
+    member.settle();
+    for _ in 0..10 {
+        if member.replica.last_included() == EntryId::ZERO {
+            member.expire();
+        }
+    }
+    assert_eq!(member.replica.last_included(), member.replica.applied());
+    assert!(member.now.since_epoch() < millis(1000), "{:?}", member.now);
+}
+
+#[test]
+fn a_clean_stop_takes_a_snapshot_only_after_many_bytes_or_much_work() {
+    for (body, milliseconds, is_long) in [("a", 100, false), ("a", 200, true), (&large(), 0, true)]
+    {
+        let mut member = Member::follower(with(|policy| policy.log_bytes = 200_000));
+        member.commit(body);
+        member.commit_slowly(milliseconds);
+        member.holds_snapshot_jobs = true;
+        member.replica.prepare_stop();
+        member.settle();
+        assert_eq!(member.replica.is_taking_snapshot(), is_long);
+        member.release_snapshot_jobs();
+        assert!(!member.replica.is_taking_snapshot());
+        assert_eq!(member.replica.last_included() == member.replica.applied(), is_long);
+    }
+}
