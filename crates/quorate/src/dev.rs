@@ -55,7 +55,7 @@ pub(crate) struct Dev {
     auto_compaction_mode: Option<CompactionMode>,
 
     /// History to retain: a duration or a number of hours, or in revision mode a number of
-    /// revisions; 0 disables automatic compaction [default: 1h]
+    /// revisions; 0 disables automatic compaction [default: 1h, or less if the quota fills]
     #[arg(long, value_name = "AMOUNT", env = "QUORATE_AUTO_COMPACTION_RETENTION")]
     auto_compaction_retention: Option<Retention>,
 

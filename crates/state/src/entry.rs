@@ -119,6 +119,7 @@ impl Entry {
             | Operation::Publish(_)
             | Operation::RaiseAlarm(_)
             | Operation::ClearAlarm(_)
+            | Operation::PauseWrites(_)
             | Operation::TrimSessions(_) => Access::Public,
         }
     }

@@ -51,6 +51,7 @@ impl Entry {
             | Operation::ClearAlarm(_)
             | Operation::ActivateAlarm(_)
             | Operation::DeactivateAlarm(_)
+            | Operation::PauseWrites(_)
             | Operation::TrimSessions(_) => 0,
         }
     }

@@ -48,6 +48,8 @@ pub struct Changes {
     pub auth: bool,
     /// True if the alarms may have changed.
     pub alarms: bool,
+    /// True if a member has asked to delay new data. Only admission reacts, and apply never does.
+    pub pause: bool,
 }
 
 /// The state on which operations act. A session runs an operation, so the sessions are separate.
@@ -213,6 +215,10 @@ impl Data {
                 self.change_alarms(|all| all.deactivate(alarm.member))
             }
             Operation::TrimSessions(_) => DONE,
+            Operation::PauseWrites(_) => {
+                self.changes.pause = true;
+                DONE
+            }
         })
     }
 
@@ -286,7 +292,7 @@ impl StateMachine for ServerState {
         data.topics.replace(loaded.topics);
         data.alarms = loaded.alarms;
         *data.attributes.write().unwrap_or_else(PoisonError::into_inner) = loaded.members;
-        data.changes = Changes { auth: true, alarms: true };
+        data.changes = Changes { auth: true, alarms: true, pause: false };
         self.sessions = sessions;
         Ok(())
     }

@@ -288,6 +288,12 @@ impl Store {
         self.compactor.schedule(versions.floor());
     }
 
+    /// Returns the revision up to which the compacted versions are freed. It is below the compacted
+    /// revision while they are being freed, and while a view retains them.
+    pub fn freed(&self) -> i64 {
+        self.compactor.freed()
+    }
+
     /// Frees a few compacted versions. A call after each write lets a compaction keep up.
     pub fn free_step(&mut self) {
         self.compactor.step(&self.shared);

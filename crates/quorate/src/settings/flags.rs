@@ -147,7 +147,8 @@ pub struct Settings {
     pub auto_compaction_mode: Option<CompactionMode>,
 
     /// History to retain: a duration or a number of hours, or in revision mode a number of
-    /// revisions; 0 disables automatic compaction [default: 1h; 0 if started as etcd]
+    /// revisions; 0 disables automatic compaction [default: 1h, or less if the quota fills; 0 if
+    /// started as etcd]
     #[arg(long, value_name = "AMOUNT", env = "QUORATE_AUTO_COMPACTION_RETENTION")]
     pub auto_compaction_retention: Option<Retention>,
 

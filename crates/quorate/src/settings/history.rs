@@ -103,8 +103,9 @@ mod tests {
     #[test]
     fn the_retention_has_the_syntax_of_etcd() {
         let minutes = |count: u64| Some(AutoCompaction::Periodic(Duration::from_secs(60 * count)));
-        assert_eq!(plan("").auto_compaction, minutes(60));
+        assert_eq!(plan("").auto_compaction, Some(AutoCompaction::UpTo(Duration::from_hours(1))));
         for (mode, retention, expected) in [
+            ("periodic", "'1h'", minutes(60)),
             ("periodic", "2", minutes(120)),
             ("periodic", "'2'", minutes(120)),
             ("periodic", "'5m0s'", minutes(5)),

@@ -14,13 +14,13 @@ use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType, PutRequest};
 use tokio::time::timeout;
 
-use crate::{NO_SPACE, delete_and_compact, is_no_space, wait_for_alarm};
+use crate::{NO_SPACE, RETAIN, delete_and_compact, is_no_space, wait_for_alarm};
 
 const SMALL: i64 = 30_000;
 const LARGE: i64 = 10_000_000;
 
 fn set_quota(member: &mut Member, quota: i64) {
-    member.flags = vec![format!("--quota-backend-bytes={quota}")];
+    member.flags = vec![format!("--quota-backend-bytes={quota}"), RETAIN.into()];
 }
 
 /// Starts one member for each quota. Returns a client of the first.

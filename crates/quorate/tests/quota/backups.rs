@@ -2,12 +2,12 @@
 
 use quorate_client::{Client, CompactOptions, PutOptions};
 use quorate_cluster::process::WAIT_MAX;
-use quorate_cluster::{Cluster, Member};
+use quorate_cluster::{Cluster, Member, wait_for};
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use tonic::{Code, Status, Streaming};
 
-use crate::{is_no_space, wait_for_alarm};
+use crate::{RETAIN, is_no_space, wait_for_alarm};
 
 const VALUE_BYTES: usize = 1_000_000;
 
@@ -16,6 +16,7 @@ async fn start(count: usize) -> (Cluster, Client) {
     let mut cluster = Cluster::new(count);
     for member in &mut cluster.members {
         member.flags.push(format!("--quota-backend-bytes={}", 24 * VALUE_BYTES));
+        member.flags.push(RETAIN.into());
     }
     cluster.start_all();
     let client = cluster.members[0].client(WAIT_MAX);
@@ -52,6 +53,26 @@ async fn a_slow_backup_is_aborted_before_it_raises_the_alarm() {
         assert_eq!(finish(backup).await.unwrap_err().code(), Code::Aborted);
         assert!(!log.text().contains("NOSPACE"), "{}", log.text());
     }
+}
+
+#[tokio::test]
+async fn writes_at_another_member_wait_for_a_backup_that_makes_progress() {
+    let (cluster, client) = start(2).await;
+    let source = &cluster.members[1];
+    let backup = begin_backup(source).await;
+    let write = async {
+        for _ in 0..40 {
+            let put = client.put("hot", vec![7; VALUE_BYTES], PutOptions::new()).await.unwrap();
+            client.compact(put.header.unwrap().revision, CompactOptions::new()).await.unwrap();
+        }
+    };
+    let read = async {
+        let is_full =
+            async || source.status().await.ok().filter(|it| it.db_size_quota < it.db_size);
+        wait_for("the backup retains more than the quota", is_full).await;
+        finish(backup).await.unwrap();
+    };
+    tokio::join!(write, read);
 }
 
 #[tokio::test]

@@ -5,12 +5,16 @@
 mod alarms;
 mod backups;
 mod bodies;
+mod history;
 mod large_ranges;
 mod memory;
 
 use quorate_client::{Client, CompactOptions, DeleteOptions, Error};
 use quorate_cluster::{Member, wait_for};
 use tonic::Code;
+
+/// The flag that keeps the history from giving way, so that overwrites fill the quota.
+const RETAIN: &str = "--auto-compaction-retention=1h";
 
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 

@@ -14,7 +14,7 @@ use quorate_cluster::process::{Process, WAIT_MAX};
 use quorate_cluster::{Cluster, Member, Timing};
 use tokio::time::{sleep, timeout};
 
-use crate::{delete_and_compact, is_no_space, wait_for_alarm};
+use crate::{RETAIN, delete_and_compact, is_no_space, wait_for_alarm};
 
 const LIMIT: u64 = 512_000_000;
 const WRITERS: usize = 192;
@@ -71,7 +71,7 @@ impl Load {
 fn spawn(member: &mut Member) {
     member.timing = Some(Timing::SLOW);
     let mut command = member.command();
-    command.env("QUORATE_MEMORY_LIMIT", LIMIT.to_string());
+    command.arg(RETAIN).env("QUORATE_MEMORY_LIMIT", LIMIT.to_string());
     member.process = Some(Process::spawn(&mut command));
 }
 

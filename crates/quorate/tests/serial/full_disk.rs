@@ -65,21 +65,24 @@ fn a_full_disk_shows_until_there_is_space_again() {
 
 #[test]
 fn a_member_with_a_full_disk_does_not_sustain_its_quota_alarm() {
-    on_small_disk(&["--quota-backend-bytes=500000"], async |full, other, _| {
-        let client = other.client(WAIT_MAX);
-        // Rejected writes in a session still fill the log.
-        wait_for("the disk is full", async || {
-            client.put("key", vec![b'x'; 1_000_000], PutOptions::new()).await.ok();
-            get(full, "/readyz").body.contains("[-]space failed").then_some(())
-        })
-        .await;
-        assert!(!put(other).await);
-        let delete = async || client.delete("key", DeleteOptions::new()).await.ok()?.header;
-        let revision = wait_for("the key is deleted", delete).await.revision;
-        client.compact(revision, CompactOptions::new()).await.unwrap();
-        let write = async || client.put("key", "", PutOptions::new()).await.ok();
-        wait_for("the alarm is cleared", write).await;
-    });
+    on_small_disk(
+        &["--quota-backend-bytes=500000", "--auto-compaction-retention=0"],
+        async |full, other, _| {
+            let client = other.client(WAIT_MAX);
+            // Rejected writes in a session still fill the log.
+            wait_for("the disk is full", async || {
+                client.put("key", vec![b'x'; 1_000_000], PutOptions::new()).await.ok();
+                get(full, "/readyz").body.contains("[-]space failed").then_some(())
+            })
+            .await;
+            assert!(!put(other).await);
+            let delete = async || client.delete("key", DeleteOptions::new()).await.ok()?.header;
+            let revision = wait_for("the key is deleted", delete).await.revision;
+            client.compact(revision, CompactOptions::new()).await.unwrap();
+            let write = async || client.put("key", "", PutOptions::new()).await.ok();
+            wait_for("the alarm is cleared", write).await;
+        },
+    );
 }
 
 #[test]

@@ -3,10 +3,11 @@
 //! A blocking thread writes the backup, and a task forwards the chunks as the client reads them.
 //! Memory use therefore stays low even for a slow client. However, compaction cannot free data that
 //! the backup needs, so a download that stalls for [`STALL_MAX`] is aborted. So is a download
-//! whose retained data would raise the quota alarm (`member/quota.rs`).
+//! that is too slow while the writes of a full cluster wait for it (`member/quota.rs`).
 
 use std::io::{self, Write};
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -23,7 +24,7 @@ use crate::backup::{self, BackupInfo, Content};
 use crate::common::Error;
 use crate::member::LocalMember;
 use crate::member::auth::Caller;
-use crate::member::quota::BackupTasks;
+use crate::member::quota::overdue;
 
 /// The size of a chunk.
 const CHUNK_BYTES: usize = 64 * 1024;
@@ -69,7 +70,7 @@ pub(crate) async fn stream(
 
 /// Starts a backup of the applied state. Holds `permit` until the backup is written.
 async fn start(
-    member: &LocalMember,
+    member: &Arc<LocalMember>,
     members: Vec<MemberRecord>,
     format: Format,
     permit: OwnedSemaphorePermit,
@@ -93,8 +94,7 @@ async fn start(
     let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
     let header = Some(member.header(content.store.view().revision()));
     let compacted = content.store.view().status().compacted;
-    let mut backups = member.quota.backups.lock().await;
-    let writer = tokio::task::spawn_blocking(move || {
+    tokio::task::spawn_blocking(move || {
         if let Err(error) = write(&content, info, format, chunks)
             && error.kind() != io::ErrorKind::BrokenPipe
         {
@@ -102,9 +102,19 @@ async fn start(
         }
         drop(permit);
     });
-    let sender = tokio::spawn(forward(written, sender, format)).abort_handle();
-    backups.retain(|backup| !backup.writer.is_finished());
-    backups.push(BackupTasks { compacted, sender, writer });
+    let member = member.clone();
+    tokio::spawn(async move {
+        let left = OnceLock::<AtomicU64>::new();
+        let on_chunk = |bytes| left.get_or_init(AtomicU64::default).store(bytes, Ordering::Relaxed);
+        tokio::select! {
+            () = forward(written, sender, format, on_chunk) => {}
+            () = overdue(&member, compacted, || Some(left.get()?.load(Ordering::Relaxed))) => {
+                tracing::warn!(
+                    "snapshot download aborted: the history that it retains exceeds the quota"
+                );
+            }
+        }
+    });
     Ok(Box::pin(stream::try_unfold(Some(receiver), move |receiver| async move {
         let Some(mut receiver) = receiver else { return Ok(None) };
         let Chunk { bytes: blob, remaining_bytes, is_last } =
@@ -135,14 +145,23 @@ fn write(
     }
 }
 
-/// Forwards chunks until the backup is complete, or the client stalls or disconnects.
-async fn forward(mut written: mpsc::Receiver<Chunk>, sender: mpsc::Sender<Chunk>, format: Format) {
+/// Forwards chunks until the backup is complete, or the client stalls or disconnects. Calls
+/// `on_chunk` with the bytes that remain after each chunk.
+async fn forward(
+    mut written: mpsc::Receiver<Chunk>,
+    sender: mpsc::Sender<Chunk>,
+    format: Format,
+    on_chunk: impl Fn(u64),
+) {
     let has_heartbeats = matches!(format, Format::Etcd { has_heartbeats: true });
     // The size is unknown before the first chunk, and 0 would announce the end.
     let mut remaining_bytes = 1;
     loop {
         let chunk = match timeout(HEARTBEAT_INTERVAL, written.recv()).await {
-            Ok(Some(chunk)) => chunk,
+            Ok(Some(chunk)) => {
+                on_chunk(chunk.remaining_bytes);
+                chunk
+            }
             Ok(None) => return,
             Err(_) if has_heartbeats => {
                 Chunk { bytes: Bytes::new(), remaining_bytes, is_last: false }
@@ -213,7 +232,7 @@ mod tests {
     #[tokio::test]
     async fn an_export_is_not_silent_while_it_is_measured() {
         let ((_chunks, written), (sender, mut receiver)) = (mpsc::channel(1), mpsc::channel(1));
-        tokio::spawn(forward(written, sender, Format::Etcd { has_heartbeats: true }));
+        tokio::spawn(forward(written, sender, Format::Etcd { has_heartbeats: true }, drop));
         let chunk = timeout(STALL_MAX, receiver.recv()).await.unwrap().unwrap();
         assert_eq!((chunk.bytes.len(), chunk.remaining_bytes, chunk.is_last), (0, 1, false));
     }

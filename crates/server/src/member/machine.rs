@@ -34,9 +34,12 @@ impl MeasuredState {
     }
 
     fn signal_changes(&mut self) {
-        let Changes { auth, alarms } = self.state.take_changes();
+        let Changes { auth, alarms, pause } = self.state.take_changes();
         if auth {
             self.auth_changes.send_replace(());
+        }
+        if pause {
+            self.quota.pause();
         }
         if alarms {
             self.quota.alarms.send_replace(self.state.alarms().clone());

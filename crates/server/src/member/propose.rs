@@ -58,7 +58,7 @@ impl LocalMember {
             reserved.into_iter().for_each(Reservation::release);
             Ok(reply?)
         };
-        self.in_time(proposed).await?
+        quota::in_time(self, proposed).await?
     }
 }
 

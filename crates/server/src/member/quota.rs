@@ -1,13 +1,13 @@
 //! A member's quota, and the admission of writes under it (`docs/operating/quota.md`).
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::pin::pin;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::time::Duration;
 
-use quorate_proto::entry::{RaiseAlarm, TrimSessions};
-use quorate_state::tasks::Usage;
-use quorate_state::{Alarms, Entry, Request, ServerState};
+use quorate_state::tasks::{PAUSE, Usage};
+use quorate_state::{Alarms, Entry, ServerState};
 use tokio::sync::{Mutex, Notify, watch};
-use tokio::task::{AbortHandle, JoinHandle};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::LocalMember;
 use crate::common::Error;
@@ -19,12 +19,26 @@ const PENDING_DIVISOR: u64 = 32;
 /// The approximate memory of a pair in a reply. Its key and value are shared with the store.
 const PAIR_BYTES: u64 = 128;
 
+/// The time between two checks by the first of the writes that wait for memory.
+const WAIT_STEP: Duration = Duration::from_millis(5);
+
+/// The seconds within which a reader must finish once writes wait for it.
+const FINISH_SECONDS: u64 = 30;
+
 /// The quota of this member, with its latest usage and the cluster's alarms.
 #[derive(Debug)]
 pub(crate) struct Quota {
     limit: u64,
     data_bytes: AtomicU64,
     session_bytes: AtomicU64,
+    history_bytes: AtomicU64,
+    /// The field of [`Usage`]. It is written last and read first, so the sizes are never older.
+    freed: AtomicI64,
+    /// The end of the last pause of the writes, in milliseconds since `started`.
+    paused_until: AtomicU64,
+    started: Instant,
+    /// The queue of the writes that wait for memory.
+    waiting: Mutex<()>,
     pub(crate) alarms: watch::Sender<Alarms>,
     /// The bytes that pending proposals may add.
     pub(crate) growth: Reservations,
@@ -32,19 +46,6 @@ pub(crate) struct Quota {
     pub(crate) reply_pairs: Reservations,
     /// The signal that an alarm or a trim of the sessions is due.
     pub(crate) exceeded: Notify,
-    /// The running and the recently finished backups. The lock is held while their memory is freed.
-    pub(crate) backups: Mutex<Vec<BackupTasks>>,
-}
-
-/// The tasks of one backup, which retains all versions that were readable at its start.
-#[derive(Debug)]
-pub(crate) struct BackupTasks {
-    /// The compacted revision at the start.
-    pub(crate) compacted: i64,
-    /// The task that sends the chunks. Aborting it also ends `writer`.
-    pub(crate) sender: AbortHandle,
-    /// The thread that retains the versions.
-    pub(crate) writer: JoinHandle<()>,
 }
 
 impl Quota {
@@ -53,17 +54,26 @@ impl Quota {
             limit,
             data_bytes: 0.into(),
             session_bytes: 0.into(),
+            history_bytes: 0.into(),
+            freed: (-1).into(),
+            paused_until: 0.into(),
+            started: Instant::now(),
+            waiting: Mutex::default(),
             alarms: watch::Sender::default(),
             growth: Reservations::new(limit / PENDING_DIVISOR),
             reply_pairs: Reservations::new(limit / PAIR_BYTES),
             exceeded: Notify::new(),
-            backups: Mutex::default(),
         }
     }
 
     pub(crate) fn usage(&self) -> Usage {
-        let data = self.data_bytes.load(Ordering::Relaxed);
-        Usage { limit: self.limit, data, sessions: self.session_bytes.load(Ordering::Relaxed) }
+        Usage {
+            freed: self.freed.load(Ordering::Acquire),
+            limit: self.limit,
+            data: self.data_bytes.load(Ordering::Relaxed),
+            sessions: self.session_bytes.load(Ordering::Relaxed),
+            history: self.history_bytes.load(Ordering::Relaxed),
+        }
     }
 
     /// Returns the quota in bytes.
@@ -90,11 +100,35 @@ impl Quota {
 
     /// Records the size of the state.
     pub(super) fn record(&self, state: &ServerState) {
-        self.data_bytes.store(state.usage(), Ordering::Relaxed);
-        self.session_bytes.store(state.sessions().usage(), Ordering::Relaxed);
-        if (self.is_exceeded() && !self.has_alarm()) || self.usage().trim().is_some() {
+        let usage = Usage::of(state, self.limit);
+        self.data_bytes.store(usage.data, Ordering::Relaxed);
+        self.session_bytes.store(usage.sessions, Ordering::Relaxed);
+        self.history_bytes.store(usage.history, Ordering::Relaxed);
+        self.freed.store(usage.freed, Ordering::Release);
+        // Each check during a pause applies an entry, which must not start the next check.
+        let is_new = || !self.has_alarm() && !self.is_paused();
+        if (self.is_exceeded() && is_new()) || self.usage().trim().is_some() {
             self.exceeded.notify_one();
         }
+    }
+
+    /// Delays new data for a moment, because some member is freeing memory.
+    pub(super) fn pause(&self) {
+        let until = (self.started.elapsed() + PAUSE).as_millis();
+        self.paused_until.store(until.try_into().unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
+    fn paused_until(&self) -> Instant {
+        self.started + Duration::from_millis(self.paused_until.load(Ordering::Relaxed))
+    }
+
+    fn is_paused(&self) -> bool {
+        Instant::now() < self.paused_until()
+    }
+
+    /// Returns whether new data needs [`confirm_full`].
+    pub(super) fn may_be_full(&self) -> bool {
+        self.has_alarm() || self.is_exceeded() || self.is_paused()
     }
 }
 
@@ -109,7 +143,7 @@ pub(crate) async fn admit<'a>(
     let (quota, growth) = (&member.quota, entry.growth());
     let pairs = quota.reply_pairs.reserve(entry.reply_pairs(&member.reader)).await;
     let reserved = [pairs, quota.growth.reserve(growth).await];
-    if 0 < growth && (quota.has_alarm() || quota.is_exceeded()) {
+    if 0 < growth && quota.may_be_full() {
         // The box keeps the future of every other write small.
         let is_full = Box::pin(confirm_full(member)).await?;
         if is_full && entry.session.is_none() {
@@ -119,42 +153,48 @@ pub(crate) async fn admit<'a>(
     Ok(reserved)
 }
 
-/// Returns whether an alarm is active, after raising one if this member exceeds its quota.
-async fn confirm_full(member: &LocalMember) -> Result<bool, Error> {
+/// Waits until new data fits, or until an alarm rejects it. Returns whether an alarm is active.
+/// The task `QuotaCheck` either frees memory or raises the alarm.
+pub(super) async fn confirm_full(member: &LocalMember) -> Result<bool, Error> {
+    let quota = &member.quota;
     member.linearize().await?;
-    while member.quota.is_exceeded() && !member.quota.has_alarm() {
-        if !free_backups(member).await? && member.quota.is_exceeded() {
-            propose(member, RaiseAlarm { member: member.id, quota: member.quota.limit }).await?;
+    let _first = quota.waiting.lock().await;
+    while !quota.has_alarm() && (quota.is_exceeded() || quota.is_paused()) {
+        sleep(WAIT_STEP).await;
+    }
+    Ok(quota.has_alarm())
+}
+
+/// Waits for a write like [`LocalMember::in_time`], but a pause of the writes restarts the timeout.
+pub(super) async fn in_time<F: Future>(member: &LocalMember, write: F) -> Result<F::Output, Error> {
+    let (mut write, mut since) = (pin!(write), Instant::now());
+    loop {
+        match timeout_at(since + member.request_timeout, &mut write).await {
+            Ok(output) => return Ok(output),
+            Err(_) if since < member.quota.paused_until() => since = member.quota.paused_until(),
+            Err(_) => return Err(Error::TimedOut),
         }
     }
-    Ok(member.quota.has_alarm())
 }
 
-/// Aborts the backups that delay a compaction, and waits until their versions are freed. Returns
-/// false if there was no such backup. An alarm would stop the writes of the whole cluster instead.
-pub(crate) async fn free_backups(member: &LocalMember) -> Result<bool, Error> {
-    let mut backups = member.quota.backups.lock().await;
-    let compacted = member.reader.compacted();
-    let is_delaying = |backup: &BackupTasks| backup.compacted < compacted;
-    if !backups.iter().any(is_delaying) {
-        return Ok(false);
+/// Completes once a reader must drop its view, because the writes of the cluster wait for it and
+/// it is too slow to finish in time. `compacted` is the compacted revision of the view.
+///
+/// `left` returns the bytes that the client has yet to read, or `None` before the first byte.
+pub(crate) async fn overdue(member: &LocalMember, compacted: i64, left: impl Fn() -> Option<u64>) {
+    let (mut seconds, mut total) = (0, None);
+    loop {
+        sleep(Duration::from_secs(1)).await;
+        if !member.quota.is_exceeded() || member.reader.compacted() <= compacted {
+            (seconds, total) = (0, None);
+            continue;
+        }
+        let is_behind = left().is_some_and(|left| {
+            *total.get_or_insert(left) / FINISH_SECONDS * (FINISH_SECONDS - seconds) < left
+        });
+        if seconds == FINISH_SECONDS || (0 < seconds && is_behind) {
+            return;
+        }
+        seconds += 1;
     }
-    for backup in backups.iter_mut().filter(|it| is_delaying(it) && !it.writer.is_finished()) {
-        tracing::warn!("snapshot download aborted: the history that it retains exceeds the quota");
-        backup.sender.abort();
-        (&mut backup.writer).await.ok();
-    }
-    // This request changes nothing, but only an applied entry resumes the compaction.
-    propose(member, TrimSessions { bytes_max: u64::MAX }).await?;
-    let mut is_freeing = member.is_freeing.clone();
-    timeout(member.request_timeout, is_freeing.wait_for(|is_freeing| !is_freeing)).await.ok();
-    // If the caller is cancelled before this point, the next caller finishes the work.
-    backups.retain(|backup| !is_delaying(backup));
-    Ok(true)
-}
-
-/// Proposes a request without admitting it, and waits until it is applied.
-async fn propose(member: &LocalMember, request: impl Request) -> Result<(), Error> {
-    let entry = Entry::new(request).encode();
-    Ok(member.in_time(member.node.propose(entry)).await?.map(drop)?)
 }

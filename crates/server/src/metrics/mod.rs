@@ -33,6 +33,10 @@ metric_table! {
             "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds",
         /// The end of the last compaction, in seconds since 1970; 0 before the first.
         compacted_at: Gauge = "etcd_debugging_mvcc_db_compaction_last",
+        /// The compactions by this member that shortened the retention to fit its quota.
+        early_compactions: Counter = "quorate_compactions_early_total",
+        /// The age of the oldest readable revision, but at most the time since the start.
+        retention: Gauge = "quorate_history_retention_seconds",
 
         /// The number of successful requests for /health.
         health_successes: Counter = "etcd_server_health_success",

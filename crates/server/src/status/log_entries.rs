@@ -73,6 +73,7 @@ fn operation(operation: &Operation) -> Option<String> {
             "clear the alarm NOSPACE".into()
         }
         Operation::TrimSessions(_) => "evict old sessions".into(),
+        Operation::PauseWrites(_) => "delay new data while a member frees memory".into(),
     })
 }
 

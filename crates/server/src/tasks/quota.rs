@@ -1,19 +1,59 @@
-//! The local work for the quota: freeing abandoned reservations, and logging the alarms.
+//! The local work for the quota: freeing abandoned reservations, and reporting the alarms and the
+//! real retention.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_state::{Alarms, Cause};
+use tokio::time::{Instant, sleep};
 
 use crate::member::LocalMember;
+
+/// The number of samples of the revision at which every second one is dropped.
+const SAMPLES_MAX: usize = 8192;
+
+/// The minimum time between two warnings about a shortened retention.
+const WARNING_INTERVAL: Duration = Duration::from_mins(5);
 
 /// Runs until the task is aborted.
 pub(crate) async fn run(member: Arc<LocalMember>) {
     let (quota, flush) = (&member.quota, || member.node.flush());
     tokio::join!(
         log_alarms(&member),
+        report_retention(&member),
         quota.growth.reclaim(flush),
         quota.reply_pairs.reclaim(flush)
     );
+}
+
+/// Measures the age of the oldest readable revision once a second.
+async fn report_retention(member: &LocalMember) {
+    // Each sample has a revision, and the time at which it was first seen.
+    let mut samples = VecDeque::from([(0, Instant::now())]);
+    let (mut reported, mut warn_at) = (0, Instant::now());
+    loop {
+        sleep(Duration::from_secs(1)).await;
+        let (store, now) = (member.reader.status(), Instant::now());
+        if samples.back().is_none_or(|(revision, _)| *revision < store.revision) {
+            samples.push_back((store.revision, now));
+        }
+        while samples.pop_front_if(|(revision, _)| *revision < store.compacted).is_some() {}
+        if SAMPLES_MAX <= samples.len() {
+            samples = samples.into_iter().step_by(2).collect();
+        }
+        let retention_seconds = samples.front().map_or(0, |(_, seen)| (now - *seen).as_secs());
+        member.metrics.retention.set(retention_seconds);
+        let compactions = member.metrics.early_compactions.value();
+        if warn_at <= now && std::mem::replace(&mut reported, compactions) < compactions {
+            warn_at = now + WARNING_INTERVAL;
+            tracing::warn!(
+                retention_seconds,
+                "compacted the history early, because it fills the quota; to retain more, add \
+                 memory or raise --quota-backend-bytes"
+            );
+        }
+    }
 }
 
 async fn log_alarms(member: &LocalMember) {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_node::MemberInfo;
+use quorate_proto::etcdserverpb::CompactionRequest;
 use quorate_state::Operation;
 use quorate_state::tasks::{
     AutoCompaction, Compaction, Context, Event, LeaseExpiry, MemberHealth, QuotaCheck, Redelivery,
@@ -14,7 +15,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::common::Error;
-use crate::member::{LocalMember, quota};
+use crate::member::LocalMember;
 
 /// Runs the expiry of leases, the redelivery, the quota's check and the automatic compaction.
 pub(crate) async fn run_all(member: Arc<LocalMember>, compaction: Option<AutoCompaction>) {
@@ -23,7 +24,7 @@ pub(crate) async fn run_all(member: Arc<LocalMember>, compaction: Option<AutoCom
     let redelivery = run(member, Redelivery::default(), &member.waiters.deliveries);
     let quota = async {
         member.caught_up.wait().await;
-        let check = QuotaCheck::new(member.id, member.election_timeout);
+        let check = QuotaCheck::new(member.id, member.election_timeout, compaction);
         run(member, check, &member.quota.exceeded).await;
     };
     let compaction = async {
@@ -82,8 +83,10 @@ async fn execute(member: &LocalMember, step: Step, wake: &Notify) -> Result<Even
             spawn_blocking(move || lessor.step_down(term));
             Ok(Event::Woken)
         }
-        Step::AbortBackups => {
-            Ok(if quota::free_backups(member).await? { Event::Woken } else { Event::NoBackups })
+        Step::CompactEarly(revision) => {
+            member.propose_as_system(CompactionRequest { revision, physical: false }).await?;
+            member.metrics.early_compactions.increment();
+            Ok(Event::Applied)
         }
         Step::ListMembers => health(member).await.map(Event::Members),
         Step::TakeSnapshot => {

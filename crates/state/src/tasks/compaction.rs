@@ -3,6 +3,9 @@
 //! Every member samples its revision, but only the leader proposes compactions. A new leader
 //! therefore continues with its own samples.
 //!
+//! The default retention also gives way to new data. Any member whose quota fills then compacts the
+//! oldest history early, because the members' quotas may differ ([`early_target`]).
+//!
 //! **Invariant:** a sample's revision was committed no later than the sample's time. A member that
 //! lags or restarts therefore retains more history than configured, and never less.
 
@@ -10,8 +13,9 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use quorate_proto::etcdserverpb::CompactionRequest;
+use quorate_store::Status;
 
-use super::{Context, Event, Step, Task};
+use super::{Context, Event, Step, Task, Usage};
 use crate::Operation;
 
 /// The number of samples, and of compactions, within one retention period.
@@ -29,6 +33,8 @@ const FIRST_REVISION: i64 = 1;
 /// The history that automatic compaction retains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoCompaction {
+    /// The history of this period, or less if it does not fit into the quota.
+    UpTo(Duration),
     /// Every revision that was current within this period.
     Periodic(Duration),
     /// This number of revisions before the current one.
@@ -36,9 +42,9 @@ pub enum AutoCompaction {
 }
 
 impl Default for AutoCompaction {
-    /// Retains one hour of history.
+    /// Retains up to one hour of history.
     fn default() -> Self {
-        Self::Periodic(Duration::from_secs(3600))
+        Self::UpTo(Duration::from_secs(3600))
     }
 }
 
@@ -84,7 +90,7 @@ impl Compaction {
     /// Returns the time between two ticks.
     fn interval(&self) -> Duration {
         match self.mode {
-            AutoCompaction::Periodic(retention) => {
+            AutoCompaction::UpTo(retention) | AutoCompaction::Periodic(retention) => {
                 INTERVAL_MIN.max(retention / SAMPLES_PER_RETENTION)
             }
             AutoCompaction::Revision(_) => REVISION_INTERVAL,
@@ -95,7 +101,7 @@ impl Compaction {
     /// older history.
     fn on_tick(&mut self, now: Duration, revision: i64, compacted: i64) -> Option<i64> {
         let target = match self.mode {
-            AutoCompaction::Periodic(retention) => {
+            AutoCompaction::UpTo(retention) | AutoCompaction::Periodic(retention) => {
                 self.samples.push_back(Sample { time: now, revision });
                 let cutoff = now.checked_sub(retention)?;
                 let expired = self.samples.partition_point(|sample| sample.time <= cutoff);
@@ -107,6 +113,25 @@ impl Compaction {
         };
         (compacted.max(FIRST_REVISION) < target).then_some(target)
     }
+}
+
+/// Returns the oldest revision to retain, if the history crowds the quota.
+///
+/// The live data leaves a part of the quota as free space. The history may fill three
+/// quarters of it, and is then cut to five eighths. The rest takes new data until the old is freed.
+///
+/// The result assumes that all revisions free equally much. The caller repeats the call once the
+/// usage shows the real effect.
+pub(super) fn early_target(usage: Usage, store: &Status) -> Option<i64> {
+    let Usage { limit, history, freed, .. } = usage;
+    let space = limit.saturating_sub(usage.used().saturating_sub(history));
+    let oldest = store.compacted.max(FIRST_REVISION);
+    if history <= space / 4 * 3 || freed < store.compacted || store.revision <= oldest {
+        return None;
+    }
+    let excess = u128::from(history - space / 8 * 5);
+    let revisions = (u128::from(store.revision.abs_diff(oldest)) * excess).div_ceil(history.into());
+    Some(oldest + i64::try_from(revisions).expect("the excess is a part of the history"))
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ impl Task for LeaseExpiry {
             // The pause lets the followers send their renewals too.
             Event::RenewalsAnswered => self.paused_until = clock() + TICK,
             Event::Failed => (self.due, self.paused_until) = (None, clock() + TICK),
-            Event::Woken | Event::Applied | Event::NoBackups | Event::Members(_) => {}
+            Event::Woken | Event::Applied | Event::Members(_) => {}
         }
         if clock() < self.paused_until {
             return Step::Sleep(Some(self.paused_until));

@@ -16,7 +16,7 @@ use quorate_store::Lessor;
 
 pub use self::compaction::{AutoCompaction, Compaction};
 pub use self::expiry::{LeaseExpiry, TimerRound};
-pub use self::quota::{MemberHealth, QuotaCheck, Usage};
+pub use self::quota::{MemberHealth, PAUSE, QuotaCheck, Usage};
 pub use self::redelivery::Redelivery;
 use crate::{Alarms, Operation};
 
@@ -67,8 +67,9 @@ pub enum Step {
     AnswerRenewals,
     /// Calls [`Lessor::step_down`] with this term. The call is slow, so it may finish later.
     FreeTimers(u64),
-    /// Aborts the backups that delay a compaction, and waits until their memory is free.
-    AbortBackups,
+    /// Proposes a compaction at this revision before the retention has passed, like
+    /// [`Step::Propose`].
+    CompactEarly(i64),
     /// Lists the members as the leader sees them.
     ListMembers,
     /// Starts a snapshot, without waiting for it.
@@ -86,8 +87,6 @@ pub enum Event {
     Applied,
     /// The earlier renewals were answered.
     RenewalsAnswered,
-    /// No backup delays a compaction, so none was aborted.
-    NoBackups,
     /// The current members.
     Members(Vec<MemberHealth>),
     /// The step failed or was interrupted. A proposal may still be applied.
@@ -113,7 +112,7 @@ mod fixture {
     impl Member {
         /// Returns the leader of term 1, with an empty state and no quota.
         pub(super) fn leader() -> Self {
-            let usage = Usage { limit: u64::MAX, data: 0, sessions: 0 };
+            let usage = Usage { limit: u64::MAX, ..Usage::default() };
             Self { state: ServerState::default(), now: Duration::ZERO, leader_term: Some(1), usage }
         }
 

@@ -1,5 +1,8 @@
 //! A member's quota, and the task that raises and clears alarms (`docs/operating/quota.md`).
 //!
+//! A member that exceeds its quota raises the alarm only if it can free nothing. Until then, it
+//! compacts the history if the retention allows that, and asks all members to delay new data.
+//!
 //! Every proposal follows a linearizable read. A member that lags or replays its log would
 //! otherwise act on an old usage or an old alarm.
 //!
@@ -8,13 +11,21 @@
 
 use std::time::Duration;
 
-use quorate_proto::entry::{ClearAlarm, RaiseAlarm, TrimSessions};
+use quorate_proto::entry::{ClearAlarm, Empty, RaiseAlarm, TrimSessions};
 
-use super::{Context, Event, Step, Task};
-use crate::{Cause, Operation};
+use super::compaction::early_target;
+use super::{AutoCompaction, Context, Event, Step, Task};
+use crate::{Cause, Operation, ServerState};
 
 /// The time between two checks of the usage.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The time for which a member delays new data after it has applied [`Operation::PauseWrites`].
+/// Each check repeats that operation, so a pause ends by itself if its proposer fails.
+pub const PAUSE: Duration = Duration::from_millis(500);
+
+/// The longest time for which writes wait while nothing is freed. The alarm then rejects them.
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// The time after which a full member repeats its alarm. Only an applied entry resumes a compaction
 /// that a reader has delayed, and a full cluster may have no other entries.
@@ -32,8 +43,8 @@ const SESSIONS_DIVISOR: u64 = 4;
 /// The memory that sessions may use under any quota, so that retries stay safe.
 const SESSION_BYTES_MIN: u64 = 16 << 20;
 
-/// A member's quota, and the estimated memory of its state. All fields are in bytes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A member's quota, and the estimated memory of its state. All sizes are in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     /// The quota.
     pub limit: u64,
@@ -41,9 +52,22 @@ pub struct Usage {
     pub data: u64,
     /// The memory of the sessions.
     pub sessions: u64,
+    /// The part of `data` that old versions of keys need.
+    pub history: u64,
+    /// The revision up to which `data` excludes the compacted versions.
+    pub freed: i64,
 }
 
 impl Usage {
+    /// Measures a state.
+    #[must_use]
+    pub fn of(state: &ServerState, limit: u64) -> Self {
+        let (store, status) = (state.store(), state.store().status());
+        let (data, sessions) = (state.usage(), state.sessions().usage());
+        let history = status.usage.values - status.usage_live;
+        Self { limit, data, sessions, history, freed: store.freed() }
+    }
+
     /// Returns the bytes to which the quota applies. Clients cannot delete sessions, so sessions
     /// alone never sustain an alarm.
     #[must_use]
@@ -66,8 +90,13 @@ impl Usage {
 
     /// Returns whether a tenth of `quota` is free. The margin prevents a flapping alarm.
     fn can_clear(self, quota: u64) -> bool {
-        self.used() <= quota - quota / 10
+        self.used() <= clear_below(quota)
     }
+}
+
+/// Returns the usage at which an alarm for `quota` ends.
+fn clear_below(quota: u64) -> u64 {
+    quota - quota / 10
 }
 
 /// A member, as its leader sees it.
@@ -87,33 +116,38 @@ pub struct MemberHealth {
 pub struct QuotaCheck {
     member: u64,
     silence_max: Duration,
+    /// True if the history gives way to new data.
+    compacts_early: bool,
+    /// The freed revision and the time at which writes began to wait for a later one.
+    waiting: Option<(i64, Duration)>,
     /// The time at which this member repeats its alarm.
     repeat_at: Duration,
     /// The compacted revision at the end of the previous check.
     compacted: Option<i64>,
-    /// True while this task waits for its trim of the sessions.
-    is_trimming: bool,
+    /// True while this task waits for a trim of the sessions, or for a compaction.
+    is_freeing: bool,
 }
 
 impl Task for QuotaCheck {
     fn step(&mut self, event: Event, context: &Context<'_>) -> Step {
         let Context { usage, alarms, .. } = *context;
-        let was_trimming = std::mem::take(&mut self.is_trimming);
+        let was_freeing = std::mem::take(&mut self.is_freeing);
+        self.waiting.take_if(|(freed, _)| *freed < usage.freed || !usage.is_exceeded());
         let step = match event {
             Event::Woken => {
                 let is_due = !alarms.is_empty() || usage.is_exceeded() || usage.trim().is_some();
-                is_due.then_some(Step::Linearize)
+                (is_due || self.early_target(context).is_some()).then_some(Step::Linearize)
             }
             Event::Linearized => match usage.trim() {
                 Some(trim) => {
-                    self.is_trimming = true;
+                    self.is_freeing = true;
                     Some(Step::Propose(Operation::TrimSessions(trim)))
                 }
                 None => self.check_usage(context),
             },
             // Sessions may exceed their share at every check, so a trim must not end the check.
-            Event::Applied if was_trimming => self.check_usage(context),
-            Event::NoBackups => self.check_alarms(context),
+            // A compaction may have freed too little.
+            Event::Applied if was_freeing => self.check_usage(context),
             Event::Members(members) => self.clear_for_absent(context, &members),
             Event::Applied | Event::RenewalsAnswered | Event::Failed => None,
         };
@@ -124,18 +158,47 @@ impl Task for QuotaCheck {
 impl QuotaCheck {
     /// Returns the task of the member with this id.
     #[must_use]
-    pub fn new(member: u64, election_timeout: Duration) -> Self {
-        let silence_max = SILENCE_MAX * election_timeout;
-        Self { member, silence_max, repeat_at: Duration::ZERO, compacted: None, is_trimming: false }
+    pub fn new(member: u64, election_timeout: Duration, mode: Option<AutoCompaction>) -> Self {
+        Self {
+            member,
+            silence_max: SILENCE_MAX * election_timeout,
+            compacts_early: matches!(mode, Some(AutoCompaction::UpTo(_))),
+            waiting: None,
+            repeat_at: Duration::ZERO,
+            compacted: None,
+            is_freeing: false,
+        }
     }
 
     fn check_usage(&mut self, context: &Context<'_>) -> Option<Step> {
-        // An alarm stops the writes of the whole cluster, so the backups must go first.
-        if context.usage.is_exceeded() {
-            Some(Step::AbortBackups)
-        } else {
-            self.check_alarms(context)
+        let Context { usage, alarms, store, .. } = *context;
+        if let Some(revision) = self.early_target(context) {
+            self.is_freeing = true;
+            return Some(Step::CompactEarly(revision));
         }
+        if usage.is_exceeded()
+            && usage.freed < store.compacted()
+            && alarms.of(self.member).is_none()
+        {
+            let now = (context.clock)();
+            let (_, since) = *self.waiting.get_or_insert((usage.freed, now));
+            if now < since + WAIT_MAX {
+                // This entry also resumes a compaction that a reader has delayed.
+                return Some(Step::Propose(Operation::PauseWrites(Empty {})));
+            }
+        }
+        self.check_alarms(context)
+    }
+
+    /// Returns the revision to compact at, if the history crowds the quota or sustains an alarm.
+    /// The member that raised an alarm may have failed.
+    fn early_target(&self, context: &Context<'_>) -> Option<i64> {
+        let limits = context.alarms.iter().filter_map(|(_, cause)| match cause {
+            Cause::Quota(quota) => Some(clear_below(quota)),
+            Cause::Operator => None,
+        });
+        let usage = Usage { limit: limits.fold(context.usage.limit, u64::min), ..context.usage };
+        early_target(usage, &context.store.status()).filter(|_| self.compacts_early)
     }
 
     fn check_alarms(&mut self, context: &Context<'_>) -> Option<Step> {
@@ -196,6 +259,7 @@ fn clear(member: u64) -> Step {
 mod tests {
     use quorate_proto::entry::ActivateAlarm;
     use quorate_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest};
+    use quorate_replica::StateMachine;
 
     use super::super::fixture::{Member, sleep_until};
     use super::*;
@@ -204,8 +268,8 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     fn member_using(used: u64) -> (Member, QuotaCheck) {
-        let usage = Usage { limit: QUOTA, data: used - EMPTY_BYTES, sessions: 0 };
-        (Member { usage, ..Member::leader() }, QuotaCheck::new(1, SECOND))
+        let usage = Usage { limit: QUOTA, data: used - EMPTY_BYTES, ..Usage::default() };
+        (Member { usage, ..Member::leader() }, QuotaCheck::new(1, SECOND, None))
     }
 
     fn raise(member: u64) -> Operation {
@@ -219,14 +283,142 @@ mod tests {
     }
 
     #[test]
-    fn an_alarm_is_raised_above_the_quota_after_a_read_and_the_backups() {
+    fn an_alarm_is_raised_above_the_quota_after_a_read() {
         let (member, mut task) = member_using(QUOTA);
         assert_eq!(member.step(&mut task, Event::Woken), sleep_until(100));
         let (member, mut task) = member_using(QUOTA + 1);
-        assert_eq!(check(&member, &mut task), Step::AbortBackups);
-        assert_eq!(check(&member, &mut task), Step::AbortBackups, "an abort restarts the check");
-        assert_eq!(member.step(&mut task, Event::NoBackups), Step::Propose(raise(1)));
+        assert_eq!(check(&member, &mut task), Step::Propose(raise(1)));
         assert_eq!(member.step(&mut task, Event::Failed), sleep_until(100));
+    }
+
+    /// A follower whose usage is measured, and whose task's proposals are applied.
+    struct Follower(Member, QuotaCheck);
+
+    impl Follower {
+        fn new(mode: AutoCompaction) -> Self {
+            let member = Member { leader_term: None, ..Member::leader() };
+            Self(member, QuotaCheck::new(1, SECOND, Some(mode)))
+        }
+
+        fn apply(&mut self, operation: Operation) {
+            self.0.apply(operation);
+            while self.0.state.maintain() {}
+            self.0.usage = Usage::of(&self.0.state, QUOTA);
+        }
+
+        fn put(&mut self, key: u32) {
+            let (key, value) = (key.to_string().into(), vec![0; 800].into());
+            self.apply(Operation::Put(PutRequest { key, value, ..PutRequest::default() }));
+        }
+
+        /// Runs one check, and returns its proposals.
+        fn check(&mut self) -> Vec<Operation> {
+            let (mut event, mut proposals) = (Event::Woken, Vec::new());
+            for _ in 0..50 {
+                let operation = match self.0.step(&mut self.1, event) {
+                    Step::Linearize => {
+                        event = Event::Linearized;
+                        continue;
+                    }
+                    Step::CompactEarly(revision) => {
+                        Operation::Compact(CompactionRequest { revision, physical: false })
+                    }
+                    Step::Propose(operation) => operation,
+                    Step::Sleep(_) => return proposals,
+                    step @ (Step::AnswerRenewals
+                    | Step::FreeTimers(_)
+                    | Step::ListMembers
+                    | Step::TakeSnapshot) => panic!("{step:?}"),
+                };
+                proposals.push(operation.clone());
+                self.apply(operation);
+                event = Event::Applied;
+            }
+            panic!("the check never ends: {proposals:?}");
+        }
+
+        fn fill(&mut self, key: impl Fn(u32) -> u32) {
+            for number in 0..1000 {
+                if self.0.usage.is_exceeded() {
+                    return;
+                }
+                self.put(key(number));
+            }
+        }
+    }
+
+    #[test]
+    fn the_history_keeps_most_of_the_space_that_the_live_data_leaves() {
+        for keys in [1, 30, 60] {
+            let mut follower = Follower::new(AutoCompaction::default());
+            (0..keys).for_each(|key| follower.put(key));
+            let space = QUOTA - follower.0.usage.used();
+            let mut compactions = 0;
+            for number in 0..500 {
+                follower.put(number % keys);
+                compactions += follower.check().len();
+                let history = follower.0.usage.history;
+                assert!(history <= space / 4 * 3, "{history} of {space}");
+                assert!(compactions == 0 || space / 2 <= history, "{history} of {space}");
+            }
+            assert!(follower.0.state.alarms().is_empty() && 0 < compactions);
+        }
+    }
+
+    #[test]
+    fn an_explicit_retention_never_gives_way() {
+        for mode in [AutoCompaction::Periodic(3600 * SECOND), AutoCompaction::Revision(1000)] {
+            let mut follower = Follower::new(mode);
+            follower.fill(|_| 0);
+            assert_eq!(follower.check(), [raise(1)]);
+        }
+    }
+
+    #[test]
+    fn live_data_raises_the_alarm_once_no_history_remains_and_a_delete_clears_it() {
+        let mut follower = Follower::new(AutoCompaction::default());
+        follower.fill(|number| number);
+        follower.put(0);
+        let proposals = follower.check();
+        assert!(matches!(proposals[..], [Operation::Compact(_), Operation::RaiseAlarm(_)]));
+        assert_eq!(follower.check(), []);
+        let (key, range_end) = ("1".into(), "3".into());
+        let delete = DeleteRangeRequest { key, range_end, ..Default::default() };
+        follower.apply(Operation::DeleteRange(delete));
+        follower.check();
+        assert!(follower.0.state.alarms().is_empty());
+    }
+
+    #[test]
+    fn history_does_not_sustain_the_alarm_of_another_member() {
+        let mut follower = Follower::new(AutoCompaction::default());
+        (0..40).for_each(|_| follower.put(0));
+        assert_eq!(follower.check(), []);
+        follower.apply(Operation::RaiseAlarm(RaiseAlarm { member: 2, quota: QUOTA / 4 }));
+        follower.check();
+        assert!(follower.0.usage.can_clear(QUOTA / 4));
+    }
+
+    #[test]
+    fn writes_wait_for_a_view_for_a_limited_time() {
+        let pause = || Operation::PauseWrites(Empty {});
+        for is_released in [true, false] {
+            let mut follower = Follower::new(AutoCompaction::default());
+            follower.fill(|_| 0);
+            let view = follower.0.state.store().reader().view();
+            assert!(matches!(
+                follower.check()[..],
+                [Operation::Compact(_), Operation::PauseWrites(_)]
+            ));
+            follower.0.now = WAIT_MAX - SECOND;
+            assert_eq!(follower.check(), [pause()], "no more history is lost meanwhile");
+            if is_released {
+                drop(view);
+                assert_eq!(follower.check(), [pause()]);
+            }
+            follower.0.now = WAIT_MAX;
+            assert_eq!(follower.check(), Vec::from_iter((!is_released).then(|| raise(1))));
+        }
     }
 
     #[test]
@@ -240,7 +432,7 @@ mod tests {
         assert_eq!(check(&member, &mut task), Step::Propose(raise(1)));
         member.usage.data -= 1;
         assert_eq!(check(&member, &mut task), clear(1));
-        assert!(Usage { limit: u64::MAX, data: 1 << 60, sessions: 0 }.can_clear(u64::MAX));
+        assert!(Usage { limit: u64::MAX, data: 1 << 60, ..Usage::default() }.can_clear(u64::MAX));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_auth::{Command as Users, PasswordHash};
-use quorate_proto::entry::{ClearAlarm, LeasedTxn, NewLease, RaiseAlarm, TrimSessions};
+use quorate_proto::entry::{ClearAlarm, Empty, LeasedTxn, NewLease, RaiseAlarm, TrimSessions};
 use quorate_proto::etcdserverpb::request_op::Request::{RequestPut, RequestRange, RequestTxn};
 use quorate_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
@@ -208,6 +208,7 @@ fn changes_are_reported_once_and_a_login_is_no_change() {
         Users::Authenticate { user: "root".into(), revision: 9, token_hash: [0; 32], issued_ms: 0 };
     for (body, expected) in [
         (plain(put("k", 0)), none),
+        (plain(Operation::PauseWrites(Empty {})), Changes { pause: true, ..none }),
         (plain(RAISE), Changes { alarms: true, ..none }),
         (plain(Users::Bootstrap { password_hash }), Changes { auth: true, ..none }),
         (plain(login), none),
@@ -215,7 +216,7 @@ fn changes_are_reported_once_and_a_login_is_no_change() {
         assert!(apply(&mut state, &[body])[0].is_ok());
         assert_eq!((state.take_changes(), state.take_changes()), (expected, none));
     }
-    assert_eq!(restored(&state).take_changes(), Changes { auth: true, alarms: true });
+    assert_eq!(restored(&state).take_changes(), Changes { auth: true, alarms: true, ..none });
 }
 
 #[test]

@@ -83,6 +83,7 @@ pub(crate) fn entries() -> Vec<(Entry, &'static str)> {
         (Entry::new(ActivateAlarm { member: 7 }), "da0202 0807"),
         (Entry::new(DeactivateAlarm { member: 7 }), "e20202 0807"),
         (Entry::new(TrimSessions { bytes_max: 9 }), "ea0202 0809"),
+        (quorate_state::Operation::PauseWrites(Empty {}).into(), "f20200"),
     ]
 }
 

@@ -44,6 +44,11 @@ impl Compactor {
         Self { target: floor, done: floor, pass: None }
     }
 
+    /// Returns the revision up to which compaction is complete.
+    pub(crate) fn freed(&self) -> i64 {
+        self.done.revision
+    }
+
     /// Schedules physical compaction up to `floor`.
     pub(crate) fn schedule(&mut self, floor: Floor) {
         assert!(self.target <= floor, "the floor never decreases");

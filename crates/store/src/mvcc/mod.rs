@@ -98,6 +98,8 @@ pub struct Status {
     pub bytes_live: i64,
     /// The estimated memory of all versions and of the tree.
     pub usage: Usage,
+    /// The part of `usage.values` that the newest versions of the live keys need.
+    pub usage_live: u64,
     /// The XOR of the checksums of all live keys. Unlike the state hash, a restore recomputes it,
     /// so it reveals a delta of a member that had diverged.
     pub(crate) checksum: u32,
@@ -207,8 +209,8 @@ impl Pins {
 impl Status {
     /// Returns the status of a store without versions.
     pub(crate) fn empty(revision: i64, compacted: i64) -> Self {
-        let (keys, versions, bytes, bytes_live, usage, checksum) = Default::default();
-        Self { revision, compacted, keys, versions, bytes, bytes_live, usage, checksum }
+        let (keys, versions, bytes, bytes_live, usage, usage_live, checksum) = Default::default();
+        Self { revision, compacted, keys, versions, bytes, bytes_live, usage, usage_live, checksum }
     }
 
     /// Validates a requested revision. Resolves 0 or less to the current revision.

@@ -15,9 +15,14 @@ pub struct Usage {
 }
 
 impl Usage {
-    pub(crate) fn add(&mut self, key: &[u8], version: &Version) {
+    /// Returns the memory of one version.
+    pub(crate) fn of(key: &[u8], version: &Version) -> u64 {
         // A key is also stored in its leaf, and possibly in a fence.
-        let bytes = version.bytes().cast_unsigned() + (2 * key.len() + VERSION_OVERHEAD) as u64;
+        version.bytes().cast_unsigned() + (2 * key.len() + VERSION_OVERHEAD) as u64
+    }
+
+    pub(crate) fn add(&mut self, key: &[u8], version: &Version) {
+        let bytes = Self::of(key, version);
         if version.is_tombstone() {
             self.tombstones += bytes;
         } else {

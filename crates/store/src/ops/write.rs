@@ -14,6 +14,7 @@ use crate::hash::StateHash;
 use crate::lease::{Attachment, LeaseTable};
 use crate::mvcc::leaf::Visitor;
 use crate::mvcc::span::Span;
+use crate::mvcc::usage::Usage;
 use crate::mvcc::version::{Fields, Version};
 use crate::mvcc::{ReadContext, Shared, Status, Versions};
 use crate::ops::cost::{STEP_BYTES, WRITE_STEPS};
@@ -88,10 +89,12 @@ impl<'c> Change<'c> {
         if let Some(old) = old.filter(live) {
             self.status.keys -= 1;
             self.status.bytes_live -= old.bytes();
+            self.status.usage_live -= Usage::of(old.key_bytes(), old);
         }
         if let Some(new) = Some(new).filter(live) {
             self.status.keys += 1;
             self.status.bytes_live += new.bytes();
+            self.status.usage_live += Usage::of(new.key_bytes(), new);
         }
     }
 }

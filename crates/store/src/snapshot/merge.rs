@@ -18,6 +18,7 @@ use crate::lease::{Attachment, LeaseTable};
 use crate::mvcc::Status;
 use crate::mvcc::leaf::Revisions;
 use crate::mvcc::tree::Tree;
+use crate::mvcc::usage::Usage;
 use crate::mvcc::version::Version;
 
 /// A state that is ready for [`Store::replace`](crate::Store::replace).
@@ -64,6 +65,7 @@ where
             status.keys += 1;
             status.checksum ^= merge.checksum;
             status.bytes_live += live.bytes();
+            status.usage_live += Usage::of(&merge.key, live);
             attach(&mut leases, live)?;
         }
         tree.append(&merge.key, &mut merge.history);

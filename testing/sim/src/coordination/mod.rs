@@ -50,6 +50,8 @@ pub(crate) struct Cluster {
     quota: Option<u64>,
     /// The retention of the history, in a run with automatic compaction.
     retention: Option<Time>,
+    /// True if the history gives way to new data.
+    compacts_early: bool,
     pub(crate) now: Moment,
     /// True once clients stop writing and renewing.
     pub(crate) is_closing: bool,
@@ -86,6 +88,7 @@ impl Coordination {
             random,
             quota,
             retention,
+            compacts_early: Random::new(seed, 54).below(2) == 0,
             now: Moment { at: 0, clocks: vec![0; settings.all()] },
             is_closing: false,
             servers: (0..settings.all()).map(|_| Server::default()).collect(),

@@ -50,6 +50,8 @@ pub(super) struct Model {
 /// The circumstances in which a background task decided an operation.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Proposal {
+    /// True if the member's quota is filling, and its retention is no promise.
+    pub(crate) may_be_early: bool,
     pub(crate) member: usize,
     /// The time until the task proposes the operation.
     pub(crate) delay: Time,
@@ -218,6 +220,11 @@ impl Model {
                     }
                 }
             }
+            Operation::Compact(CompactionRequest { revision, .. }) if proposal.may_be_early => {
+                self.compact(*revision)?;
+                marks.hit(Mark::CompactedEarly);
+            }
+            Operation::PauseWrites(_) => {}
             Operation::Compact(CompactionRequest { revision, .. }) => {
                 let sent = self.sent.range(revision..).next();
                 let age = sent.map_or(0, |(_, sent)| moment.since(sent, member));

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use quorate_proto::etcdserverpb::CompactionRequest;
 use quorate_proto::lessor::TimerQuery;
 use quorate_raft::ReadTicket;
 use quorate_state::tasks::{
@@ -111,13 +112,18 @@ impl Reads {
 impl Server {
     pub(super) fn start(cluster: &mut Cluster, member: usize, state: &ServerState) -> Self {
         let election_timeout = Duration::from_micros(cluster.settings.election_timeout);
+        let retention = cluster.retention.map(Duration::from_micros);
+        let mode = if cluster.compacts_early {
+            Some(retention.map_or_else(AutoCompaction::default, AutoCompaction::UpTo))
+        } else {
+            retention.map(AutoCompaction::Periodic)
+        };
         let mut tasks: Vec<Box<dyn Task>> = vec![
             Box::new(LeaseExpiry::default()),
             Box::new(Redelivery::default()),
-            Box::new(QuotaCheck::new(wide(member) + 1, election_timeout)),
+            Box::new(QuotaCheck::new(wide(member) + 1, election_timeout, mode)),
         ];
-        if let Some(retention) = cluster.retention {
-            let mode = AutoCompaction::Periodic(Duration::from_micros(retention));
+        if let Some(mode) = mode {
             tasks.push(Box::new(Compaction::new(mode)));
         }
         let runner = |task| Runner {
@@ -134,7 +140,7 @@ impl Server {
             // A grace period would hide early expiries.
             lessor: state.store().lessor(Duration::ZERO),
             alarms: Alarms::default(),
-            usage: Usage { limit, data: 0, sessions: 0 },
+            usage: Usage::of(state, limit),
         };
         let runners = tasks.into_iter().map(runner).collect();
         Self { state: Some(state), runners, ..Self::default() }
@@ -144,7 +150,7 @@ impl Server {
     pub(crate) fn measure(&mut self, machine: &ServerState) {
         let Some(State { alarms, usage, .. }) = &mut self.state else { return };
         alarms.clone_from(machine.alarms());
-        (usage.data, usage.sessions) = (machine.usage(), machine.sessions().usage());
+        *usage = Usage::of(machine, usage.limit);
     }
 
     pub(super) fn reader(&self) -> &Reader {
@@ -249,7 +255,17 @@ impl Tasks<'_> {
                 self.server.state().lessor.step_down(term);
                 Wait::Finished(Event::Woken)
             }
-            Step::AbortBackups => Wait::Finished(Event::NoBackups),
+            Step::CompactEarly(revision) => {
+                let request = CompactionRequest { revision, physical: false };
+                let call = self.propose(Operation::Compact(request));
+                let usage = self.server.state().usage;
+                let is_crowded =
+                    usage.limit / 2 < usage.used() || !self.server.state().alarms.is_empty();
+                if let Some(proposal) = &mut self.cluster.calls[call].proposal {
+                    proposal.may_be_early = self.cluster.compacts_early && is_crowded;
+                }
+                Wait::Call(call)
+            }
             Step::ListMembers => {
                 self.server.requests.members = true;
                 Wait::Members
@@ -266,8 +282,12 @@ impl Tasks<'_> {
         let expired = if let Operation::Expire(it) = &operation { it.leases.first() } else { None };
         let expired = expired.map(|lease| lease.id);
         let (call, delay) = (cluster.call(operation), cluster.delay());
-        cluster.calls[call].proposal =
-            Some(Proposal { member: *member, delay, applied: process.applied });
+        cluster.calls[call].proposal = Some(Proposal {
+            member: *member,
+            delay,
+            applied: process.applied,
+            may_be_early: false,
+        });
         if let Some(id) = expired.filter(|_| !cluster.is_closing && cluster.random.below(4) == 0) {
             // A client races with the expiry to reuse the id.
             for operation in [revoke(id), grant(id, &mut cluster.random)] {

@@ -277,6 +277,7 @@ marks! {
     LockWithdrawn = "the claim of an abandoned call was withdrawn",
     TimerRedelivered = "a leader returned a message that was not acknowledged in time",
     TimerCompacted = "a leader compacted the history automatically",
+    CompactedEarly = "a member compacted the history early to fit its quota",
     QuotaFreed = "a background task cleared the alarm of a quota",
 }
 

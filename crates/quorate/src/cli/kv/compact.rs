@@ -13,7 +13,7 @@ Examples:
   quorate compact 100 --physical    also wait until their memory has been freed
 
 The latest version of each key is always kept. `get KEY -w json` shows the current revision.
-By default, the cluster automatically compacts history that is older than one hour.";
+By default, the cluster compacts history that is older than one hour, or that fills the quota.";
 
 /// Discard history before a revision
 #[derive(Args, Debug)]

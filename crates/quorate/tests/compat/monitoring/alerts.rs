@@ -48,7 +48,7 @@ async fn a_healthy_cluster_has_all_panels_and_no_alert_until_members_die() {
 #[tokio::test]
 async fn a_nearly_full_quota_raises_its_alert() {
     let Some(promtool) = Promtool::find() else { return };
-    let cluster = super::start(1, &FLAGS[..1]);
+    let cluster = super::start(1, &[FLAGS[0], "--auto-compaction-retention=0"]);
     let client = cluster.members[0].client(WAIT_MAX);
     let is_nearly_full = |page: Page| {
         page.value("etcd_mvcc_db_total_size_in_bytes")

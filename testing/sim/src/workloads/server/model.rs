@@ -145,7 +145,7 @@ impl Model {
             }
             // If a trim keeps some sessions, the clients never retry.
             Operation::TrimSessions(_) => self.saved.clear(),
-            Operation::Publish(_) => {}
+            Operation::Publish(_) | Operation::PauseWrites(_) => {}
         }
         Some(Ok(Response::Done(Empty {})))
     }
@@ -183,6 +183,7 @@ impl Model {
             | Operation::Publish(_)
             | Operation::RaiseAlarm(_)
             | Operation::ClearAlarm(_)
+            | Operation::PauseWrites(_)
             | Operation::TrimSessions(_) => return Need::Admin,
         })
     }
