@@ -11,7 +11,7 @@
 //!   version of each key at or before revision 7.
 //! - All versions are stored in one ordered tree behind a lock. A long read works on immutable
 //!   leaves without the lock. Later writes do not affect it, because they have later revisions.
-//! - The tree counts the live keys of each subtree. At the current revision, a read in key order
+//! - Each subtree knows its number of live keys. At the current revision, a read in key order
 //!   thus costs only its result. A [`Cost`] estimates a request's work before it runs.
 //! - A compaction advances the oldest readable revision immediately. Later commands and
 //!   [`Store::free_compacted`] free the old versions incrementally, once no view needs them.

@@ -209,7 +209,7 @@ impl Store {
     }
 
     /// Returns the work of all commands since the start of the process, in the unit of
-    /// [`Cost::steps`](crate::Cost::steps). Members count differently.
+    /// [`Cost::steps`](crate::Cost::steps). It differs between members.
     pub fn steps(&self) -> u64 {
         self.shared.activity.apply_steps.value()
     }

@@ -61,6 +61,10 @@ pub(crate) trait Visitor {
     /// Adds a number of keys to the total. The scan calls this instead of `visit` once
     /// [`counts_only`](Self::counts_only) is true.
     fn count(&mut self, _keys: usize) {}
+    /// Returns whether a visit may be slow. The scan then never visits a key under the lock.
+    fn is_slow(&self) -> bool {
+        false
+    }
 }
 
 /// The number and total size of the versions that a compaction removed.
@@ -184,6 +188,16 @@ impl Leaf {
             }
         }
         ControlFlow::Continue(())
+    }
+
+    /// Returns a copy with only the versions that are live at `revision`.
+    pub(crate) fn copy_at(&self, revision: i64) -> Self {
+        let (mut copy, mut history) = (Self::default(), Vec::new());
+        for version in self.entries.iter().filter_map(|entry| entry.at(revision)) {
+            history.push(version.clone());
+            copy.append(version.key_bytes(), &mut history);
+        }
+        copy
     }
 
     /// Returns the bound at which a scan enters this leaf, which must not be empty.

@@ -1,7 +1,7 @@
 //! The ordered tree of all keys.
 //!
 //! Each node has a [`Summary`] of its keys. If no key of a subtree changed after the revision of a
-//! scan, the scan counts that subtree in one step, and skips it if all its keys are deleted.
+//! scan, the scan uses its summary to count it, or to skip it if all its keys are deleted.
 //!
 //! Leaves are copied on write, so a long read can work on an *excerpt* without the lock.
 
@@ -128,15 +128,23 @@ impl Tree {
                 return Next::Skip;
             }
             let Body::Leaf(leaf) = &node.body else { return Next::Enter };
-            if shares && leaf.is_cheap_to_copy() && shared.len() < EXCERPT_LEAVES {
-                shared.push((Arc::clone(leaf), span));
-                return Next::Skip;
-            }
-            if !shared.is_empty() || visited == SCAN_LEAVES {
+            let is_slow = visitor.is_slow();
+            let is_shared = (shares || is_slow) && leaf.is_cheap_to_copy();
+            // A visit under the lock must not overtake the shared leaves.
+            let is_next = is_slow || shared.is_empty();
+            if shared.len() == EXCERPT_LEAVES || !(is_shared || is_next && visited < SCAN_LEAVES) {
                 *rest = Some(leaf.edge(direction));
                 return Next::Stop;
             }
+            if is_shared {
+                shared.push((Arc::clone(leaf), span));
+                return Next::Skip;
+            }
             visited += 1;
+            if is_slow {
+                shared.push((Arc::new(leaf.copy_at(revision)), span));
+                return Next::Skip;
+            }
             let flow = leaf.scan(Scan { span, direction, revision }, steps, visitor);
             if flow.is_break() { Next::Stop } else { Next::Skip }
         });
@@ -361,6 +369,32 @@ mod tests {
         assert_eq!(part(&tree, Direction::Ascending, true), (0, 3, key(192)));
         (0..2_000).for_each(|_| push(&mut tree, &key(0), 3));
         assert_eq!(part(&tree, Direction::Ascending, true), (64, 2, key(192)));
+    }
+
+    #[test]
+    fn a_slow_visitor_receives_every_key_outside_the_lock() {
+        struct Slow;
+        impl Visitor for Slow {
+            fn visit(&mut self, _version: &Version) -> ControlFlow<()> {
+                panic!("the lock is held")
+            }
+
+            fn is_slow(&self) -> bool {
+                true
+            }
+        }
+        let mut tree = full(3);
+        (0..2_000).for_each(|_| push(&mut tree, &key(100), 3));
+        remove(&mut tree, &key(101), 3);
+        push(&mut tree, b"00102x", 4);
+        let (span, direction) = (Span::new(b"00070", b"\0"), Direction::Ascending);
+        let scan = Scan { span, direction, revision: 3 };
+        let mut count = Count(0);
+        for (leaf, span) in tree.scan(scan, false, &mut Slow).shared {
+            assert!(leaf.is_cheap_to_copy());
+            assert!(leaf.scan(Scan { span, ..scan }, &mut 0, &mut count).is_continue());
+        }
+        assert_eq!(count.0, 192 - 70 - 1);
     }
 
     fn key(number: usize) -> Vec<u8> {

@@ -47,6 +47,10 @@ impl Visitor for Comparer<'_> {
         self.holds = holds_for(self.compare, version);
         if self.holds { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     }
+
+    fn is_slow(&self) -> bool {
+        !self.compare.range_end.is_empty() && STEP_BYTES < value(self.compare).len()
+    }
 }
 
 fn holds_for(compare: &Compare, version: &Version) -> bool {

@@ -16,7 +16,7 @@ use crate::mvcc::span::{Direction, End, Span};
 use crate::ops::compare;
 use crate::ops::range::{direction, ends_at_limit, has_filter, is_get, limit, sorts_values};
 
-/// The bytes of values that count as one step if they are compared, sorted or copied.
+/// The bytes of values that are one step if they are compared, sorted or copied.
 pub(crate) const STEP_BYTES: usize = 256;
 
 /// The steps for adding a version, apart from its bytes.
@@ -84,7 +84,7 @@ impl Reader {
         let size = |part: Summary| if request.keys_only { part.key_bytes } else { part.bytes };
         let sorted = |bytes| if sorts_values(request) { bytes / STEP_BYTES } else { 0 };
         if 0 < request.revision && request.revision < all.newest {
-            // Any key may have been live at that revision, and even a count examines changed keys.
+            // Any key may have been live at that revision, and even `count_only` examines changed keys.
             let status = self.status();
             let usual = usize::try_from(status.bytes / status.versions.max(1)).unwrap_or(0);
             let each = size(all).checked_div(all.live).unwrap_or(usual);

@@ -280,6 +280,10 @@ impl Visitor for Collector<'_> {
     fn count(&mut self, keys: usize) {
         self.count += keys;
     }
+
+    fn is_slow(&self) -> bool {
+        self.target == SortTarget::Value || (!self.is_final && SLOW_SORT_PAIRS < self.usable)
+    }
 }
 
 /// Returns a response header that contains only the revision.
@@ -299,6 +303,9 @@ pub fn has_filter(request: &RangeRequest) -> bool {
         || request.min_create_revision != 0
         || request.max_create_revision != 0
 }
+
+/// The limit above which an intermediate sort is too slow to run under the lock.
+const SLOW_SORT_PAIRS: usize = 256;
 
 /// The minimum number of pairs that triggers an intermediate sort.
 const SORT_PAIRS_MIN: usize = 32;

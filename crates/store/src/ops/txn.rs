@@ -213,7 +213,7 @@ fn check_range(context: &ReadContext<'_>, request: &RangeRequest) -> Result<(), 
     context.status.revision_to_read(request.revision).map(|_| ())
 }
 
-/// Rejects reads that exceed [`REPEATED_PAIRS_MAX`]. A read counts with all keys that it would
+/// Rejects reads that exceed [`REPEATED_PAIRS_MAX`]. A read is charged for all keys that it would
 /// return without filters, including those of the transaction's `puts`.
 fn check_pairs(
     context: &ReadContext<'_>,
@@ -253,7 +253,7 @@ fn range_in_change(
     Ok(response)
 }
 
-/// A visitor that counts keys.
+/// A visitor that finds the number of keys.
 struct Count(usize);
 
 impl Visitor for Count {

@@ -4,7 +4,7 @@ mod ranges;
 
 use crate::fixture::Fixture;
 
-/// Returns the steps of all commands and reads so far.
+/// Returns the steps of all commands and reads.
 fn steps(fixture: &Fixture) -> u64 {
     fixture.store.steps() + fixture.reader.activity().read_steps.value()
 }

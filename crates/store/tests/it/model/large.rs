@@ -50,7 +50,7 @@ proptest! {
         ..Default::default()
     })]
 
-    /// The counts, pairs and estimates that follow from the tree's summaries match the model.
+    /// The responses and estimates that follow from the tree's summaries match the model.
     #[test]
     fn the_summaries_match_the_model(
         rounds in prop::collection::vec((command(), prop::array::uniform3(read())), 10),

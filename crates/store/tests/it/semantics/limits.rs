@@ -21,7 +21,7 @@ fn all() -> RangeRequest {
     range("\0", "\0")
 }
 
-/// Returns a read that counts all keys.
+/// Returns a read of the number of keys.
 fn count() -> RequestOp {
     op(RangeRequest { count_only: true, ..all() })
 }
