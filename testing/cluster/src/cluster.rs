@@ -26,6 +26,15 @@ impl Cluster {
         Self::new_owning(tempfile::tempdir().unwrap(), count)
     }
 
+    /// Sets the memory limit that each member assumes at its next start.
+    #[must_use]
+    pub fn with_memory_limit(mut self, bytes: u64) -> Self {
+        for member in &mut self.members {
+            member.wrapper.extend(["env".into(), format!("QUORATE_MEMORY_LIMIT={bytes}")]);
+        }
+        self
+    }
+
     /// Configures members in a directory that is removed with the cluster, without starting them.
     pub fn new_owning(directory: TempDir, count: usize) -> Self {
         let members = Self::new_in(directory.path(), count).members;

@@ -132,6 +132,11 @@ pub struct Settings {
     #[arg(long, value_name = "COUNT", env = "QUORATE_MAX_TXN_OPS")]
     pub max_txn_ops: Option<usize>,
 
+    /// Maximum number of concurrent calls on one client connection; 0 means no limit [default:
+    /// 4294967295]
+    #[arg(long, value_name = "COUNT", env = "QUORATE_MAX_CONCURRENT_STREAMS")]
+    pub max_concurrent_streams: Option<u32>,
+
     /// Log growth that triggers a snapshot; half the size of the topics and sessions is used if
     /// that is larger [default: 67108864]
     #[arg(long, value_name = "BYTES", env = "QUORATE_SNAPSHOT_LOG_BYTES")]

@@ -9,8 +9,9 @@ use anyhow::{Context, Result};
 use quorate_server::check_url;
 use socket2::{Domain, Socket, Type};
 
-/// The length of the queue of connections that wait to be accepted.
-const BACKLOG: i32 = 1024;
+/// The length of the queue of connections that wait to be accepted. The kernel lowers it to
+/// `net.core.somaxconn`. If the queue is full, a new client loses at least a second.
+const BACKLOG: i32 = 65_535;
 
 /// A port that cannot be bound.
 #[derive(Debug)]

@@ -142,6 +142,7 @@ impl Settings {
             watch_progress_interval: watch_progress_interval(self.watch_progress_notify_interval)?,
             request_bytes_max: limits::request_bytes(self.max_request_bytes)?,
             txn_ops_max: self.max_txn_ops.unwrap_or(ServerConfig::TXN_OPS_MAX),
+            streams_max: self.max_concurrent_streams.filter(|max| 0 < *max).unwrap_or(u32::MAX),
             quota_bytes: limits::quota(self.quota_backend_bytes),
             slow_request_threshold: limits::slow_threshold(self.warning_unary_request_duration),
             web_access: web_access(self.host_whitelist.as_deref(), self.cors.as_deref())?,

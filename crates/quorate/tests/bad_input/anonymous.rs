@@ -118,11 +118,10 @@ fn stalled_connections_displace_no_user_and_no_probe() {
 }
 
 #[test]
-fn anonymous_uploads_evict_no_upload_of_a_user() {
+fn anonymous_uploads_end_no_upload_of_a_user() {
     /// The connections for each kind of upload. The user sends a byte after each, to stay active.
     const ATTACKERS: usize = 10;
     let target = Target::start();
-    // This upload is too large to be protected from eviction as one of the oldest.
     let (mut upload, value) = (connect(target.client_port, WAIT_MAX).unwrap(), vec![b' '; 3 << 20]);
     let end = br#"{"k":1}"#;
     let length = value.len() + ATTACKERS * 3 + end.len();
@@ -134,7 +133,7 @@ fn anonymous_uploads_evict_no_upload_of_a_user() {
         for _ in 0..ATTACKERS {
             let mut attacker = connect(target.client_port, WAIT_MAX).unwrap();
             http2::open(&mut attacker);
-            let data = http2::frame(DATA, 0, 1, &[b'{'; 16_000]).repeat(60);
+            let data = http2::frame(DATA, 0, 1, &[b'{'; 16_000]).repeat(4);
             // The member may close the connection.
             attacker.write_all(&[head(1, "POST", path, 0), data].concat()).ok();
             attackers.push(attacker);

@@ -29,15 +29,14 @@ const UNKNOWN_FLAG: Bytes = Bytes::from_static(&[2, 0, 0, 0, 0]);
 const TRUNCATED: Bytes = Bytes::from_static(&[0, 0, 0, 0, 9, 1]);
 
 #[tokio::test]
-async fn malformed_and_stalled_messages() {
+async fn malformed_messages() {
     let mut cluster = tokio::task::spawn_blocking(|| Cluster::start(1)).await.unwrap();
     let channel = connect(&cluster.members[0]).await;
-    // This stream is idle between two messages until the stalled calls have timed out.
+    // This stream is idle between two messages while the other calls fail.
     let (resume, resumed) = tokio::sync::oneshot::channel();
     let parts = stream::iter([EMPTY]).chain(stream::once(resumed).map(Result::unwrap));
     let keep_alive = METHODS.iter().find(|method| method.name == "LeaseKeepAlive").unwrap();
     let idle = tokio::spawn(call(channel.clone(), keep_alive, parts));
-    let mut stalled = Vec::new();
     for method in METHODS.iter().filter(|method| SERVICES.contains(&method.service)) {
         let is_stream = method.kind == "bidi_stream";
         for valid in 0..=usize::from(is_stream) {
@@ -53,15 +52,7 @@ async fn malformed_and_stalled_messages() {
                 let status = call(channel.clone(), method, after_valid(message.clone())).await;
                 assert_eq!(status.code(), Code::Internal, "{method:?}, {message:?}: {status}");
             }
-            if !is_stream {
-                let endless = after_valid(TRUNCATED).chain(stream::pending());
-                stalled.push((method, tokio::spawn(call(channel.clone(), method, endless))));
-            }
         }
-    }
-    assert!(!stalled.is_empty());
-    for (method, call) in stalled {
-        assert_eq!(call.await.unwrap().code(), Code::DeadlineExceeded, "{method:?}");
     }
     resume.send(EMPTY).unwrap();
     assert_eq!(idle.await.unwrap().code(), Code::Ok);

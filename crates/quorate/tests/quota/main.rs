@@ -8,6 +8,7 @@ mod bodies;
 mod history;
 mod large_ranges;
 mod memory;
+mod requests;
 
 use quorate_client::{Client, CompactOptions, DeleteOptions, Error};
 use quorate_cluster::{Member, wait_for};

@@ -3,8 +3,9 @@
 
 use std::io::{Read, Write};
 use std::net::Shutdown;
+use std::sync::mpsc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_cluster::Cluster;
 use quorate_cluster::clients::http::{Request, connect, read_answer};
@@ -188,26 +189,20 @@ fn wrong_content_lengths() {
     assert_eq!(ask(port, "GET", "/kv/lie", None).status, 404, "nothing was applied");
 }
 
-/// An incomplete body times out.
+/// Only one of these bodies fits at a time.
 #[test]
-fn stalled_bodies_time_out() {
-    let cluster = Cluster::start(1);
-    let port = cluster.members[0].client_port;
-    let calls = ["PUT /kv", "PUT /topic", "PUT /message", "POST /executeCommand"];
-    let slow = calls.map(|call| {
-        thread::spawn(move || {
-            let head = format!("{call} HTTP/1.1\r\nhost: x\r\ncontent-length: 100\r\n\r\n{{");
-            let begun = Instant::now();
-            (call, answer_to(port, head.as_bytes(), false), begun.elapsed())
-        })
-    });
+fn a_stalled_body_ends_while_another_waits() {
+    let mut cluster = Cluster::new(1).with_memory_limit(128 << 20);
+    cluster.start_all();
+    let (port, (sender, answers)) = (cluster.members[0].client_port, mpsc::channel());
+    for call in ["PUT /kv", "PUT /topic", "PUT /message", "POST /executeCommand"] {
+        let head = format!("{call} HTTP/1.1\r\nhost: x\r\ncontent-length: 3000000\r\n\r\n");
+        let (sender, start) = (sender.clone(), format!("{head}{:2000}", "{"));
+        thread::spawn(move || sender.send(answer_to(port, start.as_bytes(), false)));
+    }
     // Meanwhile others are served.
     check(port, "PUT /kv/meanwhile", Some(r#"{"value":1}"#), DONE);
-    for slow in slow {
-        let (call, answer, took) = slow.join().unwrap();
-        let answer = String::from_utf8_lossy(&answer).into_owned();
-        assert!(answer.starts_with("HTTP/1.1 408 "), "{call}: {answer}");
-        assert!(answer.contains(r#"{"success":false,"error":"#), "{call}: {answer}");
-        assert!(took < Duration::from_secs(20), "{call}: {took:?}");
-    }
+    let answer = String::from_utf8(answers.recv().unwrap()).unwrap();
+    assert!(answer.starts_with("HTTP/1.1 408 "), "{answer}");
+    assert!(answer.contains(r#"{"success":false,"error":"#), "{answer}");
 }

@@ -90,12 +90,15 @@ fn a_cancelled_lock_call_deletes_its_key_unless_a_retry_uses_it() {
 #[test]
 fn waiting_lock_calls_leave_a_stream_for_the_release() {
     with_cluster(1, async |cluster| {
+        let mut cluster = cluster.with_memory_limit(128 << 20);
+        cluster.members[0].kill();
+        cluster.start_all();
         let (member, channel) = (&cluster.members[0], cluster.members[0].channel());
         stream::iter(1..=2).for_each(|id| grant(member, id, 600)).await;
         lock(channel.clone(), 1).await.unwrap();
         let mut calls: JoinSet<_> = (0..1_000).map(|_| lock(channel.clone(), 2)).collect();
         assert_eq!(calls.join_next().await.unwrap().unwrap(), Err(Code::ResourceExhausted));
         unlock(channel, "l/1").await;
-        assert!(calls.join_all().await.into_iter().flatten().count() >= 899);
+        assert!(calls.join_all().await.into_iter().flatten().count() >= 100);
     });
 }

@@ -1,10 +1,9 @@
 //! The stream of keep-alives. A client renews all its leases on one stream, so they share batches.
 
-use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::vec;
+use std::{mem, vec};
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, Stream, StreamExt};
@@ -14,21 +13,24 @@ use tokio::time::sleep;
 
 use super::{Responses, interruptible, leases};
 use crate::common::Error;
+use crate::limits::account::Cover;
 use crate::member::LocalMember;
 use crate::member::timers::{BATCH_QUERIES, RETRY_PAUSE};
 
-/// The number of unanswered keep-alives at which a stream stops reading.
-const QUEUED_MAX: usize = 65_536;
+/// The memory of a keep-alive from its arrival until its response is encoded.
+const KEEP_ALIVE_BYTES: usize = 128;
 
 /// Answers each of `requests`, until `interruption` completes or the caller is no longer a user.
 pub(crate) fn stream<E: From<Error> + Send + Unpin + 'static>(
     member: Arc<LocalMember>,
     requests: impl Stream<Item = Result<LeaseKeepAliveRequest, E>> + Send + 'static,
+    cover: Cover,
     interruption: BoxFuture<'static, Error>,
 ) -> Responses<LeaseKeepAliveResponse, E> {
     let (requests, failure) = (Some(requests.boxed()), None);
     let (queued, batch, responses) = Default::default();
-    let stream = KeepAlives { member: member.clone(), requests, failure, queued, batch, responses };
+    let stream =
+        KeepAlives { member: member.clone(), requests, failure, cover, queued, batch, responses };
     let interruption = Box::pin(async move {
         tokio::select! {
             error = interruption => error,
@@ -46,29 +48,31 @@ struct KeepAlives<E> {
     requests: Option<BoxStream<'static, Result<LeaseKeepAliveRequest, E>>>,
     /// The error that ended the requests. It follows the responses to the earlier ones.
     failure: Option<E>,
-    queued: VecDeque<i64>,
+    /// The charge for the current batch.
+    cover: Cover,
+    queued: Vec<i64>,
     batch: Option<Batch>,
     responses: vec::IntoIter<LeaseKeepAliveResponse>,
 }
 
 impl<E> KeepAlives<E> {
-    /// Reads requests even while a batch waits. h2 closes a connection with many unread frames.
+    /// Reads the requests of the next batch. If memory is short, the batches are small.
     fn poll_requests(&mut self, context: &mut Context<'_>) {
-        while self.queued.len() < QUEUED_MAX
+        while self.queued.len() < BATCH_QUERIES
+            && self.cover.try_resize((self.queued.len() + 1).next_power_of_two() * KEEP_ALIVE_BYTES)
             && let Some(requests) = &mut self.requests
             && let Poll::Ready(request) = requests.poll_next_unpin(context)
         {
             match request.transpose() {
-                Ok(Some(request)) => self.queued.push_back(request.id),
+                Ok(Some(request)) => self.queued.push(request.id),
                 ended => (self.requests, self.failure) = (None, ended.err()),
             }
         }
     }
 
     fn begin_batch(&mut self) -> Option<Batch> {
-        let count = Some(self.queued.len().min(BATCH_QUERIES)).filter(|count| *count > 0)?;
-        let (member, ids) = (self.member.clone(), Vec::from_iter(self.queued.drain(..count)));
-        self.queued.shrink_to(2 * self.queued.len().max(8));
+        let ids = Some(mem::take(&mut self.queued)).filter(|ids| !ids.is_empty())?;
+        let member = self.member.clone();
         Some(Box::pin(async move {
             let (responses, expiring) = leases::try_keep_alive(&member, &ids).await?;
             if responses.is_empty() {
@@ -87,8 +91,11 @@ impl<E: From<Error> + Unpin> Stream for KeepAlives<E> {
             if let Some(response) = self.responses.next() {
                 return Poll::Ready(Some(Ok(response)));
             }
-            self.poll_requests(context);
-            self.batch = self.batch.take().or_else(|| self.begin_batch());
+            if self.batch.is_none() {
+                self.responses = vec::IntoIter::default();
+                self.poll_requests(context);
+                self.batch = self.begin_batch();
+            }
             let Some(batch) = &mut self.batch else {
                 let is_open = self.requests.is_some();
                 return if is_open {

@@ -59,7 +59,9 @@ pub(crate) enum Error {
     /// The message is too large to be decoded.
     #[error("grpc: received message larger than max ({bytes} vs. {limit})")]
     MessageTooLarge { bytes: usize, limit: usize },
-    #[error("the request did not arrive in time ({received} bytes received); avoid long pauses")]
+    #[error(
+        "the request stalled after {received} bytes, and others need its memory; send it again"
+    )]
     TooSlow { received: usize },
     /// A request on a stream exceeds the memory budget.
     #[error("etcdserver: too many requests")]

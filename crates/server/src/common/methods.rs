@@ -16,8 +16,8 @@ type Columns = (&'static str, Rule, Size, Class, &'static [&'static str]);
 
 /// The methods of each service.
 ///
-/// Three limits must stay small. Keep-alives bypass the memory budget, decoding inflates the URLs
-/// of a member, and any client can make a login wait.
+/// Three limits must stay small. Keep-alives never wait for memory, decoding inflates the URLs of a
+/// member, and any client can make a login wait.
 #[rustfmt::skip]
 const TABLE: &[(&str, &[Columns])] = &[
     ("etcdserverpb.KV", &[
@@ -139,8 +139,7 @@ pub(crate) enum Size {
 pub(crate) enum Class {
     /// A call that depends only on the cluster.
     Plain,
-    /// A call that waits for another client. It must leave streams and memory for that client's
-    /// call, so it is charged only until it is decoded. The limits on waiters bound its memory.
+    /// A call that waits for another client. It must leave memory for that client's call.
     Waiting,
     /// A call that an operator needs to inspect or back up a member, even while it is draining.
     Operator,

@@ -1,13 +1,11 @@
 //! The conversion of an HTTP request body to the body of a gRPC call.
 
-use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::Poll;
 
 use axum::body::{Body as HttpBody, BodyDataStream};
 use bytes::{Buf, Bytes};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use http_body_util::{BodyExt, Full, StreamBody};
+use http_body_util::{Full, StreamBody};
 use hyper::body::Frame;
 use prost_reflect::MessageDescriptor;
 use tokio::task::coop::consume_budget;
@@ -16,11 +14,8 @@ use tonic::{Code, Status};
 
 use super::{Gateway, from_json};
 use crate::common::Error;
-use crate::limits::metered_body::Metered;
-use crate::limits::old_budget::{Charge, Waiting};
-
-/// The size up to which a request in a stream bypasses the budget, as keep-alives do in gRPC.
-const UNCHARGED_BYTES_MAX: usize = 1024;
+use crate::limits::account::{Account, Cover};
+use crate::limits::upload::{UploadError, read_json};
 
 /// The maximum length of a parser's error, which may quote its input.
 const REASON_CHARS_MAX: usize = 300;
@@ -28,16 +23,17 @@ const REASON_CHARS_MAX: usize = 300;
 /// The text of one request.
 pub(super) struct Json {
     text: Vec<u8>,
-    charge: Arc<Charge>,
+    /// The charge for a request of a stream. The account itself holds that of a single request.
+    cover: Cover,
 }
 
 impl Json {
     /// Converts the request to a gRPC message with its prefix.
     async fn convert(self, gateway: &Gateway, input: MessageDescriptor) -> Result<Bytes, Status> {
-        let Self { text, charge } = self;
+        let Self { text, cover } = self;
         let bytes = text.len();
         let conversion = move || {
-            let _charge = charge;
+            let _cover = cover;
             let message = from_json::message(&input, &text);
             let message = message.map_err(|error| invalid(&error.to_string()))?;
             let length = u32::try_from(message.len()).map_err(|_| Status::from(Error::TooLarge))?;
@@ -56,22 +52,11 @@ pub(super) async fn single(
     Ok(Body::new(Full::new(read(gateway, body).await?.convert(gateway, input).await?)))
 }
 
-/// Reads a whole body, within the limits on its size and its rate.
+/// Reads a whole body.
 pub(super) async fn read(gateway: &Gateway, body: HttpBody) -> Result<Json, Status> {
-    let (charge, bytes_max) = (Charge::new(&gateway.budget), gateway.json_bytes_max);
-    let body = body.map_err(unreadable);
-    let mut body = Metered::request(body, charge.clone(), None);
-    let mut text = Vec::new();
-    // A client may miss an error that arrives while it sends, so read beyond the limit.
-    while text.len() / 2 <= bytes_max
-        && let Some(frame) = body.frame().await
-    {
-        text.extend_from_slice(&frame.map_err(Status::from_error)?.into_data().unwrap_or_default());
-    }
-    if bytes_max < text.len() {
-        return Err(Error::MessageTooLarge { bytes: text.len(), limit: bytes_max }.into());
-    }
-    Ok(Json { text, charge })
+    let account = Account::current();
+    let text = read_json(body, &account, gateway.json_bytes_max).await;
+    Ok(Json { text: text.map_err(UploadError::into_status)?, cover: account.cover() })
 }
 
 /// Converts a body with any number of requests, which may be idle indefinitely. Fails if the first
@@ -82,12 +67,14 @@ pub(super) async fn stream(
     input: MessageDescriptor,
 ) -> Result<Body, Status> {
     let body = StreamExt::fuse(body.into_data_stream());
-    let mut requests = Requests { gateway, input, body, unread: Bytes::new() };
+    let account = Account::current();
+    let cover = account.cover();
+    let mut requests = Requests { gateway, input, body, unread: Bytes::new(), cover, account };
     let first = requests.next().await?;
     let others = stream::try_unfold(requests, |mut requests| async move {
         match requests.next().await {
             Err(status) if status.code() == Code::InvalidArgument => {
-                // hyper detects a disconnect only if the body is read.
+                // HTTP/1 detects a disconnect only if the body is read.
                 while requests.body.try_next().await.map_err(unreadable)?.is_some() {}
                 Ok(None)
             }
@@ -103,6 +90,9 @@ struct Requests {
     body: stream::Fuse<BodyDataStream>,
     /// The remainder of the last frame.
     unread: Bytes,
+    /// The charge for `unread`.
+    cover: Cover,
+    account: Arc<Account>,
 }
 
 impl Requests {
@@ -110,9 +100,9 @@ impl Requests {
         // One frame can contain thousands of requests, so yield to other clients.
         consume_budget().await;
         while self.unread.trim_ascii_start().is_empty() {
-            self.unread = Bytes::new();
-            let Some(data) = self.body.next().await else { return Ok(None) };
-            self.unread = data.map_err(unreadable)?;
+            if !self.receive().await? {
+                return Ok(None);
+            }
         }
         self.unread.advance(self.unread.len() - self.unread.trim_ascii_start().len());
         if !self.unread.starts_with(b"{") {
@@ -121,32 +111,38 @@ impl Requests {
         self.read_object().await?.convert(&self.gateway, self.input.clone()).await.map(Some)
     }
 
-    /// Reads the object at the start of `unread`. The budget may evict it while it is incomplete.
+    /// Replaces `unread` with the next frame. Returns false at the end of the body.
+    async fn receive(&mut self) -> Result<bool, Status> {
+        self.unread = Bytes::new();
+        self.cover.try_resize(0);
+        let Some(data) = self.body.try_next().await.map_err(unreadable)? else { return Ok(false) };
+        if !self.cover.try_resize(data.len()) {
+            return Err(Error::StreamOverloaded.into());
+        }
+        // The frame is a slice of a larger buffer.
+        self.unread = Bytes::copy_from_slice(&data);
+        Ok(true)
+    }
+
+    /// Reads the object at the start of `unread`.
     async fn read_object(&mut self) -> Result<Json, Status> {
-        let (charge, bytes_max) = (Charge::new(&self.gateway.budget), self.gateway.json_bytes_max);
-        let mut waiting = Waiting::new(charge.clone());
+        let (mut cover, bytes_max) = (self.account.cover(), self.gateway.json_bytes_max);
         let (mut text, mut scanner) = (Vec::new(), Scanner::default());
         loop {
             let end = scanner.find_end(&self.unread);
-            let part = self.unread.split_to(end.unwrap_or(self.unread.len()));
-            text.extend_from_slice(&part);
+            text.extend_from_slice(&self.unread.split_to(end.unwrap_or(self.unread.len())));
             if bytes_max < text.len() {
                 return Err(Error::MessageTooLarge { bytes: text.len(), limit: bytes_max }.into());
             }
-            if UNCHARGED_BYTES_MAX < text.len() && !charge.try_add(part.len()) {
+            if !cover.try_resize(text.capacity()) {
                 return Err(Error::StreamOverloaded.into());
             }
             if end.is_some() {
-                return Ok(Json { text, charge });
+                return Ok(Json { text, cover });
             }
-            let data = poll_fn(|context| {
-                waiting.wait(context.waker());
-                match charge.is_evicted() {
-                    true => Poll::Ready(Some(Err(Error::StreamOverloaded.into()))),
-                    false => self.body.poll_next_unpin(context).map_err(unreadable),
-                }
-            });
-            self.unread = data.await.ok_or_else(|| invalid("the body ends inside an object"))??;
+            if !self.receive().await? {
+                return Err(invalid("the body ends inside an object"));
+            }
         }
     }
 }
@@ -189,34 +185,28 @@ fn invalid(reason: &str) -> Status {
 }
 
 fn unreadable(error: axum::Error) -> Status {
-    Status::cancelled(format!("the body cannot be read: {error}"))
+    Status::from_error(error.into_inner())
 }
 
 #[cfg(test)]
 mod tests {
-    use std::pin::pin;
-
-    use futures_util::FutureExt;
-
     use super::super::Route;
     use super::*;
+    use crate::limits::account::tests::{USER, accounts};
     use crate::limits::old_budget::Budget;
 
-    /// Opens a keep-alive stream whose client sends `text` and then pauses.
-    async fn open(budget: &Arc<Budget>, text: String) -> Result<Body, Status> {
+    /// Opens a keep-alive stream without any budget, whose client sends `text` and then pauses.
+    async fn open(text: String) -> Result<Body, Status> {
         let body = stream::iter([Ok::<_, Status>(text)]).chain(stream::pending());
         let input = Route::find("/v3/lease/keepalive").unwrap().descriptor.input();
-        stream(Gateway::new(budget.clone(), 20_000), HttpBody::from_stream(body), input).await
+        let gateway = Gateway::new(Budget::new(0), 20_000);
+        let opened = stream(gateway, HttpBody::from_stream(body), input);
+        accounts(0).open_only(USER).scope(opened).await
     }
 
     #[tokio::test]
-    async fn a_full_budget_evicts_an_incomplete_request_but_accepts_a_keep_alive() {
-        let budget = Budget::new(3000);
-        let mut incomplete = pin!(open(&budget, format!("{:2000}", "{")));
-        assert!(incomplete.as_mut().now_or_never().is_none());
-        let other = Charge::new(&budget);
-        assert!(other.try_add(3000));
-        assert_eq!(incomplete.now_or_never().unwrap().unwrap_err().code(), Code::Unavailable);
-        open(&budget, r#"{"ID":1}"#.to_owned()).await.unwrap();
+    async fn a_full_budget_rejects_an_incomplete_request_but_accepts_a_keep_alive() {
+        assert_eq!(open(format!("{:2000}", "{")).await.unwrap_err().code(), Code::Unavailable);
+        open(r#"{"ID":1}"#.to_owned()).await.unwrap();
     }
 }

@@ -2,32 +2,29 @@
 
 use std::sync::Arc;
 
-use bytes::Buf;
+use bytes::Bytes;
 use futures_util::{Stream, TryFutureExt, TryStreamExt};
 use prost::Message;
 use quorate_replica::sessions::RequestHeader;
 use tonic::body::Body;
-use tonic::codec::{Codec, DecodeBuf, Decoder};
-use tonic::server::Grpc;
 use tonic::{Request, Response, Status};
-use tonic_prost::ProstCodec;
-use tower::service_fn;
 
 use super::encode;
+use super::requests::decode;
 use crate::common::{Error, ResponseFuture, session};
+use crate::limits::account::Cover;
 use crate::limits::lists::Lists;
-use crate::limits::metered_body::Metered;
-use crate::limits::old_budget::Charge;
 use crate::member::LocalMember;
 
 /// The size up to which a request can be neither long nor deep enough to need counting.
 const UNCOUNTED_BYTES_MAX: usize = 192;
 
-/// A call with one request, which has not been read yet.
+/// A call with one request, which has not been decoded yet.
 pub(super) struct Call {
     pub(super) member: Arc<LocalMember>,
-    request: http::Request<Metered<Body>>,
-    bytes_max: usize,
+    request: http::Request<Bytes>,
+    /// The charge for the decoded lists of the request.
+    cover: Cover,
     lists: Option<Lists>,
     status_of: fn(Error) -> Status,
 }
@@ -63,10 +60,10 @@ where
 impl Call {
     pub(super) fn new(
         member: Arc<LocalMember>,
-        request: http::Request<Metered<Body>>,
-        bytes_max: usize,
+        request: http::Request<Bytes>,
+        cover: Cover,
     ) -> Self {
-        Self { member, request, bytes_max, lists: None, status_of: Status::from }
+        Self { member, request, cover, lists: None, status_of: Status::from }
     }
 
     /// Checks the number of elements in the request before it is decoded.
@@ -137,73 +134,28 @@ impl Call {
     where
         F: Future<Output = Result<http::Response<Body>, Status>> + Send,
     {
-        let charge = self.lists.and_then(|_| self.request.body().request_charge());
-        let codec = Counting { inner: ProstCodec::<(), In>::default(), lists: self.lists, charge };
-        let mut grpc = Grpc::new(codec).max_decoding_message_size(self.bytes_max);
-        let Self { member, request, status_of, .. } = self;
+        let Self { member, request, mut cover, lists, status_of } = self;
         Box::pin(async move {
-            let mut decoded = None;
-            let keep = service_fn(|request| {
-                decoded = Some(request);
-                std::future::ready(Ok(Response::new(())))
-            });
-            let rejection = Some(grpc.unary(keep, request).await).filter(|_| decoded.is_none());
-            let Some(request) = decoded else {
-                return Ok(replace_oversized(rejection.expect("the request was not decoded")));
+            let response = match decode_counted(request, lists, &mut cover) {
+                Ok(request) => respond(member, request, status_of),
+                Err(status) => return Ok(status.into_http()),
             };
-            Ok(respond(member, request, status_of).await.unwrap_or_else(Status::into_http))
+            Ok(response.await.unwrap_or_else(Status::into_http))
         })
     }
 }
 
-/// Replaces tonic's error for an oversized request with etcd's code and text.
-fn replace_oversized(response: http::Response<Body>) -> http::Response<Body> {
-    let Some(status) = Status::from_header_map(response.headers()) else { return response };
-    of_oversized(&status).map_or(response, Status::into_http)
-}
-
-/// Returns etcd's error if `status` is tonic's error for an oversized message. tonic reports the
-/// size only in its text.
-pub(super) fn of_oversized(status: &Status) -> Option<Status> {
-    let rest = status.message().strip_prefix("Error, decoded message length too large: found ")?;
-    let (bytes, limit) = rest.strip_suffix(" bytes")?.split_once(" bytes, the limit is: ")?;
-    Some(Error::MessageTooLarge { bytes: bytes.parse().ok()?, limit: limit.parse().ok()? }.into())
-}
-
-/// A codec or a decoder that checks the number of elements before it decodes a request.
-struct Counting<T> {
-    inner: T,
+/// Decodes a request. If it has `lists`, first counts their elements and charges them to `cover`.
+fn decode_counted<In: Message + Default>(
+    request: http::Request<Bytes>,
     lists: Option<Lists>,
-    charge: Option<Arc<Charge>>,
-}
-
-impl<C: Codec> Codec for Counting<C> {
-    type Encode = C::Encode;
-    type Decode = C::Decode;
-    type Encoder = C::Encoder;
-    type Decoder = Counting<C::Decoder>;
-
-    fn encoder(&mut self) -> Self::Encoder {
-        self.inner.encoder()
+    cover: &mut Cover,
+) -> Result<Request<In>, Status> {
+    let (head, message) = request.into_parts();
+    if let Some(lists) = lists.filter(|_| UNCOUNTED_BYTES_MAX < message.len())
+        && !cover.try_resize(lists.decoded_bytes(&message)?)
+    {
+        return Err(Error::TooManyRequests.into());
     }
-
-    fn decoder(&mut self) -> Self::Decoder {
-        Counting { inner: self.inner.decoder(), lists: self.lists, charge: self.charge.clone() }
-    }
-}
-
-impl<D: Decoder<Error = Status>> Decoder for Counting<D> {
-    type Item = D::Item;
-    type Error = Status;
-
-    fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<D::Item>, Status> {
-        if let Some(lists) = self.lists.filter(|_| UNCOUNTED_BYTES_MAX < message.remaining()) {
-            // tonic collects each message in one chunk.
-            let bytes = lists.decoded_bytes(message.chunk())?;
-            if self.charge.as_ref().is_some_and(|charge| !charge.try_add(bytes)) {
-                return Err(Error::TooManyRequests.into());
-            }
-        }
-        self.inner.decode(message)
-    }
+    Ok(Request::from_http(http::Request::from_parts(head, decode(message)?)))
 }

@@ -3,24 +3,24 @@
 mod call;
 mod encode;
 mod metadata;
+mod requests;
 mod watch;
 
 use std::future::ready;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::TryStreamExt;
 use http::Request;
-use quorate_proto::etcdserverpb::LeaseKeepAliveRequest;
 use tonic::body::Body;
-use tonic::codec::Codec;
-use tonic::{Code, Status, Streaming};
-use tonic_prost::ProstCodec;
+use tonic::{Code, Status};
 
-use self::call::{Call, of_oversized};
+use self::call::Call;
+use self::requests::Requests;
 use crate::api::{cluster, elections, keep_alive, kv, leases, maintenance, queue, users};
 use crate::common::{Error, ResponseFuture};
+use crate::limits::account::Account;
 use crate::limits::lists::Lists;
-use crate::limits::metered_body::Metered;
 use crate::member::LocalMember;
 
 type Adapter = fn(Call) -> ResponseFuture;
@@ -93,14 +93,14 @@ const ADAPTERS: &[(&str, Adapter)] = &[
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 
-/// Serves a method that has one request of at most `bytes_max` bytes.
+/// Serves a method that has one request.
 pub(crate) fn serve(
     member: Arc<LocalMember>,
-    request: Request<Metered<Body>>,
-    bytes_max: usize,
+    request: Request<Bytes>,
+    account: &Arc<Account>,
 ) -> ResponseFuture {
     match ADAPTERS.iter().find(|(path, _)| *path == request.uri().path()) {
-        Some((_, adapter)) => adapter(Call::new(member, request, bytes_max)),
+        Some((_, adapter)) => adapter(Call::new(member, request, account.cover())),
         None => Box::pin(ready(Ok(no_method(request.uri().path()).into_http()))),
     }
 }
@@ -109,14 +109,15 @@ pub(crate) fn serve(
 pub(crate) fn serve_stream(
     member: Arc<LocalMember>,
     request: Request<Body>,
+    account: Arc<Account>,
     bytes_max: usize,
 ) -> ResponseFuture {
     match request.uri().path() {
         WATCH => Box::pin(async move {
-            let opened = watch::open(member, request, bytes_max).await;
+            let opened = watch::open(member, request, &account, bytes_max).await;
             Ok(opened.unwrap_or_else(|error| Status::from(error).into_http()))
         }),
-        KEEP_ALIVE => serve_keep_alives(member, request, bytes_max),
+        KEEP_ALIVE => serve_keep_alives(member, request, &account, bytes_max),
         path => Box::pin(ready(Ok(no_method(path).into_http()))),
     }
 }
@@ -124,18 +125,15 @@ pub(crate) fn serve_stream(
 fn serve_keep_alives(
     member: Arc<LocalMember>,
     request: Request<Body>,
+    account: &Arc<Account>,
     bytes_max: usize,
 ) -> ResponseFuture {
-    let interruption = member.interruption(request.headers());
-    let counter = member.clone();
-    let decoder = ProstCodec::<(), LeaseKeepAliveRequest>::default().decoder();
-    let requests = Streaming::new_request(decoder, request.into_body(), None, Some(bytes_max))
-        .inspect_ok(move |_| counter.calls.on_streamed(KEEP_ALIVE))
-        .map_err(|status| of_oversized(&status).unwrap_or(status));
-    Box::pin(async move {
-        let delivery = member.delivery();
-        Ok(encode::streaming(delivery, keep_alive::stream(member, requests, interruption)))
-    })
+    let (interruption, counter) = (member.interruption(request.headers()), member.clone());
+    let requests = Requests::new(request.into_body(), account, member.metrics.clone(), bytes_max)
+        .inspect_ok(move |_| counter.calls.on_streamed(KEEP_ALIVE));
+    let delivery = member.delivery();
+    let responses = keep_alive::stream(member, requests, account.cover(), interruption);
+    Box::pin(ready(Ok(encode::streaming(delivery, responses))))
 }
 
 /// Reports invalid input and denials as `Unknown`, as etcd's Lock and Election services do.

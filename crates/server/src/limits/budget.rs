@@ -77,6 +77,7 @@ struct Shared {
     shortage: Notify,
     /// The amount that lasting charges leave for the others.
     headroom: usize,
+    capacity: usize,
 }
 
 #[derive(Debug, Default)]
@@ -206,7 +207,11 @@ impl State {
 impl Budget {
     pub(crate) fn new(capacity: usize) -> Self {
         let state = Mutex::new(State { free: capacity, ..State::default() });
-        Self(Arc::new(Shared { state, shortage: Notify::new(), headroom: capacity / 8 }))
+        Self(Arc::new(Shared { state, shortage: Notify::new(), headroom: capacity / 8, capacity }))
+    }
+
+    pub(crate) fn capacity(&self) -> usize {
+        self.0.capacity
     }
 
     /// Reserves `amount` if it fits now. The exemption is not used.

@@ -4,9 +4,11 @@
 //! so there is no idle timeout. However, a new connection must soon send a request or complete the
 //! HTTP/2 handshake.
 //!
-//! A connection is *anonymous* until a call on it has identified a user. If users are disabled, any
-//! call on a client URL is enough. Near the limit, anonymous connections are closed first, even
-//! with active calls. Then idle connections are closed, beginning with those idle the longest.
+//! A connection is *anonymous* until it is established, and a call on it has identified a user. If
+//! users are disabled, any call on a client URL is enough. The connections of a user beyond its
+//! share stay anonymous. Near the limit, anonymous connections are closed first, even with active
+//! calls. Then idle connections are closed, beginning with those idle the longest. A new connection
+//! thus never waits for silent ones.
 //!
 //! A user's connection with an active call is closed only if it has left a response unread, and
 //! other clients need its resources ([`super::delivery`]). The last few connections below the limit
@@ -16,32 +18,29 @@
 //!
 //! There is no per-address limit, because all clients behind a proxy or a NAT have the same
 //! address. However, the address with the most anonymous connections loses its own first.
+//! Established connections count separately, so that idle gRPC channels outlast a flood.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Resource, getrlimit};
-use tokio::sync::{Notify, Semaphore, SemaphorePermit, SetOnce};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use tokio::time::timeout_at;
 
+use super::budget::{Budget, Charge, Owner};
 use super::delivery::Outgoing;
+use super::memory::Memory;
 
-/// The maximum number of connections to client URLs. Further connections wait to be accepted.
-const CONNECTIONS_MAX: usize = 16_000;
-
-/// The maximum number of concurrent calls on one connection.
-pub(crate) const STREAMS_MAX: u32 = 1_000;
-
-/// The number of concurrent calls above which a connection accepts no call that waits.
-pub(crate) const WAITING_CALLS_MAX: usize = STREAMS_MAX as usize * 9 / 10;
+/// The memory of a connection: the buffers of TLS and HTTP, and its spare calls.
+const CONNECTION_BYTES: usize = 48 * 1024;
 
 /// The bounds on the number of connections to metrics URLs.
 const METRICS_CONNECTIONS_MIN: usize = 16;
-pub(crate) const METRICS_CONNECTIONS_MAX: usize = 256;
+const METRICS_CONNECTIONS_MAX: usize = 256;
 
 /// The file descriptors reserved for the log, peer connections and other internal uses.
 const DESCRIPTORS_RESERVED: usize = 128;
@@ -54,8 +53,10 @@ pub(crate) const READ_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// The connections to the client URLs of all members in this process, which share its descriptors.
 pub(crate) static CONNECTIONS: LazyLock<Connections> = LazyLock::new(|| {
-    let slots = descriptors().saturating_sub(metrics_slots()).clamp(1, CONNECTIONS_MAX);
-    Connections::new(slots, FIRST_CALL_MAX)
+    // A member with an invalid memory limit does not start.
+    let memory = Memory::detect(1).map_or(usize::MAX, Memory::connections);
+    let slots = descriptors().saturating_sub(metrics_slots()).min(memory / CONNECTION_BYTES);
+    Connections::new(slots.max(1), FIRST_CALL_MAX)
 });
 
 /// The connections to the metrics URLs.
@@ -76,6 +77,8 @@ fn metrics_slots() -> usize {
 #[derive(Debug)]
 pub(crate) struct Connections {
     slots: Semaphore,
+    /// The connections that count as those of users. One user may have three quarters of the slots.
+    users: Budget,
     /// The number of open connections above which some are evicted.
     evict_threshold: usize,
     /// The number of open connections above which new ones serve only probes.
@@ -104,7 +107,11 @@ pub(crate) struct Connection {
     pub(crate) address: SocketAddr,
     /// The number of active calls.
     calls: AtomicUsize,
-    is_anonymous: AtomicBool,
+    /// True once a call on the connection was allowed to use the member's data.
+    is_identified: AtomicBool,
+    /// The first user on this connection, and the connection's part of [`Connections::users`].
+    user: OnceLock<(Owner, Charge)>,
+    users: Budget,
     /// The time when the last call ended or the connection opened, in milliseconds since `epoch`.
     idle_since: AtomicU64,
     /// True if the connection serves only probes.
@@ -112,10 +119,8 @@ pub(crate) struct Connection {
     is_ending: AtomicBool,
     /// True if the client has stopped reading, so the connection closes despite active calls.
     is_stalled: AtomicBool,
-    /// A flag that is set once the connection is no longer pending (`net::listen`).
-    established: SetOnce<()>,
-    /// True if the connection lost its permit while it was pending.
-    has_lost_permit: AtomicBool,
+    /// True once the HTTP/2 handshake, a request, or the start of a large request is complete.
+    is_established: AtomicBool,
     end: Notify,
 }
 
@@ -133,6 +138,7 @@ impl Connections {
     fn new(slots: usize, first_call_max: Duration) -> Self {
         Self {
             slots: Semaphore::new(slots.min(Semaphore::MAX_PERMITS)),
+            users: Budget::new(slots + slots / 2),
             evict_threshold: slots - slots / 10,
             probe_threshold: slots - slots / 32,
             batch: (slots / 100).max(1),
@@ -154,13 +160,14 @@ impl Connections {
             epoch: self.epoch,
             calls: AtomicUsize::new(0),
             address: SocketAddr::new(address.ip().to_canonical(), address.port()),
-            is_anonymous: AtomicBool::new(true),
+            is_identified: AtomicBool::new(false),
+            user: OnceLock::new(),
+            users: self.users.clone(),
             idle_since: AtomicU64::new(milliseconds(self.epoch)),
-            is_for_probes: open.connections.len() >= self.probe_threshold,
+            is_for_probes: open.connections.len() - open.ending >= self.probe_threshold,
             is_ending: AtomicBool::new(false),
             is_stalled: AtomicBool::new(false),
-            established: SetOnce::new(),
-            has_lost_permit: AtomicBool::new(false),
+            is_established: AtomicBool::new(false),
             end: Notify::new(),
         });
         if open.connections.len() - open.ending >= self.evict_threshold {
@@ -182,14 +189,14 @@ impl Open {
     /// Closes up to `count` connections, in the order that the module's comment describes.
     fn evict(&mut self, count: usize) {
         let open = self.connections.values().filter(|it| !it.is_ending.load(Ordering::Relaxed));
-        let mut anonymous = BTreeMap::<IpAddr, usize>::new();
+        let group = |it: &Connection| (it.address.ip(), it.is_established());
+        let mut anonymous = BTreeMap::<(IpAddr, bool), usize>::new();
         for connection in open.clone().filter(|connection| connection.is_anonymous()) {
-            *anonymous.entry(connection.address.ip()).or_default() += 1;
+            *anonymous.entry(group(connection)).or_default() += 1;
         }
         let mut ranked: Vec<_> = (open.filter(|it| it.is_anonymous() || it.is_idle()))
             .map(|connection| {
-                let crowd =
-                    anonymous.get(&connection.address.ip()).filter(|_| connection.is_anonymous());
+                let crowd = anonymous.get(&group(connection)).filter(|_| connection.is_anonymous());
                 ((Reverse(crowd), connection.idle_since.load(Ordering::Relaxed)), connection)
             })
             .collect();
@@ -227,7 +234,8 @@ impl Slot<'_> {
     pub(crate) async fn end(&self) {
         let connection = &self.connection;
         let notified = timeout_at(self.first_call_by, connection.end.notified()).await;
-        let may_stay = !connection.is_anonymous() || connection.is_established();
+        let may_stay =
+            connection.is_identified.load(Ordering::Relaxed) || connection.is_established();
         if notified.is_err() && may_stay {
             connection.end.notified().await;
         }
@@ -249,12 +257,30 @@ impl Connection {
     }
 
     pub(crate) fn is_anonymous(&self) -> bool {
-        self.is_anonymous.load(Ordering::Relaxed)
+        !(self.is_identified.load(Ordering::Relaxed) && self.is_established())
     }
 
     /// Records that a caller on this connection may use the member's data.
     pub(crate) fn on_identified(&self) {
-        self.is_anonymous.store(false, Ordering::Relaxed);
+        self.is_identified.store(true, Ordering::Relaxed);
+    }
+
+    /// Records that a user has called. Beyond that user's share, the connection stays anonymous.
+    pub(crate) fn on_user(&self, user: Owner) {
+        if let Some(charge) = self.users.try_reserve(user, 1) {
+            self.user.set((user, charge)).ok();
+            self.on_identified();
+        }
+    }
+
+    /// Returns the first user on this connection.
+    pub(crate) fn user(&self) -> Option<Owner> {
+        self.user.get().map(|(user, _)| *user)
+    }
+
+    /// Returns true if the connection was closed to make room for others.
+    pub(crate) fn is_evicted(&self) -> bool {
+        self.is_ending.load(Ordering::Relaxed) && !self.is_stalled.load(Ordering::Relaxed)
     }
 
     /// Returns true if the connection was evicted while anonymous. It gets no graceful shutdown.
@@ -270,40 +296,16 @@ impl Connection {
 
     /// Returns true if the connection may be dropped after the grace period.
     pub(crate) fn can_end(&self) -> bool {
-        self.is_idle()
-            || self.is_stalled.load(Ordering::Relaxed)
-            || self.is_displaced()
-            || self.is_evicted_anonymous()
+        self.is_idle() || self.is_stalled.load(Ordering::Relaxed) || self.is_evicted_anonymous()
     }
 
-    /// Records that the connection is no longer pending.
+    /// Records that the client has done more than a silent or trickling one would.
     pub(crate) fn establish(&self) {
-        self.established.set(()).ok();
+        self.is_established.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn is_established(&self) -> bool {
-        self.established.initialized()
-    }
-
-    /// Waits until the connection is established.
-    pub(crate) async fn established(&self) {
-        self.established.wait().await;
-    }
-
-    /// Ends a pending connection in favour of a new one.
-    pub(crate) fn displace(&self) {
-        self.has_lost_permit.store(true, Ordering::Relaxed);
-        self.end.notify_one();
-    }
-
-    /// Returns true if the connection was displaced, and is still not established.
-    pub(crate) fn is_displaced(&self) -> bool {
-        self.has_lost_permit.load(Ordering::Relaxed) && !self.is_established()
-    }
-
-    /// Marks the connection as anonymous, so that it has a deadline and is evicted first.
-    pub(crate) fn forget_calls(&self) {
-        self.is_anonymous.store(true, Ordering::Relaxed);
+        self.is_established.load(Ordering::Relaxed)
     }
 
     /// Records the start of a call.
@@ -325,11 +327,6 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    /// Returns the number of active calls on the connection.
-    pub(crate) fn concurrent(&self) -> usize {
-        self.connection.calls.load(Ordering::Relaxed)
-    }
-
     /// Returns true if the connection serves only probes.
     pub(crate) fn is_for_probes(&self) -> bool {
         self.connection.is_for_probes
@@ -362,7 +359,17 @@ mod tests {
 
     const HOST: SocketAddr = SocketAddr::new(IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 1);
 
+    impl Connection {
+        /// Returns a connection that belongs to no table.
+        pub(crate) fn unlisted() -> Arc<Self> {
+            let connections = Connections::new(100, FIRST_CALL_MAX);
+            let slot = connections.open(connections.slots.try_acquire().unwrap(), HOST);
+            slot.connection.clone()
+        }
+    }
+
     fn user_call(slot: &Slot<'_>) -> Call {
+        slot.connection.establish();
         slot.connection.on_identified();
         slot.connection.begin_call()
     }
@@ -449,6 +456,22 @@ mod tests {
         drop(written);
         assert!(timeout(5 * moment, slots[0].end()).await.is_err());
         slots[1].end().await;
+    }
+
+    #[tokio::test]
+    async fn one_user_cannot_keep_all_slots() {
+        let connections = Connections::new(100, FIRST_CALL_MAX);
+        let (mut slots, mut calls) = (Vec::new(), Vec::new());
+        for _ in 0..500 {
+            let new = connections.open(connections.reserve().await, HOST);
+            new.connection.establish();
+            new.connection.on_user(Owner::User(1));
+            calls.push(new.connection.begin_call());
+            slots.push(new);
+            slots.retain(|slot| !slot.connection.is_evicted_anonymous());
+        }
+        assert!(!calls.iter().any(Call::is_for_probes));
+        assert_eq!(slots.iter().filter(|slot| !slot.connection.is_anonymous()).count(), 75);
     }
 
     #[tokio::test]

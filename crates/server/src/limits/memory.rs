@@ -75,6 +75,11 @@ impl Memory {
         }
     }
 
+    /// Returns the memory for the buffers of client connections.
+    pub(crate) fn connections(self) -> usize {
+        self.share(16).max(self.share(8).min(64 << 20))
+    }
+
     /// Returns the memory beside the quota for compacted values that responses still hold.
     pub(crate) fn retained_values(self) -> usize {
         self.share(32)

@@ -1,5 +1,6 @@
 //! The limits on memory, connections and concurrent work. Each one bounds a different resource.
 
+pub(crate) mod account;
 pub(crate) mod budget;
 pub(crate) mod connections;
 pub(crate) mod delivery;
@@ -10,3 +11,4 @@ pub(crate) mod old_budget;
 pub(crate) mod reads;
 pub(crate) mod reservations;
 pub(crate) mod sizes;
+pub(crate) mod upload;

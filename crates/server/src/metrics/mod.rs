@@ -47,8 +47,10 @@ metric_table! {
         handshakes: Counter = "quorate_client_handshakes_total",
         /// The number of failed TLS handshakes with clients.
         failed_handshakes: Counter = "quorate_client_handshakes_failed_total",
-        /// The number of slow connections that were displaced before their first request.
+        /// The number of anonymous or idle connections that were closed to make room for others.
         displaced_connections: Counter = "quorate_client_connections_displaced_total",
+        /// The number of calls that were rejected, because their caller had too many open calls.
+        refused_calls: Counter = "quorate_client_calls_refused_total",
 
         /// The number of message bytes received from gRPC clients.
         received_bytes: Counter = "etcd_network_client_grpc_received_bytes_total",

@@ -12,13 +12,14 @@ use super::authenticate::Authentication;
 use super::cors::Cors;
 use crate::common::methods::Rule;
 use crate::common::routes::{self, is_probe};
-use crate::limits::metered_body::Metered;
+use crate::limits::account::{Account, Lifetime};
 use crate::limits::old_budget::Charge;
 use crate::limits::sizes;
+use crate::limits::upload::discard;
 use crate::member::LocalMember;
 use crate::member::auth::Source;
 use crate::rest::error::ApiError;
-use crate::rest::request::{discard, parameters};
+use crate::rest::request::{is_long_poll, parameters};
 use crate::rest::{self, response};
 use crate::status::{self, dashboard};
 
@@ -51,12 +52,22 @@ async fn admit(member: &LocalMember, request: Request, next: Next) -> Response {
     response.unwrap_or_else(|error| ApiError::from(error).into_response())
 }
 
-/// Checks the caller and the parameters, meters both bodies, and calls the handler.
+/// Checks the caller and the parameters, charges the call, and calls the handler.
 async fn run(member: &LocalMember, request: Request, next: Next) -> Response {
     let row @ (route, rule) = routes::find(request.method(), request.uri().path());
     let authentication = Authentication::new(member, row, request.headers(), Source::current());
     let checked = authentication.check(member).await.map_err(ApiError::with_grpc_text);
-    if let Err(error) = checked.and_then(|()| parameters::check(route, request.uri())) {
+    let admitted = checked.and_then(|()| parameters::check(route, request.uri())).and_then(|()| {
+        let is_lasting = route == "GET /watch" || is_long_poll(request.uri());
+        let lifetime = if is_lasting { Lifetime::Lasting } else { Lifetime::Short };
+        let account = Account::current();
+        let owner = if rule == Rule::Public { account.owner() } else { authentication.owner() };
+        account.settle(owner, lifetime).map_err(|_| {
+            member.metrics.refused_calls.increment();
+            ApiError::too_many_requests()
+        })
+    });
+    if let Err(error) = admitted {
         let response = authentication.finish(error.into_response());
         skip_body(member, request).await;
         return response;
@@ -66,7 +77,6 @@ async fn run(member: &LocalMember, request: Request, next: Next) -> Response {
         return next.run(request).await;
     }
     let charge = Charge::new(authentication.budget(member));
-    let request = request.map(|body| Body::new(Metered::request(body, charge.clone(), None)));
     let response = authentication.caller.scope(next.run(request)).await;
     authentication.finish(response::metered(response, charge).map(Body::new))
 }

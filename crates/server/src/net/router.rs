@@ -6,7 +6,7 @@ use std::sync::Arc;
 use axum::response::IntoResponse;
 use bytes::Bytes;
 use futures_util::TryFutureExt;
-use http::{Method as Verb, Request, Response, Version, header};
+use http::{Method as Verb, Request, Response, StatusCode, Version, header};
 use hyper::body::Body as _;
 use quorate_tls::Certificate;
 use tonic::Status;
@@ -19,13 +19,15 @@ use tower::Service;
 use super::authenticate::Authentication;
 use super::cors::{Cors, OverTls, Via, WebAccess, is_cross_origin};
 use super::grpc;
-use super::listen::{RequestBody, Scope};
+use super::listen::Scope;
 use crate::common::Error;
 use crate::common::ResponseFuture;
 use crate::common::methods::{Method, Rule, UNKNOWN};
 use crate::common::routes::{self, is_probe};
 use crate::gateway::{self, Gateway, Route, is_gateway_path};
 use crate::grpc::{no_method, no_service};
+use crate::limits::account::{Account, Lifetime};
+use crate::limits::budget::Owner;
 use crate::limits::connections::{Call, Connection, READ_TIME_MAX};
 use crate::limits::delivery::CallBody;
 use crate::limits::sizes;
@@ -34,7 +36,7 @@ use crate::member::auth::Source;
 use crate::metrics::slow::traced;
 use crate::rest::error::ApiError;
 
-/// The maximum size of a gRPC health request. It is small, because it bypasses the memory budget.
+/// The maximum size of a gRPC health request. It is small, because it is not charged.
 const HEALTH_REQUEST_MAX: usize = 1024;
 
 /// The services behind the client URLs of a member.
@@ -76,11 +78,21 @@ impl Router {
         })
     }
 
+    /// Returns the owner of a new call's charges, until its caller is checked.
+    pub(super) fn presumed_owner(&self, client: &Client) -> Owner {
+        let connection = &client.connection;
+        match client.scope == Scope::Probes || self.member.auth.is_enabled() {
+            true => connection.user().unwrap_or(Owner::Anonymous),
+            false => Owner::connection(connection.address),
+        }
+    }
+
     /// Serves one request of a connection.
     pub(super) fn respond(
         self: &Arc<Self>,
-        mut request: Request<RequestBody>,
+        mut request: Request<Body>,
         client: &Client,
+        account: &Arc<Account>,
     ) -> ResponseFuture {
         let (call, is_grpc) = (client.connection.begin_call(), is_grpc(&request));
         if let Some(advice) = wrong_listener(client.scope, &request) {
@@ -111,7 +123,7 @@ impl Router {
         };
         let gateway = self.gateway.as_ref().filter(|_| is_gateway_path(request.uri().path()));
         if is_grpc && gateway.is_none() {
-            return self.serve_grpc(request.map(Body::new), call, source);
+            return self.serve_grpc(request, call, source, account);
         }
         request.extensions_mut().insert(client.via);
         let request = request.map(axum::body::Body::new);
@@ -121,11 +133,22 @@ impl Router {
         }
     }
 
-    fn serve_grpc(&self, request: Request<Body>, call: Call, source: Source) -> ResponseFuture {
+    fn serve_grpc(
+        &self,
+        request: Request<Body>,
+        call: Call,
+        source: Source,
+        account: &Arc<Account>,
+    ) -> ResponseFuture {
         let path = request.uri().path();
         let service = path.strip_prefix('/').and_then(|path| path.split_once('/'));
         let service = service.map_or("", |(service, _)| service);
         if service == HEALTH {
+            let lifetime =
+                if path.ends_with("/Watch") { Lifetime::Essential } else { Lifetime::Short };
+            if let Err(error) = account.settle(account.owner(), lifetime) {
+                return reject_grpc(error.into(), call);
+            }
             // A health watch may never end, so its connection must stay eligible for eviction.
             drop(call);
             return self.health.clone().call(request);
@@ -197,11 +220,12 @@ impl Router {
         let source = Source { certificate: None, ..source };
         let authentication =
             Authentication::new(member, row, &gateway::credentials(request.headers()), source);
-        if let Err(error) = authentication.check(member).await {
-            let status = match route {
-                Some(route) => grpc::denial(route.method, error),
-                None => error.into(),
-            };
+        let account = Account::current();
+        let admitted = match route {
+            Some(route) => grpc::admit(member, route.method, &account, &authentication).await,
+            None => authentication.check(member).await.map_err(Status::from),
+        };
+        if let Err(status) = admitted {
             let response = gateway::rejection(route, &status);
             authentication.finish(status.into_http::<()>());
             super::http::skip_body(member, request).await;
@@ -218,7 +242,7 @@ impl Router {
 type HttpRequest = axum::extract::Request;
 
 /// Returns the advice for a request outside the scope of its listener.
-fn wrong_listener(scope: Scope, request: &Request<RequestBody>) -> Option<&'static str> {
+fn wrong_listener(scope: Scope, request: &Request<Body>) -> Option<&'static str> {
     let path = request.uri().path();
     match scope {
         Scope::All => None,
@@ -232,7 +256,18 @@ fn wrong_listener(scope: Scope, request: &Request<RequestBody>) -> Option<&'stat
     }
 }
 
-fn is_grpc(request: &Request<RequestBody>) -> bool {
+/// Returns the response to a call that has no account. It has no body, which would need memory.
+pub(super) fn refusal<B>(request: &Request<B>) -> Response<()> {
+    if is_grpc(request) {
+        let error = Method::find(request.uri().path()).map(grpc::overload);
+        return Status::from(error.unwrap_or(Error::TooManyRequests)).into_http();
+    }
+    let mut response = Response::new(());
+    *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;
+    response
+}
+
+pub(super) fn is_grpc<B>(request: &Request<B>) -> bool {
     let kind = request.headers().get(header::CONTENT_TYPE);
     request.version() == Version::HTTP_2
         && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))

@@ -6,8 +6,8 @@
 //!
 //! Invariants:
 //! - No client input causes a 5xx status other than 503. A rejected request changes nothing.
-//! - Request bodies have size and time limits, and share the memory budget with gRPC
-//!   ([`crate::limits::metered_body`]).
+//! - Request bodies have a size limit, and share the memory budget with gRPC
+//!   ([`crate::limits::upload`]).
 //! - A request with an unknown or repeated query parameter is rejected, unless it is a probe.
 //! - Third-party pages cannot use a member through a browser (`net::cors`).
 //! - A retry with the same `Idempotency-Key` is applied at most once ([`idempotency`]).

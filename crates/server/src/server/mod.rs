@@ -101,6 +101,8 @@ pub struct ServerConfig {
     pub request_bytes_max: usize,
     /// The maximum number of operations in a transaction.
     pub txn_ops_max: usize,
+    /// The maximum number of concurrent calls on one HTTP/2 connection. Clients queue further ones.
+    pub streams_max: u32,
     /// The interval between progress notifications for idle watchers.
     pub watch_progress_interval: Duration,
     /// The allowed origins and host names for browser requests.
@@ -316,7 +318,7 @@ impl Server {
         let router = Router::new(&member, reporter, access, config.enable_gateway);
         for listener in config.client_listeners {
             let tls = config.client_tls.as_ref();
-            tasks.spawn(listen::serve(listener, tls, router.clone())?);
+            tasks.spawn(listen::serve(listener, tls, router.clone(), config.streams_max)?);
         }
         tasks.spawn(member.security.clone().log_expiries());
         Ok(Self { member, tasks, stop_step_timeout: config.timing.election_timeout_max })

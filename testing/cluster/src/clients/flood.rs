@@ -38,7 +38,7 @@ pub enum Attack {
     SlowHttp2Head,
     /// An invalid message, which the server rejects after five bytes.
     SlowHttp2Body,
-    /// A complete HTTP/2 handshake, after which the server cannot displace the connection.
+    /// A complete HTTP/2 handshake, which establishes the connection.
     SlowEstablished,
 }
 

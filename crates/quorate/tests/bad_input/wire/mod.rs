@@ -8,9 +8,11 @@ use std::net::TcpStream;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use procfs::process::Process;
 use quorate_client::{PutOptions, RangeOptions};
 use quorate_cluster::Cluster;
 use quorate_cluster::clients::http::Request;
+use quorate_cluster::clients::metrics::Page;
 use quorate_cluster::process::WAIT_MAX;
 
 use self::http2::PREFACE;
@@ -186,37 +188,43 @@ fn ends_the_call(path: &str, message: &[u8]) {
     });
 }
 
-/// Incomplete requests must not exhaust memory or block other clients. The 17th is cancelled first
-/// when the memory limit is reached.
+/// The requests do not fit together, so the first ones must give way.
 #[test]
-fn many_incomplete_requests() {
-    let mut cluster = Cluster::new(1);
-    let flags = ["--max-request-bytes=1000"];
-    cluster.members[0].flags = flags.map(str::to_owned).to_vec();
+fn stalled_requests_block_no_other_client_and_end_while_others_wait() {
+    let mut cluster = Cluster::new(1).with_memory_limit(128 << 20);
     cluster.start_all();
-    let port = cluster.members[0].client_port;
-    // The data sent per connection and per call stays within the flow-control windows.
-    let mut connections: Vec<_> = (0..12).map(|_| connect(port)).collect();
-    for connection in &mut connections {
-        http2::open(connection);
-        for stream in [1, 3, 5, 7, 9, 11, 13] {
-            connection.write_all(&half_a_put(stream)).unwrap();
-        }
-        serves(&cluster);
+    let mut connection = connect(cluster.members[0].client_port);
+    http2::open(&mut connection);
+    for stream in (1..40).step_by(2) {
+        connection.write_all(&start_of_a_put(stream)).unwrap();
     }
-    assert!(http2::wait_for_end_of_stream(&mut connections[2], 5), "the call is still open");
-    drop(connections);
+    serves(&cluster);
+    assert!(http2::wait_for_end_of_stream(&mut connection, 1), "the call is still open");
+    drop(connection);
     assert!(cluster.members[0].stop().success());
 }
 
-/// An incomplete request times out even below the memory limit.
+/// A watch reads no request while its response is unread. Each tiny frame arrives in its own buffer.
 #[test]
-fn a_stalled_call_times_out() {
+fn unread_frames_do_not_keep_the_buffers_in_which_they_arrived() {
+    const UNKNOWN: u8 = 0xfe;
     let cluster = Cluster::start(1);
-    let mut connection = connect(cluster.members[0].client_port);
+    let member = &cluster.members[0];
+    let process = Process::new(member.process.as_ref().unwrap().id().cast_signed()).unwrap();
+    let peak_mib = || process.status().unwrap().vmhwm.unwrap() / 1024;
+    let (mut connection, before) = (connect(member.client_port), peak_mib());
     http2::open(&mut connection);
-    connection.write_all(&half_a_put(1)).unwrap();
-    assert!(http2::wait_for_end_of_stream(&mut connection, 1), "the call did not time out");
+    let no_window = http2::frame(http2::SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0]);
+    let create = http2::frame(http2::DATA, 0, 1, &[0, 0, 0, 0, 5, 0x0a, 3, 0x0a, 1, b'k']);
+    let watch = http2::whole_head(1, "/etcdserverpb.Watch/Watch");
+    connection.write_all(&[no_window, watch, create].concat()).unwrap();
+    let padded = [http2::frame(http2::DATA, 0, 1, &[0]), http2::frame(UNKNOWN, 0, 0, &[0; 16_000])];
+    for _ in 0..5000 {
+        connection.write_all(&padded.concat()).unwrap();
+    }
+    connection.write_all(&http2::whole_head(3, "/unknown/method")).unwrap();
+    assert!(!http2::has_answer(&mut connection, 3));
+    assert!(peak_mib() < before + 30, "from {before} to {} MiB", peak_mib());
 }
 
 /// etcd clients send invalid values in the HTTP/2 `:authority` header. Like etcd, the member must
@@ -265,16 +273,33 @@ fn idle_connections_above_the_limit() {
     }
 }
 
-/// Returns the headers of a put and nearly all of its 500 kB message.
-fn half_a_put(stream: u32) -> Vec<u8> {
-    let mut bytes = http2::whole_head(stream, "/etcdserverpb.KV/Put");
-    let mut message = vec![0];
-    message.extend(500_000_u32.to_be_bytes());
-    message.resize(499_000, b'x');
-    for part in message.chunks(16_000) {
-        bytes.extend(http2::frame(http2::DATA, 0, stream, part));
+/// The oldest silent connections make room, long before their deadline.
+#[test]
+fn silent_connections_never_make_a_new_client_wait() {
+    /// More connections than the member has memory for.
+    const SILENT: usize = 400;
+    let mut cluster = Cluster::new(1).with_memory_limit(128 << 20);
+    cluster.start_all();
+    let (member, mut displaced) = (&cluster.members[0], 0.0);
+    for bytes in [&[][..], PREFACE, &http2::opening(), b"GET / HTTP/1.1\r\nhost"] {
+        let open = |_| {
+            let mut connection = connect(member.client_port);
+            connection.write_all(bytes).unwrap();
+            connection
+        };
+        let _silent = Vec::from_iter((0..SILENT).map(open));
+        serves(&cluster);
+        let total = Page::of(member).value("quorate_client_connections_displaced_total");
+        assert!(displaced + 50.0 < total, "{}", bytes.escape_ascii());
+        displaced = total;
     }
-    bytes
+}
+
+/// Returns the headers of a put and the first frame of its 500 kB message.
+fn start_of_a_put(stream: u32) -> Vec<u8> {
+    let message = [&[0][..], &500_000_u32.to_be_bytes(), &[b'x'; 16_000]].concat();
+    let head = http2::whole_head(stream, "/etcdserverpb.KV/Put");
+    [head, http2::frame(http2::DATA, 0, stream, &message)].concat()
 }
 
 /// Connections that never complete a request are closed, because their number is limited.

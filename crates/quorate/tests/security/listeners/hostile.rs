@@ -17,6 +17,9 @@ use tokio::time::timeout;
 
 use super::{HOST, get, metrics, range, start};
 
+/// A memory limit that allows about 340 connections.
+const MEMORY_BYTES: u64 = 128 << 20;
+
 const SETTINGS_ACK: &[u8] = b"\0\0\0\x04\x01\0\0\0\0";
 const DISPLACED: &str = "quorate_client_connections_displaced_total";
 const FAILED: &str = "quorate_client_handshakes_failed_total";
@@ -39,7 +42,8 @@ fn raise_file_limit() {
 #[tokio::test]
 async fn slow_clients_displace_only_each_other() {
     raise_file_limit();
-    let cluster = start("");
+    let mut cluster = Cluster::new_tls(1).with_memory_limit(MEMORY_BYTES);
+    cluster.start_all();
     let (pki, member) = (cluster.pki(), &cluster.members[0]);
     let port = member.client_port;
     let socket = TcpStream::connect((HOST, port)).await.unwrap();
@@ -54,21 +58,19 @@ async fn slow_clients_displace_only_each_other() {
 
     let attacker = Arc::new(Attacker::new(pki.root.clone()).await.unwrap());
     let mut attacks = JoinSet::new();
-    // Only both kinds of slow bodies together exceed the limit of 1,024 pending connections.
-    let bodies = [Attack::SlowHttp1Body, Attack::SlowHttp2Body].repeat(550);
+    // Only both kinds of slow bodies together exceed the limit on connections.
+    let bodies = [Attack::SlowHttp1Body, Attack::SlowHttp2Body].repeat(220);
     let stalled =
         [Attack::Silence, Attack::PartialHello, Attack::MaximalHello, Attack::CompleteHello];
     let heads =
         [Attack::SlowHello, Attack::SlowHttp1Head, Attack::SlowHttp2Head, Attack::SlowEstablished];
     for attack in bodies.into_iter().chain(stalled).chain(heads) {
         let attacker = attacker.clone();
-        attacks.spawn(async move {
-            // On a busy machine, a handshake may time out.
-            for _ in 0..10 {
-                drop(attacker.attack(attack, port).await);
-            }
-        });
+        attacks.spawn(async move { attacker.attack(attack, port).await });
         tokio::task::yield_now().await;
+    }
+    for _ in 0..100 {
+        attacks.join_next().await;
     }
     wait_for_metric(member, DISPLACED, 50.0).await;
     KvClient::new(member.channel()).range(range()).await.unwrap();
@@ -88,7 +90,8 @@ async fn read_until(stream: &mut (impl AsyncReadExt + Unpin), end: &[u8]) {
 #[tokio::test]
 async fn slow_clients_do_not_displace_a_long_upload() {
     raise_file_limit();
-    let cluster = Cluster::start(1);
+    let mut cluster = Cluster::new(1).with_memory_limit(MEMORY_BYTES);
+    cluster.start_all();
     let member = &cluster.members[0];
     let begin = async |text: &str| {
         let mut socket = TcpStream::connect((HOST, member.client_port)).await.unwrap();
@@ -97,8 +100,10 @@ async fn slow_clients_do_not_displace_a_long_upload() {
     };
     let head = "PUT /kv/a HTTP/1.1\r\nhost: a\r\ncontent-length: 2001\r\n\r\n";
     let mut upload = begin(&format!("{head}{:2000}", r#"{"value":7"#)).await;
+    // This call gives the member time to read the start of the upload.
+    Page::of(member);
     let mut slow = Vec::new();
-    for _ in 0..1100 {
+    for _ in 0..440 {
         slow.push(begin("GET /").await);
     }
     wait_for(DISPLACED, async || (50.0 < Page::of(member).value(DISPLACED)).then_some(())).await;

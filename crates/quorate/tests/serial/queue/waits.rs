@@ -56,10 +56,11 @@ fn each_message_wakes_one_waiter_on_any_member() {
 
 #[test]
 fn waiters_leave_a_stream_for_the_append_on_their_connection() {
-    /// The number of concurrent calls that one connection allows.
+    /// More waiting calls than the member has memory for.
     const STREAMS: usize = 1_000;
     let (_guard, runtime) = (exclusive(), runtime());
-    let cluster = Cluster::start(1);
+    let mut cluster = Cluster::new(1).with_memory_limit(128 << 20);
+    cluster.start_all();
     runtime.block_on(async {
         client(&cluster, 0).create_topic("t").await.unwrap();
         let endpoint = Endpoint::from_shared(cluster.members[0].client_url()).unwrap();

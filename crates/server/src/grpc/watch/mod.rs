@@ -3,7 +3,6 @@
 //! The stream runs only while its body is polled, so HTTP/2 flow control pauses the watchers of a
 //! slow client.
 
-mod requests;
 mod responses;
 
 use std::pin::Pin;
@@ -11,43 +10,40 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, Request, Response};
 use hyper::body::Frame;
-use quorate_auth::Access;
+use quorate_proto::etcdserverpb::WatchRequest;
 use tokio::task::coop::poll_proceed;
 use tonic::Status;
 use tonic::body::Body;
 
-use self::requests::Requests;
 use self::responses::Responses;
 use super::encode::{State, respond};
+use super::requests::Requests;
 use crate::api::watch::Watchers;
 use crate::common::Error;
+use crate::limits::account::Account;
 use crate::member::LocalMember;
 
 /// The maximum number of requests that a stream handles between two notifications.
 const REQUESTS_IN_A_ROW: usize = 64;
 
-/// The size limit of a request from a caller without valid credentials.
-const ANONYMOUS_BYTES_MAX: usize = 16 * 1024;
-
 /// Opens a watch stream. `message_bytes_max` limits both requests and fragments, as in etcd.
 pub(super) async fn open(
     member: Arc<LocalMember>,
     request: Request<Body>,
+    account: &Arc<Account>,
     message_bytes_max: usize,
 ) -> Result<Response<Body>, Error> {
     let (head, body) = request.into_parts();
     let responses = Responses::new(member.delivery(), message_bytes_max);
     let watchers = Watchers::open(member.clone(), responses).await?;
-    let is_user = member.is_allowed(Access::AnyUser);
-    let request_bytes_max = if is_user { message_bytes_max } else { ANONYMOUS_BYTES_MAX };
-    let budget = if is_user { &member.budget } else { &member.anonymous_budget };
     let traffic = member.metrics.clone();
     let stream = Stream {
         watchers,
-        requests: Some(Requests::new(body, budget.clone(), traffic, request_bytes_max)),
+        requests: Some(Requests::new(body, account, traffic, message_bytes_max)),
         interruption: member.interruption(&head.headers),
         state: State::Open,
         member,
@@ -60,7 +56,7 @@ struct Stream {
     member: Arc<LocalMember>,
     watchers: Watchers<Responses>,
     /// The requests, until the client closes its side. Its watchers continue after that.
-    requests: Option<Requests>,
+    requests: Option<Requests<WatchRequest>>,
     interruption: BoxFuture<'static, Error>,
     state: State,
 }
@@ -77,7 +73,7 @@ impl Stream {
         for count in 1..=REQUESTS_IN_A_ROW {
             let Poll::Ready(()) = self.watchers.poll_ready(context)? else { break };
             let Some(requests) = &mut self.requests else { break };
-            match requests.poll_next(context)? {
+            match requests.poll_next_unpin(context)? {
                 Poll::Ready(Some(request)) => {
                     self.member.calls.on_streamed(super::WATCH);
                     self.watchers.on_request(request);

@@ -142,7 +142,7 @@ impl Caller {
     pub(crate) fn maybe_identify_connection(&self) {
         let anonymous = self.context.as_ref().and_then(|context| context.source.anonymous.as_ref());
         if let Some(connection) = anonymous.filter(|_| self.is_user()) {
-            connection.on_identified();
+            connection.on_user(self.owner());
         }
     }
 

@@ -46,7 +46,7 @@ impl Acceptor {
     }
 
     /// Waits until the threads have done their earlier work. In a burst, handshakes would otherwise
-    /// wait for each other halfway through, and their clients would be displaced as slow.
+    /// wait for each other halfway through, and miss their deadlines.
     pub(super) async fn wait_for_threads(&self) {
         let _permit = self.batch.acquire().await;
         self.threads.spawn(async {}).await.expect("the threads never stop");

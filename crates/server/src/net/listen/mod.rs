@@ -1,15 +1,16 @@
 //! The listener for client connections, in clear text or with TLS.
 //!
-//! A connection has three stages. It waits for its first bytes, without buffers. It is then
-//! [`pending`] until it has completed the HTTP/2 handshake or a request, and established after
-//! that. gRPC clients connect to all members, and reconnect at once if an unused channel is closed.
+//! A connection gets buffers only once its first bytes have arrived. It is *established* once it
+//! has completed the HTTP/2 handshake or a request. gRPC clients connect to all members, and
+//! reconnect at once if an unused channel is closed.
 
 mod drain;
 mod handshake;
-mod pending;
+mod http2;
+mod inbox;
 mod socket;
 
-use std::convert::Infallible;
+use std::fmt::Display;
 use std::future::{self, Future};
 use std::io::{self, Cursor};
 use std::net::TcpListener as StdListener;
@@ -17,13 +18,14 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use futures_util::{FutureExt, TryFutureExt};
-use http::{Request, Response};
-use hyper::body::Incoming;
-use hyper::server::conn::{http1, http2};
-use hyper::service::Service;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use http::Request;
+use http_body_util::BodyExt;
+use hyper::body::{Body as _, Incoming};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_tls::Tls;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::TcpListener;
@@ -31,27 +33,25 @@ use tokio::time::{sleep, timeout};
 use tonic::body::Body;
 
 use self::handshake::Acceptor;
-pub(super) use self::pending::RequestBody;
-use self::pending::{CLIENTS, PROBES};
 use self::socket::Socket;
 use super::authority::AuthorityFilter;
 use super::cors::Via;
 use super::router::{Client, Router};
 use crate::common::ResponseFuture;
-use crate::limits::connections::{
-    CONNECTIONS, FIRST_CALL_MAX, METRICS_CONNECTIONS, STREAMS_MAX, Slot,
-};
+use crate::limits::account::Accounts;
+use crate::limits::connections::{CONNECTIONS, FIRST_CALL_MAX, METRICS_CONNECTIONS, Slot};
 
-/// The HTTP/2 receive windows, in bytes.
-const STREAM_WINDOW: u32 = 1024 * 1024;
-const CONNECTION_WINDOW: u32 = 4 * 1024 * 1024;
-
-/// The limits for a connection to a metrics URL: its concurrent calls, and its unread input.
+/// The maximum number of concurrent calls on a connection to a metrics URL.
 const METRICS_STREAMS_MAX: u32 = 16;
-const METRICS_INPUT_BYTES_MAX: u16 = u16::MAX;
+
+/// The size limit of HTTP/1's buffers. The longest URL has 64 KiB.
+const HTTP1_BUFFER_BYTES_MAX: usize = 72 * 1024;
 
 /// The start of the HTTP/2 connection preface, which begins no HTTP/1 request (RFC 9113, 3.4).
 const PREFACE: [u8; 4] = *b"PRI ";
+
+/// The length of the whole preface, and of the header of the SETTINGS frame that must follow it.
+const OPENING_LEN: usize = 24 + 9;
 
 /// The idle time before the server sends a PING. A client that does not respond is disconnected, so
 /// that a suspended client does not hold response memory for long.
@@ -60,12 +60,6 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The time that an idle client has to disconnect during a graceful shutdown.
 const GRACE_PERIOD: Duration = Duration::from_millis(250);
-
-/// The time for sending GOAWAY to a displaced connection, whose permit is already in use again.
-const DISPLACED_GRACE_PERIOD: Duration = Duration::from_millis(10);
-
-/// The number of unread bytes at which the socket of a displaced connection is closed.
-const DISPLACED_BYTES_MAX: usize = 512;
 
 /// The pause after `accept` fails, which may mean that file descriptors are exhausted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -99,24 +93,14 @@ pub(crate) fn serve(
     ClientListener { socket, scope, is_tls }: ClientListener,
     tls: Option<&Tls>,
     router: Arc<Router>,
+    streams_max: u32,
 ) -> io::Result<impl Future<Output = ()> + use<>> {
     let acceptor = is_tls.then(|| Acceptor::new(tls)).transpose()?;
     let mut http1 = http1::Builder::new();
     http1.timer(TokioTimer::new()).header_read_timeout(FIRST_CALL_MAX);
-    let mut http2 = http2::Builder::new(TokioExecutor::new());
-    http2
-        .timer(TokioTimer::new())
-        .max_concurrent_streams(STREAMS_MAX)
-        .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW)
-        .keep_alive_interval(KEEPALIVE_INTERVAL)
-        .keep_alive_timeout(KEEPALIVE_TIMEOUT);
-    if scope == Scope::Probes {
-        http1.max_buf_size(METRICS_INPUT_BYTES_MAX.into());
-        http2
-            .max_concurrent_streams(METRICS_STREAMS_MAX)
-            .initial_connection_window_size(u32::from(METRICS_INPUT_BYTES_MAX));
-    }
+    http1.max_buf_size(HTTP1_BUFFER_BYTES_MAX);
+    let streams_max = if scope == Scope::Probes { METRICS_STREAMS_MAX } else { streams_max };
+    let http2 = http2::builder(&router.member.budgets, streams_max);
     let listener = Arc::new(Listener { router, scope, acceptor, http1, http2 });
     socket.set_nonblocking(true)?;
     let mut is_stopping = listener.router.member.is_stopping.subscribe();
@@ -135,7 +119,7 @@ struct Listener {
     scope: Scope,
     acceptor: Option<Acceptor>,
     http1: http1::Builder,
-    http2: http2::Builder<TokioExecutor>,
+    http2: h2::server::Builder,
 }
 
 /// A byte stream in clear text or with TLS.
@@ -188,39 +172,22 @@ impl Listener {
 
     /// Leads a connection through its stages.
     async fn serve(self: Arc<Self>, socket: Socket, client: Client, mut slot: Slot<'_>) {
-        let pending = if self.scope == Scope::Probes { &PROBES } else { &CLIENTS };
         let admitted = async {
-            match self.acceptor {
-                Some(_) => handshake::wait_for_hello(&socket).await?,
-                None => socket.wait_for_bytes(PREFACE.len()).await?,
-            }
-            let permit = pending.admit().await;
-            if let Some(acceptor) = &self.acceptor {
-                acceptor.wait_for_threads().await;
-            }
-            io::Result::Ok(permit)
+            let Some(acceptor) = &self.acceptor else {
+                let is_http2 = socket.peek().await? == PREFACE;
+                return if is_http2 { socket.wait_for_bytes(OPENING_LEN).await } else { Ok(()) };
+            };
+            handshake::wait_for_hello(&socket).await?;
+            acceptor.wait_for_threads().await;
+            Ok(())
         };
-        let Some(Ok(permit)) = slot.unless_ended(admitted).await else { return };
-        slot.restart_deadline();
-        let connection = slot.connection();
-        let hold_permit = async {
-            pending.supervise(connection).await;
-            drop(permit);
-            future::pending().await
-        };
-        tokio::select! {
-            // Bytes that have already arrived may prevent a displacement.
-            biased;
-            // The box keeps the task small before and after this step.
-            () = Box::pin(self.serve_http(&socket, client, &slot)) => {}
-            () = hold_permit => {}
+        if let Some(Ok(())) = slot.unless_ended(admitted).await {
+            slot.restart_deadline();
+            // The box keeps the task small before this step.
+            Box::pin(self.serve_http(&socket, client, &slot)).await;
         }
-        if connection.is_displaced() {
+        if slot.connection().is_evicted() {
             self.router.member.metrics.displaced_connections.increment();
-            // The socket stays open until its deadline. Otherwise, slow clients that
-            // reconnect would displace each other in an endless series of handshakes.
-            connection.forget_calls();
-            slot.unless_ended(socket.wait_for_bytes(DISPLACED_BYTES_MAX)).await;
         }
     }
 
@@ -257,44 +224,51 @@ impl Listener {
         let member = &*self.router.member;
         let admitted = slot.unless_ended(drain::admit(member, stream, is_http2)).await;
         let Some(Ok((stream, mut dismissal))) = admitted else { return };
-        let dismissed = dismissal.wait(member);
-        let service = ClientService { router: self.router.clone(), client };
-        let served = if is_http2 {
+        let mut dismissed = pin!(dismissal.wait(member));
+        let accounts = Accounts::new(member.budgets.clone(), slot.connection().clone());
+        let service = Service { router: self.router.clone(), client, accounts };
+        if is_http2 {
             let stream = AuthorityFilter::new(stream).establishing(slot.connection().clone());
-            let served = pin!(self.http2.serve_connection(TokioIo::new(stream), service));
-            until_end(slot, outdated, dismissed, served, |served| served.graceful_shutdown()).await
+            let opened = tokio::select! {
+                biased;
+                opened = slot.unless_ended(self.http2.handshake(stream)) => opened,
+                () = &mut dismissed => None,
+            };
+            let Some(Ok(connection)) = opened else { return };
+            let served = pin!(http2::Served::new(connection, socket.clone(), service));
+            until_end(slot, outdated, dismissed, served, |served| served.get_mut().shut_down())
+                .await;
         } else {
+            let service = service_fn(move |request| service.respond_http1(request));
             let served = pin!(self.http1.serve_connection(TokioIo::new(stream), service));
-            let served = until_end(slot, outdated, dismissed, served, |served| {
-                // HTTP/1 has no GOAWAY, and hyper would close the socket.
-                if !slot.connection().is_displaced() {
-                    served.graceful_shutdown();
-                }
-            });
+            let served =
+                until_end(slot, outdated, dismissed, served, |served| served.graceful_shutdown());
             tokio::select! {
-                served = served => served,
-                () = socket.disconnected() => Ok(()),
+                () = served => {}
+                () = socket.disconnected() => {}
             }
-        };
-        if let Err(error) = served {
-            tracing::debug!(%error, "client connection failed");
         }
     }
 }
 
 /// Serves a connection until the client closes it or the server evicts or dismisses it. Its
 /// active calls may then still finish.
-async fn until_end<S: Future<Output = hyper::Result<()>>>(
+async fn until_end<S: Future<Output = Result<(), E>>, E: Display>(
     slot: &Slot<'_>,
     outdated: BoxFuture<'_, ()>,
     dismissed: impl Future<Output = ()>,
     mut served: Pin<&mut S>,
     shut_down: impl Fn(Pin<&mut S>),
-) -> hyper::Result<()> {
+) {
+    let report = |served: Result<(), E>| {
+        if let Err(error) = served {
+            tracing::debug!(%error, "client connection failed");
+        }
+    };
     let (mut outdated, mut dismissed) = (outdated.fuse(), pin!(dismissed));
     loop {
         tokio::select! {
-            served = served.as_mut() => return served,
+            served = served.as_mut() => return report(served),
             () = &mut outdated => shut_down(served.as_mut()),
             () = &mut dismissed => break,
             () = slot.end() => break,
@@ -302,43 +276,40 @@ async fn until_end<S: Future<Output = hyper::Result<()>>>(
     }
     let connection = slot.connection();
     if connection.is_evicted_anonymous() {
-        return Ok(());
+        return;
     }
     loop {
         shut_down(served.as_mut());
-        let grace = if connection.is_displaced() { DISPLACED_GRACE_PERIOD } else { GRACE_PERIOD };
-        match timeout(grace, served.as_mut()).await {
-            Ok(served) => return served,
-            Err(_) if connection.can_end() => return Ok(()),
+        match timeout(GRACE_PERIOD, served.as_mut()).await {
+            Ok(served) => return report(served),
+            Err(_) if connection.can_end() => return,
             Err(_) => {}
         }
     }
 }
 
-/// The hyper service of one connection.
-struct ClientService {
+/// The handler of one connection's requests.
+struct Service {
     router: Arc<Router>,
     client: Client,
+    accounts: Arc<Accounts>,
 }
 
-impl Service<Request<Incoming>> for ClientService {
-    type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = ResponseFuture;
-
-    fn call(&self, request: Request<Incoming>) -> ResponseFuture {
-        let connection = &self.client.connection;
-        let request = request.map(|body| RequestBody::new(body, connection));
-        let response = self.router.respond(request, &self.client);
-        if connection.is_established() {
-            return response;
+impl Service {
+    fn respond_http1(&self, request: Request<Incoming>) -> ResponseFuture {
+        let account = self.accounts.open_only(self.router.presumed_owner(&self.client));
+        if request.body().is_end_stream() {
+            account.connection().establish();
         }
-        // The request of a stream never ends, so its acceptance also establishes the connection.
-        let connection = connection.clone();
-        Box::pin(response.inspect_ok(move |response| {
-            if response.status().is_success() && !response.headers().contains_key("grpc-status") {
-                connection.establish();
+        let request = request.map(|body| Body::new(body.map_err(inbox::unreadable)));
+        let response = self.router.respond(request, &self.client, &account);
+        Box::pin(async move {
+            let response = account.clone().scope(response).await;
+            // The request of a stream never ends, so its acceptance establishes the connection.
+            if response.as_ref().is_ok_and(|response| response.status().is_success()) {
+                account.connection().establish();
             }
-        }))
+            response
+        })
     }
 }

@@ -4,6 +4,7 @@ use std::io::{self, ErrorKind, IoSlice};
 use std::net::Shutdown;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -20,23 +21,48 @@ const CHECK_PAUSE: Duration = Duration::from_secs(1);
 
 /// A handle to a socket, which closes when its last handle is dropped.
 #[derive(Clone, Debug)]
-pub(super) struct Socket(Arc<TcpStream>);
+pub(super) struct Socket(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    stream: TcpStream,
+    /// The number of bytes that may be read before the task must yield.
+    allowance: AtomicUsize,
+    has_received: AtomicBool,
+    is_blocked: AtomicBool,
+}
 
 impl Socket {
     pub(super) fn new(stream: TcpStream) -> Self {
-        Self(Arc::new(stream))
+        let (has_received, is_blocked) = Default::default();
+        Self(Arc::new(Shared { stream, allowance: usize::MAX.into(), has_received, is_blocked }))
+    }
+
+    /// Makes the reader yield after about `bytes` more bytes, until this is called again.
+    pub(super) fn allow(&self, bytes: usize) {
+        self.0.allowance.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Returns true if bytes were read since the last call.
+    pub(super) fn take_has_received(&self) -> bool {
+        self.0.has_received.swap(false, Ordering::Relaxed)
+    }
+
+    /// Returns true if the last write had to wait for the client.
+    pub(super) fn is_blocked(&self) -> bool {
+        self.0.is_blocked.load(Ordering::Relaxed)
     }
 
     /// Waits until `count` unread bytes have arrived, and leaves them in the kernel. Fails if the
     /// client disconnects first.
     pub(super) async fn wait_for_bytes(&self, count: usize) -> io::Result<()> {
-        let check = || match ioctl_fionread(&*self.0)? < count as u64 {
+        let check = || match ioctl_fionread(&self.0.stream)? < count as u64 {
             true => Err(ErrorKind::WouldBlock.into()),
             false => Ok(()),
         };
         loop {
-            let ready = self.0.ready(Interest::READABLE).await?;
-            match self.0.try_io(Interest::READABLE, check) {
+            let ready = self.0.stream.ready(Interest::READABLE).await?;
+            match self.0.stream.try_io(Interest::READABLE, check) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock && !ready.is_read_closed() => {}
                 checked => return checked,
             }
@@ -47,7 +73,7 @@ impl Socket {
     pub(super) async fn peek<const N: usize>(&self) -> io::Result<[u8; N]> {
         self.wait_for_bytes(N).await?;
         let mut bytes = [0; N];
-        self.0.peek(&mut bytes).await?;
+        self.0.stream.peek(&mut bytes).await?;
         Ok(bytes)
     }
 
@@ -58,12 +84,12 @@ impl Socket {
     pub(super) async fn disconnected(&self) {
         let probes =
             TcpKeepalive::new().with_time(KEEPALIVE_INTERVAL).with_interval(KEEPALIVE_TIMEOUT);
-        if let Err(error) = SockRef::from(&*self.0).set_tcp_keepalive(&probes) {
+        if let Err(error) = SockRef::from(&self.0.stream).set_tcp_keepalive(&probes) {
             tracing::debug!(%error, "failed to enable TCP keep-alive");
         }
         let mut is_open = true;
         while is_open {
-            let ready = self.0.ready(Interest::READABLE).await;
+            let ready = self.0.stream.ready(Interest::READABLE).await;
             is_open = ready.is_ok_and(|ready| !ready.is_read_closed());
             // The last pause lets hyper handle an ordinary disconnect.
             sleep(CHECK_PAUSE).await;
@@ -76,10 +102,12 @@ impl Socket {
         send: impl Fn(&TcpStream) -> io::Result<usize>,
     ) -> Poll<io::Result<usize>> {
         loop {
-            ready!(self.0.poll_write_ready(context))?;
-            match send(&self.0) {
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                sent => return Poll::Ready(sent),
+            ready!(self.0.stream.poll_write_ready(context))?;
+            let sent = send(&self.0.stream);
+            let is_blocked = sent.as_ref().is_err_and(|it| it.kind() == ErrorKind::WouldBlock);
+            self.0.is_blocked.store(is_blocked, Ordering::Relaxed);
+            if !is_blocked {
+                return Poll::Ready(sent);
             }
         }
     }
@@ -91,13 +119,21 @@ impl AsyncRead for Socket {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        let allowance = self.0.allowance.load(Ordering::Relaxed);
+        if allowance == 0 {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         loop {
-            ready!(self.0.poll_read_ready(context))?;
+            ready!(self.0.stream.poll_read_ready(context))?;
             // A short read has emptied the socket. `WouldBlock` clears its readiness, which saves
             // one system call for each request.
             let mut is_short = false;
-            let read = self.0.try_io(Interest::READABLE, || {
-                is_short = 0 < self.0.try_read_buf(buffer)? && 0 < buffer.remaining();
+            let read = self.0.stream.try_io(Interest::READABLE, || {
+                let count = self.0.stream.try_read_buf(buffer)?;
+                self.allow(allowance.saturating_sub(count));
+                self.0.has_received.store(true, Ordering::Relaxed);
+                is_short = 0 < count && 0 < buffer.remaining();
                 if is_short { Err(ErrorKind::WouldBlock.into()) } else { Ok(()) }
             });
             match read {
@@ -135,6 +171,6 @@ impl AsyncWrite for Socket {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(SockRef::from(&*self.0).shutdown(Shutdown::Write))
+        Poll::Ready(SockRef::from(&self.0.stream).shutdown(Shutdown::Write))
     }
 }

@@ -1,5 +1,5 @@
 //! Parsing of requests. This module reads the JSON body and limits its size, and the submodules
-//! parse headers and parameters. [`crate::limits::metered_body`] enforces the time limits.
+//! parse headers and parameters. [`crate::limits::upload`] charges its memory.
 
 pub(super) mod encoding;
 pub(crate) mod idempotency;
@@ -7,22 +7,17 @@ pub(crate) mod parameters;
 
 use std::time::Duration;
 
-use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{StatusCode, Uri};
-use bytes::{Bytes, BytesMut};
-use http_body_util::BodyExt;
-use hyper::body::Body as _;
+use bytes::Bytes;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use tokio::time::{Instant, timeout_at};
-use tonic::{Code, Status};
+use tonic::Code;
 
 use self::parameters::query;
 use super::error::ApiError;
-
-/// The time limit for discarding the rest of a rejected body.
-const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
+use crate::limits::account::Account;
+use crate::limits::upload::{UploadError, read_json};
 
 /// The maximum `wait_ms`. It is short, so that clients notice a failed member.
 const WAIT_MS_MAX: u64 = 60_000;
@@ -47,57 +42,33 @@ pub(super) fn wait(uri: &Uri) -> Result<Duration, ApiError> {
     Ok(Duration::from_millis(wait_ms))
 }
 
-/// Reads the whole body, and fails if it exceeds `bytes_max`.
-pub(super) async fn read(request: Request, bytes_max: usize) -> Result<Bytes, ApiError> {
-    let mut body = request.into_body();
-    let too_large = || {
-        let error = format!("the body exceeds the limit of {bytes_max} bytes");
-        ApiError::too_large(error).and_close()
-    };
-    let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-    if announced > bytes_max {
-        if announced - bytes_max <= bytes_max {
-            discard(&mut body, announced).await;
-        }
-        return Err(too_large());
-    }
-    let mut whole = BytesMut::new();
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(read_error)?;
-        let Ok(data) = frame.into_data() else { continue };
-        if bytes_max - whole.len() < data.len() {
-            discard(&mut body, bytes_max).await;
-            return Err(too_large());
-        }
-        whole.extend_from_slice(&data);
-    }
-    Ok(whole.freeze())
+/// Returns true if the request may wait for another client.
+pub(crate) fn is_long_poll(uri: &Uri) -> bool {
+    uri.query().is_some() && query(uri).is_ok_and(|Wait { wait_ms }| 0 < wait_ms)
 }
 
-/// Discards up to `bytes_max` of an oversized body. If the connection closed while the client was
-/// still sending, the client could miss the response.
-pub(crate) async fn discard(body: &mut Body, bytes_max: usize) {
-    let end = Instant::now() + DISCARD_TIMEOUT;
-    let mut left = bytes_max;
-    while let Ok(Some(Ok(frame))) = timeout_at(end, body.frame()).await {
-        let length = frame.data_ref().map_or(0, Bytes::len);
-        let Some(rest) = left.checked_sub(length) else { return };
-        left = rest;
-    }
+/// Reads the whole body, and fails if it exceeds `bytes_max`.
+pub(super) async fn read(request: Request, bytes_max: usize) -> Result<Bytes, ApiError> {
+    let whole = read_json(request.into_body(), &Account::current(), bytes_max).await;
+    whole.map(Bytes::from).map_err(|error| read_error(error).and_close())
 }
 
 /// Converts an error from reading a body.
-fn read_error(error: axum::Error) -> ApiError {
-    let error = error.into_inner();
-    // `Metered` reports its errors as a gRPC status.
-    match error.downcast_ref::<Status>().map(|status| (status.code(), status.message())) {
-        Some((Code::ResourceExhausted, _)) => return ApiError::too_many_requests().and_close(),
-        Some((Code::DeadlineExceeded, text)) => {
-            return ApiError::new(StatusCode::REQUEST_TIMEOUT, text).and_close();
+fn read_error(error: UploadError) -> ApiError {
+    match error {
+        UploadError::TooLarge { limit, .. } => {
+            ApiError::too_large(format!("the body exceeds the limit of {limit} bytes"))
         }
-        Some(_) | None => {}
+        UploadError::Failed(status) if status.code() == Code::DeadlineExceeded => {
+            ApiError::new(StatusCode::REQUEST_TIMEOUT, status.message())
+        }
+        UploadError::Failed(status)
+            if [Code::ResourceExhausted, Code::Unavailable].contains(&status.code()) =>
+        {
+            ApiError::too_many_requests()
+        }
+        UploadError::Failed(status) => ApiError::bad_request(status.message()),
     }
-    ApiError::bad_request(format!("the body cannot be read: {error}")).and_close()
 }
 
 /// Parses a body that must be a JSON object.
@@ -120,13 +91,16 @@ mod tests {
     use std::pin::Pin;
     use std::task::{Context, Poll};
 
+    use axum::body::Body;
     use axum::response::IntoResponse;
     use hyper::body::Frame;
+    use tonic::Status;
 
     use super::*;
+    use crate::limits::account::tests::{USER, accounts};
 
     async fn outcome(body: Body, bytes_max: usize) -> Result<Bytes, StatusCode> {
-        let read = read(Request::new(body), bytes_max).await;
+        let read = accounts(0).open_only(USER).scope(read(Request::new(body), bytes_max)).await;
         read.map_err(|failure| failure.into_response().status())
     }
 
@@ -161,7 +135,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn eviction_and_timeout_are_not_bad_requests() {
+    async fn overload_and_timeout_are_not_bad_requests() {
         let cases: [(Box<dyn std::error::Error + Send + Sync>, _); 3] = [
             (
                 Status::from(crate::common::Error::TooManyRequests).into(),

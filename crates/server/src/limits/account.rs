@@ -1,0 +1,319 @@
+//! The memory of one open call: its state, its request, and the buffers of its stream.
+//!
+//! A call that does not fit into the budget for streams is rejected, because waiting would need the
+//! same memory. The memory of each connection includes a few *spare* calls, which fit under any
+//! load. A login, an unlock or a keep-alive therefore always finds room.
+
+use std::future::poll_fn;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Poll;
+
+use http::Request;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::budget::{Budgets, Charge, Owner};
+use super::connections::Connection;
+use crate::common::Error;
+
+/// The size up to which a request or a buffer is part of [`CALL_BYTES`].
+pub(crate) const PREPAID_BYTES: usize = 1024;
+
+/// The memory of a gRPC call: its task, its HTTP/2 stream, a small request and a small response.
+pub(crate) const CALL_BYTES: usize = 8 * 1024;
+
+/// The memory of a header field, without its text.
+const FIELD_BYTES: usize = 128;
+
+/// The number of spare calls of a connection, and the size limit of each.
+const SPARE_CALLS: usize = 2;
+const SPARE_BYTES_MAX: usize = 3 * CALL_BYTES;
+
+tokio::task_local! {
+    static ACCOUNT: Arc<Account>;
+}
+
+/// The expected duration of a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Lifetime {
+    /// A call that depends only on the cluster.
+    Short,
+    /// A stream that must work under any load, such as keep-alives. It may be a spare call.
+    Essential,
+    /// A call that waits for other clients. It must leave room for their calls.
+    Lasting,
+}
+
+/// The source of the accounts of one connection.
+#[derive(Debug)]
+pub(crate) struct Accounts {
+    budgets: Budgets,
+    connection: Arc<Connection>,
+    spares: Arc<Semaphore>,
+}
+
+impl Accounts {
+    pub(crate) fn new(budgets: Budgets, connection: Arc<Connection>) -> Arc<Self> {
+        Arc::new(Self { budgets, connection, spares: Arc::new(Semaphore::new(SPARE_CALLS)) })
+    }
+
+    /// Opens the account of a call whose state needs `bytes`. Returns `None` if it does not fit.
+    pub(crate) fn open(self: &Arc<Self>, owner: Owner, bytes: usize) -> Option<Arc<Account>> {
+        let charge = self.budgets.streams.try_reserve(owner, bytes);
+        let payment = charge.map(Payment::charged).or_else(|| self.spare(bytes))?;
+        Some(self.account(owner, bytes, payment))
+    }
+
+    /// Opens the account of an HTTP/1 call, whose state is part of the connection's memory.
+    pub(crate) fn open_only(self: &Arc<Self>, owner: Owner) -> Arc<Account> {
+        self.account(owner, 0, Payment::Connection)
+    }
+
+    fn spare(&self, bytes: usize) -> Option<Payment> {
+        let permit = self.spares.clone().try_acquire_owned().ok();
+        permit.filter(|_| bytes <= SPARE_BYTES_MAX).map(|_permit| Payment::Spare { _permit })
+    }
+
+    fn account(self: &Arc<Self>, owner: Owner, bytes: usize, payment: Payment) -> Arc<Account> {
+        let state = Mutex::new(State { owner, lifetime: Lifetime::Short, payment, request: None });
+        Arc::new(Account { accounts: self.clone(), bytes, state, has_overflowed: false.into() })
+    }
+}
+
+/// Returns the memory for the path and the headers of a request.
+pub(crate) fn head_bytes<B>(request: &Request<B>) -> usize {
+    let path = request.uri().path_and_query().map_or(0, |path| path.as_str().len());
+    let fields = request.headers().iter();
+    path + fields
+        .map(|(name, value)| FIELD_BYTES + name.as_str().len() + value.len())
+        .sum::<usize>()
+}
+
+/// The charges of one call.
+#[derive(Debug)]
+pub(crate) struct Account {
+    accounts: Arc<Accounts>,
+    /// The memory for the call's state.
+    bytes: usize,
+    state: Mutex<State>,
+    /// True if received data was dropped, because no memory was left to keep it.
+    has_overflowed: AtomicBool,
+}
+
+#[derive(Debug)]
+struct State {
+    owner: Owner,
+    lifetime: Lifetime,
+    payment: Payment,
+    request: Option<Charge>,
+}
+
+/// The means by which a call pays for its state.
+#[derive(Debug)]
+enum Payment {
+    Charged { _charge: Charge },
+    Spare { _permit: OwnedSemaphorePermit },
+    Connection,
+}
+
+impl Payment {
+    fn charged(_charge: Charge) -> Self {
+        Self::Charged { _charge }
+    }
+}
+
+impl Account {
+    /// Returns the account of the running handler. Tasks and response streams do not inherit it,
+    /// and must not call this.
+    pub(crate) fn current() -> Arc<Self> {
+        ACCOUNT.with(Arc::clone)
+    }
+
+    /// Runs a handler with this account as the current one. A short call's request is charged
+    /// until the handler ends.
+    pub(crate) async fn scope<F: Future>(self: Arc<Self>, handler: F) -> F::Output {
+        struct Executing(Arc<Account>);
+        impl Drop for Executing {
+            fn drop(&mut self) {
+                let mut state = self.0.state();
+                if state.lifetime == Lifetime::Short {
+                    state.request = None;
+                }
+            }
+        }
+        let _executing = Executing(self.clone());
+        ACCOUNT.scope(self, handler).await
+    }
+
+    pub(crate) fn connection(&self) -> &Connection {
+        &self.accounts.connection
+    }
+
+    pub(crate) fn owner(&self) -> Owner {
+        self.state().owner
+    }
+
+    /// Charges the call to its checked caller, before its request is read.
+    pub(crate) fn settle(&self, owner: Owner, lifetime: Lifetime) -> Result<(), Error> {
+        let (streams, mut state) = (&self.accounts.budgets.streams, self.state());
+        if (state.owner, state.lifetime) == (owner, lifetime) {
+            return Ok(());
+        }
+        (state.owner, state.lifetime) = (owner, lifetime);
+        let charge = match lifetime {
+            Lifetime::Short => streams.try_reserve(owner, self.bytes),
+            Lifetime::Essential | Lifetime::Lasting => {
+                streams.try_reserve_lasting(owner, self.bytes)
+            }
+        };
+        state.payment = match (charge, &state.payment) {
+            (_, Payment::Connection) => return Ok(()),
+            (Some(charge), _) => Payment::charged(charge),
+            (None, _) if lifetime == Lifetime::Lasting => return Err(Error::TooManyRequests),
+            (None, Payment::Spare { .. }) => return Ok(()),
+            (None, Payment::Charged { .. }) => {
+                self.accounts.spare(self.bytes).ok_or(Error::TooManyRequests)?
+            }
+        };
+        Ok(())
+    }
+
+    /// Reserves the memory of a request. A short call waits its turn. Any other call would keep
+    /// others waiting indefinitely, so its request counts as a part of its stream.
+    pub(super) async fn reserve_request(
+        self: &Arc<Self>,
+        bytes: usize,
+        received: usize,
+    ) -> Result<Charge, Error> {
+        let (budgets, (owner, lifetime)) = (&self.accounts.budgets, self.terms());
+        if lifetime != Lifetime::Short {
+            return budgets.streams.try_reserve_lasting(owner, bytes).ok_or(Error::TooManyRequests);
+        }
+        if let Some(charge) = budgets.requests.try_reserve(owner, bytes) {
+            return Ok(charge);
+        }
+        let mut waiting = self.cover();
+        if !waiting.try_resize(received) {
+            return Err(Error::TooManyRequests);
+        }
+        // The task that records an overflow is this one, and wakes itself.
+        let overflow = poll_fn(|_| match self.has_overflowed.load(Ordering::Relaxed) {
+            true => Poll::Ready(()),
+            false => Poll::Pending,
+        });
+        tokio::select! {
+            biased;
+            charge = budgets.requests.reserve(owner, bytes) => Ok(charge),
+            () = overflow => Err(Error::TooManyRequests),
+        }
+    }
+
+    /// Completes once another call waits for the memory of a request.
+    pub(super) async fn contended(&self, request: &Charge) {
+        self.accounts.budgets.requests.contended(request).await;
+    }
+
+    /// Keeps the charge of a received request.
+    pub(super) fn hold_request(&self, request: Charge) {
+        self.state().request = Some(request);
+    }
+
+    pub(super) fn has_request(&self) -> bool {
+        self.state().request.is_some()
+    }
+
+    /// Records that received data was dropped, and returns the error of the call.
+    pub(crate) fn on_overflow(&self) -> Error {
+        self.has_overflowed.store(true, Ordering::Relaxed);
+        match self.terms() {
+            (_, Lifetime::Short) => Error::TooManyRequests,
+            (_, Lifetime::Essential | Lifetime::Lasting) => Error::StreamOverloaded,
+        }
+    }
+
+    /// Returns an empty charge for a buffer of this call.
+    pub(crate) fn cover(self: &Arc<Self>) -> Cover {
+        Cover { account: self.clone(), charge: None }
+    }
+
+    fn terms(&self) -> (Owner, Lifetime) {
+        let state = self.state();
+        (state.owner, state.lifetime)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The charge for one buffer of a call. It never waits, and a small buffer is free.
+#[derive(Debug)]
+pub(crate) struct Cover {
+    account: Arc<Account>,
+    charge: Option<Charge>,
+}
+
+impl Cover {
+    pub(crate) fn account(&self) -> &Account {
+        &self.account
+    }
+
+    /// Sets the size of the buffer. Returns false if it does not fit; shrinking always succeeds.
+    pub(crate) fn try_resize(&mut self, bytes: usize) -> bool {
+        if bytes <= PREPAID_BYTES {
+            self.charge = None;
+            return true;
+        }
+        let (owner, lifetime) = self.account.terms();
+        let streams = &self.account.accounts.budgets.streams;
+        self.charge = self.charge.take().or_else(|| streams.try_reserve(owner, 0));
+        self.charge.as_mut().is_some_and(|charge| match bytes.saturating_sub(charge.amount()) {
+            0 => {
+                charge.shrink_to(bytes);
+                true
+            }
+            more if lifetime == Lifetime::Lasting => charge.try_grow_lasting(more),
+            more => charge.try_grow(more),
+        })
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::iter::from_fn;
+
+    use super::*;
+    use crate::limits::budget::Budget;
+
+    pub(crate) const USER: Owner = Owner::User(1);
+
+    /// Returns the accounts of a connection whose budgets each have `capacity`.
+    pub(crate) fn accounts(capacity: usize) -> Arc<Accounts> {
+        let [streams, requests, responses] = [capacity; 3].map(Budget::new);
+        Accounts::new(Budgets { streams, requests, responses }, Connection::unlisted())
+    }
+
+    fn open_all(accounts: &Arc<Accounts>, lifetime: Lifetime) -> Vec<Arc<Account>> {
+        let open = || accounts.open(Owner::Anonymous, CALL_BYTES);
+        from_fn(|| open().filter(|account| account.settle(USER, lifetime).is_ok())).collect()
+    }
+
+    #[test]
+    fn an_owner_with_all_watches_can_still_renew_and_unlock() {
+        let accounts = accounts(160 * CALL_BYTES);
+        let watches = open_all(&accounts, Lifetime::Lasting);
+        let renewals = open_all(&accounts, Lifetime::Essential);
+        let unlocks = open_all(&accounts, Lifetime::Short);
+        assert_eq!([watches.len(), renewals.len(), unlocks.len()], [69, SPARE_CALLS, 10]);
+    }
+
+    #[test]
+    fn anonymous_calls_leave_room_for_a_login_on_another_connection() {
+        let accounts = accounts(160 * CALL_BYTES);
+        let flood = Vec::from_iter(from_fn(|| accounts.open(Owner::Anonymous, CALL_BYTES)));
+        assert_eq!(flood.len(), 80 + SPARE_CALLS);
+        let other = Accounts::new(accounts.budgets.clone(), Connection::unlisted());
+        assert!(other.open(Owner::Anonymous, CALL_BYTES).is_some());
+        assert!(other.open(Owner::Anonymous, SPARE_BYTES_MAX + 1).is_none());
+    }
+}

@@ -1,0 +1,278 @@
+//! The HTTP/2 server, which runs each stream in its own task.
+//!
+//! It uses `h2` directly, because hyper cannot account for the data that a handler has not read
+//! ([`inbox`]). The number of streams needs no limit, because each has an [`Account`]. The
+//! connection's window never closes. Otherwise, requests that wait their turn would block those
+//! that have received it.
+
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::SystemTime;
+
+use bytes::{Buf, Bytes};
+use h2::server::{Builder, Connection, SendResponse};
+use h2::{Ping, PingPong, Reason, RecvStream, SendStream};
+use http::header::{CONNECTION, CONTENT_LENGTH, DATE};
+use http::{HeaderValue, Request, Response};
+use hyper::body::Body as _;
+use tokio::time::{Instant, Sleep, sleep};
+use tonic::body::Body;
+
+use super::inbox::{self, Collector};
+use super::socket::Socket;
+use super::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, Service, Stream};
+use crate::common::ResponseFuture;
+use crate::limits::account::{Account, CALL_BYTES, head_bytes};
+use crate::limits::budget::Budgets;
+use crate::net::authority::AuthorityFilter;
+use crate::net::router::{is_grpc, refusal};
+
+/// The bounds on a stream's receive window. A larger one makes distant clients faster.
+const STREAM_WINDOW_MIN: u32 = 64 * 1024;
+const STREAM_WINDOW_MAX: u32 = 1024 * 1024;
+
+/// The number of full windows that the budget for streams holds, unless they have the minimum size.
+const WINDOWS_IN_BUDGET: usize = 2048;
+
+const CONNECTION_WINDOW: u32 = (1 << 31) - 1;
+
+/// The size limit of a request's headers.
+const HEADER_BYTES_MAX: u32 = 16 * 1024;
+
+/// The number of bytes of a response that may wait for the socket.
+const SEND_BUFFER_BYTES: usize = 32 * 1024;
+
+/// The number of bytes that a connection reads before it charges its new streams, and yields.
+const TURN_BYTES: usize = 64 * 1024;
+
+/// The number of rejections that a client may leave unread before it is disconnected.
+const UNREAD_REFUSALS_MAX: usize = 1024;
+
+/// Returns the settings of connections.
+pub(super) fn builder(budgets: &Budgets, streams_max: u32) -> Builder {
+    let window = u32::try_from(budgets.streams.capacity() / WINDOWS_IN_BUDGET).unwrap_or(u32::MAX);
+    let mut builder = Builder::new();
+    builder
+        .initial_window_size(1 << window.clamp(STREAM_WINDOW_MIN, STREAM_WINDOW_MAX).ilog2())
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        .max_header_list_size(HEADER_BYTES_MAX)
+        .max_send_buffer_size(SEND_BUFFER_BYTES);
+    // As in etcd, the maximum is not announced. Some clients read the setting as a signed number.
+    if streams_max < u32::MAX {
+        builder.max_concurrent_streams(streams_max);
+    }
+    builder
+}
+
+/// A future that serves a connection until it closes.
+pub(super) struct Served {
+    connection: Connection<AuthorityFilter<Box<dyn Stream>>, Chunk>,
+    socket: Socket,
+    service: Service,
+    /// The calls that began while the client was not reading. `h2` may still hold their responses.
+    unread: Vec<Arc<Account>>,
+    unread_refusals: usize,
+    pings: Option<PingPong>,
+    timer: Pin<Box<Sleep>>,
+    has_pinged: bool,
+}
+
+impl Served {
+    pub(super) fn new(
+        mut connection: Connection<AuthorityFilter<Box<dyn Stream>>, Chunk>,
+        socket: Socket,
+        service: Service,
+    ) -> Self {
+        let (pings, timer) = (connection.ping_pong(), Box::pin(sleep(KEEPALIVE_INTERVAL)));
+        let (unread, unread_refusals, has_pinged) = Default::default();
+        socket.take_has_received();
+        Self { connection, socket, service, unread, unread_refusals, pings, timer, has_pinged }
+    }
+
+    /// Sends GOAWAY. Active calls continue.
+    pub(super) fn shut_down(&mut self) {
+        self.connection.graceful_shutdown();
+    }
+
+    fn on_request(&mut self, request: Request<RecvStream>, mut sender: SendResponse<Chunk>) {
+        let Service { router, client, accounts } = &self.service;
+        let is_grpc = is_grpc(&request);
+        // The gateway and REST have larger futures, and buffers for JSON.
+        let bytes = if is_grpc { CALL_BYTES } else { 2 * CALL_BYTES } + head_bytes(&request);
+        let Some(account) = accounts.open(router.presumed_owner(client), bytes) else {
+            router.member.metrics.refused_calls.increment();
+            self.unread_refusals += usize::from(self.socket.is_blocked());
+            sender.send_response(refusal(&request), true).ok();
+            return;
+        };
+        if self.socket.is_blocked() {
+            self.unread.push(account.clone());
+        }
+        let (request, collector) = inbox::open(request, &account);
+        let response = router.respond(request, client, &account);
+        let exchange = Exchange { sender, account, is_grpc, is_complete: false };
+        tokio::spawn(exchange.run(response, collector));
+    }
+
+    /// Sends a PING to a silent client. Completes if that client stays silent.
+    fn poll_dead(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        loop {
+            ready!(self.timer.as_mut().poll(context));
+            let is_silent = !self.socket.take_has_received();
+            if is_silent && self.has_pinged {
+                return Poll::Ready(());
+            }
+            self.has_pinged = is_silent;
+            if let Some(pings) = self.pings.as_mut().filter(|_| is_silent) {
+                // Any received byte counts as the answer. `h2` sends a PING only after the last
+                // answer was taken.
+                drop(pings.poll_pong(context));
+                pings.send_ping(Ping::opaque()).ok();
+            }
+            let pause = if is_silent { KEEPALIVE_TIMEOUT } else { KEEPALIVE_INTERVAL };
+            self.timer.as_mut().reset(Instant::now() + pause);
+        }
+    }
+}
+
+impl Future for Served {
+    type Output = Result<(), h2::Error>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        if self.poll_dead(context).is_ready() {
+            return Poll::Ready(Ok(()));
+        }
+        self.socket.allow(TURN_BYTES);
+        while let Poll::Ready(accepted) = self.connection.poll_accept(context) {
+            let Some((request, sender)) = accepted.transpose()? else { return Poll::Ready(Ok(())) };
+            self.on_request(request, sender);
+            if UNREAD_REFUSALS_MAX < self.unread_refusals {
+                return Poll::Ready(Err(Reason::ENHANCE_YOUR_CALM.into()));
+            }
+        }
+        if !self.socket.is_blocked() {
+            (self.unread, self.unread_refusals) = (Vec::new(), 0);
+        }
+        Poll::Pending
+    }
+}
+
+/// The sending side of a stream. Dropping it before the end of the response resets the stream.
+struct Exchange {
+    sender: SendResponse<Chunk>,
+    account: Arc<Account>,
+    is_grpc: bool,
+    is_complete: bool,
+}
+
+impl Exchange {
+    async fn run(mut self, response: ResponseFuture, collector: Collector) {
+        let mut responded = pin!(self.respond(response));
+        poll_fn(|context| {
+            let polled = responded.as_mut().poll(context);
+            if polled.is_pending() {
+                collector.collect(context);
+            }
+            polled
+        })
+        .await;
+    }
+
+    /// Runs the handler, and sends its response. Returns `None` if the stream fails first.
+    async fn respond(&mut self, response: ResponseFuture) -> Option<()> {
+        let Ok(response) = tokio::select! {
+            biased;
+            response = self.account.clone().scope(response) => response,
+            _ = poll_fn(|context| self.sender.poll_reset(context)) => return None,
+        };
+        let (mut stream, mut body) = self.send_head(response)?;
+        while !self.is_complete {
+            let frame = poll_fn(|context| match stream.poll_reset(context) {
+                Poll::Ready(_) => Poll::Ready(None),
+                Poll::Pending => Pin::new(&mut body).poll_frame(context).map(Some),
+            });
+            let (data, is_last) = match frame.await?.transpose().ok()?.map(|it| it.into_data()) {
+                Some(Ok(data)) => (data, body.is_end_stream()),
+                Some(Err(frame)) => {
+                    stream.send_trailers(frame.into_trailers().ok()?).ok()?;
+                    break;
+                }
+                None => (Bytes::new(), true),
+            };
+            self.send_data(&mut stream, data, is_last).await?;
+            self.is_complete = is_last;
+        }
+        self.is_complete = true;
+        Some(())
+    }
+
+    fn send_head(&mut self, response: Response<Body>) -> Option<(SendStream<Chunk>, Body)> {
+        let (mut head, body) = response.into_parts();
+        let is_empty = body.is_end_stream();
+        if !self.is_grpc {
+            head.headers.remove(CONNECTION);
+            let date = httpdate::fmt_http_date(SystemTime::now());
+            head.headers.insert(DATE, HeaderValue::try_from(date).ok()?);
+            if let Some(length) = body.size_hint().exact().filter(|_| !is_empty) {
+                head.headers.insert(CONTENT_LENGTH, length.into());
+            }
+        }
+        let stream = self.sender.send_response(Response::from_parts(head, ()), is_empty).ok()?;
+        self.is_complete = is_empty;
+        Some((stream, body))
+    }
+
+    /// Passes `h2` only as much as the client's window admits. The rest stays in this task, which
+    /// can still be cancelled.
+    async fn send_data(
+        &self,
+        stream: &mut SendStream<Chunk>,
+        mut rest: Bytes,
+        is_last: bool,
+    ) -> Option<()> {
+        loop {
+            stream.reserve_capacity(rest.len());
+            let mut capacity = stream.capacity();
+            while capacity == 0 && !rest.is_empty() {
+                capacity = poll_fn(|context| stream.poll_capacity(context)).await?.ok()?;
+            }
+            let data = rest.split_to(capacity.min(rest.len()));
+            let chunk = Chunk { data, _account: self.account.clone() };
+            stream.send_data(chunk, is_last && rest.is_empty()).ok()?;
+            if rest.is_empty() {
+                return Some(());
+            }
+        }
+    }
+}
+
+impl Drop for Exchange {
+    fn drop(&mut self) {
+        if !self.is_complete {
+            // etcd's clients resume a stream after this error.
+            self.sender.send_reset(Reason::INTERNAL_ERROR);
+        }
+    }
+}
+
+/// A part of a response. Its call stays charged until it is written.
+pub(super) struct Chunk {
+    data: Bytes,
+    _account: Arc<Account>,
+}
+
+impl Buf for Chunk {
+    fn remaining(&self) -> usize {
+        self.data.len()
+    }
+
+    fn chunk(&self) -> &[u8] {
+        &self.data
+    }
+
+    fn advance(&mut self, count: usize) {
+        self.data.advance(count);
+    }
+}
