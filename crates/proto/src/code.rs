@@ -21,6 +21,8 @@ pub enum Code {
     OutOfRange = 11,
     /// The server has a fault.
     Internal = 13,
+    /// The member cannot serve the request now, so the client should retry.
+    Unavailable = 14,
     /// The credentials are invalid.
     Unauthenticated = 16,
 }

@@ -40,10 +40,13 @@ pub enum Error {
     /// The number of messages in flight has reached [`IN_FLIGHT_MAX`].
     #[error("quorate: {IN_FLIGHT_MAX} messages are already in flight; acknowledge some first")]
     TooManyInFlight,
+    /// A read arrived after [`Topics::discard`](crate::Topics::discard).
+    #[error("quorate: this member is loading a snapshot; retry, or use another member")]
+    Discarded,
 }
 
 impl Error {
-    /// All errors. Sessions save their positions, so only append to the list.
+    /// All errors of writes. Sessions save their positions, so only append to the list.
     pub const ALL: [Self; 11] = [
         Self::Exists,
         Self::NotFound,
@@ -71,6 +74,7 @@ impl Error {
             | Self::AckTime
             | Self::AckCount => Code::InvalidArgument,
             Self::TooManyTopics | Self::TooManyInFlight => Code::ResourceExhausted,
+            Self::Discarded => Code::Unavailable,
         }
     }
 }

@@ -29,6 +29,11 @@ struct Chunk {
 }
 
 impl Messages {
+    /// Returns a queue that has only the totals of its messages, so it must not be read.
+    pub(crate) fn totals(count: u64, bytes: u64) -> Self {
+        Self { count, bytes, ..Self::default() }
+    }
+
     pub(crate) fn count(&self) -> u64 {
         self.count
     }

@@ -45,6 +45,8 @@ pub(crate) struct State {
     consumed_bytes: u64,
     /// The number of the latest delivery, or 0 if acknowledgements were never used.
     pub(crate) last_delivery: u64,
+    /// True if only the names and the totals of the topics remain.
+    pub(crate) is_discarded: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -94,7 +96,21 @@ impl State {
             in_flight_bytes: 0,
             consumed_bytes: 0,
             last_delivery: 0,
+            is_discarded: false,
         }
+    }
+
+    /// Returns a copy without the messages.
+    pub(crate) fn discarded(&self) -> Self {
+        let mut state = Self { is_discarded: true, ..Self::begin(self.next, self.hash) };
+        for topic in self.topics() {
+            state.insert(Topic {
+                messages: Messages::totals(topic.length(), topic.bytes()),
+                in_flight: topic.in_flight,
+                ..Topic::new(topic.created, &topic.name)
+            });
+        }
+        state
     }
 
     pub(crate) fn status(&self) -> Status {

@@ -196,6 +196,14 @@ impl Topics {
         }
     }
 
+    /// Frees all messages. Only [`Self::replace`] may follow. Until then, readers see the old
+    /// topics with their lengths, but [`Reader::peek`] fails.
+    pub fn discard(&mut self) {
+        let discarded = self.shared.read().discarded();
+        let old = std::mem::replace(&mut *self.shared.write(), discarded);
+        drop(old);
+    }
+
     fn deliver(&mut self, request: &TakeRequest) -> Result<TakeResponse, Error> {
         let response = self.shared.write().deliver(request)?;
         if let Some(observer) = &self.observer
@@ -245,9 +253,12 @@ impl Reader {
     /// them.
     ///
     /// # Errors
-    /// Fails if the topic does not exist.
+    /// Fails if the topic does not exist, or if the messages were discarded.
     pub fn peek(&self, topic: &str, max: u32) -> Result<Vec<Message>, Error> {
         let state = self.shared.read();
+        if state.is_discarded {
+            return Err(Error::Discarded);
+        }
         let topic = state.topic(topic)?;
         let mut budget = ReplyBudget::new(max);
         let shown = topic.iter().take_while(|(_, message)| budget.try_reserve(message));

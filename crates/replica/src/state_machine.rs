@@ -44,6 +44,16 @@ pub trait StateMachine {
     /// Fails if `from` fails or has an unknown format. The state must then be unchanged.
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()>;
 
+    /// Frees the state before a peer's snapshot replaces it, so that the member never holds two
+    /// states. Returns whether it did. The default implementation keeps the state.
+    ///
+    /// The snapshot is verified and durable at this point. After a result of true, the replica
+    /// only discards and restores until a restore succeeds. If other threads read the state, their
+    /// reads must wait or fail until then.
+    fn discard(&mut self) -> bool {
+        false
+    }
+
     /// Returns a number that is equal for equal states and very likely differs otherwise. A running
     /// hash of all changes works, provided that snapshots include it.
     ///

@@ -242,6 +242,7 @@ impl StateMachine for ServerState {
     type Reply = Reply;
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Reply>) {
+        assert!(!self.store().status().is_discarded, "a discarded state applies nothing");
         for command in commands {
             replies.extend(self.apply_entry(command));
             self.data.store.free_step();
@@ -295,6 +296,14 @@ impl StateMachine for ServerState {
         data.changes = Changes { auth: true, alarms: true, pause: false };
         self.sessions = sessions;
         Ok(())
+    }
+
+    /// Keeps the users, so that callers are still checked.
+    fn discard(&mut self) -> bool {
+        self.data.store.discard();
+        self.data.topics.discard();
+        self.sessions = SessionTable::new(Limits::STANDARD);
+        true
     }
 
     fn digest(&self) -> u64 {

@@ -20,6 +20,9 @@ pub enum Error {
     /// The requested revision has already been compacted.
     #[error("etcdserver: mvcc: required revision has been compacted")]
     Compacted,
+    /// A read arrived after [`Store::discard`](crate::Store::discard).
+    #[error("quorate: this member is loading a snapshot; retry, or use another member")]
+    Discarded,
     /// A transaction sets a key twice, or sets and deletes the same key.
     #[error("etcdserver: duplicate key given in txn request")]
     DuplicateKey,
@@ -102,6 +105,7 @@ impl Error {
     pub fn code(&self) -> Code {
         match self {
             Self::Compacted | Self::FutureRevision | Self::LeaseTtlTooLarge => Code::OutOfRange,
+            Self::Discarded => Code::Unavailable,
             Self::LeaseExists => Code::FailedPrecondition,
             Self::DuplicateKey
             | Self::EmptyKey

@@ -15,6 +15,7 @@ use quorate_proto::lessor::Expiry;
 use crate::hash::StateHash;
 use crate::lease::{self, LEASE_TTL_MAX, Lease, Lessor, set_lease};
 use crate::mvcc::compact::Compactor;
+use crate::mvcc::tree::Tree;
 use crate::mvcc::{Shared, Status};
 use crate::ops::range::header;
 use crate::ops::txn;
@@ -265,10 +266,24 @@ impl Store {
 
     /// Replaces the whole state with a loaded one.
     pub fn replace(&mut self, Loaded { tree, status, hash, stored, leases }: Loaded) {
-        self.shared.replace(tree, status, hash, leases);
+        self.shared.replace(tree, status, hash, Some(leases));
         self.hash = hash;
         self.compactor = Compactor::new(status.compacted);
         self.retain_tombstones(stored);
+    }
+
+    /// Frees all versions, so that a restore needs no memory for two states. Only a restore may
+    /// follow. Until it succeeds, reads fail with [`Error::Discarded`], and watchers wait.
+    ///
+    /// The leases stay, because the access to a lease depends on its keys.
+    pub fn discard(&mut self) {
+        let status = Status { is_discarded: true, ..self.status() };
+        self.shared.replace(Tree::new(), status, self.hash, None);
+    }
+
+    /// Returns whether a view still retains the versions from before a discard or a restore.
+    pub fn has_replaced_versions(&self) -> bool {
+        self.shared.has_replaced_tree()
     }
 
     /// Creates the snapshot for a checkpoint whose durable deltas end at revision `stored`, which

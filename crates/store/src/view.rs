@@ -80,8 +80,12 @@ impl Reader {
     }
 
     /// Creates a snapshot of the current revision. It copies only the list of leases.
+    ///
+    /// # Panics
+    /// Panics if the store is [discarded](crate::Store::discard).
     pub fn snapshot(&self) -> Snapshot {
         let versions = self.shared.read();
+        assert!(!versions.status.is_discarded, "a discarded store is never captured");
         let view = View::new(Arc::clone(&self.shared), &versions, self.read_bytes_max);
         Snapshot::new(view, versions.hash, versions.leases.table.iter().collect())
     }
@@ -94,6 +98,15 @@ impl Reader {
     /// Passes the applied changes to the watchers. Returns the number of streams that it woke.
     pub fn dispatch(&self) -> usize {
         watch::dispatch(&self.shared)
+    }
+
+    /// Moves the versions of some keys to new allocations, starting at the key `from`. Returns the
+    /// key to resume at. This changes nothing that a command or a read can observe.
+    ///
+    /// A version that survives its neighbours keeps their whole page resident. Its copy fills a
+    /// hole in another page, so one pass over all keys empties most sparse pages.
+    pub fn defragment(&self, from: &[u8]) -> Option<Box<[u8]>> {
+        self.shared.write().tree.defragment(from)
     }
 
     /// Returns the load of the watches. This visits every watcher.
@@ -198,6 +211,7 @@ impl View {
     /// Fails like [`range`](Self::range), or with [`Error::WritesInRead`] if the transaction
     /// writes.
     pub fn txn(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
+        self.status.check_readable()?;
         txn::read(&self.context(), request, &mut SizeLimit::new(self.read_bytes_max))
     }
 

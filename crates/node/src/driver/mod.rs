@@ -332,7 +332,8 @@ impl<M: Machine> Driver<M> {
         if let Some(ticket) = reads {
             self.pending.serve(ticket, &mut self.answers);
         }
-        if let Some(machine) = self.replica.machine().or(apply.as_ref().map(ApplyJob::machine)) {
+        if let Some(machine) = self.replica.machine().or(apply.as_ref().and_then(ApplyJob::machine))
+        {
             self.pending.run_queries(machine, &mut self.answers);
         }
         if let Some(job) = apply {

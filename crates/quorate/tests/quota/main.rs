@@ -9,6 +9,7 @@ mod history;
 mod large_ranges;
 mod memory;
 mod requests;
+mod resident;
 
 use quorate_client::{Client, CompactOptions, DeleteOptions, Error};
 use quorate_cluster::{Member, wait_for};

@@ -24,7 +24,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             return Ok(());
         };
         let (awaited, has_digest) = (self.own.awaited(), self.has_digest);
-        let job = ApplyJob { machine, task, awaited, has_digest };
+        let job = ApplyJob { machine, task, awaited, has_digest, is_discarded: self.is_discarded };
         self.snapshots.job_began = now;
         if is_blocking || (!self.needs_maintenance && job.is_short()) {
             return self.apply_done(now, job.run());
@@ -62,8 +62,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// # Errors
     /// Fails if the log cannot be read or the state has diverged. The member must then stop.
     pub fn apply_done(&mut self, now: Instant, done: ApplyDone<M>) -> Result<(), Fatal> {
-        let ApplyDone { machine, outcome, has_digest, needs_maintenance } = done;
-        self.machine = Some(machine);
+        let ApplyDone { machine, outcome, has_digest, needs_maintenance, is_discarded } = done;
+        (self.machine, self.is_discarded) = (Some(machine), is_discarded);
         (self.has_digest, self.needs_maintenance) = (has_digest, needs_maintenance);
         match outcome {
             Outcome::Applied(applied) => {

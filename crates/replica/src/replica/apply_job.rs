@@ -24,6 +24,8 @@ pub struct ApplyJob<D: Disk, M> {
     pub(crate) awaited: Awaited,
     /// True if the state machine is known to provide digests.
     pub(crate) has_digest: bool,
+    /// True if the state machine has no state, because an earlier restore failed.
+    pub(crate) is_discarded: bool,
 }
 
 #[derive(Debug)]
@@ -46,6 +48,7 @@ pub struct ApplyDone<M: StateMachine> {
     pub(crate) outcome: Outcome<M::Reply>,
     pub(crate) has_digest: bool,
     pub(crate) needs_maintenance: bool,
+    pub(crate) is_discarded: bool,
 }
 
 #[derive(Debug)]
@@ -66,10 +69,11 @@ pub(crate) struct Applied<R> {
 }
 
 impl<D: Disk, M: StateMachine> ApplyJob<D, M> {
-    /// Returns the state machine, which still reflects [`crate::Replica::applied`].
+    /// Returns the state machine, which still reflects [`crate::Replica::applied`]. Returns
+    /// `None` if its state was [discarded](StateMachine::discard).
     #[must_use]
-    pub fn machine(&self) -> &M {
-        &self.machine
+    pub fn machine(&self) -> Option<&M> {
+        (!self.is_discarded).then_some(&self.machine)
     }
 
     /// Returns whether the job replaces the whole state.
@@ -89,17 +93,23 @@ impl<D: Disk, M: StateMachine> ApplyJob<D, M> {
 
     /// Runs the job. It may block on the disk, and has no time limit.
     pub fn run(self) -> ApplyDone<M> {
-        let Self { mut machine, task, awaited, has_digest } = self;
+        let Self { mut machine, task, awaited, has_digest, mut is_discarded } = self;
         let outcome = match task {
             Task::Apply(blocks) => Outcome::Applied(Ok(apply(&mut *machine, blocks, awaited))),
             Task::Replay(read) => {
                 Outcome::Applied(read.run().map(|blocks| apply(&mut *machine, blocks, awaited)))
             }
             Task::Capture(stored) => Outcome::Captured(machine.checkpoint(stored)),
-            Task::Restore(checkpoint) => Outcome::Restored(checkpoint.restore(&mut *machine)),
+            Task::Restore(checkpoint) => {
+                is_discarded |= machine.discard();
+                let result = checkpoint.restore(&mut *machine);
+                is_discarded &= result.is_err();
+                Outcome::Restored(result)
+            }
         };
-        let has_digest = has_digest || machine.digest() != 0;
-        ApplyDone { needs_maintenance: machine.maintain(), machine, outcome, has_digest }
+        let has_digest = has_digest || (!is_discarded && machine.digest() != 0);
+        let needs_maintenance = !is_discarded && machine.maintain();
+        ApplyDone { machine, outcome, has_digest, needs_maintenance, is_discarded }
     }
 }
 

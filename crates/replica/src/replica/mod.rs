@@ -66,6 +66,8 @@ pub struct Replica<D: Disk, M: StateMachine> {
     pub(crate) has_digest: bool,
     /// True if the state machine has deferred work.
     pub(crate) needs_maintenance: bool,
+    /// True if a restore failed after the state machine had discarded its state.
+    pub(crate) is_discarded: bool,
     /// The peer's checkpoint that is being installed.
     pub(crate) install: Option<Install<D, M>>,
     /// The peers for which entries are being read from disk.
@@ -153,6 +155,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             machine: Some(Box::new(parts.machine)),
             has_digest: false,
             needs_maintenance: false,
+            is_discarded: false,
             install: None,
             reading_for: BTreeSet::new(),
             snapshots: parts.snapshots,
@@ -412,10 +415,10 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         self.raft.peers()
     }
 
-    /// Returns the state machine, or `None` while it is busy.
+    /// Returns the state machine, or `None` while it is busy or its state is discarded.
     #[must_use]
     pub fn machine(&self) -> Option<&M> {
-        self.machine.as_deref()
+        self.machine.as_deref().filter(|_| !self.is_discarded)
     }
 
     /// Returns the Raft core for inspection.

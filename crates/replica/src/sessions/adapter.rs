@@ -157,6 +157,14 @@ impl<M: StateMachine<Reply: SavedReply>> StateMachine for Sessions<M> {
         Ok(())
     }
 
+    fn discard(&mut self) -> bool {
+        let is_discarded = self.machine.discard();
+        if is_discarded {
+            self.table = SessionTable::new(self.table.limits());
+        }
+        is_discarded
+    }
+
     fn digest(&self) -> u64 {
         self.table.digest(self.machine.digest())
     }

@@ -4,6 +4,7 @@
 //! **Invariants**
 //! - The state machine reads a checkpoint only after all its files are verified and durable.
 //! - The log is discarded only after the state was restored.
+//! - A discarded state is never used. If its restore fails, the member fetches another snapshot.
 //! - An older snapshot never replaces a newer state.
 //! - Pending proposals that the snapshot may contain are reported as having an unknown outcome.
 
@@ -50,7 +51,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         let last_included = checkpoint.last_included();
         let lacks_state = self.lacks_state();
         let repairs_state = lacks_state
-            && (self.log.base().index..=self.raft.commit_index()).contains(&last_included.index);
+            && (self.repair_index_min()..=self.raft.commit_index()).contains(&last_included.index);
         if !repairs_state && !self.raft.would_install(last_included) {
             // The log caught up first, or the snapshot's term is not yet durable here. The file is
             // pruned after a later snapshot.

@@ -195,12 +195,13 @@ fn of_downgrade(target: &str) -> Error {
     }
 }
 
-/// Does nothing: the store frees compacted memory automatically, and the log files do not become
-/// fragmented.
+/// Defragments the memory of the store, which a member also does by itself. Unlike in etcd, reads
+/// and writes continue meanwhile.
 pub(crate) async fn defragment(
-    _: &LocalMember,
+    member: &LocalMember,
     _: DefragmentRequest,
 ) -> Result<DefragmentResponse, Error> {
+    member.defragment().await;
     Ok(DefragmentResponse { header: None })
 }
 

@@ -108,6 +108,9 @@ async fn start(
         let on_chunk = |bytes| left.get_or_init(AtomicU64::default).store(bytes, Ordering::Relaxed);
         tokio::select! {
             () = forward(written, sender, format, on_chunk) => {}
+            () = member.quota.until_loading(true) => {
+                tracing::warn!("snapshot download aborted: this member installs a peer's snapshot");
+            }
             () = overdue(&member, compacted, || Some(left.get()?.load(Ordering::Relaxed))) => {
                 tracing::warn!(
                     "snapshot download aborted: the history that it retains exceeds the quota"

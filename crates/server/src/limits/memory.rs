@@ -15,8 +15,12 @@ const VARIABLE: &str = "QUORATE_MEMORY_LIMIT";
 /// The limit that is assumed if `/proc` is unavailable.
 const ASSUMED_BYTES: u64 = 2 << 30;
 
-/// The memory for the program, its threads and the peer connections.
-const FIXED_BYTES: u64 = 128 << 20;
+/// The lowest valid value of the variable.
+const LIMIT_MIN: u64 = 128 << 20;
+
+/// The memory that does not raise the default quota. It covers the program and the peer
+/// connections, and the shares that are larger under a low limit.
+const RESERVED_BYTES: u64 = 192 << 20;
 
 /// The memory that one member may use, in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -27,7 +31,7 @@ impl Memory {
     pub(crate) fn detect(members_in_process: usize) -> Result<Self, String> {
         let limit = match env::var(VARIABLE).ok().filter(|text| !text.is_empty()) {
             Some(text) => {
-                let limit = text.parse().ok().filter(|limit| FIXED_BYTES <= *limit);
+                let limit = text.parse().ok().filter(|limit| LIMIT_MIN <= *limit);
                 limit.ok_or(text)?
             }
             None => system_limit().unwrap_or_else(|| {
@@ -38,14 +42,18 @@ impl Memory {
         Ok(Self(limit / members_in_process.max(1) as u64))
     }
 
+    /// Returns the limit in bytes.
+    pub(crate) fn limit(self) -> u64 {
+        self.0
+    }
+
     /// Returns the configured or the default quota, and warns if it does not fit.
     ///
-    /// A member that installs a snapshot holds two states. The default leaves three more fifths
-    /// for the buffers, the tombstones and the allocator.
+    /// The other half of the memory is for the buffers, the tombstones and the allocator.
     pub(crate) fn quota(self, configured: Option<u64>) -> u64 {
-        let default = (self.0.saturating_sub(FIXED_BYTES) / 5).max(self.0 / 16);
+        let default = (self.0.saturating_sub(RESERVED_BYTES) / 2).max(self.0 / 16);
         let (quota, memory_limit) = (configured.unwrap_or(default), self.0);
-        if default + default / 2 < quota {
+        if default + default / 4 < quota {
             tracing::warn!(
                 quota,
                 memory_limit,
@@ -97,6 +105,12 @@ impl Memory {
     fn share(self, divisor: u64) -> usize {
         usize::try_from(self.0 / divisor).unwrap_or(usize::MAX)
     }
+}
+
+/// Returns the anonymous resident memory of the process. The system can reclaim the rest.
+pub(crate) fn resident() -> Option<u64> {
+    let pages = Process::myself().and_then(|process| process.statm()).ok()?;
+    Some(pages.resident.saturating_sub(pages.shared) * procfs::page_size())
 }
 
 /// Returns the host's memory, or the limit of the process's cgroups if that is lower.

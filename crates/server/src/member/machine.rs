@@ -3,6 +3,8 @@
 
 use std::io::{self, Read};
 use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_replica::{Checkpoint, Command, DeltaReader, StateMachine, WriteSnapshot};
@@ -11,6 +13,10 @@ use tokio::sync::{Notify, watch};
 
 use super::quota::Quota;
 use crate::metrics::compaction::CompactionTimer;
+
+/// The longest time for which an install waits for the views of the old state.
+const VIEWS_WAIT_MAX: Duration = Duration::from_mins(5);
+const VIEWS_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The replicated state with its signals. Each signal precedes the replies of its batch.
 #[derive(Debug)]
@@ -93,7 +99,24 @@ impl StateMachine for MeasuredState {
         self.compaction.compacted = self.state.store().status().compacted;
         self.signal_changes();
         self.quota.record(&self.state);
+        self.quota.is_loading.send_replace(false);
         Ok(())
+    }
+
+    /// Also waits until no view retains the old state. Backups end at the signal, and a checkpoint
+    /// or a long read soon finishes.
+    fn discard(&mut self) -> bool {
+        self.quota.is_loading.send_replace(true);
+        let is_discarded = self.state.discard();
+        let deadline = Instant::now() + VIEWS_WAIT_MAX;
+        while self.state.store().has_replaced_versions() {
+            if deadline < Instant::now() {
+                tracing::warn!("the old state is still in use, so the snapshot needs more memory");
+                break;
+            }
+            thread::sleep(VIEWS_POLL_INTERVAL);
+        }
+        is_discarded
     }
 
     fn digest(&self) -> u64 {

@@ -20,7 +20,7 @@ use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, Member as MemberRecord
 use quorate_state::Attributes;
 use quorate_store::Reader;
 use tokio::sync::{SetOnce, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::common::Error;
 use crate::common::security::Security;
@@ -138,6 +138,17 @@ impl LocalMember {
         work: F,
     ) -> impl Future<Output = Result<F::Output, Error>> + use<F> {
         timeout(self.request_timeout, work).map_err(|_| Error::TimedOut)
+    }
+
+    /// Moves the store's values together, so that the allocator can return the pages between them.
+    pub(crate) async fn defragment(&self) {
+        let (started, mut next) = (Instant::now(), Some(Box::default()));
+        while let Some(from) = next {
+            next = self.reader.defragment(&from);
+            // The pause leaves the store's lock to the writer.
+            sleep(Duration::from_millis(1)).await;
+        }
+        self.metrics.defragmentations.record(started.elapsed());
     }
 
     /// Returns all members with their published attributes, sorted by id.

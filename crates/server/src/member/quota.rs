@@ -29,6 +29,10 @@ const FINISH_SECONDS: u64 = 30;
 #[derive(Debug)]
 pub(crate) struct Quota {
     limit: u64,
+    /// The usage that the resident memory allows, which may be below the quota.
+    pub(crate) ceiling: AtomicU64,
+    /// True from the discard of the state until a peer's snapshot is loaded.
+    pub(crate) is_loading: watch::Sender<bool>,
     data_bytes: AtomicU64,
     session_bytes: AtomicU64,
     history_bytes: AtomicU64,
@@ -52,6 +56,8 @@ impl Quota {
     pub(super) fn new(limit: u64) -> Self {
         Self {
             limit,
+            ceiling: u64::MAX.into(),
+            is_loading: watch::Sender::default(),
             data_bytes: 0.into(),
             session_bytes: 0.into(),
             history_bytes: 0.into(),
@@ -69,7 +75,7 @@ impl Quota {
     pub(crate) fn usage(&self) -> Usage {
         Usage {
             freed: self.freed.load(Ordering::Acquire),
-            limit: self.limit,
+            limit: self.limit.min(self.ceiling.load(Ordering::Relaxed)),
             data: self.data_bytes.load(Ordering::Relaxed),
             sessions: self.session_bytes.load(Ordering::Relaxed),
             history: self.history_bytes.load(Ordering::Relaxed),
@@ -96,6 +102,12 @@ impl Quota {
 
     pub(crate) fn has_alarm(&self) -> bool {
         !self.alarms.borrow().is_empty()
+    }
+
+    /// Waits until [`Self::is_loading`] has this value.
+    pub(crate) fn until_loading(&self, is_loading: bool) -> impl Future<Output = ()> + use<> {
+        let mut receiver = self.is_loading.subscribe();
+        async move { drop(receiver.wait_for(|now| *now == is_loading).await) }
     }
 
     /// Records the size of the state.

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use quorate_auth::Access;
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use quorate_store::Reader;
@@ -44,16 +45,18 @@ impl LocalMember {
     }
 
     /// Waits until the local state is at least as new as before the last restart. Otherwise, reads
-    /// during log replay could return older data than earlier reads did.
+    /// during log replay could return older data than earlier reads did. Also waits while a
+    /// peer's snapshot is loaded.
     pub(crate) async fn catch_up(&self) -> Result<(), Error> {
         if self.node.halted().is_some() {
             return Err(Error::Stopped);
         }
-        if self.caught_up.get().is_some() {
+        if self.caught_up.get().is_some() && !*self.quota.is_loading.borrow() {
             return Ok(());
         }
         let _span = Span::of(Part::Leader);
-        self.in_time(self.caught_up.wait()).await.map(drop)
+        let loaded = self.caught_up.wait().then(|()| self.quota.until_loading(false));
+        Box::pin(self.in_time(loaded)).await
     }
 
     /// Reads a range of keys.

@@ -185,6 +185,7 @@ impl Watch {
             self.member.watches.searches.clone(),
             Charge::new(&self.member.budget),
         );
+        let result = self.member.quota.until_loading(false).then(|()| result);
         tokio::spawn(async move {
             tokio::select! {
                 Some(result) = result => drop(sender.send(result)),

@@ -214,6 +214,7 @@ impl From<quorate_store::Error> for ApiError {
             Code::FailedPrecondition | Code::AlreadyExists => StatusCode::CONFLICT,
             Code::NotFound => StatusCode::NOT_FOUND,
             Code::ResourceExhausted => StatusCode::PAYLOAD_TOO_LARGE,
+            Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
             Code::Internal | Code::Unknown | Code::PermissionDenied | Code::Unauthenticated => {
                 StatusCode::INTERNAL_SERVER_ERROR
             }
@@ -228,6 +229,7 @@ impl From<quorate_queue::Error> for ApiError {
         let status = match (error, error.code()) {
             (Error::MessageTooLarge, _) => StatusCode::PAYLOAD_TOO_LARGE,
             (_, Code::InvalidArgument) => StatusCode::BAD_REQUEST,
+            (_, Code::Unavailable) => StatusCode::SERVICE_UNAVAILABLE,
             (_, Code::NotFound) => StatusCode::NOT_FOUND,
             (_, Code::AlreadyExists) => StatusCode::CONFLICT,
             // A limit is reached. The status is not 429, because retrying does not help

@@ -280,6 +280,7 @@ impl Server {
             slow_log: SlowLog::new(config.slow_request_threshold),
         });
         tasks.spawn(member.clone().supervise_responses(memory.retained_values()));
+        tasks.spawn(crate::tasks::memory::run(member.clone(), memory, config.members_in_process));
         Self::serve(member, tasks, config, first_start).await
     }
 

@@ -6,6 +6,7 @@
 
 mod compaction;
 mod expiry;
+mod memory;
 mod quota;
 mod redelivery;
 
@@ -16,6 +17,7 @@ use quorate_store::Lessor;
 
 pub use self::compaction::{AutoCompaction, Compaction};
 pub use self::expiry::{LeaseExpiry, TimerRound};
+pub use self::memory::{MemoryCheck, MemorySample};
 pub use self::quota::{MemberHealth, PAUSE, QuotaCheck, Usage};
 pub use self::redelivery::Redelivery;
 use crate::{Alarms, Operation};

@@ -35,6 +35,19 @@ fn a_snapshot_restores_the_whole_state_or_nothing() {
 }
 
 #[test]
+fn a_discarded_state_frees_its_messages_and_refuses_to_show_them() {
+    let mut state = with_messages(vec!["a".into(), "b".into()]);
+    apply(&mut state, &[keyed(1, put("k", 0))]);
+    let (bytes, reader) = (written(&state), state.topics().reader());
+    let topics = reader.topics();
+    assert!(state.discard());
+    assert_eq!((reader.topics(), state.sessions().keys()), (topics.clone(), 0));
+    assert_eq!(reader.peek(&topics[0].name, 9), Err(quorate_queue::Error::Discarded));
+    state.restore(&mut &bytes[..]).unwrap();
+    assert_eq!((reader.peek(&topics[0].name, 9).unwrap().len(), written(&state)), (2, bytes));
+}
+
+#[test]
 fn an_unknown_section_or_version_is_rejected_by_name() {
     for (name, label) in [("future", b"\x06future\x01\0\0\0"), ("topics", b"\x06topics\x09\0\0\0")]
     {

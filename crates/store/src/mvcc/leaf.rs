@@ -349,6 +349,25 @@ impl Leaf {
         upper
     }
 
+    /// Relocates the oldest version of each key, starting at `from`. Only that version can have
+    /// survived a compaction. If the `budget` of bytes runs out, returns the key to resume at.
+    pub(crate) fn defragment(&mut self, from: &[u8], budget: &mut usize) -> Option<Box<[u8]>> {
+        for at in self.find(from).unwrap_or_else(|slot| slot)..self.entries.len() {
+            if *budget == 0 {
+                return Some(self.key(at).into());
+            }
+            let Entry { newest, older } = &mut self.entries[at];
+            let oldest = older.as_mut().and_then(|older| older.front_mut()).unwrap_or(newest);
+            *budget = budget.saturating_sub(oldest.relocate() + RELOCATION_BYTES);
+        }
+        *budget = budget.saturating_sub(self.keys.len() + RELOCATION_BYTES);
+        (self.keys, self.ends) = (self.keys.clone(), self.ends.clone());
+        let mut entries = Vec::with_capacity(self.entries.len());
+        entries.append(&mut self.entries);
+        self.entries = entries;
+        None
+    }
+
     /// Returns the slot of `key`, or its insertion point as the error.
     pub(crate) fn find(&self, key: &[u8]) -> Result<usize, usize> {
         let (mut low, mut high) = (0, self.entries.len());
@@ -599,6 +618,9 @@ const KEYS_MAX: usize = 64;
 
 /// The total key size above which a leaf splits, so that moving keys stays cheap.
 const BYTES_MAX: usize = 1 << 16;
+
+/// The number of copied bytes that take as long as an allocation.
+const RELOCATION_BYTES: usize = 512;
 
 /// The number of slots by which a full leaf grows.
 const GROWTH: usize = 8;

@@ -36,6 +36,7 @@ use crate::mvcc::leaf::{HistoryVisitor, Removed, Revisions, Visitor, WalkCursor}
 use crate::mvcc::span::{Direction, Span};
 use crate::mvcc::tree::{Scan, Tree};
 use crate::mvcc::usage::Usage;
+use crate::mvcc::version::Version;
 use crate::watch::{EarliestChanges, Journal, SearchCursor, Watches};
 
 /// The versions, the pins and the watches.
@@ -100,6 +101,8 @@ pub struct Status {
     pub usage: Usage,
     /// The part of `usage.values` that the newest versions of the live keys need.
     pub usage_live: u64,
+    /// True if the versions were freed for a restore. The other fields then describe the old state.
+    pub is_discarded: bool,
     /// The XOR of the checksums of all live keys. Unlike the state hash, a restore recomputes it,
     /// so it reveals a delta of a member that had diverged.
     pub(crate) checksum: u32,
@@ -157,10 +160,21 @@ impl Shared {
         pins.lowest(pins.epoch).map_or(floor, |lowest| lowest.min(floor))
     }
 
-    /// Replaces the tree. The old tree is retained if any view still uses it.
-    pub(crate) fn replace(&self, tree: Tree, status: Status, hash: StateHash, leases: LeaseTable) {
+    /// Returns whether a view retains a tree that was replaced.
+    pub(crate) fn has_replaced_tree(&self) -> bool {
+        !self.read().replaced.is_empty()
+    }
+
+    /// Replaces the tree, and the leases if given. Views of the old tree retain it.
+    pub(crate) fn replace(
+        &self,
+        tree: Tree,
+        status: Status,
+        hash: StateHash,
+        leases: Option<LeaseTable>,
+    ) {
         let mut versions = self.write();
-        let leases = versions.leases.replace(leases);
+        let leases = leases.map(|leases| versions.leases.replace(leases));
         let mut old = Some(std::mem::replace(&mut versions.tree, tree));
         versions.status = status;
         versions.hash = hash;
@@ -210,11 +224,28 @@ impl Status {
     /// Returns the status of a store without versions.
     pub(crate) fn empty(revision: i64, compacted: i64) -> Self {
         let (keys, versions, bytes, bytes_live, usage, usage_live, checksum) = Default::default();
-        Self { revision, compacted, keys, versions, bytes, bytes_live, usage, usage_live, checksum }
+        Self {
+            revision,
+            compacted,
+            keys,
+            versions,
+            bytes,
+            bytes_live,
+            usage,
+            usage_live,
+            is_discarded: false,
+            checksum,
+        }
+    }
+
+    /// Fails if the versions were discarded. Every read checks this before it uses the tree.
+    pub(crate) fn check_readable(&self) -> Result<(), Error> {
+        if self.is_discarded { Err(Error::Discarded) } else { Ok(()) }
     }
 
     /// Validates a requested revision. Resolves 0 or less to the current revision.
     pub(crate) fn revision_to_read(&self, revision: i64) -> Result<i64, Error> {
+        self.check_readable()?;
         if self.revision < revision {
             return Err(Error::FutureRevision);
         }
@@ -297,6 +328,13 @@ impl ReadContext<'_> {
         }
     }
 
+    /// Returns the tree's own copy of a decoded version, if it has one.
+    pub(crate) fn share(&self, version: Version) -> Version {
+        let versions = self.shared.read();
+        let own = versions.tree_of(self.pin).at(version.key_bytes(), version.revision());
+        own.filter(|own| own.is_equal(&version)).cloned().unwrap_or(version)
+    }
+
     /// Visits the next bounded part of a walk. Returns false once the walk has ended.
     pub(crate) fn walk(&self, walk: &mut Walk, visitor: &mut impl HistoryVisitor) -> bool {
         let Walk { revisions, next, excerpt } = walk;
@@ -335,15 +373,15 @@ mod tests {
         let status = shared.read().status;
         let first = shared.pin(&shared.read());
         let second = shared.pin(&shared.read());
-        shared.replace(Tree::new(), Status { compacted: 5, ..status }, hash, LeaseTable::default());
+        shared.replace(Tree::new(), Status { compacted: 5, ..status }, hash, None);
         let later = shared.pin(&shared.read());
         assert_eq!(shared.floor(Floor::new(7, 0)).revision, 5, "old views do not pin the new tree");
         let replaced = || shared.read().replaced.keys().copied().collect::<Vec<_>>();
         assert_eq!(replaced(), [0]);
         shared.unpin(first);
-        shared.replace(Tree::new(), status, hash, LeaseTable::default());
+        shared.replace(Tree::new(), status, hash, None);
         assert_eq!((replaced(), shared.floor(Floor::new(7, 0)).revision), (vec![0, 1], 7));
-        shared.replace(Tree::new(), status, hash, LeaseTable::default());
+        shared.replace(Tree::new(), status, hash, None);
         assert_eq!(replaced(), [0, 1], "a tree without views is freed");
         shared.unpin(second);
         assert_eq!(replaced(), [1]);

@@ -248,6 +248,16 @@ impl Tree {
         Some(from)
     }
 
+    /// Relocates a bounded number of versions, starting at `from`. Returns the key to resume at.
+    pub(crate) fn defragment(&mut self, from: &[u8]) -> Option<Box<[u8]>> {
+        let (mut budget, mut from) = (DEFRAGMENT_BYTES, Box::<[u8]>::from(from));
+        while 0 < budget {
+            let next = self.root.find(&from).2.map(|fence| fence[..].into());
+            from = self.edit(&from, |leaf| leaf.defragment(&from, &mut budget)).or(next)?;
+        }
+        Some(from)
+    }
+
     /// Returns the leaves from that of the key `from` on, each with the lowest key that it may have
     /// from there on.
     fn leaves<'t>(&'t self, from: &'t [u8]) -> impl Iterator<Item = (&'t [u8], &'t Leaf)> {
@@ -279,6 +289,9 @@ const SCAN_STEP: usize = 128;
 
 /// The number of leaves whose keys a scan visits before it releases the lock.
 const SCAN_LEAVES: usize = 3;
+
+/// The number of bytes that a step of a defragmentation copies.
+const DEFRAGMENT_BYTES: usize = 1 << 20;
 
 /// The maximum number of leaves in an excerpt.
 const EXCERPT_LEAVES: usize = 32;

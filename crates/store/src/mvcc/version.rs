@@ -18,6 +18,12 @@ use crate::watch::Position;
 
 const CHECKSUM_BYTES: usize = size_of::<u32>();
 
+/// The size above which an allocation shares no page with others.
+const OWN_PAGES_BYTES: usize = 512 << 10;
+
+/// The largest distance between two size classes of the allocator.
+const SIZE_STEP_MAX: u64 = 64 << 10;
+
 /// The state of a key after a put or a delete.
 #[derive(Clone, Debug)]
 pub(crate) struct Version {
@@ -82,6 +88,11 @@ impl Version {
         Position { revision: self.revision(), sub: self.metadata().sub }
     }
 
+    /// Returns whether both versions have the same revision and the same bytes.
+    pub(crate) fn is_equal(&self, other: &Self) -> bool {
+        self.stamp == other.stamp && self.record == other.record
+    }
+
     pub(crate) fn is_tombstone(&self) -> bool {
         self.stamp & 1 == 1
     }
@@ -95,6 +106,24 @@ impl Version {
     pub(crate) fn bytes(&self) -> i64 {
         let bytes = self.record.len() - CHECKSUM_BYTES + Self::OVERHEAD_BYTES;
         i64::try_from(bytes).expect("a size fits")
+    }
+
+    /// Returns the bytes that the allocator adds to the record. Like mimalloc and jemalloc, this
+    /// assumes four size classes for each power of two. Small records are covered by the overhead.
+    pub(crate) fn padding(&self) -> u64 {
+        let bytes = (self.record.len() + 2 * size_of::<usize>()) as u64;
+        let step = (bytes.next_power_of_two() / 8).min(SIZE_STEP_MAX);
+        if bytes <= 128 { 0 } else { bytes.next_multiple_of(step) - bytes }
+    }
+
+    /// Moves the record to a new allocation, and returns its size. Returns 0 if a copy would free
+    /// nothing, because the record is shared or has pages of its own.
+    pub(crate) fn relocate(&mut self) -> usize {
+        if 1 < Arc::strong_count(&self.record) || OWN_PAGES_BYTES < self.record.len() {
+            return 0;
+        }
+        self.record = Arc::from(&self.record[..]);
+        self.record.len()
     }
 
     /// Returns the size of the metadata, the key and the value.

@@ -21,6 +21,9 @@ use crate::mvcc::tree::Tree;
 use crate::mvcc::usage::Usage;
 use crate::mvcc::version::Version;
 
+/// The size of a key's history above which a merge avoids copies of its versions.
+const COPIED_BYTES_MAX: i64 = 1 << 20;
+
 /// A state that is ready for [`Store::replace`](crate::Store::replace).
 #[derive(Debug)]
 pub struct Loaded {
@@ -55,7 +58,7 @@ where
     // Sizes are recomputed, because the memory layout is not part of the format.
     let mut status = Status::empty(revision, compacted);
     let mut tree = Tree::new();
-    while merge.advance()? {
+    while merge.advance(|version| version)? {
         for version in &merge.history {
             status.versions += 1;
             status.bytes += version.bytes();
@@ -125,20 +128,26 @@ impl<I: Iterator<Item = Result<Batch, RestoreError>>> Merge<I> {
     }
 
     /// Advances to the next key that has versions. Returns false after the last key.
-    pub(super) fn advance(&mut self) -> Result<bool, RestoreError> {
+    ///
+    /// If the history of the key is long, `share` may exchange its versions for equal ones that
+    /// are already in memory.
+    pub(super) fn advance(
+        &mut self,
+        share: impl Fn(Version) -> Version,
+    ) -> Result<bool, RestoreError> {
         self.history.clear();
         while self.history.is_empty() {
             let Some(cursor) = self.cursors.peek() else { return Ok(false) };
             self.key.clear();
             self.key.extend_from_slice(cursor.key());
-            self.collect_history()?;
+            self.collect_history(&share)?;
         }
         Ok(true)
     }
 
-    fn collect_history(&mut self) -> Result<(), RestoreError> {
+    fn collect_history(&mut self, share: &impl Fn(Version) -> Version) -> Result<(), RestoreError> {
         let Revisions { after, compacted, .. } = self.preamble.revisions;
-        let mut last: Option<Header> = None;
+        let (mut last, mut bytes) = (None::<Header>, 0);
         while let Some(Decoded { header, checksum, version, .. }) = self.next_version()? {
             if header.revision <= compacted && last.is_none_or(|last| last.revision < compacted) {
                 // This version supersedes the earlier ones at every readable revision.
@@ -149,7 +158,8 @@ impl<I: Iterator<Item = Result<Batch, RestoreError>>> Merge<I> {
             (last, self.checksum) = (Some(header), checksum);
             let is_deleted = version.is_tombstone() && header.revision < compacted;
             if !is_deleted || 0 < after {
-                self.history.push(version);
+                bytes += version.bytes();
+                self.history.push(if bytes <= COPIED_BYTES_MAX { version } else { share(version) });
             }
         }
         Ok(())

@@ -34,8 +34,9 @@ impl<R: Read> Delta<Decoder<R>> {
         let checksum = if after == 0 { None } else { Some(u32::from_le_bytes(input.array()?)) };
         let leases = read_leases(&mut input)?;
         let revisions = Revisions { after, through, compacted };
+        let (key, unread, last, keys, versions, live, is_ended) = Default::default();
         let batches =
-            Decoder { input, revisions, key: None, keys: 0, versions: 0, live: 0, is_ended: false };
+            Decoder { input, revisions, key, unread, last, keys, versions, live, is_ended };
         Ok(Self { preamble: Preamble { revisions, hash, checksum }, batches, leases })
     }
 }
@@ -80,8 +81,12 @@ pub(super) struct Decoded {
 pub struct Decoder<R> {
     input: Input<R>,
     revisions: Revisions,
-    /// The previous key.
+    /// The current key.
     key: Option<Vec<u8>>,
+    /// The number of its unread versions. A long history is split between batches.
+    unread: u64,
+    /// The header of its previous version.
+    last: Option<Header>,
     /// The totals that the end marker must repeat.
     keys: u64,
     versions: u64,
@@ -99,7 +104,7 @@ impl<R: Read> Iterator for Decoder<R> {
         let mut batch = Batch::default();
         let end = self.input.consumed() + BATCH_BYTES;
         while !self.is_ended && self.input.consumed() < end {
-            if let Err(error) = self.key(&mut batch) {
+            if let Err(error) = self.key(&mut batch, end) {
                 self.is_ended = true;
                 return Some(Err(error));
             }
@@ -136,18 +141,23 @@ struct Generation {
 }
 
 impl<R: Read> Decoder<R> {
-    /// Reads a key and its versions, or the end marker.
-    fn key(&mut self, batch: &mut Batch) -> Result<(), RestoreError> {
-        let versions = self.input.number()?;
-        if versions == 0 {
-            return self.end();
-        }
-        let key = self.next_key()?;
+    /// Reads the versions of a key until the offset `end`, or reads the end marker.
+    fn key(&mut self, batch: &mut Batch, end: u64) -> Result<(), RestoreError> {
+        let key = match self.key.take_if(|_| 0 < self.unread) {
+            Some(key) => key,
+            None => {
+                (self.unread, self.last) = (self.input.number()?, None);
+                if self.unread == 0 {
+                    return self.end();
+                }
+                self.keys += 1;
+                self.next_key()?
+            }
+        };
         let start = batch.keys.len();
         batch.keys.extend_from_slice(&key);
-        let mut last = None;
-        for _ in 0..versions {
-            let header = match last {
+        while 0 < self.unread && self.input.consumed() < end {
+            let header = match self.last {
                 None => self.first()?,
                 Some(last) => self.later(last)?,
             };
@@ -158,11 +168,11 @@ impl<R: Read> Decoder<R> {
                 checksum: version.checksum(),
                 version,
             });
-            last = Some(header);
+            self.last = Some(header);
+            self.unread -= 1;
+            self.versions += 1;
+            self.live += u64::from(self.unread == 0 && header.generation.is_some());
         }
-        self.keys += 1;
-        self.versions += versions;
-        self.live += u64::from(last.is_some_and(|last| last.generation.is_some()));
         self.key = Some(key);
         Ok(())
     }

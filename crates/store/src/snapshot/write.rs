@@ -2,6 +2,7 @@
 
 use std::io::{self, Read, Write};
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -112,8 +113,10 @@ impl Snapshot {
     ) -> io::Result<Box<dyn Read + Send>> {
         let preamble = self.preamble(stored);
         let mut walk = Walk::new(preamble.revisions);
+        let view = Arc::new(self.view);
+        let walked = Arc::clone(&view);
         let changes = Pages::boxed(&preamble, &[], move |page: &mut Page| {
-            let has_more = self.view.context().walk(&mut walk, page);
+            let has_more = walked.context().walk(&mut walk, page);
             page.copy_value();
             Ok(has_more)
         });
@@ -123,11 +126,22 @@ impl Snapshot {
         let earlier = earlier.into_iter().map(Delta::open).collect::<Result<_, _>>()?;
         let mut merge = Merge::new(earlier, Delta::open(changes)?)?;
         let preamble = merge.preamble;
+        let mut written = 0;
         Ok(Pages::boxed(&preamble, &[], move |page: &mut Page| {
-            if !merge.advance()? {
-                return Ok(false);
+            if written == merge.history.len() {
+                if !merge.advance(|version| view.context().share(version))? {
+                    return Ok(false);
+                }
+                written = 0;
+                page.key(&merge.key, merge.history.len());
             }
-            page.history(&merge.key, &merge.history);
+            for version in &merge.history[written..] {
+                written += 1;
+                if page.version(version).is_break() {
+                    break;
+                }
+            }
+            page.copy_value();
             Ok(true)
         }))
     }

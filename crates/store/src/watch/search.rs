@@ -53,6 +53,10 @@ impl Search {
 
     fn find(&self) -> Found {
         let view = View::new(Arc::clone(&self.shared), &self.shared.read(), usize::MAX);
+        if view.status().is_discarded {
+            // The watcher keeps its position, and searches again.
+            return Found::Events { events: VecDeque::new(), through: self.from - 1 };
+        }
         let compacted = view.status().compacted;
         if self.from < compacted {
             return Found::Compacted(compacted);

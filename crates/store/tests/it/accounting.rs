@@ -24,6 +24,14 @@ fn each_put_raises_the_usage_until_it_is_compacted() {
 }
 
 #[test]
+fn a_value_counts_with_its_size_class() {
+    let usage = |bytes| Fixture::with(&[("k", &"v".repeat(bytes))]).store.usage();
+    assert_eq!(usage(4096), usage(5000));
+    assert_eq!(usage(4096) - usage(4000), 1024);
+    assert_eq!(usage(1_100_000) - usage(1_000_000), 64 << 10);
+}
+
+#[test]
 fn a_delete_never_raises_the_usage() {
     let mut fixture = Fixture::with(&[("first", "value"), ("key", "")]);
     fixture.delete("a", "z");
@@ -85,4 +93,26 @@ fn views_and_snapshots_are_open_until_they_are_dropped() {
     assert_eq!(fixture.reader.open_views(), 1);
     drop(snapshot);
     assert_eq!(fixture.reader.open_views(), 0);
+}
+
+#[test]
+fn a_defragmentation_moves_each_unshared_value_in_bounded_steps() {
+    let mut fixture = Fixture::new();
+    for key in 0..300 {
+        fixture.put(&format!("k{key}"), &"v".repeat(10_000));
+    }
+    let revision = fixture.put("z", "");
+    fixture.compact(revision).unwrap();
+    let addresses = || -> Vec<_> {
+        fixture.range(range("k", "l")).kvs.iter().map(|pair| pair.value.as_ptr()).collect()
+    };
+    let (before, content, status) = (addresses(), bytes(&fixture.store), fixture.store.status());
+    let _shared = fixture.get("k0");
+    let steps = std::iter::successors(Some(Box::default()), |from: &Box<[u8]>| {
+        fixture.reader.defragment(from)
+    });
+    assert_eq!(steps.count(), 3);
+    let unmoved = (0..300).zip(addresses()).filter(|(at, now)| before[*at] == *now);
+    assert_eq!(unmoved.map(|(at, _)| at).collect::<Vec<_>>(), [0]);
+    assert_eq!((bytes(&fixture.store), fixture.store.status()), (content, status));
 }

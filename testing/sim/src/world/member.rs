@@ -249,7 +249,7 @@ impl<M: Tested> Member<M> {
 
     /// Returns the state machine as of the last applied entry.
     pub(crate) fn machine(&self) -> Option<&Machine<M>> {
-        self.replica.as_ref()?.machine().or(self.apply.as_ref().map(ApplyJob::machine))
+        self.replica.as_ref()?.machine().or(self.apply.as_ref().and_then(ApplyJob::machine))
     }
 
     /// Returns whether any background work is in progress.

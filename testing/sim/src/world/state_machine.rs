@@ -183,6 +183,10 @@ impl<M: Tested> StateMachine for Machine<M> {
         Ok(())
     }
 
+    fn discard(&mut self) -> bool {
+        self.sessions.discard()
+    }
+
     fn digest(&self) -> u64 {
         self.sessions.digest()
     }
@@ -247,6 +251,10 @@ impl<M: Tested> StateMachine for Inner<M> {
         from: &mut dyn Read,
     ) -> io::Result<()> {
         self.machine.restore_checkpoint(deltas, from)
+    }
+
+    fn discard(&mut self) -> bool {
+        self.machine.discard()
     }
 
     fn digest(&self) -> u64 {

@@ -73,7 +73,7 @@ pub(crate) fn snapshots(ctl: &Ctl, servers: &Servers, is_ours: bool) {
     }
 }
 
-/// `defrag` succeeds, although it is a no-op in quorate.
+/// `defrag` succeeds.
 pub(crate) fn defragmentation(ctl: &Ctl, servers: &Servers) {
     let text = ctl.output(&["defrag"]);
     let done = "Finished defragmenting etcd member";

@@ -96,10 +96,15 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
     }
 
-    /// Returns whether the state machine is behind the start of the log. This happens if the local
-    /// snapshot is damaged, and only a peer's snapshot can repair it.
+    /// Returns whether the state machine needs a peer's snapshot. This happens if the local
+    /// snapshot is damaged, or if a restore failed after the old state was discarded.
     pub(crate) fn lacks_state(&self) -> bool {
-        self.applied.index < self.log.base().index
+        self.is_discarded || self.applied.index < self.log.base().index
+    }
+
+    /// Returns the lowest index of a snapshot that repairs a lacking state.
+    pub(crate) fn repair_index_min(&self) -> Index {
+        self.applied.index.max(self.log.base().index)
     }
 
     /// Handles the leader's message that this member needs a snapshot.
@@ -137,13 +142,11 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
                 self.snapshots.fetch_retry.start(now);
                 return;
             };
-            self.want_snapshot(now, from, self.log.base().index);
+            self.want_snapshot(now, from, self.repair_index_min());
         }
-        let Some(fetch) = &mut self.snapshots.fetch else { return };
+        let Some(fetch) = &self.snapshots.fetch else { return };
         let Some(deadline) = fetch.deadline() else { return };
-        if fetch.index_min <= self.raft.commit_index()
-            && self.log.base().index <= self.applied.index
-        {
+        if fetch.index_min <= self.raft.commit_index() && !self.lacks_state() {
             // The log has caught up without the snapshot.
             self.snapshots.fetch = None;
         } else if deadline <= now {

@@ -50,7 +50,10 @@ fn only_small_batches_of_short_commands_run_on_the_driver() {
         );
         if let Some(job) = job {
             assert!(member.replica.machine().is_none() && !job.is_restore());
-            assert_eq!((member.replica.applied().index.value(), job.machine().revision), (1, 0));
+            assert_eq!(
+                (member.replica.applied().index.value(), job.machine().unwrap().revision),
+                (1, 0)
+            );
             member.replica.apply_done(member.now, job.run()).unwrap();
         }
         assert_eq!(member.replica.applied(), member.replica.raft().last());

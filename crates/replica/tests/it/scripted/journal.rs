@@ -25,6 +25,8 @@ pub(super) struct Journal {
     deferred: u32,
     /// The number of restores that fail before one succeeds.
     pub(super) failures: u32,
+    /// True if the journal frees its commands before a restore.
+    pub(super) discards: bool,
 }
 
 impl Journal {
@@ -88,6 +90,13 @@ impl StateMachine for Journal {
         *self = Self::default();
         self.decode(&bytes);
         Ok(())
+    }
+
+    fn discard(&mut self) -> bool {
+        if self.discards {
+            (self.revision, self.commands) = Default::default();
+        }
+        self.discards
     }
 
     fn digest(&self) -> u64 {

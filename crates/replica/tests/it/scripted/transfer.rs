@@ -237,6 +237,26 @@ fn a_failed_restore_is_retried_later_without_local_deltas() {
 }
 
 #[test]
+fn a_discarded_state_is_not_used_until_a_restore_succeeds() {
+    let mut journal = Journal::failing_once();
+    journal.discards = true;
+    let mut receiver = Member::follower_with(small_parts(), journal);
+    let mut sender = with_checkpoints(2);
+    receiver.fetch(&mut sender);
+    assert!(matches!(receiver.notices[..], [Notice::NotRestored { .. }]));
+    let applied = receiver.replica.applied();
+    receiver.commit("later");
+    receiver.replica.take_snapshot();
+    receiver.settle();
+    assert!(receiver.replica.machine().is_none());
+    assert_eq!(receiver.replica.applied(), applied);
+    assert!(matches!(receiver.notices[..], [Notice::NotRestored { .. }]));
+    receiver.wait(100);
+    receiver.fetch(&mut sender);
+    receiver.assert_installed(&sender);
+}
+
+#[test]
 fn only_a_damaged_file_makes_the_receiver_change_the_sender() {
     for (is_damaged, next) in [(true, 3), (false, 2)] {
         let (mut receiver, mut sender) = (with_checkpoints(0), with_checkpoints(1));

@@ -213,3 +213,19 @@ fn a_version_must_continue_its_key_in_the_earlier_delta() {
         assert!(error.to_string().ends_with("the history of a key has a gap"), "{error}");
     }
 }
+
+#[test]
+fn a_long_history_of_one_key_is_decoded_and_merged_in_parts() {
+    let (mut fixture, mut deltas) = (Fixture::with(&[("a", "")]), Deltas::new());
+    checkpoint(&mut fixture, &mut deltas);
+    for merged in [0, 1] {
+        for _ in 0..10 {
+            fixture.put("hot", &"v".repeat(100_000));
+        }
+        let snapshot = fixture.store.checkpoint(end(&deltas));
+        extend(&mut deltas, snapshot, merged);
+    }
+    let (_, batches) = Delta::open(&deltas[1].1[..]).unwrap().replace(());
+    assert_eq!(batches.count(), 7);
+    assert_eq!(load(deltas, &fixture.store.snapshot().head()).unwrap(), bytes(&fixture.store));
+}

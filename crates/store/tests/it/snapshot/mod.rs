@@ -4,6 +4,7 @@ mod advance;
 mod concurrent;
 mod damage;
 mod deltas;
+mod discard;
 mod format;
 mod import;
 mod random;

@@ -103,6 +103,7 @@ pub(crate) fn mark_of(error: Error) -> Option<Mark> {
         Error::KeyNotFound | Error::LeaseNotFound => Some(Mark::NotFound),
         Error::DuplicateKey | Error::TooManyOps | Error::TooDeep => Some(Mark::InvalidTxn),
         Error::Compacted
+        | Error::Discarded
         | Error::EmptyKey
         | Error::FutureRevision
         | Error::InvalidSortOption

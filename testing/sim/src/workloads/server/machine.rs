@@ -113,6 +113,13 @@ impl StateMachine for CheckedState {
         Ok(())
     }
 
+    fn discard(&mut self) -> bool {
+        let is_discarded = self.0.discard();
+        let read = self.0.store().reader().view().content_hash(0);
+        ensure!(read.is_err(), StateMachineSafety, "a discarded store answered a read");
+        is_discarded
+    }
+
     fn digest(&self) -> u64 {
         self.0.digest()
     }
