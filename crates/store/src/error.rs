@@ -17,6 +17,15 @@ pub enum Error {
         /// The limit, in bytes.
         bytes_max: usize,
     },
+    /// The list of a read's pairs can never fit into the member's memory.
+    #[error(
+        "quorate: the response has more than {pairs_max} pairs, which exceeds this member's \
+         memory; read in pages with a limit, or use RangeStream"
+    )]
+    TooManyPairs {
+        /// The limit.
+        pairs_max: usize,
+    },
     /// The requested revision has already been compacted.
     #[error("etcdserver: mvcc: required revision has been compacted")]
     Compacted,
@@ -116,7 +125,9 @@ impl Error {
             | Self::TooManyOps
             | Self::ValueProvided => Code::InvalidArgument,
             Self::LeaseNotFound => Code::NotFound,
-            Self::ReadTooLarge { .. } | Self::ReplyTooLarge => Code::ResourceExhausted,
+            Self::ReadTooLarge { .. } | Self::TooManyPairs { .. } | Self::ReplyTooLarge => {
+                Code::ResourceExhausted
+            }
             Self::Malformed | Self::WritesInRead => Code::Internal,
         }
     }

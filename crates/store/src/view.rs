@@ -19,20 +19,28 @@ use crate::{Activity, Error, LeaseStatus, Snapshot, WatchStatus, WatchStream, wa
 #[derive(Clone, Debug)]
 pub struct Reader {
     pub(crate) shared: Arc<Shared>,
-    read_bytes_max: usize,
+    size_limit: SizeLimit,
 }
 
 impl Reader {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, read_bytes_max: usize::MAX }
+        Self { shared, size_limit: SizeLimit::new(usize::MAX) }
     }
 
     /// Limits the size of this reader's responses. The size includes all keys and values, plus
     /// [`PAIR_BYTES`](Self::PAIR_BYTES) for each pair. A read fails as soon as it exceeds the
     /// limit.
     #[must_use]
-    pub fn with_read_bytes_max(self, read_bytes_max: usize) -> Self {
-        Self { read_bytes_max, ..self }
+    pub fn with_read_bytes_max(mut self, bytes_max: usize) -> Self {
+        self.size_limit.bytes_max = bytes_max;
+        self
+    }
+
+    /// Limits the number of pairs in this reader's responses, which determines their memory.
+    #[must_use]
+    pub fn with_read_pairs_max(mut self, pairs_max: usize) -> Self {
+        self.size_limit.pairs_max = pairs_max;
+        self
     }
 
     /// The bytes charged for each returned pair in addition to its key and value.
@@ -76,7 +84,7 @@ impl Reader {
 
     /// Pins the current revision, in constant time.
     pub fn view(&self) -> View {
-        View::new(Arc::clone(&self.shared), &self.shared.read(), self.read_bytes_max)
+        View::new(Arc::clone(&self.shared), &self.shared.read(), self.size_limit)
     }
 
     /// Creates a snapshot of the current revision. It copies only the list of leases.
@@ -86,7 +94,7 @@ impl Reader {
     pub fn snapshot(&self) -> Snapshot {
         let versions = self.shared.read();
         assert!(!versions.status.is_discarded, "a discarded store is never captured");
-        let view = View::new(Arc::clone(&self.shared), &versions, self.read_bytes_max);
+        let view = View::new(Arc::clone(&self.shared), &versions, self.size_limit);
         Snapshot::new(view, versions.hash, versions.leases.table.iter().collect())
     }
 
@@ -187,13 +195,13 @@ pub struct View {
     shared: Arc<Shared>,
     status: Status,
     pub(crate) pin: Pin,
-    read_bytes_max: usize,
+    size_limit: SizeLimit,
 }
 
 impl View {
     /// Pins the current revision of `versions`, which belong to `shared`.
-    pub(crate) fn new(shared: Arc<Shared>, versions: &Versions, read_bytes_max: usize) -> Self {
-        Self { status: versions.status, pin: shared.pin(versions), shared, read_bytes_max }
+    pub(crate) fn new(shared: Arc<Shared>, versions: &Versions, size_limit: SizeLimit) -> Self {
+        Self { status: versions.status, pin: shared.pin(versions), shared, size_limit }
     }
 
     /// Executes a range request.
@@ -202,7 +210,7 @@ impl View {
     /// Fails if the revision is outside the view's history, a sort option is invalid, or the
     /// response is too large.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
-        range(&self.context(), request, Some(&mut SizeLimit::new(self.read_bytes_max)))
+        range(&self.context(), request, Some(&mut { self.size_limit }))
     }
 
     /// Executes a [read-only](crate::is_read_only) transaction.
@@ -212,7 +220,7 @@ impl View {
     /// writes.
     pub fn txn(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
         self.status.check_readable()?;
-        txn::read(&self.context(), request, &mut SizeLimit::new(self.read_bytes_max))
+        txn::read(&self.context(), request, &mut { self.size_limit })
     }
 
     /// Returns a hash of the readable history up to `revision`, where 0 or less means the view's

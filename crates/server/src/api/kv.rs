@@ -12,10 +12,12 @@ use quorate_proto::etcdserverpb::{
     TxnResponse, request_op,
 };
 use quorate_replica::sessions::RequestHeader;
-use quorate_store::{RangeCursor, check};
+use quorate_store::{RangeCursor, Reader, check};
 
 use super::Responses;
 use crate::common::Error;
+use crate::limits::budget::Owner;
+use crate::limits::delivery::{FLIGHT_BYTES, PAIR_BYTES, bytes_of_pairs};
 use crate::member::LocalMember;
 use crate::member::auth::Caller;
 use crate::metrics::slow;
@@ -140,15 +142,18 @@ pub(crate) async fn range_stream(
     let (key, range_end) = (request.key.clone(), request.range_end.clone());
     member.authorize_read(Access::Read(&key, &range_end)).await?;
     let cursor = Some(RangeCursor::new(&member.reader, request));
-    let chunks = stream::try_unfold((member.clone(), cursor), |(member, cursor)| async move {
+    let (owner, state) = (Owner::current(), (member.clone(), member.delivery(), cursor));
+    let chunks = stream::try_unfold(state, move |(member, delivery, cursor)| async move {
         let Some(cursor) = cursor else { return Ok(None) };
+        delivery.reserve(bytes_of_pairs(CHUNK_BYTES / Reader::PAIR_BYTES + 1)).await;
         let reader = member.reader.clone();
-        let (mut chunk, rest) =
-            member.run_long(move || cursor.read(&reader, CHUNK_BYTES)).await??;
+        let read = move || cursor.read(&reader, CHUNK_BYTES);
+        let (mut chunk, rest) = member.long_reads.run(owner, read).await??;
+        delivery.shrink_to(chunk.kvs.capacity() * PAIR_BYTES + FLIGHT_BYTES);
         if rest.is_none() {
             member.complete(&mut chunk.header);
         }
-        Ok(Some((RangeStreamResponse { range_response: Some(chunk) }, (member, rest))))
+        Ok(Some((RangeStreamResponse { range_response: Some(chunk) }, (member, delivery, rest))))
     });
     let caller = Caller::current();
     Ok(Box::pin(chunks.map(move |chunk| {

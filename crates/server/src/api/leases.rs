@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorate_auth::Access;
 use quorate_proto::entry::{LeasedTxn, LeasedTxnResponse, NewLease};
 use quorate_proto::etcdserverpb::{
@@ -16,6 +17,7 @@ use tokio::task::coop::consume_budget;
 use tokio::time::sleep;
 
 use crate::common::Error;
+use crate::limits::delivery::with_flight;
 use crate::member::LocalMember;
 use crate::member::auth::tokens;
 use crate::member::timers::RETRY_PAUSE;
@@ -23,6 +25,9 @@ use crate::metrics::slow::{Part, Span};
 
 /// The maximum number of leases in one access check, which blocks its thread.
 const CHECKED_LEASES_MAX: usize = 64;
+
+/// The memory of a lease in a list: its id, and the encoding of that id.
+const LISTED_BYTES: usize = 32;
 
 /// Creates a lease.
 pub(crate) async fn grant(
@@ -132,8 +137,14 @@ pub(crate) async fn time_to_live(
     if wants_keys && granted_ttl > 0 {
         member.linearize().await?;
         member.authorize_read(Access::ReadLeases(&[id])).await?;
-        let reader = member.reader.clone();
-        match member.run_long(move || reader.lease_keys(id)).await? {
+        let read = || {
+            let reader = member.reader.clone();
+            member.run_long(move || reader.lease_keys(id))
+        };
+        let bytes = |keys: &Option<Vec<Bytes>>| {
+            with_flight(keys.iter().flatten().map(|key| key.len() + 2 * size_of::<Bytes>()).sum())
+        };
+        match member.delivery().build(read, bytes).await? {
             Some(attached) => keys = attached,
             None => (granted_ttl, ttl) = (0, -1),
         }
@@ -155,8 +166,11 @@ pub(crate) async fn list(
     _: LeaseLeasesRequest,
 ) -> Result<LeaseLeasesResponse, Error> {
     member.linearize().await?;
-    let reader = member.reader.clone();
-    let ids = member.run_long(move || reader.leases()).await?;
+    let read = || {
+        let reader = member.reader.clone();
+        member.run_long(move || reader.leases())
+    };
+    let ids = member.delivery().build(read, |ids| with_flight(ids.len() * LISTED_BYTES)).await?;
     member.authorize_read(Access::AnyUser).await?;
     for ids in ids.chunks(CHECKED_LEASES_MAX) {
         member.authorize_read(Access::ReadLeases(ids)).await?;

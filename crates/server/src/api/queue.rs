@@ -17,6 +17,7 @@
 //! these commands fails with `Reused`, the server proposes the other command to fetch the saved
 //! reply.
 
+use std::future::ready;
 use std::time::Duration;
 
 use quorate_auth::Access;
@@ -32,6 +33,7 @@ use quorate_state::TakeWait;
 use tokio::time::{Instant, timeout_at};
 
 use crate::common::Error;
+use crate::limits::delivery::bytes_of_copies;
 use crate::member::LocalMember;
 use crate::member::waiters::Waiter;
 
@@ -154,10 +156,12 @@ pub(crate) async fn list_topics(
     request: ListTopicsRequest,
 ) -> Result<ListTopicsResponse, Error> {
     member.await_read(None, request.serializable).await?;
-    let mut topics = member.topics.topics();
+    let read = || ready(Ok::<_, Error>(ListTopicsResponse { topics: member.topics.topics() }));
+    let bytes = |list: &ListTopicsResponse| bytes_of_copies(list, list.topics.len());
+    let mut list = member.delivery().build(read, bytes).await?;
     member.authorize_read(Access::AnyUser).await?;
-    topics.retain(|topic| member.is_allowed(Access::ReadTopic(&topic.name)));
-    Ok(ListTopicsResponse { topics })
+    list.topics.retain(|topic| member.is_allowed(Access::ReadTopic(&topic.name)));
+    Ok(list)
 }
 
 /// Returns the oldest messages of a topic without removing them.
@@ -167,9 +171,13 @@ pub(crate) async fn peek(
 ) -> Result<PeekResponse, Error> {
     check::name(&request.topic)?;
     member.await_read(None, request.serializable).await?;
-    let messages = member.topics.peek(&request.topic, request.max);
+    let read = || {
+        let messages = member.topics.peek(&request.topic, request.max);
+        ready(messages.map(|messages| PeekResponse { messages }))
+    };
+    let response = member.delivery().build(read, |it| bytes_of_copies(it, it.messages.len())).await;
     member.authorize_read(Access::ReadTopic(&request.topic)).await?;
-    Ok(PeekResponse { messages: messages? })
+    Ok(response?)
 }
 
 /// Returns the number of messages in a topic.

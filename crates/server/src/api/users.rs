@@ -6,11 +6,13 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use prost::Message;
 use quorate_auth::Error::{NoPasswordUser, UserNotFound};
 use quorate_auth::{Access, Command, PasswordHash, View};
 use quorate_proto::etcdserverpb as pb;
 
 use crate::common::Error;
+use crate::limits::delivery::bytes_of_copies;
 use crate::member::LocalMember;
 use crate::member::auth::tokens::simple;
 use crate::member::auth::{audit, login};
@@ -79,18 +81,22 @@ pub(crate) async fn get_user(
     pb::AuthUserGetRequest { name }: pb::AuthUserGetRequest,
 ) -> Result<pb::AuthUserGetResponse, Error> {
     record_user(&name);
-    let view = read(member, Access::UserGet(&name)).await?;
-    let roles = view.user(&name).ok_or(UserNotFound)?.roles.iter().cloned().collect();
-    Ok(pb::AuthUserGetResponse { header: member.current_header(), roles })
+    let respond = |view: &View| {
+        let roles = view.user(&name).ok_or(UserNotFound)?.roles.iter().cloned().collect();
+        Ok(pb::AuthUserGetResponse { header: member.current_header(), roles })
+    };
+    list(member, Access::UserGet(&name), respond, |user| user.roles.len()).await
 }
 
 pub(crate) async fn list_users(
     member: &LocalMember,
     _: pb::AuthUserListRequest,
 ) -> Result<pb::AuthUserListResponse, Error> {
-    let view = read(member, Access::Admin).await?;
-    let users = view.users().map(|(name, _)| name.to_owned()).collect();
-    Ok(pb::AuthUserListResponse { header: member.current_header(), users })
+    let respond = |view: &View| {
+        let users = view.users().map(|(name, _)| name.to_owned()).collect();
+        Ok(pb::AuthUserListResponse { header: member.current_header(), users })
+    };
+    list(member, Access::Admin, respond, |list| list.users.len()).await
 }
 
 pub(crate) async fn delete_user(
@@ -148,16 +154,22 @@ pub(crate) async fn get_role(
     pb::AuthRoleGetRequest { role }: pb::AuthRoleGetRequest,
 ) -> Result<pb::AuthRoleGetResponse, Error> {
     record_role(&role);
-    let perm = read(member, Access::RoleGet(&role)).await?.permissions(&role)?;
-    Ok(pb::AuthRoleGetResponse { header: member.current_header(), perm })
+    let respond = |view: &View| {
+        let perm = view.permissions(&role)?;
+        Ok(pb::AuthRoleGetResponse { header: member.current_header(), perm })
+    };
+    list(member, Access::RoleGet(&role), respond, |role| role.perm.len()).await
 }
 
 pub(crate) async fn list_roles(
     member: &LocalMember,
     _: pb::AuthRoleListRequest,
 ) -> Result<pb::AuthRoleListResponse, Error> {
-    let roles = read(member, Access::Admin).await?.roles().map(str::to_owned).collect();
-    Ok(pb::AuthRoleListResponse { header: member.current_header(), roles })
+    let respond = |view: &View| {
+        let roles = view.roles().map(str::to_owned).collect();
+        Ok(pb::AuthRoleListResponse { header: member.current_header(), roles })
+    };
+    list(member, Access::Admin, respond, |list| list.roles.len()).await
 }
 
 pub(crate) async fn delete_role(
@@ -206,6 +218,17 @@ async fn read(member: &LocalMember, access: Access<'_>) -> Result<Arc<View>, Err
     let view = member.auth.view();
     member.authorize_read(access).await?;
     Ok(view)
+}
+
+/// Builds a response with a list, once its memory is available.
+async fn list<T: Message>(
+    member: &LocalMember,
+    access: Access<'_>,
+    respond: impl Fn(&View) -> Result<T, Error>,
+    length: fn(&T) -> usize,
+) -> Result<T, Error> {
+    let build = || async { respond(&*read(member, access).await?) };
+    member.delivery().build(build, |response| bytes_of_copies(response, length(response))).await
 }
 
 async fn hash(member: &LocalMember, user: &str, password: String) -> Result<PasswordHash, Error> {

@@ -8,6 +8,7 @@ use procfs::{Current, Meminfo, ProcessCGroup};
 use quorate_store::WatchLimits;
 
 use super::budget::{Budget, Budgets};
+use super::delivery::PAIR_BYTES;
 
 /// The variable that replaces the detected limit of the process.
 const VARIABLE: &str = "QUORATE_MEMORY_LIMIT";
@@ -86,6 +87,11 @@ impl Memory {
     /// Returns the memory for the buffers of client connections.
     pub(crate) fn connections(self) -> usize {
         self.share(16).max(self.share(8).min(64 << 20))
+    }
+
+    /// Returns the number of pairs in the largest response. Its list fits beside a full store.
+    pub(crate) fn pairs_max(self) -> usize {
+        self.share(8) / PAIR_BYTES * 3
     }
 
     /// Returns the memory beside the quota for compacted values that responses still hold.

@@ -73,6 +73,8 @@ pub(crate) struct LocalMember {
     /// The maximum size of a request.
     pub(crate) request_bytes_max: usize,
     pub(crate) limits: quorate_store::check::Limits,
+    /// The maximum number of pairs in a response.
+    pub(crate) pairs_max: usize,
     pub(crate) long_reads: LongReads,
     pub(crate) scans: Scans,
     pub(crate) budgets: Budgets,

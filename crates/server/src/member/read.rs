@@ -11,12 +11,12 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use quorate_auth::Access;
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
-use quorate_store::Reader;
+use quorate_store::{Cost, Reader};
 
 use super::LocalMember;
 use crate::common::Error;
 use crate::limits::budget::Owner;
-use crate::limits::delivery::{Delivery, Retained};
+use crate::limits::delivery::{Delivery, PREPAID_BYTES, Retained, bytes_of_pairs};
 use crate::metrics::ServerMetrics;
 use crate::metrics::slow::{self, Part, Span};
 
@@ -67,6 +67,11 @@ impl LocalMember {
     ) -> Result<RangeResponse, Error> {
         slow::record_key(&request.key, &request.range_end);
         self.authorize_read(Access::Read(&request.key, &request.range_end)).await?;
+        let has_list = !request.range_end.is_empty();
+        let delivery = match has_list {
+            true => self.reserve_pairs(|| reader.cost_of_range(&request)).await,
+            false => None,
+        };
         let span = Span::of(Part::Apply);
         let (response, request) = if reader.is_short(&request) {
             (reader.range(&request), request)
@@ -74,6 +79,10 @@ impl LocalMember {
             let reader = reader.clone();
             self.run_long(move || (reader.range(&request), request)).await?
         };
+        if let Some(delivery) = delivery {
+            // Filters may have left fewer pairs than the estimate.
+            delivery.shrink_to(bytes_of_pairs(response.as_ref().map_or(0, |it| it.kvs.capacity())));
+        }
         let ServerMetrics { ranges, failed_ranges, .. } = &*self.metrics;
         if response.is_ok() { ranges } else { failed_ranges }.record(span.elapsed());
         // The data may be newer than the permissions of the first check.
@@ -87,6 +96,7 @@ impl LocalMember {
         request: TxnRequest,
     ) -> Result<Result<TxnResponse, quorate_store::Error>, Error> {
         self.authorize_read(Access::Txn(&request)).await?;
+        self.reserve_pairs(|| self.reader.cost_of_txn(&request)).await;
         let _span = Span::of(Part::Apply);
         let (response, request) = if self.reader.is_short_txn(&request) {
             (self.reader.txn(&request), request)
@@ -98,12 +108,29 @@ impl LocalMember {
         Ok(response)
     }
 
-    /// Runs a long read on a blocking thread.
+    /// Waits until the call holds the memory for the pairs of a read. Returns `None` for a few pairs.
+    async fn reserve_pairs(&self, estimate: impl Fn() -> Cost) -> Option<Delivery> {
+        let bytes = || {
+            let pairs = usize::try_from(estimate().pairs).unwrap_or(usize::MAX);
+            bytes_of_pairs(pairs.min(self.pairs_max))
+        };
+        let mut needed = Some(bytes()).filter(|bytes| PREPAID_BYTES < *bytes)?;
+        let delivery = self.delivery();
+        while !delivery.try_reserve(needed) {
+            // The margin allows the range to grow while the call waits.
+            delivery.reserve(needed + needed / 8).await;
+            needed = bytes();
+        }
+        Some(delivery)
+    }
+
+    /// Runs a long read on a blocking thread. The call's charge lasts until the read has ended.
     pub(crate) async fn run_long<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
-        self.long_reads.run(Owner::current(), read).await
+        let delivery = self.delivery();
+        self.long_reads.run(Owner::current(), move || (read(), delivery)).await.map(|read| read.0)
     }
 
     /// Returns the handle for the memory of the running handler's response.

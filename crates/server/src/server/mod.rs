@@ -212,6 +212,7 @@ impl Server {
         let store = Store::new().with_watch_limits(memory.watch_limits());
         let lessor = store.lessor(config.timing.election_timeout);
         let reader = store.reader().with_read_bytes_max(ServerConfig::RANGE_BYTES_MAX);
+        let reader = reader.with_read_pairs_max(memory.pairs_max());
         let attributes = Attributes::default();
         let waiters = Arc::new(Waiters::default());
         let topics = Topics::new().with_observer(waiters.clone());
@@ -258,6 +259,7 @@ impl Server {
             election_timeout: config.timing.election_timeout,
             request_bytes_max: config.request_bytes_max,
             limits: Limits { txn_ops_max: config.txn_ops_max },
+            pairs_max: memory.pairs_max(),
             long_reads: LongReads::new(LONG_READS_MAX),
             scans: Scans::default(),
             deliveries: Deliveries::new(budgets.responses.clone()),

@@ -28,22 +28,34 @@ use crate::ops::cost::STEP_BYTES;
 use crate::{Error, Reader};
 
 /// The limit on the size of a read's response.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct SizeLimit {
-    bytes_max: usize,
-    bytes_left: usize,
+    pub(crate) bytes_max: usize,
+    pub(crate) pairs_max: usize,
+    bytes: usize,
+    pairs: usize,
 }
 
 impl SizeLimit {
     pub(crate) fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, bytes_left: bytes_max }
+        Self { bytes_max, pairs_max: usize::MAX, bytes: 0, pairs: 0 }
     }
 
     fn charge(&mut self, pair: &KeyValue) -> Result<(), Error> {
-        let bytes = pair.key.len() + pair.value.len() + Reader::PAIR_BYTES;
-        let error = Error::ReadTooLarge { bytes_max: self.bytes_max };
-        self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or(error)?;
-        Ok(())
+        self.bytes += pair.key.len() + pair.value.len() + Reader::PAIR_BYTES;
+        self.pairs += 1;
+        if self.bytes_max < self.bytes {
+            Err(Error::ReadTooLarge { bytes_max: self.bytes_max })
+        } else if self.pairs_max < self.pairs {
+            Err(Error::TooManyPairs { pairs_max: self.pairs_max })
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Returns an upper bound on the number of further pairs that fit.
+    fn pairs_left(&self) -> usize {
+        ((self.bytes_max - self.bytes) / Reader::PAIR_BYTES).min(self.pairs_max - self.pairs)
     }
 }
 
@@ -149,8 +161,8 @@ impl<'r> Collector<'r> {
             (false, true) => limit.saturating_add(1),
             (false, false) => usize::MAX,
         };
-        let bytes_left = size_limit.as_ref().map_or(usize::MAX, |limit| limit.bytes_left);
-        let usable = limit.min(bytes_left / Reader::PAIR_BYTES + 1) + 1;
+        let pairs_left = size_limit.as_deref().map_or(usize::MAX / 2, SizeLimit::pairs_left);
+        let usable = limit.min(pairs_left + 1) + 1;
         // With `keys_only`, a sort by value collects values that the response omits.
         let is_final =
             target == SortTarget::Key || (limit == usize::MAX && target != SortTarget::Value);

@@ -52,7 +52,7 @@ impl Search {
     }
 
     fn find(&self) -> Found {
-        let view = View::new(Arc::clone(&self.shared), &self.shared.read(), usize::MAX);
+        let view = crate::Reader::new(Arc::clone(&self.shared)).view();
         if view.status().is_discarded {
             // The watcher keeps its position, and searches again.
             return Found::Events { events: VecDeque::new(), through: self.from - 1 };

@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 use std::time::Instant;
 
+use prost::Message;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
@@ -35,7 +36,25 @@ pub(crate) const PIECE_BYTES: usize = 16 * 1024;
 pub(crate) const FLIGHT_BYTES: usize = 4 * PIECE_BYTES;
 
 /// The memory of a pair in a response, without its key and value.
-pub(crate) const PAIR_BYTES: usize = 192;
+pub(crate) const PAIR_BYTES: usize = 160;
+
+/// The memory of an element in any other list, without its bytes.
+const ELEMENT_BYTES: usize = 96;
+
+/// Returns the charge for a response with a list of pairs. A short list is prepaid.
+pub(crate) fn bytes_of_pairs(pairs: usize) -> usize {
+    with_flight(pairs.saturating_mul(PAIR_BYTES))
+}
+
+/// Returns the charge for a response whose elements are copies, and are encoded at once.
+pub(crate) fn bytes_of_copies(response: &impl Message, elements: usize) -> usize {
+    with_flight(2 * response.encoded_len() + elements * ELEMENT_BYTES)
+}
+
+/// Adds the memory of the pieces to that of a response, unless the response is prepaid.
+pub(crate) fn with_flight(bytes: usize) -> usize {
+    if bytes <= PREPAID_BYTES { bytes } else { bytes.saturating_add(FLIGHT_BYTES) }
+}
 
 tokio::task_local! {
     static CURRENT: Arc<Outgoing>;

@@ -99,7 +99,9 @@ pub(crate) fn check_accepted(command: &Operation, limits: &Limits) -> Result<(),
 /// Returns the coverage mark for an error.
 pub(crate) fn mark_of(error: Error) -> Option<Mark> {
     match error {
-        Error::ReplyTooLarge | Error::ReadTooLarge { .. } => Some(Mark::ResponseTooLarge),
+        Error::ReplyTooLarge | Error::ReadTooLarge { .. } | Error::TooManyPairs { .. } => {
+            Some(Mark::ResponseTooLarge)
+        }
         Error::KeyNotFound | Error::LeaseNotFound => Some(Mark::NotFound),
         Error::DuplicateKey | Error::TooManyOps | Error::TooDeep => Some(Mark::InvalidTxn),
         Error::Compacted
