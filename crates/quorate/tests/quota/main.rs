@@ -10,6 +10,7 @@ mod large_ranges;
 mod memory;
 mod requests;
 mod resident;
+mod responses;
 
 use quorate_client::{Client, CompactOptions, DeleteOptions, Error};
 use quorate_cluster::{Member, wait_for};

@@ -6,11 +6,12 @@
 
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::Poll;
 
 use http::Request;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::AbortHandle;
 
 use super::budget::{Budgets, Charge, Owner};
 use super::connections::Connection;
@@ -76,7 +77,8 @@ impl Accounts {
 
     fn account(self: &Arc<Self>, owner: Owner, bytes: usize, payment: Payment) -> Arc<Account> {
         let state = Mutex::new(State { owner, lifetime: Lifetime::Short, payment, request: None });
-        Arc::new(Account { accounts: self.clone(), bytes, state, has_overflowed: false.into() })
+        let (has_overflowed, task) = Default::default();
+        Arc::new(Account { accounts: self.clone(), bytes, state, has_overflowed, task })
     }
 }
 
@@ -98,6 +100,8 @@ pub(crate) struct Account {
     state: Mutex<State>,
     /// True if received data was dropped, because no memory was left to keep it.
     has_overflowed: AtomicBool,
+    /// The task of an HTTP/2 call. Aborting it resets the stream.
+    pub(crate) task: OnceLock<AbortHandle>,
 }
 
 #[derive(Debug)]

@@ -309,13 +309,13 @@ impl Connection {
     }
 
     /// Records the start of a call.
-    pub(crate) fn begin_call(self: &Arc<Self>) -> Call {
+    pub(crate) fn begin_call(self: &Arc<Self>, outgoing: Arc<Outgoing>) -> Call {
         self.calls.fetch_add(1, Ordering::Relaxed);
         if self.is_for_probes {
             // Close the connection after this call, to free the slot for the next probe.
             self.end.notify_one();
         }
-        Call { connection: self.clone(), outgoing: Outgoing::new(self.clone()) }
+        Call { connection: self.clone(), outgoing }
     }
 }
 
@@ -371,7 +371,7 @@ mod tests {
     fn user_call(slot: &Slot<'_>) -> Call {
         slot.connection.establish();
         slot.connection.on_identified();
-        slot.connection.begin_call()
+        slot.connection.begin_call(Arc::default())
     }
 
     async fn open(connections: &Connections, count: usize) -> Vec<Slot<'_>> {
@@ -402,7 +402,7 @@ mod tests {
         }
         slots.extend(open(&connections, 1).await);
         assert_eq!(ending(&slots), [89], "it was idle for the longest time");
-        let call = slots[88].connection.begin_call();
+        let call = slots[88].connection.begin_call(Arc::default());
         slots.extend(open(&connections, 1).await);
         assert_eq!(ending(&slots), [89, 90], "it never had a call");
         slots.truncate(90);
@@ -436,7 +436,7 @@ mod tests {
         for _ in 0..500 {
             let new = connections.open(connections.reserve().await, HOST);
             attackers.retain(|(_, slot)| !slot.connection.is_evicted_anonymous());
-            attackers.push((new.connection.begin_call(), new));
+            attackers.push((new.connection.begin_call(Arc::default()), new));
         }
         assert_eq!(attackers.len(), 88);
         assert!(ending(&user).is_empty() && ending(&[probe]).is_empty());
@@ -466,7 +466,7 @@ mod tests {
             let new = connections.open(connections.reserve().await, HOST);
             new.connection.establish();
             new.connection.on_user(Owner::User(1));
-            calls.push(new.connection.begin_call());
+            calls.push(new.connection.begin_call(Arc::default()));
             slots.push(new);
             slots.retain(|slot| !slot.connection.is_evicted_anonymous());
         }
@@ -484,7 +484,7 @@ mod tests {
         }
         assert!(!calls.iter().any(Call::is_for_probes));
         let last = connections.open(connections.reserve().await, HOST);
-        let call = last.connection.begin_call();
+        let call = last.connection.begin_call(Arc::default());
         assert!(call.is_for_probes());
         last.end().await;
     }

@@ -146,6 +146,13 @@ impl LocalMember {
             let unused = usize::try_from(usage.limit.saturating_sub(usage.used()));
             Retained { bytes: 0, bytes_max: share.saturating_add(unused.unwrap_or(usize::MAX)) }
         };
-        self.deliveries.supervise(measure).await;
+        let make_room_for_snapshots = async {
+            loop {
+                self.quota.until_loading(true).await;
+                self.deliveries.end_all();
+                self.quota.until_loading(false).await;
+            }
+        };
+        tokio::join!(self.deliveries.supervise(measure), make_room_for_snapshots);
     }
 }

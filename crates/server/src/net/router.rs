@@ -29,7 +29,7 @@ use crate::grpc::{no_method, no_service};
 use crate::limits::account::{Account, Lifetime};
 use crate::limits::budget::Owner;
 use crate::limits::connections::{Call, Connection, READ_TIME_MAX};
-use crate::limits::delivery::CallBody;
+use crate::limits::delivery::{CallBody, Outgoing};
 use crate::limits::sizes;
 use crate::member::LocalMember;
 use crate::member::auth::Source;
@@ -94,7 +94,8 @@ impl Router {
         client: &Client,
         account: &Arc<Account>,
     ) -> ResponseFuture {
-        let (call, is_grpc) = (client.connection.begin_call(), is_grpc(&request));
+        let call = client.connection.begin_call(Outgoing::new(account));
+        let is_grpc = is_grpc(&request);
         if let Some(advice) = wrong_listener(client.scope, &request) {
             return match is_grpc {
                 true => reject_grpc(Status::unimplemented(advice), call),

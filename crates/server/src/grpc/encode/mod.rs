@@ -3,6 +3,8 @@
 //! tonic would encode each message into one buffer, and would keep that buffer for each idle stream.
 
 pub(super) mod parts;
+#[cfg(test)]
+mod tests;
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};

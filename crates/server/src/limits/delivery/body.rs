@@ -107,6 +107,18 @@ impl<B: Body<Data = Bytes> + Unpin> CallBody<B> {
     }
 }
 
+impl<B> Drop for CallBody<B> {
+    fn drop(&mut self) {
+        // The lists end with the body, but a blocked socket may keep some pieces.
+        self.call.outgoing.update(|state| {
+            state.is_released = true;
+            if let Some(charge) = &mut state.charge {
+                charge.shrink_to(state.unwritten.max(FLIGHT_BYTES));
+            }
+        });
+    }
+}
+
 impl State {
     /// Waits until another piece may be encoded or, at the end, until all pieces are written.
     fn poll_room(&mut self, context: &Context<'_>, is_end: bool) -> Poll<()> {

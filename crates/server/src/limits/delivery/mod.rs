@@ -23,8 +23,8 @@ use tokio::task::JoinSet;
 pub(crate) use self::body::{CallBody, Guarded};
 use self::supervisor::Registration;
 pub(crate) use self::supervisor::{Deliveries, Retained};
+use super::account::Account;
 use super::budget::{Charge, Owner};
-use super::connections::Connection;
 
 /// The size of the largest response that needs no charge. The call's own charge covers it.
 pub(crate) const PREPAID_BYTES: usize = 4 * 1024;
@@ -206,7 +206,7 @@ pub(crate) struct Outgoing {
     state: Mutex<State>,
     /// The signal that a released charge has ended.
     uncharged: Notify,
-    connection: Option<Arc<Connection>>,
+    account: Option<Arc<Account>>,
 }
 
 #[derive(Debug, Default)]
@@ -226,13 +226,15 @@ struct State {
     has_begun: bool,
     /// The time when the charge or the response began, or when the last piece was written.
     progressed_at: Option<Instant>,
+    /// The time of the last attempt to end the response.
+    aborted_at: Option<Instant>,
     /// The waker of a body that waits until a piece is written.
     waker: Option<Waker>,
 }
 
 impl Outgoing {
-    pub(super) fn new(connection: Arc<Connection>) -> Arc<Self> {
-        Arc::new(Self { connection: Some(connection), ..Self::default() })
+    pub(crate) fn new(account: &Arc<Account>) -> Arc<Self> {
+        Arc::new(Self { account: Some(account.clone()), ..Self::default() })
     }
 
     /// Runs the handler of this response.
@@ -243,9 +245,13 @@ impl Outgoing {
         CURRENT.scope(self.clone(), handler)
     }
 
-    fn abort(&self) {
-        if let Some(connection) = &self.connection {
-            connection.end_as_stalled();
+    /// Resets the stream. Closes the connection if it has no streams, or if that freed nothing.
+    fn abort(&self, now: Instant) {
+        let is_repeated = self.state().aborted_at.replace(now).is_some();
+        let Some(account) = &self.account else { return };
+        match account.task.get() {
+            Some(task) if !is_repeated => task.abort(),
+            Some(_) | None => account.connection().end_as_stalled(),
         }
     }
 

@@ -71,15 +71,25 @@ impl Deliveries {
         }
     }
 
+    /// Ends all responses that may hold values, because the store has discarded them.
+    pub(crate) fn end_all(&self) {
+        let calls: Vec<_> = self.calls().by_age.values().filter_map(Weak::upgrade).collect();
+        for call in calls {
+            call.abort(Instant::now());
+        }
+    }
+
     pub(super) fn check(&self, now: Instant, retained: Retained, history: &mut History) {
         let before = std::mem::replace(&mut history.retained, retained);
-        let calls: Vec<_> = {
+        let mut calls: Vec<_> = {
             let calls = self.calls();
             if before.bytes < retained.bytes {
                 history.unaffected_from = calls.next;
             }
             calls.by_age.iter().filter_map(|(age, call)| Some((*age, call.upgrade()?))).collect()
         };
+        calls
+            .retain(|(_, call)| call.state().aborted_at.is_none_or(|time| STALL_MAX <= now - time));
         let is_exceeded = |retained: Retained| retained.bytes_max < retained.bytes;
         let holds_excess = |age| is_exceeded(retained) && age < history.unaffected_from;
         let suspects = calls.iter().filter(|(age, _)| holds_excess(*age)).count();
@@ -98,7 +108,7 @@ impl Deliveries {
                 continue;
             }
             drop(state);
-            call.abort();
+            call.abort(now);
         }
         if 0 < stalled + retaining {
             tracing::warn!(stalled, retaining, "ending unread responses to free their memory");

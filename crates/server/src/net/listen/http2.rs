@@ -112,8 +112,8 @@ impl Served {
         }
         let (request, collector) = inbox::open(request, &account);
         let response = router.respond(request, client, &account);
-        let exchange = Exchange { sender, account, is_grpc, is_complete: false };
-        tokio::spawn(exchange.run(response, collector));
+        let exchange = Exchange { sender, account: account.clone(), is_grpc, is_complete: false };
+        account.task.set(tokio::spawn(exchange.run(response, collector)).abort_handle()).ok();
     }
 
     /// Sends a PING to a silent client. Completes if that client stays silent.
