@@ -44,7 +44,7 @@ mod view;
 mod watch;
 
 pub use error::Error;
-pub use lease::{LEASE_TTL_MAX, LeaseStatus, Lessor, set_lease};
+pub use lease::{Grantee, LEASE_TTL_MAX, LeaseStatus, Lessor, set_lease};
 pub use mvcc::Status;
 pub use mvcc::activity::{Activity, Counter};
 pub use mvcc::records::Record;

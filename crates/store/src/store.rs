@@ -1,6 +1,7 @@
 //! The state machine that applies commands.
 
 use std::io::Read;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -146,6 +147,11 @@ impl Store {
     /// Fails if the time to live is out of range.
     pub fn new_lease(&mut self, request: NewLease) -> Result<LeaseGrantResponse, Error> {
         self.grant(self.free_lease_id(request.random), request.ttl, false)
+    }
+
+    /// Records the user who requested a lease, as its [`Grantee`](crate::Grantee).
+    pub fn set_lease_user(&mut self, id: i64, user: NonZeroU32) {
+        self.shared.write().leases.table.set_user(id, user);
     }
 
     /// Runs a transaction whose puts use a new lease. The lease exists only while it has keys.
@@ -368,7 +374,9 @@ impl Store {
             self.hash.needs_keys(id);
         }
         versions.hash = self.hash;
-        versions.leases.grant(id, Lease { ttl, generation: self.hash.value(), needs_keys });
+        versions
+            .leases
+            .grant(id, Lease { ttl, generation: self.hash.value(), needs_keys, user: None });
         let header = header(versions.status.revision);
         Ok(LeaseGrantResponse { header, id, ttl, error: String::new() })
     }

@@ -155,6 +155,11 @@ impl Reader {
         self.shared.read().leases.table.keys(id, from, 1)?.pop()
     }
 
+    /// Returns the estimated memory of a grantee's leases that have no keys.
+    pub fn empty_lease_bytes(&self, grantee: crate::Grantee) -> u64 {
+        self.shared.read().leases.table.empty_bytes(grantee)
+    }
+
     /// Returns the number of leases, and the counters.
     pub fn lease_status(&self) -> LeaseStatus {
         self.shared.read().leases.status()

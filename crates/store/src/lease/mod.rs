@@ -6,6 +6,7 @@
 mod lessor;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU32;
 use std::ops::Bound;
 
 use bytes::Bytes;
@@ -39,6 +40,26 @@ pub struct LeaseStatus {
     pub renewed: u64,
 }
 
+/// The party against which a lease without keys counts. Apply never depends on it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Grantee {
+    /// The user with this number.
+    User(NonZeroU32),
+    /// The clients without a user whose ids begin with these 16 bits.
+    Prefix(u64),
+}
+
+impl Grantee {
+    /// The number of bits in an id that follow its prefix.
+    pub const SUFFIX_BITS: u32 = 48;
+
+    /// Returns the grantee of the lease `id`, if `user` has requested it.
+    #[must_use]
+    pub fn of(id: i64, user: Option<NonZeroU32>) -> Self {
+        user.map_or(Self::Prefix(id.cast_unsigned() >> Self::SUFFIX_BITS), Self::User)
+    }
+}
+
 /// A lease without its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Lease {
@@ -48,6 +69,8 @@ pub(crate) struct Lease {
     pub(crate) generation: u64,
     /// True if the lease was created for a write, and so ends with its last key.
     pub(crate) needs_keys: bool,
+    /// The number of the user who requested the lease.
+    pub(crate) user: Option<NonZeroU32>,
 }
 
 /// A key that moves between leases. The id 0 means no lease.
@@ -69,12 +92,45 @@ pub(crate) struct LeaseTable {
     keys: BTreeMap<i64, BTreeSet<Box<[u8]>>>,
     /// The estimated memory of `keys`.
     key_bytes: u64,
+    /// The number of leases without keys, for each grantee that has some.
+    empty: BTreeMap<Grantee, u64>,
 }
 
 impl LeaseTable {
     pub(crate) fn new(leases: Vec<(i64, Lease)>) -> Self {
         let by_ttl = leases.iter().map(|(id, lease)| (lease.ttl, *id)).collect();
-        Self { leases: leases.into_iter().collect(), by_ttl, keys: BTreeMap::new(), key_bytes: 0 }
+        let mut empty = BTreeMap::new();
+        for (id, lease) in &leases {
+            *empty.entry(Grantee::of(*id, lease.user)).or_default() += 1;
+        }
+        Self { leases: leases.into_iter().collect(), by_ttl, empty, ..Self::default() }
+    }
+
+    /// Returns the estimated memory of a grantee's leases that have no keys.
+    pub(crate) fn empty_bytes(&self, grantee: Grantee) -> u64 {
+        self.empty.get(&grantee).map_or(0, |count| count * LEASE_BYTES)
+    }
+
+    /// Records the user who requested a lease.
+    pub(crate) fn set_user(&mut self, id: i64, user: NonZeroU32) {
+        self.count_if_empty(id, -1);
+        self.leases.entry(id).and_modify(|lease| lease.user = Some(user));
+        self.count_if_empty(id, 1);
+    }
+
+    /// Adds `change` to the count of a lease's grantee, if the lease exists and has no keys.
+    fn count_if_empty(&mut self, id: i64, change: i64) {
+        let Some(lease) = self.get(id).filter(|_| !self.has_keys(id)) else { return };
+        let grantee = Grantee::of(id, lease.user);
+        let count = self.empty.entry(grantee).or_default();
+        *count = count.checked_add_signed(change).expect("each empty lease is counted");
+        if *count == 0 {
+            self.empty.remove(&grantee);
+        }
+    }
+
+    fn has_keys(&self, id: i64) -> bool {
+        self.keys.get(&id).is_some_and(|keys| !keys.is_empty())
     }
 
     /// Returns the estimated memory of the leases and their sets of keys.
@@ -114,8 +170,7 @@ impl LeaseTable {
 
     /// Returns whether a lease has no keys, and must therefore end.
     pub(crate) fn is_unused(&self, id: i64) -> bool {
-        self.get(id).is_some_and(|lease| lease.needs_keys)
-            && self.keys.get(&id).is_none_or(BTreeSet::is_empty)
+        self.get(id).is_some_and(|lease| lease.needs_keys) && !self.has_keys(id)
     }
 
     pub(crate) fn attach(&mut self, Attachment { key, from, to }: Attachment) {
@@ -124,9 +179,13 @@ impl LeaseTable {
             && keys.remove(&key)
         {
             self.key_bytes -= bytes;
+            self.count_if_empty(from, 1);
         }
-        if to != 0 && self.keys.entry(to).or_default().insert(key) {
-            self.key_bytes += bytes;
+        if to != 0 {
+            self.count_if_empty(to, -1);
+            if self.keys.entry(to).or_default().insert(key) {
+                self.key_bytes += bytes;
+            }
         }
     }
 }
@@ -150,6 +209,7 @@ impl Leases {
     pub(crate) fn grant(&mut self, id: i64, lease: Lease) {
         self.table.leases.insert(id, lease);
         self.table.by_ttl.insert((lease.ttl, id));
+        self.table.count_if_empty(id, 1);
         self.counters.granted += 1;
         if let Some(timers) = &mut self.timers {
             timers.on_granted(id);
@@ -158,6 +218,7 @@ impl Leases {
 
     /// Removes a lease that has no keys.
     pub(crate) fn revoke(&mut self, id: i64) {
+        self.table.count_if_empty(id, -1);
         let Some(lease) = self.table.leases.remove(&id) else { return };
         self.table.by_ttl.remove(&(lease.ttl, id));
         self.counters.revoked += 1;

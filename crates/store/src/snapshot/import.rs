@@ -54,7 +54,10 @@ impl Import {
     /// Adds a lease with its time to live in seconds.
     pub fn add_lease(&mut self, id: i64, ttl: i64) {
         self.hash.grant(id, ttl);
-        self.leases.insert(id, Lease { ttl, generation: self.hash.value(), needs_keys: false });
+        self.leases.insert(
+            id,
+            Lease { ttl, generation: self.hash.value(), needs_keys: false, user: None },
+        );
     }
 
     /// Adds the next record in revision order. It may be one that the compaction makes obsolete.

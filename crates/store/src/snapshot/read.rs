@@ -326,10 +326,11 @@ fn read_leases(input: &mut Input<impl Read>) -> Result<Vec<(i64, Lease)>, Restor
         }
         let ttl = fixed(input, 1..=LEASE_TTL_MAX, "a time to live is out of range")?;
         let generation = u64::from_le_bytes(input.array()?);
-        let [kind @ (0 | 1)] = input.array()? else {
-            return Err(input.damaged("a lease has an unknown kind"));
-        };
-        leases.push((id, Lease { ttl, generation, needs_keys: kind == 1 }));
+        let kind = input.number()?;
+        let user =
+            u32::try_from(kind >> 1).map_err(|_| input.damaged("a lease has no valid user"))?;
+        let (needs_keys, user) = (kind & 1 == 1, user.try_into().ok());
+        leases.push((id, Lease { ttl, generation, needs_keys, user }));
     }
     Ok(leases)
 }

@@ -230,7 +230,8 @@ impl Page {
             bytes.extend(id.to_le_bytes());
             bytes.extend(lease.ttl.to_le_bytes());
             bytes.extend(lease.generation.to_le_bytes());
-            bytes.push(lease.needs_keys.into());
+            let user = lease.user.map_or(0, |user| u64::from(user.get()));
+            put_number(&mut bytes, user << 1 | u64::from(lease.needs_keys));
         }
         Self { bytes, ..Self::default() }
     }

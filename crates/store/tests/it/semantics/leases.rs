@@ -5,10 +5,10 @@ use std::time::Duration;
 use quorate_proto::entry::{LeasedTxn, NewLease};
 use quorate_proto::etcdserverpb::{PutRequest, TxnRequest};
 use quorate_proto::lessor::{Expiry, TimerQuery, TimerState};
-use quorate_store::{Error, LEASE_TTL_MAX, LeaseStatus, Lessor};
+use quorate_store::{Error, Grantee, LEASE_TTL_MAX, LeaseStatus, Lessor};
 
 use crate::fixture::{Fixture, op, put, txn};
-use crate::snapshot::{bytes, restore};
+use crate::snapshot::{bytes, restore, restored};
 
 fn grant(fixture: &mut Fixture, id: i64, ttl: i64) {
     fixture.grant(id, ttl).unwrap();
@@ -272,4 +272,32 @@ fn a_write_that_sets_no_key_leaves_no_lease() {
     let invalid = txn(vec![op(PutRequest { ignore_value: true, ..put("missing", "") })]);
     assert_eq!(leased(&mut fixture, 1, invalid), Err(Error::KeyNotFound));
     assert_eq!(fixture.reader.lease_status().leases, 0);
+}
+
+#[test]
+fn only_leases_without_keys_count_against_their_grantee() {
+    let (mut fixture, user) = (Fixture::new(), 300.try_into().unwrap());
+    let other = 1 << Grantee::SUFFIX_BITS;
+    let assert_counts = |fixture: &Fixture, expected: [u64; 3]| {
+        let grantees = [Grantee::of(1, None), Grantee::of(other, None), Grantee::User(user)];
+        for reader in [fixture.store.reader(), restored(&bytes(&fixture.store)).unwrap().reader()] {
+            assert_eq!(grantees.map(|grantee| reader.empty_lease_bytes(grantee) / 448), expected);
+        }
+    };
+    for id in [1, 2, 3, other] {
+        fixture.grant(id, 9).unwrap();
+    }
+    fixture.store.set_lease_user(3, user);
+    assert_counts(&fixture, [2, 1, 1]);
+    fixture.attach("a", 3);
+    fixture.attach("b", 3);
+    assert_counts(&fixture, [2, 1, 0]);
+    fixture.attach("a", 1);
+    assert_counts(&fixture, [1, 1, 0]);
+    fixture.delete("b", "");
+    assert_counts(&fixture, [1, 1, 1]);
+    for id in [1, 3, other] {
+        fixture.revoke(id).unwrap();
+    }
+    assert_counts(&fixture, [1, 0, 0]);
 }

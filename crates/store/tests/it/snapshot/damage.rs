@@ -187,7 +187,6 @@ fn invalid_leases_are_rejected() {
         (45, 3, "a lease id is invalid or out of order"),
         (53, 0, "a time to live is out of range"),
         (59, 1, "a time to live is out of range"),
-        (69, 2, "a lease has an unknown kind"),
         (70, 3, "the lease of a key is missing"),
     ] {
         let mut damaged = bytes(&fixture.store);
@@ -195,6 +194,9 @@ fn invalid_leases_are_rejected() {
         let text = restored(&damaged).unwrap_err().to_string();
         assert!(text.ends_with(expected), "{text}, not {expected}");
     }
+    let whole = bytes(&fixture.store);
+    let damaged = [&whole[..69], &[0x80, 0x80, 0x80, 0x80, 0x20], &whole[70..]].concat();
+    assert!(restored(&damaged).unwrap_err().to_string().ends_with("a lease has no valid user"));
 }
 
 #[test]
