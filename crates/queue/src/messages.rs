@@ -18,6 +18,8 @@ pub(crate) struct Messages {
     taken: usize,
     count: u64,
     bytes: u64,
+    /// An upper bound on the size of each message. It can differ between members.
+    largest: u64,
 }
 
 /// A run of consecutive messages.
@@ -43,6 +45,11 @@ impl Messages {
         self.bytes
     }
 
+    /// Returns an upper bound on the total size of any `count` messages.
+    pub(crate) fn bytes_max(&self, count: u64) -> u64 {
+        self.bytes.min(count.saturating_mul(self.largest))
+    }
+
     /// Returns the memory of the consumed messages that the first chunk still holds.
     pub(crate) fn consumed_bytes(&self) -> u64 {
         let last = self.chunks.front().zip(self.taken.checked_sub(1));
@@ -51,6 +58,7 @@ impl Messages {
 
     /// Appends a copy of a message.
     pub(crate) fn push(&mut self, message: &[u8]) {
+        self.largest = number(message.len()).max(if self.count == 0 { 0 } else { self.largest });
         self.count += 1;
         self.bytes += number(message.len());
         // `get_mut` fails if a snapshot shares the chunk.

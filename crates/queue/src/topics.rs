@@ -11,6 +11,7 @@ use quorate_proto::v1::{
 };
 
 use crate::check::{self, ReplyBudget, TOPICS_MAX, to_proto};
+use crate::messages::number;
 use crate::snapshot::Loaded;
 use crate::state::{Shared, Status, Topic};
 use crate::{Error, ReplyMode, Snapshot};
@@ -263,6 +264,17 @@ impl Reader {
         let mut budget = ReplyBudget::new(max);
         let shown = topic.iter().take_while(|(_, message)| budget.try_reserve(message));
         Ok(shown.map(|(id, message)| to_proto(id, message)).collect())
+    }
+
+    /// Returns upper bounds on the number and the total size of the messages that a take with this
+    /// `max` returns. They also hold if other takes precede it.
+    #[must_use]
+    pub fn take_size_max(&self, topic: &str, max: u32) -> (u64, u64) {
+        let state = self.shared.read();
+        let Ok(topic) = state.topic(topic) else { return (0, 0) };
+        let count = u64::from(max).clamp(1, number(check::MESSAGES_MAX)).min(topic.length());
+        let bytes = topic.returned_bytes + topic.messages.bytes_max(count);
+        (count, bytes.min(number(check::REPLY_BYTES_MAX)))
     }
 
     /// Returns the deliveries in flight whose number is above `after`, in ascending order. Each has

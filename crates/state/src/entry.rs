@@ -3,9 +3,12 @@
 //! The caller and the session precede the operation. A session fingerprints only the operation, so
 //! a retry after a new login is still the same request.
 
+use std::num::NonZeroU32;
+use std::sync::Arc;
+
 use bytes::Bytes;
 use prost::Message;
-use quorate_auth::{Access, Identity};
+use quorate_auth::{Access, Identity, View};
 use quorate_proto::entry::entry::Caller;
 use quorate_proto::entry::{self as proto, Empty, Session};
 use quorate_raft::Index;
@@ -25,6 +28,9 @@ pub struct Entry {
     pub principal: Principal,
     /// The session, if the operation must be applied at most once across retries.
     pub session: Option<RequestHeader>,
+    /// True if the proposer's quota has no room for a request in a session. Apply then rejects the
+    /// request as during an alarm, so a retry still receives its saved reply.
+    pub is_over_quota: bool,
     /// The change itself.
     pub operation: Operation,
 }
@@ -40,9 +46,17 @@ pub enum Principal {
     User(Identity),
 }
 
+impl Principal {
+    /// Returns the number of the user, if there is one. Only then does it call `users`.
+    pub fn number(&self, users: impl FnOnce() -> Arc<View>) -> Option<NonZeroU32> {
+        let Self::User(identity) = self else { return None };
+        NonZeroU32::new(users().user(&identity.user)?.number)
+    }
+}
+
 impl From<Operation> for Entry {
     fn from(operation: Operation) -> Self {
-        Self { principal: Principal::Anonymous, session: None, operation }
+        Self { principal: Principal::Anonymous, session: None, is_over_quota: false, operation }
     }
 }
 
@@ -64,7 +78,9 @@ impl Entry {
             }
         };
         // Appending the operation gives the same bytes as setting the field, without a clone.
-        let header = proto::Entry { caller, session: self.session.map(session), operation: None };
+        let is_over_quota = self.is_over_quota.then_some(true);
+        let session = self.session.map(|header| Session { is_over_quota, ..session(header) });
+        let header = proto::Entry { caller, session, operation: None };
         let mut bytes = Vec::with_capacity(header.encoded_len() + self.operation.encoded_len());
         header.encode(&mut bytes).expect("the buffer grows as needed");
         self.operation.encode(&mut bytes);
@@ -85,11 +101,13 @@ impl Entry {
                 Principal::User(Identity { user, revision })
             }
         };
+        let is_over_quota = entry.session.is_some_and(|session| session.is_over_quota());
         let session = entry.session.map(request_header);
         if session.is_some_and(|session| !session.is_valid()) {
             return Err(Error::Malformed);
         }
-        Ok(Self { principal, session, operation: entry.operation.ok_or(Error::Malformed)? })
+        let operation = entry.operation.ok_or(Error::Malformed)?;
+        Ok(Self { principal, session, is_over_quota, operation })
     }
 
     /// Returns the rights that the caller needs. An operation that no client can request is public.
@@ -167,11 +185,12 @@ fn operation_bytes(mut bytes: &[u8]) -> &[u8] {
 #[expect(clippy::cast_possible_truncation, reason = "each cast selects one half")]
 fn session(RequestHeader { client, sequence, acknowledged, since }: RequestHeader) -> Session {
     let (client_high, client_low) = ((client.value() >> u64::BITS) as u64, client.value() as u64);
-    Session { client_high, client_low, sequence, acknowledged, since: since.map(Index::value) }
+    let since = since.map(Index::value);
+    Session { client_high, client_low, sequence, acknowledged, since, is_over_quota: None }
 }
 
 fn request_header(session: Session) -> RequestHeader {
-    let Session { client_high, client_low, sequence, acknowledged, since } = session;
+    let Session { client_high, client_low, sequence, acknowledged, since, .. } = session;
     let client = ClientId::new(u128::from(client_high) << u64::BITS | u128::from(client_low));
     RequestHeader { client, sequence, acknowledged, since: since.map(Index::new) }
 }

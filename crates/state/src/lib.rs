@@ -32,7 +32,7 @@ pub mod tasks;
 
 pub use alarms::{ALARMS_MAX, Alarms, Cause};
 pub use entry::{Entry, Principal};
-pub use growth::REQUEST_BYTES_MAX;
+pub use growth::{REQUEST_BYTES_MAX, can_copy, can_grant, is_too_slow};
 pub use machine::{Attributes, Changes, ServerState};
 pub use quorate_proto::entry::entry::Operation;
 pub use quorate_proto::entry::reply::Response;

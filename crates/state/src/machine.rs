@@ -134,7 +134,16 @@ impl ServerState {
         let run = |reply_mode, pairs_max| match denial {
             Some(error) => Err(Error::Denied(error)),
             None if !data.alarms.is_empty() && 0 < entry.growth() => Err(Error::NoSpace),
-            None => data.execute(entry.operation, command.term, reply_mode, pairs_max),
+            None if entry.is_over_quota => Err(Error::NoSpace),
+            None => {
+                let reply = data.execute(entry.operation, command.term, reply_mode, pairs_max);
+                if let Ok(Response::LeaseGrant(granted)) = &reply
+                    && let Some(user) = entry.principal.number(|| data.auth.view())
+                {
+                    data.store.set_lease_user(granted.id, user);
+                }
+                reply
+            }
         };
         let Some((header, request)) = repeated else {
             return is_wanted

@@ -89,3 +89,14 @@ async fn a_backup_that_delays_no_compaction_continues_during_the_alarm() {
     wait_for_alarm(&cluster.members[0], true).await;
     finish(backup).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_fifth_backup_waits_and_displaces_the_stalled_ones() {
+    let (mut cluster, _client) = start(1).await;
+    let mut stalled = Vec::new();
+    for _ in 0..4 {
+        stalled.push(begin_backup(&cluster.members[0]).await);
+    }
+    finish(begin_backup(&cluster.members[0]).await).await.unwrap();
+    cluster.members[0].process().stderr.wait_for("the client stopped reading");
+}

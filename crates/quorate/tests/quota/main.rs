@@ -2,6 +2,7 @@
 
 #![cfg(test)]
 
+mod admission;
 mod alarms;
 mod backups;
 mod bodies;

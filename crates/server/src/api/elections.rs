@@ -47,6 +47,8 @@ pub(crate) async fn try_lock(
     value: Bytes,
     wait: Duration,
 ) -> Result<Option<(i64, KeyValue)>, Error> {
+    let has_wait = wait > Duration::ZERO;
+    let _charge = has_wait.then(|| member.charge_waiter(locks::waiter_bytes(name))).transpose()?;
     let claim = match locks::find(member, name, lease).await? {
         Some(claim) => claim,
         None => locks::enqueue(member, name, lease, value).await?,
@@ -57,7 +59,7 @@ pub(crate) async fn try_lock(
             error = member.drained() => Err(error),
         }
     };
-    if wait > Duration::ZERO
+    if has_wait
         && let Ok(held) = timeout(wait, held).await
         && held?.is_none()
     {
@@ -129,7 +131,7 @@ pub(crate) async fn observe(
 ) -> Result<Responses<LeaderResponse>, Error> {
     let name = detached(request.name);
     locks::authorize_queue(&member, &name).await?;
-    let observer = Observer::new(member.clone(), name);
+    let observer = Observer::new(member.clone(), name)?;
     let leaders = stream::try_unfold(observer, |mut observer| async move {
         Ok(Some((observer.next().await?, observer)))
     });

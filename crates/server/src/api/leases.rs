@@ -12,11 +12,12 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::lessor::{TimerQuery, TimerState};
 use quorate_replica::sessions::RequestHeader;
-use quorate_store::check;
+use quorate_store::{Grantee, check};
 use tokio::task::coop::consume_budget;
 use tokio::time::sleep;
 
 use crate::common::Error;
+use crate::limits::budget::Owner;
 use crate::limits::delivery::with_flight;
 use crate::member::LocalMember;
 use crate::member::auth::tokens;
@@ -58,10 +59,16 @@ pub(crate) async fn grant_for_txn(
     response.await.inspect(|_| record_grant(member, ttl))
 }
 
-/// Returns the seed of a lease's id. A lease has no owner, so its id must be unguessable. A retry
+/// Returns the seed of a lease's id. Every user may use a lease, so its id must be unguessable. A retry
 /// in a session draws another id, but receives the saved reply with the first one.
+///
+/// Without users, the ids of a connection share a prefix, which identifies their [`Grantee`].
 fn random() -> u64 {
-    u64::from_le_bytes(tokens::random())
+    let (random, suffix) = (u64::from_le_bytes(tokens::random()), (1 << Grantee::SUFFIX_BITS) - 1);
+    match Owner::current() {
+        Owner::Connection(hash) => (hash & !suffix) | (random & suffix),
+        Owner::User(_) | Owner::Anonymous | Owner::Member => random,
+    }
 }
 
 fn record_grant(member: &LocalMember, ttl: i64) {

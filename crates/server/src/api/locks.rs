@@ -14,9 +14,21 @@ use quorate_store::Notification;
 use tokio::sync::oneshot;
 
 use crate::common::Error;
+use crate::limits::budget::Charge;
 use crate::member::LocalMember;
 use crate::member::auth::Caller;
 use crate::member::watches::Watch;
+
+/// The number of copies of a lock's name in a waiting call, apart from those in its watchers.
+const NAME_COPIES: usize = 6;
+
+/// The memory of a waiting call's task and reads, without the name.
+const WAITER_BYTES: usize = 4096;
+
+/// Returns the memory of a call that waits for the lock `name`.
+pub(crate) fn waiter_bytes(name: &[u8]) -> usize {
+    WAITER_BYTES + NAME_COPIES * name.len()
+}
 
 /// Checks that the current caller may read all claims of a lock.
 pub(crate) async fn authorize_queue(member: &LocalMember, name: &[u8]) -> Result<(), Error> {
@@ -82,12 +94,15 @@ pub(crate) async fn acquire(
     lease: i64,
     value: Bytes,
 ) -> Result<Option<(Claim, i64)>, Error> {
+    let mut charge = member.charge_waiter(waiter_bytes(&name) + value.len())?;
     let (sender, enqueued) = oneshot::channel();
     let (keep, is_kept) = oneshot::channel();
-    // A proposal cannot be cancelled, so its own task waits for it and then cleans up.
+    // A proposal cannot be cancelled, so its own task waits for it and then cleans up. That task
+    // outlives the call, so it holds the charge.
     let owner = member.clone();
     tokio::spawn(Caller::current().scope(async move {
         let claim = enqueue(&owner, &name, lease, value).await;
+        charge.shrink_to(waiter_bytes(&name));
         sender.send(claim.clone()).ok();
         if let (Ok(claim), Err(_)) = (claim, is_kept.await)
             && let Err(error) = withdraw(&owner, claim).await
@@ -151,11 +166,13 @@ pub(crate) struct Observer {
     holders: Holders,
     /// The watch of all claims.
     watch: Option<Watch>,
+    _charge: Charge,
 }
 
 impl Observer {
-    pub(crate) fn new(member: Arc<LocalMember>, name: Bytes) -> Self {
-        Self { member, holders: Holders::new(name.clone()), name, watch: None }
+    pub(crate) fn new(member: Arc<LocalMember>, name: Bytes) -> Result<Self, Error> {
+        let charge = member.charge_waiter(waiter_bytes(&name))?;
+        Ok(Self { member, holders: Holders::new(name.clone()), name, watch: None, _charge: charge })
     }
 
     /// Waits for the next holder or value, and returns it with a revision at which it was current.

@@ -216,7 +216,7 @@ pub(crate) async fn hash_kv(
     member: &LocalMember,
     HashKvRequest { revision }: HashKvRequest,
 ) -> Result<HashKvResponse, Error> {
-    let permit = member.scans.permit()?;
+    let permit = member.scans.permit().await;
     member.catch_up().await?;
     let view = member.reader.view();
     member.authorize_read(Access::Admin).await?;

@@ -35,7 +35,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::common::Error;
 use crate::limits::delivery::bytes_of_copies;
 use crate::member::LocalMember;
-use crate::member::waiters::Waiter;
+use crate::member::waiters::{WAITER_BYTES, Waiter};
 
 /// The maximum wait of a blocking take, after which it returns no messages.
 const WAIT_MAX: Duration = Duration::from_hours(1);
@@ -91,11 +91,12 @@ pub(crate) async fn take_wait(
     let deadline = Instant::now() + Duration::from_millis(wait_ms).min(WAIT_MAX);
     let access = Access::TakeFromTopic(&request.topic);
     member.authorize(access).await?;
+    let _charge = member.charge_waiter(WAITER_BYTES)?;
     // Keep a woken waiter until the next take completes. If this request ends earlier, dropping
     // the waiter passes the wake-up to another request.
     let mut woken_by: Option<Waiter> = None;
     loop {
-        let mut waiter = member.waiters.register(&request.topic).ok_or(Error::TooManyRequests)?;
+        let mut waiter = member.waiters.register(&request.topic);
         let found = match member.propose(session, TakeWait(request.clone())).await {
             // An earlier attempt reached its deadline and proposed a plain `Take`. Fetch the
             // saved reply of that command.

@@ -6,6 +6,7 @@
 //! that is too slow while the writes of a full cluster wait for it (`member/quota.rs`).
 
 use std::io::{self, Write};
+use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -15,13 +16,14 @@ use futures_util::{StreamExt, stream};
 use quorate_auth::Access;
 use quorate_proto::etcdserverpb::{Member as MemberRecord, SnapshotResponse};
 use quorate_raft::{EntryId, Index, Term};
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
-use tokio::time::timeout;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
 
 use super::Responses;
 use crate::backup::etcd::{Export, STORAGE_VERSION};
 use crate::backup::{self, BackupInfo, Content};
 use crate::common::Error;
+use crate::limits::budget::Charge;
 use crate::member::LocalMember;
 use crate::member::auth::Caller;
 use crate::member::quota::overdue;
@@ -34,6 +36,9 @@ const CHUNKS_MAX: usize = 2;
 
 /// The longest time that a client may stop reading.
 const STALL_MAX: Duration = Duration::from_secs(60);
+
+/// The longest time that a client may stop reading while another scan waits for its permit.
+const CONTENDED_STALL_MAX: Duration = Duration::from_secs(5);
 
 /// The longest silence in a stream with heartbeats.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
@@ -54,7 +59,7 @@ pub(crate) async fn stream(
     member: Arc<LocalMember>,
     format: Format,
 ) -> Result<Responses<SnapshotResponse>, Error> {
-    let permit = member.scans.permit()?;
+    let permit = member.scans.permit().await;
     member.catch_up().await?;
     let members = member.members().await?;
     member.authorize_read(Access::Admin).await?;
@@ -73,7 +78,7 @@ async fn start(
     member: &Arc<LocalMember>,
     members: Vec<MemberRecord>,
     format: Format,
-    permit: OwnedSemaphorePermit,
+    permit: Charge,
 ) -> Result<Responses<SnapshotResponse>, Error> {
     // Read the applied index first, so that the data covers at least that index.
     let node = member.node.status();
@@ -94,6 +99,8 @@ async fn start(
     let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
     let header = Some(member.header(content.store.view().revision()));
     let compacted = content.store.view().status().compacted;
+    let permit = Arc::new(permit);
+    let contended = member.scans.clone().contended(permit.clone());
     tokio::task::spawn_blocking(move || {
         if let Err(error) = write(&content, info, format, chunks)
             && error.kind() != io::ErrorKind::BrokenPipe
@@ -107,7 +114,7 @@ async fn start(
         let left = OnceLock::<AtomicU64>::new();
         let on_chunk = |bytes| left.get_or_init(AtomicU64::default).store(bytes, Ordering::Relaxed);
         tokio::select! {
-            () = forward(written, sender, format, on_chunk) => {}
+            () = forward(written, sender, format, on_chunk, contended) => {}
             () = member.quota.until_loading(true) => {
                 tracing::warn!("snapshot download aborted: this member installs a peer's snapshot");
             }
@@ -155,7 +162,9 @@ async fn forward(
     sender: mpsc::Sender<Chunk>,
     format: Format,
     on_chunk: impl Fn(u64),
+    contended: impl Future<Output = ()>,
 ) {
+    let mut contended = pin!(contended);
     let has_heartbeats = matches!(format, Format::Etcd { has_heartbeats: true });
     // The size is unknown before the first chunk, and 0 would announce the end.
     let mut remaining_bytes = 1;
@@ -172,10 +181,13 @@ async fn forward(
             Err(_) => continue,
         };
         remaining_bytes = chunk.remaining_bytes;
-        match timeout(STALL_MAX, sender.send(chunk)).await {
-            Ok(Ok(())) => {}
-            Ok(Err(_)) => return,
-            Err(_) => {
+        let stall = async {
+            sleep(CONTENDED_STALL_MAX).await;
+            timeout(STALL_MAX.saturating_sub(CONTENDED_STALL_MAX), &mut contended).await
+        };
+        tokio::select! {
+            sent = sender.send(chunk) => if sent.is_err() { return },
+            _ = stall => {
                 tracing::warn!("snapshot download aborted: the client stopped reading");
                 return;
             }
@@ -235,7 +247,8 @@ mod tests {
     #[tokio::test]
     async fn an_export_is_not_silent_while_it_is_measured() {
         let ((_chunks, written), (sender, mut receiver)) = (mpsc::channel(1), mpsc::channel(1));
-        tokio::spawn(forward(written, sender, Format::Etcd { has_heartbeats: true }, drop));
+        let format = Format::Etcd { has_heartbeats: true };
+        tokio::spawn(forward(written, sender, format, drop, std::future::pending()));
         let chunk = timeout(STALL_MAX, receiver.recv()).await.unwrap().unwrap();
         assert_eq!((chunk.bytes.len(), chunk.remaining_bytes, chunk.is_last), (0, 1, false));
     }

@@ -9,6 +9,5 @@ pub(crate) mod memory;
 pub(crate) mod metered_body;
 pub(crate) mod old_budget;
 pub(crate) mod reads;
-pub(crate) mod reservations;
 pub(crate) mod sizes;
 pub(crate) mod upload;

@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::spawn_blocking;
 
-use super::budget::{Budget, Owner};
+use super::budget::{Budget, Charge, Owner};
 use crate::common::Error;
 
 /// The maximum number of concurrent long reads of the store.
@@ -41,19 +40,26 @@ impl LongReads {
 /// The maximum number of concurrent full scans of the store, for snapshots and hashes.
 const SCANS_MAX: usize = 4;
 
-/// The limiter for a member's full scans.
-#[derive(Debug)]
-pub(crate) struct Scans(Arc<Semaphore>);
+/// The limiter for a member's full scans. Only administrators can scan, so they share one queue.
+#[derive(Clone, Debug)]
+pub(crate) struct Scans(Budget);
 
 impl Default for Scans {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(SCANS_MAX)))
+        // An owner receives half of the capacity, and the exemption.
+        Self(Budget::new(2 * (SCANS_MAX - 1)))
     }
 }
 
 impl Scans {
-    pub(crate) fn permit(&self) -> Result<OwnedSemaphorePermit, Error> {
-        self.0.clone().try_acquire_owned().map_err(|_| Error::TooManyRequests)
+    /// Waits for a permit.
+    pub(crate) async fn permit(&self) -> Charge {
+        self.0.reserve(Owner::Member, 1).await
+    }
+
+    /// Completes once another scan waits for `permit`.
+    pub(crate) async fn contended(self, permit: Arc<Charge>) {
+        self.0.contended(&permit).await;
     }
 }
 

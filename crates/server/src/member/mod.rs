@@ -1,5 +1,6 @@
 //! The local member: the state that all requests share, and the paths of writes and reads.
 
+pub(crate) mod admission;
 pub(crate) mod auth;
 pub(crate) mod availability;
 pub(crate) mod machine;
@@ -15,8 +16,9 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures_util::TryFutureExt;
-use quorate_node::{Availability, MemberInfo, Names, Node};
+use quorate_node::{Availability, Error as NodeError, MemberInfo, Names, Node};
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, Member as MemberRecord, ResponseHeader};
+use quorate_replica::EnqueueError;
 use quorate_state::Attributes;
 use quorate_store::Reader;
 use tokio::sync::{SetOnce, watch};
@@ -24,16 +26,17 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::common::Error;
 use crate::common::security::Security;
-use crate::limits::budget::Budgets;
+use crate::limits::budget::{Budgets, Charge, Owner};
 use crate::limits::delivery::Deliveries;
 use crate::limits::old_budget::Budget;
 use crate::limits::reads::{LongReads, Scans};
+use crate::member::admission::Admission;
 use crate::member::auth::audit::AuditLog;
 use crate::member::auth::passwords::Passwords;
 use crate::member::auth::tokens::Tokens;
 use crate::member::machine::MeasuredState;
 use crate::member::quota::Quota;
-use crate::member::timers::LeaseTimers;
+use crate::member::timers::{LeaseTimers, RETRY_PAUSE};
 use crate::member::waiters::Waiters;
 use crate::member::watches::Watches;
 use crate::metrics::ServerMetrics;
@@ -47,6 +50,7 @@ use crate::metrics::slow::SlowLog;
 pub(crate) struct LocalMember {
     pub(crate) node: Node<MeasuredState>,
     pub(crate) quota: Arc<Quota>,
+    pub(crate) admission: Admission,
     pub(crate) reader: Reader,
     /// The users and roles.
     pub(crate) auth: quorate_auth::Reader,
@@ -151,6 +155,25 @@ impl LocalMember {
             sleep(Duration::from_millis(1)).await;
         }
         self.metrics.defragmentations.record(started.elapsed());
+    }
+
+    /// Repeats a call while the node rejects it as overloaded. The caller sets the timeout.
+    async fn until_accepted<T, F: Future<Output = Result<T, NodeError>>>(
+        call: impl Fn() -> F,
+    ) -> Result<T, NodeError> {
+        loop {
+            match call().await {
+                Err(NodeError::Rejected(EnqueueError::Overloaded)) => {}
+                result => return result,
+            }
+            Box::pin(sleep(RETRY_PAUSE)).await;
+        }
+    }
+
+    /// Charges the current caller for the memory that a call holds while it waits.
+    pub(crate) fn charge_waiter(&self, bytes: usize) -> Result<Charge, Error> {
+        let charge = self.budgets.streams.try_reserve_lasting(Owner::current(), bytes);
+        charge.ok_or(Error::TooManyRequests)
     }
 
     /// Returns all members with their published attributes, sorted by id.

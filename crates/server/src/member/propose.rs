@@ -5,9 +5,8 @@ use quorate_replica::sessions::RequestHeader;
 use quorate_state::{Entry, Error as Rejection, Operation, Principal, Reply, Request};
 
 use super::auth::Caller;
-use super::{LocalMember, quota};
+use super::{LocalMember, admission, quota};
 use crate::common::Error;
-use crate::limits::reservations::Reservation;
 use crate::metrics::slow;
 
 impl LocalMember {
@@ -26,12 +25,13 @@ impl LocalMember {
     }
 
     /// Proposes a request of this member itself. It needs no permission, and has no size limit.
+    /// It does not wait for the clients' proposals, because those may be waiting for it.
     pub(crate) async fn propose_as_system<R: Request>(
         &self,
         request: R,
     ) -> Result<R::Response, Error> {
         let entry = Entry { principal: Principal::System, ..Entry::new(request) };
-        let reply = self.propose_entry(&entry).await?;
+        let reply = self.in_time(self.submit(&entry)).await??;
         reply.and_then(R::response).map_err(|rejection| Error::of_apply(rejection, None))
     }
 
@@ -41,7 +41,7 @@ impl LocalMember {
         loop {
             let identity = self.authorize(entry.access()).await?;
             entry.principal = identity.map_or(Principal::Anonymous, Principal::User);
-            let reply = self.propose_entry(&entry).await?;
+            let reply = self.propose_entry(&mut entry).await?;
             let Err(Rejection::Denied(error)) = reply else { return Ok(reply) };
             // If users were enabled after the check, the caller's credentials now matter.
             if entry.principal != Principal::Anonymous || has_retried {
@@ -51,14 +51,21 @@ impl LocalMember {
         }
     }
 
-    async fn propose_entry(&self, entry: &Entry) -> Result<Reply, Error> {
+    async fn propose_entry(&self, entry: &mut Entry) -> Result<Reply, Error> {
         let proposed = async {
-            let reserved = quota::admit(self, entry).await?;
-            let reply = self.node.propose_timed(entry.encode(), slow::record_stages).await;
-            reserved.into_iter().for_each(Reservation::release);
-            Ok(reply?)
+            let pending = self.admission.guard(admission::admit(self, entry).await?);
+            let reply = self.submit(entry).await;
+            if let Some(charge) = pending.finish(reply.as_ref().ok()) {
+                self.delivery().hold(charge);
+            }
+            reply
         };
         quota::in_time(self, proposed).await?
+    }
+
+    async fn submit(&self, entry: &Entry) -> Result<Reply, Error> {
+        let propose = || self.node.propose_timed(entry.encode(), slow::record_stages);
+        Ok(Self::until_accepted(propose).await?)
     }
 }
 

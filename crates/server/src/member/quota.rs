@@ -11,13 +11,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::LocalMember;
 use crate::common::Error;
-use crate::limits::reservations::{Reservation, Reservations};
-
-/// The divisor of the quota that yields the limit on the growth of pending proposals.
-const PENDING_DIVISOR: u64 = 32;
-
-/// The approximate memory of a pair in a reply. Its key and value are shared with the store.
-const PAIR_BYTES: u64 = 128;
 
 /// The time between two checks by the first of the writes that wait for memory.
 const WAIT_STEP: Duration = Duration::from_millis(5);
@@ -44,10 +37,6 @@ pub(crate) struct Quota {
     /// The queue of the writes that wait for memory.
     waiting: Mutex<()>,
     pub(crate) alarms: watch::Sender<Alarms>,
-    /// The bytes that pending proposals may add.
-    pub(crate) growth: Reservations,
-    /// The pairs that pending transactions may return. Apply builds many replies at once.
-    pub(crate) reply_pairs: Reservations,
     /// The signal that an alarm or a trim of the sessions is due.
     pub(crate) exceeded: Notify,
 }
@@ -66,8 +55,6 @@ impl Quota {
             started: Instant::now(),
             waiting: Mutex::default(),
             alarms: watch::Sender::default(),
-            growth: Reservations::new(limit / PENDING_DIVISOR),
-            reply_pairs: Reservations::new(limit / PAIR_BYTES),
             exceeded: Notify::new(),
         }
     }
@@ -144,25 +131,13 @@ impl Quota {
     }
 }
 
-/// Admits an entry. The caller releases the reservations once it has the reply.
-///
-/// A request in a session may be a retry of an applied write, which only apply can detect. Such a
-/// request is therefore admitted during an alarm, and apply rejects it if it is new.
-pub(crate) async fn admit<'a>(
-    member: &'a LocalMember,
-    entry: &Entry,
-) -> Result<[Reservation<'a>; 2], Error> {
-    let (quota, growth) = (&member.quota, entry.growth());
-    let pairs = quota.reply_pairs.reserve(entry.reply_pairs(&member.reader)).await;
-    let reserved = [pairs, quota.growth.reserve(growth).await];
-    if 0 < growth && quota.may_be_full() {
+/// Returns whether an alarm would reject an entry.
+pub(super) async fn is_full(member: &LocalMember, entry: &Entry) -> Result<bool, Error> {
+    if 0 < entry.growth() && member.quota.may_be_full() {
         // The box keeps the future of every other write small.
-        let is_full = Box::pin(confirm_full(member)).await?;
-        if is_full && entry.session.is_none() {
-            return Err(Error::QuotaExceeded);
-        }
+        return Box::pin(confirm_full(member)).await;
     }
-    Ok(reserved)
+    Ok(false)
 }
 
 /// Waits until new data fits, or until an alarm rejects it. Returns whether an alarm is active.

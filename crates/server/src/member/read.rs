@@ -35,7 +35,8 @@ impl LocalMember {
     }
 
     async fn confirm(&self, staleness: Option<Duration>) -> Result<(), Error> {
-        let confirmed = self.node.linearize_timed(staleness, slow::record_stages);
+        let confirmed =
+            Self::until_accepted(|| self.node.linearize_timed(staleness, slow::record_stages));
         Ok(self.in_time(confirmed).await??)
     }
 

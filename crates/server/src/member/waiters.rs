@@ -14,8 +14,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use quorate_queue::Observer;
 use tokio::sync::{Notify, oneshot};
 
-/// The maximum number of concurrent waiters on this member.
-const WAITERS_MAX: usize = 10_000;
+/// The memory of a request's two waiters and their registry entries, with the longest topic name.
+pub(crate) const WAITER_BYTES: usize = 2048;
 
 /// The registry of this member's waiters.
 #[derive(Debug, Default)]
@@ -58,12 +58,9 @@ impl Registry {
 }
 
 impl Waiters {
-    /// Registers a waiter for a topic. Returns `None` if there are too many waiters.
-    pub(crate) fn register(self: &Arc<Self>, topic: &str) -> Option<Waiter> {
+    /// Registers a waiter for a topic.
+    pub(crate) fn register(self: &Arc<Self>, topic: &str) -> Waiter {
         let mut registry = self.registry();
-        if registry.asleep.len() >= WAITERS_MAX {
-            return None;
-        }
         registry.last += 1;
         let number = registry.last;
         let (waker, woken) = oneshot::channel();
@@ -71,7 +68,7 @@ impl Waiters {
         registry.topics.entry(topic.to_owned()).or_default().insert(number);
         drop(registry);
         let (waiters, topic) = (Arc::clone(self), topic.to_owned());
-        Some(Waiter { waiters, topic, number, woken, state: State::Waiting })
+        Waiter { waiters, topic, number, woken, state: State::Waiting }
     }
 
     fn registry(&self) -> MutexGuard<'_, Registry> {
@@ -178,7 +175,7 @@ mod tests {
     }
 
     fn three(waiters: &Arc<Waiters>) -> Vec<Waiter> {
-        (0..3).map(|_| waiters.register("t").unwrap()).collect()
+        (0..3).map(|_| waiters.register("t")).collect()
     }
 
     fn is_empty(waiters: &Waiters) -> bool {
@@ -212,7 +209,7 @@ mod tests {
         // up.
         drop(blocked.remove(0));
         assert_eq!(woken(&mut blocked), [true]);
-        let mut last = waiters.register("t").unwrap();
+        let mut last = waiters.register("t");
         blocked.into_iter().for_each(Waiter::finish);
         assert!(!is_woken(&mut last), "a finished waiter wakes no other waiter");
         drop(last);
@@ -223,21 +220,12 @@ mod tests {
     fn deleting_a_topic_or_restoring_wakes_all_waiters() {
         let waiters = Arc::new(Waiters::default());
         let mut blocked = three(&waiters);
-        let mut other = waiters.register("other").unwrap();
+        let mut other = waiters.register("other");
         waiters.deleted("t");
         assert_eq!(woken(&mut blocked), [true; 3]);
         assert!(!is_woken(&mut other));
         waiters.replaced();
         assert!(is_woken(&mut other));
         assert!(is_empty(&waiters));
-    }
-
-    #[test]
-    fn waiters_over_the_limit_are_rejected() {
-        let waiters = Arc::new(Waiters::default());
-        let all: Vec<_> = (0..WAITERS_MAX).map(|_| waiters.register("t").unwrap()).collect();
-        assert!(waiters.register("t").is_none());
-        drop(all);
-        assert!(waiters.register("t").is_some());
     }
 }

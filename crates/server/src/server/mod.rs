@@ -37,6 +37,7 @@ use crate::limits::old_budget::{ANONYMOUS_BYTES_MAX, Budget};
 use crate::limits::reads::{LONG_READS_MAX, LongReads, Scans};
 use crate::limits::sizes;
 use crate::member::LocalMember;
+use crate::member::admission::Admission;
 use crate::member::auth::audit::AuditLog;
 use crate::member::auth::passwords::Passwords;
 use crate::member::auth::tokens::Tokens;
@@ -240,6 +241,7 @@ impl Server {
         let member = Arc::new(LocalMember {
             node,
             quota,
+            admission: Admission::new(memory),
             reader,
             auth,
             auth_changes,

@@ -1,4 +1,4 @@
-//! The local work for the quota: freeing abandoned reservations, and reporting the alarms and the
+//! The local work for the quota: freeing abandoned charges, and reporting the alarms and the
 //! real retention.
 
 use std::collections::VecDeque;
@@ -18,13 +18,8 @@ const WARNING_INTERVAL: Duration = Duration::from_mins(5);
 
 /// Runs until the task is aborted.
 pub(crate) async fn run(member: Arc<LocalMember>) {
-    let (quota, flush) = (&member.quota, || member.node.flush());
-    tokio::join!(
-        log_alarms(&member),
-        report_retention(&member),
-        quota.growth.reclaim(flush),
-        quota.reply_pairs.reclaim(flush)
-    );
+    let reclaim = member.admission.reclaim(|| member.node.flush());
+    tokio::join!(log_alarms(&member), report_retention(&member), reclaim);
 }
 
 /// Measures the age of the oldest readable revision once a second.

@@ -16,7 +16,7 @@ use quorate_replica::{ReplyMode, StateMachine};
 use quorate_state::{
     Changes, Entry, Error, Operation, Principal, Request, Response, ServerState, TakeWait,
 };
-use quorate_store::check;
+use quorate_store::{Grantee, check};
 
 use crate::fixture::{
     apply, commands, entry, keyed, plain, put, restored, user, with_messages, written,
@@ -275,4 +275,35 @@ fn members_agree_on_a_session_whatever_the_size_of_its_reply() {
     assert_eq!(proposer.digest(), other.digest());
     let retries = apply(&mut other, &bodies[1..]);
     assert!(retries[0] == replies[1] && replies[2].is_ok() && retries[1].is_err());
+}
+
+#[test]
+fn a_retry_receives_its_reply_from_a_member_without_room() {
+    let over_quota = |key| {
+        let session = Some(RequestHeader::of_key(ClientId::new(key)));
+        Entry { session, is_over_quota: true, ..Entry::new(put("k", 0)) }.encode()
+    };
+    let bodies = [keyed(1, put("k", 0)), over_quota(1), over_quota(2), keyed(2, put("k", 0))];
+    let replies = apply(&mut ServerState::default(), &bodies);
+    assert!(replies[0].is_ok());
+    assert_eq!(replies[1..], [replies[0].clone(), Err(Error::NoSpace), Err(Error::NoSpace)]);
+}
+
+#[test]
+fn the_estimate_of_a_take_covers_any_of_its_messages() {
+    let state = with_messages(vec!["a".into(), vec![7; 100].into(), "b".into()]);
+    let estimates = [0, 2, 9].map(|max| state.topics().reader().take_size_max("t", max));
+    assert_eq!(estimates, [(1, 100), (2, 102), (3, 102)]);
+}
+
+#[test]
+fn a_lease_counts_against_the_user_who_requested_it() {
+    let add = Users::UserAdd { user: "ann".into(), password_hash: None };
+    let grant = |principal, id| entry(principal, None, LeaseGrantRequest { id, ttl: 9 });
+    let mut state = ServerState::default();
+    let bodies = [plain(add), grant(user("ann", 9), 1), grant(user("ann", 9), 2)];
+    assert!(apply(&mut state, &bodies).iter().all(Result::is_ok));
+    let ann = Grantee::of(1, user("ann", 9).number(|| state.auth().view()));
+    let reader = restored(&state).store().reader();
+    assert_eq!([ann, Grantee::of(1, None)].map(|it| reader.empty_lease_bytes(it)), [896, 0]);
 }

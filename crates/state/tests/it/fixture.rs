@@ -19,7 +19,7 @@ pub(crate) fn entry(
     session: Option<RequestHeader>,
     request: impl Request,
 ) -> Bytes {
-    Entry { principal, session, operation: request.into_operation() }.encode()
+    Entry { principal, session, ..Entry::new(request) }.encode()
 }
 
 /// Encodes an anonymous entry with an idempotency key.

@@ -68,7 +68,7 @@ impl<W: Workload> World<W> {
         let (operation, settings) = (self.clients.operations(), &self.schedule.settings);
         let call = self.coordination.as_ref()?.cluster.calls.get(operation)?;
         let principal = call.proposal.map_or(Principal::Anonymous, |_| Principal::System);
-        let entry = Entry { principal, session: None, operation: call.operation.clone() };
+        let entry = Entry { principal, ..call.operation.clone().into() };
         let request = Request::Command((W::SERVER?.command)(entry));
         let client = operation % self.clients.count();
         self.queue.push(self.now + settings.request_timeout, Event::GiveUp { operation });

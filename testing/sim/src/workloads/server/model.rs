@@ -40,7 +40,7 @@ impl Model {
 
     /// Applies an entry, and returns the reply if the model knows it.
     pub(super) fn apply(&mut self, entry: &Entry) -> Option<Reply> {
-        let Entry { principal, session, operation } = entry;
+        let Entry { principal, session, operation, .. } = entry;
         let access = self.users.check(principal, &self.need(operation));
         let id = session.map(|header| (header.client.value(), header.sequence));
         let slot = id.and_then(|id| Some((self.owner(principal, id, access.is_ok())?, id)));

@@ -90,7 +90,7 @@ impl Generator {
         );
         let principal = if is_of_member { Principal::System } else { principal };
         if principal == Principal::System || turn.random.below(3) > 0 {
-            return Entry { principal, session: None, operation };
+            return Entry { principal, ..operation.into() };
         }
         let header = if turn.random.below(3) == 0 {
             RequestHeader::of_key(ClientId::new(1 << 64 | u128::from(turn.operation)))
@@ -98,7 +98,7 @@ impl Generator {
             let client = ClientId::new((turn.operation / SESSION_OPERATIONS).into());
             RequestHeader { client, sequence: turn.operation + 1, acknowledged: 0, since: None }
         };
-        let entry = Entry { principal, session: Some(header), operation };
+        let entry = Entry { principal, session: Some(header), ..operation.into() };
         self.sent.truncate(SENT_MAX - 1);
         self.sent.insert(0, entry.clone());
         entry

@@ -35,8 +35,6 @@ const SHORT_CHARS: usize = 8;
 const COST_MAX: u32 = 14;
 
 const THREADS_MAX: usize = 4;
-/// The maximum number of new passwords that wait for a thread.
-const NEW_PASSWORDS_MAX: usize = 256;
 /// The maximum number of cached verifications.
 const VERIFIED_MAX: usize = 16_384;
 
@@ -45,6 +43,7 @@ pub(crate) struct Passwords {
     cost: u32,
     request_timeout: Duration,
     threads: Arc<Semaphore>,
+    /// The places of new passwords in the queue for the threads. Logins wait only behind these.
     new_passwords: Semaphore,
     attempts: Attempts,
     /// The HMACs of correct passwords with their hashes, so that a user's clients share one bcrypt.
@@ -72,7 +71,7 @@ impl Passwords {
             cost,
             request_timeout,
             threads: Arc::new(Semaphore::new(threads.clamp(1, THREADS_MAX))),
-            new_passwords: Semaphore::new(NEW_PASSWORDS_MAX),
+            new_passwords: Semaphore::new(THREADS_MAX),
             attempts: Attempts::default(),
             verified: Mutex::default(),
             key: hmac::Key::new(hmac::HMAC_SHA256, &random::<32>()),
@@ -84,7 +83,7 @@ impl Passwords {
         if PASSWORD_BYTES_MAX < password.len() {
             return Err(Error::Other("bcrypt: password length exceeds 72 bytes".into()));
         }
-        let _queued = self.new_passwords.try_acquire().map_err(|_| Error::TooManyRequests)?;
+        let _queued = self.new_passwords.acquire().await.expect("the semaphore is never closed");
         if password.chars().count() < SHORT_CHARS {
             tracing::warn!(
                 user,
