@@ -17,7 +17,7 @@ use quorate_proto::etcdserverpb::{
     TxnRequest, WatchCreateRequest,
 };
 use quorate_proto::mvccpb::KeyValue;
-use quorate_store::Event;
+use quorate_store::{Event, Events};
 
 /// A contender's key in the queue of a lock. Its encoding is sent between members.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -130,26 +130,26 @@ impl Claim {
 pub struct Holders {
     name: Bytes,
     holder: Option<KeyValue>,
-    unread: std::vec::IntoIter<Event>,
+    unread: Events,
 }
 
 impl Holders {
     /// Returns a cursor that has seen no holder.
     #[must_use]
     pub fn new(name: Bytes) -> Self {
-        Self { name, holder: None, unread: Vec::new().into_iter() }
+        Self { name, holder: None, unread: Events::default() }
     }
 
     /// Discards the unread events, and returns the watcher for those after `revision`.
     pub fn restart(&mut self, revision: i64) -> WatchCreateRequest {
-        self.on_events(Vec::new());
+        self.on_events(Events::default());
         let RangeRequest { key, range_end, .. } = holder(&self.name);
         WatchCreateRequest { key, range_end, start_revision: revision + 1, ..Default::default() }
     }
 
     /// Accepts the watcher's next events, once [`Self::next_read`] has returned `None`.
-    pub fn on_events(&mut self, events: Vec<Event>) {
-        self.unread = events.into_iter();
+    pub fn on_events(&mut self, events: Events) {
+        self.unread = events;
     }
 
     /// Returns the read of the holder at the next revision at which it may have changed.
@@ -324,7 +324,6 @@ mod tests {
         loop {
             match stream.step(Waker::noop()) {
                 WatchStep::Send(Notification::Events { events, .. }) => holders.on_events(events),
-                WatchStep::Search(search) => stream.on_searched(search.run()),
                 WatchStep::Send(_) | WatchStep::Again => {}
                 WatchStep::Idle => break,
             }

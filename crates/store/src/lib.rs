@@ -13,6 +13,7 @@
 //!   leaves without the lock. Later writes do not affect it, because they have later revisions.
 //! - Each subtree knows its number of live keys. At the current revision, a read in key order
 //!   thus costs only its result. A [`Cost`] estimates a request's work before it runs.
+//! - A list of the uncompacted changes in revision order serves watchers and compactions.
 //! - A compaction advances the oldest readable revision immediately. Later commands and
 //!   [`Store::free_compacted`] free the old versions incrementally, once no view needs them.
 //! - A [`WatchStream`] has cursors that read the changes to key ranges from the history.
@@ -60,6 +61,6 @@ pub use snapshot::{
 pub use store::{AdvanceError, Store};
 pub use view::{Reader, View};
 pub use watch::{
-    Event, Notification, Search, SearchResult, WatchError, WatchLimits, WatchStatus, WatchStep,
+    Dispatched, Event, Events, Notification, WatchError, WatchLimits, WatchStatus, WatchStep,
     WatchStream,
 };

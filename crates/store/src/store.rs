@@ -16,6 +16,7 @@ use quorate_proto::lessor::Expiry;
 use crate::hash::StateHash;
 use crate::lease::{self, LEASE_TTL_MAX, Lease, Lessor, set_lease};
 use crate::mvcc::compact::Compactor;
+use crate::mvcc::history::History;
 use crate::mvcc::tree::Tree;
 use crate::mvcc::{Shared, Status};
 use crate::ops::range::header;
@@ -206,7 +207,7 @@ impl Store {
 
     /// Returns whether a watch stream is open, and so needs [`Reader::dispatch`].
     pub fn is_watched(&self) -> bool {
-        self.shared.read().journal.is_recording()
+        self.shared.read().history.is_watched()
     }
 
     /// Returns the hash of all applied changes. Members that applied the same commands have the
@@ -271,8 +272,8 @@ impl Store {
     }
 
     /// Replaces the whole state with a loaded one.
-    pub fn replace(&mut self, Loaded { tree, status, hash, stored, leases }: Loaded) {
-        self.shared.replace(tree, status, hash, Some(leases));
+    pub fn replace(&mut self, Loaded { tree, history, status, hash, stored, leases }: Loaded) {
+        self.shared.replace(tree, history, status, hash, Some(leases));
         self.hash = hash;
         self.compactor = Compactor::new(status.compacted);
         self.retain_tombstones(stored);
@@ -284,7 +285,7 @@ impl Store {
     /// The leases stay, because the access to a lease depends on its keys.
     pub fn discard(&mut self) {
         let status = Status { is_discarded: true, ..self.status() };
-        self.shared.replace(Tree::new(), status, self.hash, None);
+        self.shared.replace(Tree::new(), History::discarded(), status, self.hash, None);
     }
 
     /// Returns whether a view still retains the versions from before a discard or a restore.
@@ -345,7 +346,7 @@ impl Store {
         self.hash.advance(revision);
         let mut versions = self.shared.write();
         versions.status.revision = revision;
-        versions.journal.clear();
+        versions.history.skip_to(revision);
         versions.hash = self.hash;
         drop(versions);
         self.compact_to(revision);
@@ -400,7 +401,7 @@ pub struct AdvanceError {
 }
 
 /// The number of compaction steps in [`Store::free_compacted`].
-const FREE_STEPS: usize = 32;
+const FREE_STEPS: usize = 8;
 
 /// The highest revision to advance to. It leaves half of the valid revisions for later commands.
 const REVISION_MAX: i64 = snapshot::NUMBER_MAX / 2;

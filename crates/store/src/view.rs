@@ -11,7 +11,7 @@ use crate::mvcc::records::{self, Record};
 use crate::mvcc::{Pin, ReadContext, Shared, Status, Versions};
 use crate::ops::range::{SizeLimit, get, is_get, range};
 use crate::ops::txn;
-use crate::{Activity, Error, LeaseStatus, Snapshot, WatchStatus, WatchStream, watch};
+use crate::{Activity, Dispatched, Error, LeaseStatus, Snapshot, WatchStatus, WatchStream, watch};
 
 /// A handle that reads a store from any thread while commands are applied.
 ///
@@ -103,8 +103,8 @@ impl Reader {
         WatchStream::new(Arc::clone(&self.shared))
     }
 
-    /// Passes the applied changes to the watchers. Returns the number of streams that it woke.
-    pub fn dispatch(&self) -> usize {
+    /// Passes the applied changes to the watchers, for a bounded amount of work.
+    pub fn dispatch(&self) -> Dispatched {
         watch::dispatch(&self.shared)
     }
 

@@ -156,7 +156,6 @@ pub(crate) fn watch(reader: &Reader, request: &WatchCreateRequest) -> bool {
     let is_created = stream.create(request).is_ok();
     loop {
         match stream.step(Waker::noop()) {
-            WatchStep::Search(search) => stream.on_searched(search.run()),
             WatchStep::Send(_) | WatchStep::Again => {}
             WatchStep::Idle => return is_created,
         }

@@ -12,6 +12,7 @@ mod memory;
 mod requests;
 mod resident;
 mod responses;
+mod watchers;
 
 use quorate_client::{Client, CompactOptions, DeleteOptions, Error};
 use quorate_cluster::{Member, wait_for};

@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use quorate_auth::{Access, Error as Denial};
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
-use quorate_store::{Event, Notification};
+use quorate_store::{Events, Notification};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 use crate::common::Error;
@@ -39,12 +39,12 @@ pub(crate) trait Outbox {
     fn push_events(
         &mut self,
         response: WatchResponse,
-        events: Vec<Event>,
+        events: Events,
         allows_fragments: bool,
     ) -> bool;
 
     fn push(&mut self, response: WatchResponse) {
-        self.push_events(response, Vec::new(), false);
+        self.push_events(response, Events::default(), false);
     }
 }
 
@@ -135,14 +135,14 @@ impl<O: Outbox> Watchers<O> {
 
     fn create(&mut self, request: &WatchCreateRequest) {
         if request.progress_notify && self.progress.is_none() {
-            let period = self.member.watches.progress_interval;
+            let period = self.member.watch_progress_interval;
             let timer = self.progress.insert(interval_at(Instant::now() + period, period));
             timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         }
         let denial = self.denial(request);
         let created = match denial {
             Some(error) => Err(cancel_reason(error)),
-            None => self.watch.stream.create(request).map_err(|error| error.to_string()),
+            None => self.watch.create(request).map_err(|error| error.to_string()),
         };
         let result = if created.is_ok() { "Created" } else { "Rejected" };
         let range = (&request.key[..], &request.range_end[..]);
@@ -155,7 +155,7 @@ impl<O: Outbox> Watchers<O> {
     }
 
     fn cancel(&mut self, id: i64, reason: &str) {
-        if self.watch.stream.cancel(id) {
+        if self.watch.cancel(id) {
             self.outbox.push(self.cancellation(id, reason.to_owned()));
         }
     }

@@ -106,11 +106,7 @@ impl Memory {
 
     pub(crate) fn watch_limits(self) -> WatchLimits {
         let standard = WatchLimits::STANDARD;
-        WatchLimits {
-            recent_bytes_max: standard.recent_bytes_max.min(self.share(128)),
-            watchers_bytes_max: standard.watchers_bytes_max.min(self.share(16)),
-            ..standard
-        }
+        WatchLimits { recent_bytes_max: standard.recent_bytes_max.min(self.share(128)), ..standard }
     }
 
     fn share(self, divisor: u64) -> usize {

@@ -38,7 +38,6 @@ use crate::member::machine::MeasuredState;
 use crate::member::quota::Quota;
 use crate::member::timers::{LeaseTimers, RETRY_PAUSE};
 use crate::member::waiters::Waiters;
-use crate::member::watches::Watches;
 use crate::metrics::ServerMetrics;
 use crate::metrics::calls::Calls;
 use crate::metrics::probes::Probes;
@@ -58,7 +57,7 @@ pub(crate) struct LocalMember {
     pub(crate) auth_changes: watch::Receiver<()>,
     pub(crate) tokens: Tokens,
     pub(crate) passwords: Arc<Passwords>,
-    pub(crate) watches: Watches,
+    pub(crate) watch_progress_interval: Duration,
     pub(crate) lease_timers: LeaseTimers,
     /// The channel of [`MeasuredState::is_freeing`].
     pub(crate) is_freeing: watch::Receiver<bool>,

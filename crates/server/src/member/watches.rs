@@ -1,4 +1,4 @@
-//! The asynchronous side of the store's watches: the dispatcher, and the searches of old history.
+//! The asynchronous side of the store's watches: the dispatcher, and the streams.
 
 use std::future::{pending, poll_fn};
 use std::sync::Arc;
@@ -9,24 +9,18 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quorate_auth::{Access, Error as Denial};
 use quorate_proto::etcdserverpb::WatchCreateRequest;
-use quorate_store::{Notification, Reader, Search, SearchResult, WatchStep, WatchStream};
-use tokio::sync::{Notify, Semaphore, oneshot, watch};
-use tokio::task::{spawn_blocking, yield_now};
+use quorate_store::{Dispatched, Notification, Reader, WatchError, WatchStep, WatchStream};
+use tokio::sync::{Notify, watch};
+use tokio::task::yield_now;
 use tokio::time::sleep;
 
 use crate::common::Error;
-use crate::limits::old_budget::Charge;
+use crate::limits::budget::Charge;
 use crate::member::LocalMember;
 use crate::member::auth::Caller;
 
-/// The maximum number of concurrent searches. They do not compete with long reads for permits.
-const SEARCHES_MAX: usize = 4;
-
-/// The pause before a search is repeated because the memory budget was full.
-const BUDGET_PAUSE: Duration = Duration::from_secs(1);
-
 /// The number of steps without a result after which a stream yields its thread.
-const STEPS_IN_A_ROW: usize = 32;
+const STEPS_IN_A_ROW: usize = 8;
 
 /// The pause after a dispatch, for each stream that it woke. Under load, one response then carries
 /// several revisions, and the watchers leave processor time to the writers.
@@ -34,32 +28,21 @@ const PAUSE_PER_STREAM: Duration = Duration::from_micros(10);
 const PAUSE_MIN: Duration = Duration::from_micros(160);
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
-/// The settings and limits that a member's watches share.
-#[derive(Debug)]
-pub(crate) struct Watches {
-    pub(crate) progress_interval: Duration,
-    searches: Arc<Semaphore>,
-}
-
-impl Watches {
-    pub(crate) fn new(progress_interval: Duration) -> Self {
-        Self { progress_interval, searches: Arc::new(Semaphore::new(SEARCHES_MAX)) }
-    }
-}
-
 /// Passes each applied batch to the watchers.
 pub(crate) async fn dispatch(reader: Reader, applied: Arc<Notify>) {
     loop {
-        applied.notified().await;
-        let woken = u32::try_from(reader.dispatch()).unwrap_or(u32::MAX);
-        match PAUSE_PER_STREAM * woken {
+        let Dispatched { woken, has_more } = reader.dispatch();
+        match PAUSE_PER_STREAM * u32::try_from(woken).unwrap_or(u32::MAX) {
             pause if pause < PAUSE_MIN => yield_now().await,
             pause => sleep(pause.min(PAUSE_MAX)).await,
+        }
+        if !has_more {
+            applied.notified().await;
         }
     }
 }
 
-/// A watch stream that runs its searches on blocking threads. It ends each watcher whose keys its
+/// A watch stream that charges its watchers to its caller. It ends each watcher whose keys that
 /// caller may no longer read.
 pub(crate) struct Watch {
     pub(crate) stream: WatchStream,
@@ -70,9 +53,20 @@ pub(crate) struct Watch {
     /// The watchers that were ended, but are not yet reported.
     revoked: Vec<Revoked>,
     auth_change: BoxFuture<'static, watch::Receiver<()>>,
-    search: Option<oneshot::Receiver<Charged>>,
-    /// The charge for the result of the last search, until its events are sent.
-    charge: Option<Arc<Charge>>,
+    /// The charge for the watchers, from the first one onward.
+    charge: Option<Charge>,
+}
+
+/// The reason for rejecting a watcher.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Rejection {
+    #[error(transparent)]
+    Invalid(#[from] WatchError),
+    #[error(
+        "quorate: this client has used its share of the member's memory for watchers; cancel \
+         some, or use another member"
+    )]
+    TooManyWatchers,
 }
 
 /// The id of a watcher that has lost its permission, and the reason.
@@ -88,7 +82,6 @@ impl Watch {
             checked: None,
             revoked: Vec::new(),
             auth_change: next_change(member.auth_changes.clone()).boxed(),
-            search: None,
             charge: None,
         }
     }
@@ -96,9 +89,39 @@ impl Watch {
     /// Adds a watcher that the server itself has specified, so it is valid.
     pub(crate) fn with(mut self, request: &WatchCreateRequest) -> Result<Self, Error> {
         self.caller.check(&self.member, Access::Read(&request.key, &request.range_end))?;
-        match self.stream.create(request) {
+        match self.create(request) {
             Ok(_) => Ok(self),
             Err(error) => Err(Error::Exhausted(error.to_string())),
+        }
+    }
+
+    /// Adds a watcher that the caller may create. Returns its id and the current revision.
+    pub(crate) fn create(&mut self, request: &WatchCreateRequest) -> Result<(i64, i64), Rejection> {
+        let bytes = WatchStream::watcher_bytes(request);
+        let fits = if let Some(charge) = &mut self.charge {
+            charge.try_grow_lasting(bytes)
+        } else {
+            self.charge =
+                self.member.budgets.streams.try_reserve_lasting(self.caller.owner(), bytes);
+            self.charge.is_some()
+        };
+        if !fits {
+            return Err(Rejection::TooManyWatchers);
+        }
+        Ok(self.stream.create(request).inspect_err(|_| self.release())?)
+    }
+
+    /// Removes a watcher. Returns whether it existed.
+    pub(crate) fn cancel(&mut self, id: i64) -> bool {
+        let existed = self.stream.cancel(id);
+        self.release();
+        existed
+    }
+
+    /// Releases the charge for the watchers that have ended.
+    fn release(&mut self) {
+        if let Some(charge) = &mut self.charge {
+            charge.shrink_to(self.stream.bytes());
         }
     }
 
@@ -151,23 +174,18 @@ impl Watch {
         for (id, _) in &self.revoked {
             self.stream.cancel(*id);
         }
+        self.release();
     }
 
     fn poll_unchecked(&mut self, context: &mut Context<'_>) -> Poll<Notification> {
-        self.charge.take_if(|_| !self.stream.is_replaying());
         for _ in 0..STEPS_IN_A_ROW {
-            if let Some(search) = &mut self.search
-                && let Poll::Ready(result) = search.poll_unpin(context)
-            {
-                self.search = None;
-                // A panic aborts the process, so a search fails only if the runtime shuts down.
-                let Ok((result, charge)) = result else { return Poll::Pending };
-                self.charge = Some(charge);
-                self.stream.on_searched(result);
-            }
             match self.stream.step(context.waker()) {
-                WatchStep::Send(notification) => return Poll::Ready(notification),
-                WatchStep::Search(search) => self.spawn(search),
+                WatchStep::Send(notification) => {
+                    if matches!(notification, Notification::Compacted { .. }) {
+                        self.release();
+                    }
+                    return Poll::Ready(notification);
+                }
                 WatchStep::Again => {}
                 WatchStep::Idle => return Poll::Pending,
             }
@@ -175,44 +193,9 @@ impl Watch {
         context.waker().wake_by_ref();
         Poll::Pending
     }
-
-    /// Runs a search in its own task. A stalled stream is not polled, so it must not hold a permit.
-    fn spawn(&mut self, search: Search) {
-        let (mut sender, receiver) = oneshot::channel();
-        (self.search, self.charge) = (Some(receiver), None);
-        let result = run(
-            Arc::new(search),
-            self.member.watches.searches.clone(),
-            Charge::new(&self.member.budget),
-        );
-        let result = self.member.quota.until_loading(false).then(|()| result);
-        tokio::spawn(async move {
-            tokio::select! {
-                Some(result) = result => drop(sender.send(result)),
-                () = sender.closed() => {}
-            }
-        });
-    }
 }
 
 /// Waits for a change of the permissions, and returns the channel for the next one.
 async fn next_change(mut changes: watch::Receiver<()>) -> watch::Receiver<()> {
     if changes.changed().await.is_ok() { changes } else { pending().await }
-}
-
-/// The result of a search, and the charge for its memory.
-type Charged = (SearchResult, Arc<Charge>);
-
-/// Repeats a search until its result fits into the budget. A full budget disconnects the clients
-/// that have stopped reading.
-async fn run(search: Arc<Search>, permits: Arc<Semaphore>, charge: Arc<Charge>) -> Option<Charged> {
-    loop {
-        let (search, permit) = (search.clone(), permits.clone().acquire_owned().await);
-        let (result, permit) = spawn_blocking(move || (search.run(), permit)).await.ok()?;
-        if charge.try_add(result.bytes()) {
-            return Some((result, charge));
-        }
-        drop((result, permit));
-        sleep(BUDGET_PAUSE).await;
-    }
 }

@@ -46,7 +46,7 @@ use crate::member::availability;
 use crate::member::machine::MeasuredState;
 use crate::member::timers::LeaseTimers;
 use crate::member::waiters::Waiters;
-use crate::member::watches::{self, Watches};
+use crate::member::watches;
 use crate::metrics::calls::Calls;
 use crate::metrics::probes::Probes;
 use crate::metrics::slow::SlowLog;
@@ -247,7 +247,7 @@ impl Server {
             auth_changes,
             tokens,
             passwords: Passwords::new(config.auth.bcrypt_cost, config.client_timeout),
-            watches: Watches::new(config.watch_progress_interval),
+            watch_progress_interval: config.watch_progress_interval,
             lease_timers,
             is_freeing,
             topics: topics_reader,

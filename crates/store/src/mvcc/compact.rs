@@ -1,11 +1,18 @@
 //! Physical compaction, which frees versions that can no longer be read.
 //!
-//! A compaction command only advances the compacted revision. The compactor then scans all keys in
-//! order, in small steps between commands. Its progress is not replicated state: it affects
-//! neither reads nor the hash.
+//! A compaction command only advances the compacted revision. The compactor then visits the keys
+//! of the compacted changes, in small steps between commands. Its progress is not replicated state:
+//! it affects neither reads nor the hash.
 
-use crate::mvcc::Shared;
+use std::collections::VecDeque;
+
+use crate::mvcc::history::{Position, Update};
 use crate::mvcc::leaf::Removed;
+use crate::mvcc::version::Version;
+use crate::mvcc::{Shared, Versions};
+
+/// The number of changes that one step compacts.
+const STEP_UPDATES: usize = 64;
 
 /// The oldest history that the store must retain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,15 +40,20 @@ pub(crate) struct Compactor {
     target: Floor,
     /// The floor up to which compaction is complete.
     done: Floor,
-    /// The floor and the next key of the current pass.
-    pass: Option<(Floor, Box<[u8]>)>,
+    /// The floor of the current pass, and the number of its next change.
+    pass: Option<(Floor, u64)>,
+    /// The compacted tombstones that the next delta needs, oldest first.
+    tombstones: VecDeque<Version>,
+    /// False while the history keeps compacted changes for watchers.
+    is_trimmed: bool,
 }
 
 impl Compactor {
     /// Creates an idle compactor. `compacted` is -1 if the store was never compacted.
     pub(crate) fn new(compacted: i64) -> Self {
         let floor = Floor::new(compacted, 0);
-        Self { target: floor, done: floor, pass: None }
+        let tombstones = VecDeque::new();
+        Self { target: floor, done: floor, pass: None, tombstones, is_trimmed: true }
     }
 
     /// Returns the revision up to which compaction is complete.
@@ -58,26 +70,70 @@ impl Compactor {
     /// Frees a bounded number of versions that no view can read. Returns whether more work may
     /// remain.
     pub(crate) fn step(&mut self, shared: &Shared) -> bool {
-        if self.done == self.target {
-            return false;
+        if self.pass.is_none() && self.done < self.target {
+            let floor = shared.floor(self.target);
+            self.pass = (self.done < floor).then(|| (floor, self.first_number(shared, floor)));
         }
-        let (floor, from) = match self.pass.take() {
-            Some(pass) => pass,
-            None => (shared.floor(self.target), Box::default()),
-        };
-        if floor <= self.done {
+        let has_pass = self.pass.is_some();
+        if !has_pass && self.is_trimmed {
             return false;
         }
         let mut versions = shared.write();
         let mut removed = Removed::default();
-        let next = versions.tree.compact(&from, floor, &mut removed);
-        shared.activity.freed.add(removed.versions.unsigned_abs());
+        let steps =
+            (0..STEP_UPDATES).take_while(|_| self.free(&mut versions, &mut removed)).count();
         versions.status.remove(removed);
-        drop(versions);
-        match next {
-            Some(next) => self.pass = Some((floor, next)),
-            None => self.done = floor,
+        // The history can be behind the tree, so it must be faster.
+        let trimmed = versions.history.trim(2 * STEP_UPDATES);
+        self.is_trimmed = versions.history.is_trimmed();
+        shared.activity.freed.add(removed.versions.unsigned_abs());
+        shared.activity.read_steps.add((steps + trimmed) as u64);
+        has_pass || 0 < trimmed
+    }
+
+    /// Returns the number of the first change that a pass must visit. A compaction keeps the
+    /// changes at its revision, so the next one visits them again.
+    fn first_number(&self, shared: &Shared, floor: Floor) -> u64 {
+        let revision = self.done.revision + i64::from(self.done.revision == floor.revision);
+        shared.read().history.find(Position::start_of(revision))
+    }
+
+    /// Frees the garbage of one change. Returns false if the pass has ended.
+    fn free(&mut self, versions: &mut Versions, removed: &mut Removed) -> bool {
+        let Versions { tree, history, .. } = versions;
+        let Some((floor, number)) = &mut self.pass else { return false };
+        // A floor just after the change limits the work, even for a key with many versions.
+        let mut compact = |version: &Version| {
+            let revision = floor.revision.min(version.revision() + 1);
+            let (key, floor) = (version.key_bytes(), Floor { revision, ..*floor });
+            tree.edit(key, |leaf| leaf.compact(key, floor, removed));
+        };
+        let is_needed = |tombstone: &Version| floor.tombstones_after < tombstone.revision();
+        if let Some(tombstone) = self.tombstones.pop_front_if(|oldest| !is_needed(oldest)) {
+            compact(&tombstone);
+            return true;
         }
+        let update = history.get(*number);
+        let Some(Update { version, previous }) =
+            update.filter(|update| update.version.revision() <= floor.revision)
+        else {
+            self.tombstones.shrink_to(2 * self.tombstones.len());
+            (self.done, self.pass) = (*floor, None);
+            return false;
+        };
+        // Only the creation of a key leaves no garbage.
+        if previous.is_some() || version.is_tombstone() || version.revision() == self.done.revision
+        {
+            compact(version);
+        }
+        if version.revision() < floor.revision {
+            removed.usage.add_update(version);
+            if version.is_tombstone() && is_needed(version) {
+                self.tombstones.push_back(version.clone());
+            }
+        }
+        *number += 1;
+        history.release(*number, floor.revision);
         true
     }
 }

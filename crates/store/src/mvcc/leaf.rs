@@ -14,12 +14,13 @@ use std::collections::VecDeque;
 use std::ops::{ControlFlow, Range};
 
 use crate::mvcc::compact::Floor;
+use crate::mvcc::history::Position;
 use crate::mvcc::node::Summary;
 use crate::mvcc::span::{Direction, End, Span};
 use crate::mvcc::tree::Scan;
 use crate::mvcc::usage::Usage;
 use crate::mvcc::version::Version;
-use crate::watch::{EarliestChanges, Position, SearchCursor};
+use crate::watch::{EarliestChanges, SearchCursor};
 
 /// A sorted run of keys with their histories.
 #[derive(Clone, Debug, Default)]
@@ -222,37 +223,20 @@ impl Leaf {
         slots.map(|at| Summary::of(self.key(at), &self.entries[at].newest))
     }
 
-    /// Removes the versions that are not needed at `floor` or later, starting at slot `from`. Each
-    /// key and each removed version costs one unit of `budget`. If the budget runs out, returns the
-    /// slot to resume at.
-    pub(crate) fn compact(
-        &mut self,
-        from: usize,
-        floor: Floor,
-        budget: &mut usize,
-        removed: &mut Removed,
-    ) -> Option<usize> {
-        if self.stale == 0 {
-            *budget = budget.saturating_sub(1);
-            return None;
+    /// Removes the versions of `key` that are not needed at `floor` or later.
+    pub(crate) fn compact(&mut self, key: &[u8], floor: Floor, removed: &mut Removed) {
+        let Ok(at) = self.find(key) else { return };
+        let entry = &mut self.entries[at];
+        let unneeded = entry.unneeded(floor);
+        for version in (0..unneeded).map(|at| entry.version(at)) {
+            removed.versions += 1;
+            removed.bytes += version.bytes();
+            removed.usage.add(key, version);
         }
-        let mut at = from;
-        while at < self.entries.len() {
-            if *budget == 0 {
-                return Some(at);
-            }
-            *budget -= 1;
-            let entry = &mut self.entries[at];
-            let before = removed.versions;
-            let compacted = entry.compact(floor, budget, removed);
-            self.stale -= usize::try_from(removed.versions - before).expect("a count");
-            match compacted {
-                Compacted::Empty => self.remove(at),
-                Compacted::Done => at += 1,
-                Compacted::Unfinished => return Some(at),
-            }
+        self.stale -= unneeded;
+        if !entry.remove_oldest(unneeded) {
+            self.remove(at);
         }
-        None
     }
 
     /// Visits the versions that are needed to read at `revisions`, starting at `from`. Each version
@@ -476,16 +460,6 @@ fn offset(bytes: usize) -> u32 {
     u32::try_from(bytes).expect("the keys of a leaf take less than four gigabytes")
 }
 
-/// The result of [`Entry::compact`].
-enum Compacted {
-    /// All unneeded versions were removed.
-    Done,
-    /// No version is needed, so the caller must remove the entry.
-    Empty,
-    /// The budget ran out.
-    Unfinished,
-}
-
 impl Entry {
     fn push(&mut self, version: Version) {
         let old = std::mem::replace(&mut self.newest, version);
@@ -548,7 +522,7 @@ impl Entry {
                 return Some(position);
             }
             *budget -= 1;
-            earliest.add(version, at.checked_sub(1).map(|before| self.version(before)));
+            earliest.add(version);
         }
         None
     }
@@ -579,37 +553,20 @@ impl Entry {
         }
     }
 
-    fn compact(&mut self, floor: Floor, budget: &mut usize, removed: &mut Removed) -> Compacted {
-        let mut unneeded = self.unneeded(floor);
-        while let Some(older) = self.older.as_mut().filter(|_| unneeded > 0) {
-            let Some(version) = older.pop_front() else {
-                self.older = None;
-                break;
-            };
-            unneeded -= 1;
-            removed.versions += 1;
-            removed.bytes += version.bytes();
-            removed.usage.add(version.key_bytes(), &version);
-            *budget = budget.saturating_sub(1);
-            if *budget == 0 && unneeded > 0 {
-                return Compacted::Unfinished;
-            }
+    /// Removes `count` versions. Returns false if the caller must remove the entry instead.
+    fn remove_oldest(&mut self, count: usize) -> bool {
+        if self.older.as_ref().map_or(0, |older| older.len()) < count {
+            assert!(self.newest.is_tombstone(), "a live key keeps its newest version");
+            return false;
         }
         if let Some(older) = &mut self.older {
-            if older.is_empty() {
-                self.older = None;
-            } else if older.len() * 4 < older.capacity() {
+            older.drain(..count);
+            if older.len() * 4 < older.capacity() {
                 older.shrink_to_fit();
             }
         }
-        if unneeded == 0 {
-            return Compacted::Done;
-        }
-        assert!(self.newest.is_tombstone(), "a live key keeps its newest version");
-        removed.versions += 1;
-        removed.bytes += self.newest.bytes();
-        removed.usage.add(self.newest.key_bytes(), &self.newest);
-        Compacted::Empty
+        self.older.take_if(|older| older.is_empty());
+        true
     }
 }
 

@@ -16,6 +16,7 @@
 
 pub(crate) mod activity;
 pub(crate) mod compact;
+pub(crate) mod history;
 pub(crate) mod leaf;
 pub(crate) mod node;
 pub(crate) mod records;
@@ -32,12 +33,13 @@ use crate::hash::StateHash;
 use crate::lease::{LeaseTable, Leases};
 use crate::mvcc::activity::Activity;
 use crate::mvcc::compact::Floor;
+use crate::mvcc::history::History;
 use crate::mvcc::leaf::{HistoryVisitor, Removed, Revisions, Visitor, WalkCursor};
 use crate::mvcc::span::{Direction, Span};
 use crate::mvcc::tree::{Scan, Tree};
 use crate::mvcc::usage::Usage;
 use crate::mvcc::version::Version;
-use crate::watch::{EarliestChanges, Journal, SearchCursor, Watches};
+use crate::watch::Watches;
 
 /// The versions, the pins and the watches.
 #[derive(Debug)]
@@ -58,8 +60,8 @@ pub(crate) struct Versions {
     pub(crate) hash: StateHash,
     /// The revision after which the next delta may begin, or 0 if no deltas exist.
     pub(crate) stored: i64,
-    /// The latest changes, for watchers.
-    pub(crate) journal: Journal,
+    /// The uncompacted changes to `tree`.
+    pub(crate) history: History,
     /// The leases that correspond to `status`. Their sets of keys include unpublished changes.
     pub(crate) leases: Leases,
     /// The trees of earlier epochs that views still read.
@@ -112,9 +114,9 @@ impl Shared {
     pub(crate) fn new() -> Self {
         let status = Status::empty(1, -1);
         let (tree, hash) = (Tree::new(), StateHash::new());
-        let (journal, leases, pins, watches) = Default::default();
+        let (history, leases, pins, watches) = Default::default();
         let versions =
-            Versions { tree, status, hash, stored: 0, journal, leases, replaced: BTreeMap::new() };
+            Versions { tree, status, hash, stored: 0, history, leases, replaced: BTreeMap::new() };
         Self { activity: Activity::default(), versions: RwLock::new(versions), pins, watches }
     }
 
@@ -169,6 +171,7 @@ impl Shared {
     pub(crate) fn replace(
         &self,
         tree: Tree,
+        history: History,
         status: Status,
         hash: StateHash,
         leases: Option<LeaseTable>,
@@ -179,7 +182,7 @@ impl Shared {
         versions.status = status;
         versions.hash = hash;
         versions.stored = 0;
-        versions.journal.clear();
+        let history = versions.history.replace(history);
         let mut pins = self.pins();
         let epoch = pins.epoch;
         if let Some(old) = old.take_if(|_| pins.lowest(epoch).is_some()) {
@@ -189,7 +192,7 @@ impl Shared {
         drop(pins);
         drop(versions);
         // Freeing a large tree is slow, so do it outside the lock.
-        drop((old, leases));
+        drop((old, history, leases));
     }
 
     pub(crate) fn open_views(&self) -> usize {
@@ -316,18 +319,6 @@ impl ReadContext<'_> {
         read(excerpt.insert(tree))
     }
 
-    /// Collects the earliest changes to `span`.
-    pub(crate) fn changes(&self, span: &Span<'_>, earliest: &mut EarliestChanges) {
-        let mut next = Some(SearchCursor { key: span.start.into(), position: earliest.from() });
-        let mut excerpt = None;
-        while let Some(from) = next {
-            let mut steps = 0;
-            let search = |tree: &Tree| tree.changes(&from, span, earliest, &mut steps);
-            next = self.step(&mut excerpt, &from.key, search);
-            self.on_steps(steps);
-        }
-    }
-
     /// Returns the tree's own copy of a decoded version, if it has one.
     pub(crate) fn share(&self, version: Version) -> Version {
         let versions = self.shared.read();
@@ -373,15 +364,21 @@ mod tests {
         let status = shared.read().status;
         let first = shared.pin(&shared.read());
         let second = shared.pin(&shared.read());
-        shared.replace(Tree::new(), Status { compacted: 5, ..status }, hash, None);
+        shared.replace(
+            Tree::new(),
+            History::default(),
+            Status { compacted: 5, ..status },
+            hash,
+            None,
+        );
         let later = shared.pin(&shared.read());
         assert_eq!(shared.floor(Floor::new(7, 0)).revision, 5, "old views do not pin the new tree");
         let replaced = || shared.read().replaced.keys().copied().collect::<Vec<_>>();
         assert_eq!(replaced(), [0]);
         shared.unpin(first);
-        shared.replace(Tree::new(), status, hash, None);
+        shared.replace(Tree::new(), History::default(), status, hash, None);
         assert_eq!((replaced(), shared.floor(Floor::new(7, 0)).revision), (vec![0, 1], 7));
-        shared.replace(Tree::new(), status, hash, None);
+        shared.replace(Tree::new(), History::default(), status, hash, None);
         assert_eq!(replaced(), [0, 1], "a tree without views is freed");
         shared.unpin(second);
         assert_eq!(replaced(), [1]);

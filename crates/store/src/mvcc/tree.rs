@@ -7,8 +7,7 @@
 
 use std::sync::Arc;
 
-use crate::mvcc::compact::Floor;
-use crate::mvcc::leaf::{HistoryVisitor, Leaf, Removed, Revisions, Searched, Visitor, WalkCursor};
+use crate::mvcc::leaf::{HistoryVisitor, Leaf, Revisions, Searched, Visitor, WalkCursor};
 use crate::mvcc::node::{Body, Next, Node, Summary};
 use crate::mvcc::span::{Direction, Span};
 use crate::mvcc::version::Version;
@@ -227,27 +226,6 @@ impl Tree {
         })
     }
 
-    /// Removes the versions that are not needed at `floor` or later, starting at `from`. Stops
-    /// after a bounded amount of work, and returns the key to resume at.
-    pub(crate) fn compact(
-        &mut self,
-        from: &[u8],
-        floor: Floor,
-        removed: &mut Removed,
-    ) -> Option<Box<[u8]>> {
-        let mut budget = COMPACT_STEP;
-        let mut from: Box<[u8]> = from.into();
-        while 0 < budget {
-            let next = self.root.find(&from).2.map(|fence| fence[..].into());
-            let paused = self.edit(&from, |leaf| {
-                let start = leaf.find(&from).unwrap_or_else(|slot| slot);
-                leaf.compact(start, floor, &mut budget, removed).map(|at| leaf.key(at).into())
-            });
-            from = paused.or(next)?;
-        }
-        Some(from)
-    }
-
     /// Relocates a bounded number of versions, starting at `from`. Returns the key to resume at.
     pub(crate) fn defragment(&mut self, from: &[u8]) -> Option<Box<[u8]>> {
         let (mut budget, mut from) = (DEFRAGMENT_BYTES, Box::<[u8]>::from(from));
@@ -296,15 +274,13 @@ const DEFRAGMENT_BYTES: usize = 1 << 20;
 /// The maximum number of leaves in an excerpt.
 const EXCERPT_LEAVES: usize = 32;
 
-/// The number of keys and versions per compaction step. It is lower than [`SCAN_STEP`] because
-/// freeing memory is slower.
-const COMPACT_STEP: usize = 64;
-
 #[cfg(test)]
 mod tests {
     use std::ops::ControlFlow;
 
     use super::*;
+    use crate::mvcc::compact::Floor;
+    use crate::mvcc::leaf::Removed;
     use crate::mvcc::version::Fields;
 
     fn push(tree: &mut Tree, key: &[u8], revision: i64) {
@@ -359,9 +335,8 @@ mod tests {
             remove(&mut tree, key.as_bytes(), revision);
         }
         let mut removed = Removed::default();
-        let mut next = tree.compact(b"", Floor::new(3_000, 0), &mut removed);
-        while let Some(from) = next {
-            next = tree.compact(&from, Floor::new(3_000, 0), &mut removed);
+        for key in keys.iter().map(String::as_bytes) {
+            tree.edit(key, |leaf| leaf.compact(key, Floor::new(3_000, 0), &mut removed));
         }
         assert_eq!((leaves(&tree), removed.versions), (1, 2_000));
     }

@@ -1,5 +1,6 @@
 //! An estimate of the memory of the versions, including their share of the tree.
 
+use crate::mvcc::history::Update;
 use crate::mvcc::version::Version;
 
 /// The bytes for a version's slot in a leaf, or for the list of older versions.
@@ -30,6 +31,12 @@ impl Usage {
         } else {
             self.values += bytes;
         }
+    }
+
+    /// Adds the entry that an uncompacted version has in the history.
+    pub(crate) fn add_update(&mut self, version: &Version) {
+        let part = if version.is_tombstone() { &mut self.tombstones } else { &mut self.values };
+        *part += Update::BYTES;
     }
 
     pub(crate) fn remove(&mut self, removed: Self) {

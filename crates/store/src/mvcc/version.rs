@@ -14,7 +14,7 @@ use quorate_codec::{VARINT_BYTES_MAX, encode_varint, take_varint};
 use quorate_proto::mvccpb::KeyValue;
 
 use crate::hash::StateHash;
-use crate::watch::Position;
+use crate::mvcc::history::Position;
 
 const CHECKSUM_BYTES: usize = size_of::<u32>();
 

@@ -86,6 +86,7 @@ impl<'c> Change<'c> {
         self.status.versions += 1;
         self.status.bytes += new.bytes();
         self.status.usage.add(new.key_bytes(), new);
+        self.status.usage.add_update(new);
         if let Some(old) = old.filter(live) {
             self.status.keys -= 1;
             self.status.bytes_live -= old.bytes();
@@ -163,7 +164,7 @@ pub(crate) fn put(
         let new = Version::set(revision, sub, &request.key, fields);
         change.hash.set((revision, sub), &request.key, value, lease);
         change.count(newest, &new);
-        versions.journal.record(&new, newest);
+        versions.history.record(&new, newest);
         new
     });
     response
@@ -220,7 +221,7 @@ fn delete(versions: &mut Versions, change: &mut Change<'_>, key: &[u8]) {
         let new = Version::tombstone(revision, sub, key);
         change.hash.remove((revision, sub), key);
         change.count(newest, &new);
-        versions.journal.record(&new, newest);
+        versions.history.record(&new, newest);
         new
     });
 }

@@ -16,6 +16,7 @@ use super::{Preamble, RestoreError};
 use crate::hash::StateHash;
 use crate::lease::{Attachment, LeaseTable};
 use crate::mvcc::Status;
+use crate::mvcc::history::{History, Update};
 use crate::mvcc::leaf::Revisions;
 use crate::mvcc::tree::Tree;
 use crate::mvcc::usage::Usage;
@@ -28,6 +29,7 @@ const COPIED_BYTES_MAX: i64 = 1 << 20;
 #[derive(Debug)]
 pub struct Loaded {
     pub(crate) tree: Tree,
+    pub(crate) history: History,
     pub(crate) status: Status,
     pub(crate) hash: StateHash,
     /// The revision at which the checkpoint's deltas end, or 0.
@@ -57,12 +59,18 @@ where
     }
     // Sizes are recomputed, because the memory layout is not part of the format.
     let mut status = Status::empty(revision, compacted);
-    let mut tree = Tree::new();
+    let (mut tree, mut updates) = (Tree::new(), Vec::new());
     while merge.advance(|version| version)? {
+        let mut previous = None::<&Version>;
         for version in &merge.history {
             status.versions += 1;
             status.bytes += version.bytes();
             status.usage.add(&merge.key, version);
+            if compacted <= version.revision() {
+                status.usage.add_update(version);
+                updates.push(Update { version: version.clone(), previous: previous.cloned() });
+            }
+            previous = Some(version);
         }
         if let Some(live) = merge.history.last().filter(|newest| !newest.is_tombstone()) {
             status.keys += 1;
@@ -76,7 +84,8 @@ where
     if checksum.is_some_and(|checksum| checksum != status.checksum) {
         return Err(RestoreError::Mismatch("the checksum of the live keys is wrong"));
     }
-    Ok(Loaded { tree, status, hash, leases, stored: if is_head { revision } else { 0 } })
+    let history = History::new(compacted, updates);
+    Ok(Loaded { tree, history, status, hash, leases, stored: if is_head { revision } else { 0 } })
 }
 
 /// Adds a live key to its lease, if it has one.

@@ -1,5 +1,6 @@
 //! Events, which share the memory of the store's versions.
 
+use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
 use bytes::BufMut;
@@ -7,10 +8,18 @@ use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use quorate_proto::mvccpb::event::EventType;
 use quorate_proto::mvccpb::{self, KeyValue};
 
+use super::stream::Filter;
+use crate::mvcc::history::{Chunk, Found, Position, Update};
 use crate::mvcc::version::Version;
 
 /// The size of the largest event whose encoding is cached. Above it, the copy dominates the cost.
 const CACHED_BYTES_MAX: usize = 1024;
+
+/// The number of events whose encodings are cached.
+const CACHED_EVENTS: u64 = 2048;
+
+/// The number of events of one revision after which [`Events`] shares whole chunks.
+const COPIED_EVENTS: usize = 64;
 
 /// The encodings of an event without and with its previous pair.
 type Encodings = [OnceLock<Vec<u8>>; 2];
@@ -18,28 +27,18 @@ type Encodings = [OnceLock<Vec<u8>>; 2];
 /// A change to one key.
 #[derive(Clone, Debug)]
 pub struct Event {
-    pub(super) version: Version,
+    version: Version,
     /// The live version before the change.
-    pub(super) previous: Option<Version>,
+    previous: Option<Version>,
     /// The cache that the watchers of a recent event share.
     encodings: Option<Arc<Encodings>>,
 }
 
 impl Event {
-    pub(crate) fn new(version: &Version, previous: Option<&Version>) -> Self {
-        let previous = previous.filter(|previous| !previous.is_tombstone());
-        Self { version: version.clone(), previous: previous.cloned(), encodings: None }
-    }
-
-    /// Lets all copies of a small event share one encoding.
-    pub(super) fn with_cache(self) -> Self {
-        Self { encodings: (self.bytes() <= CACHED_BYTES_MAX).then(Arc::default), ..self }
-    }
-
-    /// Returns a watcher's copy of the event.
-    pub(super) fn share(&self, wants_previous: bool) -> Self {
-        let previous = self.previous.as_ref().filter(|_| wants_previous).cloned();
-        Self { version: self.version.clone(), previous, encodings: self.encodings.clone() }
+    /// Returns a watcher's copy of a change.
+    fn new(update: &Update, filter: &Filter) -> Self {
+        let previous = filter.previous(update).cloned();
+        Self { version: update.version.clone(), previous, encodings: None }
     }
 
     /// Returns the revision of the change.
@@ -112,14 +111,162 @@ impl Event {
     }
 
     /// Returns the size of the versions that the event keeps alive.
-    pub(super) fn bytes(&self) -> usize {
+    fn bytes(&self) -> usize {
         let bytes = self.version.bytes() + self.previous.as_ref().map_or(0, Version::bytes);
         usize::try_from(bytes).expect("a size fits")
     }
+}
 
-    /// Returns whether the key existed before the change.
-    pub(super) fn replaces_pair(&self) -> bool {
-        self.version.metadata().version != 1
+/// The encodings of the latest small events, which all their watchers share.
+#[derive(Debug, Default)]
+pub(super) struct Cache(Vec<Option<(Position, Arc<Encodings>)>>);
+
+impl Cache {
+    fn get(&mut self, found: Found<'_>, position: Position) -> Option<Arc<Encodings>> {
+        if CACHED_BYTES_MAX < found.update.bytes() {
+            return None;
+        }
+        let slot = usize::try_from(found.number % CACHED_EVENTS).expect("a slot fits");
+        if self.0.len() <= slot {
+            self.0.resize(slot + 1, None);
+        }
+        self.0[slot].take_if(|(cached, _)| *cached != position);
+        Some(self.0[slot].get_or_insert_with(|| (position, Arc::default())).1.clone())
+    }
+}
+
+/// The events of one notification, oldest first.
+///
+/// A large revision is not copied. All its watchers share the history's chunks, and each selects
+/// its events while it iterates.
+#[derive(Clone, Debug, Default)]
+pub struct Events {
+    first: VecDeque<Event>,
+    rest: Option<Box<Rest>>,
+    len: usize,
+    encoded_len: usize,
+    retained_bytes: usize,
+}
+
+/// The remainder of a large revision.
+#[derive(Clone, Debug)]
+struct Rest {
+    filter: Arc<Filter>,
+    /// The chunks that contain only this revision.
+    chunks: VecDeque<Arc<Chunk>>,
+    /// The next slot of the first chunk.
+    slot: usize,
+    /// The number of the last chunk's first change.
+    last_number: u64,
+    /// The events after the chunks.
+    last: VecDeque<Event>,
+}
+
+impl Events {
+    /// Returns the number of bytes that [`Event::encode`] appends for all remaining events.
+    pub fn encoded_len(&self) -> usize {
+        self.encoded_len
+    }
+
+    /// Returns the memory of the list, without the keys and values.
+    pub fn bytes(&self) -> usize {
+        let of_rest = |rest: &Rest| {
+            rest.chunks.capacity() * size_of::<usize>() + rest.last.capacity() * size_of::<Event>()
+        };
+        self.first.capacity() * size_of::<Event>() + self.rest.as_deref().map_or(0, of_rest)
+    }
+
+    /// Returns the size of the versions that the list keeps alive. They need no additional memory
+    /// until a compaction removes them from the store.
+    pub fn retained_bytes(&self) -> usize {
+        self.retained_bytes
+    }
+
+    /// Returns whether there is an event before `revision`.
+    pub(super) fn has_before(&self, revision: i64) -> bool {
+        self.first.front().is_some_and(|first| first.revision() < revision)
+    }
+
+    pub(super) fn is_shared(&self) -> bool {
+        self.rest.is_some()
+    }
+
+    /// Appends a change that `filter` selects. A recent one gets its encoding from a `cache`.
+    pub(super) fn push(
+        &mut self,
+        filter: &Arc<Filter>,
+        (found, position): (Found<'_>, Position),
+        cache: Option<&mut Cache>,
+    ) {
+        let mut event = Event::new(found.update, filter);
+        let shares = COPIED_EVENTS <= self.len
+            && found.chunk.is_one_revision()
+            && !self.has_before(position.revision);
+        event.encodings = cache.filter(|_| !shares).and_then(|cache| cache.get(found, position));
+        self.len += 1;
+        self.encoded_len += event.encoded_len();
+        if shares {
+            return self.share(filter, found);
+        }
+        self.retained_bytes += event.bytes();
+        self.rest.as_mut().map_or(&mut self.first, |rest| &mut rest.last).push_back(event);
+    }
+
+    fn share(&mut self, filter: &Arc<Filter>, Found { chunk, slot, number, .. }: Found<'_>) {
+        let rest = self.rest.get_or_insert_with(|| {
+            let (filter, chunks, last) = (filter.clone(), VecDeque::new(), VecDeque::new());
+            Box::new(Rest { filter, chunks, slot, last_number: 0, last })
+        });
+        // A compaction may copy a chunk, so its address does not identify it.
+        let first_number = number - slot as u64;
+        if rest.chunks.is_empty() || rest.last_number != first_number {
+            rest.chunks.push_back(chunk.clone());
+            rest.last_number = first_number;
+            let updates = (0..).map_while(|slot| chunk.get(slot));
+            self.retained_bytes += updates.map(Update::bytes).sum::<usize>();
+        }
+    }
+
+    /// Removes the events of `revision`, which must not be the only one.
+    pub(super) fn truncate(&mut self, revision: i64) {
+        while let Some(event) = self.first.pop_back_if(|event| event.revision() == revision) {
+            self.len -= 1;
+            self.encoded_len -= event.encoded_len();
+            self.retained_bytes -= event.bytes();
+        }
+    }
+}
+
+impl Iterator for Events {
+    type Item = Event;
+
+    fn next(&mut self) -> Option<Event> {
+        let event = self.first.pop_front().or_else(|| self.rest.as_mut()?.pop())?;
+        self.len -= 1;
+        self.encoded_len -= event.encoded_len();
+        Some(event)
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        (self.len, Some(self.len))
+    }
+}
+
+impl ExactSizeIterator for Events {}
+
+impl Rest {
+    fn pop(&mut self) -> Option<Event> {
+        while let Some(chunk) = self.chunks.front() {
+            while let Some(update) = chunk.get(self.slot) {
+                self.slot += 1;
+                if self.filter.selects(update) {
+                    return Some(Event::new(update, &self.filter));
+                }
+            }
+            self.chunks.pop_front();
+            self.slot = 0;
+        }
+        self.last.pop_front()
     }
 }
 
@@ -180,21 +327,34 @@ fn put_number(field: u32, number: i64, out: &mut impl BufMut) {
 
 #[cfg(test)]
 mod tests {
+    use std::task::Waker;
+
+    use quorate_proto::etcdserverpb::{PutRequest, WatchCreateRequest};
+
     use super::*;
-    use crate::mvcc::version::Fields;
+    use crate::{Notification, ReplyMode, Store, WatchStep};
 
     #[test]
     fn the_watchers_of_a_small_event_share_its_encoding() {
-        let version = |length| {
-            let value = &vec![7; length];
-            Version::set(2, 0, b"k", Fields { create_revision: 2, version: 1, lease: 0, value })
-        };
-        let event = |length| Event::new(&version(length), Some(&version(100)));
-        let largest = CACHED_BYTES_MAX - event(0).bytes();
-        assert!(event(largest + 1).with_cache().cached().is_none());
-        let small = event(largest).with_cache();
-        let encoding = |wants_previous| small.share(wants_previous).cached().unwrap().as_ptr();
-        assert_eq!(encoding(true), encoding(true));
-        assert_ne!(encoding(true), encoding(false));
+        let mut store = Store::new();
+        let mut stream = store.reader().watch();
+        for prev_kv in [true, true, false] {
+            let request = WatchCreateRequest { key: "k".into(), prev_kv, ..Default::default() };
+            stream.create(&request).unwrap();
+        }
+        for length in [100, 100, CACHED_BYTES_MAX] {
+            let value = vec![7; length].into();
+            let put = PutRequest { key: "k".into(), value, ..Default::default() };
+            store.put(&put, ReplyMode::NoReply).unwrap();
+        }
+        store.reader().dispatch();
+        let lists = [(); 3].map(|()| match stream.step(Waker::noop()) {
+            WatchStep::Send(Notification::Events { events, .. }) => Vec::from_iter(events),
+            step => panic!("expected events, but received {step:?}"),
+        });
+        let encoding = |list: usize, at: usize| lists[list][at].cached().map(Vec::as_ptr);
+        assert_eq!(encoding(0, 1).unwrap(), encoding(1, 1).unwrap());
+        assert_ne!(encoding(0, 1), encoding(2, 1));
+        assert_eq!(encoding(0, 2), None);
     }
 }

@@ -1,99 +1,163 @@
 //! The index that finds the watchers of a key.
 //!
-//! A range is filed under the prefix that all its keys share. Most ranges are exactly a prefix or
-//! a key, so a lookup rarely visits a watcher that does not match.
+//! It is an interval tree: an AVL tree of ranges, ordered by their first keys. Each node knows the
+//! farthest end in its subtree. A lookup can pause and resume, which the available crates lack.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound::{Included, Unbounded};
+use std::cmp::Ordering;
+use std::ops::ControlFlow;
+use std::sync::Arc;
 
-use crate::mvcc::span::{End, Span};
+use super::stream::Filter;
+use crate::mvcc::span::End;
 
 /// The number of a stream, and the id of a watcher in it.
 pub(super) type WatcherId = (u64, i64);
 
-type Groups = BTreeMap<Box<[u8]>, BTreeSet<WatcherId>>;
+/// A watcher in the index.
+#[derive(Clone, Debug)]
+pub(super) struct Entry {
+    pub(super) filter: Arc<Filter>,
+    pub(super) watcher: WatcherId,
+}
 
-/// The watchers that are synced or only a few events behind. No group is empty.
+/// The watchers that are synced or only a few events behind.
 #[derive(Debug, Default)]
-pub(super) struct Index {
-    keys: Groups,
-    prefixes: Groups,
+pub(super) struct Index(Option<Box<Node>>);
+
+#[derive(Debug)]
+struct Node {
+    entry: Entry,
+    /// The range in this subtree that ends last.
+    farthest: Arc<Filter>,
+    height: u8,
+    children: [Index; 2],
 }
 
 impl Index {
-    pub(super) fn insert(&mut self, span: &Span<'_>, watcher: WatcherId) {
-        let (groups, name) = self.locate(span);
-        match groups.get_mut(name) {
-            Some(group) => group.insert(watcher),
-            None => groups.entry(name.into()).or_default().insert(watcher),
+    pub(super) fn insert(&mut self, entry: Entry) {
+        if let Some(node) = &mut self.0 {
+            node.children[usize::from(node.entry.order() < entry.order())].insert(entry);
+            return self.balance();
+        }
+        let (farthest, children) = (entry.filter.clone(), Default::default());
+        self.0 = Some(Box::new(Node { entry, farthest, height: 1, children }));
+    }
+
+    /// Removes a watcher, if it is present.
+    pub(super) fn remove(&mut self, entry: &Entry) {
+        let Some(node) = &mut self.0 else { return };
+        match entry.order().cmp(&node.entry.order()) {
+            Ordering::Less => node.children[0].remove(entry),
+            Ordering::Greater => node.children[1].remove(entry),
+            Ordering::Equal => match node.children[1].pop_first() {
+                Some(successor) => node.entry = successor,
+                None => *self = std::mem::take(&mut node.children[0]),
+            },
+        }
+        self.balance();
+    }
+
+    pub(super) fn pop_first(&mut self) -> Option<Entry> {
+        if let Some(first) = self.0.as_mut()?.children[0].pop_first() {
+            self.balance();
+            return Some(first);
+        }
+        let Node { entry, children: [_, upper], .. } = *self.0.take()?;
+        *self = upper;
+        Some(entry)
+    }
+
+    /// Visits the watchers of `key` that follow `after`. Each node costs one unit of `budget`. If
+    /// the budget runs out, breaks with the last visited watcher.
+    pub(super) fn visit<'a>(
+        &'a self,
+        (key, after): (&[u8], Option<&Entry>),
+        budget: &mut usize,
+        visit: &mut impl FnMut(&Entry),
+    ) -> ControlFlow<&'a Entry> {
+        let ends_after = |filter| (false, key, false) < end(filter);
+        let Some(node) = self.0.as_ref().filter(|node| ends_after(&node.farthest)) else {
+            return ControlFlow::Continue(());
         };
-    }
-
-    pub(super) fn remove(&mut self, span: &Span<'_>, watcher: WatcherId) {
-        let (groups, name) = self.locate(span);
-        shrink(groups, name, |group| {
-            group.remove(&watcher);
-        });
-    }
-
-    /// Visits the watchers whose range may contain `key`, and removes those that leave.
-    pub(super) fn extract(&mut self, key: &[u8], mut leaves: impl FnMut(WatcherId) -> bool) {
-        let mut visit = |group: &mut BTreeSet<_>| group.retain(|watcher| !leaves(*watcher));
-        shrink(&mut self.keys, key, &mut visit);
-        // No prefix of `rest` can be longer than the part that it shares with its predecessor.
-        let mut rest = key;
-        while let Some((before, _)) =
-            self.prefixes.range::<[u8], _>((Unbounded, Included(rest))).next_back()
-        {
-            rest = common_prefix(rest, before);
-            if rest.len() == before.len() {
-                shrink(&mut self.prefixes, rest, &mut visit);
-                let Some((_, shorter)) = rest.split_last() else { break };
-                rest = shorter;
+        *budget = budget.saturating_sub(1);
+        let is_due = after.is_none_or(|after| after.order() < node.entry.order());
+        if is_due {
+            node.children[0].visit((key, after), budget, visit)?;
+        }
+        if key < node.entry.order().0 {
+            return ControlFlow::Continue(());
+        }
+        if is_due && ends_after(&node.entry.filter) {
+            visit(&node.entry);
+            if *budget == 0 {
+                return ControlFlow::Break(&node.entry);
             }
         }
+        node.children[1].visit((key, after.filter(|_| !is_due)), budget, visit)
     }
 
-    /// Visits all watchers, and removes those that leave.
-    pub(super) fn extract_all(&mut self, mut leaves: impl FnMut(WatcherId) -> bool) {
-        for groups in [&mut self.keys, &mut self.prefixes] {
-            groups.retain(|_, group| {
-                group.retain(|watcher| !leaves(*watcher));
-                !group.is_empty()
-            });
+    fn height(&self) -> u8 {
+        self.0.as_ref().map_or(0, |node| node.height)
+    }
+
+    /// Restores the root's invariants after a change in one of its subtrees.
+    fn balance(&mut self) {
+        let Some(node) = &mut self.0 else { return };
+        let heights = node.children.each_ref().map(Self::height);
+        if heights[0].abs_diff(heights[1]) < 2 {
+            return node.summarize();
         }
+        let side = usize::from(heights[0] < heights[1]);
+        let child = node.children[side].0.as_ref().expect("the higher side has a node");
+        if child.children[side].height() < child.children[1 - side].height() {
+            node.children[side].rotate(1 - side);
+        }
+        self.rotate(side);
     }
 
-    fn locate<'a>(&mut self, span: &Span<'a>) -> (&mut Groups, &'a [u8]) {
-        let length = match span.end {
-            End::One => return (&mut self.keys, span.start),
-            End::Open => 0,
-            End::Before(end) => {
-                // The range from `a/` to `a0` also fixes the first byte in which they differ.
-                let common = common_prefix(span.start, end).len();
-                let successor = span.start.get(common).and_then(|byte| byte.checked_add(1));
-                common + usize::from(successor.is_some_and(|byte| end[common..] == [byte]))
-            }
-        };
-        (&mut self.prefixes, &span.start[..length])
+    /// Makes the child on `side` the root.
+    fn rotate(&mut self, side: usize) {
+        let mut old = self.0.take().expect("the root exists");
+        let mut new = old.children[side].0.take().expect("the child exists");
+        old.children[side] = std::mem::take(&mut new.children[1 - side]);
+        old.summarize();
+        new.children[1 - side].0 = Some(old);
+        new.summarize();
+        self.0 = Some(new);
     }
 }
 
-fn shrink(groups: &mut Groups, name: &[u8], change: impl FnOnce(&mut BTreeSet<WatcherId>)) {
-    let Some(group) = groups.get_mut(name) else { return };
-    change(group);
-    if group.is_empty() {
-        groups.remove(name);
+impl Node {
+    fn summarize(&mut self) {
+        self.height = 1 + self.children[0].height().max(self.children[1].height());
+        let below = self.children.iter().filter_map(|child| Some(&child.0.as_ref()?.farthest));
+        let ranges = below.chain([&self.entry.filter]);
+        let farthest = ranges.max_by_key(|filter| end(filter)).expect("the node has a range");
+        self.farthest = farthest.clone();
     }
 }
 
-fn common_prefix<'a>(one: &'a [u8], other: &[u8]) -> &'a [u8] {
-    &one[..one.iter().zip(other).take_while(|(one, other)| one == other).count()]
+impl Entry {
+    fn order(&self) -> (&[u8], WatcherId) {
+        (self.filter.span().start, self.watcher)
+    }
+}
+
+/// Returns the end of a range for comparisons: whether it is open, its key, and whether the range
+/// includes that key.
+fn end(filter: &Filter) -> (bool, &[u8], bool) {
+    let span = filter.span();
+    match span.end {
+        End::One => (false, span.start, true),
+        End::Before(end) => (false, end, false),
+        End::Open => (true, &[], false),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use quorate_proto::etcdserverpb::WatchCreateRequest;
 
     use super::*;
 
@@ -101,42 +165,42 @@ mod tests {
         prop::collection::vec(prop::sample::select(&[0, 1, 2, 255][..]), 0..4)
     }
 
+    fn is_balanced(index: &Index) -> bool {
+        index.0.as_ref().is_none_or(|node| {
+            let [lower, upper] = node.children.each_ref().map(Index::height);
+            let is_valid = lower.abs_diff(upper) < 2 && node.height == 1 + lower.max(upper);
+            is_valid && node.children.iter().all(is_balanced)
+        })
+    }
+
     proptest! {
         #[test]
-        fn a_lookup_visits_each_matching_watcher_once(
-            ranges in prop::collection::vec((key(), key()), 0..100),
+        fn a_lookup_in_steps_visits_exactly_the_matching_watchers(
+            ranges in prop::collection::vec((key(), key(), any::<bool>()), 0..100),
             key in key(),
+            budget in 1_usize..20,
         ) {
-            let spans = || (0..).zip(ranges.iter().map(|(key, end)| Span::new(key, end)));
-            let (mut index, mut visited) = (Index::default(), BTreeSet::new());
-            spans().for_each(|(id, span)| index.insert(&span, (0, id)));
-            index.extract(&key, |(_, id)| {
-                assert!(visited.insert(id));
-                false
-            });
-            prop_assert!(spans().all(|(id, span)| !span.has(&key) || visited.contains(&id)));
-            spans().for_each(|(id, span)| index.remove(&span, (0, id)));
-            prop_assert!(index.keys.is_empty() && index.prefixes.is_empty());
+            let (mut index, mut kept, mut removed) = (Index::default(), Vec::new(), Vec::new());
+            for (id, (key, end, stays)) in (0..).zip(ranges) {
+                let (key, range_end) = (key.into(), end.into());
+                let request = WatchCreateRequest { key, range_end, ..Default::default() };
+                let entry = Entry { filter: Arc::new(Filter::new(&request, 0)), watcher: (0, id) };
+                index.insert(entry.clone());
+                if stays { kept.push(entry) } else { removed.push(entry) }
+            }
+            removed.iter().chain(&removed).for_each(|entry| index.remove(entry));
+            prop_assert!(is_balanced(&index));
+            let (mut visited, mut after) = (Vec::new(), None);
+            let mut visit = |entry: &Entry| visited.push(entry.watcher);
+            while let Some(last) =
+                index.visit((&key, after), &mut { budget }, &mut visit).break_value()
+            {
+                after = Some(last);
+            }
+            visited.sort_unstable();
+            let matching = kept.iter().filter(|entry| entry.filter.span().has(&key));
+            prop_assert_eq!(visited, Vec::from_iter(matching.map(|entry| entry.watcher)));
+            prop_assert_eq!(std::iter::from_fn(|| index.pop_first()).count(), kept.len());
         }
-    }
-
-    #[test]
-    fn a_lookup_skips_other_keys_and_prefixes() {
-        let mut index = Index::default();
-        for (key, end) in [("a/", ""), ("a/1", "a/2"), ("a/3", "a/4"), ("a/22", "a/23")] {
-            index.insert(&Span::new(key.as_bytes(), end.as_bytes()), (0, 0));
-        }
-        index.extract(b"a/2", |_| panic!("no watcher matches"));
-    }
-
-    #[test]
-    fn a_gap_visits_all_watchers_and_keeps_those_that_stay() {
-        let mut index = Index::default();
-        for (id, (key, end)) in (0..).zip([("a", ""), ("b", ""), ("a", "b"), ("b", "c")]) {
-            index.insert(&Span::new(key.as_bytes(), end.as_bytes()), (0, id));
-        }
-        index.extract_all(|(_, id)| id < 3);
-        assert!(index.keys.is_empty());
-        assert_eq!(index.prefixes, Groups::from([(b"b"[..].into(), [(0, 3)].into())]));
     }
 }

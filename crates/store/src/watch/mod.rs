@@ -4,12 +4,12 @@
 //! extra memory and delays no other. A watcher is in one of three states:
 //!
 //! - A *synced* watcher has returned all its events. It waits in the [`index`] at no cost.
-//! - A *ready* watcher waits for its turn to read the [`recent`] events, which all watchers share.
-//!   If only a few of them match, it remembers their numbers and skips the others.
-//! - A *replaying* watcher is behind the recent events, and needs a [`Search`] of the tree.
+//! - A *ready* watcher waits for its turn to [`read`] the history, which all watchers share. If
+//!   only a few changes match, it remembers their positions and skips the others.
+//! - A *replaying* watcher is a ready one that is behind the recent changes.
 //!
-//! The writer only appends to a journal. [`Reader::dispatch`](crate::Reader::dispatch) moves the
-//! journal to the recent events, and wakes the streams of the affected watchers.
+//! The writer only appends to the history. The [`dispatch`] then wakes the streams of the affected
+//! watchers.
 //!
 //! # Invariants
 //!
@@ -21,48 +21,46 @@
 //!
 //! Lock order: the watches, then the versions.
 
+mod dispatch;
 mod event;
 mod index;
-mod recent;
+mod read;
 mod search;
 mod stream;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::task::Waker;
 
 use quorate_proto::etcdserverpb::WatchCreateRequest;
 
-pub use self::event::Event;
-use self::index::Index;
-pub(crate) use self::recent::Journal;
-use self::recent::Recent;
-pub(crate) use self::search::{EarliestChanges, Position, SearchCursor};
-pub use self::search::{Search, SearchResult};
+use self::dispatch::Round;
+use self::event::Cache;
+pub use self::event::{Event, Events};
+use self::index::{Index, WatcherId};
+use self::search::Search;
+pub(crate) use self::search::{EarliestChanges, SearchCursor};
 use self::stream::Stream;
 use crate::mvcc::Shared;
+
+/// The number of watchers that a closing stream removes before it releases the lock.
+const CLOSE_STEP: usize = 256;
 
 /// The limits of a member's watches. They may differ between members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WatchLimits {
-    /// The size of the recent events, and also of the journal, in bytes.
+    /// The size of the recent changes, which outlive a compaction, in bytes.
     pub recent_bytes_max: usize,
     /// The size of a notification in bytes, unless it contains a single revision.
     pub batch_bytes_max: usize,
-    /// The number of events that a search returns, unless they have a single revision.
-    pub search_events_max: usize,
-    /// The memory of all watchers and their keys, in bytes.
-    pub watchers_bytes_max: usize,
+    /// The number of changes that a watcher examines in one turn.
+    pub turn_events_max: usize,
 }
 
 impl WatchLimits {
-    /// The limits of a server. They allow about half a million watchers.
-    pub const STANDARD: Self = Self {
-        recent_bytes_max: 16 << 20,
-        batch_bytes_max: 256 << 10,
-        search_events_max: 16_384,
-        watchers_bytes_max: 256 << 20,
-    };
+    /// The limits of a server.
+    pub const STANDARD: Self =
+        Self { recent_bytes_max: 16 << 20, batch_bytes_max: 256 << 10, turn_events_max: 1024 };
 }
 
 impl Default for WatchLimits {
@@ -71,7 +69,7 @@ impl Default for WatchLimits {
     }
 }
 
-/// The reason for rejecting a watcher. All texts except the last are etcd's.
+/// The reason for rejecting a watcher. The texts are etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WatchError {
     /// The range ends before its first key.
@@ -83,9 +81,6 @@ pub enum WatchError {
     /// The start revision is negative.
     #[error("{}", crate::Error::Compacted)]
     NegativeRevision,
-    /// The watchers exceed [`WatchLimits::watchers_bytes_max`].
-    #[error("quorate: this member has too many watchers; cancel some, or use another member")]
-    TooManyWatchers,
 }
 
 /// A message for the client of a stream. The client must receive them in order.
@@ -98,7 +93,7 @@ pub enum Notification {
         /// The revision through which the watcher has now returned all events.
         revision: i64,
         /// The events, oldest first. There is at least one.
-        events: Vec<Event>,
+        events: Events,
         /// True if the watcher accepts fragments.
         allows_fragments: bool,
     },
@@ -124,13 +119,19 @@ pub enum Notification {
 pub enum WatchStep {
     /// The caller must send this notification.
     Send(Notification),
-    /// The caller must run this search, and pass its result to [`WatchStream::on_searched`]. The
-    /// stream's other watchers continue in the meantime. A stream has at most one search.
-    Search(Search),
     /// The step had no result, but more work remains.
     Again,
     /// The stream has no work. The next dispatch that affects it wakes the caller.
     Idle,
+}
+
+/// The result of [`Reader::dispatch`](crate::Reader::dispatch).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Dispatched {
+    /// The number of streams that the step woke.
+    pub woken: usize,
+    /// True if the caller must run another step.
+    pub has_more: bool,
 }
 
 /// The load of a member's watches.
@@ -140,7 +141,7 @@ pub struct WatchStatus {
     pub streams: u64,
     /// The number of watchers.
     pub watchers: u64,
-    /// The number of watchers that are behind the recent events.
+    /// The number of watchers that are behind the recent changes.
     pub slow_watchers: u64,
     /// The number of revisions that the slowest watcher has not read yet.
     pub revisions_behind: u64,
@@ -160,8 +161,9 @@ impl WatchStream {
         let mut watches = shared.watches();
         if watches.streams.is_empty() {
             let mut versions = shared.write();
-            versions.journal = Journal::new(watches.hub.limits.recent_bytes_max);
-            watches.hub.recent = Recent::new(versions.status.revision);
+            let revision = versions.status.revision;
+            versions.history.watch(revision, watches.hub.limits.recent_bytes_max);
+            (watches.hub.head, watches.hub.recent_after) = (revision, revision);
         }
         watches.streams_opened += 1;
         let number = watches.streams_opened;
@@ -174,12 +176,23 @@ impl WatchStream {
     /// revision, the watcher starts after the returned one.
     ///
     /// # Errors
-    /// Fails if the request is invalid, or the member has too many watchers.
+    /// Fails if the request is invalid.
     pub fn create(&mut self, request: &WatchCreateRequest) -> Result<(i64, i64), WatchError> {
-        // The compacted revision is read first, so it cannot exceed the dispatched revision.
-        let compacted = self.shared.read().status.compacted;
         dispatch(&self.shared);
-        self.with(|stream, hub| Ok((stream.create(hub, request, compacted)?, hub.recent.head())))
+        self.with(|stream, hub| {
+            let status = self.shared.read().status;
+            Ok((stream.create(hub, request, &status)?, status.revision))
+        })
+    }
+
+    /// Returns the memory that a watcher for `request` needs.
+    pub fn watcher_bytes(request: &WatchCreateRequest) -> usize {
+        stream::watcher_bytes(&request.key, &request.range_end)
+    }
+
+    /// Returns the memory of this stream's watchers.
+    pub fn bytes(&self) -> usize {
+        self.with(|stream, _| stream.bytes)
     }
 
     /// Removes a watcher. Returns whether it existed.
@@ -196,7 +209,7 @@ impl WatchStream {
     /// there is no reply if the stream has no watcher, or one that starts in the future.
     pub fn request_progress(&mut self) {
         dispatch(&self.shared);
-        self.with(|stream, _| stream.request_progress());
+        self.with(|stream, _| stream.request_progress(self.shared.read().status.revision));
     }
 
     /// Returns the progress of each synced watcher with `progress_notify` that has had no event
@@ -208,35 +221,37 @@ impl WatchStream {
 
     /// Does a bounded amount of work for the next watcher in turn.
     pub fn step(&mut self, waker: &Waker) -> WatchStep {
-        self.with(|stream, hub| stream.step(hub, &self.shared, waker))
-    }
-
-    /// Returns whether a watcher needs a search, or has not returned all events of its last one.
-    pub fn is_replaying(&self) -> bool {
-        self.with(|stream, _| stream.is_replaying())
-    }
-
-    /// Handles the result of this stream's search.
-    pub fn on_searched(&mut self, result: SearchResult) {
-        self.with(|stream, _| stream.on_searched(result));
+        let mut watches = self.shared.watches();
+        // An awake stream helps with the dispatch, so it never has to wait for it.
+        let helps = watches.hub.is_dispatching()
+            || watches.streams[&self.number].awaits_dispatch(&watches.hub);
+        let wakers = if helps { watches.dispatch(&self.shared).1 } else { Vec::new() };
+        let Watches { hub, streams, .. } = &mut *watches;
+        let step = streams.get_mut(&self.number).expect(IS_OPEN).step(hub, &self.shared, waker);
+        drop(watches);
+        wakers.into_iter().for_each(Waker::wake);
+        step
     }
 
     fn with<T>(&self, change: impl FnOnce(&mut Stream, &mut Hub) -> T) -> T {
         let Watches { hub, streams, .. } = &mut *self.shared.watches();
-        change(streams.get_mut(&self.number).expect("the stream is open"), hub)
+        change(streams.get_mut(&self.number).expect(IS_OPEN), hub)
     }
 }
 
 impl Drop for WatchStream {
     fn drop(&mut self) {
+        while self.with(|stream, hub| stream.close(hub, CLOSE_STEP)) {}
         let Watches { hub, streams, .. } = &mut *self.shared.watches();
-        streams.remove(&self.number).expect("the stream is open").close(hub);
+        streams.remove(&self.number);
         if streams.is_empty() {
-            self.shared.write().journal = Journal::default();
-            hub.recent = Recent::default();
+            self.shared.write().history.unwatch();
+            *hub = Hub { limits: hub.limits, events_sent: hub.events_sent, ..Hub::default() };
         }
     }
 }
+
+const IS_OPEN: &str = "the stream is open";
 
 /// All watch streams of a store.
 #[derive(Debug, Default)]
@@ -250,15 +265,30 @@ pub(crate) struct Watches {
 #[derive(Debug, Default)]
 struct Hub {
     limits: WatchLimits,
-    recent: Recent,
+    /// The last dispatched revision.
+    head: i64,
+    /// The revision after which the changes are recent.
+    recent_after: i64,
+    round: Round,
+    /// True while the store waits for a snapshot.
+    is_paused: bool,
     index: Index,
-    watchers_bytes: usize,
+    /// The synced watchers that wait for a revision, regardless of its keys.
+    waiting: BTreeSet<(i64, WatcherId)>,
+    searches: BTreeMap<WatcherId, Search>,
+    cache: Cache,
     events_sent: u64,
+}
+
+impl Hub {
+    fn is_dispatching(&self) -> bool {
+        self.head < self.round.through
+    }
 }
 
 impl Watches {
     pub(crate) fn set_limits(&mut self, limits: WatchLimits) {
-        assert!(limits.search_events_max > 0, "a search must make progress");
+        assert!(limits.turn_events_max > 0, "a turn must make progress");
         self.hub.limits = limits;
     }
 
@@ -269,38 +299,9 @@ impl Watches {
     }
 }
 
-/// Passes the published changes to the watchers. Returns the number of streams that it woke.
-pub(crate) fn dispatch(shared: &Shared) -> usize {
-    let mut watches = shared.watches();
-    let Watches { hub, streams, .. } = &mut *watches;
-    if streams.is_empty() {
-        return 0;
-    }
-    let mut versions = shared.write();
-    let revision = versions.status.revision;
-    let events = versions.journal.drain(revision);
-    drop(versions);
-
-    let mut wakers = Vec::new();
-    let mut on_change = |(number, id), event: Option<(usize, &[u8])>, revisions| {
-        let stream = streams.get_mut(&number).expect("an indexed watcher has a stream");
-        stream.on_change(id, event, revisions, &mut wakers)
-    };
-    let first = events.first().map_or(revision + 1, Event::revision);
-    let gap = hub.recent.head() + 1..first;
-    if gap.start != gap.end {
-        // The journal overflowed, or a snapshot replaced the store. Any key may have changed.
-        hub.index.extract_all(|watcher| on_change(watcher, None, gap.clone()));
-        hub.recent = Recent::new(first - 1);
-    }
-    for (offset, event) in events.iter().enumerate() {
-        let (key, revision) = (event.key(), event.revision());
-        let event = Some((hub.recent.number(offset), key));
-        hub.index.extract(key, |watcher| on_change(watcher, event, revision..revision + 1));
-    }
-    hub.recent.extend(events, hub.limits.recent_bytes_max);
-    drop(watches);
-    let woken = wakers.len();
+/// Runs one step of the dispatch.
+pub(crate) fn dispatch(shared: &Shared) -> Dispatched {
+    let (dispatched, wakers) = shared.watches().dispatch(shared);
     wakers.into_iter().for_each(Waker::wake);
-    woken
+    dispatched
 }

@@ -1,25 +1,24 @@
 //! The watchers of one stream, which are served in turns.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::ops::Range;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::task::Waker;
 
 use quorate_proto::etcdserverpb::WatchCreateRequest;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 
-use super::search::Found;
-use super::{Event, Hub, Notification, Search, SearchResult, WatchError, WatchStatus, WatchStep};
-use crate::mvcc::Shared;
+use super::index::Entry;
+use super::read::{Read, Scope};
+use super::{Events, Hub, Notification, WatchError, WatchStatus, WatchStep};
+use crate::mvcc::history::{Missing, Position, Update};
 use crate::mvcc::span::{End, Span};
+use crate::mvcc::version::Version;
+use crate::mvcc::{Shared, Status};
 
-/// The approximate memory of a watcher without its keys.
-const WATCHER_BYTES: usize = 448;
+/// The approximate memory of a watcher with its hits, but without its keys.
+const WATCHER_BYTES: usize = 768;
 
-/// The number of examined events after which a turn ends at the next revision.
-const TURN_EVENTS_MAX: usize = 4096;
-
-/// The number of unread events above which a watcher leaves the index, and scans all recent events.
+/// The number of unread events above which a watcher leaves the index, and scans all changes.
 const HITS_MAX: usize = 32;
 
 /// The state of a [`WatchStream`](super::WatchStream).
@@ -31,17 +30,19 @@ pub(super) struct Stream {
     next_id: i64,
     /// An upper bound on the start revisions of the watchers.
     start_max: i64,
+    /// The store's revision at the last request. No progress may be lower.
+    progress_min: i64,
+    /// The memory of the watchers.
+    pub(super) bytes: usize,
     turns: VecDeque<Turn>,
-    /// The replaying watchers. Only the first one searches, which limits a stream's memory.
-    replaying: VecDeque<i64>,
-    is_searching: bool,
-    /// The unsent part of the last search. It belongs to the first replaying watcher.
-    found: Option<Found>,
+    replaying: BTreeSet<i64>,
+    /// The incomplete notification of the first turn. There is only one, which limits the memory.
+    read: Option<Box<Read>>,
     /// The number of unanswered progress requests.
     progress_requests: u64,
     /// The revision of the queued [`Turn::Progress`]. Earlier turns stop at this revision.
     barrier: Option<i64>,
-    waker: Option<Waker>,
+    pub(super) waker: Option<Waker>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,8 +56,10 @@ struct Watcher {
     filter: Arc<Filter>,
     /// The first unread revision. A synced watcher has also read all dispatched revisions.
     next: i64,
-    /// The numbers of the unread recent events, or `None` if the watcher is not in the index.
-    hits: Option<Vec<usize>>,
+    /// The positions of the unread changes, or `None` if the dispatch does not report them.
+    hits: Option<Vec<Position>>,
+    /// True if the last turn found many changes.
+    is_dense: bool,
     /// True if the watcher has had an event since the last periodic progress.
     has_sent: bool,
 }
@@ -84,7 +87,7 @@ pub(super) struct Filter {
 }
 
 impl Filter {
-    fn new(request: &WatchCreateRequest, compacted: i64) -> Self {
+    pub(super) fn new(request: &WatchCreateRequest, compacted: i64) -> Self {
         Self {
             key: if request.key.is_empty() { [0].into() } else { request.key[..].into() },
             range_end: request.range_end[..].into(),
@@ -102,48 +105,31 @@ impl Filter {
         Span::new(&self.key, &self.range_end)
     }
 
-    /// Returns whether the events of `revision` include their previous pairs. As in etcd, a watcher
-    /// that starts at the compacted revision does not receive the compacted pairs.
-    pub(super) fn wants_previous(&self, revision: i64) -> bool {
-        self.prev_kv && self.compacted < revision
+    pub(super) fn selects(&self, Update { version, .. }: &Update) -> bool {
+        let is_omitted = if version.is_tombstone() { self.omits_deletes } else { self.omits_puts };
+        !is_omitted && self.span().has(version.key_bytes())
     }
 
-    fn bytes(&self) -> usize {
-        WATCHER_BYTES + 2 * self.key.len() + self.range_end.len()
+    /// Returns the previous pair that the event of a change includes.
+    pub(super) fn previous<'a>(&self, update: &'a Update) -> Option<&'a Version> {
+        let previous = update.previous.as_ref().filter(|_| self.wants_previous(update));
+        previous.filter(|previous| !previous.is_tombstone())
     }
 
-    /// Selects whole revisions from `source`, up to `through`. Returns the events, and the revision
-    /// through which they are complete.
-    fn select<'a>(
-        &self,
-        source: impl Iterator<Item = &'a Event>,
-        through: i64,
-        bytes_max: usize,
-    ) -> (Vec<Event>, i64) {
-        let (span, mut events) = (self.span(), Vec::<Event>::new());
-        let (mut bytes, mut last) = (0, 0);
-        for (examined, event) in source.take_while(|event| event.revision() <= through).enumerate()
-        {
-            let revision = event.revision();
-            if last < revision && TURN_EVENTS_MAX <= examined {
-                return (events, revision - 1);
-            }
-            last = revision;
-            let is_omitted = if event.is_delete() { self.omits_deletes } else { self.omits_puts };
-            if is_omitted || !span.has(event.key()) {
-                continue;
-            }
-            let event = event.share(self.wants_previous(revision));
-            bytes += event.bytes();
-            if bytes_max < bytes && events.first().is_some_and(|first| first.revision() < revision)
-            {
-                events.retain(|event| event.revision() < revision);
-                return (events, revision - 1);
-            }
-            events.push(event);
-        }
-        (events, through)
+    /// Returns whether a compaction has removed a previous pair that the event needs.
+    pub(super) fn lacks_previous(&self, update: &Update) -> bool {
+        let replaces_pair = || update.version.metadata().version != 1;
+        self.wants_previous(update) && update.previous.is_none() && replaces_pair()
     }
+
+    /// As in etcd, a watcher that starts at the compacted revision receives no compacted pairs.
+    fn wants_previous(&self, update: &Update) -> bool {
+        self.prev_kv && self.compacted < update.version.revision()
+    }
+}
+
+pub(super) fn watcher_bytes(key: &[u8], range_end: &[u8]) -> usize {
+    WATCHER_BYTES + key.len().max(1) + range_end.len()
 }
 
 impl Stream {
@@ -155,23 +141,22 @@ impl Stream {
         &mut self,
         hub: &mut Hub,
         request: &WatchCreateRequest,
-        compacted: i64,
+        status: &Status,
     ) -> Result<i64, WatchError> {
-        let filter = Arc::new(Filter::new(request, compacted));
+        let filter = Arc::new(Filter::new(request, status.compacted));
         if filter.start < 0 {
             return Err(WatchError::NegativeRevision);
         }
         if matches!(filter.span().end, End::Before(end) if end <= &filter.key[..]) {
             return Err(WatchError::EmptyRange);
         }
-        if hub.limits.watchers_bytes_max < hub.watchers_bytes + filter.bytes() {
-            return Err(WatchError::TooManyWatchers);
-        }
         let id = self.choose_id(request.watch_id)?;
-        hub.watchers_bytes += filter.bytes();
+        self.bytes += watcher_bytes(&filter.key, &filter.range_end);
         self.start_max = self.start_max.max(filter.start);
-        let next = if filter.start == 0 { hub.recent.head() + 1 } else { filter.start };
-        self.watchers.insert(id, Watcher { filter, next, hits: None, has_sent: false });
+        self.progress_min = status.revision;
+        let next = if filter.start == 0 { status.revision + 1 } else { filter.start };
+        let watcher = Watcher { filter, next, hits: None, is_dense: false, has_sent: false };
+        self.watchers.insert(id, watcher);
         self.postpone_progress();
         self.schedule(hub, id);
         Ok(id)
@@ -191,13 +176,15 @@ impl Stream {
 
     pub(super) fn cancel(&mut self, hub: &mut Hub, id: i64) -> bool {
         let Some(watcher) = self.watchers.remove(&id) else { return false };
-        hub.watchers_bytes -= watcher.filter.bytes();
-        hub.index.remove(&watcher.filter.span(), (self.number, id));
+        self.bytes -= watcher_bytes(&watcher.filter.key, &watcher.filter.range_end);
         if !watcher.is_synced() {
-            self.found.take_if(|_| self.replaying.front() == Some(&id));
-            self.replaying.retain(|other| *other != id);
+            self.read.take_if(|_| self.turns.front() == Some(&Turn::Watcher(id)));
+            self.replaying.remove(&id);
             self.turns.retain(|turn| *turn != Turn::Watcher(id));
+            hub.searches.remove(&(self.number, id));
         }
+        hub.waiting.remove(&(watcher.next, (self.number, id)));
+        hub.index.remove(&Entry { filter: watcher.filter, watcher: (self.number, id) });
         true
     }
 
@@ -205,62 +192,54 @@ impl Stream {
         self.watchers.iter().map(|(id, it)| (*id, &*it.filter.key, &*it.filter.range_end))
     }
 
-    pub(super) fn close(mut self, hub: &mut Hub) {
+    /// Removes up to `count` watchers. Returns whether any remain.
+    pub(super) fn close(&mut self, hub: &mut Hub, count: usize) -> bool {
         self.turns.clear();
-        self.replaying.clear();
-        while let Some((&id, _)) = self.watchers.first_key_value() {
+        for id in Vec::from_iter(self.watchers.keys().copied().take(count)) {
             self.cancel(hub, id);
         }
+        !self.watchers.is_empty()
     }
 
-    /// Handles changes in `revisions` for an indexed watcher. `event` is the number and key of the
-    /// change, or `None` if the changes are unknown. Returns whether the watcher leaves the index.
+    /// Handles a change at `revision`. `hit` is its position, or `None` if any key may have
+    /// changed. Returns whether the watcher leaves the index.
     pub(super) fn on_change(
         &mut self,
         id: i64,
-        event: Option<(usize, &[u8])>,
-        revisions: Range<i64>,
+        revision: i64,
+        hit: Option<Position>,
         wakers: &mut Vec<Waker>,
     ) -> bool {
         let watcher = self.watchers.get_mut(&id).expect(EXISTS);
-        let next = watcher.next.max(revisions.start);
-        if revisions.end <= next || event.is_some_and(|(_, key)| !watcher.filter.span().has(key)) {
-            return false;
-        }
         if watcher.is_synced() {
-            watcher.next = next;
+            watcher.next = revision;
             self.turns.push_back(Turn::Watcher(id));
             wakers.extend(self.waker.take());
         }
-        match (&mut watcher.hits, event) {
-            (Some(hits), Some((number, _))) if hits.len() < HITS_MAX => hits.push(number),
+        match (&mut watcher.hits, hit) {
+            (Some(hits), Some(hit)) if hits.len() < HITS_MAX => hits.push(hit),
             (hits, _) => *hits = None,
         }
         watcher.hits.is_none()
     }
 
-    pub(super) fn is_replaying(&self) -> bool {
-        !self.replaying.is_empty()
-    }
-
-    pub(super) fn on_searched(&mut self, SearchResult { filter, found }: SearchResult) {
-        self.is_searching = false;
-        if let Some(&id) = self.replaying.front()
-            && Arc::ptr_eq(&self.watchers[&id].filter, &filter)
-        {
-            self.found = Some(found);
-            self.turns.push_back(Turn::Watcher(id));
-        }
-    }
-
-    pub(super) fn request_progress(&mut self) {
+    pub(super) fn request_progress(&mut self, revision: i64) {
         self.progress_requests += u64::from(!self.watchers.is_empty());
+        self.progress_min = revision;
+    }
+
+    /// Returns whether a progress request waits for a revision that is not dispatched.
+    pub(super) fn awaits_dispatch(&self, hub: &Hub) -> bool {
+        self.progress_requests > 0 && hub.head < self.progress_min
     }
 
     pub(super) fn periodic_progress(&mut self, hub: &Hub) -> Vec<Notification> {
         // A queued notification must not follow these with a lower revision.
         self.postpone_progress();
-        let revision = hub.recent.head();
+        let revision = hub.head;
+        if revision < self.progress_min {
+            return Vec::new();
+        }
         let progress = |(&id, watcher): (&i64, &mut Watcher)| {
             let is_due = !std::mem::take(&mut watcher.has_sent) && watcher.filter.progress_notify;
             (is_due && watcher.is_synced() && watcher.filter.start <= revision)
@@ -269,26 +248,17 @@ impl Stream {
         self.watchers.iter_mut().filter_map(progress).collect()
     }
 
-    pub(super) fn step(&mut self, hub: &mut Hub, shared: &Arc<Shared>, waker: &Waker) -> WatchStep {
-        let head = hub.recent.head();
-        if let Some(id) = self.replaying.front()
-            && !self.is_searching
-            && self.found.is_none()
-        {
-            self.is_searching = true;
-            let Watcher { filter, next, .. } = &self.watchers[id];
-            let (shared, filter) = (Arc::clone(shared), Arc::clone(filter));
-            let (from, events_max) = (*next, hub.limits.search_events_max);
-            return WatchStep::Search(Search { shared, filter, from, through: head, events_max });
-        }
+    pub(super) fn step(&mut self, hub: &mut Hub, shared: &Shared, waker: &Waker) -> WatchStep {
         // A barrier would make all watchers wait for a replay, so the progress waits instead.
-        if self.progress_requests > 0 && self.barrier.is_none() && self.replaying.is_empty() {
-            self.barrier = Some(head);
+        let can_answer = self.replaying.is_empty() && !self.awaits_dispatch(hub);
+        if self.progress_requests > 0 && self.barrier.is_none() && can_answer {
+            self.barrier = Some(hub.head);
             self.turns.push_back(Turn::Progress);
         }
-        let notification = match self.turns.pop_front() {
-            Some(Turn::Watcher(id)) => self.serve(hub, id),
+        let notification = match self.turns.pop_front_if(|_| !hub.is_paused) {
+            Some(Turn::Watcher(id)) => self.serve(hub, shared, id),
             Some(Turn::Progress) => self.answer_progress(),
+            None if self.awaits_dispatch(hub) && !hub.is_paused => None,
             None => {
                 self.waker = Some(waker.clone());
                 return WatchStep::Idle;
@@ -316,61 +286,47 @@ impl Stream {
         }
     }
 
-    /// Advances a watcher by one batch of revisions.
-    fn serve(&mut self, hub: &mut Hub, id: i64) -> Option<Notification> {
-        let Watcher { filter, next, hits, has_sent } = self.watchers.get_mut(&id).expect(EXISTS);
-        let found = match *next < filter.compacted {
-            true => Some(Found::Compacted(filter.compacted)),
-            false => self.found.take_if(|_| self.replaying.front() == Some(&id)),
+    /// Runs one turn of a watcher.
+    fn serve(&mut self, hub: &mut Hub, shared: &Shared, id: i64) -> Option<Notification> {
+        let Watcher { filter, next, hits, is_dense, has_sent } =
+            self.watchers.get_mut(&id).expect(EXISTS);
+        let (events, position) = (Events::default(), Position::start_of(*next));
+        let mut read =
+            self.read.take().map_or(Read { events, position, is_dense: *is_dense }, |read| *read);
+        let end = Position::start_of(self.barrier.unwrap_or(hub.head) + 1).max(position);
+        let scope = Scope { watcher: (self.number, id), filter, end };
+        let result = match *next < filter.compacted {
+            true => Err(Missing::Compacted(filter.compacted)),
+            false => read.run(hub, shared, scope, hits.as_deref()),
         };
-        let bytes_max = hub.limits.batch_bytes_max;
-        let (events, revision) = match found {
-            Some(Found::Compacted(compacted)) => {
+        match result {
+            Ok(()) => {}
+            Err(Missing::Discarded) => hub.is_paused = true,
+            Err(Missing::Compacted(_)) => {
                 self.cancel(hub, id);
+                let compacted = shared.read().status.compacted;
                 return Some(Notification::Compacted { id, compacted });
             }
-            Some(Found::Events { mut events, through }) => {
-                let (selected, revision) = filter.select(events.iter(), through, bytes_max);
-                events.drain(..events.partition_point(|event| event.revision() <= revision));
-                match revision < through {
-                    true => self.found = Some(Found::Events { events, through }),
-                    false => drop(self.replaying.pop_front()),
-                }
-                (selected, revision)
-            }
-            None => {
-                let Some(recent) = hub.recent.since(*next) else {
-                    *hits = None;
-                    hub.index.remove(&filter.span(), (self.number, id));
-                    self.replaying.push_back(id);
-                    self.postpone_progress();
-                    return None;
-                };
-                let through = self.barrier.unwrap_or(hub.recent.head());
-                match hits {
-                    Some(hits) => filter.select(
-                        hits.iter().map(|hit| hub.recent.get(*hit)),
-                        through,
-                        bytes_max,
-                    ),
-                    None => filter.select(recent, through, bytes_max),
-                }
-            }
-        };
-        *next = revision + 1;
-        if let Some(hits) = hits {
-            hits.retain(|hit| revision < hub.recent.get(*hit).revision());
         }
-        *has_sent |= !events.is_empty();
+        if !read.is_complete() {
+            self.read = Some(Box::new(read));
+            self.turns.push_front(Turn::Watcher(id));
+            return None;
+        }
+        let Read { events, position, .. } = read;
+        (*next, *is_dense) = (position.revision, read.is_dense);
+        hits.iter_mut().for_each(|hits| hits.retain(|hit| position <= *hit));
+        let has_events = 0 < events.len();
+        *has_sent |= has_events;
         hub.events_sent += events.len() as u64;
-        let allows_fragments = filter.fragment;
+        let (revision, allows_fragments) = (*next - 1, filter.fragment);
+        if position == end || hub.recent_after <= revision {
+            self.replaying.remove(&id);
+        } else if self.replaying.insert(id) {
+            self.postpone_progress();
+        }
         self.schedule(hub, id);
-        (!events.is_empty()).then_some(Notification::Events {
-            id,
-            revision,
-            events,
-            allows_fragments,
-        })
+        has_events.then_some(Notification::Events { id, revision, events, allows_fragments })
     }
 
     /// Queues the next turn of a watcher, or marks it as synced.
@@ -379,9 +335,15 @@ impl Stream {
         if watcher.is_synced() {
             return;
         }
-        if hub.recent.head() < watcher.next {
-            watcher.hits = Some(Vec::new());
-            hub.index.insert(&watcher.filter.span(), (self.number, id));
+        if hub.head < watcher.next && watcher.hits.is_none() {
+            (watcher.hits, watcher.is_dense) = (Some(Vec::new()), false);
+            // During a round, the index may already have been searched for the next changes.
+            if hub.head + 1 < watcher.next || hub.is_dispatching() {
+                hub.waiting.insert((watcher.next, (self.number, id)));
+            } else {
+                let filter = watcher.filter.clone();
+                hub.index.insert(Entry { filter, watcher: (self.number, id) });
+            }
         } else if self.barrier.is_some_and(|barrier| watcher.next <= barrier) {
             self.turns.push_front(Turn::Watcher(id));
         } else {
@@ -394,9 +356,9 @@ impl Stream {
         status.streams += 1;
         status.watchers += self.watchers.len() as u64;
         for watcher in self.watchers.values().filter(|watcher| !watcher.is_synced()) {
-            let behind = u64::try_from(hub.recent.head() + 1 - watcher.next).unwrap_or(0);
+            let behind = u64::try_from(hub.head + 1 - watcher.next).unwrap_or(0);
             status.revisions_behind = status.revisions_behind.max(behind);
-            status.slow_watchers += u64::from(hub.recent.since(watcher.next).is_none());
+            status.slow_watchers += u64::from(watcher.next <= hub.recent_after);
         }
     }
 }
@@ -414,8 +376,8 @@ mod tests {
         let request = WatchCreateRequest { key: "a".into(), ..Default::default() };
         let (id, _) = stream.create(&request).unwrap();
         for (number, revision) in (0..=HITS_MAX).zip(2..) {
-            let (event, revisions) = (Some((number, &b"a"[..])), revision..revision + 1);
-            let leaves = stream.with(|it, _| it.on_change(id, event, revisions, &mut Vec::new()));
+            let hit = Some(Position::start_of(revision));
+            let leaves = stream.with(|it, _| it.on_change(id, revision, hit, &mut Vec::new()));
             assert_eq!(leaves, number == HITS_MAX);
         }
     }

@@ -6,9 +6,9 @@ use quorate_store::Usage;
 use crate::fixture::{Fixture, delete, op, put, range, txn};
 use crate::snapshot::{bytes, restored};
 
-/// Returns the estimate for a version whose numbers each need one byte.
+/// Returns the estimate for an uncompacted version whose numbers each need one byte.
 fn version(key: &str, value: &str) -> u64 {
-    (145 + 3 * key.len() + value.len()) as u64
+    (145 + 56 + 3 * key.len() + value.len()) as u64
 }
 
 #[test]

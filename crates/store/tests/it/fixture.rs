@@ -109,13 +109,12 @@ impl Fixture {
     }
 }
 
-/// Returns the next notification of a stream, and runs the searches that it needs.
+/// Returns the next notification of a stream.
 pub(crate) fn next(reader: &Reader, stream: &mut WatchStream) -> Option<Notification> {
-    reader.dispatch();
+    while reader.dispatch().has_more {}
     loop {
         match stream.step(Waker::noop()) {
             WatchStep::Send(notification) => return Some(notification),
-            WatchStep::Search(search) => stream.on_searched(search.run()),
             WatchStep::Again => {}
             WatchStep::Idle => return None,
         }
@@ -129,11 +128,14 @@ pub(crate) fn read_events(reader: &Reader, stream: &mut WatchStream) -> Vec<mvcc
         let Notification::Events { revision, events, .. } = notification else {
             panic!("expected events, but received {notification:?}");
         };
+        let (count, encoded_len) = (events.len(), events.encoded_len());
+        let events = Vec::from_iter(events);
         assert!(events.iter().all(|event| (through + 1..=revision).contains(&event.revision())));
         through = revision;
         let mut bytes = Vec::new();
         events.iter().for_each(|event| event.encode(&mut bytes));
         assert_eq!(bytes.len(), events.iter().map(Event::encoded_len).sum::<usize>());
+        assert_eq!((events.len(), bytes.len()), (count, encoded_len));
         let decoded = WatchResponse::decode(&bytes[..]).unwrap().events;
         assert_eq!(decoded, events.iter().map(Event::to_proto).collect::<Vec<_>>());
         all.extend(decoded);

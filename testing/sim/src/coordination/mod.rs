@@ -109,8 +109,7 @@ impl Coordination {
         Store::new().with_watch_limits(WatchLimits {
             recent_bytes_max: limit(200, 200_000),
             batch_bytes_max: limit(50, 10_000),
-            search_events_max: limit(1, 100),
-            ..WatchLimits::STANDARD
+            turn_events_max: limit(1, 100),
         })
     }
 

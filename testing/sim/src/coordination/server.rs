@@ -176,9 +176,12 @@ pub(super) fn tick(cluster: &mut Cluster, member: usize, trace: &mut Trace) {
         cluster.model.check_state(member, server.reader());
     }
     if server.dispatch_at <= cluster.now.at {
-        server.reader().dispatch();
-        server.dispatched = server.reader().revision();
-        server.dispatch_at = cluster.now.at + cluster.delay() / 8;
+        // A dispatch may stay incomplete while clients create watchers and read.
+        let steps = cluster.random.magnitude(1, 1000);
+        if (0..steps).any(|_| !server.reader().dispatch().has_more) {
+            server.dispatched = server.reader().revision();
+            server.dispatch_at = cluster.now.at + cluster.delay() / 8;
+        }
     }
     if let Some(state) = server.state.as_mut().filter(|_| cluster.is_closing) {
         // The operator raises the quota, so the alarms must end.

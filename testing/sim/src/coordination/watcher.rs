@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Wake, Waker};
 
 use quorate_proto::etcdserverpb::WatchCreateRequest;
-use quorate_store::{Event, Notification, Search, SearchResult, WatchStep, WatchStream};
+use quorate_store::{Notification, WatchStep, WatchStream};
 
 use super::watch_checker::Watcher;
 use super::{Cluster, Model, requests};
@@ -40,15 +40,8 @@ struct Connection {
     read_at: Time,
     /// The mean time between two reads of the client.
     pace: Time,
-    /// The search, and the time of its next stage.
-    search: Option<(Time, Stage)>,
     /// The member's revision at a progress request that it must answer.
     progress: Option<i64>,
-}
-
-enum Stage {
-    Queued(Search),
-    Finished(SearchResult),
 }
 
 #[derive(Default)]
@@ -91,7 +84,6 @@ impl WatchClient {
             trace.append(format_args!("; m{} creates {request:?}", connection.member + 1));
             connection.create(cluster, WatchCreateRequest { watch_id, ..request });
         }
-        connection.advance_search(cluster);
         for notification in connection.read(cluster) {
             self.has_fired |= !matches!(notification, Notification::Progress { .. });
             connection.check(cluster, notification, trace);
@@ -122,7 +114,6 @@ impl Connection {
             is_awake: Arc::default(),
             read_at: 0,
             pace: cluster.random.magnitude(1000, SECOND / 20),
-            search: None,
             progress: None,
         })
     }
@@ -167,21 +158,6 @@ impl Connection {
         self.wake();
     }
 
-    fn advance_search(&mut self, cluster: &mut Cluster) {
-        match self.search.take_if(|(at, _)| *at <= cluster.now.at) {
-            Some((_, Stage::Queued(search))) => {
-                let at = cluster.now.at + cluster.delay() / 8;
-                self.search = Some((at, Stage::Finished(search.run())));
-            }
-            Some((_, Stage::Finished(result))) => {
-                cluster.marks.hit(Mark::WatchSearched);
-                self.stream.on_searched(result);
-                self.wake();
-            }
-            None => {}
-        }
-    }
-
     /// Runs a few steps of the stream, unless the client is slow.
     fn read(&mut self, cluster: &mut Cluster) -> Vec<Notification> {
         if cluster.now.at < self.read_at {
@@ -204,18 +180,16 @@ impl Connection {
         if !cluster.is_closing && !cluster.every(self.pace) {
             return notifications;
         }
+        if 0 < cluster.servers[self.member].reader().watch_status().slow_watchers {
+            cluster.marks.hit(Mark::WatchReplayed);
+        }
         let waker = Waker::from(Arc::clone(&self.is_awake));
-        for _ in 0..cluster.random.magnitude(1, 16) {
+        for _ in 0..cluster.random.magnitude(1, 64) {
             if !self.is_awake.0.load(Relaxed) {
                 break;
             }
             match self.stream.step(&waker) {
                 WatchStep::Send(notification) => notifications.push(notification),
-                WatchStep::Search(search) => {
-                    ensure!(self.search.is_none(), Watch, "a stream started a second search");
-                    let at = cluster.now.at + cluster.delay() / 8;
-                    self.search = Some((at, Stage::Queued(search)));
-                }
                 WatchStep::Again => {}
                 WatchStep::Idle => self.is_awake.0.store(false, Relaxed),
             }
@@ -227,7 +201,7 @@ impl Connection {
         let (model, member) = (&cluster.model, self.member + 1);
         let (mark, revision) = match notification {
             Notification::Events { id, revision, events, .. } => {
-                let events: Vec<_> = events.iter().map(Event::to_proto).collect();
+                let events: Vec<_> = events.map(|event| event.to_proto()).collect();
                 self.watcher(id).on_notified(model, revision, &events);
                 (Mark::WatchEvents, revision)
             }
@@ -253,7 +227,7 @@ impl Connection {
     }
 
     fn check_idle(&mut self, cluster: &Cluster) {
-        if self.is_awake.0.load(Relaxed) || self.search.is_some() {
+        if self.is_awake.0.load(Relaxed) {
             return;
         }
         ensure!(self.progress.is_none(), Watch, "an idle stream has an open progress request");

@@ -255,7 +255,7 @@ marks! {
     DeliveredAgain = "a message was delivered again",
     // Watchers, leases and locks. These marks must be the last ones.
     WatchEvents = "a watcher received events",
-    WatchSearched = "a watcher was behind the recent events, and searched the history",
+    WatchReplayed = "a watcher was behind the recent changes",
     WatchResumed = "a watcher resumed on a new stream",
     WatchAheadOfMember = "a watcher started at a member that lagged behind its start revision",
     WatchFuture = "a watcher started at a future revision",

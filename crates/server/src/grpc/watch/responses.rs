@@ -2,18 +2,15 @@
 
 use std::collections::VecDeque;
 use std::task::Context;
-use std::vec;
 
 use prost::Message;
 use quorate_proto::etcdserverpb::WatchResponse;
-use quorate_store::Event;
+use quorate_store::Events;
 
 use crate::api::watch::Outbox;
 use crate::grpc::encode::parts::{self, Parts};
 use crate::grpc::encode::{Content, Encoder};
 use crate::limits::delivery::Delivery;
-
-type Events = vec::IntoIter<Event>;
 
 /// The unsent responses.
 pub(super) struct Responses {
@@ -86,7 +83,7 @@ impl Content for Queued {
     }
 
     fn split(self, _: usize) -> (Parts, usize) {
-        let bytes = size_of_val(self.events.as_slice());
+        let bytes = self.events.bytes();
         let events = parts::events(self.events.take(self.count));
         (Box::new(parts::whole(&self.response).chain(events)), bytes)
     }
@@ -96,12 +93,12 @@ impl Outbox for Responses {
     fn push_events(
         &mut self,
         response: WatchResponse,
-        events: Vec<Event>,
+        events: Events,
         allows_fragments: bool,
     ) -> bool {
-        let length = response.encoded_len() + events.iter().map(Event::encoded_len).sum::<usize>();
+        let length = response.encoded_len() + events.encoded_len();
         let fits = allows_fragments || i32::try_from(length).is_ok();
-        let (count, events) = (events.len(), events.into_iter());
+        let count = events.len();
         self.queue.extend(fits.then_some(Queued {
             response,
             events,

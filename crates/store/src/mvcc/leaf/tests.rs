@@ -42,10 +42,11 @@ fn capacities(leaf: &Leaf) -> [usize; 3] {
     [leaf.entries.capacity(), leaf.ends.capacity(), leaf.keys.capacity()]
 }
 
-/// Returns the result of a compaction, the unused budget, and the number of removed versions.
-fn compact(leaf: &mut Leaf, revision: i64, mut budget: usize) -> (Option<usize>, usize, i64) {
+/// Compacts the first `keys` keys. Returns the number of removed versions.
+fn compact(leaf: &mut Leaf, keys: usize, floor: Floor) -> i64 {
     let mut removed = Removed::default();
-    (leaf.compact(0, Floor::new(revision, 0), &mut budget, &mut removed), budget, removed.versions)
+    (0..keys).for_each(|at| leaf.compact(&key(at), floor, &mut removed));
+    removed.versions
 }
 
 #[derive(Default)]
@@ -131,7 +132,7 @@ fn the_capacity_follows_the_number_of_keys() {
 fn a_compaction_frees_the_list_of_older_versions_once_it_is_mostly_empty() {
     let mut leaf = leaf(1, &Vec::from_iter(2..=34));
     for (revision, capacity) in [(3, Some(32)), (26, Some(32)), (27, Some(7)), (34, None)] {
-        compact(&mut leaf, revision, 100);
+        compact(&mut leaf, 1, Floor::new(revision, 0));
         assert_eq!(leaf.entries[0].older.as_ref().map(|older| older.capacity()), capacity);
     }
 }
@@ -153,7 +154,7 @@ fn the_counters_follow_every_change() {
         assert_eq!([&pushed, &appended].map(counters), [expected; 2]);
     }
     let mut leaf = leaf(3, &[2, 3, 4]);
-    compact(&mut leaf, 3, 100);
+    compact(&mut leaf, 3, Floor::new(3, 0));
     assert_eq!(counters(&leaf), (3, 3, 4));
 }
 
@@ -180,12 +181,10 @@ fn a_scan_examines_each_key_unless_it_counts_the_whole_leaf() {
 }
 
 #[test]
-fn a_compaction_charges_each_key_and_each_removed_version() {
-    assert_eq!(compact(&mut leaf(4, &[2]), 9, 20), (None, 19, 0), "no version is stale");
-    assert_eq!(compact(&mut leaf(4, &[2, 3, 4]), 9, 20), (None, 8, 8));
-    assert_eq!(compact(&mut leaf(4, &[2, 3, 4]), 9, 6), (Some(2), 0, 4));
-    assert_eq!(compact(&mut leaf(4, &[2, 3, 4]), 9, 5), (Some(1), 0, 3));
-    assert_eq!(compact(&mut leaf(4, &[2, -3]), 9, 20), (None, 12, 8));
+fn a_compaction_removes_only_the_old_versions_of_its_key() {
+    for (revisions, removed) in [(&[2][..], 0), (&[2, 3, 4], 2), (&[2, -3], 2)] {
+        assert_eq!(compact(&mut leaf(4, revisions), 1, Floor::new(9, 0)), removed);
+    }
 }
 
 #[test]
@@ -208,7 +207,7 @@ fn a_walk_charges_each_version_and_each_skipped_key() {
 fn a_compacted_tombstone_is_removed_once_a_delta_contains_it() {
     for (stored, is_removed) in [(2, false), (3, true)] {
         let mut leaf = leaf(1, &[2, -3]);
-        leaf.compact(0, Floor::new(9, stored), &mut 20, &mut Removed::default());
+        compact(&mut leaf, 1, Floor::new(9, stored));
         assert_eq!(leaf.is_empty(), is_removed);
     }
 }

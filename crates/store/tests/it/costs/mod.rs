@@ -1,5 +1,6 @@
 //! The cost of a call follows its result, and not the size of the store or of its history.
 
+mod history;
 mod ranges;
 
 use crate::fixture::Fixture;

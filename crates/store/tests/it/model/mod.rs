@@ -88,13 +88,12 @@ proptest! {
         steps in steps(),
         (key, range_end) in span(),
         (recent_bytes_max, batch_bytes_max) in (1_usize..9_000, 1_usize..500),
-        search_events_max in 1_usize..6,
+        turn_events_max in 1_usize..12,
     ) {
         let mut store = Store::new().with_watch_limits(WatchLimits {
             recent_bytes_max,
             batch_bytes_max,
-            search_events_max,
-            ..WatchLimits::STANDARD
+            turn_events_max,
         });
         let mut model = Model::new();
         let mut image = Image::new(key.clone(), range_end.clone());

@@ -6,8 +6,7 @@ use quorate_proto::etcdserverpb::WatchCreateRequest;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_store::{
-    Event, Notification, Search, Store, WatchError, WatchLimits, WatchStatus, WatchStep,
-    WatchStream,
+    Event, Notification, Store, WatchError, WatchLimits, WatchStatus, WatchStep, WatchStream,
 };
 
 use crate::fixture::{Fixture, delete, next, op, put, read_events, txn, watcher};
@@ -15,13 +14,8 @@ use crate::fixture::{Fixture, delete, next, op, put, read_events, txn, watcher};
 const NOTHING: [&str; 0] = [];
 
 /// Returns a store that sends one revision at a time.
-fn limited(recent_bytes_max: usize, search_events_max: usize) -> Fixture {
-    let limits = WatchLimits {
-        batch_bytes_max: 1,
-        watchers_bytes_max: 5000,
-        recent_bytes_max,
-        search_events_max,
-    };
+fn limited(recent_bytes_max: usize, turn_events_max: usize) -> Fixture {
+    let limits = WatchLimits { batch_bytes_max: 1, recent_bytes_max, turn_events_max };
     Fixture::of(Store::new().with_watch_limits(limits))
 }
 
@@ -39,23 +33,17 @@ fn all(fixture: &Fixture, stream: &mut WatchStream) -> Vec<String> {
 
 /// Formats events as `0: +a3 -b3`, with the watcher's id, and each key and revision.
 fn line(notification: Notification) -> String {
-    let word = |event: &Event| {
+    let word = |event: Event| {
         let sign = if event.is_delete() { '-' } else { '+' };
         format!(" {sign}{}{}", event.key().escape_ascii(), event.revision())
     };
     match notification {
         Notification::Events { id, events, .. } => {
-            format!("{id}:{}", events.iter().map(word).collect::<String>())
+            format!("{id}:{}", events.map(word).collect::<String>())
         }
         Notification::Progress { id, revision } => format!("{}: at {revision}", id.unwrap_or(-1)),
         Notification::Compacted { id, compacted } => format!("{id}: compacted {compacted}"),
     }
-}
-
-fn begin_search(stream: &mut WatchStream) -> Search {
-    assert!(matches!(stream.step(Waker::noop()), WatchStep::Again));
-    let WatchStep::Search(search) = stream.step(Waker::noop()) else { panic!("a search") };
-    search
 }
 
 #[test]
@@ -75,12 +63,12 @@ fn revisions_are_whole_and_ordered_under_any_limits() {
 #[test]
 fn a_change_wakes_only_its_watchers() {
     let mut fixture = Fixture::new();
-    let mut streams = [("b/", "b0"), ("b/2", ""), ("b", ""), ("c", "e")]
+    let mut streams = [("b/", "b0"), ("b/2", ""), ("b", ""), ("c", "e"), ("f", "\0")]
         .map(|(key, end)| open(&fixture, &[watcher(key, end, 0)]));
-    for (key, woken) in [("a", 0), ("b/1", 1), ("b/2", 2), ("d", 1), ("e", 0)] {
+    for (key, woken) in [("a", 0), ("b/1", 1), ("b/2", 2), ("d", 1), ("e", 0), ("z", 1)] {
         streams.iter_mut().for_each(|stream| drop(all(&fixture, stream)));
         fixture.put(key, "");
-        assert_eq!(fixture.reader.dispatch(), woken, "{key}");
+        assert_eq!(fixture.reader.dispatch().woken, woken, "{key}");
     }
     drop(streams);
     assert!(!fixture.store.is_watched());
@@ -130,30 +118,70 @@ fn progress_separates_earlier_and_later_events() {
 
 #[test]
 fn a_replay_delays_the_progress_but_no_other_watcher() {
-    let mut fixture = Fixture::with(&[("a", "")]);
+    let mut fixture = limited(1, 10);
+    for _ in 0..3 {
+        fixture.put("a", "");
+    }
     let mut stream = open(&fixture, &[watcher("a", "", 2), watcher("b", "", 0)]);
     stream.request_progress();
-    let search = begin_search(&mut stream);
-    fixture.put("b", "");
-    assert_eq!(all(&fixture, &mut stream), ["1: +b3"]);
+    assert_eq!(line(next(&fixture.reader, &mut stream).unwrap()), "0: +a2");
     let status = fixture.reader.watch_status();
     assert_eq!((status.watchers, status.slow_watchers, status.revisions_behind), (2, 1, 2));
-    stream.on_searched(search.run());
-    assert_eq!(all(&fixture, &mut stream), ["0: +a2", "-1: at 3"]);
+    fixture.put("b", "");
+    assert_eq!(all(&fixture, &mut stream), ["0: +a3", "1: +b5", "0: +a4", "-1: at 5"]);
 }
 
 #[test]
-fn a_reused_id_does_not_receive_the_search_of_its_predecessor() {
-    let fixture = Fixture::with(&[("a", ""), ("b", "")]);
-    let request = |key| WatchCreateRequest { watch_id: 7, ..watcher(key, "", 1) };
-    let mut stream = open(&fixture, &[request("a")]);
-    let search = begin_search(&mut stream);
-    assert_eq!(stream.create(&request("b")), Err(WatchError::DuplicateId));
-    assert!(stream.cancel(7) && !stream.cancel(7));
-    stream.create(&request("b")).unwrap();
-    assert_eq!(all(&fixture, &mut stream), NOTHING);
-    stream.on_searched(search.run());
-    assert_eq!(all(&fixture, &mut stream), ["7: +b3"]);
+fn a_reused_id_receives_nothing_that_its_predecessor_has_read() {
+    for steps in 1..20 {
+        let mut fixture = limited(1, 2);
+        for keys in [["a", "a1", "c", "a2", "a3"], ["b", "c", "a", "c1", "c2"]] {
+            fixture.txn(txn(keys.map(|key| op(put(key, ""))).to_vec())).unwrap();
+        }
+        let request = |key, end| WatchCreateRequest { watch_id: 7, ..watcher(key, end, 1) };
+        let mut stream = open(&fixture, &[request("a", "b")]);
+        (0..steps).for_each(|_| drop(stream.step(Waker::noop())));
+        assert_eq!(stream.create(&request("b", "")), Err(WatchError::DuplicateId));
+        assert!(stream.cancel(7) && !stream.cancel(7));
+        stream.create(&request("b", "")).unwrap();
+        assert_eq!(all(&fixture, &mut stream), ["7: +b3"]);
+    }
+}
+
+/// The recent changes have no room here, and the dispatch follows the compaction.
+#[test]
+fn an_idle_watcher_survives_any_burst_and_compaction() {
+    let mut fixture = limited(1, 10);
+    let mut stream = open(&fixture, &[watcher("a", "", 0)]);
+    for _ in 0..100 {
+        let revision = fixture.put("b", "");
+        fixture.compact(revision).unwrap();
+    }
+    fixture.put("a", "");
+    assert_eq!(all(&fixture, &mut stream), ["0: +a102"]);
+}
+
+#[test]
+fn a_watcher_that_is_created_during_a_dispatch_misses_nothing() {
+    for steps in 0..12 {
+        let mut fixture = limited(10_000, 1);
+        let mut first = open(&fixture, &vec![watcher("a", "z", 0); 5]);
+        fixture.txn(txn(["a", "b", "c"].map(|key| op(put(key, ""))).to_vec())).unwrap();
+        fixture.put("a", "");
+        (0..steps).for_each(|_| _ = fixture.reader.dispatch());
+        let mut second = open(&fixture, &[watcher("a", "", 2), watcher("a", "", 0)]);
+        second.request_progress();
+        let mut lines = Vec::new();
+        loop {
+            match second.step(Waker::noop()) {
+                WatchStep::Send(notification) => lines.push(line(notification)),
+                WatchStep::Again => {}
+                WatchStep::Idle => break,
+            }
+        }
+        assert_eq!(lines, ["0: +a2", "0: +a3", "-1: at 3"]);
+        assert_eq!(all(&fixture, &mut first).len(), 10);
+    }
 }
 
 #[test]
@@ -183,17 +211,6 @@ fn a_watcher_receives_the_changes_in_a_snapshot() {
     assert_eq!(all(&fixture, &mut stream), ["0: +a2 +b3 +c4"]);
 }
 
-#[test]
-fn the_memory_of_watchers_is_limited() {
-    let fixture = limited(1, 1);
-    let request = watcher(&"k".repeat(2000), "", 0);
-    let first = open(&fixture, std::slice::from_ref(&request));
-    let mut second = fixture.reader.watch();
-    assert_eq!(second.create(&request), Err(WatchError::TooManyWatchers));
-    drop(first);
-    assert_eq!(second.create(&request), Ok((0, 1)));
-}
-
 /// A search releases the lock periodically, and must be able to resume within a key's history.
 #[test]
 fn long_histories_are_shown_whole() {
@@ -205,6 +222,9 @@ fn long_histories_are_shown_whole() {
         }
         let events = read_events(&fixture.reader, &mut open(&fixture, &[watcher("", "\0", 1)]));
         assert!(events.into_iter().map(|event| event.kv.unwrap().mod_revision).eq(2..=2_001));
+        let events = read_events(&fixture.reader, &mut open(&fixture, &[watcher("k", "k02", 1)]));
+        let expected = (0..1_000).filter(|number| number % 300 < 20).map(|number| 2 + 2 * number);
+        assert!(events.into_iter().map(|event| event.kv.unwrap().mod_revision).eq(expected));
     }
 }
 
@@ -223,16 +243,13 @@ fn automatic_ids_skip_those_of_cancelled_and_existing_watchers() {
 fn large_values_evict_the_recent_events_and_cause_a_replay() {
     let mut fixture = limited(1000, 10);
     let mut stream = open(&fixture, &[watcher("", "\0", 0)]);
-    assert!(!stream.is_replaying());
-    for key in ["a", "b"] {
+    for (key, slow_watchers) in [("a", 0), ("b", 1)] {
         fixture.put(key, &"x".repeat(600));
         fixture.reader.dispatch();
+        assert_eq!(fixture.reader.watch_status().slow_watchers, slow_watchers);
     }
-    let search = begin_search(&mut stream);
-    assert!(stream.is_replaying());
-    stream.on_searched(search.run());
     assert_eq!(all(&fixture, &mut stream), ["0: +a2", "0: +b3"]);
-    assert!(!stream.is_replaying());
+    assert_eq!(fixture.reader.watch_status().slow_watchers, 0);
 }
 
 #[test]
@@ -311,33 +328,45 @@ fn a_notification_has_as_many_revisions_as_fit() {
 #[test]
 fn a_long_turn_ends_between_revisions() {
     let mut fixture = Fixture::new();
-    let mut stream = open(&fixture, &[watcher("a", "", 0)]);
-    // The watcher leaves the index, so it examines the changes to other keys too.
-    for number in 0..1_400 {
-        let key = if number < 40 { "a" } else { "b" };
-        fixture.txn(txn([key, "c", "d"].map(|key| op(put(key, ""))).to_vec())).unwrap();
+    let mut stream = open(&fixture, &[watcher("a", "z", 0)]);
+    for _ in 0..400 {
+        fixture.txn(txn(["b", "c", "d"].map(|key| op(put(key, ""))).to_vec())).unwrap();
     }
     let Some(Notification::Events { revision, events, .. }) = next(&fixture.reader, &mut stream)
     else {
         panic!("events")
     };
-    assert_eq!((revision, events.len()), (1 + 4_098 / 3, 40));
+    assert_eq!((revision, events.len()), (1 + 1_023 / 3, 1_023));
 }
 
 #[test]
-fn a_cancellation_discards_only_the_search_result_of_its_own_watcher() {
-    for (cancelled, expected) in [(0, &["1: +b4"][..]), (1, &["0: +a2", "0: +a3"])] {
-        let mut fixture = limited(1, 10);
-        for key in ["a", "a", "b"] {
-            fixture.put(key, "");
-        }
-        let mut stream = open(&fixture, &[watcher("a", "", 2), watcher("b", "", 2)]);
-        let result = begin_search(&mut stream).run();
-        assert!((2..=8).contains(&(result.bytes() / size_of::<Event>())));
-        stream.on_searched(result);
-        assert!(stream.cancel(cancelled));
-        assert_eq!(all(&fixture, &mut stream), expected);
+fn the_watchers_of_a_large_revision_share_it() {
+    let mut fixture = Fixture::new();
+    let key = |number: usize| format!("k{number:05}");
+    for number in 0..8_000 {
+        fixture.put(&key(number), "value");
     }
+    let request = |keys: &std::ops::Range<_>| WatchCreateRequest {
+        prev_kv: true,
+        ..watcher(&key(keys.start), &key(keys.end), 8_002)
+    };
+    let ranges = [0..8_000, 1_000..7_001, 4_000..4_100, 7_990..8_000];
+    let mut streams = ranges.each_ref().map(|keys| open(&fixture, &[request(keys)]));
+    let mut sharing = open(&fixture, &[request(&ranges[0])]);
+    fixture.delete("k", "l");
+    let Some(Notification::Events { events, .. }) = next(&fixture.reader, &mut sharing) else {
+        panic!("events")
+    };
+    assert!(events.bytes() < 1_000 * size_of::<Event>(), "{} bytes", events.bytes());
+    let revision = fixture.put("z", "");
+    fixture.compact(revision).unwrap();
+    for (stream, keys) in streams.iter_mut().zip(ranges) {
+        let pairs = read_events(&fixture.reader, stream).into_iter().map(|event| event.prev_kv);
+        assert!(pairs.map(|pair| pair.unwrap().key).eq(keys.map(key)));
+    }
+    drop((streams, sharing));
+    while fixture.store.free_compacted() {}
+    assert_eq!(events.filter(|event| event.to_proto().prev_kv.is_some()).count(), 8_000);
 }
 
 #[test]
@@ -380,11 +409,12 @@ fn the_status_covers_all_streams() {
 }
 
 #[test]
-fn a_watcher_is_charged_for_its_key_twice_and_for_its_range_end() {
-    let fixture = limited(1, 1);
-    let mut stream = open(&fixture, &[watcher(&"k".repeat(1_000), "", 0)]);
-    let mut create = |end| stream.create(&watcher(&"k".repeat(1_000), &"z".repeat(end), 0));
-    let end_max = 5_000 - 2 * (448 + 2_000);
-    assert_eq!(create(end_max + 1), Err(WatchError::TooManyWatchers));
-    assert_eq!(create(end_max), Ok((1, 1)));
+fn a_stream_reports_the_memory_of_its_watchers() {
+    let requests = [watcher("a", "", 0), watcher(&"k".repeat(1_000), &"z".repeat(500), 0)];
+    let [small, large] = requests.each_ref().map(WatchStream::watcher_bytes);
+    assert_eq!(large - small, 1_499);
+    let mut stream = open(&Fixture::new(), &requests);
+    assert_eq!(stream.bytes(), small + large);
+    stream.cancel(0);
+    assert_eq!(stream.bytes(), large);
 }

@@ -55,11 +55,11 @@ fn watchers_wait_for_the_restore_and_miss_nothing() {
             fixture.reader.dispatch();
             match stream.step(Waker::noop()) {
                 WatchStep::Send(notification) => panic!("{notification:?}"),
-                WatchStep::Search(search) => stream.on_searched(search.run()),
                 WatchStep::Again | WatchStep::Idle => {}
             }
         }
         restore(&mut fixture.store, &snapshot).unwrap();
+        assert_eq!(fixture.reader.dispatch().woken, 1);
         let events = read_events(&fixture.reader, &mut stream);
         let revisions = events.iter().map(|event| event.kv.as_ref().unwrap().mod_revision);
         assert_eq!(revisions.collect::<Vec<_>>(), expected);

@@ -1,0 +1,354 @@
+//! The uncompacted changes in revision order. Watchers and the compactor read them.
+//!
+//! The changes have consecutive numbers, and are stored in chunks. The writer appends to a chunk
+//! while readers share it, so a reader needs the store's lock only to find a chunk.
+//!
+//! While a watch stream is open, the undispatched and the *recent* changes outlive a compaction.
+//! A compaction therefore does not end a watcher that is idle or keeps up.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, OnceLock};
+
+use crate::mvcc::Shared;
+use crate::mvcc::version::Version;
+
+/// The number of changes in a chunk.
+const CHUNK_UPDATES: usize = 256;
+
+/// The position of a change in the history.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Position {
+    pub(crate) revision: i64,
+    /// The sub-revision, which orders the changes within a revision.
+    pub(crate) sub: i64,
+}
+
+impl Position {
+    pub(crate) fn start_of(revision: i64) -> Self {
+        Self { revision, sub: 0 }
+    }
+
+    pub(crate) fn successor(self) -> Self {
+        Self { sub: self.sub + 1, ..self }
+    }
+}
+
+/// A change to one key. It shares the memory of the tree's versions.
+#[derive(Clone, Debug)]
+pub(crate) struct Update {
+    pub(crate) version: Version,
+    /// The key's version before the change, which may be a tombstone. A compaction removes it.
+    pub(crate) previous: Option<Version>,
+}
+
+impl Update {
+    /// The memory of a change in the history.
+    pub(crate) const BYTES: u64 = size_of::<OnceLock<Self>>() as u64;
+
+    fn is_before(&self, position: Position) -> bool {
+        // The revision usually decides, and is known without decoding the version.
+        let revision = self.version.revision();
+        revision < position.revision
+            || (revision == position.revision
+                && 0 < position.sub
+                && self.version.position() < position)
+    }
+
+    /// Returns the size of the versions that the change keeps alive.
+    pub(crate) fn bytes(&self) -> usize {
+        let bytes = self.version.bytes() + self.previous.as_ref().map_or(0, Version::bytes);
+        usize::try_from(bytes).expect("a size fits")
+    }
+}
+
+/// Consecutive changes. The compactor copies a shared chunk before it removes a change.
+#[derive(Clone, Debug)]
+pub(crate) struct Chunk([OnceLock<Update>; CHUNK_UPDATES]);
+
+impl Chunk {
+    pub(crate) fn get(&self, slot: usize) -> Option<&Update> {
+        self.0.get(slot)?.get()
+    }
+
+    /// Returns whether the changes of a single revision fill the chunk.
+    pub(crate) fn is_one_revision(&self) -> bool {
+        let revision = |slot| self.get(slot).map(|update| update.version.revision());
+        revision(0).is_some() && revision(0) == revision(CHUNK_UPDATES - 1)
+    }
+}
+
+/// The changes from the compacted revision onward, including unpublished ones.
+#[derive(Debug, Default)]
+pub(crate) struct History {
+    chunks: VecDeque<Arc<Chunk>>,
+    /// The number of the first change.
+    first: u64,
+    /// The number of the next change.
+    end: u64,
+    /// The revision from which all changes are present.
+    oldest: i64,
+    /// The number below which the tree has freed the changes' garbage, for `floor`.
+    released: u64,
+    floor: i64,
+    /// The number below which the history has also freed that garbage.
+    trimmed: u64,
+    recent: Option<Recent>,
+    is_discarded: bool,
+}
+
+/// The changes that outlive a compaction.
+#[derive(Clone, Copy, Debug)]
+struct Recent {
+    /// The number of the first recent change.
+    first: u64,
+    /// The revision after which all changes are recent.
+    after: i64,
+    bytes: usize,
+    bytes_max: usize,
+    dispatched: i64,
+}
+
+/// The reason why a change cannot be read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Missing {
+    /// A compaction has removed the changes before this revision.
+    Compacted(i64),
+    /// The store waits for a snapshot.
+    Discarded,
+}
+
+impl History {
+    /// Creates the history from all changes at or after `compacted`, in any order.
+    pub(crate) fn new(compacted: i64, mut updates: Vec<Update>) -> Self {
+        updates.sort_unstable_by(|Update { version: one, .. }, Update { version: other, .. }| {
+            let by_position = || one.position().cmp(&other.position());
+            one.revision().cmp(&other.revision()).then_with(by_position)
+        });
+        let mut history = Self { oldest: compacted, ..Self::default() };
+        updates.into_iter().for_each(|update| history.push(update));
+        history
+    }
+
+    /// Creates the history of a store that waits for a snapshot.
+    pub(crate) fn discarded() -> Self {
+        Self { is_discarded: true, ..Self::default() }
+    }
+
+    /// Replaces all changes, and returns the old ones.
+    pub(crate) fn replace(&mut self, mut new: Self) -> Self {
+        let last = new.end.checked_sub(1).and_then(|last| new.get(last));
+        let after = last.map_or(new.oldest, |update| update.version.revision());
+        new.recent = self.recent.map(|recent| Recent { first: new.end, after, bytes: 0, ..recent });
+        std::mem::replace(self, new)
+    }
+
+    /// Makes all changes before `revision` unreadable.
+    pub(crate) fn skip_to(&mut self, revision: i64) {
+        self.oldest = revision;
+    }
+
+    pub(crate) fn record(&mut self, version: &Version, previous: Option<&Version>) {
+        let update = Update { version: version.clone(), previous: previous.cloned() };
+        let bytes = update.bytes();
+        self.push(update);
+        let Some(mut recent) = self.recent else { return };
+        recent.bytes += bytes;
+        while recent.bytes_max < recent.bytes {
+            let evicted = self.get(recent.first).expect("a recent change is kept");
+            recent.bytes -= evicted.bytes();
+            (recent.first, recent.after) = (recent.first + 1, evicted.version.revision());
+        }
+        self.recent = Some(recent);
+    }
+
+    /// Starts to keep changes for watchers. `revision` is the current one.
+    pub(crate) fn watch(&mut self, revision: i64, bytes_max: usize) {
+        let (first, after, dispatched) = (self.end, revision, revision);
+        self.recent = Some(Recent { first, after, bytes: 0, bytes_max, dispatched });
+    }
+
+    pub(crate) fn unwatch(&mut self) {
+        self.recent = None;
+    }
+
+    pub(crate) fn is_watched(&self) -> bool {
+        self.recent.is_some()
+    }
+
+    pub(crate) fn is_discarded(&self) -> bool {
+        self.is_discarded
+    }
+
+    /// Records the last dispatched revision. Returns the revision after which changes are recent.
+    pub(crate) fn on_dispatched(&mut self, revision: i64) -> i64 {
+        let recent = self.recent.as_mut().expect("a stream is open");
+        recent.dispatched = revision;
+        recent.after.min(revision)
+    }
+
+    /// Returns the change with this number.
+    pub(crate) fn get(&self, number: u64) -> Option<&Update> {
+        self.chunks.get(self.chunk_of(number))?.get(slot_of(number))
+    }
+
+    /// Returns the number of the first change at or after `position`.
+    pub(crate) fn find(&self, position: Position) -> u64 {
+        let (mut low, mut high) = (self.first, self.end);
+        while low < high {
+            let middle = low.midpoint(high);
+            match self.get(middle).expect("the change exists").is_before(position) {
+                true => low = middle + 1,
+                false => high = middle,
+            }
+        }
+        low
+    }
+
+    /// Returns the number of changes at or after `position`.
+    pub(crate) fn count_from(&self, position: Position) -> u64 {
+        self.end - self.find(position)
+    }
+
+    /// Allows [`Self::trim`] to compact the changes below `number` at the revision `floor`.
+    pub(crate) fn release(&mut self, number: u64, floor: i64) {
+        if self.floor < floor {
+            self.trimmed = self.first;
+        }
+        (self.released, self.floor) = (number, floor);
+    }
+
+    /// Compacts up to `count` released changes that watchers do not need. Returns their number.
+    pub(crate) fn trim(&mut self, count: usize) -> usize {
+        (0..count).take_while(|_| self.trim_one().is_some()).count()
+    }
+
+    /// Returns whether all released changes are compacted.
+    pub(crate) fn is_trimmed(&self) -> bool {
+        self.released <= self.trimmed
+    }
+
+    fn trim_one(&mut self) -> Option<()> {
+        let number = self.trimmed;
+        let revision = self.get(number).filter(|_| !self.is_trimmed())?.version.revision();
+        if self.recent.is_some_and(|it| it.first <= number || it.dispatched < revision) {
+            return None;
+        }
+        let chunk = self.chunk_of(number);
+        let slot = &mut Arc::make_mut(&mut self.chunks[chunk]).0[slot_of(number)];
+        self.trimmed += 1;
+        if revision < self.floor {
+            slot.take();
+            (self.first, self.oldest) = (number + 1, self.oldest.max(revision + 1));
+            self.chunks.pop_front_if(|_| slot_of(number + 1) == 0);
+        } else {
+            // A watcher may start at the compacted revision.
+            slot.get_mut()?.previous = None;
+        }
+        Some(())
+    }
+
+    fn push(&mut self, update: Update) {
+        if slot_of(self.end) == 0 {
+            self.chunks.push_back(Arc::new(Chunk([const { OnceLock::new() }; CHUNK_UPDATES])));
+        }
+        let last = self.chunks.back().expect("a chunk has a free slot");
+        last.0[slot_of(self.end)].set(update).expect("the slot is free");
+        self.end += 1;
+    }
+
+    fn chunk_of(&self, number: u64) -> usize {
+        let size = CHUNK_UPDATES as u64;
+        usize::try_from(number / size - self.first / size).expect("the chunks are in memory")
+    }
+}
+
+fn slot_of(number: u64) -> usize {
+    usize::try_from(number % CHUNK_UPDATES as u64).expect("a slot fits")
+}
+
+/// A reader that moves forward through the history.
+#[derive(Debug, Default)]
+pub(crate) struct Cursor {
+    chunk: Option<Arc<Chunk>>,
+    slot: usize,
+    number: u64,
+}
+
+/// A change, and its place in the history.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Found<'a> {
+    pub(crate) update: &'a Update,
+    pub(crate) chunk: &'a Arc<Chunk>,
+    pub(crate) slot: usize,
+    pub(crate) number: u64,
+}
+
+impl Cursor {
+    /// Returns the first change at or after `position`, which may be unpublished.
+    pub(crate) fn seek(
+        &mut self,
+        shared: &Shared,
+        position: Position,
+    ) -> Result<Option<Found<'_>>, Missing> {
+        if self.current().is_none_or(|found| found.update.is_before(position)) {
+            let history = &shared.read().history;
+            if history.is_discarded {
+                return Err(Missing::Discarded);
+            }
+            if position.revision < history.oldest {
+                return Err(Missing::Compacted(history.oldest));
+            }
+            let number = history.find(position);
+            let chunk = history.chunks.get(history.chunk_of(number)).cloned();
+            *self = Self { chunk, slot: slot_of(number), number };
+        }
+        Ok(self.current())
+    }
+
+    /// Moves past the last returned change, so that the next one needs no search.
+    pub(crate) fn advance(&mut self) {
+        (self.slot, self.number) = (self.slot + 1, self.number + 1);
+    }
+
+    fn current(&self) -> Option<Found<'_>> {
+        let (chunk, slot, number) = (self.chunk.as_ref()?, self.slot, self.number);
+        Some(Found { update: chunk.get(slot)?, chunk, slot, number })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a watched history with one change at each revision up to 600.
+    fn history(recent: usize) -> History {
+        let version = |revision| Version::tombstone(revision, 0, b"k");
+        let mut history = History::default();
+        history.watch(0, 2 * recent * usize::try_from(version(1).bytes()).unwrap());
+        (1..=600).for_each(|revision| history.record(&version(revision), Some(&version(1))));
+        history
+    }
+
+    #[test]
+    fn a_trim_keeps_the_undispatched_and_the_recent_changes() {
+        let mut history = history(50);
+        history.release(600, 600);
+        assert_eq!(history.trim(1_000), 0);
+        assert_eq!((history.on_dispatched(300), history.trim(1_000)), (300, 300));
+        assert_eq!((history.on_dispatched(600), history.trim(7)), (550, 7));
+        assert_eq!((history.trim(1_000), history.oldest, history.chunks.len()), (243, 551, 1));
+        history.unwatch();
+        assert_eq!((history.trim(1_000), history.oldest, history.is_trimmed()), (50, 600, true));
+        assert!(history.get(599).unwrap().previous.is_none());
+    }
+
+    #[test]
+    fn a_trim_does_not_change_a_shared_chunk() {
+        let mut history = history(0);
+        let shared = history.chunks[0].clone();
+        history.unwatch();
+        history.release(10, 10);
+        assert_eq!((history.trim(1_000), history.count_from(Position::default())), (10, 591));
+        assert!(shared.get(0).is_some() && shared.get(9).unwrap().previous.is_some());
+    }
+}
