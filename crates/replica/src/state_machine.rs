@@ -81,6 +81,12 @@ pub trait StateMachine {
         false
     }
 
+    /// Returns whether a checkpoint in progress may retain too much memory. No further commands
+    /// are then applied until it is written. This bounds the memory of a member with a backlog.
+    fn retains_too_much(&self) -> bool {
+        false
+    }
+
     /// Captures the state for an incremental checkpoint. The durable deltas end at revision
     /// `stored`, which is 0 without deltas.
     ///

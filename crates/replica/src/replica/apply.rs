@@ -39,7 +39,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     }
 
     fn can_apply(&self) -> bool {
-        self.applied.index < self.raft.commit_index() && !self.lacks_state()
+        let awaits_checkpoint = self.retains_too_much && self.snapshots.writing.is_some();
+        self.applied.index < self.raft.commit_index() && !self.lacks_state() && !awaits_checkpoint
     }
 
     fn next_task(&mut self, now: Instant) -> Result<Option<Task<D>>, Fatal> {
@@ -63,6 +64,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     /// Fails if the log cannot be read or the state has diverged. The member must then stop.
     pub fn apply_done(&mut self, now: Instant, done: ApplyDone<M>) -> Result<(), Fatal> {
         let ApplyDone { machine, outcome, has_digest, needs_maintenance, is_discarded } = done;
+        self.retains_too_much = !is_discarded && machine.retains_too_much();
         (self.machine, self.is_discarded) = (Some(machine), is_discarded);
         (self.has_digest, self.needs_maintenance) = (has_digest, needs_maintenance);
         match outcome {

@@ -66,6 +66,8 @@ pub struct Replica<D: Disk, M: StateMachine> {
     pub(crate) has_digest: bool,
     /// True if the state machine has deferred work.
     pub(crate) needs_maintenance: bool,
+    /// The result of [`StateMachine::retains_too_much`] after the last job.
+    pub(crate) retains_too_much: bool,
     /// True if a restore failed after the state machine had discarded its state.
     pub(crate) is_discarded: bool,
     /// The peer's checkpoint that is being installed.
@@ -155,6 +157,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             machine: Some(Box::new(parts.machine)),
             has_digest: false,
             needs_maintenance: false,
+            retains_too_much: false,
             is_discarded: false,
             install: None,
             reading_for: BTreeSet::new(),

@@ -133,6 +133,10 @@ impl<M: StateMachine<Reply: SavedReply>> StateMachine for Sessions<M> {
         self.machine.maintain()
     }
 
+    fn retains_too_much(&self) -> bool {
+        self.machine.retains_too_much()
+    }
+
     fn snapshot(&self) -> WriteSnapshot {
         self.table.followed_by(self.machine.snapshot())
     }

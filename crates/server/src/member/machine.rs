@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_replica::{Checkpoint, Command, DeltaReader, StateMachine, WriteSnapshot};
+use quorate_state::tasks::Usage;
 use quorate_state::{Changes, Reply, ServerState};
 use tokio::sync::{Notify, watch};
 
@@ -76,6 +77,11 @@ impl StateMachine for MeasuredState {
         // A physical compaction waits for this signal, and its client expects the new usage.
         self.is_freeing.send_if_modified(|known| std::mem::replace(known, has_more) != has_more);
         has_more
+    }
+
+    fn retains_too_much(&self) -> bool {
+        let usage = Usage { limit: self.quota.limit(), ..self.quota.usage() };
+        usage.is_far_exceeded() && usage.freed < self.state.store().status().compacted
     }
 
     fn snapshot(&self) -> WriteSnapshot {

@@ -43,6 +43,9 @@ const SESSIONS_DIVISOR: u64 = 4;
 /// The memory that sessions may use under any quota, so that retries stay safe.
 const SESSION_BYTES_MIN: u64 = 16 << 20;
 
+/// The bytes by which the writes in progress may exceed even a small quota.
+const OVERSHOOT_BYTES_MIN: u64 = 16 << 20;
+
 /// A member's quota, and the estimated memory of its state. All sizes are in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
@@ -79,6 +82,13 @@ impl Usage {
     #[must_use]
     pub fn is_exceeded(self) -> bool {
         self.limit < self.used()
+    }
+
+    /// Returns whether the state exceeds the quota by more than the writes in progress explain.
+    /// The member then applies a backlog, which no pause of the writes can delay.
+    #[must_use]
+    pub fn is_far_exceeded(self) -> bool {
+        self.limit.saturating_add(OVERSHOOT_BYTES_MIN.max(self.limit / 8)) < self.used()
     }
 
     /// Returns the request that trims the sessions, if they exceed their share.

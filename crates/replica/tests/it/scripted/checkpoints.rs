@@ -351,3 +351,15 @@ fn a_clean_stop_takes_a_snapshot_only_after_many_bytes_or_much_work() {
         assert_eq!(member.replica.last_included() == member.replica.applied(), is_long);
     }
 }
+
+#[test]
+fn commands_wait_for_a_checkpoint_that_retains_too_much() {
+    let mut member = Member::follower(three());
+    member.holds_snapshot_jobs = true;
+    member.checkpoint("a");
+    member.commit("retain");
+    member.commit("b");
+    assert_eq!(member.journal().revision, 2);
+    member.release_snapshot_jobs();
+    assert_eq!(member.journal().revision, 3);
+}

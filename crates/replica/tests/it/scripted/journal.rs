@@ -15,6 +15,7 @@ use quorate_replica::{
 /// - `forget` prevents the next checkpoint from continuing the stored deltas.
 /// - `pad` adds 40,000 bytes to the head of each checkpoint.
 /// - `defer` leaves work for three calls of `maintain`.
+/// - `retain` makes a checkpoint retain too much memory.
 /// - `long` is the only command that is not short.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Journal {
@@ -105,6 +106,10 @@ impl StateMachine for Journal {
 
     fn is_short(&self, command: &Bytes) -> bool {
         command != "long"
+    }
+
+    fn retains_too_much(&self) -> bool {
+        self.commands.values().any(|body| body == b"retain")
     }
 
     fn maintain(&mut self) -> bool {
