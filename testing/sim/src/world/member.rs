@@ -283,14 +283,18 @@ fn lease(settings: &Settings) -> Option<LeaseConfig> {
     })
 }
 
+/// Returns whether time and work also make snapshots due in a run. The other runs check that only
+/// bytes do so.
+pub(crate) fn has_timed_snapshots(settings: &Settings, seed: u64) -> bool {
+    0 < settings.snapshot_bytes && seed % 3 == 2
+}
+
 /// Returns the configuration for one incarnation of a member.
 pub(crate) fn setup(settings: &Settings, seed: u64, id: NodeId, incarnation: u32) -> Setup {
     let random = mix(seed ^ mix(id.value() << 32 | u64::from(incarnation)));
     let ahead = (settings.segment_bytes / 4).clamp(8 << 10, 64 << 10).min(settings.segment_bytes);
-    let time = |micros| match settings.snapshot_bytes {
-        0 => Duration::MAX,
-        _ => Duration::from_micros(micros),
-    };
+    let is_timed = has_timed_snapshots(settings, seed);
+    let time = |micros| if is_timed { Duration::from_micros(micros) } else { Duration::MAX };
     Setup {
         identity: Identity { cluster: 7, member: id.value(), directory: id.directory() },
         raft: Config {

@@ -36,7 +36,7 @@ use crate::schedule::{Random, Schedule};
 use crate::workload::{Reply, Workload};
 
 pub(crate) use member::{
-    CHECKS, Crash, Health, Job, Member, PendingSnapshotJob, Reader, id, setup,
+    CHECKS, Crash, Health, Job, Member, PendingSnapshotJob, Reader, has_timed_snapshots, id, setup,
 };
 pub(crate) use network::{Delivery, Network, SendResult, slot_of};
 pub(crate) use process::{RESTART, RETRY};

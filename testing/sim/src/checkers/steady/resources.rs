@@ -6,7 +6,7 @@ use quorate_raft::{EntryId, Index};
 use crate::checkers::{Checker, ensure, violated};
 use crate::runner::Mark;
 use crate::workload::Workload;
-use crate::world::{Health, World, intact_checkpoints, setup};
+use crate::world::{Health, World, has_timed_snapshots, intact_checkpoints, setup};
 
 /// The number of snapshot intervals by which a member may postpone a snapshot for a peer.
 const HELD_INTERVALS: u64 = 6;
@@ -52,7 +52,10 @@ impl<W: Workload> World<W> {
             return record.on_disturbed();
         }
         record.regular = [Some(last_included.index), previous];
-        let Some(previous) = previous.filter(|_| !record.was_requested) else { return };
+        let is_timed = has_timed_snapshots(&self.schedule.settings, self.schedule.seed);
+        let Some(previous) = previous.filter(|_| !record.was_requested && !is_timed) else {
+            return;
+        };
         let bytes = bytes_between(replica.log(), previous, last_included.index);
         let interval = self.schedule.settings.snapshot_bytes;
         // The size of entries on disk is only an estimate.

@@ -8,7 +8,7 @@ use crate::checkers::ensure;
 use crate::runner::MessageSummary;
 use crate::schedule::{Settings, wide};
 use crate::workload::Workload;
-use crate::world::{CHECKS, SECOND, Time, World, slot_of};
+use crate::world::{CHECKS, SECOND, Time, World, has_timed_snapshots, slot_of};
 
 /// The allowance for messages and wake-ups at the edges of a period.
 const SLACK: u64 = 8;
@@ -195,7 +195,10 @@ impl<W: Workload> World<W> {
                 let steps = 1 + (self.now - since) / pause;
                 // A member reports its lag for one election timeout after its last slow write.
                 let reports = if self.has_slow_disks() { 10 } else { 0 };
-                limit(wakes[from], beats * peers + steps + reports + SLACK, subject);
+                // The age of the last entries may cause one more snapshot.
+                let is_timed = has_timed_snapshots(&self.schedule.settings, self.schedule.seed);
+                let aged = if is_timed { SLACK } else { 0 };
+                limit(wakes[from], beats * peers + steps + reports + aged + SLACK, subject);
             }
         }
     }
