@@ -101,8 +101,8 @@ pub fn is_too_slow(cost: Cost, store: &Reader) -> bool {
 /// at the same time, and together they may exceed the quota by a quarter.
 #[must_use]
 pub fn can_copy(usage: Usage, bytes: u64, members: u64) -> bool {
-    let room = usage.limit.saturating_add(usage.limit / 4).saturating_sub(usage.used());
-    bytes <= REQUEST_BYTES_MAX as u64 || bytes.saturating_mul(members) <= room
+    let available = usage.limit.saturating_add(usage.limit / 4).saturating_sub(usage.used());
+    bytes <= REQUEST_BYTES_MAX as u64 || bytes.saturating_mul(members) <= available
 }
 
 /// Returns whether a grantee may have another lease, if its leases without keys use `empty_bytes`.

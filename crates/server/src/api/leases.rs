@@ -59,8 +59,8 @@ pub(crate) async fn grant_for_txn(
     response.await.inspect(|_| record_grant(member, ttl))
 }
 
-/// Returns the seed of a lease's id. Every user may use a lease, so its id must be unguessable. A retry
-/// in a session draws another id, but receives the saved reply with the first one.
+/// Returns the seed of a lease's id. Every user may use a lease, so its id must be unguessable. A
+/// retry in a session draws another id, but receives the saved reply with the first one.
 ///
 /// Without users, the ids of a connection share a prefix, which identifies their [`Grantee`].
 fn random() -> u64 {

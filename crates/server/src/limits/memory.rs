@@ -99,11 +99,6 @@ impl Memory {
         self.share(32)
     }
 
-    /// Returns the memory above which the reply to a write can never fit.
-    pub(crate) fn reply_bytes_max(self) -> u64 {
-        self.0 / 3
-    }
-
     pub(crate) fn watch_limits(self) -> WatchLimits {
         let standard = WatchLimits::STANDARD;
         WatchLimits { recent_bytes_max: standard.recent_bytes_max.min(self.share(128)), ..standard }

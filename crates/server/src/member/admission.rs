@@ -37,8 +37,6 @@ const GROWTH_DIVISOR: u64 = 32;
 pub(crate) struct Admission {
     budget: Budget,
     bytes_max: u64,
-    /// The memory above which a reply can never fit.
-    reply_bytes_max: u64,
     /// The charges of the proposals that lost their callers.
     abandoned: Mutex<Vec<Charges>>,
     has_abandoned: Notify,
@@ -56,7 +54,6 @@ impl Admission {
         Self {
             budget: Budget::new(CAPACITY),
             bytes_max: memory.node_buffers().min(BYTES_MAX),
-            reply_bytes_max: memory.reply_bytes_max(),
             abandoned: Mutex::default(),
             has_abandoned: Notify::new(),
         }
@@ -117,27 +114,25 @@ struct Demand {
 
 impl Demand {
     fn of(member: &LocalMember, entry: &Entry) -> Result<Self, Error> {
-        let Admission { bytes_max, reply_bytes_max, .. } = member.admission;
         let cost = entry.cost(&member.reader);
         if is_too_slow(cost, &member.reader) {
             let text =
                 "quorate: the transaction examines too many keys; use fewer or smaller ranges";
             return Err(Error::Exhausted(text.into()));
         }
-        let reply = reply_bytes(member, entry, cost);
-        if reply_bytes_max < reply {
+        if (member.pairs_max as u64) < cost.pairs {
             let text = "quorate: the reply does not fit into the member's memory; read the ranges \
                         outside the write, or set a limit";
             return Err(Error::Exhausted(text.into()));
         }
-        let share = share(entry.operation.encoded_len() as u64, bytes_max)
+        let share = share(entry.operation.encoded_len() as u64, member.admission.bytes_max)
             .max(share(
                 cost.growth.max(entry.growth() as u64),
                 member.quota.limit() / GROWTH_DIVISOR,
             ))
             .max(share(cost.steps, STEPS_MAX))
             .max(CAPACITY / PROPOSALS_MAX);
-        let reply = usize::try_from(reply).unwrap_or(usize::MAX);
+        let reply = usize::try_from(reply_bytes(member, entry, cost)).unwrap_or(usize::MAX);
         Ok(Self { share, reply: if reply <= PREPAID_BYTES { 0 } else { reply } })
     }
 

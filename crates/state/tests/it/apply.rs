@@ -278,7 +278,7 @@ fn members_agree_on_a_session_whatever_the_size_of_its_reply() {
 }
 
 #[test]
-fn a_retry_receives_its_reply_from_a_member_without_room() {
+fn a_retry_receives_its_reply_from_a_member_over_its_quota() {
     let over_quota = |key| {
         let session = Some(RequestHeader::of_key(ClientId::new(key)));
         Entry { session, is_over_quota: true, ..Entry::new(put("k", 0)) }.encode()

@@ -40,7 +40,7 @@ pub struct LeaseStatus {
     pub renewed: u64,
 }
 
-/// The party against which a lease without keys counts. Apply never depends on it.
+/// The party that is charged for a lease without keys. Apply never depends on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Grantee {
     /// The user with this number.
