@@ -70,6 +70,11 @@ impl Accounts {
         self.account(owner, 0, Payment::Connection)
     }
 
+    /// Returns the number of open accounts, if the caller has the only other handle.
+    pub(crate) fn open_calls(self: &Arc<Self>) -> usize {
+        Arc::strong_count(self) - 1
+    }
+
     fn spare(&self, bytes: usize) -> Option<Payment> {
         let permit = self.spares.clone().try_acquire_owned().ok();
         permit.filter(|_| bytes <= SPARE_BYTES_MAX).map(|_permit| Payment::Spare { _permit })

@@ -8,6 +8,8 @@
 //! Header blocks are compressed with a table that both sides maintain, so the filter must also
 //! correct references into it: see [`Table`]. Unaffected frames are not copied. A malformed header
 //! block closes the connection.
+//!
+//! The filter also divides the frames into [turns](Turn), because only it sees their boundaries.
 
 mod hpack;
 
@@ -15,6 +17,7 @@ use std::io;
 use std::mem;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -33,6 +36,10 @@ const BLOCK_MAX: usize = 64 * 1024;
 /// The size of each read while a header block is incomplete.
 const READ_MAX: usize = 4 * 1024;
 
+/// The size of a turn, and the minimum part of it that a frame uses.
+const TURN_BYTES: usize = 64 * 1024;
+const FRAME_BYTES_MIN: usize = 512;
+
 const HEADERS: u8 = 1;
 const SETTINGS: u8 = 4;
 const CONTINUATION: u8 = 9;
@@ -43,6 +50,28 @@ const END_HEADERS: u8 = 0x4;
 const PADDED: u8 = 0x8;
 const PRIORITY: u8 = 0x20;
 
+/// The number of bytes that a connection may still receive before its task must yield.
+///
+/// `h2` queues all frames that have arrived before it reports the first, and its queues never
+/// shrink. Between two turns, new streams are charged and their tasks empty the queues.
+#[derive(Clone, Debug)]
+pub(crate) struct Turn(Arc<AtomicUsize>);
+
+impl Turn {
+    pub(crate) fn begin(&self) {
+        self.0.store(TURN_BYTES, Ordering::Relaxed);
+    }
+
+    fn is_over(&self) -> bool {
+        self.0.load(Ordering::Relaxed) == 0
+    }
+
+    fn on_frame(&self, length: usize) {
+        let left = self.0.load(Ordering::Relaxed).saturating_sub(length.max(FRAME_BYTES_MIN));
+        self.0.store(left, Ordering::Relaxed);
+    }
+}
+
 /// An HTTP/2 connection without the `:authority` fields that `h2` rejects.
 #[derive(Debug)]
 pub(crate) struct AuthorityFilter<S> {
@@ -50,8 +79,11 @@ pub(crate) struct AuthorityFilter<S> {
     table: Table,
     /// The number of bytes to pass through unchanged before the next frame begins.
     passing: usize,
-    /// The received part of an incomplete header block.
+    /// The received part of an incomplete header block, or the frames for the next turn.
     partial: Vec<u8>,
+    /// True if `partial` was retained because the turn was over.
+    is_deferred: bool,
+    turn: Turn,
     /// Filtered bytes to deliver to `h2`. The first `read` bytes were already delivered.
     filtered: Vec<u8>,
     read: usize,
@@ -67,6 +99,8 @@ impl<S> AuthorityFilter<S> {
             table: Table::default(),
             passing: PREFACE_LEN,
             partial: Vec::new(),
+            is_deferred: false,
+            turn: Turn(Arc::new(usize::MAX.into())),
             filtered: Vec::new(),
             read: 0,
             pending: None,
@@ -77,6 +111,11 @@ impl<S> AuthorityFilter<S> {
     /// report this end of the HTTP/2 handshake.
     pub(crate) fn establishing(self, connection: Arc<Connection>) -> Self {
         Self { pending: Some(connection), ..self }
+    }
+
+    /// Returns the handle that begins each turn. The time before the first has no limit.
+    pub(crate) fn turn(&self) -> Turn {
+        self.turn.clone()
     }
 
     /// Filters `bytes` within the buffer and returns the new length. Retains an incomplete header
@@ -90,6 +129,10 @@ impl<S> AuthorityFilter<S> {
             if at == end {
                 break;
             }
+            if self.turn.is_over() {
+                (self.partial, self.is_deferred) = (bytes[at..end].to_vec(), true);
+                return Ok(at);
+            }
             let is_ack = |frame: Frame| frame.kind == SETTINGS && frame.flags & ACK != 0;
             if let Some(connection) =
                 self.pending.take_if(|_| Frame::read(&bytes[at..end]).is_some_and(is_ack))
@@ -97,7 +140,10 @@ impl<S> AuthorityFilter<S> {
                 connection.establish();
             }
             match Unit::read(&bytes[at..end]) {
-                Unit::Other(length) => self.passing = length,
+                Unit::Other(length) => {
+                    self.turn.on_frame(length);
+                    self.passing = length;
+                }
                 Unit::Partial if end - at > BLOCK_MAX => {
                     let error = "the request headers are too large";
                     return Err(io::Error::new(io::ErrorKind::InvalidData, error));
@@ -107,6 +153,7 @@ impl<S> AuthorityFilter<S> {
                     return Ok(at);
                 }
                 Unit::Block(length) => {
+                    self.turn.on_frame(length);
                     let Some(block) = filter_block(&mut self.table, &bytes[at..at + length]) else {
                         at += length;
                         continue;
@@ -266,6 +313,10 @@ impl<S: AsyncRead + Unpin> AsyncRead for AuthorityFilter<S> {
                 }
                 return Poll::Ready(Ok(()));
             }
+            if this.turn.is_over() {
+                context.waker().wake_by_ref();
+                return Poll::Pending;
+            }
             if this.partial.is_empty() {
                 let start = buffer.filled().len();
                 ready!(Pin::new(&mut this.stream).poll_read(context, buffer))?;
@@ -281,9 +332,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for AuthorityFilter<S> {
             } else {
                 let mut more = [0; READ_MAX];
                 let mut more = ReadBuf::new(&mut more);
-                ready!(Pin::new(&mut this.stream).poll_read(context, &mut more))?;
-                if more.filled().is_empty() {
-                    return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
+                if !mem::take(&mut this.is_deferred) {
+                    ready!(Pin::new(&mut this.stream).poll_read(context, &mut more))?;
+                    if more.filled().is_empty() {
+                        return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
+                    }
                 }
                 let mut bytes = mem::take(&mut this.partial);
                 bytes.extend_from_slice(more.filled());

@@ -315,3 +315,19 @@ fn only_a_frame_of_headers_is_a_request() {
     assert!(has_request(&bytes));
     assert!((0..bytes.len()).all(|length| !has_request(&bytes[..length])));
 }
+
+#[test]
+fn a_burst_of_small_frames_arrives_unchanged_in_several_turns() {
+    let frame = [0, 0, 1, 0, 0, 0, 0, 0, 1, 7];
+    let sent = [&[0; PREFACE_LEN][..], &frame.repeat(300)].concat();
+    let mut filter = AuthorityFilter::new(&sent[..]);
+    let (mut context, mut space) = (Context::from_waker(std::task::Waker::noop()), [0; 4096]);
+    let mut received = ReadBuf::new(&mut space);
+    for frames in [128, 256, 300] {
+        filter.turn().begin();
+        while received.filled().len() < sent.len()
+            && Pin::new(&mut filter).poll_read(&mut context, &mut received).is_ready()
+        {}
+        assert_eq!(received.filled(), &sent[..PREFACE_LEN + frames * frame.len()]);
+    }
+}

@@ -25,8 +25,8 @@ use super::socket::Socket;
 use super::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, Service, Stream};
 use crate::common::ResponseFuture;
 use crate::limits::account::{Account, CALL_BYTES, head_bytes};
-use crate::limits::budget::Budgets;
-use crate::net::authority::AuthorityFilter;
+use crate::limits::budget::{Budget, Budgets, Charge, Owner};
+use crate::net::authority::{AuthorityFilter, Turn};
 use crate::net::router::{is_grpc, refusal};
 
 /// The bounds on a stream's receive window. A larger one makes distant clients faster.
@@ -44,11 +44,8 @@ const HEADER_BYTES_MAX: u32 = 16 * 1024;
 /// The number of bytes of a response that may wait for the socket.
 const SEND_BUFFER_BYTES: usize = 32 * 1024;
 
-/// The number of bytes that a connection reads before it charges its new streams, and yields.
-const TURN_BYTES: usize = 64 * 1024;
-
-/// The number of rejections that a client may leave unread before it is disconnected.
-const UNREAD_REFUSALS_MAX: usize = 1024;
+/// The number of streams in a block of a [`StreamTable`].
+const BLOCK_STREAMS: usize = 128;
 
 /// Returns the settings of connections.
 pub(super) fn builder(budgets: &Budgets, streams_max: u32) -> Builder {
@@ -66,13 +63,46 @@ pub(super) fn builder(budgets: &Budgets, streams_max: u32) -> Builder {
     builder
 }
 
+/// The charge for `h2`'s table of a connection's streams, which never shrinks.
+///
+/// An entry needs a tenth of a call's memory. The first block is part of the connection's memory.
+#[derive(Debug)]
+pub(super) struct StreamTable {
+    budget: Budget,
+    blocks: Vec<Charge>,
+}
+
+impl StreamTable {
+    /// Returns the budget for all tables, in streams. It admits twice as many as can be open, so
+    /// only a client that fills one connection after another exceeds its share.
+    pub(super) fn budget(budgets: &Budgets) -> Budget {
+        Budget::new(budgets.streams.capacity() / CALL_BYTES * 2)
+    }
+
+    pub(super) fn new(budget: Budget) -> Self {
+        Self { budget, blocks: Vec::new() }
+    }
+
+    /// Charges the table for `streams` entries. Returns false if they do not fit.
+    fn try_grow_to(&mut self, streams: usize, owner: impl Fn() -> Owner) -> bool {
+        while (self.blocks.len() + 1) * BLOCK_STREAMS < streams {
+            let Some(block) = self.budget.try_reserve(owner(), BLOCK_STREAMS) else { return false };
+            self.blocks.push(block);
+        }
+        true
+    }
+}
+
 /// A future that serves a connection until it closes.
 pub(super) struct Served {
     connection: Connection<AuthorityFilter<Box<dyn Stream>>, Chunk>,
     socket: Socket,
     service: Service,
+    turn: Turn,
+    table: StreamTable,
     /// The calls that began while the client was not reading. `h2` may still hold their responses.
     unread: Vec<Arc<Account>>,
+    /// The number of rejections that `h2` may still hold.
     unread_refusals: usize,
     pings: Option<PingPong>,
     timer: Pin<Box<Sleep>>,
@@ -84,11 +114,24 @@ impl Served {
         mut connection: Connection<AuthorityFilter<Box<dyn Stream>>, Chunk>,
         socket: Socket,
         service: Service,
+        turn: Turn,
+        table: StreamTable,
     ) -> Self {
         let (pings, timer) = (connection.ping_pong(), Box::pin(sleep(KEEPALIVE_INTERVAL)));
         let (unread, unread_refusals, has_pinged) = Default::default();
         socket.take_has_received();
-        Self { connection, socket, service, unread, unread_refusals, pings, timer, has_pinged }
+        Self {
+            connection,
+            socket,
+            service,
+            turn,
+            table,
+            unread,
+            unread_refusals,
+            pings,
+            timer,
+            has_pinged,
+        }
     }
 
     /// Sends GOAWAY. Active calls continue.
@@ -103,7 +146,7 @@ impl Served {
         let bytes = if is_grpc { CALL_BYTES } else { 2 * CALL_BYTES } + head_bytes(&request);
         let Some(account) = accounts.open(router.presumed_owner(client), bytes) else {
             router.member.metrics.refused_calls.increment();
-            self.unread_refusals += usize::from(self.socket.is_blocked());
+            self.unread_refusals += 1;
             sender.send_response(refusal(&request), true).ok();
             return;
         };
@@ -144,11 +187,13 @@ impl Future for Served {
         if self.poll_dead(context).is_ready() {
             return Poll::Ready(Ok(()));
         }
-        self.socket.allow(TURN_BYTES);
+        self.turn.begin();
         while let Poll::Ready(accepted) = self.connection.poll_accept(context) {
             let Some((request, sender)) = accepted.transpose()? else { return Poll::Ready(Ok(())) };
             self.on_request(request, sender);
-            if UNREAD_REFUSALS_MAX < self.unread_refusals {
+            let Self { service, table, unread_refusals, .. } = &mut *self;
+            let streams = service.accounts.open_calls() + *unread_refusals;
+            if !table.try_grow_to(streams, || service.router.presumed_owner(&service.client)) {
                 return Poll::Ready(Err(Reason::ENHANCE_YOUR_CALM.into()));
             }
         }
@@ -274,5 +319,21 @@ impl Buf for Chunk {
 
     fn advance(&mut self, count: usize) {
         self.data.advance(count);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_cannot_leave_large_tables_on_many_connections() {
+        let budget = Budget::new(4000);
+        let (mut first, mut second) = (StreamTable::new(budget.clone()), StreamTable::new(budget));
+        let owner = || Owner::Anonymous;
+        assert!(first.try_grow_to(2000, owner) && first.try_grow_to(1, owner));
+        assert!(second.try_grow_to(BLOCK_STREAMS, owner) && !second.try_grow_to(2000, owner));
+        drop(first);
+        assert!(second.try_grow_to(2000, owner));
     }
 }

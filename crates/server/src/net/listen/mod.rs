@@ -33,12 +33,14 @@ use tokio::time::{sleep, timeout};
 use tonic::body::Body;
 
 use self::handshake::Acceptor;
+use self::http2::{Served, StreamTable};
 use self::socket::Socket;
 use super::authority::AuthorityFilter;
 use super::cors::Via;
 use super::router::{Client, Router};
 use crate::common::ResponseFuture;
 use crate::limits::account::Accounts;
+use crate::limits::budget::Budget;
 use crate::limits::connections::{CONNECTIONS, FIRST_CALL_MAX, METRICS_CONNECTIONS, Slot};
 
 /// The maximum number of concurrent calls on a connection to a metrics URL.
@@ -101,7 +103,8 @@ pub(crate) fn serve(
     http1.max_buf_size(HTTP1_BUFFER_BYTES_MAX);
     let streams_max = if scope == Scope::Probes { METRICS_STREAMS_MAX } else { streams_max };
     let http2 = http2::builder(&router.member.budgets, streams_max);
-    let listener = Arc::new(Listener { router, scope, acceptor, http1, http2 });
+    let tables = StreamTable::budget(&router.member.budgets);
+    let listener = Arc::new(Listener { router, scope, acceptor, http1, http2, tables });
     socket.set_nonblocking(true)?;
     let mut is_stopping = listener.router.member.is_stopping.subscribe();
     let accepting = listener.accept_all(TcpListener::from_std(socket)?);
@@ -120,6 +123,8 @@ struct Listener {
     acceptor: Option<Acceptor>,
     http1: http1::Builder,
     http2: h2::server::Builder,
+    /// The budget of each connection's [`StreamTable`].
+    tables: Budget,
 }
 
 /// A byte stream in clear text or with TLS.
@@ -229,13 +234,14 @@ impl Listener {
         let service = Service { router: self.router.clone(), client, accounts };
         if is_http2 {
             let stream = AuthorityFilter::new(stream).establishing(slot.connection().clone());
+            let (turn, table) = (stream.turn(), StreamTable::new(self.tables.clone()));
             let opened = tokio::select! {
                 biased;
                 opened = slot.unless_ended(self.http2.handshake(stream)) => opened,
                 () = &mut dismissed => None,
             };
             let Some(Ok(connection)) = opened else { return };
-            let served = pin!(http2::Served::new(connection, socket.clone(), service));
+            let served = pin!(Served::new(connection, socket.clone(), service, turn, table));
             until_end(slot, outdated, dismissed, served, |served| served.get_mut().shut_down())
                 .await;
         } else {

@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind, IoSlice};
 use std::net::Shutdown;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -26,8 +26,6 @@ pub(super) struct Socket(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     stream: TcpStream,
-    /// The number of bytes that may be read before the task must yield.
-    allowance: AtomicUsize,
     has_received: AtomicBool,
     is_blocked: AtomicBool,
 }
@@ -35,12 +33,7 @@ struct Shared {
 impl Socket {
     pub(super) fn new(stream: TcpStream) -> Self {
         let (has_received, is_blocked) = Default::default();
-        Self(Arc::new(Shared { stream, allowance: usize::MAX.into(), has_received, is_blocked }))
-    }
-
-    /// Makes the reader yield after about `bytes` more bytes, until this is called again.
-    pub(super) fn allow(&self, bytes: usize) {
-        self.0.allowance.store(bytes, Ordering::Relaxed);
+        Self(Arc::new(Shared { stream, has_received, is_blocked }))
     }
 
     /// Returns true if bytes were read since the last call.
@@ -119,11 +112,6 @@ impl AsyncRead for Socket {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let allowance = self.0.allowance.load(Ordering::Relaxed);
-        if allowance == 0 {
-            context.waker().wake_by_ref();
-            return Poll::Pending;
-        }
         loop {
             ready!(self.0.stream.poll_read_ready(context))?;
             // A short read has emptied the socket. `WouldBlock` clears its readiness, which saves
@@ -131,7 +119,6 @@ impl AsyncRead for Socket {
             let mut is_short = false;
             let read = self.0.stream.try_io(Interest::READABLE, || {
                 let count = self.0.stream.try_read_buf(buffer)?;
-                self.allow(allowance.saturating_sub(count));
                 self.0.has_received.store(true, Ordering::Relaxed);
                 is_short = 0 < count && 0 < buffer.remaining();
                 if is_short { Err(ErrorKind::WouldBlock.into()) } else { Ok(()) }
