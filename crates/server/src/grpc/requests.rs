@@ -51,11 +51,11 @@ impl<M: Message + Default> Stream for Requests<M> {
         let this = self.get_mut();
         loop {
             let rest = &this.buffer[this.decoded..];
-            if let Some(place) = find_message(rest, this.bytes_max)?
-                && place.end <= rest.len()
+            if let Some(message) = find_message(rest, this.bytes_max)?
+                && message.end <= rest.len()
             {
-                this.decoded += place.end;
-                return Poll::Ready(Some(decode(&rest[place])));
+                this.decoded += message.end;
+                return Poll::Ready(Some(decode(&rest[message])));
             }
             if 0 < this.decoded {
                 (this.buffer, this.decoded) = (rest.to_vec(), 0);

@@ -188,7 +188,7 @@ impl Account {
     }
 
     /// Reserves the memory of a request. A short call waits its turn. Any other call would keep
-    /// others waiting indefinitely, so its request counts as a part of its stream.
+    /// others waiting indefinitely, so its request is charged to its stream.
     pub(super) async fn reserve_request(
         self: &Arc<Self>,
         bytes: usize,
@@ -317,7 +317,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn anonymous_calls_leave_room_for_a_login_on_another_connection() {
+    fn anonymous_calls_leave_capacity_for_a_login_on_another_connection() {
         let accounts = accounts(160 * CALL_BYTES);
         let flood = Vec::from_iter(from_fn(|| accounts.open(Owner::Anonymous, CALL_BYTES)));
         assert_eq!(flood.len(), 80 + SPARE_CALLS);

@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn lasting_charges_leave_room_for_the_short_calls_of_their_owner() {
+    fn lasting_charges_leave_capacity_for_the_short_calls_of_their_owner() {
         let budget = Budget::new(800);
         let lasting = Vec::from_iter(from_fn(|| budget.try_reserve_lasting(A, 10)));
         assert_eq!((lasting.len(), take_all(&budget, A).len()), (35, 5));

@@ -18,7 +18,7 @@
 //!
 //! There is no per-address limit, because all clients behind a proxy or a NAT have the same
 //! address. However, the address with the most anonymous connections loses its own first.
-//! Established connections count separately, so that idle gRPC channels outlast a flood.
+//! Established connections are ranked apart, so that idle gRPC channels outlast a flood.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -77,7 +77,7 @@ fn metrics_slots() -> usize {
 #[derive(Debug)]
 pub(crate) struct Connections {
     slots: Semaphore,
-    /// The connections that count as those of users. One user may have three quarters of the slots.
+    /// The connections of identified users. One user may have three quarters of the slots.
     users: Budget,
     /// The number of open connections above which some are evicted.
     evict_threshold: usize,

@@ -62,7 +62,7 @@ pub(crate) trait Upload: Body<Data = Bytes, Error: Into<StdError>> + Unpin {}
 
 impl<B: Body<Data = Bytes, Error: Into<StdError>> + Unpin> Upload for B {}
 
-/// Returns the place of the first gRPC message in `received`, once its prefix is complete.
+/// Returns the position of the first gRPC message in `received`, once its prefix is complete.
 pub(crate) fn find_message(received: &[u8], limit: usize) -> Result<Option<Range<usize>>, Status> {
     let Some(&[flag, ref length @ ..]) = received.first_chunk::<PREFIX_BYTES>() else {
         return Ok(None);
@@ -129,7 +129,7 @@ pub(crate) async fn discard(body: &mut impl Upload, bytes_max: usize) {
     }
 }
 
-/// Reads a body, and charges `copies` times its size. `length` checks the bytes received so far,
+/// Reads a body, and charges `copies` times its size. `length` checks the received bytes,
 /// and returns the maximum length of the body.
 async fn read(
     body: &mut impl Upload,
@@ -177,7 +177,7 @@ async fn read(
     .await
 }
 
-/// Returns the time at which a sender counts as stalled, after `bytes` more have arrived.
+/// Returns the time at which a sender has stalled, after `bytes` more have arrived.
 fn postpone(stalled_at: Instant, bytes: usize, now: Instant) -> Instant {
     (stalled_at.max(now) + Duration::from_secs(bytes as u64) / RATE_MIN).min(now + LAG_MAX)
 }

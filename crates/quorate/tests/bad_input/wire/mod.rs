@@ -204,7 +204,7 @@ fn stalled_requests_block_no_other_client_and_end_while_others_wait() {
     assert!(cluster.members[0].stop().success());
 }
 
-/// A watch reads no request while its response is unread. Each tiny frame arrives in its own buffer.
+/// A watch reads no request while its response is unread. Each frame arrives in its own buffer.
 #[test]
 fn unread_frames_do_not_keep_the_buffers_in_which_they_arrived() {
     const UNKNOWN: u8 = 0xfe;

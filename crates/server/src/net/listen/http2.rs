@@ -169,7 +169,7 @@ impl Served {
             }
             self.has_pinged = is_silent;
             if let Some(pings) = self.pings.as_mut().filter(|_| is_silent) {
-                // Any received byte counts as the answer. `h2` sends a PING only after the last
+                // Any received byte is an answer. `h2` sends a PING only after the last
                 // answer was taken.
                 drop(pings.poll_pong(context));
                 pings.send_ping(Ping::opaque()).ok();
