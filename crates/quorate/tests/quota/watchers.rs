@@ -1,7 +1,6 @@
 //! Clients share a member's memory for watchers.
 
 use futures_util::stream;
-use quorate_cluster::process::Process;
 use quorate_cluster::{Cluster, Member};
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
@@ -36,16 +35,13 @@ impl Stream {
 
 #[tokio::test]
 async fn a_client_with_too_many_watchers_leaves_memory_for_others() {
-    let mut cluster = Cluster::new(1);
-    let member = &mut cluster.members[0];
-    let mut command = member.command();
-    command.arg("--quota-backend-bytes=-1").env("QUORATE_MEMORY_LIMIT", (128 << 20).to_string());
-    member.process = Some(Process::spawn(&mut command));
-    member.wait_until_ready();
+    let mut cluster = Cluster::new(1).with_memory_limit(512 << 20);
+    cluster.start_all();
+    let member = &cluster.members[0];
     let (mut greedy, mut created) = (Stream::open(member).await, 0);
     while greedy.create(0).await.is_empty() {
         created += 1;
-        assert!(created < 200, "the watchers have no limit");
+        assert!(created < 400, "the watchers have no limit");
     }
     // Neither a cancelled nor an invalid watcher keeps its charge.
     greedy.call(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 0 })).await;

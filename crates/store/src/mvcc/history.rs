@@ -274,7 +274,7 @@ pub(crate) struct Cursor {
     number: u64,
 }
 
-/// A change, and its place in the history.
+/// A change, with its chunk and its number.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Found<'a> {
     pub(crate) update: &'a Update,

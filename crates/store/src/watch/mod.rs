@@ -8,7 +8,7 @@
 //!   only a few changes match, it remembers their positions and skips the others.
 //! - A *replaying* watcher is a ready one that is behind the recent changes.
 //!
-//! The writer only appends to the history. The [`dispatch`] then wakes the streams of the affected
+//! The writer only appends to the history. The dispatch then wakes the streams of the affected
 //! watchers.
 //!
 //! # Invariants

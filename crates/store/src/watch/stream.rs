@@ -175,17 +175,24 @@ impl Stream {
     }
 
     pub(super) fn cancel(&mut self, hub: &mut Hub, id: i64) -> bool {
-        let Some(watcher) = self.watchers.remove(&id) else { return false };
-        self.bytes -= watcher_bytes(&watcher.filter.key, &watcher.filter.range_end);
+        let Some(watcher) = self.watchers.get(&id) else { return false };
         if !watcher.is_synced() {
             self.read.take_if(|_| self.turns.front() == Some(&Turn::Watcher(id)));
-            self.replaying.remove(&id);
             self.turns.retain(|turn| *turn != Turn::Watcher(id));
-            hub.searches.remove(&(self.number, id));
         }
-        hub.waiting.remove(&(watcher.next, (self.number, id)));
-        hub.index.remove(&Entry { filter: watcher.filter, watcher: (self.number, id) });
+        self.remove(hub, id);
         true
+    }
+
+    /// Removes a watcher that has no queued turn.
+    fn remove(&mut self, hub: &mut Hub, id: i64) {
+        let Watcher { filter, next, .. } = self.watchers.remove(&id).expect(EXISTS);
+        let watcher = (self.number, id);
+        self.bytes -= watcher_bytes(&filter.key, &filter.range_end);
+        self.replaying.remove(&id);
+        hub.searches.remove(&watcher);
+        hub.waiting.remove(&(next, watcher));
+        hub.index.remove(&Entry { filter, watcher });
     }
 
     pub(super) fn ranges(&self) -> impl Iterator<Item = (i64, &[u8], &[u8])> {
@@ -303,7 +310,7 @@ impl Stream {
             Ok(()) => {}
             Err(Missing::Discarded) => hub.is_paused = true,
             Err(Missing::Compacted(_)) => {
-                self.cancel(hub, id);
+                self.remove(hub, id);
                 let compacted = shared.read().status.compacted;
                 return Some(Notification::Compacted { id, compacted });
             }
