@@ -17,7 +17,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use serde::Deserialize;
-use serde::de::{Deserializer, MapAccess, Visitor};
+use serde::de::{Deserializer, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 /// An error for JSON that cannot be stored.
@@ -42,7 +42,7 @@ pub enum JsonError {
 /// # Errors
 /// Fails if the input is not an object, is empty, or has an empty or duplicate key.
 pub fn pairs(json: &[u8]) -> Result<Vec<(String, Box<RawValue>)>, JsonError> {
-    let Object(pairs) = serde_json::from_slice(json)?;
+    let Object::<String, _>(pairs) = serde_json::from_slice(json)?;
     if pairs.is_empty() {
         return Err(JsonError::NoPairs);
     }
@@ -56,6 +56,14 @@ pub fn pairs(json: &[u8]) -> Result<Vec<(String, Box<RawValue>)>, JsonError> {
         }
     }
     Ok(pairs)
+}
+
+/// Returns the number of pairs in a JSON object. Unlike [`pairs`], it needs no memory for them.
+///
+/// # Errors
+/// Fails if the input is not an object.
+pub fn count_pairs(json: &[u8]) -> Result<usize, JsonError> {
+    Ok(serde_json::from_slice::<Object<IgnoredAny, IgnoredAny>>(json)?.0.len())
 }
 
 /// Returns the text to store: the content of a string, or the JSON text of any other value.
@@ -123,29 +131,26 @@ fn parse_exact(text: &str) -> Option<&RawValue> {
 }
 
 /// A JSON object that preserves key order, duplicate keys and the raw text of values.
-struct Object(Vec<(String, Box<RawValue>)>);
+struct Object<K, V>(Vec<(K, V)>);
 
-impl<'de> Deserialize<'de> for Object {
+impl<'de, K: Deserialize<'de>, V: Deserialize<'de>> Deserialize<'de> for Object<K, V> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(ObjectVisitor)
+        deserializer.deserialize_map(Self(Vec::new()))
     }
 }
 
-struct ObjectVisitor;
-
-impl<'de> Visitor<'de> for ObjectVisitor {
-    type Value = Object;
+impl<'de, K: Deserialize<'de>, V: Deserialize<'de>> Visitor<'de> for Object<K, V> {
+    type Value = Self;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a JSON object")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Object, A::Error> {
-        let mut pairs = Vec::new();
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
         while let Some(pair) = map.next_entry()? {
-            pairs.push(pair);
+            self.0.push(pair);
         }
-        Ok(Object(pairs))
+        Ok(self)
     }
 }
 

@@ -4,10 +4,13 @@
 //! recognize the escapes `\"`, `\\`, `\n`, `\r` and `\t`. As in a shell, quotes may begin in the
 //! middle of a word, and an empty pair of quotes is an empty word.
 
-use std::iter::Peekable;
+use std::iter::{Peekable, from_fn};
 use std::str::{Chars, FromStr};
 
 use crate::verb::Verb;
+
+/// The largest number of arguments that a command takes.
+const ARGUMENTS_MAX: usize = 2;
 
 /// A parsed command. Keys and topic names are never empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -106,11 +109,13 @@ impl FromStr for Command {
     type Err = ParseError;
 
     fn from_str(line: &str) -> Result<Self, ParseError> {
-        let mut words = words(line)?.into_iter();
-        let word = words.next().ok_or(ParseError::Empty)?;
+        let mut words = split(line);
+        let word = words.next().ok_or(ParseError::Empty)??;
+        // Short words need many times their size, so surplus ones are only counted.
+        let arguments: Vec<_> = words.by_ref().take(ARGUMENTS_MAX + 1).collect::<Result<_, _>>()?;
+        let given = words.try_fold(arguments.len(), |count, word| word.map(|_| count + 1))?;
         let verb = Verb::named(&word).ok_or(ParseError::Unknown { word })?;
-        let arguments: Vec<String> = words.collect();
-        let wrong = ParseError::Arguments { verb, given: arguments.len() };
+        let wrong = ParseError::Arguments { verb, given };
         let name = |what, name: String| match name.is_empty() {
             true => Err(ParseError::EmptyName { verb, what }),
             false => Ok(name),
@@ -149,15 +154,15 @@ fn one(arguments: Vec<String>, wrong: ParseError) -> Result<String, ParseError> 
 ///
 /// [`ParseError::Unclosed`] or [`ParseError::Escape`] if a quoted string is invalid.
 pub fn words(line: &str) -> Result<Vec<String>, ParseError> {
+    split(line).collect()
+}
+
+fn split(line: &str) -> impl Iterator<Item = Result<String, ParseError>> {
     let mut left = line.chars().peekable();
-    let mut words = Vec::new();
-    loop {
+    from_fn(move || {
         while left.next_if(|c| c.is_whitespace()).is_some() {}
-        if left.peek().is_none() {
-            return Ok(words);
-        }
-        words.push(word(&mut left)?);
-    }
+        left.peek().is_some().then(|| word(&mut left))
+    })
 }
 
 /// Reads the next word.
