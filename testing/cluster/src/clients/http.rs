@@ -147,6 +147,19 @@ pub fn read_answer(stream: &mut impl Read, is_bare: bool) -> io::Result<Answer> 
     let length = length.and_then(|(_, length)| length.parse().ok()).filter(|_| !is_bare);
     let mut body = vec![0; length.unwrap_or(0)];
     reader.read_exact(&mut body)?;
+    let has = |name: &str, value: &str| headers.iter().any(|it| it.0 == name && it.1 == value);
+    let has_chunks = has("transfer-encoding", "chunked") && has("content-type", "application/json");
+    // A stream of the gateway may never end, so only its first line is read.
+    while has_chunks && !is_bare && !body.starts_with(br#"{"result":"#) {
+        line.clear();
+        reader.read_line(&mut line)?;
+        let length = u64::from_str_radix(line.trim_end(), 16).map_err(|_| other(&line))?;
+        reader.by_ref().take(length).read_to_end(&mut body)?;
+        reader.read_line(&mut line)?;
+        if length == 0 {
+            break;
+        }
+    }
     let body = String::from_utf8(body).map_err(|_| other("the body is not UTF-8"))?;
     Ok(Answer { status, headers, body })
 }
