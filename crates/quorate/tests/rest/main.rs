@@ -9,6 +9,7 @@ mod client;
 mod dictionary;
 mod document;
 mod keys;
+mod large;
 mod leaders;
 mod leases;
 mod rejected;

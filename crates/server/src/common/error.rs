@@ -66,12 +66,6 @@ pub(crate) enum Error {
     /// A request on a stream exceeds the memory budget.
     #[error("etcdserver: too many requests")]
     StreamOverloaded,
-    /// The request has run, but its response exceeds the memory budget.
-    #[error(
-        "the member is overloaded and dropped the response; a write may have been applied, so \
-         retry it only within its session"
-    )]
-    ResponseDropped,
     #[error(
         "quorate: snapshot download aborted: the client stopped reading, or the backup retained \
          more history than the quota allows; retry over a faster connection"

@@ -35,7 +35,6 @@ impl From<Error> for Status {
             | Error::NoLeader
             | Error::CannotServe(_)
             | Error::StreamOverloaded
-            | Error::ResponseDropped
             | Error::Unavailable(_) => status(Code::Unavailable),
             Error::TooLarge | Error::Invalid(_) => status(Code::InvalidArgument),
             Error::TooSlow { .. } => status(Code::DeadlineExceeded),

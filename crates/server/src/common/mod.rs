@@ -4,6 +4,7 @@ pub(crate) mod duration;
 mod error;
 mod grpc_status;
 pub(crate) mod initial_cluster;
+pub(crate) mod json;
 pub(crate) mod methods;
 pub(crate) mod routes;
 pub(crate) mod security;

@@ -4,7 +4,7 @@
 //!
 //! Invariants:
 //! - The conversion builds no tree of values, because a tree is many times larger than its text.
-//! - Large messages are charged to the budget, and are converted on a blocking thread.
+//! - A large request is converted on a blocking thread, and a large response in pieces.
 //! - Dropping the response cancels the call.
 
 mod error;
@@ -22,7 +22,7 @@ use axum::extract::Request;
 use axum::response::Response;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Version, header};
 use tokio::sync::Semaphore;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
@@ -32,15 +32,15 @@ use tonic::body::Body;
 use self::responses::Responses;
 pub(crate) use self::routes::{Route, is_gateway_path};
 use crate::common::{Error, ResponseFuture, methods};
-use crate::limits::old_budget::Budget;
+use crate::limits::delivery::Delivery;
 
 /// The size of a gRPC message's prefix: a compression flag and a big-endian length.
 const PREFIX_BYTES: usize = 5;
 
-/// The size of the largest message that is converted on the runtime thread.
+/// The size of the largest request that is converted on the runtime thread.
 const INLINE_BYTES_MAX: usize = 32 * 1024;
 
-/// The number of large messages that are converted at a time. Their output is not charged yet.
+/// The number of large requests that are converted at a time. The parser's buffers are not charged.
 const CONVERSIONS_MAX: usize = 2;
 
 /// The prefix of the HTTP headers that carry gRPC metadata.
@@ -49,19 +49,13 @@ const METADATA_PREFIX: &str = "grpc-metadata-";
 /// The limits that all gateway calls of a member share.
 #[derive(Clone)]
 pub(crate) struct Gateway {
-    budget: Arc<Budget>,
     conversions: Arc<Semaphore>,
     json_bytes_max: usize,
 }
 
 impl Gateway {
-    pub(crate) fn new(budget: Arc<Budget>, json_bytes_max: usize) -> Self {
-        Self { budget, conversions: Arc::new(Semaphore::new(CONVERSIONS_MAX)), json_bytes_max }
-    }
-
-    /// Returns this gateway with another memory budget.
-    pub(crate) fn charging(self, budget: &Arc<Budget>) -> Self {
-        Self { budget: budget.clone(), ..self }
+    pub(crate) fn new(json_bytes_max: usize) -> Self {
+        Self { conversions: Arc::new(Semaphore::new(CONVERSIONS_MAX)), json_bytes_max }
     }
 
     /// Serves a request with the gRPC services behind `dispatch`.
@@ -69,18 +63,22 @@ impl Gateway {
         &self,
         route: Option<&'static Route>,
         request: Request,
+        delivery: Delivery,
         dispatch: impl FnOnce(&'static methods::Method, Request<Body>) -> ResponseFuture,
     ) -> Response {
         if request.method() != Method::POST {
             return error::method_not_allowed();
         }
-        self.call(route, request, dispatch).await.unwrap_or_else(|status| error::unary(&status))
+        self.call(route, request, delivery, dispatch)
+            .await
+            .unwrap_or_else(|status| error::unary(&status))
     }
 
     async fn call(
         &self,
         route: Option<&'static Route>,
         request: Request,
+        delivery: Delivery,
         dispatch: impl FnOnce(&'static methods::Method, Request<Body>) -> ResponseFuture,
     ) -> Result<Response, Status> {
         let (mut head, body) = request.into_parts();
@@ -89,6 +87,7 @@ impl Gateway {
             // An unread body would close the connection.
             return requests::read(self, body).await.and(Err(Status::not_found("Not Found")));
         };
+        let is_http1 = head.version < Version::HTTP_2;
         head.uri = uri.clone();
         head.headers = metadata(&head.headers);
         let start = async {
@@ -97,7 +96,7 @@ impl Gateway {
                 false => requests::single(self, body, descriptor.input()).await?,
             };
             let Ok(response) = dispatch(method, Request::from_parts(head, body)).await;
-            Ok::<_, Status>(Responses::new(self.clone(), descriptor, response))
+            Ok::<_, Status>(Responses::new(descriptor, delivery, is_http1, response))
         };
         let responses = before(&mut deadline, start).await?;
         match descriptor.is_server_streaming() {
@@ -106,26 +105,21 @@ impl Gateway {
         }
     }
 
-    /// Awaits `prepare`, and runs the conversion that it returns. A large message first waits for a
-    /// permit. It waits in its own task, so that a client that stops reading cannot hold a permit.
-    async fn convert<T, F>(
+    /// Runs the conversion of a request. A large one first waits for a permit. It waits in its own
+    /// task, so that a client that stops reading cannot hold a permit.
+    async fn convert<T: Send + 'static>(
         &self,
         bytes: usize,
-        prepare: impl Future<Output = Result<F, Status>> + Send + 'static,
-    ) -> Result<T, Status>
-    where
-        T: Send + 'static,
-        F: FnOnce() -> Result<T, Status> + Send + 'static,
-    {
+        conversion: impl FnOnce() -> Result<T, Status> + Send + 'static,
+    ) -> Result<T, Status> {
         if bytes <= INLINE_BYTES_MAX {
-            return prepare.await?();
+            return conversion();
         }
         let conversions = self.conversions.clone();
         // Unlike a plain handle, a set aborts its task on drop.
         let mut task = JoinSet::new();
         task.spawn(async move {
             let permit = conversions.acquire_owned().await;
-            let conversion = prepare.await?;
             let converted = spawn_blocking(move || {
                 let _permit = permit;
                 conversion()
@@ -211,10 +205,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_large_messages_are_converted_on_another_thread() {
-        let gateway = Gateway::new(Budget::new(0), 0);
+    async fn only_large_requests_are_converted_on_another_thread() {
+        let gateway = Gateway::new(0);
         for (bytes, is_inline) in [(INLINE_BYTES_MAX, true), (INLINE_BYTES_MAX + 1, false)] {
-            let used = gateway.convert(bytes, async { Ok(|| Ok(thread::current().id())) }).await;
+            let used = gateway.convert(bytes, || Ok(thread::current().id())).await;
             assert_eq!(used.unwrap() == thread::current().id(), is_inline);
         }
     }

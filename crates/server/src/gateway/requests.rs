@@ -39,7 +39,7 @@ impl Json {
             let length = u32::try_from(message.len()).map_err(|_| Status::from(Error::TooLarge))?;
             Ok([&[0][..], &length.to_be_bytes(), &message].concat().into())
         };
-        gateway.convert(bytes, async { Ok(conversion) }).await
+        gateway.convert(bytes, conversion).await
     }
 }
 
@@ -193,13 +193,12 @@ mod tests {
     use super::super::Route;
     use super::*;
     use crate::limits::account::tests::{USER, accounts};
-    use crate::limits::old_budget::Budget;
 
     /// Opens a keep-alive stream without any budget, whose client sends `text` and then pauses.
     async fn open(text: String) -> Result<Body, Status> {
         let body = stream::iter([Ok::<_, Status>(text)]).chain(stream::pending());
         let input = Route::find("/v3/lease/keepalive").unwrap().descriptor.input();
-        let gateway = Gateway::new(Budget::new(0), 20_000);
+        let gateway = Gateway::new(20_000);
         let opened = stream(gateway, HttpBody::from_stream(body), input);
         accounts(0).open_only(USER).scope(opened).await
     }

@@ -70,11 +70,6 @@ impl Memory {
         self.0 / 32
     }
 
-    /// Returns the limit on the bodies of all requests and responses.
-    pub(crate) fn bodies(self) -> usize {
-        self.share(16)
-    }
-
     /// Returns the budgets for the calls of clients.
     pub(crate) fn budgets(self) -> Budgets {
         Budgets {

@@ -1,4 +1,4 @@
-//! The body wrapper that charges bytes to the [budget](super::old_budget) and records gRPC metrics.
+//! The body wrapper that records the metrics of a gRPC response.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -10,24 +10,14 @@ use hyper::body::{Body, Frame, SizeHint};
 use tonic::codegen::StdError;
 use tonic::{Code, Status};
 
-use super::old_budget::Charge;
 use crate::metrics::ServerMetrics;
 use crate::metrics::calls::CallMetrics;
 
-/// A response body whose bytes are charged to the budget.
+/// A response body whose bytes are counted.
 #[derive(Debug)]
 pub(crate) struct Metered<B> {
     body: B,
-    meter: Meter,
-}
-
-#[derive(Debug)]
-enum Meter {
-    /// A gRPC response is only counted.
-    GrpcResponse(ResponseMeter),
-    /// An HTTP response is charged in full before it is sent. Dropping the body releases the
-    /// charge.
-    HttpResponse { _charge: Arc<Charge> },
+    meter: ResponseMeter,
 }
 
 type NextFrame = Option<Result<Frame<Bytes>, StdError>>;
@@ -41,12 +31,7 @@ impl<B> Metered<B> {
     ) -> Response<Self> {
         call.maybe_end(response.headers());
         let meter = ResponseMeter { call, traffic };
-        response.map(|body| Self { body, meter: Meter::GrpcResponse(meter) })
-    }
-
-    /// Wraps the body of an HTTP response whose size is already included in `charge`.
-    pub(crate) fn http_response(body: B, charge: Arc<Charge>) -> Self {
-        Self { body, meter: Meter::HttpResponse { _charge: charge } }
+        response.map(|body| Self { body, meter })
     }
 }
 
@@ -56,11 +41,7 @@ impl<B: Body<Data = Bytes, Error: Into<StdError>> + Unpin> Body for Metered<B> {
 
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<NextFrame> {
         let Self { body, meter } = self.get_mut();
-        let mut poll = || Pin::new(&mut *body).poll_frame(context).map_err(Into::into);
-        Poll::Ready(match meter {
-            Meter::GrpcResponse(meter) => meter.record(ready!(poll())),
-            Meter::HttpResponse { .. } => ready!(poll()),
-        })
+        Poll::Ready(meter.record(ready!(Pin::new(body).poll_frame(context).map_err(Into::into))))
     }
 
     fn is_end_stream(&self) -> bool {

@@ -7,7 +7,6 @@ pub(crate) mod delivery;
 pub(crate) mod lists;
 pub(crate) mod memory;
 pub(crate) mod metered_body;
-pub(crate) mod old_budget;
 pub(crate) mod reads;
 pub(crate) mod sizes;
 pub(crate) mod upload;

@@ -1,6 +1,5 @@
 //! The size limits that follow from the configured limit on requests.
 
-use super::memory::Memory;
 use crate::common::methods::Size;
 
 /// The number of bytes by which a gRPC message may exceed the request size limit and still be
@@ -12,11 +11,6 @@ const JSON_FACTOR: usize = 2;
 
 /// The additional bytes for the JSON around the values of a REST request.
 const REST_MARGIN: usize = 64 * 1024;
-
-/// The memory budget has room for `LARGEST_REQUESTS` requests plus `LARGEST_RESPONSES` responses,
-/// all of the maximum size.
-const LARGEST_REQUESTS: usize = 64;
-const LARGEST_RESPONSES: usize = 4;
 
 /// Returns the limit on a gRPC request.
 pub(crate) fn message(size: Size, request_bytes_max: usize) -> usize {
@@ -34,11 +28,4 @@ pub(crate) fn gateway_body(request_bytes_max: usize) -> usize {
 /// Returns the limit on the body of a REST request.
 pub(crate) fn rest_body(request_bytes_max: usize) -> usize {
     request_bytes_max.saturating_mul(JSON_FACTOR).saturating_add(REST_MARGIN)
-}
-
-/// Returns the size of the memory budget. It fits the memory, unless the largest request does not.
-pub(crate) fn budget(request_bytes_max: usize, range_bytes_max: usize, memory: Memory) -> usize {
-    let requests = LARGEST_REQUESTS.saturating_mul(message(Size::Data, request_bytes_max));
-    let wanted = requests.saturating_add(LARGEST_RESPONSES.saturating_mul(range_bytes_max));
-    wanted.min(memory.bodies().max(gateway_body(request_bytes_max)))
 }

@@ -28,7 +28,6 @@ use crate::common::Error;
 use crate::common::security::Security;
 use crate::limits::budget::{Budgets, Charge, Owner};
 use crate::limits::delivery::Deliveries;
-use crate::limits::old_budget::Budget;
 use crate::limits::reads::{LongReads, Scans};
 use crate::member::admission::Admission;
 use crate::member::auth::audit::AuditLog;
@@ -83,9 +82,6 @@ pub(crate) struct LocalMember {
     pub(crate) budgets: Budgets,
     /// The calls that use `budgets.responses`.
     pub(crate) deliveries: Arc<Deliveries>,
-    pub(crate) budget: Arc<Budget>,
-    /// The memory budget of callers that have not logged in.
-    pub(crate) anonymous_budget: Arc<Budget>,
     /// A flag that is set once the member has applied all entries committed before its latest
     /// start.
     pub(crate) caught_up: SetOnce<()>,

@@ -3,15 +3,12 @@
 //! It needs only the headers, so it runs before the body is read. The keys in the body are checked
 //! later, where the request reaches the data.
 
-use std::sync::Arc;
-
 use http::{HeaderMap, Response};
 use quorate_auth::{Access, Error as Denial};
 
 use crate::common::Error;
 use crate::common::methods::{Row, Rule};
 use crate::limits::budget::Owner;
-use crate::limits::old_budget::Budget;
 use crate::member::LocalMember;
 use crate::member::auth::audit::Audit;
 use crate::member::auth::caller::has_credentials;
@@ -62,13 +59,6 @@ impl Authentication {
         let result = Box::pin(self.apply_rule(member)).await;
         self.caller.maybe_identify_connection();
         result
-    }
-
-    /// Returns the memory budget for the bodies of a checked call.
-    pub(super) fn budget<'m>(&self, member: &'m LocalMember) -> &'m Arc<Budget> {
-        let is_anonymous =
-            self.rule != Rule::Public && member.auth.is_enabled() && !self.caller.is_user();
-        if is_anonymous { &member.anonymous_budget } else { &member.budget }
     }
 
     /// Writes the call's line in the audit log, unless it has been written.

@@ -11,7 +11,8 @@ use tokio::io::AsyncRead;
 use super::authority::AuthorityFilter;
 use crate::backup::etcd::Export;
 use crate::backup::{BackupInfo, Content};
-use crate::gateway::{from_json, to_json};
+use crate::gateway::from_json;
+use crate::gateway::to_json::Converter;
 use crate::limits::lists::Lists;
 
 /// Returns a backup in etcd's format.
@@ -34,8 +35,12 @@ pub fn from_json(descriptor: &MessageDescriptor, json: &[u8]) -> Option<Vec<u8>>
 
 /// Converts protobuf to JSON, as the gateway does.
 pub fn to_json(descriptor: &MessageDescriptor, message: &[u8]) -> Option<String> {
-    let mut json = String::new();
-    to_json::message(descriptor, message, &mut json).map(|()| json)
+    let mut json = Vec::new();
+    let mut converter = Converter::new(descriptor.clone(), message.len(), &mut json);
+    for mut piece in message.chunks(7) {
+        converter.convert(&mut piece, &mut json, usize::MAX)?;
+    }
+    String::from_utf8(json).ok()
 }
 
 /// Reads the session of a request.

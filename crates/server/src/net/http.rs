@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::Version;
 use axum::middleware::{Next, from_fn_with_state};
@@ -13,14 +12,13 @@ use super::cors::Cors;
 use crate::common::methods::Rule;
 use crate::common::routes::{self, is_probe};
 use crate::limits::account::{Account, Lifetime};
-use crate::limits::old_budget::Charge;
 use crate::limits::sizes;
 use crate::limits::upload::discard;
 use crate::member::LocalMember;
 use crate::member::auth::Source;
+use crate::rest;
 use crate::rest::error::ApiError;
 use crate::rest::request::{is_long_poll, parameters};
-use crate::rest::{self, response};
 use crate::status::{self, dashboard};
 
 /// Joins the routes of REST and of the status behind the common steps.
@@ -76,9 +74,8 @@ async fn run(member: &LocalMember, request: Request, next: Next) -> Response {
     if rule == Rule::Public {
         return next.run(request).await;
     }
-    let charge = Charge::new(authentication.budget(member));
     let response = authentication.caller.scope(next.run(request)).await;
-    authentication.finish(response::metered(response, charge).map(Body::new))
+    authentication.finish(response)
 }
 
 /// Discards the body of a rejected request. In HTTP/1, the client could otherwise miss the error.

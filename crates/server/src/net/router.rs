@@ -29,7 +29,7 @@ use crate::grpc::{no_method, no_service};
 use crate::limits::account::{Account, Lifetime};
 use crate::limits::budget::Owner;
 use crate::limits::connections::{Call, Connection, READ_TIME_MAX};
-use crate::limits::delivery::{CallBody, Outgoing};
+use crate::limits::delivery::{CallBody, Delivery, Outgoing};
 use crate::limits::sizes;
 use crate::member::LocalMember;
 use crate::member::auth::Source;
@@ -73,7 +73,7 @@ impl Router {
             member: member.clone(),
             http: super::http::router(&cors),
             cors,
-            gateway: enable_gateway.then(|| Gateway::new(member.budget.clone(), json_bytes_max)),
+            gateway: enable_gateway.then(|| Gateway::new(json_bytes_max)),
             health: health.max_decoding_message_size(HEALTH_REQUEST_MAX),
         })
     }
@@ -235,8 +235,8 @@ impl Router {
         let dispatch = |method, request| -> ResponseFuture {
             Box::pin(grpc::serve(member, method, request, call, authentication.clone()))
         };
-        let gateway = gateway.charging(authentication.budget(member));
-        authentication.finish(gateway.respond(route, request, dispatch).await)
+        let delivery = Delivery::current(&member.deliveries, authentication.owner());
+        authentication.finish(gateway.respond(route, request, delivery, dispatch).await)
     }
 }
 

@@ -9,6 +9,9 @@ use serde::Serialize;
 use super::response::{exact, with_status};
 use crate::common::{Error, session};
 
+/// The length of the start and of the end that remain of a long message.
+const KEPT_BYTES: usize = 500;
+
 /// The error response to a request.
 #[derive(Debug)]
 pub(crate) struct ApiError {
@@ -27,7 +30,7 @@ struct Body {
 
 impl ApiError {
     pub(crate) fn new(status: StatusCode, error: impl Into<String>) -> Self {
-        Self { status, error: Some(error.into()), header: None }
+        Self { status, error: Some(shortened(error.into())), header: None }
     }
 
     /// Creates an error without a message.
@@ -87,6 +90,15 @@ impl ApiError {
     }
 }
 
+/// Removes the middle of a message that quotes a long input.
+fn shortened(text: String) -> String {
+    if text.len() <= 2 * KEPT_BYTES {
+        return text;
+    }
+    let start = &text[..text.floor_char_boundary(KEPT_BYTES)];
+    format!("{start}…{}", &text[text.ceil_char_boundary(text.len() - KEPT_BYTES)..])
+}
+
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let mut response = match self.error {
@@ -135,7 +147,6 @@ impl From<Error> for ApiError {
             Error::NoLeader
             | Error::CannotServe(_)
             | Error::Draining(_)
-            | Error::ResponseDropped
             | Error::SnapshotAborted
             | Error::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
             Error::TooSlow { .. } => StatusCode::REQUEST_TIMEOUT,

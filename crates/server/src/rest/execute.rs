@@ -7,11 +7,13 @@ use quorate_command::{Command, Failure as CommandFailure, Outcome, Target, execu
 use quorate_proto::etcdserverpb::PutRequest;
 use quorate_proto::v1::TakeRequest;
 use quorate_replica::sessions::RequestHeader;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::error::ApiError;
+use super::json::{Form, Value};
 use super::{Parsed, Reply, Web, kv, queue, request, response};
 use crate::api;
+use crate::limits::delivery::with_flight;
 
 const EXAMPLE: &str = r#"{"command":"SET x 1"}; {"command":"HELP"} lists the commands"#;
 
@@ -20,23 +22,21 @@ struct Line {
     command: String,
 }
 
-#[derive(Serialize)]
-struct CommandResponse<'a> {
-    result: &'a str,
-}
-
 /// Handles `POST /executeCommand`.
 pub(super) async fn run(web: Web, request: Request) -> Reply {
     let Parsed { session, body, .. } = Parsed::of(&web, request).await?;
-    let Line { command } = request::json(&body, EXAMPLE)?;
-    let command: Command = command.parse()?;
+    let command: Command = request::json::<Line>(&body, EXAMPLE)?.command.parse()?;
+    drop(body);
     let target = LocalTarget { web: &web, session };
     let result = match execute(&command, &target).await? {
         Outcome::Done => "OK".to_owned(),
         Outcome::Text(text) => text,
         Outcome::Failed(failure) => return Err(failure.into()),
     };
-    Ok(response::ok(&CommandResponse { result: &result }))
+    let body = response::fields(StatusCode::OK, |json| {
+        json.name("result").value(Value(Form::Text, result.into()));
+    });
+    Ok(body.line(&web.member))
 }
 
 impl From<CommandFailure> for ApiError {
@@ -68,7 +68,10 @@ impl Target for LocalTarget<'_> {
     }
 
     async fn get(&self, key: &str) -> Result<Option<Bytes>, ApiError> {
-        Ok(kv::find(self.web, key).await?.map(|pair| pair.value))
+        let find = || async { Ok(kv::find(self.web, key).await?.map(|pair| pair.value)) };
+        // The command copies the value.
+        let bytes = |value: &Option<Bytes>| with_flight(value.as_ref().map_or(0, Bytes::len));
+        self.web.member.delivery().build(find, bytes).await
     }
 
     async fn delete(&self, key: &str) -> Result<bool, ApiError> {

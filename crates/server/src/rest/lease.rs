@@ -1,14 +1,15 @@
 //! `/lease`: leases, which delete their keys if no client keeps them alive.
 
 use axum::extract::Request;
-use axum::http::{HeaderMap, Uri};
+use axum::http::{HeaderMap, StatusCode, Uri};
 use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
 };
 use serde::{Deserialize, Serialize};
 
 use super::error::ApiError;
-use super::kv::listing::Key;
+use super::kv::listing::write_pair;
+use super::request::encoding::Encoding;
 use super::request::parameters::query;
 use super::request::{self, idempotency};
 use super::{Parsed, PathTail, Reply, Web, response};
@@ -101,16 +102,6 @@ struct Params {
     keys: bool,
 }
 
-#[derive(Serialize)]
-struct Shown<'a> {
-    lease: LeaseId,
-    /// The remaining seconds.
-    ttl: i64,
-    granted_ttl: i64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    keys: Option<Vec<Key<'a>>>,
-}
-
 /// Handles `GET /lease/ID`.
 pub(super) async fn show(web: Web, id: PathTail, uri: Uri) -> Reply {
     let lease = LeaseId::of_path(id)?;
@@ -121,22 +112,29 @@ pub(super) async fn show(web: Web, id: PathTail, uri: Uri) -> Reply {
     if found.ttl < 0 {
         return Err(quorate_store::Error::LeaseNotFound.into());
     }
-    let keys = keys.then(|| found.keys.iter().map(|key| Key::of(key)).collect());
-    let (ttl, granted_ttl) = (found.ttl, found.granted_ttl);
-    Ok(response::of_read(&Shown { lease, ttl, granted_ttl, keys }))
-}
-
-#[derive(Serialize)]
-struct Listed {
-    leases: Vec<LeaseId>,
+    let body = response::fields(StatusCode::OK, |json| {
+        json.field("lease", lease).field("ttl", found.ttl).field("granted_ttl", found.granted_ttl);
+        if keys {
+            json.name("keys").array(found.keys, |json, key| {
+                json.object(|json| {
+                    write_pair(json, key, None, Encoding::Json);
+                });
+            });
+        }
+    });
+    Ok(body.line(&web.member))
 }
 
 /// Handles `GET /lease`.
 pub(super) async fn list(web: Web) -> Reply {
     let found =
         leases::list(&web.member, LeaseLeasesRequest {}).await.map_err(ApiError::with_grpc_text)?;
-    let leases = found.leases.iter().map(|lease| LeaseId(lease.id)).collect();
-    Ok(response::of_read(&Listed { leases }))
+    let body = response::fields(StatusCode::OK, |json| {
+        json.name("leases").array(found.leases, |json, lease| {
+            json.short(LeaseId(lease.id));
+        });
+    });
+    Ok(body.line(&web.member))
 }
 
 /// Handles `DELETE /lease/ID`.

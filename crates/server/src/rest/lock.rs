@@ -5,13 +5,14 @@
 
 use axum::extract::Request;
 use axum::http::{StatusCode, Uri};
+use axum::response::Response;
 use quorate_proto::etcdserverpb::DeleteRangeRequest;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_state::locks::key;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::error::ApiError;
-use super::kv::listing::Pair;
+use super::kv::listing::write_pair;
 use super::lease::LeaseId;
 use super::request::encoding::Encoding;
 use super::request::parameters::query;
@@ -25,22 +26,15 @@ struct Params {
     lease: LeaseId,
 }
 
-#[derive(Serialize)]
-struct Holder<'a> {
-    #[serde(flatten)]
-    pair: Pair<'a>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    lease: Option<LeaseId>,
-    token: i64,
-    /// A revision at which the key held the lock.
-    revision: i64,
-}
-
-impl<'a> Holder<'a> {
-    fn of(pair: &'a KeyValue, revision: i64, encoding: Encoding) -> Self {
-        let (lease, token) = (LeaseId::of(pair.lease), pair.create_revision);
-        Self { pair: Pair::of(pair, encoding), lease, token, revision }
-    }
+/// Returns the response with a key that held the lock at `revision`.
+fn holder(web: &Web, pair: KeyValue, revision: i64, encoding: Encoding) -> Response {
+    let body = response::fields(StatusCode::OK, |json| {
+        write_pair(json, pair.key, Some(pair.value), encoding)
+            .optional("lease", LeaseId::of(pair.lease))
+            .field("token", pair.create_revision)
+            .field("revision", revision);
+    });
+    body.line(&web.member)
 }
 
 /// Handles `POST /lock/NAME`.
@@ -51,7 +45,7 @@ pub(super) async fn acquire(web: Web, PathTail(name): PathTail, request: Request
     let value = if body.is_empty() { body } else { kv::value_of(&body, encoding)? };
     let held = elections::try_lock(&web.member, name.as_bytes(), lease.0, value, wait).await;
     match held.map_err(ApiError::with_grpc_text)? {
-        Some((revision, pair)) => Ok(response::ok(&Holder::of(&pair, revision, encoding))),
+        Some((revision, pair)) => Ok(holder(&web, pair, revision, encoding)),
         None => Err(ApiError::new(
             StatusCode::LOCKED,
             "another lease holds the lock; repeat the request, or leave the queue with DELETE",
@@ -65,7 +59,7 @@ pub(super) async fn show(web: Web, PathTail(name): PathTail, uri: Uri) -> Reply 
     let (revision, pair) =
         locks::holder(&web.member, name.as_bytes()).await.map_err(ApiError::with_grpc_text)?;
     let pair = pair.ok_or_else(|| ApiError::not_found("the lock has no holder"))?;
-    Ok(response::of_read(&Holder::of(&pair, revision, encoding)))
+    Ok(holder(&web, pair, revision, encoding))
 }
 
 /// Handles `DELETE /lock/NAME`.

@@ -30,7 +30,7 @@ pub(crate) async fn show(web: Web) -> Reply {
     let user = identity.as_ref().map(|identity| &*identity.user);
     let is_admin = web.member.is_allowed(Access::Admin);
     let body = json!({ "success": true, "user": user, "is_admin": is_admin });
-    Ok(response::retryable(response::json(StatusCode::OK, &body)))
+    Ok(response::json(StatusCode::OK, &body))
 }
 
 /// Handles `POST /login`.

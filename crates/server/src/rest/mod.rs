@@ -15,6 +15,7 @@
 
 pub(crate) mod error;
 mod execute;
+mod json;
 mod kv;
 mod lease;
 mod lock;
@@ -31,7 +32,6 @@ use axum::http::header;
 use axum::http::request::Parts;
 use axum::response::IntoResponse;
 use axum::routing::{MethodRouter, get, post, put};
-use tokio::sync::Semaphore;
 
 use error::ApiError;
 use kv::{listing, watch};
@@ -47,8 +47,6 @@ pub(crate) struct Web {
     pub(crate) member: Arc<LocalMember>,
     /// The maximum size of a request body.
     body_max: usize,
-    /// The permits for watches.
-    watches: Arc<Semaphore>,
 }
 
 impl FromRequestParts<Self> for Web {
@@ -62,8 +60,7 @@ impl FromRequestParts<Self> for Web {
 /// Returns every path with its handlers.
 pub(crate) fn routes(member: &Arc<LocalMember>) -> Vec<(&'static str, MethodRouter)> {
     let body_max = sizes::rest_body(member.request_bytes_max);
-    let watches = Arc::new(Semaphore::new(watch::WATCHES_MAX));
-    let web = Web { member: member.clone(), body_max, watches };
+    let web = Web { member: member.clone(), body_max };
     table().into_iter().map(|(path, methods)| (path, methods.with_state(web.clone()))).collect()
 }
 

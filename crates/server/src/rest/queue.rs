@@ -18,11 +18,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::error::ApiError;
-use super::request::encoding::{Value, shown_message};
+use super::request::encoding::shown_message;
 use super::request::parameters::query;
 use super::request::{self, idempotency};
-use super::response::{self, retryable};
-use super::{Parsed, PathTail, Reply, Web};
+use super::{Parsed, PathTail, Reply, Web, response};
 use crate::api::queue;
 use crate::common::Error;
 
@@ -45,16 +44,15 @@ pub(super) async fn create_topic(web: Web, request: Request) -> Reply {
     }
 }
 
-#[derive(Serialize)]
-struct Topics {
-    topics: Vec<String>,
-}
-
 /// Handles `GET /topic`.
 pub(super) async fn list_topics(web: Web) -> Reply {
     let listed = queue::list_topics(&web.member, ListTopicsRequest::default()).await?;
-    let topics = listed.topics.into_iter().map(|topic| topic.name).collect();
-    Ok(retryable(response::exact(StatusCode::OK, &Topics { topics })))
+    let body = response::fields(StatusCode::OK, |json| {
+        json.name("topics").array(listed.topics, |json, topic| {
+            json.short(topic.name);
+        });
+    });
+    Ok(body.exact(&web.member))
 }
 
 #[derive(Serialize)]
@@ -69,7 +67,7 @@ pub(super) async fn show_topic(web: Web, PathTail(topic): PathTail) -> Reply {
     match queue::length(&web.member, request).await {
         Ok(LenResponse { length }) => {
             let shown = Shown { topic: &topic, length };
-            Ok(retryable(response::exact(StatusCode::OK, &shown)))
+            Ok(response::exact(StatusCode::OK, &shown))
         }
         Err(Error::Queue(NotFound)) => {
             Err(ApiError::not_found(CommandFailure::NoTopic { topic }.to_string()))
@@ -95,15 +93,6 @@ pub(super) async fn append_message(web: Web, request: Request) -> Reply {
     }
 }
 
-#[derive(Serialize)]
-struct Taken<'a> {
-    message: Value<'a>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    delivery: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    delivery_count: Option<u32>,
-}
-
 /// Handles `GET /message/T`. It consumes the message, so `HEAD` is rejected.
 pub(super) async fn take_message(web: Web, PathTail(topic): PathTail, request: Request) -> Reply {
     if request.method() != Method::GET {
@@ -126,17 +115,15 @@ pub(super) async fn take_message(web: Web, PathTail(topic): PathTail, request: R
         message_of(queue::take_wait(&web.member, session, request).await)
             .map_err(ApiError::with_grpc_text)?
     };
-    match taken {
-        Some(message) => {
-            let taken = Taken {
-                message: shown_message(&message.body),
-                delivery: ack_within_ms.map(|_| message.delivery),
-                delivery_count: ack_within_ms.map(|_| message.delivery_count),
-            };
-            Ok(response::exact(StatusCode::OK, &taken))
+    let message = taken.ok_or(ApiError::bare(StatusCode::NOT_FOUND))?;
+    let body = response::fields(StatusCode::OK, |json| {
+        json.name("message").value(shown_message(message.body));
+        if ack_within_ms.is_some() {
+            json.field("delivery", message.delivery);
+            json.field("delivery_count", message.delivery_count);
         }
-        None => Err(ApiError::bare(StatusCode::NOT_FOUND)),
-    }
+    });
+    Ok(body.exact(&web.member))
 }
 
 /// The query parameters of `GET /message/T`.

@@ -1,15 +1,19 @@
-//! JSON responses, and the accounting of their size in the server's memory budget.
+//! JSON responses. Those with data of any size are encoded in pieces, as fast as the client reads.
 
-use std::sync::Arc;
+use std::convert::Infallible;
+use std::iter::from_fn;
 
+use axum::body::Body;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use hyper::body::Body;
+use futures_util::future::OptionFuture;
+use futures_util::{FutureExt, stream};
 use serde::Serialize;
 
 use super::error::ApiError;
-use crate::limits::metered_body::Metered;
-use crate::limits::old_budget::Charge;
+use super::json::Json;
+use crate::limits::delivery::{FLIGHT_BYTES, PIECE_BYTES, PREPAID_BYTES};
+use crate::member::LocalMember;
 
 /// The result of a handler.
 pub(crate) type Reply = Result<Response, ApiError>;
@@ -47,6 +51,7 @@ pub(crate) fn ok(fields: &impl Serialize) -> Response {
 pub(crate) fn line_of(body: &impl Serialize) -> Vec<u8> {
     let mut bytes = bytes_of(body);
     bytes.push(b'\n');
+    bytes.shrink_to_fit();
     bytes
 }
 
@@ -54,61 +59,53 @@ fn bytes_of(body: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(body).expect("a response serializes to JSON")
 }
 
-pub(crate) fn of_bytes(status: StatusCode, bytes: Vec<u8>) -> Response {
+pub(crate) fn of_bytes(status: StatusCode, bytes: impl Into<Body>) -> Response {
     let json = HeaderValue::from_static("application/json");
-    (status, [(header::CONTENT_TYPE, json)], bytes).into_response()
+    (status, [(header::CONTENT_TYPE, json)], bytes.into()).into_response()
 }
 
-/// Returns a retryable JSON response to a read.
-pub(crate) fn of_read(fields: &impl Serialize) -> Response {
-    retryable(ok(fields))
+/// Begins a response of any size. Its body has the field `success`, followed by those of `write`.
+pub(crate) fn fields(status: StatusCode, write: impl FnOnce(&mut Json)) -> Fields {
+    let mut json = Json::default();
+    json.object(|json| write(json.field("success", status.is_success())));
+    Fields { status, json }
 }
 
-/// Marks a response as [`Retryable`].
-pub(crate) fn retryable(mut response: Response) -> Response {
-    response.extensions_mut().insert(Retryable);
-    response
+/// A response whose long values and lists are not encoded yet.
+pub(crate) struct Fields {
+    status: StatusCode,
+    json: Json,
 }
 
-/// A marker for a response that may be replaced with a 429 error if it exceeds the memory budget.
-/// Its request changed nothing, so the client can retry. If a request wrote data or consumed a
-/// message, its response is always delivered.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Retryable;
+impl Fields {
+    /// Returns the response with a trailing newline, like [`with_status`].
+    pub(crate) fn line(mut self, member: &LocalMember) -> Response {
+        self.json.raw("\n");
+        self.exact(member)
+    }
 
-/// Charges the size of a response to the memory budget, by adding it to the request's `charge`.
-pub(crate) fn metered(
-    response: Response,
-    charge: Arc<Charge>,
-) -> Response<Metered<axum::body::Body>> {
-    let length = |response: &Response| {
-        let exact = response.body().size_hint().exact();
-        exact.and_then(|length| usize::try_from(length).ok()).unwrap_or(0)
-    };
-    let is_retryable = response.extensions().get::<Retryable>().is_some();
-    let response = if is_retryable && !charge.try_add(length(&response)) {
-        ApiError::too_many_requests().into_response()
-    } else {
-        if !is_retryable {
-            charge.add(length(&response));
+    /// Returns the response without a newline, like [`exact`].
+    pub(crate) fn exact(self, member: &LocalMember) -> Response {
+        let Self { status, mut json } = self;
+        let length = json.length(PREPAID_BYTES);
+        if length.is_some_and(|length| length <= PREPAID_BYTES) {
+            return of_bytes(status, json.next_piece(PREPAID_BYTES).unwrap_or_default());
         }
+        // A call that has reserved its list must not give it up to wait.
+        let (delivery, bytes) = (member.delivery(), length.unwrap_or(usize::MAX).min(FLIGHT_BYTES));
+        let fits = delivery.try_reserve(bytes) || 0 < delivery.held();
+        let turn = OptionFuture::from((!fits).then(|| delivery.reserve(bytes)));
+        let pieces = from_fn(move || json.next_piece(PIECE_BYTES)).map(Ok::<_, Infallible>);
+        let pieces = turn.map(|_| stream::iter(pieces)).flatten_stream();
+        let mut response = of_bytes(status, Body::from_stream(pieces));
+        response.headers_mut().extend(length.map(|length| (header::CONTENT_LENGTH, length.into())));
         response
-    };
-    response.map(|body| Metered::http_response(body, charge))
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::old_budget::Budget;
-
-    fn answer(bytes: usize, is_retryable: bool) -> Response {
-        let mut response = "x".repeat(bytes).into_response();
-        if is_retryable {
-            response.extensions_mut().insert(Retryable);
-        }
-        response
-    }
 
     #[tokio::test]
     async fn the_field_success_comes_first() {
@@ -124,28 +121,5 @@ mod tests {
         ] {
             assert_eq!(axum::body::to_bytes(response.into_body(), 100).await.unwrap(), expected);
         }
-    }
-
-    #[test]
-    fn a_retryable_response_over_budget_is_rejected() {
-        let budget = Budget::new(10);
-        let read = |bytes| metered(answer(bytes, true), Charge::new(&budget));
-        let first = read(8);
-        assert_eq!(first.status(), StatusCode::OK);
-        assert_eq!(read(8).status(), StatusCode::TOO_MANY_REQUESTS);
-        drop(first);
-        assert_eq!(read(8).status(), StatusCode::OK);
-    }
-
-    /// The message was already removed from its topic, so rejecting the response would lose it.
-    #[test]
-    fn a_consumed_message_is_delivered_over_budget() {
-        let budget = Budget::new(10);
-        let take = |bytes| metered(answer(bytes, false), Charge::new(&budget));
-        let (first, second) = (take(8), take(8));
-        assert_eq!((first.status(), second.status()), (StatusCode::OK, StatusCode::OK));
-        assert!(!budget.has_capacity(), "both responses are still charged");
-        drop((first, second));
-        assert!(budget.has_capacity());
     }
 }

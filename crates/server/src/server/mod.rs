@@ -33,9 +33,7 @@ use crate::common::initial_cluster::{Cluster, ClusterError, InitialMember};
 use crate::common::security::Security;
 use crate::limits::delivery::Deliveries;
 use crate::limits::memory::Memory;
-use crate::limits::old_budget::{ANONYMOUS_BYTES_MAX, Budget};
 use crate::limits::reads::{LONG_READS_MAX, LongReads, Scans};
-use crate::limits::sizes;
 use crate::member::LocalMember;
 use crate::member::admission::Admission;
 use crate::member::auth::audit::AuditLog;
@@ -266,12 +264,6 @@ impl Server {
             scans: Scans::default(),
             deliveries: Deliveries::new(budgets.responses.clone()),
             budgets,
-            budget: Budget::new(sizes::budget(
-                config.request_bytes_max,
-                ServerConfig::RANGE_BYTES_MAX,
-                memory,
-            )),
-            anonymous_budget: Budget::new(ANONYMOUS_BYTES_MAX),
             caught_up: SetOnce::new(),
             availability: Default::default(),
             is_stopping: Default::default(),

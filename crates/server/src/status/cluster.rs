@@ -65,17 +65,19 @@ struct Row {
 
 /// Handles `GET /cluster`, which needs no leader.
 pub(crate) async fn show(State(shared): State<Arc<Shared>>) -> Result<Response, ApiError> {
+    super::respond(&shared.member, &shared.cluster_bytes, || cached(&shared)).await
+}
+
+async fn cached(shared: &Shared) -> Result<Bytes, ApiError> {
     let mut last = shared.cluster.0.lock().await;
-    let bytes = match &*last {
+    Ok(match &*last {
         Some((made_at, bytes)) if made_at.elapsed() < AGE_MAX => bytes.clone(),
         Some(_) | None => {
             let bytes = Bytes::from(response::line_of(&gather(&shared.member).await?));
             *last = Some((Instant::now(), bytes.clone()));
             bytes
         }
-    };
-    drop(last);
-    super::redaction::redact(&shared.member, &bytes).await
+    })
 }
 
 async fn gather(member: &Arc<LocalMember>) -> Result<Body, ApiError> {

@@ -125,7 +125,7 @@ fn transaction(txn: &TxnRequest) -> String {
 
 /// Quotes a key, and truncates it if it is long.
 fn key(bytes: &[u8]) -> String {
-    let text = String::from_utf8_lossy(bytes);
+    let text = String::from_utf8_lossy(&bytes[..bytes.len().min(4 * (KEY_CHARS_MAX + 1))]);
     match text.char_indices().nth(KEY_CHARS_MAX) {
         Some((end, _)) => format!("{:?}…", &text[..end]),
         None => format!("{text:?}"),

@@ -11,12 +11,14 @@ mod redaction;
 mod scrapes;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use axum::extract::State;
 use axum::response::Response;
 use axum::routing::{MethodRouter, get};
+use bytes::Bytes;
 use quorate_node::{
     Availability, MemberKind, NodeId, PeerDetail, ReplicationState, RoleName, TimerDetail,
 };
@@ -46,12 +48,16 @@ pub(crate) struct Shared {
     /// The latest response to `GET /cluster`.
     cluster: cluster::Cache,
     scrapes: Scrapes,
+    /// The sizes of the latest responses to `GET /status` and `GET /cluster`.
+    status_bytes: AtomicUsize,
+    cluster_bytes: AtomicUsize,
 }
 
 /// Returns every path with its handlers, except those of the dashboard.
 pub(crate) fn routes(member: &Arc<LocalMember>) -> [(&'static str, MethodRouter); 9] {
-    let (cluster, scrapes) = Default::default();
-    let shared = Arc::new(Shared { member: member.clone(), cluster, scrapes });
+    let (cluster, scrapes, status_bytes, cluster_bytes) = Default::default();
+    let member = member.clone();
+    let shared = Arc::new(Shared { member, cluster, scrapes, status_bytes, cluster_bytes });
     table().map(|(path, methods)| (path, methods.with_state(shared.clone())))
 }
 
@@ -130,8 +136,23 @@ struct Peer {
 
 /// Handles `GET /status`, which needs no leader.
 async fn show(State(shared): State<Arc<Shared>>) -> Result<Response, ApiError> {
-    let bytes = response::line_of(&body(&shared.member).await?);
-    redaction::redact(&shared.member, &bytes).await
+    let build = || async { Ok(response::line_of(&body(&shared.member).await?).into()) };
+    respond(&shared.member, &shared.status_bytes, build).await
+}
+
+/// Builds a status within the memory budget. Its size is estimated from the previous one.
+async fn respond<F: Future<Output = Result<Bytes, ApiError>>>(
+    member: &LocalMember,
+    previous_bytes: &AtomicUsize,
+    build: impl Fn() -> F,
+) -> Result<Response, ApiError> {
+    let (delivery, estimate) = (member.delivery(), previous_bytes.load(Ordering::Relaxed));
+    delivery.reserve(estimate).await;
+    let measure = |body: &Bytes| {
+        previous_bytes.store(body.len(), Ordering::Relaxed);
+        body.len()
+    };
+    redaction::redact(member, delivery.build(build, measure).await?).await
 }
 
 /// Collects this member's status.

@@ -2,6 +2,7 @@
 
 use axum::http::StatusCode;
 use axum::response::Response;
+use bytes::Bytes;
 use quorate_auth::Access;
 use quorate_node::{EntryDetail, EntryKind};
 use quorate_state::{Entry, Operation, Principal};
@@ -12,16 +13,17 @@ use crate::rest::error::ApiError;
 use crate::rest::response;
 
 /// Returns the response to `/status` or `/cluster` without the parts that the caller may not see.
-pub(crate) async fn redact(member: &LocalMember, body: &[u8]) -> Result<Response, ApiError> {
+pub(crate) async fn redact(member: &LocalMember, body: Bytes) -> Result<Response, ApiError> {
     member.authorize_read(Access::AnyUser).await?;
-    let mut json: Value = serde_json::from_slice(body)
+    let mut json: Value = serde_json::from_slice(&body)
         .map_err(|_| ApiError::unavailable("a member sent an invalid status; check its log"))?;
     let removed = match json.get_mut("members").and_then(Value::as_array_mut) {
         Some(rows) => rows.iter_mut().map(|row| remove(member, &mut row["status"])).sum(),
         None => remove(member, &mut json),
     };
-    let body = if removed == 0 { body.to_vec() } else { format!("{json}\n").into() };
-    Ok(response::retryable(response::of_bytes(StatusCode::OK, body)))
+    let body = if removed == 0 { body } else { response::line_of(&json).into() };
+    member.delivery().shrink_to(body.len());
+    Ok(response::of_bytes(StatusCode::OK, body))
 }
 
 /// Returns true if a member that has not caught up may hold data whose permissions it lacks.

@@ -75,6 +75,17 @@ impl Delivery {
         Self { outgoing, deliveries: deliveries.clone(), owner }
     }
 
+    /// Returns a handle for a buffer that HTTP/1.1 writes as one chunk. It has a charge of its own,
+    /// which ends with the handle.
+    pub(crate) fn for_buffer(&self) -> Self {
+        let state = Mutex::new(State { has_begun: true, ..State::default() });
+        let account = self.outgoing.account.clone();
+        Self {
+            outgoing: Arc::new(Outgoing { state, account, ..Outgoing::default() }),
+            ..self.clone()
+        }
+    }
+
     /// Releases the call's charge, and reserves `bytes` instead. The future completes once the
     /// call holds them. The call takes its place in the queue before the first poll.
     pub(crate) fn reserve(&self, bytes: usize) -> impl Future<Output = ()> + Send + use<> {

@@ -5,12 +5,11 @@
 //! compacted in the meantime, the next request fails with 410.
 
 use axum::extract::Request;
-use axum::http::Uri;
+use axum::http::{StatusCode, Uri};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, RangeResponse};
-use quorate_proto::mvccpb::KeyValue;
 use serde::{Deserialize, Serialize};
 
 use super::etag::with_etag;
@@ -19,8 +18,9 @@ use super::watch;
 use crate::api::kv;
 use crate::common::Error;
 use crate::rest::error::ApiError;
+use crate::rest::json::{Form, Json, Value};
 use crate::rest::lease::LeaseId;
-use crate::rest::request::encoding::{self, Encoding, Value};
+use crate::rest::request::encoding::Encoding;
 use crate::rest::request::idempotency;
 use crate::rest::request::parameters::query;
 use crate::rest::{Reply, Web, response};
@@ -48,29 +48,6 @@ struct Params {
     count_only: bool,
 }
 
-#[derive(Serialize)]
-struct Listed<'a> {
-    /// The revision at which the keys were read.
-    revision: i64,
-    /// The number of remaining keys, including those on this page.
-    count: i64,
-    more: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    next: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pairs: Option<Vec<ListedPair<'a>>>,
-}
-
-/// A key, with its value if requested.
-#[derive(Serialize)]
-struct ListedPair<'a> {
-    #[serde(flatten)]
-    pair: Pair<'a>,
-    revision: i64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    lease: Option<LeaseId>,
-}
-
 /// Handles `GET /kv`.
 pub(crate) async fn list(web: Web, uri: Uri) -> Reply {
     let params: Params = query(&uri)?;
@@ -81,24 +58,25 @@ pub(crate) async fn list(web: Web, uri: Uri) -> Reply {
         response => response?,
     };
     let revision = page.map_or_else(|| super::revision(&response.header), |page| page.revision);
-    Ok(with_etag(response::of_read(&listed(&params, &response, revision, encoding)), revision))
-}
-
-fn listed<'a>(
-    params: &Params,
-    response: &'a RangeResponse,
-    revision: i64,
-    encoding: Encoding,
-) -> Listed<'a> {
-    let last = response.kvs.last().filter(|_| response.more);
-    let next = last.map(|pair| Cursor { revision, key: pair.key.clone() }.token());
-    let pair = |pair: &'a KeyValue| ListedPair {
-        pair: Pair::new(&pair.key, (!params.keys_only).then_some(&pair.value), encoding),
-        revision: pair.mod_revision,
-        lease: LeaseId::of(pair.lease),
-    };
-    let pairs = (!params.count_only).then(|| response.kvs.iter().map(pair).collect());
-    Listed { revision, count: response.count, more: next.is_some(), next, pairs }
+    let RangeResponse { kvs, count, more, .. } = response;
+    let next = kvs.last().filter(|_| more).map(|pair| Cursor { revision, key: pair.key.clone() });
+    let body = response::fields(StatusCode::OK, |json| {
+        json.field("revision", revision).field("count", count).field("more", next.is_some());
+        if let Some(next) = next {
+            next.write_token(json.name("next"));
+        }
+        if !params.count_only {
+            json.name("pairs").array(kvs, move |json, pair| {
+                json.object(|json| {
+                    let value = (!params.keys_only).then_some(pair.value);
+                    write_pair(json, pair.key, value, encoding)
+                        .field("revision", pair.mod_revision)
+                        .optional("lease", LeaseId::of(pair.lease));
+                });
+            });
+        }
+    });
+    Ok(with_etag(body.line(&web.member), revision))
 }
 
 #[derive(Debug, Deserialize)]
@@ -178,10 +156,12 @@ struct Cursor {
 }
 
 impl Cursor {
-    /// Encodes the cursor as a URL-safe token.
-    fn token(&self) -> String {
-        let bytes = [&self.revision.to_be_bytes(), &self.key[..]].concat();
-        URL_SAFE_NO_PAD.encode(bytes)
+    /// Writes the cursor as a URL-safe token.
+    fn write_token(mut self, json: &mut Json) -> &mut Json {
+        // Nine bytes need no padding, so the rest of the key can stay shared.
+        let first = self.key.split_to(self.key.len().min(1));
+        let start = URL_SAFE_NO_PAD.encode([&self.revision.to_be_bytes(), &first[..]].concat());
+        json.raw("\"").raw(&start).unquoted(Value(Form::Base64Url, self.key)).raw("\"")
     }
 
     fn of_token(token: &str) -> Result<Self, ApiError> {
@@ -196,58 +176,22 @@ impl Cursor {
     }
 }
 
-/// A key in a response, and optionally its value.
-#[derive(Serialize)]
-pub(crate) struct Pair<'a> {
-    #[serde(flatten)]
-    key: Key<'a>,
-    #[serde(flatten)]
-    value: Option<PairValue<'a>>,
-}
-
-impl<'a> Pair<'a> {
-    pub(crate) fn new(key: &'a [u8], value: Option<&'a Bytes>, encoding: Encoding) -> Self {
-        Self { key: Key::of(key), value: value.map(|value| PairValue::of(value, encoding)) }
-    }
-
-    pub(crate) fn of(pair: &'a KeyValue, encoding: Encoding) -> Self {
-        Self::new(&pair.key, Some(&pair.value), encoding)
-    }
-}
-
-/// A key in a response. Binary keys, which gRPC clients can create, use base64.
-#[derive(Debug, PartialEq, Serialize)]
-pub(crate) enum Key<'a> {
-    #[serde(rename = "key")]
-    Text(&'a str),
-    #[serde(rename = "key_base64")]
-    Base64(String),
-}
-
-impl<'a> Key<'a> {
-    pub(crate) fn of(key: &'a [u8]) -> Self {
-        match std::str::from_utf8(key) {
-            Ok(text) => Self::Text(text),
-            Err(_) => Self::Base64(encoding::base64(key)),
-        }
-    }
-}
-
-/// A value in a response. It uses base64 if the requested encoding cannot represent it.
-#[derive(Debug, Serialize)]
-enum PairValue<'a> {
-    #[serde(rename = "value")]
-    Encoded(Value<'a>),
-    #[serde(rename = "value_base64")]
-    Base64(String),
-}
-
-impl<'a> PairValue<'a> {
-    fn of(value: &'a [u8], encoding: Encoding) -> Self {
-        match encoding.shown(value) {
-            Ok(shown) => Self::Encoded(shown),
-            Err(_) => Self::Base64(encoding::base64(value)),
-        }
+/// Writes the fields for a key and its value. They use base64 if the key is binary, as gRPC clients
+/// allow, or if the requested encoding cannot represent the value.
+pub(crate) fn write_pair(
+    json: &mut Json,
+    key: Bytes,
+    value: Option<Bytes>,
+    encoding: Encoding,
+) -> &mut Json {
+    match str::from_utf8(&key) {
+        Ok(_) => json.name("key").value(Value(Form::Text, key)),
+        Err(_) => json.name("key_base64").value(Value(Form::Base64, key)),
+    };
+    let Some(value) = value else { return json };
+    match encoding.shown(&value) {
+        Ok(form) => json.name("value").value(Value(form, value)),
+        Err(_) => json.name("value_base64").value(Value(Form::Base64, value)),
     }
 }
 
@@ -271,7 +215,8 @@ mod tests {
     fn page_tokens_round_trip() {
         for key in [&b""[..], b"key", b"\xff\0"] {
             let cursor = Cursor { revision: 1 << 40, key: Bytes::from_static(key) };
-            assert_eq!(Cursor::of_token(&cursor.token()).unwrap(), cursor);
+            let token = Json::text_of(|json| cursor.clone().write_token(json));
+            assert_eq!(Cursor::of_token(token.trim_matches('"')).unwrap(), cursor);
         }
         for bad in ["", "AAAA", "====", "%", "AAAAAAAAAAA"] {
             assert!(Cursor::of_token(bad).is_err(), "{bad}");
@@ -298,18 +243,12 @@ mod tests {
 
     #[test]
     fn binary_data_uses_base64() {
-        let json = |encoding| {
-            let value = Bytes::from_static(b"\0\xff");
-            let pair = Pair::new(b"\xff", Some(&value), encoding);
-            serde_json::to_string(&ListedPair { pair, revision: 3, lease: None }).unwrap()
+        let json = |value: &'static [u8], encoding| {
+            Json::text_of(|json| write_pair(json, vec![255].into(), Some(value.into()), encoding))
         };
-        assert_eq!(
-            json(Encoding::Text),
-            r#"{"key_base64":"/w==","value_base64":"AP8=","revision":3}"#
-        );
-        assert_eq!(json(Encoding::Base64), r#"{"key_base64":"/w==","value":"AP8=","revision":3}"#);
-        let pair = Pair::new(b"k", None, Encoding::Json);
-        let text = ListedPair { pair, revision: 3, lease: None };
-        assert_eq!(serde_json::to_string(&text).unwrap(), r#"{"key":"k","revision":3}"#);
+        assert_eq!(json(b"\0\xff", Encoding::Text), r#""key_base64":"/w==","value_base64":"AP8=""#);
+        assert_eq!(json(b"\0\xff", Encoding::Base64), r#""key_base64":"/w==","value":"AP8=""#);
+        let key = Json::text_of(|json| write_pair(json, "k".into(), None, Encoding::Json));
+        assert_eq!(key, r#""key":"k""#);
     }
 }

@@ -25,10 +25,11 @@ use serde_json::value::RawValue;
 use self::etag::{Condition, with_etag};
 use self::expiry::Expiry;
 use self::fence::FencingToken;
-use self::listing::Pair;
+use self::listing::write_pair;
 use super::error::ApiError;
+use super::json::{Form, Value};
 use super::lease::{LeaseId, Ttl};
-use super::request::encoding::{Encoding, Value};
+use super::request::encoding::Encoding;
 use super::request::{self, bad_json};
 use super::{Parsed, PathTail, Reply, Web, response};
 use crate::api::{kv, leases};
@@ -42,15 +43,17 @@ const VALUE_EXAMPLE: &str = r#"{"value":7}, or any other JSON as the value"#;
 pub(super) async fn put_all(web: Web, request: Request) -> Reply {
     let (expiry, fence) = (Expiry::of(request.uri())?, FencingToken::of(request.uri())?);
     let Parsed { session, encoding, body } = Parsed::of(&web, request).await?;
-    let pairs = json::pairs(&body).map_err(|error| bad_json(&error, OBJECT_EXAMPLE))?;
-    let most = web.member.limits.txn_ops_max;
-    if pairs.len() > most {
+    let invalid = |error| bad_json(&error, OBJECT_EXAMPLE);
+    // Short pairs need many times their size once they are parsed, so count them first.
+    let (count, most) = (json::count_pairs(&body).map_err(invalid)?, web.member.limits.txn_ops_max);
+    if count > most {
         let error = format!(
-            "the object has {} pairs, and {most} is the limit (--max-txn-ops); split the request",
-            pairs.len()
+            "the object has {count} pairs, and {most} is the limit (--max-txn-ops); split the \
+             request"
         );
         return Err(ApiError::bad_request(error));
     }
+    let pairs = json::pairs(&body).map_err(invalid)?;
     let put = |(key, raw): (String, Box<RawValue>)| {
         let (key, value) = (key.into(), encoding.bytes(&raw)?);
         let put = PutRequest { key, value, ..PutRequest::default() };
@@ -111,27 +114,21 @@ pub(super) async fn write(web: Web, PathTail(key): PathTail, request: Request) -
     };
     let (lease, reply) = transact(&web, session, fence, expiry, txn).await?;
     match condition.filter(|_| !reply.succeeded) {
-        Some(condition) => precondition_failed(condition, &key, &reply, encoding),
+        Some(condition) => precondition_failed(&web, condition, key, &reply, encoding),
         None => Ok(written(lease, revision(&reply.header))),
     }
-}
-
-/// The response to `GET /kv/K`.
-#[derive(Serialize)]
-struct Found<'a> {
-    key: &'a str,
-    value: Value<'a>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    lease: Option<LeaseId>,
 }
 
 /// Handles `GET /kv/K`.
 pub(super) async fn read(web: Web, PathTail(key): PathTail, request: Request) -> Reply {
     let encoding = Encoding::of(request.uri())?;
     let Some(pair) = find(&web, &key).await? else { return Err(no_key(&key)) };
-    let (value, lease) = (encoding.shown(&pair.value)?, LeaseId::of(pair.lease));
-    let found = Found { key: &key, value, lease };
-    Ok(with_etag(response::of_read(&found), pair.mod_revision))
+    let value = Value(encoding.shown(&pair.value)?, pair.value);
+    let body = response::fields(StatusCode::OK, |json| {
+        json.name("key").value(Value(Form::Text, pair.key));
+        json.name("value").value(value).optional("lease", LeaseId::of(pair.lease));
+    });
+    Ok(with_etag(body.line(&web.member), pair.mod_revision))
 }
 
 /// Handles `DELETE /kv/K`.
@@ -150,7 +147,7 @@ pub(super) async fn delete(web: Web, PathTail(key): PathTail, request: Request) 
             let txn = change_if(condition, key.clone(), change);
             let (_, reply) = transact(&web, session, fence, Expiry::Never, txn).await?;
             if !reply.succeeded {
-                return precondition_failed(condition, &key, &reply, encoding);
+                return precondition_failed(&web, condition, key, &reply, encoding);
             }
             removed_by(reply)?
         }
@@ -158,12 +155,13 @@ pub(super) async fn delete(web: Web, PathTail(key): PathTail, request: Request) 
     if removed.deleted == 0 {
         return Err(no_key(&key));
     }
-    let response = match removed.prev_kvs.first() {
+    let body = response::fields(StatusCode::OK, |json| {
         // Binary data falls back to base64 instead of an error, because the key is already deleted.
-        Some(pair) => response::ok(&Pair::of(pair, encoding)),
-        None => response::ok(&()),
-    };
-    Ok(with_etag(response, revision(&removed.header)))
+        if let Some(pair) = removed.prev_kvs.into_iter().next() {
+            write_pair(json, pair.key, Some(pair.value), encoding);
+        }
+    });
+    Ok(with_etag(body.line(&web.member), revision(&removed.header)))
 }
 
 /// The query parameters of `DELETE /kv/K`.
@@ -174,17 +172,11 @@ struct Params {
     previous: bool,
 }
 
-/// The response to a write whose precondition failed, with the current value.
-#[derive(Serialize)]
-struct PreconditionFailed<'a> {
-    error: &'static str,
-    #[serde(flatten)]
-    pair: Pair<'a>,
-}
-
+/// Returns the response to a write whose precondition failed, with the current value.
 fn precondition_failed(
+    web: &Web,
     condition: Condition,
-    key: &[u8],
+    key: Bytes,
     reply: &TxnResponse,
     encoding: Encoding,
 ) -> Reply {
@@ -193,9 +185,11 @@ fn precondition_failed(
         return Err(Error::Mismatch.into());
     };
     let found = found.kvs.first();
-    let pair = Pair::new(key, found.map(|pair| &pair.value), encoding);
-    let body = PreconditionFailed { error: condition.precondition_failed(), pair };
-    let response = response::with_status(StatusCode::PRECONDITION_FAILED, &body);
+    let body = response::fields(StatusCode::PRECONDITION_FAILED, |json| {
+        json.field("error", condition.precondition_failed());
+        write_pair(json, key, found.map(|pair| pair.value.clone()), encoding);
+    });
+    let response = body.line(&web.member);
     Ok(match found {
         Some(pair) => with_etag(response, pair.mod_revision),
         None => response,

@@ -16,7 +16,7 @@
 //!
 //! Invariants:
 //! - Every change is sent once and in order, including all changes of the start revision.
-//! - A watch queues at most one chunk, however slow its client is. A stalled watch is closed.
+//! - A watch runs only while its client reads, and encodes one piece at a time.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -26,31 +26,24 @@ use axum::body::Body;
 use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use futures_util::{StreamExt, stream};
+use futures_util::stream;
 use quorate_proto::etcdserverpb::WatchCreateRequest;
 use quorate_store::{Event, Notification};
 use serde::{Deserialize, Serialize};
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::task::coop::consume_budget;
 use tokio::time::sleep;
 
-use super::listing::{Key, Pair, prefix_range};
+use super::listing::{prefix_range, write_pair};
 use crate::api::watch;
 use crate::common::Error;
+use crate::limits::delivery::{Delivery, FLIGHT_BYTES, PIECE_BYTES, PREPAID_BYTES};
 use crate::member::LocalMember;
 use crate::member::watches::Watch;
 use crate::rest::error::ApiError;
+use crate::rest::json::Json;
 use crate::rest::request::encoding::Encoding;
 use crate::rest::request::parameters::query;
 use crate::rest::{Reply, Web, response};
-
-/// The maximum number of concurrent watches on this member.
-pub(crate) const WATCHES_MAX: usize = 1_000;
-
-/// The size at which a chunk is sent even though more events are available.
-const CHUNK_BYTES: usize = 64 * 1024;
-
-/// The longest time that a client may stop reading.
-const STALL_MAX: Duration = Duration::from_secs(30);
 
 /// The default interval between `progress` lines on an idle stream.
 const HEARTBEAT_DEFAULT_MS: u64 = 5_000;
@@ -66,30 +59,19 @@ struct Params {
     heartbeat_ms: Option<u64>,
 }
 
-/// A line of the stream.
+/// A line of the stream that is not a change.
 #[derive(Serialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
-enum Line<'a> {
-    Put {
-        #[serde(flatten)]
-        pair: Pair<'a>,
-        revision: i64,
-    },
-    Delete {
-        #[serde(flatten)]
-        key: Key<'a>,
-        revision: i64,
-    },
-    Progress {
-        revision: i64,
-    },
-    Compacted {
-        compacted: i64,
-        error: &'a str,
-    },
-    Error {
-        error: &'a str,
-    },
+enum Line {
+    Progress { revision: i64 },
+    Compacted { compacted: i64, error: &'static str },
+    Error { error: String },
+}
+
+impl From<Error> for Line {
+    fn from(error: Error) -> Self {
+        Self::Error { error: error.to_string() }
+    }
 }
 
 const COMPACTED: &str =
@@ -105,28 +87,29 @@ pub(crate) async fn stream(web: Web, uri: Uri) -> Reply {
         let error = format!("heartbeat_ms={heartbeat}: use a number from 100 to 60000");
         return Err(ApiError::bad_request(error));
     }
-    let permit = web.watches.clone().try_acquire_owned();
-    let permit = permit.map_err(|_| ApiError::too_many_requests())?;
     let (key, range_end) = prefix_range(params.prefix.as_bytes());
     let request = WatchCreateRequest { key, range_end, ..Default::default() };
     let (watch, revision) = match watch::range(&web.member, request, params.revision).await {
         Err(Error::Store(quorate_store::Error::Compacted)) => return Ok(compacted(&web)),
         watched => watched?,
     };
-    let (chunks, mut sent) = mpsc::channel(1);
-    let stream = Stream {
+    let mut stream = Box::new(Stream {
         watch,
+        delivery: web.member.delivery(),
         member: web.member,
         encoding,
         heartbeat: Duration::from_millis(heartbeat),
-        chunks,
-        lines: Vec::new(),
-        _permit: permit,
-    };
-    tokio::spawn(stream.run(revision - 1));
+        before: revision - 1,
+        lines: Json::lines(),
+        is_ending: false,
+    });
+    // The first line confirms that the watch is established.
+    stream.write(&Line::Progress { revision: stream.before });
+    let pieces = stream::unfold(stream, |mut stream| async move {
+        Some((Ok::<_, Infallible>(stream.next_piece().await?), stream))
+    });
     let kind = HeaderValue::from_static("application/x-ndjson");
-    let chunks = stream::poll_fn(move |context| sent.poll_recv(context)).map(Ok::<_, Infallible>);
-    Ok((StatusCode::OK, [(header::CONTENT_TYPE, kind)], Body::from_stream(chunks)).into_response())
+    Ok((StatusCode::OK, [(header::CONTENT_TYPE, kind)], Body::from_stream(pieces)).into_response())
 }
 
 /// Returns the 410 response for a request that needs compacted history.
@@ -146,114 +129,84 @@ struct Stream {
     watch: Watch,
     encoding: Encoding,
     heartbeat: Duration,
-    chunks: mpsc::Sender<Bytes>,
-    /// The buffered output.
-    lines: Vec<u8>,
-    _permit: OwnedSemaphorePermit,
-}
-
-/// The reason why a stream ends.
-enum End {
-    /// The client disconnected or stalled.
-    Disconnected,
-    /// The required history was compacted.
-    Compacted,
-    /// The member cannot serve the watch.
-    Member(&'static str),
-    /// The caller has lost its permission, or the member is draining.
-    Failed(Error),
+    delivery: Delivery,
+    /// The revision before the start revision.
+    before: i64,
+    /// The unsent lines.
+    lines: Json,
+    /// True if the last line was written.
+    is_ending: bool,
 }
 
 impl Stream {
-    /// Streams changes until the watch ends, then sends the reason.
-    async fn run(mut self, before: i64) {
-        let member = self.member.clone();
-        let Err(end) = tokio::select! {
-            ended = self.stream_changes(before) => ended,
-            error = member.drained() => Err(End::Failed(error)),
-        };
-        match end {
-            End::Disconnected => return,
-            End::Compacted => {
-                let compacted = self.member.reader.compacted();
-                self.write(&Line::Compacted { compacted, error: COMPACTED });
-            }
-            End::Failed(error) => self.write(&Line::Error { error: &error.to_string() }),
-            End::Member(error) => self.write(&Line::Error { error }),
-        }
-        // The stream ends even if this send fails.
-        self.send().await.ok();
-    }
-
-    async fn stream_changes(&mut self, before: i64) -> Result<Infallible, End> {
-        // The first line confirms that the watch is established.
-        self.write(&Line::Progress { revision: before });
-        self.send().await?;
+    async fn next_piece(&mut self) -> Option<Bytes> {
         loop {
-            tokio::select! {
-                next = self.watch.next() => self.notify(next.map_err(End::Failed)?).await?,
-                () = self.chunks.closed() => return Err(End::Disconnected),
-                () = sleep(self.heartbeat) => self.request_progress(before).await?,
+            consume_budget().await;
+            let bytes_max = if self.delivery.held() == 0 { PREPAID_BYTES } else { PIECE_BYTES };
+            let piece = self.lines.next_piece(bytes_max);
+            if piece.is_some() || self.is_ending {
+                return piece;
             }
-            self.send().await?;
+            self.delivery.release();
+            let member = self.member.clone();
+            let written = tokio::select! {
+                written = self.write_next() => written,
+                error = member.drained() => Err(error.into()),
+            };
+            if let Err(last) = written {
+                self.write(&last);
+                self.is_ending = true;
+            }
         }
     }
 
-    async fn notify(&mut self, notification: Notification) -> Result<(), End> {
+    /// Waits for the next lines, and writes them. If the watch has ended, returns its last line.
+    async fn write_next(&mut self) -> Result<(), Line> {
+        let notification = tokio::select! {
+            next = self.watch.next() => next?,
+            // The box keeps an idle stream small.
+            () = sleep(self.heartbeat) => return Box::pin(self.request_progress()).await,
+        };
         match notification {
             Notification::Events { events, .. } => {
-                for event in events {
-                    self.write_event(&event);
-                    if CHUNK_BYTES <= self.lines.len() {
-                        self.send().await?;
-                    }
+                if PREPAID_BYTES < events.encoded_len() {
+                    self.delivery.reserve(events.bytes() + FLIGHT_BYTES).await;
                 }
+                let encoding = self.encoding;
+                self.lines.each(events, move |json, event| write_event(json, &event, encoding));
             }
             Notification::Progress { revision, .. } => self.write(&Line::Progress { revision }),
-            Notification::Compacted { .. } => return Err(End::Compacted),
+            Notification::Compacted { .. } => {
+                let compacted = self.member.reader.compacted();
+                return Err(Line::Compacted { compacted, error: COMPACTED });
+            }
         }
         Ok(())
     }
 
     /// Requests a `progress` line once the leader has confirmed that this member is up to date.
-    async fn request_progress(&mut self, before: i64) -> Result<(), End> {
-        let confirmed = self.member.linearize().await;
-        confirmed.map_err(|_| End::Member("cannot reach the leader; try another member"))?;
+    async fn request_progress(&mut self) -> Result<(), Line> {
+        let error = "cannot reach the leader; try another member";
+        self.member.linearize().await.map_err(|_| Line::Error { error: error.to_owned() })?;
         // The store reports no progress until the start revision exists.
-        match self.member.reader.revision() <= before {
-            true => self.write(&Line::Progress { revision: before }),
+        match self.member.reader.revision() <= self.before {
+            true => self.write(&Line::Progress { revision: self.before }),
             false => self.watch.stream.request_progress(),
         }
         Ok(())
     }
 
-    fn write_event(&mut self, event: &Event) {
-        let pair = event.pair();
-        let revision = pair.mod_revision;
-        self.write(&match event.is_delete() {
-            true => Line::Delete { key: Key::of(&pair.key), revision },
-            false => Line::Put { pair: Pair::of(&pair, self.encoding), revision },
-        });
+    fn write(&mut self, line: &Line) {
+        self.lines.short(line).raw("\n");
     }
+}
 
-    fn write(&mut self, line: &Line<'_>) {
-        let begin = self.lines.len();
-        serde_json::to_writer(&mut self.lines, line).expect("a line serializes to JSON");
-        // A stored JSON value may span several lines. Line breaks in JSON are only whitespace, so
-        // spaces can replace them.
-        for byte in &mut self.lines[begin..] {
-            if matches!(byte, b'\n' | b'\r') {
-                *byte = b' ';
-            }
-        }
-        self.lines.push(b'\n');
-    }
-
-    async fn send(&mut self) -> Result<(), End> {
-        if self.lines.is_empty() {
-            return Ok(());
-        }
-        let chunk = std::mem::take(&mut self.lines).into();
-        self.chunks.send_timeout(chunk, STALL_MAX).await.map_err(|_| End::Disconnected)
-    }
+fn write_event(json: &mut Json, event: &Event, encoding: Encoding) {
+    let (pair, is_put) = (event.pair(), !event.is_delete());
+    json.object(|json| {
+        json.field("type", if is_put { "put" } else { "delete" });
+        write_pair(json, pair.key, is_put.then_some(pair.value), encoding)
+            .field("revision", pair.mod_revision);
+    });
+    json.raw("\n");
 }

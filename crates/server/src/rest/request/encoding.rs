@@ -5,11 +5,12 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use quorate_command::json::{self, Shown};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::parameters::query;
 use crate::rest::error::ApiError;
+use crate::rest::json::{Form, Value};
 
 /// The `encoding` query parameter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -28,15 +29,6 @@ pub(crate) enum Encoding {
 struct Params {
     #[serde(default)]
     encoding: Encoding,
-}
-
-/// A value in a response.
-#[derive(Debug, Serialize)]
-#[serde(untagged)]
-pub(crate) enum Value<'a> {
-    Json(&'a RawValue),
-    Text(&'a str),
-    Base64(String),
 }
 
 impl Encoding {
@@ -63,37 +55,30 @@ impl Encoding {
         }
     }
 
-    /// Encodes stored bytes for a response.
-    pub(crate) fn shown(self, bytes: &[u8]) -> Result<Value<'_>, ApiError> {
-        if self == Self::Base64 {
-            return Ok(Value::Base64(STANDARD.encode(bytes)));
-        }
-        match json::shown(bytes) {
-            Shown::Value(raw) if self == Self::Json => Ok(Value::Json(raw)),
-            // `raw` is exactly the stored text, because `json::shown` returns `Value` only if there
-            // is no surrounding whitespace.
-            Shown::Value(raw) => Ok(Value::Text(raw.get())),
-            Shown::Text(text) => Ok(Value::Text(text)),
-            Shown::Binary => {
-                let error = "the value is not UTF-8; request it with ?encoding=base64";
-                Err(ApiError::new(StatusCode::NOT_ACCEPTABLE, error))
-            }
-        }
+    /// Chooses the form of stored bytes in a response.
+    pub(crate) fn shown(self, bytes: &[u8]) -> Result<Form, ApiError> {
+        let form = match self {
+            Self::Json => form(json::shown(bytes)),
+            Self::Text if str::from_utf8(bytes).is_ok() => Some(Form::Text),
+            Self::Text => None,
+            Self::Base64 => Some(Form::Base64),
+        };
+        let error = "the value is not UTF-8; request it with ?encoding=base64";
+        form.ok_or_else(|| ApiError::new(StatusCode::NOT_ACCEPTABLE, error))
     }
-}
-
-/// Encodes bytes as base64.
-pub(crate) fn base64(bytes: &[u8]) -> String {
-    STANDARD.encode(bytes)
 }
 
 /// Encodes a message for a response. Binary messages use base64. The message was already removed
 /// from its topic, so returning an error would lose it.
-pub(crate) fn shown_message(bytes: &[u8]) -> Value<'_> {
-    match json::shown_message(bytes) {
-        Shown::Value(raw) => Value::Json(raw),
-        Shown::Text(text) => Value::Text(text),
-        Shown::Binary => Value::Base64(STANDARD.encode(bytes)),
+pub(crate) fn shown_message(bytes: Bytes) -> Value {
+    Value(form(json::shown_message(&bytes)).unwrap_or(Form::Base64), bytes)
+}
+
+fn form(shown: Shown<'_>) -> Option<Form> {
+    match shown {
+        Shown::Value(_) => Some(Form::Json),
+        Shown::Text(_) => Some(Form::Text),
+        Shown::Binary => None,
     }
 }
 
@@ -102,6 +87,7 @@ mod tests {
     use axum::response::IntoResponse;
 
     use super::*;
+    use crate::rest::json::Json;
 
     fn of(query: &str) -> Result<Encoding, StatusCode> {
         let uri = format!("/kv/k{query}").parse().unwrap();
@@ -112,8 +98,9 @@ mod tests {
         encoding.bytes(&serde_json::from_str::<Box<RawValue>>(json).unwrap()).ok()
     }
 
-    fn shown(encoding: Encoding, bytes: &[u8]) -> Option<String> {
-        encoding.shown(bytes).ok().map(|value| serde_json::to_string(&value).unwrap())
+    fn shown(encoding: Encoding, bytes: &'static [u8]) -> Option<String> {
+        let value = Value(encoding.shown(bytes).ok()?, bytes.into());
+        Some(Json::text_of(|json| json.value(value)))
     }
 
     #[test]
@@ -147,7 +134,7 @@ mod tests {
         assert_eq!(shown(Encoding::Base64, b"\x00\xff").unwrap(), "\"AP8=\"");
         assert_eq!(shown(Encoding::Json, b"\xff"), None);
         assert_eq!(shown(Encoding::Text, b"\xff"), None);
-        let message = serde_json::to_string(&shown_message(b"\x00\xff")).unwrap();
+        let message = Json::text_of(|json| json.value(shown_message(vec![0, 255].into())));
         assert_eq!(message, "\"AP8=\"");
     }
 }
