@@ -208,7 +208,7 @@ async fn the_quota_follows_the_memory_limit() {
     let member = &mut cluster.members[0];
     let refused = run_command(member.command().env("QUORATE_MEMORY_LIMIT", "512"));
     assert!(refused.stderr.contains("use a number of bytes"), "{refused:?}");
-    for (quota, expected, warns) in [(0, (384 << 20) / 5, false), (1 << 30, 1 << 30, true)] {
+    for (quota, expected, warns) in [(0, 160 << 20, false), (1 << 30, 1 << 30, true)] {
         set_quota(member, quota);
         let process = Process::spawn(member.command().env("QUORATE_MEMORY_LIMIT", "536870912"));
         member.process = Some(process);

@@ -83,8 +83,8 @@ struct Shared {
 #[derive(Debug, Default)]
 struct State {
     free: usize,
-    /// True while a charge holds the exemption.
-    has_exempt: bool,
+    /// The amount that the exemption covers, or 0 while no charge holds it.
+    exempt: usize,
     /// The owners that hold something or wait.
     accounts: BTreeMap<Owner, Account>,
     /// The waiting owners, by the free amount that their first waiter needs.
@@ -177,7 +177,7 @@ impl State {
 
     fn release(&mut self, owner: Owner, grant: Grant) {
         self.update(owner, |account| account.held -= grant.counted);
-        self.has_exempt &= grant.exempt == 0;
+        self.exempt -= grant.exempt;
         self.serve_waiters();
     }
 
@@ -185,13 +185,12 @@ impl State {
         loop {
             let (owner, is_exempt) = match self.by_need.first() {
                 Some(&(need, owner)) if need <= self.free => (owner, false),
-                Some(_) if !self.has_exempt => {
+                Some(_) if self.exempt == 0 => {
                     (self.by_turn.pop_first().expect("a waiting owner has a turn").1, true)
                 }
                 Some(_) | None => return,
             };
-            self.has_exempt |= is_exempt;
-            self.update(owner, |account| {
+            self.exempt += self.update(owner, |account| {
                 let (_, Waiter { amount, grant }) =
                     account.queue.pop_first().expect("a waiting owner has a waiter");
                 let (counted, exempt) = if is_exempt { (0, amount) } else { (amount, 0) };
@@ -199,6 +198,7 @@ impl State {
                 account.turn = account.turn.filter(|_| !is_exempt);
                 // A `Ticket` removes its waiter before it drops the receiver.
                 grant.send(Grant { counted, exempt }).ok();
+                exempt
             });
         }
     }
@@ -212,6 +212,11 @@ impl Budget {
 
     pub(crate) fn capacity(&self) -> usize {
         self.0.capacity
+    }
+
+    /// Returns the amount that is held beside the capacity.
+    pub(crate) fn exempt(&self) -> usize {
+        self.state().exempt
     }
 
     /// Reserves `amount` if it fits now. The exemption is not used.
@@ -324,7 +329,7 @@ impl Charge {
         let (mut state, counted) = (self.budget.state(), self.grant.counted);
         let missing = amount.saturating_sub(counted);
         if 0 < missing && !state.try_take(self.owner, missing) {
-            self.grant.exempt = missing;
+            (state.exempt, self.grant.exempt) = (missing, missing);
             return;
         }
         state.release(self.owner, Grant { counted: counted.saturating_sub(amount), ..self.grant });
@@ -391,7 +396,7 @@ mod tests {
 
     fn assert_unused(budget: &Budget, capacity: usize) {
         let state = budget.state();
-        assert_eq!((state.free, state.has_exempt), (capacity, false));
+        assert_eq!((state.free, state.exempt), (capacity, 0));
         assert!(state.accounts.is_empty() && state.by_need.is_empty() && state.by_turn.is_empty());
     }
 

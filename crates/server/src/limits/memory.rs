@@ -157,6 +157,27 @@ mod tests {
     }
 
     #[test]
+    fn all_shares_fit_and_one_client_cannot_lower_the_quota() {
+        /// The program and its threads, the buffers of the peers, and the dirty pages of the files.
+        const FIXED: u64 = 64 << 20;
+        for limit in [512 << 20, 1 << 30, 2 << 30, 8 << 30, 64 << 30] {
+            let memory = Memory(limit);
+            let quota = memory.quota(None);
+            assert!(limit < 2 << 30 || limit / 100 * 45 <= quota, "{limit}");
+            // The allocator refills a page only once an eighth of it is free.
+            let (allocator, pending_growth) = (quota / 8, quota / 32);
+            let node = memory.node_buffers().min(64 << 20) + memory.node_buffers().min(32 << 20);
+            let others = memory.retained_values() + 2 * memory.watch_limits().recent_bytes_max;
+            let member = FIXED + quota + allocator + pending_growth + node + others as u64;
+            let Budgets { streams, requests, responses } = memory.budgets();
+            let budgets = streams.capacity() + requests.capacity() + responses.capacity();
+            let clients = (budgets + memory.connections()) as u64;
+            assert!(member + clients <= limit, "{limit}");
+            assert!(member + clients / 2 <= limit / 10 * 9, "{limit}");
+        }
+    }
+
+    #[test]
     fn the_lowest_limit_of_all_ancestors_applies() {
         let files = [("a/b/memory.max", "max"), ("a/memory.max", "500"), ("memory.max", "900")];
         assert_eq!(limit("cgroup2", "/", &files), Some(500));

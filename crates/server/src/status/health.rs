@@ -145,9 +145,9 @@ async fn failure(member: &LocalMember, condition: Condition) -> Option<String> {
         Condition::Serving => member.problem(),
         // A member that detects damage or a diverged state stops, instead of raising an alarm.
         Condition::Intact => stopped.filter(|_| matches!(halted, Some(Halted::Failed(_)))),
-        Condition::CaughtUp => {
-            stopped.or(fail_if(member.caught_up.get().is_none(), "the log is still being applied"))
-        }
+        Condition::CaughtUp => stopped
+            .or(fail_if(member.caught_up.get().is_none(), "the log is still being applied"))
+            .or(fail_if(*member.quota.is_loading.borrow(), "a snapshot is being loaded")),
         Condition::Quorum if status.leader.is_none() => Some(no_leader(member)),
         // The read would wait until it times out.
         Condition::Quorum if member.problem().is_some() => member.problem(),

@@ -35,7 +35,9 @@ pub(crate) async fn run(member: Arc<LocalMember>, memory: Memory, members: usize
         }
         // A state that is being loaded needs memory, but has no usage yet.
         let Some(resident) = resident().filter(|_| !*quota.is_loading.borrow()) else { continue };
-        let resident = resident / members.max(1) as u64;
+        // One client's large response must not stop the writes. All other buffers fit by design.
+        let response = member.budgets.responses.exempt() as u64;
+        let resident = (resident / members.max(1) as u64).saturating_sub(response);
         let (used, tombstones) = (quota.used(), member.reader.status().usage.tombstones);
         check.on_sample(start.elapsed(), MemorySample { resident, used, tombstones });
         if check.is_defragmenting() && !std::mem::replace(&mut is_running, true) {
