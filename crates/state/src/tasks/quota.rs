@@ -55,7 +55,7 @@ pub struct Usage {
     pub data: u64,
     /// The memory of the sessions.
     pub sessions: u64,
-    /// The part of `data` that old versions of keys need.
+    /// The part of `data` that old versions of keys and the list of changes need.
     pub history: u64,
     /// The revision up to which `data` excludes the compacted versions.
     pub freed: i64,
@@ -362,7 +362,7 @@ mod tests {
         for keys in [1, 30, 60] {
             let mut follower = Follower::new(AutoCompaction::default());
             (0..keys).for_each(|key| follower.put(key));
-            let space = QUOTA - follower.0.usage.used();
+            let space = QUOTA - follower.0.usage.used() + follower.0.usage.history;
             let mut compactions = 0;
             for number in 0..500 {
                 follower.put(number % keys);
@@ -388,7 +388,8 @@ mod tests {
     fn live_data_raises_the_alarm_once_no_history_remains_and_a_delete_clears_it() {
         let mut follower = Follower::new(AutoCompaction::default());
         follower.fill(|number| number);
-        follower.put(0);
+        // A compaction frees a few bytes for each put, even if that created its key.
+        (1000..1010).chain([0]).for_each(|key| follower.put(key));
         let proposals = follower.check();
         assert!(matches!(proposals[..], [Operation::Compact(_), Operation::RaiseAlarm(_)]));
         assert_eq!(follower.check(), []);
