@@ -175,6 +175,12 @@ impl Reader {
         self.shared.open_views()
     }
 
+    /// Returns the size of the compacted versions that responses or watchers still hold, and frees
+    /// the others. Its time grows with their number.
+    pub fn retained_bytes(&self) -> u64 {
+        self.shared.retained.sweep()
+    }
+
     /// Returns the current revision.
     pub fn revision(&self) -> i64 {
         self.status().revision

@@ -12,6 +12,7 @@ use futures_util::FutureExt;
 use quorate_auth::Access;
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use quorate_store::{Cost, Reader};
+use tokio::task::spawn_blocking;
 
 use super::LocalMember;
 use crate::common::Error;
@@ -143,9 +144,11 @@ impl LocalMember {
     /// `share`, and the unused part of the quota.
     pub(crate) async fn supervise_responses(self: Arc<Self>, share: usize) {
         let measure = || async {
+            let reader = self.reader.clone();
+            let bytes = spawn_blocking(move || reader.retained_bytes()).await.unwrap_or(0);
             let usage = self.quota.usage();
-            let unused = usize::try_from(usage.limit.saturating_sub(usage.used()));
-            Retained { bytes: 0, bytes_max: share.saturating_add(unused.unwrap_or(usize::MAX)) }
+            let unused = usage.limit.saturating_sub(usage.used());
+            Retained { bytes, bytes_max: unused.saturating_add(share as u64) }
         };
         let make_room_for_snapshots = async {
             loop {

@@ -5,6 +5,7 @@
 //! it affects neither reads nor the hash.
 
 use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::mvcc::history::{Position, Update};
 use crate::mvcc::leaf::Removed;
@@ -30,6 +31,33 @@ impl Floor {
     pub(crate) fn new(revision: i64, stored: i64) -> Self {
         let tombstones_after = if stored == 0 { revision } else { stored.min(revision) };
         Self { revision, tombstones_after }
+    }
+}
+
+/// The compacted versions that responses or watchers still hold. The usage no longer counts them.
+#[derive(Debug, Default)]
+pub(crate) struct Retained(Mutex<Vec<Version>>);
+
+impl Retained {
+    /// Frees the versions that nobody holds any more, and returns the size of the others.
+    pub(crate) fn sweep(&self) -> u64 {
+        let mut versions = self.lock();
+        versions.retain(Version::is_shared);
+        let count = versions.len();
+        versions.shrink_to(2 * count);
+        versions.iter().map(|version| version.bytes().unsigned_abs()).sum()
+    }
+
+    /// Adds the versions that somebody else holds.
+    fn keep_shared(&self, mut versions: Vec<Version>) {
+        versions.retain(Version::is_shared);
+        if !versions.is_empty() {
+            self.lock().append(&mut versions);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<Version>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -72,7 +100,10 @@ impl Compactor {
     pub(crate) fn step(&mut self, shared: &Shared) -> bool {
         if self.pass.is_none() && self.done < self.target {
             let floor = shared.floor(self.target);
-            self.pass = (self.done < floor).then(|| (floor, self.first_number(shared, floor)));
+            if self.done < floor {
+                self.pass = Some((floor, self.first_number(shared, floor)));
+                shared.retained.sweep();
+            }
         }
         let has_pass = self.pass.is_some();
         if !has_pass && self.is_trimmed {
@@ -82,10 +113,12 @@ impl Compactor {
         let mut removed = Removed::default();
         let steps =
             (0..STEP_UPDATES).take_while(|_| self.free(&mut versions, &mut removed)).count();
-        versions.status.remove(removed);
+        versions.status.remove(&removed);
         // The history can be behind the tree, so it must be faster.
         let trimmed = versions.history.trim(2 * STEP_UPDATES);
         self.is_trimmed = versions.history.is_trimmed();
+        drop(versions);
+        shared.retained.keep_shared(removed.list);
         shared.activity.freed.add(removed.versions.unsigned_abs());
         shared.activity.read_steps.add((steps + trimmed) as u64);
         has_pass || 0 < trimmed

@@ -69,11 +69,13 @@ pub(crate) trait Visitor {
 }
 
 /// The number and total size of the versions that a compaction removed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub(crate) struct Removed {
     pub(crate) versions: i64,
     pub(crate) bytes: i64,
     pub(crate) usage: Usage,
+    /// The versions themselves, which responses may still hold.
+    pub(crate) list: Vec<Version>,
 }
 
 /// A visitor of all versions of each key, in key order.
@@ -230,6 +232,7 @@ impl Leaf {
         let unneeded = entry.unneeded(floor);
         for version in (0..unneeded).map(|at| entry.version(at)) {
             removed.versions += 1;
+            removed.list.push(version.clone());
             removed.bytes += version.bytes();
             removed.usage.add(key, version);
         }

@@ -33,6 +33,7 @@ use crate::hash::StateHash;
 use crate::lease::{LeaseTable, Leases};
 use crate::mvcc::activity::Activity;
 use crate::mvcc::compact::Floor;
+use crate::mvcc::compact::Retained;
 use crate::mvcc::history::History;
 use crate::mvcc::leaf::{HistoryVisitor, Removed, Revisions, Visitor, WalkCursor};
 use crate::mvcc::span::{Direction, Span};
@@ -48,6 +49,7 @@ pub(crate) struct Shared {
     versions: RwLock<Versions>,
     pins: Mutex<Pins>,
     watches: Mutex<Watches>,
+    pub(crate) retained: Retained,
 }
 
 /// The tree and its published state.
@@ -114,10 +116,10 @@ impl Shared {
     pub(crate) fn new() -> Self {
         let status = Status::empty(1, -1);
         let (tree, hash) = (Tree::new(), StateHash::new());
-        let (history, leases, pins, watches) = Default::default();
+        let (history, leases, activity, pins, watches, retained) = Default::default();
         let versions =
             Versions { tree, status, hash, stored: 0, history, leases, replaced: BTreeMap::new() };
-        Self { activity: Activity::default(), versions: RwLock::new(versions), pins, watches }
+        Self { activity, versions: RwLock::new(versions), pins, watches, retained }
     }
 
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Versions> {
@@ -257,7 +259,7 @@ impl Status {
     }
 
     /// Subtracts the versions that a compaction removed.
-    pub(crate) fn remove(&mut self, removed: Removed) {
+    pub(crate) fn remove(&mut self, removed: &Removed) {
         self.versions -= removed.versions;
         self.bytes -= removed.bytes;
         self.usage.remove(removed.usage);

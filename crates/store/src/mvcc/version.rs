@@ -116,10 +116,15 @@ impl Version {
         if bytes <= 128 { 0 } else { bytes.next_multiple_of(step) - bytes }
     }
 
+    /// Returns true if anything else holds the record.
+    pub(crate) fn is_shared(&self) -> bool {
+        1 < Arc::strong_count(&self.record)
+    }
+
     /// Moves the record to a new allocation, and returns its size. Returns 0 if a copy would free
     /// nothing, because the record is shared or has pages of its own.
     pub(crate) fn relocate(&mut self) -> usize {
-        if 1 < Arc::strong_count(&self.record) || OWN_PAGES_BYTES < self.record.len() {
+        if self.is_shared() || OWN_PAGES_BYTES < self.record.len() {
             return 0;
         }
         self.record = Arc::from(&self.record[..]);

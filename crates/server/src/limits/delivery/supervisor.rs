@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::Outgoing;
 use crate::limits::budget::{Budget, Charge};
@@ -23,6 +23,9 @@ pub(super) const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// The interval between two checks, while any response holds memory.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The interval otherwise. A check then only frees the compacted values that watchers held.
+const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The budget for responses, and the calls that hold a part of it or wait for one.
 #[derive(Debug)]
@@ -41,8 +44,8 @@ struct Calls {
 /// The compacted values that are still in memory.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Retained {
-    pub(crate) bytes: usize,
-    pub(crate) bytes_max: usize,
+    pub(crate) bytes: u64,
+    pub(crate) bytes_max: u64,
 }
 
 /// The results of the earlier checks.
@@ -63,7 +66,7 @@ impl Deliveries {
         let mut history = History::default();
         loop {
             if self.calls().by_age.is_empty() {
-                self.registered.notified().await;
+                timeout(IDLE_INTERVAL, self.registered.notified()).await.ok();
             }
             sleep(CHECK_INTERVAL).await;
             let retained = measure().await;
