@@ -119,7 +119,7 @@ async fn unread_responses_cannot_retain_compacted_values_without_a_limit() {
 }
 
 #[tokio::test]
-async fn lists_beyond_the_budget_take_turns_unless_they_can_never_fit() {
+async fn lists_above_the_budget_take_turns_unless_they_can_never_fit() {
     let cluster = start("-1");
     let member = &cluster.members[0];
     let client = member.client(WAIT_MAX);

@@ -19,6 +19,9 @@ use crate::member::LocalMember;
 /// The size up to which a request can be neither long nor deep enough to need counting.
 const UNCOUNTED_BYTES_MAX: usize = 192;
 
+/// The conversion of an error to the form that a service uses.
+type StatusOf = fn(Error) -> Status;
+
 /// A call with one request, which has not been decoded yet.
 pub(super) struct Call {
     pub(super) member: Arc<LocalMember>,
@@ -26,7 +29,7 @@ pub(super) struct Call {
     /// The charge for the decoded lists of the request.
     cover: Cover,
     lists: Option<Lists>,
-    status_of: fn(Error) -> Status,
+    status_of: StatusOf,
 }
 
 /// An `async fn(&LocalMember, In) -> Result<Out, Error>`. Unlike `AsyncFn`, it promises `Send`.
@@ -129,7 +132,7 @@ impl Call {
 
     fn respond<In: Message + Default + 'static, F>(
         self,
-        respond: impl FnOnce(Arc<LocalMember>, Request<In>, fn(Error) -> Status) -> F + Send + 'static,
+        respond: impl FnOnce(Arc<LocalMember>, Request<In>, StatusOf) -> F + Send + 'static,
     ) -> ResponseFuture
     where
         F: Future<Output = Result<http::Response<Body>, Status>> + Send,

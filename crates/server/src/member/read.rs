@@ -110,7 +110,7 @@ impl LocalMember {
         Ok(response)
     }
 
-    /// Waits until the call holds the memory for the pairs of a read. Returns `None` for a few pairs.
+    /// Waits until the call holds the memory for a read's pairs. Returns `None` for a few pairs.
     async fn reserve_pairs(&self, estimate: impl Fn() -> Cost) -> Option<Delivery> {
         let bytes = || {
             let pairs = usize::try_from(estimate().pairs).unwrap_or(usize::MAX);
@@ -150,13 +150,13 @@ impl LocalMember {
             let unused = usage.limit.saturating_sub(usage.used());
             Retained { bytes, bytes_max: unused.saturating_add(share as u64) }
         };
-        let make_room_for_snapshots = async {
+        let end_at_installs = async {
             loop {
                 self.quota.until_loading(true).await;
                 self.deliveries.end_all();
                 self.quota.until_loading(false).await;
             }
         };
-        tokio::join!(self.deliveries.supervise(measure), make_room_for_snapshots);
+        tokio::join!(self.deliveries.supervise(measure), end_at_installs);
     }
 }

@@ -34,7 +34,7 @@ impl Floor {
     }
 }
 
-/// The compacted versions that responses or watchers still hold. The usage no longer counts them.
+/// The compacted versions that responses or watchers still hold. The usage excludes them.
 #[derive(Debug, Default)]
 pub(crate) struct Retained(Mutex<Vec<Version>>);
 

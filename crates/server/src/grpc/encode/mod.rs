@@ -1,6 +1,6 @@
 //! The encoding of gRPC responses, piece by piece as they are written.
 //!
-//! tonic would encode each message into one buffer, and would keep that buffer for each idle stream.
+//! tonic would encode each message into one buffer, and keep that buffer for each idle stream.
 
 pub(super) mod parts;
 #[cfg(test)]
@@ -158,14 +158,16 @@ pub(super) struct Encoder {
     delivery: Delivery,
     piece: Vec<u8>,
     pending: Option<Box<Pending>>,
+    /// The wait for the memory of the pending or the next message.
+    turn: Option<BoxFuture<'static, ()>>,
+    /// True if the call has reserved memory for a message that it has not taken yet.
+    is_ahead: bool,
     /// True if the charge ends with the current message.
     releases: bool,
 }
 
 /// A message that is not completely encoded.
 struct Pending {
-    /// The wait for the message's memory.
-    turn: Option<BoxFuture<'static, ()>>,
     /// The length, until the prefix is encoded.
     length: Option<u32>,
     /// The remainder of the current part.
@@ -175,7 +177,8 @@ struct Pending {
 
 impl Encoder {
     pub(super) fn new(delivery: Delivery) -> Self {
-        Self { delivery, piece: Vec::new(), pending: None, releases: false }
+        let (piece, pending, turn, is_ahead, releases) = Default::default();
+        Self { delivery, piece, pending, turn, is_ahead, releases }
     }
 
     fn push_message(&mut self, message: impl Message + 'static) -> Result<(), Status> {
@@ -197,7 +200,7 @@ impl Encoder {
         let total = self.piece.len() + PREFIX_BYTES + length;
         let flight = (2 * total).next_power_of_two().min(FLIGHT_BYTES);
         let is_small = PREFIX_BYTES + length <= PREPAID_BYTES;
-        self.releases = is_last;
+        (self.releases, self.is_ahead) = (is_last, false);
         if total <= PREPAID_BYTES || is_small && self.delivery.try_reserve(flight) {
             self.piece.reserve(PREFIX_BYTES + length);
             put_prefix(prefix, &mut self.piece);
@@ -207,20 +210,19 @@ impl Encoder {
         // A call that has reserved its lists must not give them up to wait.
         let fits = self.delivery.try_reserve(own_bytes + flight) || 0 < self.delivery.held();
         let bytes = if is_small { 0 } else { own_bytes + flight };
-        let turn = (!fits).then(|| self.delivery.reserve(bytes).boxed());
-        self.pending =
-            Some(Box::new(Pending { turn, length: Some(prefix), part: Bytes::new(), parts }));
+        self.turn = (!fits).then(|| self.delivery.reserve(bytes).boxed());
+        self.pending = Some(Box::new(Pending { length: Some(prefix), part: Bytes::new(), parts }));
     }
 
     /// Continues the pending message. Returns true if it is complete, and the piece has room.
     pub(super) fn fill(&mut self, context: &mut Context<'_>) -> bool {
-        if let Some(pending) = &mut self.pending {
-            if let Some(turn) = &mut pending.turn {
-                if !self.piece.is_empty() || turn.poll_unpin(context).is_pending() {
-                    return false;
-                }
-                pending.turn = None;
+        if let Some(turn) = &mut self.turn {
+            if !self.piece.is_empty() || turn.poll_unpin(context).is_pending() {
+                return false;
             }
+            self.turn = None;
+        }
+        if let Some(pending) = &mut self.pending {
             if !pending.fill(&mut self.piece) {
                 return false;
             }
@@ -230,6 +232,25 @@ impl Encoder {
             self.delivery.release();
         }
         self.piece.len() < PIECE_BYTES
+    }
+
+    /// Returns true if the stream may take a list of unknown size now. Otherwise [`Self::fill`]
+    /// waits for its memory. Many streams could not all keep such a list while they wait.
+    pub(super) fn reserve_ahead(&mut self) -> bool {
+        if self.is_ahead || !self.delivery.is_congested() {
+            return true;
+        }
+        self.is_ahead = true;
+        let fits = self.delivery.try_reserve(2 * FLIGHT_BYTES);
+        self.turn = (!fits).then(|| self.delivery.reserve(2 * FLIGHT_BYTES).boxed());
+        fits
+    }
+
+    /// Releases the memory of [`Self::reserve_ahead`], because there was no message.
+    pub(super) fn on_idle(&mut self) {
+        if std::mem::take(&mut self.is_ahead) {
+            self.delivery.release();
+        }
     }
 
     /// Returns the encoded bytes, a slice of a large value, or the end of the body.
@@ -257,14 +278,14 @@ impl Pending {
                 let Some(part) = self.parts.next() else { return true };
                 self.part = part;
             }
-            let room = PIECE_BYTES.saturating_sub(piece.len());
-            if room == 0 || piece.is_empty() && PIECE_BYTES <= self.part.len() {
+            let free = PIECE_BYTES.saturating_sub(piece.len());
+            if free == 0 || piece.is_empty() && PIECE_BYTES <= self.part.len() {
                 return false;
             }
             if piece.is_empty() {
                 piece.reserve_exact(PIECE_BYTES);
             }
-            piece.put((&mut self.part).take(room));
+            piece.put((&mut self.part).take(free));
         }
     }
 }

@@ -125,3 +125,20 @@ async fn a_large_message_waits_for_its_memory() {
     drop(exempt);
     assert_eq!(next().await, framed(&messages[1]));
 }
+
+#[tokio::test]
+async fn once_many_calls_wait_a_stream_reserves_before_it_takes_a_list() {
+    let budget = Budget::new(0);
+    let exempt = budget.reserve(Owner::Member, 1).await;
+    let deliveries = Deliveries::new(budget);
+    let delivery = || Delivery::current(&deliveries, Owner::Member);
+    let mut encoder = Encoder::new(delivery());
+    assert!(encoder.reserve_ahead());
+    let others = Vec::from_iter((0..100).map(|_| delivery().reserve(FLIGHT_BYTES)));
+    assert!(!encoder.reserve_ahead());
+    drop((exempt, others));
+    std::future::poll_fn(|it| if encoder.fill(it) { Poll::Ready(()) } else { Poll::Pending }).await;
+    assert!(encoder.reserve_ahead() && 0 < encoder.delivery.held());
+    encoder.on_idle();
+    assert_eq!(encoder.delivery.held(), 0);
+}

@@ -106,11 +106,13 @@ impl hyper::body::Body for Stream {
         {
             self.state = State::Ending(Some(status));
         }
-        while self.watchers.outbox.fill(context)
-            && matches!(self.state, State::Open)
-            && self.watchers.poll_next(context).is_ready()
-        {}
         let Self { watchers, state, .. } = &mut *self;
+        while watchers.outbox.fill(context) && matches!(state, State::Open) {
+            if watchers.outbox.encoder.reserve_ahead() && watchers.poll_next(context).is_pending() {
+                watchers.outbox.encoder.on_idle();
+                break;
+            }
+        }
         let frame = ready!(watchers.outbox.encoder.next_frame(state));
         turn.made_progress();
         Poll::Ready(frame)

@@ -31,7 +31,7 @@ pub(crate) struct CallBody<B> {
 enum Stage {
     First,
     Later,
-    /// The end, with any trailers. It waits for the pieces, because only an open stream can be reset.
+    /// The end and its trailers. It waits for the pieces, because only an open stream can be reset.
     End(Option<Frame<Bytes>>),
 }
 
@@ -74,7 +74,7 @@ impl<B: Body<Data = Bytes> + Unpin> CallBody<B> {
         let outgoing = &self.call.outgoing;
         loop {
             let is_end = matches!(self.stage, Stage::End(_));
-            ready!(outgoing.update(|state| state.poll_room(context, is_end)));
+            ready!(outgoing.update(|state| state.poll_capacity(context, is_end)));
             if let Stage::End(trailers) = &mut self.stage {
                 return Poll::Ready(trailers.take().map(Ok));
             }
@@ -121,10 +121,10 @@ impl<B> Drop for CallBody<B> {
 
 impl State {
     /// Waits until another piece may be encoded or, at the end, until all pieces are written.
-    fn poll_room(&mut self, context: &Context<'_>, is_end: bool) -> Poll<()> {
-        let room = self.charge.as_ref().filter(|_| !is_end).map_or(0, Charge::amount);
+    fn poll_capacity(&mut self, context: &Context<'_>, is_end: bool) -> Poll<()> {
+        let capacity = self.charge.as_ref().filter(|_| !is_end).map_or(0, Charge::amount);
         // An encoder has a buffer beside the new piece.
-        if self.unwritten <= room.min(FLIGHT_BYTES).saturating_sub(2 * PIECE_BYTES) {
+        if self.unwritten <= capacity.min(FLIGHT_BYTES).saturating_sub(2 * PIECE_BYTES) {
             self.is_encoding = !is_end;
             return Poll::Ready(());
         }

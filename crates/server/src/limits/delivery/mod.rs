@@ -12,6 +12,7 @@ mod supervisor;
 #[cfg(test)]
 mod tests;
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 use std::time::Instant;
@@ -56,6 +57,9 @@ pub(crate) fn with_flight(bytes: usize) -> usize {
     if bytes <= PREPAID_BYTES { bytes } else { bytes.saturating_add(FLIGHT_BYTES) }
 }
 
+/// The number of waiting calls at which [`Delivery::is_congested`] becomes true.
+const CONGESTED_CALLS: usize = 64;
+
 tokio::task_local! {
     static CURRENT: Arc<Outgoing>;
 }
@@ -87,7 +91,7 @@ impl Delivery {
     }
 
     /// Releases the call's charge, and reserves `bytes` instead. The future completes once the
-    /// call holds them. The call takes its place in the queue before the first poll.
+    /// call holds them. The call joins the queue even if the future is not polled.
     pub(crate) fn reserve(&self, bytes: usize) -> impl Future<Output = ()> + Send + use<> {
         self.release();
         // A stalled body is not polled. Its own task could thus not receive a granted charge.
@@ -146,6 +150,11 @@ impl Delivery {
         }
     }
 
+    /// Returns true if so many calls wait that further ones must not hold a list meanwhile.
+    pub(crate) fn is_congested(&self) -> bool {
+        CONGESTED_CALLS <= self.deliveries.waiting.load(Ordering::Relaxed)
+    }
+
     /// Makes `charge` the call's charge.
     pub(crate) fn hold(&self, charge: Charge) {
         if 0 < charge.amount() {
@@ -184,7 +193,7 @@ impl Delivery {
     }
 }
 
-/// A call's place in the budget's queue. The call may already hold values of the store.
+/// A call that waits for the budget. The call may already hold values of the store.
 struct Waiting(Delivery);
 
 impl Waiting {
@@ -193,6 +202,7 @@ impl Waiting {
             state.waiting += 1;
             delivery.register(state);
         });
+        delivery.deliveries.waiting.fetch_add(1, Ordering::Relaxed);
         Self(delivery)
     }
 
@@ -208,6 +218,7 @@ impl Waiting {
 impl Drop for Waiting {
     fn drop(&mut self) {
         self.0.outgoing.update(|state| state.waiting -= 1);
+        self.0.deliveries.waiting.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

@@ -6,6 +6,7 @@
 //!   spare memory, the responses that may hold them are ended: first the paused, then the oldest.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
@@ -31,6 +32,8 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(crate) struct Deliveries {
     pub(super) budget: Budget,
+    /// The number of calls that wait for the budget.
+    pub(super) waiting: AtomicUsize,
     calls: Mutex<Calls>,
     registered: Notify,
 }
@@ -58,7 +61,8 @@ pub(super) struct History {
 
 impl Deliveries {
     pub(crate) fn new(budget: Budget) -> Arc<Self> {
-        Arc::new(Self { budget, calls: Mutex::default(), registered: Notify::new() })
+        let (waiting, calls, registered) = Default::default();
+        Arc::new(Self { budget, waiting, calls, registered })
     }
 
     /// Applies the rules, and never returns. `measure` also frees the values that nobody holds.
