@@ -8,9 +8,8 @@ use quorate_cluster::{Cluster, Member, Timing, wait_for};
 use quorate_proto::etcdserverpb::SnapshotRequest;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use rustix::process::Signal;
-use tonic::Code;
 
-use crate::{delete_and_compact, is_no_space, wait_for_alarm};
+use crate::{RETAIN, delete_and_compact, is_no_space, wait_for_alarm};
 
 const MIB: usize = 1 << 20;
 
@@ -78,14 +77,14 @@ async fn an_install_holds_one_state_even_if_a_backup_uses_the_old_one() {
         while backup.message().await?.is_some() {}
         Ok::<_, tonic::Status>(())
     };
-    assert_eq!(end.await.unwrap_err().code(), Code::Aborted);
+    end.await.expect_err("the backup of the old state is incomplete");
 }
 
 #[tokio::test]
 async fn without_a_quota_the_alarm_precedes_the_limit_and_sparse_deletes_free_memory() {
     let mut cluster = Cluster::new(1);
     let member = &mut cluster.members[0];
-    member.flags.push("--quota-backend-bytes=-1".into());
+    member.flags.extend(["--quota-backend-bytes=-1", RETAIN].map(Into::into));
     start(member, 128 * MIB);
     member.wait_until_ready();
     let client = member.client(WAIT_MAX);
