@@ -162,7 +162,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for CallBody<B> {
 
     fn is_end_stream(&self) -> bool {
         match &self.stage {
-            Stage::End(trailers) => trailers.is_none(),
+            Stage::End(trailers) => trailers.is_none() && self.call.outgoing.state().unwritten == 0,
             Stage::First | Stage::Later => {
                 self.rest.is_empty()
                     && self.body.is_end_stream()
