@@ -71,6 +71,7 @@ fn keys_leases_topics_and_the_source_round_trip() {
         let mut store = store(puts);
         if bump != 0 {
             store.advance(bump).unwrap();
+            while store.free_compacted() {}
         }
         let bytes = export(&store);
         let backup = read(Cursor::new(&bytes), HashCheck::Verify).unwrap();
