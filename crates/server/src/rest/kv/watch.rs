@@ -19,7 +19,10 @@
 //! - A watch runs only while its client reads, and encodes one piece at a time.
 
 use std::convert::Infallible;
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -162,15 +165,27 @@ impl Stream {
 
     /// Waits for the next lines, and writes them. If the watch has ended, returns its last line.
     async fn write_next(&mut self) -> Result<(), Line> {
-        let notification = tokio::select! {
-            next = self.watch.next() => next?,
-            // The box keeps an idle stream small.
-            () = sleep(self.heartbeat) => return Box::pin(self.request_progress()).await,
+        let mut heartbeat = pin!(sleep(self.heartbeat));
+        let notification = loop {
+            // Many streams could not all keep their events while they wait, so they wait first.
+            if self.delivery.is_congested() {
+                self.delivery.reserve(2 * FLIGHT_BYTES).await;
+            }
+            tokio::select! {
+                biased;
+                next = self.next_or_wake() => if let Some(next) = next { break next? },
+                // The box keeps an idle stream small.
+                () = &mut heartbeat => return Box::pin(self.request_progress()).await,
+            }
         };
         match notification {
             Notification::Events { events, .. } => {
-                if PREPAID_BYTES < events.encoded_len() {
-                    self.delivery.reserve(events.bytes() + FLIGHT_BYTES).await;
+                let bytes = events.bytes() + FLIGHT_BYTES;
+                if PREPAID_BYTES < events.encoded_len()
+                    && !self.delivery.try_reserve(bytes)
+                    && self.delivery.held() == 0
+                {
+                    self.delivery.reserve(bytes).await;
                 }
                 let encoding = self.encoding;
                 self.lines.each(events, move |json, event| write_event(json, &event, encoding));
@@ -182,6 +197,22 @@ impl Stream {
             }
         }
         Ok(())
+    }
+
+    /// Returns the next notification if it is ready. Otherwise waits for a change without a charge.
+    async fn next_or_wake(&mut self) -> Option<Result<Notification, Error>> {
+        let mut was_polled = false;
+        poll_fn(|context| {
+            if std::mem::replace(&mut was_polled, true) {
+                return Poll::Ready(None);
+            }
+            let next = self.watch.poll_next(context);
+            if next.is_pending() {
+                self.delivery.release();
+            }
+            next.map(|next| Some(next.map_err(|(_, denial)| Error::from(denial))))
+        })
+        .await
     }
 
     /// Requests a `progress` line once the leader has confirmed that this member is up to date.
