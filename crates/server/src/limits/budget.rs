@@ -16,7 +16,6 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::sleep;
 
@@ -336,11 +335,6 @@ impl Charge {
         self.grant = Grant { counted: amount, exempt: 0 };
     }
 
-    /// Returns `buffer` with this charge, which then lasts until the last slice is freed.
-    pub(crate) fn attach(self: &Arc<Self>, buffer: Bytes) -> Bytes {
-        Bytes::from_owner(Charged { buffer, _charge: self.clone() })
-    }
-
     /// Returns true if a waiting owner has a claim to this charge.
     ///
     /// An owner has a claim to the exemption, to its own charges, and to those of a larger holder.
@@ -359,17 +353,6 @@ impl Drop for Charge {
         if 0 < self.amount() {
             self.budget.state().release(self.owner, self.grant);
         }
-    }
-}
-
-struct Charged {
-    buffer: Bytes,
-    _charge: Arc<Charge>,
-}
-
-impl AsRef<[u8]> for Charged {
-    fn as_ref(&self) -> &[u8] {
-        &self.buffer
     }
 }
 
@@ -464,17 +447,6 @@ mod tests {
         holder.shrink_to(5);
         assert_eq!(budget.state().free, 95);
         drop(holder);
-        assert_unused(&budget, 100);
-    }
-
-    #[test]
-    fn a_charge_lasts_until_the_last_slice_is_freed() {
-        let budget = Budget::new(100);
-        let charge = Arc::new(budget.try_reserve(A, 50).unwrap());
-        let tail = charge.attach(vec![0; 50].into()).slice(49..);
-        drop(charge);
-        assert!(budget.try_reserve(A, 1).is_none());
-        drop(tail);
         assert_unused(&budget, 100);
     }
 
