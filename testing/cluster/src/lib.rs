@@ -48,3 +48,12 @@ pub fn exclusive() -> MutexGuard<'static, ()> {
 pub fn print_line(text: &str) {
     writeln!(io::stderr().lock(), "{text}").unwrap();
 }
+
+/// Returns true, and says so, unless the tests with gigabytes of data were requested.
+pub fn skips_memory_tests() -> bool {
+    let skips = std::env::var_os("QUORATE_TEST_MEMORY").is_none();
+    if skips {
+        print_line("skipped: this test needs an optimised build; run `.ci/nightly memory`");
+    }
+    skips
+}

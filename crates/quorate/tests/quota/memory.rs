@@ -4,14 +4,14 @@
 //! compares the limit with the peak resident memory that the kernel records for each process.
 //! `QUORATE_BINARY` selects another build.
 
+use std::fs;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use std::{env, fs};
 
 use futures_util::future::join_all;
 use quorate_client::{Client, Error, Operation, PutOptions, RangeOptions, Txn};
 use quorate_cluster::process::{Process, WAIT_MAX};
-use quorate_cluster::{Cluster, Member, Timing};
+use quorate_cluster::{Cluster, Member, Timing, skips_memory_tests};
 use tokio::time::{sleep, timeout};
 
 use crate::{RETAIN, delete_and_compact, is_no_space, wait_for_alarm};
@@ -115,8 +115,7 @@ async fn prepare(member: &Member) {
 }
 
 async fn survives(load: Load) {
-    if env::var_os("QUORATE_TEST_MEMORY").is_none() {
-        eprintln!("skipped: this test needs minutes; set QUORATE_TEST_MEMORY=1 to run it");
+    if skips_memory_tests() {
         return;
     }
     let mut cluster = Cluster::new(3);

@@ -84,7 +84,7 @@ impl Reader {
         let size = |part: Summary| if request.keys_only { part.key_bytes } else { part.bytes };
         let sorted = |bytes| if sorts_values(request) { bytes / STEP_BYTES } else { 0 };
         if 0 < request.revision && request.revision < all.newest {
-            // Any key may have been live at that revision, and even `count_only` examines changed keys.
+            // Any key may have been live at that revision. Even a count examines changed keys.
             let status = self.status();
             let usual = usize::try_from(status.bytes / status.versions.max(1)).unwrap_or(0);
             let each = size(all).checked_div(all.live).unwrap_or(usual);

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
 use futures_util::{FutureExt, StreamExt, stream};
@@ -13,7 +13,7 @@ use h2::client::ResponseFuture;
 use h2::{RecvStream, SendStream};
 use hyper::{Request, Response};
 use procfs::process::Process;
-use quorate_cluster::{Cluster, Timing};
+use quorate_cluster::{Cluster, Timing, skips_memory_tests};
 use quorate_server::Route;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
@@ -329,13 +329,16 @@ async fn start() -> World {
 
 /// Runs the cases one after the other. Each one lasts until the member has nothing left to do.
 async fn run(cases: impl Iterator<Item = Case>) {
+    if skips_memory_tests() {
+        return;
+    }
     let World { cluster, nobody, alice, .. } = start().await;
     let member = &cluster.members[0];
     let process = Process::new(member.process.as_ref().unwrap().id().cast_signed()).unwrap();
     let ticks = || process.stat().map(|stat| stat.utime + stat.stime).unwrap();
     let large = json!({"key": "shop/large", "value": "v".repeat(1_000_000)});
     for case in cases {
-        let started = std::time::Instant::now();
+        let started = Instant::now();
         let (name, root) = (case.name(), nobody.login("root").await);
         root.ok("LeaseKeepAlive", json!({"ID": 1})).await;
         root.ok("LeaseKeepAlive", json!({"ID": 2})).await;
@@ -379,25 +382,21 @@ fn is_gateway(case: &Case) -> bool {
 }
 
 #[tokio::test]
-#[ignore = "needs an optimised build; run `.ci/nightly memory`"]
 async fn unread_grpc_responses_stay_within_the_limit() {
     run(unread_cases().into_iter().filter(|case| case.route.is_grpc)).await;
 }
 
 #[tokio::test]
-#[ignore = "needs an optimised build; run `.ci/nightly memory`"]
 async fn unread_gateway_responses_stay_within_the_limit() {
     run(unread_cases().into_iter().filter(is_gateway)).await;
 }
 
 #[tokio::test]
-#[ignore = "needs an optimised build; run `.ci/nightly memory`"]
 async fn unread_http_responses_stay_within_the_limit() {
     run(unread_cases().into_iter().filter(|case| case.route.method.is_none())).await;
 }
 
 #[tokio::test]
-#[ignore = "needs an optimised build; run `.ci/nightly memory`"]
 async fn unfinished_requests_stay_within_the_limit() {
     let mut cases = unread_cases();
     let mut seen = BTreeSet::new();
