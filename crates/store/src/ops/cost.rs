@@ -15,6 +15,7 @@ use crate::mvcc::node::Summary;
 use crate::mvcc::span::{Direction, End, Span};
 use crate::ops::compare;
 use crate::ops::range::{direction, ends_at_limit, has_filter, is_get, limit, sorts_values};
+use crate::ops::txn::is_read_only;
 
 /// The bytes of values that are one step if they are compared, sorted or copied.
 pub(crate) const STEP_BYTES: usize = 256;
@@ -77,13 +78,18 @@ impl Add for Cost {
 impl Reader {
     /// Estimates the cost of a range request.
     pub fn cost_of_range(&self, request: &RangeRequest) -> Cost {
+        self.cost_of_read(request, false)
+    }
+
+    /// If a read is `in_write`, its keys may change first. Any explicit revision may then be old.
+    fn cost_of_read(&self, request: &RangeRequest, in_write: bool) -> Cost {
         let span = Span::new(&request.key, &request.range_end);
         let limit = if request.count_only { 0 } else { limit(request) };
         let is_prefix = request.count_only || (ends_at_limit(request) && !has_filter(request));
         let all = self.summary(span);
         let size = |part: Summary| if request.keys_only { part.key_bytes } else { part.bytes };
         let sorted = |bytes| if sorts_values(request) { bytes / STEP_BYTES } else { 0 };
-        if 0 < request.revision && request.revision < all.newest {
+        if 0 < request.revision && (in_write || request.revision < all.newest) {
             // Any key may have been live at that revision. Even a count examines changed keys.
             let status = self.status();
             let usual = usize::try_from(status.bytes / status.versions.max(1)).unwrap_or(0);
@@ -128,15 +134,16 @@ impl Reader {
     pub fn cost_of_txn(&self, request: &TxnRequest) -> Cost {
         // Each range may also visit the keys that the transaction adds.
         let (puts, ranges) = count_ops(request);
-        self.cost_of_level(request) + Cost::of_steps(puts.saturating_mul(ranges))
+        let writes = !is_read_only(request);
+        self.cost_of_level(request, writes) + Cost::of_steps(puts.saturating_mul(ranges))
     }
 
-    fn cost_of_level(&self, request: &TxnRequest) -> Cost {
+    fn cost_of_level(&self, request: &TxnRequest, writes: bool) -> Cost {
         let of_op = |op: &RequestOp| match &op.request {
-            Some(Request::RequestRange(request)) => self.cost_of_range(request),
+            Some(Request::RequestRange(request)) => self.cost_of_read(request, writes),
             Some(Request::RequestPut(request)) => self.cost_of_put(request),
             Some(Request::RequestDeleteRange(request)) => self.cost_of_delete_range(request),
-            Some(Request::RequestTxn(request)) => self.cost_of_level(request),
+            Some(Request::RequestTxn(request)) => self.cost_of_level(request, writes),
             None => Cost::default(),
         };
         let of_branch = |ops: &[RequestOp]| ops.iter().map(of_op).fold(Cost::default(), Add::add);

@@ -143,6 +143,20 @@ fn the_estimated_steps_are_close_to_the_real_ones() {
 }
 
 #[test]
+fn the_estimate_includes_reads_of_the_revision_before_a_deletion() {
+    let mut fixture = store(3_000);
+    let revision = fixture.reader.revision();
+    let count = op(RangeRequest { revision, count_only: true, ..range("k/", "k0") });
+    let mut ops = vec![op(delete("k/", "k0"))];
+    ops.resize(120, count);
+    let request = txn(ops);
+    let (estimate, before) = (fixture.reader.cost_of_txn(&request).steps, steps(&fixture));
+    fixture.txn(request).unwrap();
+    let real = steps(&fixture) - before;
+    assert!(real <= 2 * estimate && estimate <= 2 * real, "{estimate}, {real}");
+}
+
+#[test]
 fn the_estimated_size_is_that_of_the_returned_pairs() {
     let mut fixture = store(1_000);
     let large = "v".repeat(100_000);
