@@ -101,6 +101,24 @@ async fn costly_transactions_wait_while_other_clients_propose() {
 }
 
 #[tokio::test]
+async fn hundreds_of_ranges_are_proposed_only_by_a_member_that_is_up_to_date() {
+    let mut cluster = start_without_quorum();
+    let member = &cluster.members[0];
+    let client = member.client(WAIT_MAX);
+    let writes = tokio::spawn(async move {
+        let counts = (0..100).map(|_| Operation::get("k", RangeOptions::new().prefix()));
+        let nested = (0..4).map(|_| Operation::txn(Txn::new().and_then(counts.clone())));
+        let txn = Txn::new().and_then(nested.chain([Operation::put("k", "", PutOptions::new())]));
+        tokio::try_join!(client.txn(txn), client.put("k", "", PutOptions::new())).map(drop)
+    });
+    let is_reading = |page: &Page| page.value("quorate_reads_waiting") > 0.0;
+    page_where(member, "the transaction waits for a read index", is_reading).await;
+    wait_for_pending(member, 1).await;
+    cluster.members[1].start();
+    writes.await.unwrap().unwrap();
+}
+
+#[tokio::test]
 async fn one_connection_cannot_fill_the_quota_with_leases() {
     const QUOTA: u64 = 400_000;
     let cluster = start(&[(512 * MIB, QUOTA)]);

@@ -172,8 +172,16 @@ fn share(amount: u64, whole: u64) -> usize {
 /// A request in a session may be a retry of an applied write, which only apply can detect. Such a
 /// request is therefore admitted without room in the quota, and apply rejects it if it is new.
 pub(super) async fn admit(member: &LocalMember, entry: &mut Entry) -> Result<Charges, Error> {
-    let (owner, demand) = (Owner::current(), Demand::of(member, entry)?);
     // The boxes keep the future of every other write small.
+    let (owner, mut demand) = (Owner::current(), Demand::of(member, entry)?);
+    if CAPACITY < demand.share && matches!(entry.operation, Operation::Txn(_)) {
+        // Hundreds of ranges can stall all members. One that lags would measure them in old data.
+        Box::pin(member.linearize()).await?;
+        demand = Demand::of(member, entry)?;
+    } else if *member.quota.is_loading.borrow() {
+        Box::pin(member.catch_up()).await?;
+        demand = Demand::of(member, entry)?;
+    }
     let charges = match demand.try_reserve(member, owner) {
         Some(charges) => charges,
         None => Box::pin(wait(member, entry, owner, demand)).await?,
