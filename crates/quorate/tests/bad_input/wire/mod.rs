@@ -149,9 +149,23 @@ fn calls_followed_by(kind: u8, payload: [u8; 4]) -> impl Iterator<Item = u8> {
     })
 }
 
+/// Returns the frames of a serializable read of a key with one byte.
+fn get(stream: u32, key: u8) -> Vec<u8> {
+    let message = [0, 0, 0, 0, 5, 0x0a, 1, key, 0x38, 1];
+    let data = http2::frame(http2::DATA, http2::END_STREAM, stream, &message);
+    [http2::whole_head(stream, "/etcdserverpb.KV/Range"), data].concat()
+}
+
+/// If the cancelled calls were queued, they would reach a limit that ends the connection.
 #[test]
-fn rustsec_2023_0034_rapid_resets_end_the_connection() {
-    ends_the_connection(calls_followed_by(http2::RST_STREAM, [0, 0, 0, 8]));
+fn rustsec_2023_0034_rapid_resets_are_not_queued() {
+    let cluster = Cluster::start(1);
+    let mut connection = connect(cluster.members[0].client_port);
+    http2::open(&mut connection);
+    let cancelled = calls_followed_by(http2::RST_STREAM, [0, 0, 0, 8]);
+    let bytes: Vec<u8> = cancelled.chain(get(4001, b'k')).collect();
+    connection.write_all(&bytes).unwrap();
+    assert!(http2::has_answer(&mut connection, 4001));
 }
 
 /// Each window overflows, which forces the server to queue a reset.

@@ -40,6 +40,9 @@ const READ_MAX: usize = 4 * 1024;
 const TURN_BYTES: usize = 64 * 1024;
 const FRAME_BYTES_MIN: usize = 512;
 
+/// The maximum number of frames in a turn.
+pub(super) const TURN_FRAMES_MAX: usize = TURN_BYTES / FRAME_BYTES_MIN;
+
 const HEADERS: u8 = 1;
 const SETTINGS: u8 = 4;
 const CONTINUATION: u8 = 9;

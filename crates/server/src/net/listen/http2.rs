@@ -26,7 +26,7 @@ use super::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, Service, Stream};
 use crate::common::ResponseFuture;
 use crate::limits::account::{Account, CALL_BYTES, head_bytes};
 use crate::limits::budget::{Budget, Budgets, Charge, Owner};
-use crate::net::authority::{AuthorityFilter, Turn};
+use crate::net::authority::{AuthorityFilter, TURN_FRAMES_MAX, Turn};
 use crate::net::router::{is_grpc, refusal};
 
 /// The bounds on a stream's receive window. A larger one makes distant clients faster.
@@ -55,6 +55,8 @@ pub(super) fn builder(budgets: &Budgets, streams_max: u32) -> Builder {
         .initial_window_size(1 << window.clamp(STREAM_WINDOW_MIN, STREAM_WINDOW_MAX).ilog2())
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_header_list_size(HEADER_BYTES_MAX)
+        // Each turn accepts all new streams, so a client may cancel any number of calls at once.
+        .max_pending_accept_reset_streams(TURN_FRAMES_MAX)
         .max_send_buffer_size(SEND_BUFFER_BYTES);
     // As in etcd, the maximum is not announced. Some clients read the setting as a signed number.
     if streams_max < u32::MAX {
