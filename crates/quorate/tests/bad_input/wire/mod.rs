@@ -218,6 +218,45 @@ fn stalled_requests_block_no_other_client_and_end_while_others_wait() {
     assert!(cluster.members[0].stop().success());
 }
 
+/// Large responses keep the socket full. The member has room for each round, but not for all.
+#[test]
+fn answered_calls_on_a_saturated_link_hold_no_memory() {
+    const LARGE: u32 = 200;
+    const ROUND: u32 = 1500;
+    let mut cluster = Cluster::new(1).with_memory_limit(512 << 20);
+    cluster.start_all();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        let client = cluster.members[0].client(WAIT_MAX);
+        client.put("b", "x".repeat(1 << 20), PutOptions::new()).await.unwrap();
+    });
+    let mut connection = connect(cluster.members[0].client_port);
+    http2::open(&mut connection);
+    let mut bytes = http2::frame(http2::SETTINGS, 0, 0, &[0, 4, 0x40, 0, 0, 0]);
+    bytes.extend(http2::frame(http2::WINDOW_UPDATE, 0, 0, &[0x40, 0, 0, 0]));
+    bytes.extend((0..LARGE).flat_map(|call| get(2 * call + 1, b'b')));
+    connection.write_all(&bytes).unwrap();
+    for first in (0..4).map(|round| LARGE + round * ROUND) {
+        let calls = (first..first + ROUND).flat_map(|call| get(2 * call + 1, b'k'));
+        connection.write_all(&calls.collect::<Vec<u8>>()).unwrap();
+        let (mut ended, mut answered) = (0, 0);
+        while ended < ROUND {
+            let mut head = [0; 9];
+            connection.read_exact(&mut head).unwrap();
+            let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
+            connection.read_exact(&mut vec![0; usize::try_from(length).unwrap()]).unwrap();
+            if 2 * LARGE < u32::from_be_bytes([head[5], head[6], head[7], head[8]]) {
+                ended += u32::from(head[4] & http2::END_STREAM != 0);
+                answered += u32::from(head[3] == http2::DATA);
+            } else {
+                // This pause is the slow link.
+                thread::sleep(Duration::from_micros(u64::from(length) / 16));
+            }
+        }
+        assert_eq!(answered, ROUND, "calls were rejected");
+    }
+}
+
 /// A watch reads no request while its response is unread. Each frame arrives in its own buffer.
 #[test]
 fn unread_frames_do_not_keep_the_buffers_in_which_they_arrived() {

@@ -7,7 +7,7 @@
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::SystemTime;
 
@@ -95,6 +95,9 @@ impl StreamTable {
     }
 }
 
+/// The ended calls whose headers or resets `h2` may still hold, because the client is not reading.
+type Unread = Arc<Mutex<Vec<Arc<Account>>>>;
+
 /// A future that serves a connection until it closes.
 pub(super) struct Served {
     connection: Connection<AuthorityFilter<Box<dyn Stream>>, Chunk>,
@@ -102,8 +105,7 @@ pub(super) struct Served {
     service: Service,
     turn: Turn,
     table: StreamTable,
-    /// The calls that began while the client was not reading. `h2` may still hold their responses.
-    unread: Vec<Arc<Account>>,
+    unread: Unread,
     /// The number of rejections that `h2` may still hold.
     unread_refusals: usize,
     pings: Option<PingPong>,
@@ -152,12 +154,11 @@ impl Served {
             sender.send_response(refusal(&request), true).ok();
             return;
         };
-        if self.socket.is_blocked() {
-            self.unread.push(account.clone());
-        }
+        let unread = self.socket.is_blocked().then(|| self.unread.clone());
         let (request, collector) = inbox::open(request, &account);
         let response = router.respond(request, client, &account);
-        let exchange = Exchange { sender, account: account.clone(), is_grpc, is_complete: false };
+        let exchange =
+            Exchange { sender, account: account.clone(), unread, is_grpc, is_complete: false };
         account.task.set(tokio::spawn(exchange.run(response, collector)).abort_handle()).ok();
     }
 
@@ -200,7 +201,8 @@ impl Future for Served {
             }
         }
         if !self.socket.is_blocked() {
-            (self.unread, self.unread_refusals) = (Vec::new(), 0);
+            *self.unread.lock().unwrap_or_else(PoisonError::into_inner) = Vec::new();
+            self.unread_refusals = 0;
         }
         Poll::Pending
     }
@@ -210,6 +212,8 @@ impl Future for Served {
 struct Exchange {
     sender: SendResponse<Chunk>,
     account: Arc<Account>,
+    /// The list that keeps the account, if the call began while the client was not reading.
+    unread: Option<Unread>,
     is_grpc: bool,
     is_complete: bool,
 }
@@ -235,6 +239,7 @@ impl Exchange {
             _ = poll_fn(|context| self.sender.poll_reset(context)) => return None,
         };
         let (mut stream, mut body) = self.send_head(response)?;
+        let mut has_chunks = false;
         while !self.is_complete {
             let frame = poll_fn(|context| match stream.poll_reset(context) {
                 Poll::Ready(_) => Poll::Ready(None),
@@ -249,7 +254,11 @@ impl Exchange {
                 None => (Bytes::new(), true),
             };
             self.send_data(&mut stream, data, is_last).await?;
-            self.is_complete = is_last;
+            (self.is_complete, has_chunks) = (is_last, true);
+        }
+        if has_chunks {
+            // The chunks keep the account, and only until they are written.
+            self.unread = None;
         }
         self.is_complete = true;
         Some(())
@@ -300,6 +309,9 @@ impl Drop for Exchange {
         if !self.is_complete {
             // etcd's clients resume a stream after this error.
             self.sender.send_reset(Reason::INTERNAL_ERROR);
+        }
+        if let Some(unread) = &self.unread {
+            unread.lock().unwrap_or_else(PoisonError::into_inner).push(self.account.clone());
         }
     }
 }
