@@ -26,7 +26,6 @@ pub(crate) enum Exception {
     TransientPrevious,
     RepeatedCampaign,
     Envelope,
-    SharedLimit,
     OpenRemoval,
     ChangedTwice,
     CachedHash,
@@ -59,10 +58,6 @@ impl Exception {
             Self::Envelope => {
                 "requests within 64 bytes of the size limit are skipped, because the servers add \
                  envelopes of different sizes before they check the limit"
-            }
-            Self::SharedLimit => {
-                "nested transactions that exceed --max-txn-ops only together are skipped; etcd \
-                 checks each one separately"
             }
             Self::ChangedTwice => {
                 "a compaction at a revision that both puts and deletes a key is skipped; etcd may \
@@ -163,16 +158,6 @@ pub(crate) fn compare(
 pub(crate) const REQUEST_BYTES_MAX: usize = 1_572_864;
 
 /// The default of `--max-txn-ops`.
-const TXN_OPS_MAX: usize = 128;
-
-/// Returns the length of a transaction's longest list, plus the combined size of the nested ones.
-fn size(request: &TxnRequest, combine: fn(usize, usize) -> usize) -> usize {
-    let TxnRequest { compare, success, failure } = request;
-    let nested = success.iter().chain(failure).map(|op| {
-        if let Some(Op::RequestTxn(inner)) = &op.request { size(inner, combine) } else { 0 }
-    });
-    compare.len().max(success.len()).max(failure.len()) + nested.fold(0, combine)
-}
 
 /// Returns the reason to skip a request, if any.
 pub(crate) fn skip_reason(request: &Request) -> Option<Exception> {
@@ -180,11 +165,6 @@ pub(crate) fn skip_reason(request: &Request) -> Option<Exception> {
         return Some(Exception::Envelope);
     }
     let Request::Txn(request) = request else { return None };
-    if size(request, usize::max) <= TXN_OPS_MAX
-        && TXN_OPS_MAX < size(request, usize::saturating_add)
-    {
-        return Some(Exception::SharedLimit);
-    }
     let confuses = |ops: &[RequestOp]| {
         let mut writes = Writes::default();
         writes.count(ops);
