@@ -157,7 +157,6 @@ pub(crate) fn compare(
 /// The default request size limit.
 pub(crate) const REQUEST_BYTES_MAX: usize = 1_572_864;
 
-
 /// Returns the reason to skip a request, if any.
 pub(crate) fn skip_reason(request: &Request) -> Option<Exception> {
     if (REQUEST_BYTES_MAX - 64..=REQUEST_BYTES_MAX).contains(&request.bytes()?) {

@@ -32,7 +32,8 @@ const ROUNDS_MAX: usize = 50;
 
 /// The request with which each gRPC method holds the most, also through the gateway.
 ///
-/// `$` is a text of 700 kB. After `!`, the call fails, because its success would hold no more.
+/// `$` is a text of 700 kB. After `!`, the call may fail: its success would hold no more, or
+/// a refused call ends the wait of the others with the same lease.
 const GRPC: &str = r#"
 Range {"key":"large/","range_end":"large0"}
 Range {"key":"small/","range_end":"small0","sort_order":2,"sort_target":3}
@@ -50,9 +51,9 @@ LeaseRevoke! {"ID":9}
 LeaseKeepAlive {"ID":2}
 LeaseTimeToLive {"ID":2,"keys":true}
 LeaseLeases {}
-Lock {"name":"$","lease":2}
+Lock! {"name":"$","lease":2}
 Unlock {"key":"none"}
-Campaign {"name":"held","lease":2,"value":"$$"}
+Campaign! {"name":"held","lease":2,"value":"$$"}
 Proclaim! {"leader":{"key":"none"}}
 Leader {"name":"large"}
 Observe {"name":"large"}
@@ -232,7 +233,7 @@ impl Buf for Counted {
     }
 }
 
-/// The open calls of one case. The connection accepts only one byte of each response.
+/// The open calls of one case. The connection accepts only the headers of responses.
 struct Calls {
     connection: JoinHandle<Result<(), h2::Error>>,
     sent: Arc<AtomicUsize>,
@@ -244,7 +245,7 @@ struct Calls {
 impl Calls {
     async fn open(port: u16, caller: &Caller, case: &Case) -> Self {
         let socket = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
-        let handshake = h2::client::Builder::new().initial_window_size(1).handshake(socket);
+        let handshake = h2::client::Builder::new().initial_window_size(0).handshake(socket);
         let (mut client, connection) = handshake.await.unwrap();
         let (connection, sent) = (tokio::spawn(connection), Arc::<AtomicUsize>::default());
         let (mut waiting, mut requests) = (Vec::new(), Vec::new());
@@ -266,7 +267,12 @@ impl Calls {
     /// Returns numbers that change as long as the calls proceed.
     fn progress(&mut self) -> [usize; 2] {
         self.waiting.retain_mut(|response| {
-            response.now_or_never().map(|result| self.answered.extend(result)).is_none()
+            match response.now_or_never() {
+                None => return true,
+                Some(Ok(response)) => self.answered.push(response),
+                Some(Err(error)) => assert!(!error.is_library(), "the client gave up: {error}"),
+            }
+            false
         });
         [self.sent.load(Ordering::Relaxed), self.waiting.len()]
     }
@@ -362,10 +368,10 @@ async fn run(cases: impl Iterator<Item = Case>) {
         serve("Range", json!({"key": "shop/large"})).await;
         assert_eq!(calls.error().filter(|_| !case.may_fail), None, "{name} is no valid call");
         let resident = process.status().unwrap().vmrss.unwrap() / 1024;
+        let (answered, waiting, time) =
+            (calls.answered.len(), calls.waiting.len(), started.elapsed());
         eprintln!(
-            "{resident:4} MiB, {:4} answered {:.1?}: {name}",
-            calls.answered.len(),
-            started.elapsed()
+            "{resident:3} MiB, {answered:4} answered, {waiting:4} waiting, {time:.1?}: {name}"
         );
     }
 }
