@@ -218,6 +218,11 @@ impl Budget {
         self.state().exempt
     }
 
+    /// Returns true if less than half of the capacity is free. One owner alone cannot cause that.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.state().free < self.capacity() / 2
+    }
+
     /// Reserves `amount` if it fits now. The exemption is not used.
     pub(crate) fn try_reserve(&self, owner: Owner, amount: usize) -> Option<Charge> {
         let fits = amount == 0 || self.state().try_take(owner, amount);
@@ -339,10 +344,20 @@ impl Charge {
     ///
     /// An owner has a claim to the exemption, to its own charges, and to those of a larger holder.
     pub(crate) fn is_contended(&self) -> bool {
+        self.is_claimed(true)
+    }
+
+    /// Returns true if an owner other than its own has a claim to this charge.
+    pub(crate) fn is_contended_by_others(&self) -> bool {
+        self.is_claimed(false)
+    }
+
+    fn is_claimed(&self, by_own_waiters: bool) -> bool {
         let state = self.budget.state();
         let held = state.held(self.owner);
-        let has_claim = |&owner: &Owner| {
-            0 < self.grant.exempt || owner == self.owner || state.held(owner) < held
+        let has_claim = |&owner: &Owner| match owner == self.owner {
+            true => by_own_waiters,
+            false => 0 < self.grant.exempt || state.held(owner) < held,
         };
         0 < self.amount() && state.by_turn.values().any(has_claim)
     }

@@ -191,8 +191,7 @@ struct Piece {
 impl Drop for Piece {
     fn drop(&mut self) {
         let waker = self.outgoing.update(|state| {
-            state.unwritten -= self.bytes;
-            state.progressed_at = Some(Instant::now());
+            state.on_written(self.bytes, Instant::now());
             state.waker.take()
         });
         if let Some(waker) = waker {

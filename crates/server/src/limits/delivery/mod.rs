@@ -15,7 +15,7 @@ mod tests;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use prost::Message;
 use tokio::sync::Notify;
@@ -184,7 +184,7 @@ impl Delivery {
 
     fn install(&self, state: &mut State, charge: Charge) {
         (state.charge, state.is_released) = (Some(charge), false);
-        state.progressed_at = Some(Instant::now());
+        (state.progressed_at, state.lag) = (Some(Instant::now()), Duration::ZERO);
         self.register(state);
     }
 
@@ -248,6 +248,8 @@ struct State {
     has_begun: bool,
     /// The time when the charge or the response began, or when the last piece was written.
     progressed_at: Option<Instant>,
+    /// The time by which the client was behind the minimum rate at `progressed_at`.
+    lag: Duration,
     /// The time of the last attempt to end the response.
     aborted_at: Option<Instant>,
     /// The waker of a body that waits until a piece is written.

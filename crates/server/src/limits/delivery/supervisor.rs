@@ -1,11 +1,13 @@
 //! The rules that end a response whose memory others need. Otherwise, a client may pause for as
 //! long as it likes, as in etcd.
 //!
-//! - A response that holds a charge is ended if it is stalled while others wait for that memory.
+//! - If another client waits for its charge, a response must be read at a minimum rate.
+//! - If only its own client waits, it is ended once its whole connection has stalled. A slow link
+//!   is thus enough for any number of responses.
 //! - A response keeps its values alive even after a compaction. If the compacted values exceed the
 //!   spare memory, the responses that may hold them are ended: first the paused, then the oldest.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
@@ -13,11 +15,14 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::Outgoing;
+use super::{Outgoing, State};
 use crate::limits::budget::{Budget, Charge};
 
 /// The time without a written piece after which a response is stalled.
 pub(super) const STALL_MAX: Duration = Duration::from_secs(10);
+
+/// The minimum rate of a response: it writes as many bytes as it is charged within this time.
+const TURNOVER_TIME: Duration = Duration::from_secs(30);
 
 /// The time without a written piece after which a response is the first to lose compacted values.
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -57,6 +62,24 @@ pub(super) struct History {
     retained: Retained,
     /// The first call that began after the retained values last grew. It holds none of them.
     unaffected_from: u64,
+}
+
+impl State {
+    /// Records that a piece was written.
+    pub(super) fn on_written(&mut self, bytes: usize, now: Instant) {
+        let pause = self.progressed_at.replace(now).map_or(Duration::ZERO, |time| now - time);
+        let charged = self.charge.as_ref().map_or(0, Charge::amount).max(1);
+        let earned = TURNOVER_TIME.mul_f64(bytes as f64 / charged as f64);
+        self.lag = (self.lag + pause).min(STALL_MAX).saturating_sub(earned);
+        self.unwritten -= bytes;
+    }
+}
+
+impl Outgoing {
+    /// Returns a number that identifies the call's connection.
+    fn connection(&self) -> Option<usize> {
+        self.account.as_ref().map(|account| std::ptr::from_ref(account.connection()).addr())
+    }
 }
 
 impl Deliveries {
@@ -102,12 +125,24 @@ impl Deliveries {
         let suspects = calls.iter().filter(|(age, _)| holds_excess(*age)).count();
         // If ending the paused responses was not enough, each check ends a quarter of the others.
         let oldest = if is_exceeded(before) { suspects.div_ceil(4) } else { 0 };
+        let is_moving = |call: &Outgoing| {
+            let state = call.state();
+            state.has_begun && state.progressed_at.is_some_and(|time| now - time < STALL_MAX)
+        };
+        let moving = calls.iter().filter(|(_, call)| is_moving(call));
+        let moving: BTreeSet<_> = moving.filter_map(|(_, call)| call.connection()).collect();
         let (mut stalled, mut retaining) = (0, 0);
         for (position, (age, call)) in calls.iter().enumerate() {
             let state = call.state();
             let progressed_at = state.progressed_at.filter(|_| state.has_begun);
             let pause = progressed_at.map_or(Duration::ZERO, |time| now - time);
-            if STALL_MAX <= pause && state.charge.as_ref().is_some_and(Charge::is_contended) {
+            let is_slow = state.has_begun && STALL_MAX <= pause + state.lag;
+            let is_stalled =
+                STALL_MAX <= pause && call.connection().is_none_or(|it| !moving.contains(&it));
+            if state.charge.as_ref().is_some_and(|charge| {
+                (is_slow && charge.is_contended_by_others())
+                    || (is_stalled && charge.is_contended())
+            }) {
                 stalled += 1;
             } else if holds_excess(*age) && (PAUSE_MAX <= pause || position < oldest) {
                 retaining += 1;

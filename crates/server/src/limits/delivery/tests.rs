@@ -12,7 +12,8 @@ use hyper::body::{Body, Frame};
 
 use super::supervisor::{History, PAUSE_MAX, STALL_MAX};
 use super::*;
-use crate::limits::budget::Budget;
+use crate::limits::account::Accounts;
+use crate::limits::budget::{Budget, Budgets};
 use crate::limits::connections::CONNECTIONS;
 
 /// The capacity in which one owner holds two responses.
@@ -97,6 +98,62 @@ async fn a_stalled_response_is_ended_only_while_another_waits() {
     drop((stalled_body, queued));
     turn.await;
     assert_eq!(waiting.held(), FLIGHT_BYTES);
+}
+
+/// Makes a call of `owner` wait for the whole budget, as long as the result is kept.
+async fn wait(deliveries: &Arc<Deliveries>, owner: Owner) -> impl Future<Output = ()> + use<> {
+    let turn = Delivery::current(deliveries, owner).reserve(CAPACITY);
+    tokio::task::yield_now().await;
+    turn
+}
+
+#[tokio::test]
+async fn a_trickling_reader_gives_way_to_another_client() {
+    let deliveries = Deliveries::new(Budget::new(CAPACITY));
+    let (holder, _body) = respond(&deliveries, 1).await;
+    holder.reserve(30 << 20).await;
+    let mut now = Instant::now();
+    let mut read_for_a_minute = |bytes_per_second| {
+        for _ in 0..60 {
+            now += Duration::from_secs(1);
+            deliveries.check(now, Retained::default(), &mut History::default());
+            holder.outgoing.update(|state| {
+                state.unwritten += bytes_per_second;
+                state.on_written(bytes_per_second, now);
+            });
+        }
+        is_aborted(&holder)
+    };
+    let _own = wait(&deliveries, Owner::User(1)).await;
+    assert!(!read_for_a_minute(PIECE_BYTES));
+    assert!(!read_for_a_minute(2 << 20));
+    let _other = wait(&deliveries, Owner::User(2)).await;
+    assert!(!read_for_a_minute(2 << 20));
+    assert!(read_for_a_minute(PIECE_BYTES));
+}
+
+#[tokio::test]
+async fn responses_may_take_turns_on_a_slow_link() {
+    let (budget, unused) = (Budget::new(CAPACITY), Budget::new(CAPACITY));
+    let deliveries = Deliveries::new(budget.clone());
+    let slot = CONNECTIONS.open(CONNECTIONS.reserve().await, ([127, 0, 0, 1], 1).into());
+    let budgets = Budgets { streams: unused.clone(), requests: unused, responses: budget };
+    let accounts = Accounts::new(budgets, slot.connection().clone());
+    let [queued, moving] = [(); 2].map(|()| {
+        let outgoing = Outgoing::new(&accounts.open_only(Owner::User(1)));
+        outgoing.state().has_begun = true;
+        let delivery = Delivery { outgoing, deliveries: deliveries.clone(), owner: Owner::User(1) };
+        assert!(delivery.try_reserve(FLIGHT_BYTES));
+        delivery
+    });
+    let _exempt = deliveries.budget.reserve(Owner::User(1), CAPACITY).await;
+    let _own = wait(&deliveries, Owner::User(1)).await;
+    let now = Instant::now() + STALL_MAX;
+    moving.outgoing.state().on_written(0, now);
+    deliveries.check(now, Retained::default(), &mut History::default());
+    assert!(!is_aborted(&queued));
+    deliveries.check(now + STALL_MAX, Retained::default(), &mut History::default());
+    assert!(is_aborted(&queued));
 }
 
 #[tokio::test]

@@ -68,6 +68,7 @@ pub(super) fn builder(budgets: &Budgets, streams_max: u32) -> Builder {
 /// The charge for `h2`'s table of a connection's streams, which never shrinks.
 ///
 /// An entry needs a tenth of a call's memory. The first block is part of the connection's memory.
+/// If many tables have grown, their clients are asked to reconnect. Active calls then continue.
 #[derive(Debug)]
 pub(super) struct StreamTable {
     budget: Budget,
@@ -92,6 +93,11 @@ impl StreamTable {
             self.blocks.push(block);
         }
         true
+    }
+
+    /// Returns true if the connection should be replaced, so that other tables can grow.
+    fn is_in_the_way(&self) -> bool {
+        !self.blocks.is_empty() && self.budget.is_crowded()
     }
 }
 
@@ -166,6 +172,9 @@ impl Served {
     fn poll_dead(&mut self, context: &mut Context<'_>) -> Poll<()> {
         loop {
             ready!(self.timer.as_mut().poll(context));
+            if self.table.is_in_the_way() {
+                self.shut_down();
+            }
             let is_silent = !self.socket.take_has_received();
             if is_silent && self.has_pinged {
                 return Poll::Ready(());
@@ -196,8 +205,12 @@ impl Future for Served {
             self.on_request(request, sender);
             let Self { service, table, unread_refusals, .. } = &mut *self;
             let streams = service.accounts.open_calls() + *unread_refusals;
+            let blocks = table.blocks.len();
             if !table.try_grow_to(streams, || service.router.presumed_owner(&service.client)) {
                 return Poll::Ready(Err(Reason::ENHANCE_YOUR_CALM.into()));
+            }
+            if table.blocks.len() > blocks && table.is_in_the_way() {
+                self.shut_down();
             }
         }
         if !self.socket.is_blocked() {
@@ -349,5 +362,17 @@ mod tests {
         assert!(second.try_grow_to(BLOCK_STREAMS, owner) && !second.try_grow_to(2000, owner));
         drop(first);
         assert!(second.try_grow_to(2000, owner));
+    }
+
+    #[test]
+    fn tables_give_way_before_a_new_connection_cannot_grow() {
+        let budget = Budget::new(16_000);
+        let tables = (0..20).map(|number| {
+            let mut table = StreamTable::new(budget.clone());
+            assert!(table.try_grow_to(3000, || Owner::Connection(number)));
+            table
+        });
+        let kept: Vec<_> = tables.filter(|table| !table.is_in_the_way()).collect();
+        assert_eq!(kept.len(), 2);
     }
 }
