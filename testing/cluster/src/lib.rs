@@ -49,7 +49,7 @@ pub fn print_line(text: &str) {
     writeln!(io::stderr().lock(), "{text}").unwrap();
 }
 
-/// Returns true, and says so, unless the tests with gigabytes of data were requested.
+/// Prints a notice and returns true, unless the tests with gigabytes of data were requested.
 pub fn skips_memory_tests() -> bool {
     let skips = std::env::var_os("QUORATE_TEST_MEMORY").is_none();
     if skips {

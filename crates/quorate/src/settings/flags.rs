@@ -128,7 +128,8 @@ pub struct Settings {
     #[arg(long, value_name = "BYTES", env = "QUORATE_MAX_REQUEST_BYTES")]
     pub max_request_bytes: Option<usize>,
 
-    /// Maximum number of operations in a transaction, including nested ones [default: 128]
+    /// Maximum number of operations in a transaction; each nested one may use the rest
+    /// [default: 128]
     #[arg(long, value_name = "COUNT", env = "QUORATE_MAX_TXN_OPS")]
     pub max_txn_ops: Option<usize>,
 
@@ -174,7 +175,7 @@ pub struct Settings {
     pub cors: Option<String>,
 
     /// Size of the stored data above which writes are rejected; a negative number disables the
-    /// quota [default: derived from the memory limit]
+    /// quota [default: about half of the memory, or of QUORATE_MEMORY_LIMIT]
     #[arg(long, value_name = "BYTES", env = "QUORATE_QUOTA_BACKEND_BYTES")]
     pub quota_backend_bytes: Option<i64>,
 

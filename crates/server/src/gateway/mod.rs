@@ -33,9 +33,7 @@ use self::responses::Responses;
 pub(crate) use self::routes::{Route, is_gateway_path};
 use crate::common::{Error, ResponseFuture, methods};
 use crate::limits::delivery::Delivery;
-
-/// The size of a gRPC message's prefix: a compression flag and a big-endian length.
-const PREFIX_BYTES: usize = 5;
+use crate::limits::upload::PREFIX_BYTES;
 
 /// The size of the largest request that is converted on the runtime thread.
 const INLINE_BYTES_MAX: usize = 32 * 1024;

@@ -18,7 +18,7 @@ use super::connections::Connection;
 use crate::common::Error;
 
 /// The size up to which a request or a buffer is part of [`CALL_BYTES`].
-pub(crate) const PREPAID_BYTES: usize = 1024;
+pub(crate) const PREPAID_REQUEST_BYTES: usize = 1024;
 
 /// The memory of a gRPC call: its task, its HTTP/2 stream, a small request and a small response.
 pub(crate) const CALL_BYTES: usize = 8 * 1024;
@@ -269,7 +269,7 @@ impl Cover {
 
     /// Sets the size of the buffer. Returns false if it does not fit; shrinking always succeeds.
     pub(crate) fn try_resize(&mut self, bytes: usize) -> bool {
-        if bytes <= PREPAID_BYTES {
+        if bytes <= PREPAID_REQUEST_BYTES {
             self.charge = None;
             return true;
         }

@@ -22,7 +22,7 @@ use tokio::time::sleep;
 /// The interval at which a stalled holder compares its share with those of the waiting owners.
 const CONTENTION_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The party that a charge counts against.
+/// The party that holds a charge.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Owner {
     /// A user, on all connections. The number is a hash of the name.
@@ -112,7 +112,7 @@ struct Waiter {
 /// The part of a budget that a charge holds.
 #[derive(Clone, Copy, Debug, Default)]
 struct Grant {
-    /// The amount that counts against the capacity.
+    /// The amount that is taken from the capacity.
     counted: usize,
     /// The amount that the exemption covers, or 0.
     exempt: usize,
@@ -282,7 +282,7 @@ impl Budget {
     }
 }
 
-/// A place in an owner's queue. Dropping it gives up the place, or a grant that was not received.
+/// A waiter's handle. Dropping it removes the waiter, or returns a grant that was not received.
 struct Ticket<'a> {
     budget: &'a Budget,
     owner: Owner,

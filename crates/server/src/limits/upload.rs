@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::Status;
 use tonic::codegen::StdError;
 
-use super::account::{Account, PREPAID_BYTES};
+use super::account::{Account, PREPAID_REQUEST_BYTES};
 use crate::common::Error;
 
 /// The size of a gRPC message's prefix: a compression flag and a big-endian length.
@@ -139,13 +139,13 @@ async fn read(
 ) -> Result<Vec<u8>, UploadError> {
     let mut whole = Vec::new();
     let mut length_max = length(&whole)?;
-    while whole.len() <= PREPAID_BYTES {
+    while whole.len() <= PREPAID_REQUEST_BYTES {
         let Some(data) = next(body).await? else { break };
         whole.extend_from_slice(&data);
         length_max = length(&whole)?;
     }
     account.connection().establish();
-    if whole.len() <= PREPAID_BYTES || copies == 0 {
+    if whole.len() <= PREPAID_REQUEST_BYTES || copies == 0 {
         return Ok(whole);
     }
     // The box keeps the future small for small requests.

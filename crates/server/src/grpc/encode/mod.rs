@@ -23,9 +23,7 @@ use tonic::body::Body;
 use self::parts::Parts;
 use crate::common::Error;
 use crate::limits::delivery::{Delivery, FLIGHT_BYTES, PIECE_BYTES, PREPAID_BYTES};
-
-/// The size of a gRPC message's prefix: a compression flag and a big-endian length.
-const PREFIX_BYTES: usize = 5;
+use crate::limits::upload::PREFIX_BYTES;
 
 /// The size of a response's lists above which another thread measures it.
 const LONG_BYTES: usize = 1 << 20;

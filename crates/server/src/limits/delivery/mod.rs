@@ -150,7 +150,7 @@ impl Delivery {
         }
     }
 
-    /// Returns true if so many calls wait that further ones must not hold a list meanwhile.
+    /// Returns true if many calls wait. Further ones must then not hold a list while they wait.
     pub(crate) fn is_congested(&self) -> bool {
         CONGESTED_CALLS <= self.deliveries.waiting.load(Ordering::Relaxed)
     }

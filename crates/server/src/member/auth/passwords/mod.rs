@@ -43,7 +43,7 @@ pub(crate) struct Passwords {
     cost: u32,
     request_timeout: Duration,
     threads: Arc<Semaphore>,
-    /// The places of new passwords in the queue for the threads. Logins wait only behind these.
+    /// The permits of new passwords in the queue for the threads. Logins wait only behind these.
     new_passwords: Semaphore,
     attempts: Attempts,
     /// The HMACs of correct passwords with their hashes, so that a user's clients share one bcrypt.
