@@ -6,7 +6,6 @@
 //!   holds the keys below its fence, so its fence is never compared.
 //! - Only the root may have no keys. Sparse nodes are not merged.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use crate::mvcc::leaf::Leaf;
@@ -155,16 +154,16 @@ impl Node {
     }
 
     /// Offers the nodes that overlap `span` to `decide`, parents first. Each comes with a span that
-    /// has only the bounds which may lie inside that node.
+    /// has only the bounds which may lie inside that node. Returns true if `decide` has stopped.
     pub(super) fn traverse<'s>(
         &self,
         span: Span<'s>,
         direction: Direction,
         decide: &mut impl FnMut(&Self, Span<'s>) -> Next,
-    ) -> ControlFlow<()> {
+    ) -> bool {
         let children = match (decide(self, span), &self.body) {
-            (Next::Stop, _) => return ControlFlow::Break(()),
-            (Next::Skip, _) | (Next::Enter, Body::Leaf(_)) => return ControlFlow::Continue(()),
+            (Next::Stop, _) => return true,
+            (Next::Skip, _) | (Next::Enter, Body::Leaf(_)) => return false,
             (Next::Enter, Body::Branch(children)) => children,
         };
         let first = slot(children, span.start);
@@ -173,7 +172,7 @@ impl Node {
             End::Open => children.len() - 1,
             End::Before(end) => children[1..].partition_point(|child| *child.fence < *end),
         };
-        direction.order(first..last + 1).try_for_each(|at| {
+        direction.order(first..last + 1).any(|at| {
             let start = if at == first { span.start } else { &[] };
             let end = if at == last { span.end } else { End::Open };
             children[at].traverse(Span { start, end }, direction, decide)

@@ -116,7 +116,7 @@ impl Tree {
     ) -> Scanned<'s> {
         let (mut scanned, mut visited) = (Scanned::default(), 0);
         let Scanned { shared, rest, steps } = &mut scanned;
-        let _ = self.root.traverse(span, direction, &mut |node, span| {
+        self.root.traverse(span, direction, &mut |node, span| {
             *steps += 1;
             let Summary { live, newest, .. } = node.summary;
             if newest <= revision && live == 0 {
@@ -154,7 +154,7 @@ impl Tree {
     /// It includes changes that are not published yet. The cost is logarithmic.
     pub(crate) fn summary(&self, span: Span<'_>, direction: Direction, live_max: usize) -> Summary {
         let mut total = Summary::default();
-        let _ = self.root.traverse(span, direction, &mut |node, span| {
+        self.root.traverse(span, direction, &mut |node, span| {
             if total.live == live_max {
                 return Next::Stop;
             }
@@ -206,7 +206,7 @@ impl Tree {
     ) -> Option<SearchCursor> {
         let (mut budget, mut next, mut is_ended) = (SCAN_STEP, None, false);
         let rest = span.rest(Direction::Ascending, &from.key);
-        let _ = self.root.traverse(rest, Direction::Ascending, &mut |node, _| {
+        self.root.traverse(rest, Direction::Ascending, &mut |node, _| {
             *steps += 1;
             if node.summary.newest < earliest.from().revision {
                 return Next::Skip;

@@ -111,7 +111,8 @@ impl Reader {
     /// Estimates the cost of a put. It reads the store only if the put uses the previous pair.
     pub fn cost_of_put(&self, request: &PutRequest) -> Cost {
         let uses_old = request.prev_kv || request.ignore_value;
-        let old = uses_old.then(|| self.summary(Span::new(&request.key, b""))).unwrap_or_default();
+        let old =
+            if uses_old { self.summary(Span::new(&request.key, b"")) } else { Summary::default() };
         let growth = if request.ignore_value { old.bytes } else { 0 };
         let steps = WRITE_STEPS + (request.key.len() + request.value.len() + growth) / STEP_BYTES;
         Cost { growth: growth as u64, ..Cost::of_steps(steps) } + previous(request.prev_kv, old)

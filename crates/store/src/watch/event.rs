@@ -350,7 +350,7 @@ mod tests {
         store.reader().dispatch();
         let lists = [(); 3].map(|()| match stream.step(Waker::noop()) {
             WatchStep::Send(Notification::Events { events, .. }) => Vec::from_iter(events),
-            step => panic!("expected events, but received {step:?}"),
+            WatchStep::Send(_) | WatchStep::Again | WatchStep::Idle => panic!("expected events"),
         });
         let encoding = |list: usize, at: usize| lists[list][at].cached().map(Vec::as_ptr);
         assert_eq!(encoding(0, 1).unwrap(), encoding(1, 1).unwrap());

@@ -108,9 +108,8 @@ fn a_defragmentation_moves_each_unshared_value_in_bounded_steps() {
     };
     let (before, content, status) = (addresses(), bytes(&fixture.store), fixture.store.status());
     let _shared = fixture.get("k0");
-    let steps = std::iter::successors(Some(Box::default()), |from: &Box<[u8]>| {
-        fixture.reader.defragment(from)
-    });
+    let steps =
+        std::iter::successors(Some(Box::<[u8]>::default()), |from| fixture.reader.defragment(from));
     assert_eq!(steps.count(), 3);
     let unmoved = (0..300).zip(addresses()).filter(|(at, now)| before[*at] == *now);
     assert_eq!(unmoved.map(|(at, _)| at).collect::<Vec<_>>(), [0]);
