@@ -144,7 +144,11 @@ impl Reader {
             Some(Request::RequestRange(request)) => self.cost_of_read(request, writes),
             Some(Request::RequestPut(request)) => self.cost_of_put(request),
             Some(Request::RequestDeleteRange(request)) => self.cost_of_delete_range(request),
-            Some(Request::RequestTxn(request)) => self.cost_of_level(request, writes),
+            Some(Request::RequestTxn(request)) => {
+                // Nesting allows thousands of responses, and each needs the memory of a pair.
+                let responses = 1 + request.success.len().max(request.failure.len());
+                self.cost_of_level(request, writes) + Cost::of_pairs(responses, 0)
+            }
             None => Cost::default(),
         };
         let of_branch = |ops: &[RequestOp]| ops.iter().map(of_op).fold(Cost::default(), Add::add);

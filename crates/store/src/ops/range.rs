@@ -103,6 +103,7 @@ pub(crate) fn get<'v>(
         if collector.counts_only() {
             collector.count(1);
         } else {
+            collector.pairs.reserve_exact(1);
             collector.add(version);
         }
     }
@@ -191,6 +192,8 @@ impl<'r> Collector<'r> {
         let Self { request, target, mut pairs, count, size_limit, is_final, .. } = self;
         let more = limit(request) < pairs.len();
         pairs.truncate(limit(request));
+        // A response is charged only for its pairs.
+        pairs.shrink_to_fit();
         if request.keys_only && target == SortTarget::Value {
             for pair in &mut pairs {
                 pair.value.clear();

@@ -165,3 +165,22 @@ fn any_filter_makes_the_sort_precede_the_limit() {
         assert_eq!(keys(&fixture.range(RangeRequest { limit: 1, ..request })), ["e"]);
     }
 }
+
+/// A response is charged only for its pairs, and a transaction can have thousands of responses.
+#[test]
+fn a_limited_response_keeps_no_memory_for_the_pairs_that_it_omits() {
+    let mut fixture = Fixture::new();
+    for key in 0..48 {
+        fixture.put(&format!("k{key}"), "");
+    }
+    let (key, range_end) = ("k".into(), "l".into());
+    let request = RangeRequest {
+        key,
+        range_end,
+        limit: 1,
+        sort_order: 1,
+        sort_target: 3,
+        ..Default::default()
+    };
+    assert_eq!(fixture.reader.range(&request).unwrap().kvs.capacity(), 1);
+}
