@@ -31,12 +31,15 @@ pub(crate) fn push_escaped(json: &mut Vec<u8>, mut text: &[u8]) {
 
 /// Returns the number of bytes that [`push_escaped`] appends.
 pub(crate) fn escaped_len(text: &[u8]) -> usize {
-    let length = |byte: &u8| match byte {
-        b'"' | b'\\' | 0x08 | 0x0c | b'\n' | b'\r' | b'\t' => 2,
-        ..b' ' => 6,
-        _ => 1,
+    // Without branches and with sums of one byte, the compiler vectorises the loop.
+    let extra = |&byte: &u8| {
+        let is_short = ((0x08..=0x0d).contains(&byte) & (byte != 0x0b)) | (byte == b'"');
+        let is_short = is_short | (byte == b'\\');
+        u8::from(is_short) | (5 * u8::from((byte < b' ') & !is_short))
     };
-    text.iter().map(length).sum()
+    let sum = |chunk: &[u8]| usize::from(chunk.iter().map(extra).fold(0, u8::wrapping_add));
+    let (chunks, rest) = text.as_chunks::<32>();
+    text.len() + chunks.iter().map(|chunk| sum(chunk)).sum::<usize>() + sum(rest)
 }
 
 /// Appends at most [`STEP_BYTES`] bytes in base64.
@@ -44,4 +47,19 @@ pub(crate) fn push_base64(json: &mut Vec<u8>, engine: &impl Engine, bytes: &[u8]
     let mut text = [0; STEP_BYTES / 3 * 4];
     let length = engine.encode_slice(bytes, &mut text).expect("the input is at most one step");
     json.extend_from_slice(&text[..length]);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_escaped_length_is_that_of_json() {
+        for (byte, count) in (0..128_u8).flat_map(|byte| [(byte, 1), (byte, 70)]) {
+            let text = char::from(byte).to_string().repeat(count);
+            let quoted = serde_json::to_string(&text).unwrap();
+            assert_eq!(escaped_len(text.as_bytes()), quoted.len() - 2, "{byte}");
+        }
+        assert_eq!(escaped_len("é€".as_bytes()), 5);
+    }
 }
