@@ -54,7 +54,6 @@ impl Memory {
     pub(crate) fn quota(self, configured: Option<u64>) -> u64 {
         let default = (self.0.saturating_sub(RESERVED_BYTES) / 2).max(self.0 / 16);
         let (quota, memory_limit) = (configured.unwrap_or(default), self.0);
-        tracing::info!(memory_limit, quota, "the store is limited by its quota");
         if default + default / 4 < quota {
             tracing::warn!(
                 quota,
