@@ -45,9 +45,6 @@ pub struct Cost {
 }
 
 impl Cost {
-    /// The memory of one pair in a response. The pair shares its key and value with the store.
-    pub const PAIR_MEMORY: u64 = 160;
-
     fn of_steps(steps: usize) -> Self {
         Self { steps: steps as u64, ..Self::default() }
     }
