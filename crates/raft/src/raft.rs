@@ -41,7 +41,7 @@ pub struct Raft {
 
 impl Raft {
     /// Creates a follower from its restored state. A voter starts its first pre-vote within a
-    /// heartbeat interval, or immediately if it is the only voter. The only founder of an empty
+    /// heartbeat interval, or immediately if it is the only voter. The only founder of a
     /// cluster first waits for peers ([`Config::reconnect_time_max`]).
     ///
     /// # Errors
@@ -72,7 +72,7 @@ impl Raft {
         let is_only_voter = core.elects(|id| id == core.voter_id(core.id()));
         let election_due = if !core.can_campaign() {
             Instant::NEVER
-        } else if core.is_empty_sole_founder() {
+        } else if core.is_sole_founder() {
             core.sole_founding_deadline()
         } else if is_only_voter {
             now

@@ -463,7 +463,7 @@ pub enum OpenError {
     },
     /// An earlier run found that this sole founder's cluster exists elsewhere.
     #[error(
-        "{path} records that this member founded an empty cluster while its real cluster exists \
+        "{path} records that this member founded a cluster alone while its real cluster exists \
          elsewhere. {SUPERSEDED_ADVICE}"
     )]
     Superseded {
@@ -558,12 +558,12 @@ pub enum Fatal {
         /// The majority's digest.
         majority: u64,
     },
-    /// This member founded an empty cluster alone, but its cluster exists elsewhere. A marker file
+    /// This member founded a cluster alone, but its cluster exists elsewhere. A marker file
     /// now prevents a restart.
     #[error(
-        "this member started with an empty data directory and founded {own}, but member {:x} has \
-         {theirs} of the same cluster. It has stopped serving, so that clients do not see two \
-         stores. {SUPERSEDED_ADVICE}",
+        "this member founded {own} alone, from an empty or outdated data directory, but member \
+         {:x} has {theirs} of the same cluster. It has stopped serving, so that clients do not see \
+         two stores. {SUPERSEDED_ADVICE}",
         peer.value()
     )]
     Superseded {

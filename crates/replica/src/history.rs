@@ -8,7 +8,8 @@
 //! **Invariants**
 //! - Every message carries its sender's [`HistoryId`]. A message of another history has no effect.
 //! - Restored members found a history only with members that restored the same state.
-//! - Only a sole founder that began empty and never added a member stops because of a peer.
+//! - Only a sole founder that never added a member stops because of a peer. After a restore or a
+//!   fork, it does not stop.
 
 use std::fmt;
 use std::num::NonZeroU64;
@@ -203,7 +204,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         }
     }
 
-    /// Fails if this member founded an empty cluster alone, although its cluster exists elsewhere.
+    /// Fails if this member founded a cluster alone, although its cluster exists elsewhere.
     pub(crate) fn check_superseded(&mut self) -> Result<(), Fatal> {
         let Some((peer, theirs)) = self.history.witness else { return Ok(()) };
         let own = self.history();

@@ -56,6 +56,10 @@ pub(crate) enum Event<M: StateMachine> {
     Contacted(NodeId, HistoryId),
     /// An authenticated peer with these URLs expects this member under another id or cluster id.
     Expected(NodeId, HistoryId, Vec<String>),
+    /// An authenticated peer with these URLs has this history, but is no known member.
+    Unlisted(NodeId, Vec<String>),
+    /// A quorum of that peer's cluster confirmed these members.
+    Listed(Box<Members>),
     /// A connection to a peer was made.
     Connected(NodeId),
     /// The connection to a peer broke.

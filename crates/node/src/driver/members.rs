@@ -9,7 +9,7 @@ use quorate_raft::{EntryId, Event as CoreEvent, Instant, MemberKind, Membership,
 use quorate_replica::{ChangeOutcome, HistoryId, Members, Survivor};
 use tokio::task::JoinHandle;
 
-use super::inbox::MembersView;
+use super::inbox::{Event, MembersView};
 use super::{Driver, Machine, logging};
 use crate::error::Halted;
 use crate::log_texts::{ID_MISMATCH, REMOVED};
@@ -17,7 +17,7 @@ use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeRepl
 use crate::membership::join::save_rejoin_urls;
 use crate::membership::{MemberMetadata, PeerUrls, peer_urls, removal, urls};
 use crate::metrics::NodeMetrics;
-use crate::transport::{Removed, member_number};
+use crate::transport::{self, Removed, member_number};
 
 /// The number of election timeouts after which a removed leader stops even without a successor.
 const SHUTDOWN_TIMEOUTS_MAX: u32 = 5;
@@ -36,8 +36,8 @@ pub(super) struct MembershipState {
     promote_at: Instant,
     /// The most recent member whose removal is final.
     last_removed: Option<NodeId>,
-    /// The task that checks with the peers whether this member was removed.
-    removal_check: Option<JoinHandle<()>>,
+    /// The task that checks with the peers whether this member was removed, or is an old copy.
+    check: Option<JoinHandle<()>>,
     /// The pending shutdown, if this member was removed.
     shutdown: Option<PendingShutdown>,
     election_timeout: Duration,
@@ -65,7 +65,7 @@ impl MembershipState {
             to_promote: Vec::new(),
             promote_at: Instant::default(),
             last_removed: None,
-            removal_check: None,
+            check: None,
             shutdown: None,
             election_timeout,
         }
@@ -328,14 +328,31 @@ impl<M: Machine> Driver<M> {
             // If the member was added again, its peers call during the delay.
             self.on_removed(self.clock.now(), Halted::NotAFounder);
         }
-        let is_checking =
-            self.membership.removal_check.as_ref().is_some_and(|task| !task.is_finished());
-        if self.stopping || self.membership.shutdown.is_some() || is_checking {
+        if !self.can_check() {
             return;
         }
         let members = self.membership.complete(self.replica.members());
         let (local, inbox) = (self.transport.local().clone(), self.shared.inbox.clone());
-        self.membership.removal_check = Some(tokio::spawn(removal::check(local, members, inbox)));
+        self.membership.check = Some(tokio::spawn(removal::check(local, members, inbox)));
+    }
+
+    /// Handles a call from a member of this history that the log does not list. An old copy of the
+    /// only voter follows no leader, so it must ask the caller for the current members.
+    pub(super) fn on_unlisted(&mut self, peer: NodeId, urls: Vec<String>) {
+        if !self.can_check() || !self.replica.is_only_voter() {
+            return;
+        }
+        let (local, inbox) = (self.transport.local().clone(), self.shared.inbox.clone());
+        self.membership.check = Some(tokio::spawn(async move {
+            if let Ok(current) = transport::members::list_at(&local, peer, &urls).await {
+                inbox.push(Event::Listed(Box::new(current)));
+            }
+        }));
+    }
+
+    fn can_check(&self) -> bool {
+        let is_checking = self.membership.check.as_ref().is_some_and(|task| !task.is_finished());
+        !self.stopping && self.membership.shutdown.is_none() && !is_checking
     }
 
     /// Schedules the shutdown after the log or a quorum has confirmed that this member was removed

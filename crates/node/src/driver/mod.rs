@@ -233,6 +233,8 @@ impl<M: Machine> Driver<M> {
             }
             Event::Contacted(peer, history) => _ = self.replica.contacted(now, peer, history),
             Event::Expected(peer, history, urls) => self.on_expected(now, peer, history, &urls),
+            Event::Unlisted(peer, urls) => self.on_unlisted(peer, urls),
+            Event::Listed(current) => self.replica.check_only_voter(&current)?,
             Event::Connected(peer) => self.replica.connected(now, peer),
             Event::Disconnected(peer) => self.replica.disconnected(now, peer),
             Event::Synced(Ok(synced)) => {

@@ -28,6 +28,8 @@ impl<M: Machine> Driver<M> {
                 Event::Message(_)
                 | Event::Contacted(..)
                 | Event::Expected(..)
+                | Event::Unlisted(..)
+                | Event::Listed(_)
                 | Event::Connected(_)
                 | Event::Disconnected(_)
                 | Event::Synced(_)

@@ -122,8 +122,13 @@ impl<M: Machine> Gate<M> {
             return Err(identity::other_history(route, conflict));
         }
         let confirmed = self.confirm(caller, route.from, &urls).await;
+        let is_unlisted =
+            is_founded && own == history && confirmed == Err(not_a_member(route.from));
+        if is_unlisted && self.authenticate(caller, route.from, &urls).await.is_ok() {
+            self.inbox.push(Event::Unlisted(route.from, urls.clone()));
+        }
         let is_confirmed = confirmed.map_err(|mut reason| {
-            if is_founded && own == history && reason == not_a_member(route.from) {
+            if is_unlisted {
                 reason += ". It already has this cluster's data, so check whether the receiver \
                            runs from an old copy of its data directory";
             }

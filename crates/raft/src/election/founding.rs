@@ -23,11 +23,11 @@ use core::time::Duration;
 
 use crate::core::Core;
 use crate::membership::quorum;
-use crate::{Config, Event, Index, Instant, Membership, NodeId, Raft, Source};
+use crate::{Config, Event, Instant, Membership, NodeId, Raft, Source};
 
 impl Config {
-    /// Returns the time within which a member must try again to reach a peer. An empty sole founder
-    /// waits a quarter longer before it founds a cluster.
+    /// Returns the time within which a member must try again to reach a peer. A sole founder waits
+    /// a quarter longer before it founds a cluster.
     #[must_use]
     pub fn reconnect_time_max(election_timeout_min: Duration) -> Duration {
         election_timeout_min.min(Duration::from_secs(1))
@@ -51,13 +51,13 @@ impl Core {
         })
     }
 
-    /// Returns whether this member is about to found an empty cluster alone. It may instead have
-    /// lost its disk after its cluster grew, and no vote would reveal that.
-    pub(crate) fn is_empty_sole_founder(&self) -> bool {
-        self.is_blank() && self.commit_index == Index::ZERO && self.founders.incoming.len() == 1
+    /// Returns whether this member is about to found a cluster alone. That cluster may already
+    /// exist and have grown, and no vote would reveal that.
+    pub(crate) fn is_sole_founder(&self) -> bool {
+        self.is_blank() && self.founders.incoming.len() == 1
     }
 
-    /// Returns the time until which an empty sole founder waits for members of an existing cluster.
+    /// Returns the time until which a sole founder waits for members of an existing cluster.
     pub(crate) fn sole_founding_deadline(&self) -> Instant {
         let time = Config::reconnect_time_max(self.config.election_timeout_min);
         self.now.after(time + time / 4)

@@ -24,6 +24,9 @@ use crate::startup::fork::Fork;
 
 const VERSION: u8 = 5;
 
+/// The fingerprint of [`Members::continued`]. A sole founder compares its state with no other.
+const CONTINUED: NonZeroU64 = NonZeroU64::MAX;
+
 /// The maximum size of a member's context.
 pub const CONTEXT_BYTES_MAX: usize = 4096;
 
@@ -88,16 +91,27 @@ impl Members {
         Self { backup: Some(derive_id(numbers)), ..self }
     }
 
+    /// Marks the only member as the founder of a cluster that continues an existing single member.
+    /// That member's cluster may have grown since, so the founder yields to it like an empty one.
+    #[must_use]
+    pub fn continued(self) -> Self {
+        Self { backup: Some(CONTINUED), ..self }
+    }
+
     /// Returns whether these are the founders from a restore, which have no history yet.
     #[must_use]
     pub const fn is_restored(&self) -> bool {
         self.backup.is_some() && self.history.is_none() && self.fork.is_none()
     }
 
-    /// Returns whether `member` founded an empty cluster alone and never added a member.
+    /// Returns whether `member` founded a cluster alone and never added a member. A restore or a
+    /// fork does not count, because the operator meant it to replace the old cluster.
     pub(crate) fn is_only_founder(&self, member: NodeId) -> bool {
-        let began_empty = self.history.is_some() && self.backup.is_none() && self.fork.is_none();
-        began_empty && self.removed.is_empty() && self.membership.members().eq([member])
+        let is_meant = self.backup.is_some_and(|it| it != CONTINUED) || self.fork.is_some();
+        self.history.is_some()
+            && !is_meant
+            && self.removed.is_empty()
+            && self.membership.members().eq([member])
     }
 
     /// Returns the history of a committed membership. A fork's cluster id is also its history's id.

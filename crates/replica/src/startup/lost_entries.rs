@@ -1,7 +1,8 @@
 //! The marker of a data directory whose log has lost acknowledged entries.
 //!
-//! Such a log is valid, so only the leader's heartbeats reveal the loss. The member then stops, and
-//! the marker makes every later start treat the log as damaged (`replace_log.rs`).
+//! Such a log is valid, so only the leader's heartbeats or its member list reveal the loss. The
+//! member then stops, and the marker makes every later start treat the log as damaged
+//! (`replace_log.rs`).
 //!
 //! **Invariants**
 //! - The member sends nothing once it has proof, and the marker is durable before it stops.
@@ -9,7 +10,7 @@
 //!   cannot leave the new log marked, or the old one unmarked.
 
 use quorate_log::{Disk, DiskFile, Identity, identity};
-use quorate_raft::Event;
+use quorate_raft::{Event, Index, NodeId};
 
 use crate::effects::Fatal;
 use crate::membership::Members;
@@ -39,16 +40,38 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     pub(crate) fn check_lost_entries(&self) -> Result<(), Fatal> {
         for event in &self.effects.events {
             if let Event::AcknowledgedEntryMissing { entry, is_proven: true } = event {
-                let fatal = Fatal::EntriesLost { index: entry.index };
-                let name = marker_name(self.snapshots.identity);
-                return Err(
-                    match marker::write(&self.snapshots.disk, &name, self.members().encode()) {
-                        Ok(()) => fatal,
-                        Err(error) => Fatal::Unmarked { cause: Box::new(fatal), error },
-                    },
-                );
+                return Err(self.mark_lost_entries(entry.index, self.members()));
             }
         }
         Ok(())
+    }
+
+    /// Compares the log with `current`, which a quorum of this history has confirmed as its
+    /// members.
+    ///
+    /// # Errors
+    /// If this member is the only voter, no other voter can exist. If one does, the log is an old
+    /// copy, and the data directory is marked.
+    pub fn check_only_voter(&self, current: &Members) -> Result<(), Fatal> {
+        let own = self.members();
+        let is_unknown = |id: &NodeId| !own.membership.is_member(*id) && !own.removed.contains(id);
+        if self.is_only_voter() && current.membership.incoming.iter().any(is_unknown) {
+            return Err(self.mark_lost_entries(self.log.last().index.next(), current));
+        }
+        Ok(())
+    }
+
+    /// Returns whether this member is a quorum by itself.
+    #[must_use]
+    pub fn is_only_voter(&self) -> bool {
+        self.members().membership.is_quorum(|id| id == self.raft.id())
+    }
+
+    fn mark_lost_entries(&self, index: Index, members: &Members) -> Fatal {
+        let (fatal, name) = (Fatal::EntriesLost { index }, marker_name(self.snapshots.identity));
+        match marker::write(&self.snapshots.disk, &name, members.encode()) {
+            Ok(()) => fatal,
+            Err(error) => Fatal::Unmarked { cause: Box::new(fatal), error },
+        }
     }
 }

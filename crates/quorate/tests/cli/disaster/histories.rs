@@ -272,3 +272,27 @@ fn a_member_that_starts_from_an_old_copy_rejoins_by_itself() {
         write(&cluster.members[0], "d");
     }
 }
+
+/// Such a copy elects itself, so no leader's heartbeat reaches it.
+#[test]
+fn an_old_copy_of_the_only_voter_rejoins_by_itself() {
+    let mut cluster = Cluster::new(3);
+    let first = &mut cluster.members[0];
+    first.initial_cluster = format!("n1={}", first.peer_url());
+    first.start();
+    write(first, "old");
+    first.kill();
+    let copy = first.data_dir.with_extension("copy");
+    let copied = std::process::Command::new("cp").arg("-a").args([&first.data_dir, &copy]).status();
+    assert!(copied.unwrap().success());
+    first.start();
+    first.wait_until_ready();
+    add_others(&mut cluster);
+    write(&cluster.members[1], "new");
+
+    unmount(&mut cluster.members[0], "current");
+    mount(&mut cluster.members[0], "copy");
+    cluster.members[0].process().stderr.wait_for("the log was quarantined");
+    runtime().block_on(cluster.members[0].votes());
+    assert_eq!(read(&cluster.members[0]), "new");
+}

@@ -268,6 +268,26 @@ async fn a_stopped_single_etcd_is_imported_only_with_all_its_writes() {
 }
 
 #[tokio::test]
+async fn a_second_import_does_not_serve_beside_the_cluster_that_grew_from_the_first() {
+    let Some(release) = releases().into_iter().next() else { return };
+    let (_, mut cluster) = release.snapshot().await;
+    start(&mut cluster.members).await;
+    let first = &mut cluster.members[0];
+    let mut second = Member::new("n2", first.data_dir.parent().unwrap());
+    call(first, &format!("member add n2 --peer-urls {}", second.peer_url()));
+    second.initial_cluster = format!("{},n2={}", first.initial_cluster, second.peer_url());
+    second.flags.push("--initial-cluster-state=existing".into());
+    start(std::slice::from_mut(&mut second)).await;
+    call(&second, "put key later");
+
+    first.kill();
+    fs::remove_dir_all(first.files()).unwrap();
+    fs::rename(first.files().with_extension("etcd"), first.files()).unwrap();
+    let outcome = run_command(&mut first.command());
+    assert!(outcome.stderr.contains("It has stopped serving"), "{outcome:?}");
+}
+
+#[tokio::test]
 async fn a_member_of_a_larger_etcd_is_never_imported() {
     for release in releases() {
         let ((file, _source), mut cluster) = (release.snapshot().await, Cluster::new(2));

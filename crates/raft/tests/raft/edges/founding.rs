@@ -38,8 +38,11 @@ fn a_peer_of_a_founded_cluster_ends_the_wait_without_a_founding() {
 }
 
 #[test]
-fn a_restored_sole_founder_does_not_wait() {
+fn a_restored_sole_founder_waits_too() {
     let mut solo = founder(1, entry(1, 1));
+    solo.input(Input::Timeout);
+    assert_eq!(solo.raft.role(), RoleName::Follower);
+    solo.pass(1250);
     solo.input(Input::Timeout);
     assert_eq!(solo.raft.commit_index(), index(3));
 }

@@ -6,7 +6,8 @@
 //! - The directory of a cluster's only member, if its database holds every write of its log.
 //!
 //! **Invariant.** A member of a larger cluster that has run is never imported. The others may hold
-//! later writes, or may still serve.
+//! later writes, or may still serve. A single member may be an old copy from before its cluster
+//! grew, so it stops if that cluster calls.
 
 use std::fs::File;
 use std::io;
@@ -118,7 +119,9 @@ pub(crate) fn import_directory(
     // If the restore had a list, the operator has chosen the members, so the settings may differ.
     let checks_settings = !has_run && cluster.list() == DEFAULT_CLUSTER;
     let options = RestoreOptions { name, cluster, data_dir: data_dir.to_owned(), revision_bump: 0 };
-    let status = write_member(backup, &options, checks_settings, bootstrap)?;
+    let status = write_member(backup, &options, checks_settings, |disk, id, members, body| {
+        bootstrap(disk, id, if has_run { members.continued() } else { members }, body)
+    })?;
     tracing::info!(
         keys = status.keys,
         revision = status.revision,
