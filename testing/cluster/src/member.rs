@@ -171,8 +171,17 @@ impl Member {
             add("--heartbeat-interval", heartbeat_ms.to_string());
             add("--election-timeout", election_ms.to_string());
         }
-        if let Some(pki) = &self.pki {
-            add("--certs", pki.folder(&self.name).display().to_string());
+        match (self.pki.as_ref().map(|pki| pki.folder(&self.name)), &self.server) {
+            (Some(folder), Server::Quorate(_)) => add("--certs", folder.display().to_string()),
+            (Some(folder), Server::Etcd(_)) => {
+                let path = |name: String| folder.join(name).display().to_string();
+                for (prefix, stem) in [("", "server"), ("peer-", "peer")] {
+                    add(&format!("--{prefix}cert-file"), path(format!("{stem}.crt")));
+                    add(&format!("--{prefix}key-file"), path(format!("{stem}.key")));
+                    add(&format!("--{prefix}trusted-ca-file"), path(format!("{prefix}ca.crt")));
+                }
+            }
+            (None, _) => {}
         }
         arguments.extend_from_slice(&self.flags);
         arguments

@@ -143,7 +143,8 @@ impl Cluster {
         Self::launch(&Server::Quorate, 3, flags, Some(pki)).await
     }
 
-    async fn launch(
+    /// Starts `count` members, with mutual TLS if there is a `pki`.
+    pub(crate) async fn launch(
         server: &Server,
         count: usize,
         flags: &[&str],
