@@ -181,7 +181,13 @@ impl Leaf {
             visitor.count(self.summary.live);
             return ControlFlow::Continue(());
         }
-        for at in direction.order(self.slots(span)) {
+        let slots = self.slots(span);
+        if !visitor.counts_only() {
+            // This loop lets the cache misses of the records overlap. The visits cannot do that.
+            let records = slots.clone().map(|at| self.entries[at].newest.checksum());
+            std::hint::black_box(records.fold(0, u32::wrapping_add));
+        }
+        for at in direction.order(slots) {
             *steps += 1;
             let Some(version) = self.entries[at].at(revision) else { continue };
             if visitor.counts_only() {

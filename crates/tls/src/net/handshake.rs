@@ -19,6 +19,9 @@ use crate::tls::State;
 use crate::trust::{Remote, parse_chain};
 use crate::{Error, Tls, TlsStream};
 
+/// The limit on the encrypted bytes that wait for a caller that is not reading.
+const SEND_BYTES_MAX: usize = 36 * 1024;
+
 /// The time limit of a handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -51,7 +54,10 @@ impl Tls {
             let config = state.server.clone().ok_or_else(|| {
                 refusal("a TLS server needs a certificate; set a certificate file and a key file")
             })?;
-            let handshake = TlsAcceptor::from(config).accept(Socket::accepted(io, vec![first]));
+            let handshake = TlsAcceptor::from(config)
+                .accept_with(Socket::accepted(io, vec![first]), |tls| {
+                    tls.set_buffer_limit(Some(SEND_BYTES_MAX))
+                });
             match timeout_at(deadline, handshake.into_fallible()).await.map_err(|_| timed_out())? {
                 Ok(stream) => self.open(stream.into(), state, Remote::Client),
                 Err((error, socket)) => {

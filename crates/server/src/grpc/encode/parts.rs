@@ -171,6 +171,9 @@ fn batches<T>(
             && large.is_none()
             && let Some(element) = elements.next()
         {
+            if batch.is_empty() {
+                batch.reserve_exact(BATCHED_BYTES_MAX + BATCHED_BYTES_MAX / 4);
+            }
             large = add(element, &mut batch);
         }
         let has_more = !batch.is_empty() || large.is_some();

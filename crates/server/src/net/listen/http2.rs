@@ -19,10 +19,12 @@ use http::{HeaderValue, Request, Response};
 use hyper::body::Body as _;
 use tokio::time::{Instant, Sleep, sleep};
 use tonic::body::Body;
+use tonic::codegen::StdError;
 
+use super::batch::Batched;
 use super::inbox::{self, Collector};
 use super::socket::Socket;
-use super::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, Service, Stream};
+use super::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, Service};
 use crate::common::ResponseFuture;
 use crate::limits::account::{Account, CALL_BYTES, head_bytes};
 use crate::limits::budget::{Budget, Budgets, Charge, Owner};
@@ -106,8 +108,9 @@ type Unread = Arc<Mutex<Vec<Arc<Account>>>>;
 
 /// A future that serves a connection until it closes.
 pub(super) struct Served {
-    connection: Connection<AuthorityFilter<Box<dyn Stream>>, Chunk>,
+    connection: Connection<AuthorityFilter<Batched>, Chunk>,
     socket: Socket,
+    output: Batched,
     service: Service,
     turn: Turn,
     table: StreamTable,
@@ -121,8 +124,8 @@ pub(super) struct Served {
 
 impl Served {
     pub(super) fn new(
-        mut connection: Connection<AuthorityFilter<Box<dyn Stream>>, Chunk>,
-        socket: Socket,
+        mut connection: Connection<AuthorityFilter<Batched>, Chunk>,
+        (socket, output): (Socket, Batched),
         service: Service,
         turn: Turn,
         table: StreamTable,
@@ -133,6 +136,7 @@ impl Served {
         Self {
             connection,
             socket,
+            output,
             service,
             turn,
             table,
@@ -193,7 +197,7 @@ impl Served {
 }
 
 impl Future for Served {
-    type Output = Result<(), h2::Error>;
+    type Output = Result<(), StdError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         if self.poll_dead(context).is_ready() {
@@ -207,11 +211,14 @@ impl Future for Served {
             let streams = service.accounts.open_calls() + *unread_refusals;
             let blocks = table.blocks.len();
             if !table.try_grow_to(streams, || service.router.presumed_owner(&service.client)) {
-                return Poll::Ready(Err(Reason::ENHANCE_YOUR_CALM.into()));
+                return Poll::Ready(Err(h2::Error::from(Reason::ENHANCE_YOUR_CALM).into()));
             }
             if table.blocks.len() > blocks && table.is_in_the_way() {
                 self.shut_down();
             }
+        }
+        if let Poll::Ready(Err(error)) = self.output.poll_send(context) {
+            return Poll::Ready(Err(error.into()));
         }
         if !self.socket.is_blocked() {
             *self.unread.lock().unwrap_or_else(PoisonError::into_inner) = Vec::new();

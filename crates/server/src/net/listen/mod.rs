@@ -4,6 +4,7 @@
 //! has completed the HTTP/2 handshake or a request. gRPC clients connect to all members, and
 //! reconnect at once if an unused channel is closed.
 
+mod batch;
 mod drain;
 mod handshake;
 mod http2;
@@ -31,6 +32,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::{sleep, timeout};
 use tonic::body::Body;
 
+use self::batch::Batched;
 use self::handshake::Acceptor;
 use self::http2::{Served, StreamTable};
 use self::socket::Socket;
@@ -236,7 +238,9 @@ impl Listener {
         let accounts = Accounts::new(member.budgets.clone(), slot.connection().clone());
         let service = Service { router: self.router.clone(), client, accounts };
         if is_http2 {
-            let stream = AuthorityFilter::new(stream).establishing(slot.connection().clone());
+            let output = Batched::new(stream);
+            let stream =
+                AuthorityFilter::new(output.clone()).establishing(slot.connection().clone());
             let (turn, table) = (stream.turn(), StreamTable::new(self.tables.clone()));
             let opened = tokio::select! {
                 biased;
@@ -244,7 +248,8 @@ impl Listener {
                 () = &mut dismissed => None,
             };
             let Some(Ok(connection)) = opened else { return };
-            let served = pin!(Served::new(connection, socket.clone(), service, turn, table));
+            let served =
+                pin!(Served::new(connection, (socket.clone(), output), service, turn, table));
             until_end(slot, outdated, dismissed, served, |served| served.get_mut().shut_down())
                 .await;
         } else {
