@@ -147,5 +147,6 @@ pub use startup::fork::Fork;
 pub use startup::lost_entries::members_before_loss;
 pub use startup::survivor::{Precedence, Survivor};
 pub use state_machine::{
-    Checkpoint, Command, DeltaReader, EncodeDelta, History, ReplyMode, StateMachine, WriteSnapshot,
+    Base, Checkpoint, Command, DeltaReader, EncodeDelta, History, ReplyMode, StateMachine,
+    WriteSnapshot,
 };

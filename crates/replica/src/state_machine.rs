@@ -142,11 +142,29 @@ pub struct History {
     pub can_continue: bool,
     /// The encoder of the next delta.
     pub encode: EncodeDelta,
+    /// The replacement for old deltas, if the history is compacted.
+    pub base: Option<Base>,
+}
+
+/// The history up to its compacted revision, as one delta.
+pub struct Base {
+    /// The compacted revision.
+    pub revision: u64,
+    /// The approximate size of `content`.
+    pub bytes: u64,
+    /// The delta from revision 0. Most checkpoints do not read it, so it should be encoded lazily.
+    pub content: DeltaReader,
 }
 
 impl fmt::Debug for Checkpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Checkpoint").field("history", &self.history).finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for Base {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Base").field("revision", &self.revision).finish_non_exhaustive()
     }
 }
 

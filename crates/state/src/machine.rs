@@ -11,7 +11,7 @@ use quorate_queue::Topics;
 use quorate_raft::Term;
 use quorate_replica::sessions::{Limits, SessionTable};
 use quorate_replica::{
-    Checkpoint, Command, DeltaReader, History, ReplyMode, StateMachine, WriteSnapshot,
+    Base, Checkpoint, Command, DeltaReader, History, ReplyMode, StateMachine, WriteSnapshot,
 };
 use quorate_store::Store;
 
@@ -273,7 +273,11 @@ impl StateMachine for ServerState {
     fn checkpoint(&mut self, stored: u64) -> Checkpoint {
         let store = self.data.store.checkpoint(stored.cast_signed());
         let keys = store.head();
+        let status = store.view().status();
+        let (revision, bytes) =
+            (status.compacted.cast_unsigned(), status.bytes_live.cast_unsigned());
         let history = History {
+            base: store.base().map(|content| Base { revision, bytes, content }),
             revision: store.view().revision().cast_unsigned(),
             bytes: store.bytes_estimate(),
             can_continue: store.can_continue(stored.cast_signed()),

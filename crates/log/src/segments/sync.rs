@@ -44,11 +44,7 @@ impl<D: Disk> SyncJob<D> {
     /// Returns the size of the records in the batch.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        let bytes = |pending: &Pending| match pending {
-            Pending::Segment(_) => 0,
-            Pending::Record { header, .. } => header.bytes(),
-        };
-        self.pending.iter().map(bytes).sum()
+        self.pending.iter().map(Pending::bytes).sum()
     }
 
     /// Writes and syncs the batch, then removes compacted segments. Blocks on disk I/O.

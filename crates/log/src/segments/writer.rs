@@ -34,6 +34,16 @@ pub(crate) enum Pending {
     },
 }
 
+impl Pending {
+    /// Returns the size of a record, or 0 for a header.
+    pub(crate) fn bytes(&self) -> u64 {
+        match self {
+            Self::Segment(_) => 0,
+            Self::Record { header, .. } => header.bytes(),
+        }
+    }
+}
+
 /// The state shared by the log and the writer.
 #[derive(Debug)]
 pub(crate) struct Shared {
@@ -395,6 +405,7 @@ impl<D: Disk> Writer<D> {
 /// Encodes the pending items into one chunk per segment.
 fn encode(pending: &[Pending], synced: Position) -> Vec<Chunk> {
     let mut chunks: Vec<Chunk> = Vec::new();
+    let mut left = narrow(pending.iter().map(Pending::bytes).sum());
     for item in pending {
         match item {
             Pending::Segment(header) => {
@@ -412,6 +423,8 @@ fn encode(pending: &[Pending], synced: Position) -> Vec<Chunk> {
                 assert_eq!(chunk.end(), position.offset(), "records follow one another");
                 let body_crc = crc32c::crc32c(body);
                 let header = RecordHeader { synced, body_crc, ..*header };
+                chunk.bytes.reserve_exact(left);
+                left -= narrow(header.bytes());
                 chunk.bytes.extend_from_slice(&header.encode());
                 chunk.bytes.extend_from_slice(body);
                 let end = position.offset() + header.bytes();

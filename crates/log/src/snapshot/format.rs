@@ -190,6 +190,8 @@ pub(crate) struct Footer {
     pub(crate) body_bytes: u64,
     /// The file size, including this footer.
     pub(crate) file_bytes: u64,
+    /// The size of the body before it was compressed, or 0.
+    pub(crate) plain_bytes: u64,
 }
 
 impl Footer {
@@ -201,6 +203,7 @@ impl Footer {
         put_u64(&mut bytes, 16, self.chunks);
         put_u64(&mut bytes, 24, self.body_bytes);
         put_u64(&mut bytes, 32, self.file_bytes);
+        put_u64(&mut bytes, 40, self.plain_bytes);
         let crc = crc32c::crc32c_append(header_crc, &bytes[12..]);
         put_u32(&mut bytes, 8, crc);
         bytes
@@ -221,6 +224,7 @@ impl Footer {
             chunks: u64_at(bytes, 16),
             body_bytes: u64_at(bytes, 24),
             file_bytes: u64_at(bytes, 32),
+            plain_bytes: u64_at(bytes, 40),
         })
     }
 }

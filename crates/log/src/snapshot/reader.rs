@@ -105,6 +105,12 @@ impl<D: Disk> SnapshotFile<D> {
         self.layout.body_bytes()
     }
 
+    /// Returns the length of a compressed body before its compression, or else 0.
+    #[must_use]
+    pub const fn plain_bytes(&self) -> u64 {
+        self.footer.plain_bytes
+    }
+
     /// Returns the length of the file.
     #[must_use]
     pub const fn file_bytes(&self) -> u64 {

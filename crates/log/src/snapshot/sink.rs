@@ -68,7 +68,13 @@ impl<W: Write> SnapshotSink<W> {
         let layout = Layout::of(self.meta_bytes, file_bytes).expect("the written file is valid");
         assert_eq!(layout.chunks, self.chunks, "every chunk but the last is full");
         let body_bytes = layout.body_bytes();
-        let footer = Footer { last_crc: self.crc, chunks: self.chunks, body_bytes, file_bytes };
+        let footer = Footer {
+            last_crc: self.crc,
+            chunks: self.chunks,
+            body_bytes,
+            file_bytes,
+            plain_bytes: 0,
+        };
         self.put(&footer.encode(self.header_crc))?;
         Ok((self.out, self.end))
     }

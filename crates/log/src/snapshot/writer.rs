@@ -107,11 +107,19 @@ impl<D: Disk> SnapshotWriter<D> {
     /// # Errors
     /// If the disk fails or is full. The snapshot is then discarded, unless only the final
     /// directory sync failed. Other snapshots are not affected.
-    pub fn finish(mut self) -> io::Result<SnapshotFile<D>> {
+    pub fn finish(self) -> io::Result<SnapshotFile<D>> {
+        self.finish_compressed(0)
+    }
+
+    /// Works like [`Self::finish`], and records the size of the body before its compression.
+    ///
+    /// # Errors
+    /// Fails like [`Self::finish`].
+    pub fn finish_compressed(mut self, plain_bytes: u64) -> io::Result<SnapshotFile<D>> {
         if self.chunk.len() > CHUNK_HEADER_BYTES {
             self.write_chunk()?;
         }
-        self.write_footer()?;
+        self.write_footer(plain_bytes)?;
         self.sync()?;
         // Check the file that has the temporary name now. If the caller wrongly started a second
         // writer, that writer may have replaced this writer's file.
@@ -148,7 +156,7 @@ impl<D: Disk> SnapshotWriter<D> {
         Ok(())
     }
 
-    fn write_footer(&mut self) -> io::Result<()> {
+    fn write_footer(&mut self, plain_bytes: u64) -> io::Result<()> {
         let file_bytes = self.end + wide(FOOTER_BYTES);
         let layout = Layout::of(self.meta_bytes, file_bytes).expect("the written file is valid");
         assert_eq!(layout.chunks, self.chunks, "every chunk but the last is full");
@@ -157,6 +165,7 @@ impl<D: Disk> SnapshotWriter<D> {
             chunks: self.chunks,
             body_bytes: layout.body_bytes(),
             file_bytes,
+            plain_bytes,
         };
         self.put(&footer.encode(self.header_crc))
     }

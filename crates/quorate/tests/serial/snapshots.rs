@@ -175,7 +175,7 @@ fn a_damaged_delta_is_not_backed_up_and_is_written_again() {
     let (is_copy, hash) = save("intact");
     assert!(is_copy);
     let file = fs::File::options().write(true).open(&deltas(member)[0]).unwrap();
-    file.write_all_at(b"damage", 100_000).unwrap();
+    file.write_all_at(b"damage", 200).unwrap();
     assert_eq!(save("damaged"), (false, hash));
     runtime.block_on(grow(&client, 10..18));
     member.process().stderr.wait_for("has replaced an unusable delta");

@@ -46,16 +46,19 @@ const HELD_INTERVALS: u64 = 6;
 /// The fraction of an interval's bytes or work above which a clean stop takes a snapshot.
 const STOP_DIVISOR: u32 = 32;
 
+/// The divisor of the deltas' size that yields the least bytes between two snapshots.
+const HISTORY_DIVISOR: u64 = 16;
+
 /// The policy for snapshots and log compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotPolicy {
     /// The bytes of applied entries between two snapshots. The default is 64 MiB.
     ///
-    /// The actual interval is at least half the size of the last snapshot without its deltas. The
-    /// log holds up to two such intervals, or more while a peer catches up.
+    /// The actual interval is at least half the size of the last snapshot without its deltas, and a
+    /// 16th of the deltas. The log holds up to two such intervals, or more while a peer catches up.
     pub log_bytes: u64,
     /// The time that the state machine's jobs may need between two snapshots, and thus again after
-    /// a restart. The default is 5 seconds. It grows with the actual interval of `log_bytes`.
+    /// a restart. The default is 5 seconds. It grows with the size of the snapshot file.
     pub apply_time: Duration,
     /// The time after which an applied entry is included in a snapshot. The default is 10 minutes.
     /// It grows like `apply_time`.
@@ -66,7 +69,7 @@ pub struct SnapshotPolicy {
     pub trailing_bytes: u64,
     /// The bytes of a snapshot file sent in one message. The default is 512 KiB.
     pub part_bytes: usize,
-    /// The number of deltas at which the next checkpoint merges some. The default is 32.
+    /// The number of deltas at which the next checkpoint merges some. The default is 64.
     pub deltas_max: usize,
     /// The pause between two verifications of the newest checkpoint. The default is one hour. A
     /// verification reads at most 8 MiB per election timeout.
@@ -81,7 +84,7 @@ impl Default for SnapshotPolicy {
             entry_age: Duration::from_mins(10),
             trailing_bytes: 16 << 20,
             part_bytes: 512 << 10,
-            deltas_max: 32,
+            deltas_max: 64,
             verify_interval: Duration::from_hours(1),
         }
     }
@@ -219,7 +222,9 @@ impl<D: Disk> Snapshots<D> {
 
     /// Returns an interval that grows with the whole state, for work that reads all deltas.
     fn long_interval(&self) -> u64 {
-        let last = self.newest.as_ref().map_or(0, |kept| kept.checkpoint.bytes());
+        let bytes =
+            |it: &StoredCheckpoint<D>| it.deltas.bytes().saturating_add(it.file.file_bytes());
+        let last = self.newest.as_ref().map_or(0, |kept| bytes(&kept.checkpoint));
         self.policy.log_bytes.max(last / 2)
     }
 
@@ -232,7 +237,10 @@ impl<D: Disk> Snapshots<D> {
     /// Returns whether the bytes or the work since the latest snapshot reach this fraction of an
     /// interval.
     fn has_reached(&self, divisor: u32) -> bool {
-        self.interval() / u64::from(divisor) <= self.applied_bytes - self.taken_bytes
+        // Larger deltas for a long history keep their number low, so they need no merges.
+        let deltas = self.newest.as_ref().map_or(0, |kept| kept.checkpoint.deltas.bytes());
+        self.interval().max(deltas / HISTORY_DIVISOR) / u64::from(divisor)
+            <= self.applied_bytes - self.taken_bytes
             || self.scaled(self.policy.apply_time) / divisor <= self.apply_time
     }
 
@@ -483,9 +491,9 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         self.snapshots.reuses = true;
         self.effects.notices.extend(damage.map(|error| Notice::DeltaReplaced { error }));
         let (last_included, bytes) = (checkpoint.last_included(), checkpoint.bytes());
-        let new =
-            checkpoint.deltas.0.last().filter(|delta| delta.info.last_included == last_included);
-        let written = checkpoint.file.file_bytes() + new.map_or(0, |new| new.file.body_bytes());
+        let new = checkpoint.deltas.0.iter().filter(|it| it.info.last_included == last_included);
+        let written =
+            checkpoint.file.file_bytes() + new.map(|it| it.file.body_bytes()).sum::<u64>();
         self.effects.notices.push(Notice::Taken { last_included, bytes, written });
         if last_included == self.snapshots.last_included() {
             // This repair has replaced the snapshot file, so the older snapshot and the log stay.

@@ -8,6 +8,7 @@
 use std::io;
 use std::sync::{Arc, Weak};
 
+use lz4_flex::frame::FrameDecoder;
 use quorate_log::{
     Disk, FileId, Identity, SnapshotDamage, SnapshotError, SnapshotFile, prune, prune_deltas,
     snapshots,
@@ -63,7 +64,7 @@ impl<D: Disk> StoredCheckpoint<D> {
 
     /// Returns the size of all files.
     pub(crate) fn bytes(&self) -> u64 {
-        self.file.file_bytes() + self.deltas.bytes()
+        self.file.file_bytes() + self.deltas.0.iter().map(|it| it.file.body_bytes()).sum::<u64>()
     }
 
     /// Returns a delta by its number, which starts at 1, or the snapshot file for 0.
@@ -90,7 +91,7 @@ impl<D: Disk> Deltas<D> {
     /// Returns a verifying reader for each delta.
     #[must_use]
     pub fn readers(&self) -> Vec<DeltaReader> {
-        self.0.iter().map(|delta| -> DeltaReader { Box::new(delta.file.reader()) }).collect()
+        self.0.iter().map(Delta::reader).collect()
     }
 
     /// Reads all deltas and verifies their checksums.
@@ -101,10 +102,10 @@ impl<D: Disk> Deltas<D> {
         self.0.iter().try_for_each(|delta| delta.file.verify())
     }
 
-    /// Returns the size of the encoded history.
+    /// Returns the size of the encoded history before its compression.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.0.iter().map(|delta| delta.file.body_bytes()).sum()
+        self.0.iter().map(Delta::bytes).fold(0, u64::saturating_add)
     }
 
     pub(crate) fn infos(&self) -> Vec<DeltaInfo> {
@@ -118,6 +119,20 @@ impl<D: Disk> Deltas<D> {
     }
 }
 
+/// The content of a delta. It ends only at the end of the file, which verifies the whole body.
+struct Decompressed<R: io::Read>(FrameDecoder<R>);
+
+impl<R: io::Read> io::Read for Decompressed<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        match self.0.read(buffer)? {
+            0 if !buffer.is_empty() && 0 < self.0.get_mut().read(&mut [0])? => {
+                Err(io::Error::new(io::ErrorKind::InvalidData, "a delta has data after its end"))
+            }
+            count => Ok(count),
+        }
+    }
+}
+
 /// An open delta. The metadata in its file is its last revision.
 #[derive(Clone, Debug)]
 pub(crate) struct Delta<D: Disk> {
@@ -126,6 +141,18 @@ pub(crate) struct Delta<D: Disk> {
 }
 
 impl<D: Disk> Delta<D> {
+    /// Returns the size of the content, without compression.
+    pub(crate) fn bytes(&self) -> u64 {
+        if self.file.plain_bytes() == 0 { self.file.body_bytes() } else { self.file.plain_bytes() }
+    }
+
+    fn reader(&self) -> DeltaReader {
+        match self.file.plain_bytes() {
+            0 => Box::new(self.file.reader()),
+            _ => Box::new(Decompressed(FrameDecoder::new(self.file.reader()))),
+        }
+    }
+
     pub(crate) fn open(disk: &D, identity: Identity, id: FileId) -> Result<Self, SnapshotError> {
         let file = SnapshotFile::open_id(disk, identity, id)?;
         let (Some(after), Ok(through)) = (id.after, file.meta().try_into()) else {

@@ -1,13 +1,15 @@
-//! Writes a checkpoint in bounded steps: at most one new delta, and then the snapshot file.
+//! Writes a checkpoint in bounded steps: the new deltas, and then the snapshot file.
 //!
 //! The new delta usually has only the changes since the last checkpoint. If there are too many
-//! deltas, it also replaces the newest ones. If the deltas are damaged or mostly obsolete, it
-//! replaces all of them.
+//! deltas, it also replaces the newest ones. If the deltas are mostly obsolete, a *base*
+//! replaces those before the compacted revision. Later history is not rewritten, because the next
+//! compaction will delete it. If that is not enough, or a delta is damaged, all are replaced.
 
 use std::fmt;
 use std::io::{self, Read};
 use std::sync::Arc;
 
+use lz4_flex::frame::{BlockSize, FrameEncoder, FrameInfo};
 use quorate_log::{Disk, FileId, Identity, SnapshotError, SnapshotWriter};
 use quorate_raft::EntryId;
 
@@ -15,7 +17,7 @@ use crate::snapshot::SnapshotPolicy;
 use crate::snapshot::job::write;
 use crate::snapshot::meta::Meta;
 use crate::snapshot::stored::{Delta, Deltas, StoredCheckpoint};
-use crate::state_machine::{DeltaReader, History, WriteSnapshot};
+use crate::state_machine::{Base, DeltaReader, History, WriteSnapshot};
 
 /// A checkpoint that is being written.
 pub struct CheckpointWrite<D: Disk> {
@@ -40,9 +42,21 @@ pub(crate) enum Stage<D: Disk> {
     /// Checks the existing delta at this position.
     Check(usize, History),
     /// Writes the next part of the new delta.
-    Delta { id: FileId, from: DeltaReader, to: Box<SnapshotWriter<D>>, is_merge: bool },
+    Delta(Box<DeltaWrite<D>>),
     /// Writes the snapshot file.
     Head,
+}
+
+/// A delta that is being written.
+pub(crate) struct DeltaWrite<D: Disk> {
+    id: FileId,
+    from: DeltaReader,
+    to: FrameEncoder<SnapshotWriter<D>>,
+    /// The number of bytes read from `from`.
+    plain_bytes: u64,
+    is_merge: bool,
+    /// If this delta is a base, the history whose changes are written next.
+    then: Option<History>,
 }
 
 /// A checkpoint that was written.
@@ -57,7 +71,7 @@ impl<D: Disk> CheckpointWrite<D> {
     /// Returns whether the job is currently merging deltas.
     #[must_use]
     pub fn is_merging(&self) -> bool {
-        matches!(self.stage, Stage::Delta { is_merge: true, .. })
+        matches!(&self.stage, Stage::Delta(delta) if delta.is_merge)
     }
 
     /// Does one step of the work on deltas. Returns false if only [`Self::finish`] remains.
@@ -70,14 +84,15 @@ impl<D: Disk> CheckpointWrite<D> {
                 }
                 self.stage = Stage::Check(at + 1, history);
             }
-            Stage::Check(_, history) => self.begin_delta(history)?,
-            Stage::Delta { id, mut from, mut to, is_merge } => {
+            Stage::Check(_, history) => self.begin_base(history)?,
+            Stage::Delta(mut delta) => {
                 let part_bytes = self.policy.part_bytes as u64;
-                if io::copy(&mut from.by_ref().take(part_bytes), &mut to)? == part_bytes {
-                    self.stage = Stage::Delta { id, from, to, is_merge };
+                let count = io::copy(&mut delta.from.by_ref().take(part_bytes), &mut delta.to)?;
+                delta.plain_bytes += count;
+                if count == part_bytes {
+                    self.stage = Stage::Delta(delta);
                 } else {
-                    to.finish()?;
-                    self.deltas.push(Delta::open(&self.disk, self.identity, id)?);
+                    self.finish_delta(*delta)?;
                 }
             }
             Stage::Head => return Ok(false),
@@ -91,16 +106,63 @@ impl<D: Disk> CheckpointWrite<D> {
         if self.verifies { delta.file.verify() } else { Ok(()) }
     }
 
-    fn begin_delta(&mut self, history: History) -> io::Result<()> {
+    /// Returns whether the deltas are mostly obsolete.
+    fn is_too_large(&self, history: &History) -> bool {
         let bytes_max = history.bytes.saturating_mul(2).saturating_add(self.policy.log_bytes / 4);
-        if !history.can_continue || bytes_max < self.deltas.bytes() {
+        bytes_max < self.deltas.bytes()
+    }
+
+    /// Begins a base if it frees enough space, and otherwise the delta with the changes.
+    fn begin_base(&mut self, mut history: History) -> io::Result<()> {
+        let is_due = self.is_too_large(&history) || self.policy.deltas_max <= self.deltas.0.len();
+        let is_useful = |base: &Base| {
+            let replaced = self.deltas.0.iter().filter(|one| one.info.through <= base.revision);
+            let replaced = Deltas(replaced.cloned().collect());
+            base.bytes.saturating_mul(2) < replaced.bytes()
+                && base.revision < self.deltas.revision()
+        };
+        match history.base.take().filter(|base| is_due && history.can_continue && is_useful(base)) {
+            Some(base) => {
+                let delta = self.create(0, base.revision, base.content)?;
+                self.stage = Stage::Delta(Box::new(DeltaWrite { then: Some(history), ..delta }));
+                Ok(())
+            }
+            None => self.begin_delta(history),
+        }
+    }
+
+    fn create(&self, after: u64, through: u64, from: DeltaReader) -> io::Result<DeltaWrite<D>> {
+        let id = FileId { last_included: self.last_included, after: Some(after) };
+        let file = SnapshotWriter::create(&self.disk, self.identity, id, &through.to_le_bytes())?;
+        let to =
+            FrameEncoder::with_frame_info(FrameInfo::new().block_size(BlockSize::Max64KB), file);
+        Ok(DeltaWrite { id, from, to, plain_bytes: 0, is_merge: false, then: None })
+    }
+
+    fn finish_delta(&mut self, write: DeltaWrite<D>) -> io::Result<()> {
+        // An empty body has no frame, because its footer marks it as uncompressed.
+        let file =
+            if write.plain_bytes == 0 { write.to.into_inner() } else { write.to.finish()? };
+        file.finish_compressed(write.plain_bytes)?;
+        let delta = Delta::open(&self.disk, self.identity, write.id)?;
+        let Some(history) = write.then else {
+            self.deltas.push(delta);
+            return Ok(());
+        };
+        self.deltas.0.retain(|one| delta.info.through < one.info.through);
+        self.deltas.0.insert(0, delta);
+        self.begin_delta(history)
+    }
+
+    fn begin_delta(&mut self, history: History) -> io::Result<()> {
+        if !history.can_continue || self.is_too_large(&history) {
             self.deltas.0.clear();
         }
         let stored = self.deltas.revision();
         if stored == history.revision {
             return Ok(());
         }
-        let sizes: Vec<_> = self.deltas.0.iter().map(|one| one.file.body_bytes()).collect();
+        let sizes: Vec<_> = self.deltas.0.iter().map(Delta::bytes).collect();
         let kept = kept(&sizes, self.policy.deltas_max);
         let merged = Deltas(self.deltas.0.split_off(kept));
         let after = merged.0.first().map_or(stored, |first| first.info.after);
@@ -108,11 +170,8 @@ impl<D: Disk> CheckpointWrite<D> {
         let (earlier, stored) =
             if after == 0 { (Vec::new(), 0) } else { (merged.readers(), stored) };
         let is_merge = !earlier.is_empty();
-        let from = (history.encode)(earlier, stored)?;
-        let id = FileId { last_included: self.last_included, after: Some(after) };
-        let meta = history.revision.to_le_bytes();
-        let to = Box::new(SnapshotWriter::create(&self.disk, self.identity, id, &meta)?);
-        self.stage = Stage::Delta { id, from, to, is_merge };
+        let delta = self.create(after, history.revision, (history.encode)(earlier, stored)?)?;
+        self.stage = Stage::Delta(Box::new(DeltaWrite { is_merge, ..delta }));
         Ok(())
     }
 

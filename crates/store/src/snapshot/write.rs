@@ -19,14 +19,14 @@ use crate::mvcc::version::{Metadata, Version};
 /// [`Store::snapshot`](crate::Store::snapshot) creates it.
 #[derive(Debug)]
 pub struct Snapshot {
-    view: View,
+    view: Arc<View>,
     hash: StateHash,
     leases: Vec<(i64, Lease)>,
 }
 
 impl Snapshot {
     pub(crate) fn new(view: View, hash: StateHash, leases: Vec<(i64, Lease)>) -> Self {
-        Self { view, hash, leases }
+        Self { view: Arc::new(view), hash, leases }
     }
 
     /// Returns the underlying view.
@@ -111,15 +111,7 @@ impl Snapshot {
         earlier: Vec<Box<dyn Read + Send>>,
         stored: i64,
     ) -> io::Result<Box<dyn Read + Send>> {
-        let preamble = self.preamble(stored);
-        let mut walk = Walk::new(preamble.revisions);
-        let view = Arc::new(self.view);
-        let walked = Arc::clone(&view);
-        let changes = Pages::boxed(&preamble, &[], move |page: &mut Page| {
-            let has_more = walked.context().walk(&mut walk, page);
-            page.copy_value();
-            Ok(has_more)
-        });
+        let (changes, view) = (self.encode(&self.preamble(stored)), self.view);
         if earlier.is_empty() {
             return Ok(changes);
         }
@@ -144,6 +136,25 @@ impl Snapshot {
             page.copy_value();
             Ok(true)
         }))
+    }
+
+    /// Returns the delta from revision 0 to the compacted revision. Together with the deltas that
+    /// cover the later revisions, it loads as the same state as all deltas.
+    ///
+    /// Returns `None` before the first compaction.
+    pub fn base(&self) -> Option<Box<dyn Read + Send>> {
+        let mut preamble = self.preamble(0);
+        preamble.revisions.through = preamble.revisions.compacted;
+        (0 < preamble.revisions.through).then(|| self.encode(&preamble))
+    }
+
+    fn encode(&self, preamble: &Preamble) -> Box<dyn Read + Send> {
+        let (mut walk, view) = (Walk::new(preamble.revisions), Arc::clone(&self.view));
+        Pages::boxed(preamble, &[], move |page: &mut Page| {
+            let has_more = view.context().walk(&mut walk, page);
+            page.copy_value();
+            Ok(has_more)
+        })
     }
 
     fn preamble(&self, after: i64) -> Preamble {

@@ -17,6 +17,9 @@ fn with(change: impl FnOnce(&mut SnapshotPolicy)) -> Setup {
     setup
 }
 
+/// The size of a small delta's header, metadata, chunk header and footer.
+const ENVELOPE: u64 = 128 + 8 + 16 + 64;
+
 /// Returns settings under which each command of [`large`] makes a snapshot due.
 fn frequent() -> Setup {
     with(|policy| policy.log_bytes = 10_000)
@@ -80,8 +83,10 @@ fn a_checkpoint_writes_only_the_changes() {
         let Some(Notice::Taken { last_included, bytes, written }) = member.notices.pop() else {
             panic!()
         };
-        let new = body.len() as u64 + OVERHEAD;
-        assert_eq!((last_included, bytes, written), (expected, head + total, head + new));
+        let files = member.files("delta-");
+        let sizes = Vec::from_iter(files.iter().map(|name| member.file_bytes(name) - ENVELOPE));
+        let (all, new) = (sizes.iter().sum::<u64>(), sizes[sizes.len() - 1]);
+        assert_eq!((last_included, bytes, written), (expected, head + all, head + new));
         member.assert_restorable();
     }
     member.snapshot();
@@ -92,6 +97,31 @@ fn a_checkpoint_writes_only_the_changes() {
     let head = member.file_bytes(&member.files("snapshot-").pop().unwrap());
     assert!(matches!(member.notices[..], [Notice::Taken { written, .. }] if written == head));
     assert_eq!(member.delta_count(), 2, "the history has not changed");
+}
+
+#[test]
+fn deltas_are_compressed() {
+    let mut member = Member::follower(three());
+    member.checkpoint(&large());
+    assert_eq!(member.replica.deltas().bytes(), 10_000 + OVERHEAD);
+    assert!(member.file_bytes(&member.files("delta-")[0]) < 1_000);
+    member.assert_restorable();
+}
+
+#[test]
+fn a_base_replaces_only_the_deltas_before_the_compacted_revision() {
+    let mut member = Member::follower(with(|policy| policy.deltas_max = 4));
+    for body in [&large(), &large(), "compact", "kept"] {
+        member.checkpoint(body);
+    }
+    let kept = member.files("delta-").pop().unwrap();
+    member.checkpoint("new");
+    assert_eq!(member.delta_count(), 3, "the base, the later delta, and the changes");
+    member.assert_restorable();
+    member.checkpoint("next");
+    let files = member.files("delta-");
+    assert!(files.len() == 4 && files.contains(&kept), "{files:?}");
+    member.assert_restorable();
 }
 
 #[test]
@@ -174,8 +204,11 @@ fn an_idle_member_verifies_and_repairs_its_checkpoint_on_a_timer() {
 #[test]
 fn a_sole_member_wakes_up_to_verify_a_large_delta_in_steps() {
     let mut member = Member::leader(crate::setup([1]));
+    let hashes = (0_u32..1 << 16).map(|number| quorate_codec::fnv1a(number.to_le_bytes()));
+    let bytes = hashes.flat_map(|hash| (hash ^ hash >> 29).wrapping_mul(hash).to_le_bytes());
+    let incompressible = String::from_iter(bytes.map(|byte| char::from(byte & 0x7f))).repeat(2);
     for _ in 0..18 {
-        member.write(&"x".repeat(1 << 20), &[]);
+        member.write(&incompressible, &[]);
     }
     member.snapshot();
     member.damage_delta();

@@ -56,7 +56,7 @@ impl Journal {
     }
 
     fn insert(&mut self, revision: u64, body: &[u8]) {
-        if body == b"clear" {
+        if body == b"clear" || body == b"compact" {
             self.commands.clear();
         }
         self.commands.insert(revision, body.to_vec());
@@ -121,11 +121,20 @@ impl StateMachine for Journal {
         let can_continue = !std::mem::take(&mut self.has_forgotten);
         let padding = 40_000 * self.commands.values().filter(|body| *body == b"pad").count();
         let (frozen, bytes) = (self.clone(), self.encode(0).len() as u64);
+        let compaction = self.commands.first_key_value().filter(|(_, body)| *body == b"compact");
+        let base = compaction.map(|(&revision, body)| {
+            let only = Self { commands: [(revision, body.clone())].into(), ..Self::default() };
+            quorate_replica::Base {
+                revision,
+                bytes: 0,
+                content: Box::new(Cursor::new(only.encode(0))),
+            }
+        });
         let encode = Box::new(move |earlier, stored| {
             let new: DeltaReader = Box::new(Cursor::new(frozen.encode(stored)));
             Ok(Box::new(concatenate(earlier).chain(new)) as DeltaReader)
         });
-        let history = Some(History { revision: self.revision, bytes, can_continue, encode });
+        let history = Some(History { revision: self.revision, bytes, can_continue, encode, base });
         Checkpoint { head: Box::new(move |out| out.write_all(&vec![0; padding])), history }
     }
 

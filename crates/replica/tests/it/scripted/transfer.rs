@@ -149,7 +149,7 @@ fn a_sender_repairs_a_damaged_file_and_the_receiver_names_the_sender() {
 fn a_damaged_snapshot_is_not_sent_while_its_repair_fails() {
     let mut sender = with_checkpoints(1);
     let last_included = sender.replica.last_included();
-    assert!(sender.disk.rot(&sender.files("delta-")[0], 200, 1));
+    assert!(sender.disk.rot(&sender.files("delta-")[0], 160, 1));
     sender.disk.fail(OperationKind::Create, 0, Fault::Full);
     assert_eq!(sender.serve((last_included, 1, 100)).unwrap().file_bytes, 0);
     let is_served =

@@ -63,7 +63,14 @@ proptest! {
                 continue;
             };
             let (head, expected) = (snapshot.head(), written(&snapshot));
+            let (compacted, base) = (snapshot.view().status().compacted, snapshot.base());
             extend(deltas, snapshot, merged.saturating_sub(3));
+            if let Some(mut base) = base.filter(|_| deltas[0].0 <= compacted) {
+                let mut content = Vec::new();
+                base.read_to_end(&mut content).unwrap();
+                deltas.retain(|(revision, _)| compacted < *revision);
+                deltas.insert(0, (compacted, content));
+            }
             let mut own = deltas.clone();
             prop_assert_eq!(&load(own.clone(), &head).unwrap(), &expected);
             let mut mixed = members[1 - at].1.clone();

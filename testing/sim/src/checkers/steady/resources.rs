@@ -142,9 +142,10 @@ impl<W: Workload> World<W> {
         };
         let (log, last_included) = (replica.log(), replica.last_included().index);
         let head = sizes("snapshot-").max().unwrap_or(0);
-        let mut limit = settings.snapshot_bytes.max(head / 2);
+        let uncompressed = replica.deltas().bytes();
+        let mut limit = settings.snapshot_bytes.max(head / 2).max(uncompressed / 16);
         if here.snapshots.was_served {
-            let whole = head + sizes("delta-").sum::<u64>();
+            let whole = head + sizes("delta-").sum::<u64>().max(uncompressed);
             limit += HELD_INTERVALS * settings.snapshot_bytes.max(whole / 2);
         }
         let bytes = bytes_between(log, last_included, log.last().index);

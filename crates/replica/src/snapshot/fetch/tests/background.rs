@@ -44,7 +44,7 @@ fn a_checkpoint_does_not_reuse_a_deleted_delta() {
     let deleted = delta(&disk, 10);
     disk.remove(deleted.file.name()).unwrap();
     let encode = Box::new(|_, _| Ok(Box::new(io::empty()) as DeltaReader));
-    let history = History { revision: 7, bytes: 1 << 20, can_continue: true, encode };
+    let history = History { revision: 7, bytes: 1 << 20, can_continue: true, encode, base: None };
     let mut write = CheckpointWrite {
         head: Box::new(|_| Ok(())),
         disk,
