@@ -46,6 +46,7 @@ impl Cluster {
                 heartbeat_interval: Duration::from_millis(100),
                 append_bytes_max: 1 << 20,
                 append_entries_max: 1 << 16,
+                linger: Duration::ZERO,
                 inflight_appends_max: 64,
                 inflight_bytes_max: 1 << 24,
                 lease: None,

@@ -232,6 +232,7 @@ mod tests {
             heartbeat_interval: second,
             append_bytes_max: 1,
             append_entries_max: 1,
+            linger: Duration::ZERO,
             inflight_appends_max: 1,
             inflight_bytes_max: 1,
             lease: None,

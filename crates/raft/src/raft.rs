@@ -127,6 +127,15 @@ impl Raft {
         Ok(Proposed { first: self.core.append_own(count, Source::Proposal) })
     }
 
+    /// Reports that a client of `peer` waits for the last entry, for example because `peer` has
+    /// forwarded it. The peer then learns of the commit without [`Config::linger`].
+    pub fn on_forwarded(&mut self, peer: NodeId) {
+        if let Role::Leader(leader) = &mut self.role {
+            let last = self.core.log_terms.last_index();
+            leader.on_awaited(&mut self.core, peer, last);
+        }
+    }
+
     /// Checks that [`Raft::propose`] would succeed now.
     ///
     /// # Errors

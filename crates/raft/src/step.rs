@@ -93,6 +93,14 @@ impl Raft {
                     follower.on_heartbeat(&mut self.core, commit_index, round, sent_at);
                 }
             }
+            Message::Commit { last } => {
+                // By the Log Matching Property, a log with this entry has all earlier ones (§5.3).
+                if self.leader() == Some(from)
+                    && self.core.log_terms.term_at(last.index) == Some(last.term)
+                {
+                    self.core.commit_to(last.index);
+                }
+            }
             Message::TimeoutNow => {
                 Self::follower_of(&mut self.role, &mut self.core, from);
                 if self.core.is_voter() && !self.core.is_blank() {
@@ -330,6 +338,7 @@ impl Raft {
             Message::Append(append) => check_append(term, append),
             Message::PreVote { last }
             | Message::Vote { last, by_transfer: _ }
+            | Message::Commit { last }
             | Message::InstallSnapshot { last } => check_entry(term, *last),
             Message::AppendRejected { rejected, hint } => {
                 check_number(rejected.value())?;

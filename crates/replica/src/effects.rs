@@ -416,8 +416,9 @@ pub enum EnqueueError {
 }
 
 /// The two ways out for a sole founder whose cluster exists elsewhere.
-const SUPERSEDED_ADVICE: &str = "To rejoin that cluster, move the data directory away and start \
-    the member again. To keep this data as a separate cluster, start it with --force-new-cluster";
+const SUPERSEDED_ADVICE: &str = "To rejoin that cluster, start its members, move the data \
+    directory away, and start this member again. \
+    To keep this data as a separate cluster, start it with --force-new-cluster";
 
 /// An error that prevents a replica from starting.
 #[derive(Debug, thiserror::Error)]

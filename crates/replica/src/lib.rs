@@ -58,6 +58,7 @@
 //!         heartbeat_interval: Duration::from_millis(100),
 //!         append_bytes_max: 1 << 20,
 //!         append_entries_max: 1024,
+//!         linger: Duration::ZERO,
 //!         inflight_appends_max: 16,
 //!         inflight_bytes_max: 8 << 20,
 //!         lease: None,

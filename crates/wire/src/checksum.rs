@@ -143,6 +143,9 @@ impl Checked for wire::AppendEntriesRequest {
                 let wire::InstallSnapshot { last_index, last_term } = install;
                 sum.numbers([6, *last_index, *last_term])
             }
+            Some(append_entries_request::Body::Commit(wire::Commit { last_index, last_term })) => {
+                sum.numbers([7, *last_index, *last_term])
+            }
         };
         sum.finish(*history)
     }

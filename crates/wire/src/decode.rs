@@ -60,6 +60,9 @@ impl Incoming for wire::AppendEntriesRequest {
                     sent_at: Instant::new(Duration::from_nanos(heartbeat.sent_at)),
                 }))
             }
+            append_entries_request::Body::Commit(wire::Commit { last_index, last_term }) => {
+                Ok(Body::Raft(Message::Commit { last: entry_id(last_term, last_index) }))
+            }
             append_entries_request::Body::TimeoutNow(_) => Ok(Body::Raft(Message::TimeoutNow)),
             append_entries_request::Body::InstallSnapshot(install) => {
                 let last = entry_id(install.last_term, install.last_index);

@@ -144,6 +144,13 @@ fn encode_raft(term: u64, message: Message) -> Outgoing {
                 hint_term: hint.term.value(),
             }),
         ),
+        Message::Commit { last } => {
+            let (last_index, last_term) = (last.index.value(), last.term.value());
+            append_request(
+                term,
+                append_entries_request::Body::Commit(wire::Commit { last_index, last_term }),
+            )
+        }
         Message::InstallSnapshot { last } => append_request(
             term,
             append_entries_request::Body::InstallSnapshot(wire::InstallSnapshot {

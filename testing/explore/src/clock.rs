@@ -30,6 +30,7 @@ pub(crate) fn config(id: NodeId, has_lease: bool, seed: u64) -> Config {
         heartbeat_interval: Duration::from_nanos(1),
         append_bytes_max: 1 << 20,
         append_entries_max: 64,
+        linger: Duration::ZERO,
         inflight_appends_max: 64,
         inflight_bytes_max: 1 << 20,
         lease: has_lease

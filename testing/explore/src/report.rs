@@ -111,6 +111,7 @@ pub(crate) fn message(envelope: &Envelope) -> String {
         Message::Heartbeat { commit_index, round, .. } => {
             ("Heartbeat", format!(", commit {commit_index}, round {round}"))
         }
+        Message::Commit { last } => ("Commit", format!(", last {last}")),
         Message::HeartbeatReply { round, .. } => ("HeartbeatReply", format!(", round {round}")),
         Message::PreVote { last } => ("PreVote", format!(", last {last}")),
         Message::PreVoteReply { next_term, granted } => {

@@ -38,6 +38,7 @@ pub(crate) fn setup(member: u64, voters: u64) -> Setup {
             heartbeat_interval: HEARTBEAT_INTERVAL,
             append_bytes_max: 1024,
             append_entries_max: 16,
+            linger: Duration::ZERO,
             inflight_appends_max: 4,
             inflight_bytes_max: 4096,
             lease: None,

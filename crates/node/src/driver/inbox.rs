@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_log::{ReadJob, RealDisk, SyncFailure, Synced};
-use quorate_raft::NodeId;
+use quorate_raft::{Index, NodeId};
 use quorate_replica::{
     AppendRead, ApplyDone, Deltas, HistoryId, Impairment, Members, PeerMessage, SnapshotDone,
     StateMachine, Survivor,
@@ -58,8 +58,8 @@ pub(crate) enum Event<M: StateMachine> {
     Expected(NodeId, HistoryId, Vec<String>),
     /// An authenticated peer with these URLs has this history, but is no known member.
     Unlisted(NodeId, Vec<String>),
-    /// A quorum of that peer's cluster confirmed these members.
-    Listed(Box<Members>),
+    /// A quorum confirmed these members, after the local membership entry at this index.
+    Listed(Index, Box<Members>),
     /// A connection to a peer was made.
     Connected(NodeId),
     /// The connection to a peer broke.

@@ -332,20 +332,33 @@ impl<M: Machine> Driver<M> {
             return;
         }
         let members = self.membership.complete(self.replica.members());
+        if self.replica.is_only_voter() {
+            // No other voter can confirm a removal, but the learners may have become voters.
+            let learners = members.membership.learners.iter();
+            let urls_of = |id: &NodeId| Some((*id, urls(members.contexts.get(id)?)));
+            return self.check_only_voter(learners.filter_map(urls_of).collect());
+        }
         let (local, inbox) = (self.transport.local().clone(), self.shared.inbox.clone());
         self.membership.check = Some(tokio::spawn(removal::check(local, members, inbox)));
     }
 
-    /// Handles a call from a member of this history that the log does not list. An old copy of the
-    /// only voter follows no leader, so it must ask the caller for the current members.
-    pub(super) fn on_unlisted(&mut self, peer: NodeId, urls: Vec<String>) {
-        if !self.can_check() || !self.replica.is_only_voter() {
+    /// Asks `peers` for the current members, because one of them contradicts this member's log. An
+    /// old copy of the only voter follows no leader, so no heartbeat reveals it.
+    pub(super) fn check_only_voter(&mut self, peers: Vec<(NodeId, Vec<String>)>) {
+        let since = self.replica.raft().membership_index();
+        // Until the membership is applied, a list may still show an earlier one.
+        if !self.can_check()
+            || !self.replica.is_only_voter()
+            || self.replica.applied().index < since
+        {
             return;
         }
         let (local, inbox) = (self.transport.local().clone(), self.shared.inbox.clone());
         self.membership.check = Some(tokio::spawn(async move {
-            if let Ok(current) = transport::members::list_at(&local, peer, &urls).await {
-                inbox.push(Event::Listed(Box::new(current)));
+            for (peer, urls) in peers {
+                if let Ok(current) = transport::members::list_at(&local, peer, &urls).await {
+                    return inbox.push(Event::Listed(since, Box::new(current)));
+                }
             }
         }));
     }

@@ -11,11 +11,14 @@ mod shutdown;
 mod start;
 pub(crate) mod timeline;
 
+use std::future::poll_fn;
 use std::path::PathBuf;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use quorate_log::{DiskSpace, RealDisk, SyncFailure};
 use quorate_raft::{Instant, Message, NodeId, Status};
 use quorate_replica::{
@@ -24,7 +27,7 @@ use quorate_replica::{
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
 use tokio::task::yield_now;
-use tokio::time::sleep_until;
+use tokio::time::{Sleep, sleep};
 
 use self::inbox::{Event, Inbox};
 use self::io::Workers;
@@ -41,15 +44,14 @@ use crate::metrics::NodeMetrics;
 use crate::status::{NodeDetail, SharedStatus, Space};
 use crate::transport::{SharedPeers, Transport, member_number};
 
-/// The maximum number of rounds (iterations of the event loop) before the driver yields to the peer
-/// streams, which share its thread.
-const ROUNDS_IN_A_ROW: u32 = 8;
+/// The interval at which the driver reads its processor time, because that needs a system call.
+const CPU_SAMPLE_INTERVAL: Duration = Duration::from_millis(4);
 
 /// The longest time that a requested stop waits for a checkpoint, which shortens the next start.
 const LAST_CHECKPOINT_MAX: Duration = Duration::from_secs(3);
 
 /// A fatal error that stops the driver.
-type Failure = Box<dyn std::error::Error>;
+type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// The state that the driver shares with the rest of the node.
 pub(crate) struct Shared<M: Machine> {
@@ -82,8 +84,7 @@ struct Driver<M: Machine> {
     workers: Workers<M>,
     shared: Shared<M>,
     clock: Clock,
-    /// The thread's processor time at the end of the previous round.
-    turn_began: Duration,
+    turns: Turns,
     /// The last leader that this member has known.
     last_leader: Option<NodeId>,
     pending: PendingRequests<M>,
@@ -113,41 +114,44 @@ struct Driver<M: Machine> {
 impl<M: Machine> Driver<M> {
     /// Runs the event loop, and returns the reason why it stopped.
     async fn run(mut self) -> Halted {
-        let mut rounds = 0;
+        let mut timer = pin!(sleep(Duration::ZERO));
         let reason = loop {
             let next = self.round();
-            self.end_turn();
+            self.turns.end(&self.shared.metrics);
             match next {
                 Ok(NextRound::Now) => yield_now().await,
-                Ok(NextRound::Later) => self.wait().await,
+                Ok(NextRound::Later) => self.wait(timer.as_mut()).await,
                 Ok(NextRound::Never) => break self.reason.clone(),
                 Err(failure) => break Halted::Failed(failure.to_string()),
-            }
-            rounds = (rounds + 1) % ROUNDS_IN_A_ROW;
-            if rounds == 0 {
-                yield_now().await;
             }
         };
         self.halt(reason)
     }
 
-    /// Records the processor time since the previous round, including that of the peer streams.
-    fn end_turn(&mut self) {
-        let now = thread_cpu_time();
-        self.shared.metrics.turn_max.record(now.saturating_sub(self.turn_began));
-        self.turn_began = now;
-    }
-
-    async fn wait(&self) {
+    /// Waits for an event or a deadline. The peer streams share this thread, and always run first.
+    async fn wait(&mut self, mut timer: Pin<&mut Sleep>) {
         let mut deadline = self.replica.deadline();
         if !self.stopping {
             deadline = deadline.min(self.membership.deadline()).min(self.leadership.deadline());
             deadline = self.stop_at.map_or(deadline, |stop_at| deadline.min(stop_at));
         }
-        tokio::select! {
-            biased;
-            () = self.shared.inbox.wait() => {}
-            () = sleep_until(self.clock.at(deadline)) => {}
+        let (due, mut event) = (self.clock.at(deadline), pin!(self.shared.inbox.wait()));
+        if event.as_mut().now_or_never().is_some() {
+            yield_now().await;
+        } else {
+            // Most rounds postpone the deadline. Moving the timer each time costs system calls.
+            let expired = poll_fn(|context| {
+                let is_early = timer.as_mut().poll(context).is_ready() && timer.deadline() < due;
+                if is_early || due < timer.deadline() {
+                    timer.as_mut().reset(due);
+                }
+                timer.as_mut().poll(context)
+            });
+            tokio::select! {
+                biased;
+                () = event => {}
+                () = expired => {}
+            }
         }
         if self.clock.now().since(deadline) > self.heartbeat_interval {
             // The process was paused or busy. Read the messages that are waiting in the sockets
@@ -233,8 +237,8 @@ impl<M: Machine> Driver<M> {
             }
             Event::Contacted(peer, history) => _ = self.replica.contacted(now, peer, history),
             Event::Expected(peer, history, urls) => self.on_expected(now, peer, history, &urls),
-            Event::Unlisted(peer, urls) => self.on_unlisted(peer, urls),
-            Event::Listed(current) => self.replica.check_only_voter(&current)?,
+            Event::Unlisted(peer, urls) => self.check_only_voter(vec![(peer, urls)]),
+            Event::Listed(since, current) => self.replica.check_only_voter(since, &current)?,
             Event::Connected(peer) => self.replica.connected(now, peer),
             Event::Disconnected(peer) => self.replica.disconnected(now, peer),
             Event::Synced(Ok(synced)) => {
@@ -462,6 +466,30 @@ impl<M: Machine> Driver<M> {
 /// Wakes the receivers of a channel only if its value changes.
 fn publish<T: Copy + PartialEq>(channel: &watch::Sender<T>, current: T) {
     channel.send_if_modified(|known| std::mem::replace(known, current) != current);
+}
+
+/// The measurement of *turns*. A turn is a round, with the work of the peer streams before it.
+struct Turns {
+    ended_at: std::time::Instant,
+    /// The time of the last sample, and the thread's processor time at that moment.
+    sample: (std::time::Instant, Duration),
+}
+
+impl Turns {
+    fn new() -> Self {
+        let now = std::time::Instant::now();
+        Self { ended_at: now, sample: (now, thread_cpu_time()) }
+    }
+
+    /// Records the processor time of a turn, with an error below [`CPU_SAMPLE_INTERVAL`].
+    fn end(&mut self, metrics: &NodeMetrics) {
+        let (now, (sampled_at, before)) = (std::time::Instant::now(), self.sample);
+        if CPU_SAMPLE_INTERVAL <= now - sampled_at {
+            self.sample = (now, thread_cpu_time());
+            metrics.turn_max.record(self.sample.1.saturating_sub(before).min(now - self.ended_at));
+        }
+        self.ended_at = now;
+    }
 }
 
 fn thread_cpu_time() -> Duration {

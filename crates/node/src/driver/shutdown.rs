@@ -29,7 +29,7 @@ impl<M: Machine> Driver<M> {
                 | Event::Contacted(..)
                 | Event::Expected(..)
                 | Event::Unlisted(..)
-                | Event::Listed(_)
+                | Event::Listed(..)
                 | Event::Connected(_)
                 | Event::Disconnected(_)
                 | Event::Synced(_)

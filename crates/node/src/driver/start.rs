@@ -3,6 +3,7 @@
 
 use std::hash::{BuildHasher, RandomState};
 use std::os::unix::fs::PermissionsExt;
+use std::panic::resume_unwind;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
@@ -20,7 +21,7 @@ use super::members::MembershipState;
 use super::pending::{PendingRequests, PendingTransfers};
 use super::replies::Answers;
 use super::timeline::Timelines;
-use super::{Clock, Driver, Machine, Shared, logging, thread_cpu_time};
+use super::{Clock, Driver, Machine, Shared, Turns, logging};
 use crate::config::{NodeConfig, Peer};
 use crate::error::{Halted, StartError};
 use crate::membership::join::RejoinCheck;
@@ -52,7 +53,9 @@ pub(crate) async fn start<M: Machine>(
                 match Driver::open(config, machine, shared) {
                     Ok(driver) => {
                         drop(opened.send(Ok(driver.transport.local().clone())));
-                        Some(driver.run().await)
+                        // Waking a task is cheaper than waking the future of `block_on`.
+                        let ended = tokio::spawn(driver.run()).await;
+                        Some(ended.unwrap_or_else(|error| resume_unwind(error.into_panic())))
                     }
                     Err(error) => {
                         drop(opened.send(Err(error)));
@@ -139,7 +142,7 @@ impl<M: Machine> Driver<M> {
             workers,
             shared,
             clock,
-            turn_began: thread_cpu_time(),
+            turns: Turns::new(),
             last_leader: None,
             pending: PendingRequests::new(),
             timelines: Timelines::default(),
@@ -225,6 +228,9 @@ fn warn_if_exposed(data_dir: &Path) {
     }
 }
 
+/// The value of [`Config::linger`], which is the resolution of the timers.
+const LINGER: std::time::Duration = std::time::Duration::from_millis(1);
+
 /// The maximum payload bytes and entries in one append. A single entry may exceed the byte limit.
 const APPEND_BYTES_MAX: u64 = 1024 * 1024;
 const APPEND_ENTRIES_MAX: u64 = 16 * 1024;
@@ -260,6 +266,7 @@ fn setup(config: &NodeConfig, directory: u64) -> Setup {
             heartbeat_interval: config.timing.heartbeat_interval,
             append_bytes_max: APPEND_BYTES_MAX,
             append_entries_max: APPEND_ENTRIES_MAX,
+            linger: config.timing.heartbeat_interval.min(LINGER),
             inflight_appends_max: INFLIGHT_APPENDS_MAX,
             inflight_bytes_max: INFLIGHT_BYTES_MAX,
             lease: config.lease,

@@ -47,7 +47,7 @@ const OTHER_MEMBER: &str = "quorate-other-member";
 const LEADER: &str = "quorate-leader";
 
 /// The version of the peer protocol.
-const PROTOCOL_VERSION: u64 = 9;
+const PROTOCOL_VERSION: u64 = 10;
 
 /// Adds the identities of the caller and the receiver to a request.
 pub(super) fn introduce<T>(request: &mut Request<T>, local: &LocalIdentity, to: NodeId) {

@@ -41,6 +41,9 @@ const PING_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum size of a request to list or change the members.
 const MEMBERS_REQUEST_MAX: usize = 16 * 1024;
 
+/// The size of an HTTP/2 frame. Each frame needs a system call on both sides.
+const FRAME_BYTES_MAX: u32 = 256 * 1024;
+
 /// The maximum number of concurrent calls on a connection.
 const CALLS_MAX: u32 = 512;
 
@@ -57,6 +60,7 @@ pub(super) fn start<M: Machine>(gate: &Arc<Gate<M>>, sockets: Sockets) {
         .http2_keepalive_interval(Some(gate.timeouts.silence_max))
         .http2_keepalive_timeout(Some(PING_TIMEOUT))
         .max_concurrent_streams(CALLS_MAX)
+        .max_frame_size(FRAME_BYTES_MAX)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW);
     tokio::spawn(async move {

@@ -22,7 +22,7 @@ use tonic::codegen::{Bytes, Service};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-const PROTOCOL: u64 = 9;
+const PROTOCOL: u64 = 10;
 const LIST: &str = "/quorate.peer.v1.Members/List";
 const CALL: &str = "/quorate.peer.v1.Application/Call";
 const REJECTED: &str = "rejected a connection to the peer URL";

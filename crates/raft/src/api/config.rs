@@ -31,6 +31,9 @@ pub struct Config {
     pub election_timeout_max: Duration,
     /// The interval between the heartbeats of an idle leader.
     pub heartbeat_interval: Duration,
+    /// The time for which a busy leader delays a message that may prove unnecessary. This applies
+    /// to the commit index, and to the heartbeats of a read beyond a quorum. Zero delays nothing.
+    pub linger: Duration,
     /// The maximum payload bytes per append. A single entry may exceed it.
     pub append_bytes_max: u64,
     /// The maximum number of entries per append.

@@ -59,6 +59,11 @@ pub enum Message {
         /// The send time on the leader's clock. The follower only echoes it.
         sent_at: Instant,
     },
+    /// Informs an idle follower of a new commit index. It has no reply, and is no heartbeat.
+    Commit {
+        /// The last committed entry that the follower has acknowledged.
+        last: EntryId,
+    },
     /// Confirms that the sender followed the leader when it received the heartbeat.
     HeartbeatReply {
         /// The `round` of the heartbeat.
@@ -120,6 +125,7 @@ impl Message {
             Self::Append(_)
                 | Self::InstallSnapshot { .. }
                 | Self::Heartbeat { .. }
+                | Self::Commit { .. }
                 | Self::TimeoutNow
         )
     }

@@ -10,6 +10,13 @@
 //! Each such exchange of heartbeats is a numbered *round*. Reads that arrive during a round wait
 //! for the next one, so one round serves many reads under load. Followers request a read index from
 //! the leader; see `roles/follower.rs`.
+//!
+//! Two rules save messages:
+//!
+//! - A follower's request is sent after its reads arrived, so it replaces that follower's reply.
+//!   If the two members are a quorum, those reads need no round.
+//! - If a round closely follows another, it first asks only the quorum that confirmed that one.
+//!   It asks the other voters after [`Config::linger`](crate::Config::linger).
 
 pub(crate) mod lease;
 
@@ -18,12 +25,23 @@ use alloc::vec::Vec;
 use crate::core::{Core, Outbox};
 use crate::membership::quorum;
 use crate::roles::leader::Leader;
-use crate::{Index, Message, NodeId, ReadReady, ReadTicket};
+use crate::{Index, Instant, Message, NodeId, ReadReady, ReadTicket};
 
 impl Leader {
     /// Queues this member's reads for confirmation.
     pub(crate) fn on_local_read(&mut self, core: &mut Core, ticket: ReadTicket) {
         self.rounds.join_local(ticket);
+        self.maybe_begin_round(core);
+    }
+
+    /// Confirms the reads of a follower, or queues them for a round.
+    pub(crate) fn on_remote_read(&mut self, core: &mut Core, from: NodeId, ticket: ReadTicket) {
+        let is_quorum = quorum::agrees(core.membership(), |id| id == from || id == core.id());
+        if is_quorum && self.term_start <= core.commit_index {
+            let readers = Readers { local: None, remote: [(from, ticket)].into() };
+            return self.confirm(core, core.commit_index, readers);
+        }
+        self.rounds.join_remote(from, ticket);
         self.maybe_begin_round(core);
     }
 
@@ -39,13 +57,29 @@ impl Leader {
         }
         while self.rounds.is_due() && self.term_start <= core.commit_index {
             self.rounds.begin(core.commit_index);
-            for slot in 0..self.peers.len() {
-                if core.membership().is_voter(self.peers[slot].id) {
-                    self.send_heartbeat(core, slot);
-                }
-            }
+            let is_busy = core.now < self.rounds.busy_until;
+            self.rounds.widen_at = is_busy.then(|| core.now.after(core.config.linger));
+            self.ask_voters(core, |was_prompt| was_prompt || !is_busy);
             // If the leader is the only voter, the round finishes without any replies.
             self.maybe_finish_round(core);
+        }
+    }
+
+    /// Asks the remaining voters if the current round has waited too long for the prompt ones.
+    pub(crate) fn maybe_widen_round(&mut self, core: &mut Core) {
+        if self.rounds.deadline() <= core.now {
+            self.rounds.widen_at = None;
+            self.ask_voters(core, |was_prompt| !was_prompt);
+        }
+    }
+
+    /// Sends heartbeats to voters. `selects` receives whether a voter confirmed the last round.
+    fn ask_voters(&mut self, core: &mut Core, selects: impl Fn(bool) -> bool) {
+        for slot in 0..self.peers.len() {
+            let id = self.peers[slot].id;
+            if core.membership().is_voter(id) && selects(self.rounds.prompt.contains(&id)) {
+                self.send_heartbeat(core, slot);
+            }
         }
     }
 
@@ -62,6 +96,11 @@ impl Leader {
         if !confirmed {
             return;
         }
+        if !core.config.linger.is_zero() {
+            let prompt = self.peers.iter().filter(|peer| number <= peer.round);
+            self.rounds.prompt = prompt.map(|peer| peer.id).collect();
+            self.rounds.busy_until = core.now.after(core.config.linger);
+        }
         let (index, readers) = self.rounds.finish();
         self.confirm(core, index, readers);
     }
@@ -72,6 +111,7 @@ impl Leader {
             core.reads.confirm(ticket, index, &mut core.outbox);
         }
         for (reader, ticket) in readers.remote {
+            self.on_awaited(core, reader, index);
             core.send(reader, Message::ReadIndexReply { ticket, index });
         }
     }
@@ -128,6 +168,12 @@ pub(crate) struct Rounds {
     current: Option<Round>,
     /// The readers waiting for the next round.
     next: Readers,
+    /// The peers that confirmed the last finished round.
+    prompt: Vec<NodeId>,
+    /// The time before which a new round asks only those peers.
+    busy_until: Instant,
+    /// The time at which the current round asks the other voters, unless it has asked them.
+    widen_at: Option<Instant>,
 }
 
 /// A round in progress.
@@ -182,6 +228,11 @@ impl Rounds {
             readers.remote.extend(round.readers.remote);
         }
         readers
+    }
+
+    /// Returns the time at which the current round must ask the remaining voters.
+    pub(crate) fn deadline(&self) -> Instant {
+        self.widen_at.filter(|_| self.is_in_progress()).unwrap_or(Instant::NEVER)
     }
 
     pub(crate) const fn is_in_progress(&self) -> bool {

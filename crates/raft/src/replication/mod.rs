@@ -86,6 +86,7 @@ impl Leader {
         let runs = core.log_terms.runs(peer.next_index, end);
         let memberships = core.memberships.between(previous.index, end);
         peer.sent_commit = peer.sent_commit.max(core.commit_index.min(end));
+        peer.is_busy = core.now.since(peer.advanced_at) < config.linger;
         let (in_flight, at) = (in_flight + bytes, core.now);
         peer.on_sent(Inflight { previous: previous.index, last: end, bytes, in_flight, at });
         let append = Append { previous, runs, memberships, commit_index: core.commit_index };

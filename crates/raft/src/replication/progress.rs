@@ -44,6 +44,10 @@ pub(crate) struct Progress {
     pub(crate) support: Support,
     /// The highest commit index sent to the peer.
     pub(crate) sent_commit: Index,
+    /// The highest index for whose commit a client of the peer waits.
+    pub(crate) awaited: Index,
+    /// True if the last append was sent within [`Config::linger`] of an acknowledgement.
+    pub(crate) is_busy: bool,
 }
 
 /// A peer's [`crate::ReplicationState`], with the data of that state.
@@ -144,6 +148,8 @@ impl Progress {
             round: 0,
             support: Support::default(),
             sent_commit: Index::ZERO,
+            awaited: Index::ZERO,
+            is_busy: false,
         }
     }
 
@@ -346,6 +352,7 @@ mod tests {
             heartbeat_interval: Duration::from_millis(100),
             append_bytes_max: 1 << 20,
             append_entries_max: 1,
+            linger: Duration::ZERO,
             inflight_appends_max: 16,
             inflight_bytes_max: WINDOW_BYTES_MAX,
             lease: None,

@@ -76,13 +76,16 @@ impl Leader {
         leader
     }
 
-    /// Returns the earliest deadline of heartbeats, check-quorum, a transfer and a membership
-    /// change.
+    /// Returns the earliest deadline of heartbeats, delayed messages, check-quorum, a transfer and
+    /// a membership change.
     pub(crate) fn deadline(&self, core: &Core) -> Instant {
-        let heartbeats = self.peers.iter().map(|peer| self.heartbeat_due(core, peer));
+        let heartbeats = self
+            .peers
+            .iter()
+            .map(|peer| self.heartbeat_due(core, peer).min(self.commit_due(core, peer)));
         let quorum_due = self.quorum_heard_at(core).after(core.config.election_timeout_min);
         let transfer_due = self.transfer.map_or(Instant::NEVER, |transfer| transfer.deadline(core));
-        let change_due = self.change_deadline(core);
+        let change_due = self.change_deadline(core).min(self.rounds.deadline());
         heartbeats.fold(quorum_due.min(transfer_due).min(change_due), Instant::min)
     }
 
@@ -99,7 +102,9 @@ impl Leader {
             if self.heartbeat_due(core, &self.peers[slot]) <= core.now {
                 self.send_heartbeat(core, slot);
             }
+            self.maybe_send_commit(core, slot);
         }
+        self.maybe_widen_round(core);
         self.continue_transfer(core);
         if self.is_removed(core) && self.transfer.is_none() {
             let cause = StepDownCause::NotAVoter;
@@ -124,8 +129,7 @@ impl Leader {
         } else if let Message::HeartbeatReply { round, sent_at, support } = *message {
             self.on_heartbeat_reply(core, slot, round, (sent_at, support));
         } else if let Message::ReadIndex { ticket } = *message {
-            self.rounds.join_remote(from, ticket);
-            self.maybe_begin_round(core);
+            self.on_remote_read(core, from, ticket);
         }
         self.drop_removed_peers(core);
     }
@@ -178,12 +182,38 @@ impl Leader {
         self.maybe_end_change(core);
     }
 
-    /// Sends the commit index in a heartbeat if the peer is idle, because no append will carry it.
+    /// Sends the commit index if it is due.
     pub(crate) fn maybe_send_commit(&mut self, core: &mut Core, slot: usize) {
-        let peer = &self.peers[slot];
-        let last = self.last_for(core, peer.id);
-        if peer.sent_commit < core.commit_index.min(peer.match_index) && peer.is_idle(last) {
-            self.send_heartbeat(core, slot);
+        if core.now < self.commit_due(core, &self.peers[slot]) {
+            return;
+        }
+        let peer = &mut self.peers[slot];
+        peer.sent_commit = core.commit_index.min(peer.match_index);
+        // If the entry is compacted, the peer needs a snapshot instead.
+        if let Some(term) = core.log_terms.term_at(peer.sent_commit) {
+            core.send(peer.id, Message::Commit { last: EntryId::new(term, peer.sent_commit) });
+        }
+    }
+
+    /// Returns the time at which an idle peer needs the commit index. A busy peer will probably
+    /// receive it with the next append, so it waits briefly, unless one of its clients waits too.
+    fn commit_due(&self, core: &Core, peer: &Progress) -> Instant {
+        if core.commit_index.min(peer.match_index) <= peer.sent_commit
+            || !peer.is_idle(self.last_for(core, peer.id))
+        {
+            Instant::NEVER
+        } else if peer.is_busy && peer.awaited <= peer.sent_commit {
+            peer.advanced_at.after(core.config.linger)
+        } else {
+            core.now
+        }
+    }
+
+    /// Records that a client of `peer` waits for the commit of `index`.
+    pub(crate) fn on_awaited(&mut self, core: &mut Core, peer: NodeId, index: Index) {
+        if let Some(slot) = self.slot(peer) {
+            self.peers[slot].awaited = self.peers[slot].awaited.max(index);
+            self.maybe_send_commit(core, slot);
         }
     }
 

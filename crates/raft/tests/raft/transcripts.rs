@@ -298,6 +298,7 @@ fn kind_of(message: &Message) -> &'static str {
         Message::AppendRejected { .. } => "rejected",
         Message::InstallSnapshot { .. } => "install-snapshot",
         Message::Heartbeat { .. } => "heartbeat",
+        Message::Commit { .. } => "commit",
         Message::HeartbeatReply { .. } => "heartbeat-reply",
         Message::PreVote { .. } => "pre-vote",
         Message::PreVoteReply { .. } => "pre-vote-reply",
@@ -428,7 +429,10 @@ fn every_script_produces_its_transcript() {
         let expected = fs::read_to_string(&path).expect("a script");
         assert!(expected.starts_with("# "), "{} must start with a comment", path.display());
         let actual = std::panic::catch_unwind(|| run_script(&expected));
-        let Ok(actual) = actual else { panic!("{} panicked", path.display()) };
+        let Ok(actual) = actual else {
+            differing.push(format!("{} panicked", path.display()));
+            continue;
+        };
         if is_update {
             fs::write(&path, &actual).expect("scripts can be written");
         } else if actual != expected {

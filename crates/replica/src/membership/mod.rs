@@ -105,7 +105,7 @@ impl Members {
     }
 
     /// Returns whether `member` founded a cluster alone and never added a member. A restore or a
-    /// fork does not count, because the operator meant it to replace the old cluster.
+    /// fork is excluded, because the operator meant it to replace the old cluster.
     pub(crate) fn is_only_founder(&self, member: NodeId) -> bool {
         let is_meant = self.backup.is_some_and(|it| it != CONTINUED) || self.fork.is_some();
         self.history.is_some()

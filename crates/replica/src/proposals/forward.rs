@@ -116,6 +116,8 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         let Ok(block) = Block::parse(Index::new(1), Term::ZERO, count, entries) else { return };
         if is_valid_batch(&block, incarnation, last) {
             self.append_as_leader(now, block);
+            self.raft.on_forwarded(from);
+            self.process_ready();
             self.dedup.accept(from, incarnation, last);
         }
     }

@@ -47,15 +47,15 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     }
 
     /// Compares the log with `current`, which a quorum of this history has confirmed as its
-    /// members.
+    /// members. `since` is the index of the applied membership when they were requested.
     ///
     /// # Errors
-    /// If this member is the only voter, no other voter can exist. If one does, the log is an old
-    /// copy, and the data directory is marked.
-    pub fn check_only_voter(&self, current: &Members) -> Result<(), Fatal> {
-        let own = self.members();
-        let is_unknown = |id: &NodeId| !own.membership.is_member(*id) && !own.removed.contains(id);
-        if self.is_only_voter() && current.membership.incoming.iter().any(is_unknown) {
+    /// If this member has been the only voter since then, no other voter can exist. If one does,
+    /// the log is an old copy, and the data directory is marked.
+    pub fn check_only_voter(&self, since: Index, current: &Members) -> Result<(), Fatal> {
+        let is_settled = since == self.raft.membership_index();
+        let is_other = |id: &NodeId| *id != self.raft.id() && !self.members().removed.contains(id);
+        if is_settled && self.is_only_voter() && current.membership.incoming.iter().any(is_other) {
             return Err(self.mark_lost_entries(self.log.last().index.next(), current));
         }
         Ok(())

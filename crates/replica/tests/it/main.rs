@@ -42,6 +42,7 @@ fn setup(voters: impl IntoIterator<Item = u64>) -> Setup {
             heartbeat_interval: ELECTION_TIMEOUT / 5,
             append_bytes_max: 1 << 20,
             append_entries_max: 1024,
+            linger: Duration::ZERO,
             inflight_appends_max: 4,
             inflight_bytes_max: 1 << 20,
             lease: None,

@@ -90,7 +90,7 @@ impl Random {
 }
 
 /// The number of message kinds.
-pub(crate) const KINDS: usize = 22;
+pub(crate) const KINDS: usize = 23;
 
 /// Returns the kind of a message, numbered from 0. A new kind also needs a case in [`sample`].
 pub(crate) fn kind(message: &PeerMessage) -> Option<usize> {
@@ -114,6 +114,7 @@ pub(crate) fn kind(message: &PeerMessage) -> Option<usize> {
             Message::HigherTerm => Some(14),
             Message::TimeoutNow => Some(15),
             Message::InstallSnapshot { .. } => Some(16),
+            Message::Commit { .. } => Some(22),
         },
         Body::SnapshotRequest { .. } => Some(17),
         Body::SnapshotChunk(_) => Some(18),
@@ -131,6 +132,7 @@ pub(crate) fn sample(kind: usize, random: &mut Random, body_bytes_max: usize) ->
             let append = random.append(blocks, body_bytes_max);
             Body::Append(Append { commit_index: random.index(), ..append })
         }
+        22 => Body::Raft(Message::Commit { last: random.entry() }),
         1 => {
             let block = random.block(Index::new(1), body_bytes_max);
             Body::Proposals(Proposals {

@@ -195,6 +195,7 @@ impl Member {
             | Message::AppendRejected { .. }
             | Message::InstallSnapshot { .. }
             | Message::Heartbeat { .. }
+            | Message::Commit { .. }
             | Message::HeartbeatReply { .. }
             | Message::PreVote { .. }
             | Message::VoteReply { .. }

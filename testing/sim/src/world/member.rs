@@ -304,6 +304,7 @@ pub(crate) fn setup(settings: &Settings, seed: u64, id: NodeId, incarnation: u32
             heartbeat_interval: Duration::from_micros(settings.heartbeat),
             append_bytes_max: settings.append_bytes,
             append_entries_max: settings.append_entries,
+            linger: Duration::from_micros(settings.heartbeat / 8 * (seed % 3)),
             inflight_appends_max: settings.inflight,
             inflight_bytes_max: settings.append_bytes.saturating_mul(4),
             lease: lease(settings),

@@ -9,7 +9,7 @@ use crate::membership::run_all;
 
 #[test]
 fn watchers_leases_and_locks_reach_all_their_situations() {
-    let (mut marks, mut seeds) = (Marks::default(), 1..=40);
+    let (mut marks, mut seeds) = (Marks::default(), 1..=80);
     loop {
         let Some(missing) = marks.missing().find(|mark| mark.needs_coordination()) else { break };
         let seed = seeds.next().unwrap_or_else(|| panic!("never: {}", missing.name()));

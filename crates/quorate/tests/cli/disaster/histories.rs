@@ -296,3 +296,37 @@ fn an_old_copy_of_the_only_voter_rejoins_by_itself() {
     runtime().block_on(cluster.members[0].votes());
     assert_eq!(read(&cluster.members[0]), "new");
 }
+
+/// The learners know only the directory that has since replaced the copy's, so they reject it.
+#[test]
+fn an_old_copy_whose_learners_have_become_voters_rejoins_by_itself() {
+    let mut cluster = Cluster::new(3);
+    let [first, others @ ..] = &mut cluster.members[..] else { unreachable!() };
+    first.initial_cluster = format!("n1={}", first.peer_url());
+    first.start();
+    first.wait_until_ready();
+    let endpoint = format!("--endpoints={}", first.client_url());
+    for new in &*others {
+        succeeds(&["member", "add", &new.name, "--peer-urls", &new.peer_url(), &endpoint]);
+    }
+    write(first, "old");
+    first.kill();
+    let copy = first.data_dir.with_extension("copy");
+    let copied = std::process::Command::new("cp").arg("-a").args([&first.data_dir, &copy]).status();
+    assert!(copied.unwrap().success());
+    first.start();
+    for new in &mut *others {
+        new.flags = vec!["--initial-cluster-state=existing".into()];
+        new.start();
+        runtime().block_on(new.votes());
+    }
+    unmount(first, "lost");
+    first.start_slow();
+    runtime().block_on(first.votes());
+    write(first, "new");
+
+    unmount(first, "current");
+    mount(first, "copy");
+    first.process().stderr.wait_for("the log was quarantined");
+    assert_eq!(read(first), "new");
+}

@@ -4,6 +4,7 @@ mod follower;
 mod founding;
 mod leader;
 mod limits;
+mod linger;
 
 use quorate_raft::{
     Append, Config, EntryId, Envelope, Event, HardState, Index, Input, Instant, Membership,

@@ -52,6 +52,7 @@ pub fn config(id: NodeId, seed: u64) -> Config {
         heartbeat_interval: Duration::from_millis(100),
         append_bytes_max: 1000,
         append_entries_max: 100,
+        linger: Duration::ZERO,
         inflight_appends_max: 4,
         inflight_bytes_max: 2000,
         lease: None,

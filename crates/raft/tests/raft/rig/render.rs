@@ -35,6 +35,7 @@ fn message(message: &Message) -> String {
         Message::AppendAccepted { match_index } => format!("accepted up to {match_index}"),
         Message::AppendRejected { rejected, hint } => format!("rejected {rejected}, hint {hint}"),
         Message::InstallSnapshot { last } => format!("install a snapshot up to {last}"),
+        Message::Commit { last } => format!("commit {last}"),
         // Only the leader interprets the send time, so it is omitted.
         Message::Heartbeat { commit_index, round, .. } => {
             format!("heartbeat, commit {commit_index}, round {round}")

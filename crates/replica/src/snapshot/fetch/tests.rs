@@ -60,6 +60,7 @@ fn setup(bootstrap: Members) -> Setup {
             heartbeat_interval: Duration::from_millis(20),
             append_bytes_max: 1 << 20,
             append_entries_max: 1024,
+            linger: Duration::ZERO,
             inflight_appends_max: 4,
             inflight_bytes_max: 1 << 20,
             lease: None,

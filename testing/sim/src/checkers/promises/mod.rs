@@ -202,7 +202,7 @@ impl Promises {
                 keeps!(message, is_complete, "the receiver has acknowledged only {index}");
             }
             Message::ReadIndexReply { index, .. } => check_leader(sender, message, index),
-            Message::InstallSnapshot { last } => {
+            Message::InstallSnapshot { last } | Message::Commit { last } => {
                 check_leader(sender, message, last.index);
                 keeps!(message, sender.safety.is_committed(last), "that entry is not committed");
             }
