@@ -299,7 +299,7 @@ fn an_old_copy_of_the_only_voter_rejoins_by_itself() {
 
 /// The learners know only the directory that has since replaced the copy's, so they reject it.
 #[test]
-fn an_old_copy_whose_learners_have_become_voters_rejoins_by_itself() {
+fn an_old_copy_whose_learners_have_become_voters_does_not_serve_alone() {
     let mut cluster = Cluster::new(3);
     let [first, others @ ..] = &mut cluster.members[..] else { unreachable!() };
     first.initial_cluster = format!("n1={}", first.peer_url());
@@ -327,6 +327,11 @@ fn an_old_copy_whose_learners_have_become_voters_rejoins_by_itself() {
 
     unmount(first, "current");
     mount(first, "copy");
-    first.process().stderr.wait_for("the log was quarantined");
-    assert_eq!(read(first), "new");
+    // If the leader's entries arrive before the rejection, the copy learns of its replacement.
+    let (rejoins, stops) = ("the log was quarantined", "replaced by a newer one");
+    if first.process().stderr.wait_for_any(&[rejoins, stops]).contains(stops) {
+        assert!(!first.ended().success());
+    } else {
+        assert_eq!(read(first), "new");
+    }
 }
