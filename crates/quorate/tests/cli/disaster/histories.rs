@@ -299,7 +299,7 @@ fn an_old_copy_of_the_only_voter_rejoins_by_itself() {
 
 /// The learners know only the directory that has since replaced the copy's, so they reject it.
 #[test]
-fn an_old_copy_whose_learners_have_become_voters_does_not_serve_alone() {
+fn an_old_copy_whose_learners_have_become_voters_rejoins_or_stops() {
     let mut cluster = Cluster::new(3);
     let [first, others @ ..] = &mut cluster.members[..] else { unreachable!() };
     first.initial_cluster = format!("n1={}", first.peer_url());
