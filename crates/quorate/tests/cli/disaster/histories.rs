@@ -23,6 +23,16 @@ fn unmount(member: &mut Member, extension: &str) {
     fs::rename(&member.data_dir, member.data_dir.with_extension(extension)).unwrap();
 }
 
+/// Stops a member, and copies its directory to the sibling with the extension `copy`.
+fn stop_and_copy(member: &mut Member) -> PathBuf {
+    member.kill();
+    let (from, to) = (&member.data_dir, member.data_dir.with_extension("copy"));
+    assert!(
+        std::process::Command::new("cp").arg("-a").args([from, &to]).status().unwrap().success()
+    );
+    to
+}
+
 fn mount(member: &mut Member, extension: &str) {
     fs::rename(member.data_dir.with_extension(extension), &member.data_dir).unwrap();
     member.start();
@@ -252,10 +262,7 @@ fn a_restored_member_can_continue_without_the_others() {
 fn a_member_that_starts_from_an_old_copy_rejoins_by_itself() {
     for mut cluster in [Cluster::start(3), grown()] {
         let directory = cluster.members[0].data_dir.clone();
-        let copy = directory.with_extension("copy");
-        cluster.members[0].kill();
-        let copied = std::process::Command::new("cp").arg("-a").args([&directory, &copy]).status();
-        assert!(copied.unwrap().success());
+        let copy = stop_and_copy(&mut cluster.members[0]);
         // Another member leads from now on, and receives the acknowledgements.
         read(&cluster.members[1]);
         cluster.members[0].start();
@@ -281,10 +288,7 @@ fn an_old_copy_of_the_only_voter_rejoins_by_itself() {
     first.initial_cluster = format!("n1={}", first.peer_url());
     first.start();
     write(first, "old");
-    first.kill();
-    let copy = first.data_dir.with_extension("copy");
-    let copied = std::process::Command::new("cp").arg("-a").args([&first.data_dir, &copy]).status();
-    assert!(copied.unwrap().success());
+    stop_and_copy(first);
     first.start();
     first.wait_until_ready();
     add_others(&mut cluster);
@@ -310,10 +314,7 @@ fn an_old_copy_whose_learners_have_become_voters_rejoins_or_stops() {
         succeeds(&["member", "add", &new.name, "--peer-urls", &new.peer_url(), &endpoint]);
     }
     write(first, "old");
-    first.kill();
-    let copy = first.data_dir.with_extension("copy");
-    let copied = std::process::Command::new("cp").arg("-a").args([&first.data_dir, &copy]).status();
-    assert!(copied.unwrap().success());
+    stop_and_copy(first);
     first.start();
     for new in &mut *others {
         new.flags = vec!["--initial-cluster-state=existing".into()];
