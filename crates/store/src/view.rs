@@ -175,10 +175,15 @@ impl Reader {
         self.shared.open_views()
     }
 
-    /// Returns the size of the compacted versions that responses or watchers still hold, and frees
-    /// the others. Its time grows with their number.
+    /// Returns the size of the compacted versions that responses or watchers hold. It grows with
+    /// each compaction, and shrinks with [`Self::free_retained`].
     pub fn retained_bytes(&self) -> u64 {
-        self.shared.retained.sweep()
+        self.shared.retained.bytes()
+    }
+
+    /// Frees the compacted versions that nobody holds any more. Its time grows with their number.
+    pub fn free_retained(&self) {
+        self.shared.retained.sweep();
     }
 
     /// Returns the current revision.

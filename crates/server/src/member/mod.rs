@@ -81,6 +81,8 @@ pub(crate) struct LocalMember {
     pub(crate) limits: quorate_store::check::Limits,
     /// The maximum number of pairs in a response.
     pub(crate) pairs_max: usize,
+    /// The memory beside the quota for compacted values that responses hold, in bytes.
+    pub(crate) retained_share: usize,
     pub(crate) long_reads: LongReads,
     pub(crate) scans: Scans,
     pub(crate) hashes: RecentHashes,

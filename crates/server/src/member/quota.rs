@@ -132,16 +132,20 @@ impl Quota {
     fn is_paused(&self) -> bool {
         Instant::now() < self.paused_until()
     }
+}
 
-    /// Returns whether new data needs [`confirm_full`].
-    pub(super) fn may_be_full(&self) -> bool {
-        self.has_alarm() || self.is_exceeded() || self.is_paused()
-    }
+/// Returns whether new data must wait until memory is freed.
+///
+/// A compaction frees no value that a response holds. If the writes continued until such responses
+/// are ended, they could fill the quota several times.
+fn must_wait(member: &LocalMember) -> bool {
+    let is_held = member.retained().is_exceeded() && !member.deliveries.is_idle();
+    is_held || member.quota.is_exceeded() || member.quota.is_paused()
 }
 
 /// Returns whether an alarm would reject an entry.
 pub(super) async fn is_full(member: &LocalMember, entry: &Entry) -> Result<bool, Error> {
-    if 0 < entry.growth() && member.quota.may_be_full() {
+    if 0 < entry.growth() && (member.quota.has_alarm() || must_wait(member)) {
         // The box keeps the future of every other write small.
         return Box::pin(confirm_full(member)).await;
     }
@@ -154,7 +158,7 @@ pub(super) async fn confirm_full(member: &LocalMember) -> Result<bool, Error> {
     let quota = &member.quota;
     member.linearize().await?;
     let _first = quota.waiting.lock().await;
-    while !quota.has_alarm() && (quota.is_exceeded() || quota.is_paused()) {
+    while !quota.has_alarm() && must_wait(member) {
         quota.write_waits.fetch_add(1, Ordering::Relaxed);
         sleep(WAIT_STEP).await;
     }

@@ -178,15 +178,21 @@ impl LocalMember {
         Delivery::current(&self.deliveries, Owner::current())
     }
 
-    /// Ends the responses whose memory others need, and never returns. Compacted values may use
-    /// `share`, and the unused part of the quota.
-    pub(crate) async fn supervise_responses(self: Arc<Self>, share: usize) {
+    /// Returns the size of the compacted values that are still in memory, and their limit. They
+    /// may use their share, and the unused part of the quota.
+    pub(super) fn retained(&self) -> Retained {
+        let usage = self.quota.usage();
+        let unused = usage.limit.saturating_sub(usage.used());
+        let bytes_max = unused.saturating_add(self.retained_share as u64);
+        Retained { bytes: self.reader.retained_bytes(), bytes_max }
+    }
+
+    /// Ends the responses whose memory others need, and never returns.
+    pub(crate) async fn supervise_responses(self: Arc<Self>) {
         let measure = || async {
             let reader = self.reader.clone();
-            let bytes = spawn_blocking(move || reader.retained_bytes()).await.unwrap_or(0);
-            let usage = self.quota.usage();
-            let unused = usage.limit.saturating_sub(usage.used());
-            Retained { bytes, bytes_max: unused.saturating_add(share as u64) }
+            spawn_blocking(move || reader.free_retained()).await.ok();
+            self.retained()
         };
         let end_at_installs = async {
             loop {

@@ -285,6 +285,7 @@ impl Server {
             request_bytes_max: config.request_bytes_max,
             limits: Limits { txn_ops_max: config.txn_ops_max },
             pairs_max: memory.pairs_max(),
+            retained_share: memory.retained_values(),
             long_reads: LongReads::new(LONG_READS_MAX),
             scans: Scans::default(),
             hashes: Default::default(),
@@ -301,7 +302,7 @@ impl Server {
             expects_users,
             slow_log: SlowLog::new(config.slow_request_threshold),
         });
-        tasks.spawn(member.clone().supervise_responses(memory.retained_values()));
+        tasks.spawn(member.clone().supervise_responses());
         tasks.spawn(crate::tasks::memory::run(member.clone(), memory, config.members_in_process));
         Self::serve(member, tasks, config, first_start).await
     }

@@ -5,6 +5,7 @@
 //! it affects neither reads nor the hash.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::mvcc::history::{Position, Update};
@@ -36,29 +37,44 @@ impl Floor {
 
 /// The compacted versions that responses or watchers still hold. The usage excludes them.
 #[derive(Debug, Default)]
-pub(crate) struct Retained(Mutex<Vec<Version>>);
+pub(crate) struct Retained {
+    versions: Mutex<Vec<Version>>,
+    /// The size of `versions`. It changes only under their lock.
+    bytes: AtomicU64,
+}
 
 impl Retained {
-    /// Frees the versions that nobody holds any more, and returns the size of the others.
-    pub(crate) fn sweep(&self) -> u64 {
+    /// Returns the size of the versions, including those that were released since the last sweep.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Frees the versions that nobody holds any more.
+    pub(crate) fn sweep(&self) {
         let mut versions = self.lock();
         versions.retain(Version::is_shared);
         let count = versions.len();
         versions.shrink_to(2 * count);
-        versions.iter().map(|version| version.bytes().unsigned_abs()).sum()
+        self.bytes.store(bytes_of(&versions), Ordering::Relaxed);
     }
 
     /// Adds the versions that somebody else holds.
     fn keep_shared(&self, mut versions: Vec<Version>) {
         versions.retain(Version::is_shared);
         if !versions.is_empty() {
-            self.lock().append(&mut versions);
+            let mut kept = self.lock();
+            self.bytes.fetch_add(bytes_of(&versions), Ordering::Relaxed);
+            kept.append(&mut versions);
         }
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Version>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.versions.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn bytes_of(versions: &[Version]) -> u64 {
+    versions.iter().map(|version| version.bytes().unsigned_abs()).sum()
 }
 
 /// The progress of physical compaction.

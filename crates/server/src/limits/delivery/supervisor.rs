@@ -7,6 +7,7 @@
 //! - A response beside the budget is ended if the member would otherwise run out of memory.
 //! - A response keeps its values alive even after a compaction. If the compacted values exceed the
 //!   spare memory, the responses that may hold them are ended: first the paused, then the oldest.
+//!   New data waits meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicUsize;
@@ -57,6 +58,12 @@ pub(crate) struct Retained {
     pub(crate) bytes_max: u64,
 }
 
+impl Retained {
+    pub(crate) fn is_exceeded(self) -> bool {
+        self.bytes_max < self.bytes
+    }
+}
+
 /// The results of the earlier checks.
 #[derive(Debug, Default)]
 pub(super) struct History {
@@ -93,13 +100,18 @@ impl Deliveries {
     pub(crate) async fn supervise<F: Future<Output = Retained>>(&self, measure: impl Fn() -> F) {
         let mut history = History::default();
         loop {
-            if self.calls().by_age.is_empty() {
+            if self.is_idle() {
                 timeout(IDLE_INTERVAL, self.registered.notified()).await.ok();
             }
             sleep(CHECK_INTERVAL).await;
             let retained = measure().await;
             self.check(Instant::now(), retained, &mut history);
         }
+    }
+
+    /// Returns whether no call holds a part of the budget, or waits for one.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.calls().by_age.is_empty()
     }
 
     /// Ends all responses that may hold values, because the store has discarded them.
@@ -121,11 +133,10 @@ impl Deliveries {
         };
         calls
             .retain(|(_, call)| call.state().aborted_at.is_none_or(|time| STALL_MAX <= now - time));
-        let is_exceeded = |retained: Retained| retained.bytes_max < retained.bytes;
-        let holds_excess = |age| is_exceeded(retained) && age < history.unaffected_from;
+        let holds_excess = |age| retained.is_exceeded() && age < history.unaffected_from;
         let suspects = calls.iter().filter(|(age, _)| holds_excess(*age)).count();
         // If ending the paused responses was not enough, each check ends a quarter of the others.
-        let oldest = if is_exceeded(before) { suspects.div_ceil(4) } else { 0 };
+        let oldest = if before.is_exceeded() { suspects.div_ceil(4) } else { 0 };
         let is_moving = |call: &Outgoing| {
             let state = call.state();
             state.has_begun && state.progressed_at.is_some_and(|time| now - time < STALL_MAX)
