@@ -38,8 +38,7 @@ impl Leader {
     pub(crate) fn on_remote_read(&mut self, core: &mut Core, from: NodeId, ticket: ReadTicket) {
         let is_quorum = quorum::agrees(core.membership(), |id| id == from || id == core.id());
         if is_quorum && self.term_start <= core.commit_index {
-            let readers = Readers { local: None, remote: [(from, ticket)].into() };
-            return self.confirm(core, core.commit_index, readers);
+            return self.confirm_remote(core, core.commit_index, (from, ticket));
         }
         self.rounds.join_remote(from, ticket);
         self.maybe_begin_round(core);
@@ -98,7 +97,8 @@ impl Leader {
         }
         if !core.config.linger.is_zero() {
             let prompt = self.peers.iter().filter(|peer| number <= peer.round);
-            self.rounds.prompt = prompt.map(|peer| peer.id).collect();
+            self.rounds.prompt.clear();
+            self.rounds.prompt.extend(prompt.map(|peer| peer.id));
             self.rounds.busy_until = core.now.after(core.config.linger);
         }
         let (index, readers) = self.rounds.finish();
@@ -110,10 +110,26 @@ impl Leader {
         if let Some(ticket) = readers.local {
             core.reads.confirm(ticket, index, &mut core.outbox);
         }
-        for (reader, ticket) in readers.remote {
-            self.on_awaited(core, reader, index);
-            core.send(reader, Message::ReadIndexReply { ticket, index });
+        for reader in readers.remote {
+            self.confirm_remote(core, index, reader);
         }
+    }
+
+    /// Answers a follower. Its reads must not wait for the sync of an append that is in flight, so
+    /// it receives the commit index now.
+    fn confirm_remote(
+        &mut self,
+        core: &mut Core,
+        index: Index,
+        (to, ticket): (NodeId, ReadTicket),
+    ) {
+        self.on_awaited(core, to, index);
+        if let Some(slot) = self.slot(to)
+            && self.peers[slot].sent_commit < index.min(self.peers[slot].match_index)
+        {
+            self.send_commit(core, slot);
+        }
+        core.send(to, Message::ReadIndexReply { ticket, index });
     }
 }
 

@@ -184,9 +184,13 @@ impl Leader {
 
     /// Sends the commit index if it is due.
     pub(crate) fn maybe_send_commit(&mut self, core: &mut Core, slot: usize) {
-        if core.now < self.commit_due(core, &self.peers[slot]) {
-            return;
+        if self.commit_due(core, &self.peers[slot]) <= core.now {
+            self.send_commit(core, slot);
         }
+    }
+
+    /// Sends the highest committed index that the peer is known to have.
+    pub(crate) fn send_commit(&mut self, core: &mut Core, slot: usize) {
         let peer = &mut self.peers[slot];
         peer.sent_commit = core.commit_index.min(peer.match_index);
         // If the entry is compacted, the peer needs a snapshot instead.

@@ -45,6 +45,16 @@ fn only_a_busy_follower_without_waiting_clients_waits_for_the_commit_index() {
 }
 
 #[test]
+fn a_read_does_not_wait_for_the_next_sync_of_its_follower() {
+    let mut solo = leader(3, &[]);
+    solo.propose(1);
+    solo.replicate(2);
+    solo.propose(1);
+    solo.hear(2, 2, Message::ReadIndex { ticket: ReadTicket(1) });
+    assert!(sent(&solo).contains(&commit(2)));
+}
+
+#[test]
 fn a_follower_commits_only_an_entry_that_it_has() {
     let mut solo = Solo::new(disk(members(3, &[]), 2));
     solo.hear(2, 2, heartbeat(0));
