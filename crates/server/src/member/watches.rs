@@ -24,8 +24,8 @@ const STEPS_IN_A_ROW: usize = 8;
 
 /// The pause after a dispatch, for each stream that it woke. Under load, one response then carries
 /// several revisions, and the watchers leave processor time to the writers.
-const PAUSE_PER_STREAM: Duration = Duration::from_micros(10);
-const PAUSE_MIN: Duration = Duration::from_micros(160);
+const PAUSE_PER_STREAM: Duration = Duration::from_micros(50);
+const PAUSE_MIN: Duration = Duration::from_micros(800);
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
 /// Passes each applied batch to the watchers.
