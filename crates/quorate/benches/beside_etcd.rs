@@ -1,11 +1,12 @@
 //! Compares three-member clusters of quorate and etcd under the same closed-loop load. Reports
-//! throughput, latency, and the CPU time of all members per operation.
+//! throughput, latency, and the CPU time of all members per operation. It prints the tables and
+//! the chart of `docs/testing/benchmarks.md`.
 //!
 //!     QUORATE_TEST_ETCD=/path/to/etcd cargo bench -p quorate --bench beside_etcd
 //!
 //! Without that variable, only quorate is measured. The two servers run alternately, each time with
 //! empty data directories. Compare only the quorate-to-etcd ratios within one run. `BENCH_SECONDS`
-//! (default 4) and `BENCH_ROUNDS` (default 3) set the duration. `BENCH_ONLY` filters the workloads
+//! (default 4) and `BENCH_ROUNDS` (default 5) set the duration. `BENCH_ONLY` filters the workloads
 //! by name. The data is stored in Cargo's target directory, which must be on a real disk.
 
 mod support;
@@ -13,11 +14,19 @@ mod support;
 use std::time::Duration;
 
 use support::load::{Figure, Work, load, measure, median};
-use support::{Cluster, Outcome, Server, number, print_line, servers};
+use support::{Cluster, Outcome, Server, THREADS, number, print_line, servers};
 
-const WARM_UP: Duration = Duration::from_secs(1);
-const WORKLOADS: [(Work, usize); 4] =
-    [(Work::Put, 1), (Work::Put, 256), (Work::Put, 1000), (Work::Get, 256)];
+const WARM_UP: Duration = Duration::from_millis(500);
+const WORKLOADS: [(Work, usize); 8] = [
+    (Work::Put, 1),
+    (Work::Put, 256),
+    (Work::Txn, 256),
+    (Work::Get, 1),
+    (Work::Get, 256),
+    (Work::Range, 64),
+    (Work::WatchedPut, 16),
+    (Work::LargeTxn, 64),
+];
 
 fn main() -> Outcome<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -26,7 +35,7 @@ fn main() -> Outcome<()> {
 
 async fn run() -> Outcome<()> {
     let duration = Duration::from_secs(number("BENCH_SECONDS", 4)?);
-    let rounds = number("BENCH_ROUNDS", 3)?;
+    let rounds = number("BENCH_ROUNDS", 5)?;
     let servers = servers()?;
     let only = std::env::var("BENCH_ONLY").unwrap_or_default();
     let mut workloads = WORKLOADS.to_vec();
@@ -52,41 +61,59 @@ async fn run() -> Outcome<()> {
             }
         }
     }
-    report(&workloads, &servers, &figures)
+    let medians = |by_server: &Vec<Vec<_>>| by_server.iter().map(|it| median(it)).collect();
+    let names = workloads.iter().map(|(work, clients)| format!("{} ({clients})", work.name()));
+    let rows: Vec<Row> = names.zip(figures.iter().map(medians)).collect();
+    print_figures(&servers, &rows)?;
+    print_threads(&rows)?;
+    print_chart(&rows)
 }
 
-fn report(
-    workloads: &[(Work, usize)],
-    servers: &[Server],
-    figures: &[Vec<Vec<Figure>>],
-) -> Outcome<()> {
-    print_line("\n| workload | clients | server | ops/s | p50 ms | p99 ms | CPU us/op |")?;
-    print_line("|---|---|---|---|---|---|---|")?;
-    let mut ratios = String::new();
-    for (&(work, clients), by_server) in workloads.iter().zip(figures) {
-        let medians: Vec<_> = by_server.iter().map(|figures| median(figures)).collect();
-        let work = work.name();
-        for (server, figure) in servers.iter().zip(&medians) {
-            let Figure { ops, p50, p99, cpu, .. } = figure;
-            let name = server.name();
-            print_line(&format!(
-                "| {work} | {clients} | {name} | {ops:.0} | {p50:.2} | {p99:.2} | {cpu:.1} |"
-            ))?;
-        }
-        if let [etcd, quorate] = &medians[..] {
-            ratios += &format!(
-                "| {work} | {clients} | {:.2} | {:.2} | {:.2} |\n",
-                quorate.ops / etcd.ops,
-                quorate.p50 / etcd.p50,
-                quorate.cpu / etcd.cpu,
-            );
-        }
-    }
-    if !ratios.is_empty() {
-        print_line(
-            "\nquorate / etcd\n\n| workload | clients | ops/s | p50 | CPU |\n|---|---|---|---|---|",
-        )?;
-        print_line(ratios.trim_end())?;
+/// The name of a workload, and the medians of each server. quorate is the last one.
+type Row = (String, Vec<Figure>);
+
+fn print_figures(servers: &[Server], rows: &[Row]) -> Outcome<()> {
+    let of_servers = |unit| servers.iter().map(move |it| format!("{} {unit}", it.name()));
+    print_head(["ops/s", "p99 ms", "CPU µs"].into_iter().flat_map(of_servers))?;
+    for (name, figures) in rows {
+        let ops = figures.iter().map(|it| format!("{:.0}", it.ops));
+        let p99 = figures.iter().map(|it| format!("{:.1}", it.p99));
+        print_row(name, ops.chain(p99).chain(figures.iter().map(|it| format!("{:.0}", it.cpu))))?;
     }
     Ok(())
+}
+
+fn print_threads(rows: &[Row]) -> Outcome<()> {
+    print_head(THREADS.iter().map(|name| format!("{name} µs")))?;
+    for (name, figures) in rows {
+        let threads = figures.last().into_iter().flat_map(|it| it.threads);
+        print_row(name, threads.map(|micros| format!("{micros:.0}")))?;
+    }
+    Ok(())
+}
+
+/// Prints the ratios of the throughputs as a Mermaid chart, if etcd was measured.
+fn print_chart(rows: &[Row]) -> Outcome<()> {
+    let (mut names, mut ratios) = (Vec::new(), Vec::new());
+    for (name, figures) in rows {
+        let [etcd, quorate] = &figures[..] else { return Ok(()) };
+        names.push(name);
+        ratios.push(quorate.ops / etcd.ops);
+    }
+    let end = ratios.iter().copied().fold(1.0, f64::max).ceil();
+    print_line(&format!(
+        "\n```mermaid\nxychart-beta horizontal\n    x-axis {names:?}\n    \
+         y-axis \"operations per second, as a multiple of etcd's\" 0 --> {end}\n    \
+         bar {ratios:.1?}\n```"
+    ))
+}
+
+fn print_head(columns: impl Iterator<Item = String>) -> Outcome<()> {
+    let columns = Vec::from_iter(columns);
+    let rule = "--:|".repeat(columns.len());
+    print_line(&format!("\n| workload (clients) | {} |\n|---|{rule}", columns.join(" | ")))
+}
+
+fn print_row(name: &str, cells: impl Iterator<Item = String>) -> Outcome<()> {
+    print_line(&format!("| {name} | {} |", Vec::from_iter(cells).join(" | ")))
 }

@@ -17,23 +17,20 @@ mod support;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use futures_util::{StreamExt, stream};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
-use quorate_proto::etcdserverpb::watch_client::WatchClient;
-use quorate_proto::etcdserverpb::watch_request::RequestUnion;
-use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use support::failover::{SETTLE, failover};
 use support::leases::{KeepAlive, grant};
 use support::load::{KEYS, Work, connect, measure};
 use support::paced::{PacedPuts, age};
 use support::statistics::latency_ms;
 use support::table::Table;
+use support::watches::watch;
 use support::{Cluster, Outcome, Server, key_bytes, number, print_line, put, random, servers};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::Streaming;
-use tonic::transport::Channel;
 
 const PARTS: [&str; 5] = ["watch", "grant", "keep-alive", "idle", "failover"];
 const WARM_UP: Duration = Duration::from_secs(1);
@@ -149,25 +146,6 @@ async fn event_delays(mut responses: Streaming<WatchResponse>) -> Outcome<Vec<Du
         }
     }
     Err("a watch stream ended early".into())
-}
-
-/// Opens a stream, and waits until the server has created all its watchers.
-async fn watch(
-    channel: &Channel,
-    watches: Vec<WatchCreateRequest>,
-) -> Outcome<Streaming<WatchResponse>> {
-    let count = watches.len();
-    let requests = stream::iter(watches)
-        .map(|create| WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
-    let mut client = WatchClient::new(channel.clone());
-    let mut responses = client.watch(requests.chain(stream::pending())).await?.into_inner();
-    for _ in 0..count {
-        let response = responses.message().await?;
-        if !response.as_ref().is_some_and(|response| response.created && !response.canceled) {
-            return Err(format!("the server did not create a watcher: {response:?}").into());
-        }
-    }
-    Ok(responses)
 }
 
 /// Measures the memory that idle watches and their connections add to a single member.

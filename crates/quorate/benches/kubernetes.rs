@@ -14,7 +14,6 @@
 
 mod support;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -39,7 +38,10 @@ use tonic::transport::Channel;
 
 use support::load::connect;
 use support::statistics::latency_ms;
-use support::{CLIENT_TLS, Cluster, Outcome, Server, number, print_line, random, range, servers};
+use support::{
+    CLIENT_TLS, Cluster, Outcome, Server, THREADS, below, noise, number, print_line, random, range,
+    servers,
+};
 
 /// The name, the value size and the percentage of the requests of each resource.
 const RESOURCES: [(&str, usize, u64); 4] =
@@ -62,8 +64,6 @@ struct Load {
     newest: AtomicI64,
     /// The size of the keys and values that were put.
     put_bytes: AtomicU64,
-    /// The random bytes from which the values are taken.
-    noise: Bytes,
 }
 
 fn main() -> Outcome<()> {
@@ -98,13 +98,12 @@ async fn measure(server: &Server, pki: &Arc<Pki>) -> Outcome<()> {
         revisions: (0..OBJECTS).flat_map(|_| RESOURCES.map(|_| AtomicI64::new(0))).collect(),
         newest: AtomicI64::new(0),
         put_bytes: AtomicU64::new(0),
-        noise: (0..4 << 20).flat_map(|_| random().to_le_bytes()).collect(),
     });
     tasks.spawn(compact(channels[0].clone(), load.clone()));
 
     let rate = number("BENCH_RATE", 2000)?;
     let count = rate * number("BENCH_SECONDS", 120)?;
-    let (threads, written) = (thread_seconds(&cluster)?, cluster.written_bytes()?);
+    let (threads, written) = (cluster.thread_seconds()?, cluster.written_bytes()?);
     let (cpu, begun, mut calls) = (cluster.cpu_seconds()?, Instant::now(), JoinSet::new());
     let mut ticks = interval(Duration::from_secs(1) / u32::try_from(rate)?);
     for _ in 0..count {
@@ -124,9 +123,9 @@ async fn measure(server: &Server, pki: &Arc<Pki>) -> Outcome<()> {
 
     let micros = |seconds: f64| seconds * 1e6 / count as f64;
     let mut by_thread = Vec::new();
-    for (name, seconds) in thread_seconds(&cluster)? {
-        let used = micros(seconds - threads.get(&name).unwrap_or(&0.0));
-        by_thread.extend((1.0 <= used).then(|| format!("{name} {used:.0}")));
+    for ((name, seconds), before) in THREADS.iter().zip(cluster.thread_seconds()?).zip(threads) {
+        let used = micros(seconds - before);
+        by_thread.extend((!is_etcd && 1.0 <= used).then(|| format!("{name} {used:.0}")));
     }
     let written = (cluster.written_bytes()? - written) as f64 / cluster.urls.len() as f64;
     print_line(&format!(
@@ -154,7 +153,7 @@ impl Load {
         let (get, key) = (range(key.clone()), Bytes::from(key));
         let (write, put_bytes) = match random() % 85 {
             0..57 => {
-                let value = self.noise.slice(below(self.noise.len() - bytes)..).slice(..bytes);
+                let value = noise(bytes);
                 let put = PutRequest { key: key.clone(), value, ..Default::default() };
                 (Request::RequestPut(put), key.len() + bytes)
             }
@@ -219,25 +218,4 @@ async fn compact(channel: Channel, load: Arc<Load>) -> Outcome<()> {
 
 fn prefix(resource: &str) -> (Bytes, Bytes) {
     (format!("/registry/{resource}/").into(), format!("/registry/{resource}0").into())
-}
-
-fn below(end: usize) -> usize {
-    usize::try_from(random() % end as u64).unwrap_or(0)
-}
-
-/// Returns the processor time of all members by the name of the thread.
-fn thread_seconds(cluster: &Cluster) -> Outcome<BTreeMap<String, f64>> {
-    let mut seconds = BTreeMap::new();
-    for process in cluster.members().iter().filter_map(|member| member.process.as_ref()) {
-        for thread in std::fs::read_dir(format!("/proc/{}/task", process.id()))? {
-            let path = thread?.path();
-            let [name, times] =
-                ["comm", "schedstat"].map(|it| std::fs::read_to_string(path.join(it)));
-            // The thread may have ended.
-            let (Ok(name), Ok(times)) = (name, times) else { continue };
-            let nanos: f64 = times.split(' ').next().unwrap_or_default().parse()?;
-            *seconds.entry(name.trim().to_owned()).or_default() += nanos / 1e9;
-        }
-    }
-    Ok(seconds)
 }

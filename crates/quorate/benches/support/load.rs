@@ -1,25 +1,38 @@
 //! A closed-loop load: each client sends its next request when it receives a response.
 
+use std::array::from_fn;
+use std::future::ready;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
+use futures_util::TryStreamExt;
 use quorate_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
-use quorate_proto::etcdserverpb::{Compare, PutRequest, RequestOp, StatusRequest, TxnRequest};
+use quorate_proto::etcdserverpb::{
+    Compare, PutRequest, RangeRequest, RequestOp, StatusRequest, TxnRequest, WatchCreateRequest,
+};
 use tokio::task::JoinSet;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
 
 use super::leases::{KeepAlive, grant};
 use super::statistics::{self, latency_ms};
-use super::{Cluster, Outcome, key_bytes, open_channel, put, random, range};
+use super::watches::watch;
+use super::{
+    Cluster, Outcome, THREADS, VALUE_BYTES, key_bytes, noise, open_channel, put, random, range,
+    range_all,
+};
 
 pub(crate) const KEYS: u64 = 100_000;
+const RANGE_KEYS: u64 = 100;
+const WATCHERS: usize = 100;
+const LARGE_BYTES: usize = 10_000;
 /// The number of clients that share a connection.
 const CLIENTS_PER_CONNECTION: usize = 16;
 
@@ -29,9 +42,15 @@ pub(crate) enum Work {
     Put,
     /// Puts with one session per client.
     SessionPut,
+    /// Puts that each of 100 watchers receives.
+    WatchedPut,
     Get,
+    /// Reads of 100 consecutive keys.
+    Range,
     /// Compare-and-swap transactions with one key per client.
     Txn,
+    /// The same with values of 10 KB.
+    LargeTxn,
     LeaseGrant,
     /// Renewals with one lease and one stream per client.
     KeepAlive,
@@ -43,7 +62,10 @@ impl Work {
             Self::Put => "put",
             Self::SessionPut => "put, in a session",
             Self::Get => "get, linearizable",
+            Self::WatchedPut => "put, 100 watchers",
+            Self::Range => "range of 100 keys",
             Self::Txn => "txn",
+            Self::LargeTxn => "txn, 10 KB",
             Self::LeaseGrant => "lease grant",
             Self::KeepAlive => "lease keep-alive",
         }
@@ -60,19 +82,23 @@ pub(crate) struct Figure {
     pub(crate) p99: f64,
     /// The CPU time of all members per operation, in microseconds.
     pub(crate) cpu: f64,
+    /// The same for each of the [`THREADS`].
+    pub(crate) threads: [f64; THREADS.len()],
     /// The bytes that all members wrote to storage per operation.
     pub(crate) written_bytes: f64,
 }
 
 pub(crate) fn median(figures: &[Figure]) -> Figure {
-    let of =
-        |part: fn(&Figure) -> f64| statistics::median(&Vec::from_iter(figures.iter().map(part)));
+    let of = |part: &dyn Fn(&Figure) -> f64| {
+        statistics::median(&Vec::from_iter(figures.iter().map(part)))
+    };
     Figure {
-        ops: of(|f| f.ops),
-        p50: of(|f| f.p50),
-        p99: of(|f| f.p99),
-        cpu: of(|f| f.cpu),
-        written_bytes: of(|f| f.written_bytes),
+        ops: of(&|f| f.ops),
+        p50: of(&|f| f.p50),
+        p99: of(&|f| f.p99),
+        cpu: of(&|f| f.cpu),
+        threads: from_fn(|at| of(&|f| f.threads[at])),
+        written_bytes: of(&|f| f.written_bytes),
     }
 }
 
@@ -126,10 +152,19 @@ pub(crate) async fn measure_until(
     let mut sessions = Vec::new();
     for client in 0..clients {
         let channel = channels[client % channels.len()].clone();
-        sessions.push(match work {
-            Work::SessionPut => Some(Session::begin(channel).await?),
-            Work::Put | Work::Get | Work::Txn | Work::LeaseGrant | Work::KeepAlive => None,
+        sessions.push(match work == Work::SessionPut {
+            true => Some(Session::begin(channel).await?),
+            false => None,
         });
+    }
+    let mut watchers = JoinSet::new();
+    if work == Work::WatchedPut {
+        let RangeRequest { key, range_end, .. } = range_all();
+        let all = WatchCreateRequest { key, range_end, ..Default::default() };
+        for channel in connect(&urls, WATCHERS).await?.iter().cycle().take(WATCHERS) {
+            let responses = watch(channel, vec![all.clone()]).await?;
+            watchers.spawn(responses.try_for_each(|_| ready(Ok(()))));
+        }
     }
     let begin = Instant::now() + warm_up;
     let stop = Arc::new(AtomicBool::new(false));
@@ -140,14 +175,17 @@ pub(crate) async fn measure_until(
     }
     tokio::time::sleep_until(begin.into()).await;
     let (cpu_before, written_before) = (cluster.cpu_seconds()?, cluster.written_bytes()?);
+    let threads_before = cluster.thread_seconds()?;
     tokio::select! {
         outcome = finished => outcome?,
+        Some(ended) = watchers.join_next() => return Err(format!("a watch ended: {ended:?}").into()),
         // A client returns early only with an error.
         Some(failed) = running.join_next() => drop(failed??),
     }
     stop.store(true, Ordering::Relaxed);
     let duration = begin.elapsed();
     let cpu = cluster.cpu_seconds()? - cpu_before;
+    let threads = cluster.thread_seconds()?;
     let written = cluster.written_bytes()? - written_before;
     let mut latencies = Vec::new();
     while let Some(done) = running.join_next().await {
@@ -160,6 +198,7 @@ pub(crate) async fn measure_until(
         p50: latency_ms(&latencies, 500),
         p99: latency_ms(&latencies, 990),
         cpu: cpu * 1e6 / ops,
+        threads: from_fn(|at| (threads[at] - threads_before[at]) * 1e6 / ops),
         written_bytes: written as f64 / ops,
     })
 }
@@ -191,7 +230,7 @@ async fn closed_loop(
         let key = random() % KEYS;
         let start = Instant::now();
         match work {
-            Work::Put | Work::SessionPut => {
+            Work::Put | Work::SessionPut | Work::WatchedPut => {
                 let mut request = tonic::Request::new(put(key));
                 if let Some(session) = &mut session {
                     session.put_next(request.metadata_mut())?;
@@ -199,7 +238,15 @@ async fn closed_loop(
                 drop(client.put(request).await?);
             }
             Work::Get => drop(client.range(range(key_bytes(key))).await?),
-            Work::Txn => revision = compare_and_swap(&mut client, number, revision).await?,
+            Work::Range => {
+                let first = key.min(KEYS - RANGE_KEYS);
+                let range_end = key_bytes(first + RANGE_KEYS).into();
+                client.range(RangeRequest { range_end, ..range(key_bytes(first)) }).await?;
+            }
+            Work::Txn | Work::LargeTxn => {
+                let value = noise(if work == Work::Txn { VALUE_BYTES } else { LARGE_BYTES });
+                revision = compare_and_swap(&mut client, number, revision, value).await?;
+            }
             Work::LeaseGrant => drop(grant(&mut leases).await?),
             Work::KeepAlive => match &mut keep_alive {
                 Some(stream) => stream.renew().await?,
@@ -225,8 +272,10 @@ async fn compare_and_swap(
     client: &mut KvClient<Channel>,
     number: u64,
     revision: i64,
+    value: Bytes,
 ) -> Outcome<i64> {
     let key = format!("t{number:015}");
+    let put = PutRequest { key: key.clone().into(), value, ..Default::default() };
     let only = |request| vec![RequestOp { request: Some(request) }];
     let request = TxnRequest {
         compare: vec![Compare {
@@ -235,7 +284,7 @@ async fn compare_and_swap(
             target_union: Some(TargetUnion::ModRevision(revision)),
             ..Default::default()
         }],
-        success: only(Request::RequestPut(PutRequest { key: key.clone().into(), ..put(number) })),
+        success: only(Request::RequestPut(put)),
         failure: only(Request::RequestRange(range(key))),
     };
     let mut reply = client.txn(request).await?.into_inner();

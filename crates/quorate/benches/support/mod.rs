@@ -13,15 +13,17 @@ pub(crate) mod metrics;
 pub(crate) mod paced;
 pub(crate) mod statistics;
 pub(crate) mod table;
+pub(crate) mod watches;
 
 use std::error::Error;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use quorate_cluster::Member;
 use quorate_cluster::pki::Pki;
 use quorate_cluster::process::Process;
@@ -34,6 +36,8 @@ use tonic::transport::{Channel, Endpoint};
 pub(crate) type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
 pub(crate) const VALUE_BYTES: usize = 256;
+/// The threads of a member. The last name stands for all that are not listed.
+pub(crate) const THREADS: [&str; 5] = ["driver", "disk", "apply", "snapshot", "clients"];
 /// Clock ticks per second in /proc, on every Linux target that Rust supports.
 const TICKS: f64 = 100.0;
 /// The maximum time until a cluster serves requests.
@@ -266,6 +270,25 @@ impl Cluster {
         Ok(ticks as f64 / TICKS)
     }
 
+    /// Returns the processor time of all members for each of the [`THREADS`], in seconds.
+    pub(crate) fn thread_seconds(&self) -> Outcome<[f64; THREADS.len()]> {
+        let mut seconds = [0.0; THREADS.len()];
+        for member in self.processes() {
+            for thread in std::fs::read_dir(format!("/proc/{}/task", member.id()))? {
+                let path = thread?.path();
+                let files = ["comm", "schedstat"].map(|it| std::fs::read_to_string(path.join(it)));
+                // The thread may have ended.
+                let [Ok(name), Ok(times)] = files else { continue };
+                // The system shortens the name.
+                let name = name.trim().strip_prefix("quorate-");
+                let row = name.and_then(|name| THREADS.iter().position(|it| it.starts_with(name)));
+                let nanos: f64 = times.split(' ').next().unwrap_or_default().parse()?;
+                seconds[row.unwrap_or(THREADS.len() - 1)] += nanos / 1e9;
+            }
+        }
+        Ok(seconds)
+    }
+
     /// Returns the largest resident set size of any member, in bytes.
     pub(crate) fn memory(&self) -> Outcome<u64> {
         Ok(self.process_field("status", "VmRSS:")?.into_iter().fold(0, u64::max) * 1024)
@@ -328,8 +351,19 @@ pub(crate) fn random() -> u64 {
 
 /// Returns a put of an incompressible value.
 pub(crate) fn put(key: u64) -> PutRequest {
-    let value = (0..VALUE_BYTES / 8).flat_map(|_| random().to_le_bytes()).collect();
-    PutRequest { key: key_bytes(key).into(), value, ..Default::default() }
+    PutRequest { key: key_bytes(key).into(), value: noise(VALUE_BYTES), ..Default::default() }
+}
+
+/// Returns an incompressible value of less than 32 MiB.
+pub(crate) fn noise(bytes: usize) -> Bytes {
+    static NOISE: LazyLock<Bytes> =
+        LazyLock::new(|| (0..4 << 20).flat_map(|_| random().to_le_bytes()).collect());
+    NOISE.slice(below(NOISE.len() - bytes)..).slice(..bytes)
+}
+
+/// Returns a random number below `end`.
+pub(crate) fn below(end: usize) -> usize {
+    usize::try_from(random() % end as u64).unwrap_or(0)
 }
 
 /// Returns a linearizable read of one key.
