@@ -6,6 +6,9 @@ use std::path::Path;
 
 use anyhow::Context;
 use prost::Message;
+use protox::prost_reflect::prost_types::FileDescriptorSet;
+
+const PEER: &str = "quorate/peer.proto";
 
 fn main() -> anyhow::Result<()> {
     println!("cargo:rerun-if-changed=proto");
@@ -19,10 +22,10 @@ fn main() -> anyhow::Result<()> {
         "quorate/lessor.proto",
         "quorate/backup.proto",
         "quorate/entry.proto",
-        "quorate/peer.proto",
+        PEER,
         "quorate/queue.proto",
     ];
-    let files = protox::compile(sources, ["proto"])?;
+    let mut files = protox::compile(sources, ["proto"])?;
     let services = std::env::var_os("CARGO_FEATURE_GRPC").is_some();
     let out_dir = std::env::var_os("OUT_DIR").context("cargo sets OUT_DIR")?;
     let mut methods = String::from("[\n");
@@ -51,11 +54,28 @@ fn main() -> anyhow::Result<()> {
         file.source_code_info = None;
     }
     std::fs::write(Path::new(&out_dir).join("descriptors.bin"), descriptors.encode_to_vec())?;
+    generate_peer(&files, Path::new(&out_dir))?;
+    files.file.retain(|file| file.name() != PEER);
     tonic_prost_build::configure()
         .build_client(services)
         .build_server(services)
         .bytes(".")
         .skip_debug([".entry.AuthCommand"])
         .compile_fds(files)?;
+    Ok(())
+}
+
+/// Generates the peer protocol. `quorate-wire` and `quorate-node` have copies, so that a program
+/// with an embedded node compiles no `.proto` file. `tests/peer.rs` compares the copies.
+fn generate_peer(files: &FileDescriptorSet, out_dir: &Path) -> anyhow::Result<()> {
+    let mut peer = files.clone();
+    peer.file.retain(|file| file.name() == PEER);
+    let messages = tonic_prost_build::configure().build_client(false).build_server(false);
+    let services = tonic_prost_build::configure().build_transport(false);
+    let services = services.extern_path(".quorate.peer.v1", "::quorate_wire::peer");
+    for (name, generator) in [("wire", messages.bytes(".")), ("node", services)] {
+        std::fs::create_dir_all(out_dir.join(name))?;
+        generator.out_dir(out_dir.join(name)).compile_fds(peer.clone())?;
+    }
     Ok(())
 }

@@ -35,7 +35,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
-use quorate_node::{Command, Node, ReplyMode, StateMachine, WriteSnapshot};
+use quorate_node::{Command, NodeBuilder, RawStateMachine, ReplyMode, WriteSnapshot};
 
 /// The size of a record header: command index, key length, value length, and a checksum of the
 /// record.
@@ -154,7 +154,7 @@ impl Table {
     }
 }
 
-impl StateMachine for Table {
+impl RawStateMachine for Table {
     /// The index at which the command was applied.
     type Reply = u64;
 
@@ -212,10 +212,10 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let dir = PathBuf::from(format!("table-{id}"));
     let table = Table::open(dir.join("state"))?;
     let replayed_from = table.applied_index;
-    let node = Node::builder(id, dir.join("log"), table)
+    let node = NodeBuilder::new(id, dir.join("log"))
         .cluster("table")
         .members((1..).zip(arguments))
-        .start()
+        .start_raw(table)
         .await?;
     for line in io::stdin().lines() {
         let line = line?;

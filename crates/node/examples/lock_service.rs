@@ -31,10 +31,11 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::io::{self, Read};
+use std::io;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quorate_node::{Command, Node, ReplyMode, StateMachine, WriteSnapshot};
+use quorate_node::{Client, NodeBuilder, StateMachine};
+use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
@@ -43,7 +44,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const LINE_BYTES_MAX: u64 = 1024;
 
 /// The replicated state.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 struct Locks {
     /// The latest time in any command, in milliseconds since 1970.
     now: u64,
@@ -53,7 +54,7 @@ struct Locks {
 }
 
 /// A lock that is held.
-#[derive(Clone)]
+#[derive(Clone, Serialize, Deserialize)]
 struct Lease {
     owner: String,
     token: u64,
@@ -62,7 +63,7 @@ struct Lease {
 }
 
 /// A change that a client requests. Times are in milliseconds.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Serialize, Deserialize)]
 enum Change {
     Lock { name: String, owner: String, time: u64 },
     Renew { name: String, token: u64, time: u64 },
@@ -70,6 +71,7 @@ enum Change {
 }
 
 /// The response to a client.
+#[derive(Serialize, Deserialize)]
 enum Answer {
     Granted(u64),
     Taken(String),
@@ -122,64 +124,15 @@ impl Locks {
 }
 
 impl StateMachine for Locks {
+    /// The proposer's time, and the change.
+    type Command = (u64, Change);
     type Reply = Answer;
 
-    fn apply(&mut self, commands: &[Command], replies: &mut Vec<Answer>) {
-        for command in commands {
-            // A command consists of the proposer's timestamp, followed by the client's line.
-            let parsed = command.body.split_first_chunk().and_then(|(time, line)| {
-                let change = parse(std::str::from_utf8(line).ok()?).ok()?;
-                Some((u64::from_be_bytes(*time), change))
-            });
-            // Every member ignores a malformed command in the same way.
-            let answer = parsed.map_or(Answer::Lost, |(time, change)| {
-                self.now = self.now.max(time);
-                let now = self.now;
-                self.held.retain(|_, lease| now < lease.end);
-                self.change(change)
-            });
-            if command.reply_mode == ReplyMode::Reply {
-                replies.push(answer);
-            }
-        }
+    fn apply(&mut self, (time, change): (u64, Change)) -> Answer {
+        self.now = self.now.max(time);
+        self.held.retain(|_, lease| self.now < lease.end);
+        self.change(change)
     }
-
-    /// Writes the state as lines of text, which are easy to inspect.
-    fn snapshot(&self) -> WriteSnapshot {
-        let state = self.clone();
-        Box::new(move |out| {
-            writeln!(out, "{} {}", state.now, state.token)?;
-            for (name, Lease { owner, token, end }) in &state.held {
-                writeln!(out, "{name} {owner} {token} {end}")?;
-            }
-            Ok(())
-        })
-    }
-
-    fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
-        let mut text = String::new();
-        from.read_to_string(&mut text)?;
-        *self = decode(&text).ok_or_else(|| {
-            io::Error::new(io::ErrorKind::InvalidData, "the snapshot has an unknown format")
-        })?;
-        Ok(())
-    }
-}
-
-/// Reads what [`Locks::snapshot`] wrote.
-fn decode(text: &str) -> Option<Locks> {
-    let mut lines = text.lines();
-    let (now, token) = lines.next()?.split_once(' ')?;
-    let mut locks =
-        Locks { now: now.parse().ok()?, token: token.parse().ok()?, held: BTreeMap::new() };
-    for line in lines {
-        let mut words = line.split(' ');
-        let name = words.next()?.to_owned();
-        let owner = words.next()?.to_owned();
-        let (token, end) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
-        locks.held.insert(name, Lease { owner, token, end });
-    }
-    Some(locks)
 }
 
 /// Parses a line from a client.
@@ -201,11 +154,10 @@ fn parse(line: &str) -> Result<Change, &'static str> {
     }
 }
 
-/// Builds the command for a line that [`parse`] accepts.
-fn command(line: &str) -> Vec<u8> {
+/// Returns the milliseconds since 1970.
+fn now() -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let now = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
-    [&now.to_be_bytes(), line.as_bytes()].concat()
+    u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
 }
 
 impl fmt::Display for Answer {
@@ -221,18 +173,19 @@ impl fmt::Display for Answer {
 }
 
 /// Answers one line.
-async fn answer(node: &Node<Locks>, line: &str) -> String {
+async fn answer(client: &Client<Locks>, line: &str) -> String {
     let answered = if let Some(("owner", name)) = line.split_once(' ') {
         let name = name.trim().to_owned();
-        let owner = node.read(move |locks| match locks.lease(&name) {
+        let owner = client.read(move |locks| match locks.lease(&name) {
             Some(lease) => Answer::Owner(lease.owner.clone(), lease.token),
             None => Answer::Free,
         });
         timeout(REQUEST_TIMEOUT, owner).await
-    } else if let Err(reason) = parse(line) {
-        return format!("error {reason}");
     } else {
-        timeout(REQUEST_TIMEOUT, node.propose(command(line))).await
+        match parse(line) {
+            Ok(change) => timeout(REQUEST_TIMEOUT, client.propose((now(), change))).await,
+            Err(reason) => return format!("error {reason}"),
+        }
     };
     match answered {
         Ok(Ok(answer)) => answer.to_string(),
@@ -242,7 +195,7 @@ async fn answer(node: &Node<Locks>, line: &str) -> String {
 }
 
 /// Serves one client until it disconnects or sends an invalid or overlong line.
-async fn serve(node: Node<Locks>, mut stream: TcpStream) -> io::Result<()> {
+async fn serve(client: Client<Locks>, mut stream: TcpStream) -> io::Result<()> {
     let (from, mut to) = stream.split();
     let mut from = BufReader::new(from);
     loop {
@@ -251,7 +204,7 @@ async fn serve(node: Node<Locks>, mut stream: TcpStream) -> io::Result<()> {
         if read == 0 || !line.ends_with('\n') {
             return Ok(());
         }
-        let answer = answer(&node, line.trim()).await;
+        let answer = answer(&client, line.trim()).await;
         to.write_all(format!("{answer}\n").as_bytes()).await?;
     }
 }
@@ -262,17 +215,18 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut arguments = std::env::args().skip(1);
     let id = arguments.next().ok_or(USAGE)?.parse()?;
     let clients = TcpListener::bind(arguments.next().ok_or(USAGE)?).await?;
-    let node = Node::builder(id, format!("locks-{id}"), Locks::default())
+    let node = NodeBuilder::new(id, format!("locks-{id}"))
         .cluster("locks")
         .members((1..).zip(arguments))
-        .start()
+        .start(Locks::default())
         .await?;
+    let client = node.client();
     loop {
         tokio::select! {
             accepted = clients.accept() => {
                 let (stream, _) = accepted?;
                 // A broken connection does not affect other clients, so its error is ignored.
-                tokio::spawn(serve(node.clone(), stream));
+                tokio::spawn(serve(client.clone(), stream));
             }
             halted = node.stopped() => return Err(halted.to_string().into()),
         }

@@ -1,28 +1,30 @@
 //! The builder, which derives a node's configuration from a cluster name and a member list.
 
 use std::net::TcpListener;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use quorate_log::Identity;
 use quorate_raft::{LeaseConfig, NodeId};
-use quorate_replica::{SnapshotPolicy, StateMachine};
+use quorate_replica::sessions::Sessions;
+use quorate_replica::typed::{StateMachine, Typed};
+use quorate_replica::{RawStateMachine, SnapshotPolicy};
 use quorate_tls::Tls;
 
 use crate::config::{ConfigError, Names, NodeConfig, Peer, Timing, check_address, peer_url};
 use crate::error::StartError;
 use crate::membership::join::{Joined, StoredIdentity, rejoin_urls};
-use crate::node::Node;
+use crate::node::backup::{self, BackupError};
+use crate::{Node, RawNode, SharedPort, new_directory_id};
 
-/// The settings of a node. Create the builder with [`Node::builder`] and finish with
-/// [`Self::start`].
+/// The settings of a node. Finish them with [`Self::start`].
 ///
 /// All members must use the same [`Self::members`] and [`Self::cluster`], because the name and the
 /// member ids identify the cluster. Addresses may change between restarts.
 #[derive(Debug)]
 #[must_use = "a builder does nothing until `start` is called"]
-pub struct NodeBuilder<M> {
+pub struct NodeBuilder {
     id: NodeId,
     data_dir: PathBuf,
-    machine: M,
     cluster: String,
     members: Vec<(NodeId, String)>,
     contacts: Vec<String>,
@@ -34,6 +36,8 @@ pub struct NodeBuilder<M> {
     lease: Option<LeaseConfig>,
     force_new_cluster: bool,
     accept_data_loss: bool,
+    #[cfg(feature = "testing")]
+    pub(crate) network: Option<crate::testing::Network>,
 }
 
 /// The source of the peer listener.
@@ -45,14 +49,20 @@ enum Listen {
     At(String),
     /// Use a socket that is already bound.
     Bound(TcpListener),
+    /// Use the application's server.
+    Shared(SharedPort),
 }
 
-impl<M> NodeBuilder<M> {
-    pub(crate) fn new(id: u64, data_dir: PathBuf, machine: M) -> Self {
+impl NodeBuilder {
+    /// Returns the settings of the member `id` (1 or higher), which keeps its log in `data_dir`.
+    ///
+    /// A data directory belongs to one id forever. If the directory is lost, start the member with
+    /// an empty one. The member catches up and then becomes a voter again. If a majority of the
+    /// members lose their directories at once, they wait for the members that still have the data.
+    pub fn new(id: u64, data_dir: impl Into<PathBuf>) -> Self {
         Self {
             id: NodeId::new(id),
-            data_dir,
-            machine,
+            data_dir: data_dir.into(),
             cluster: "quorate".into(),
             members: Vec::new(),
             contacts: Vec::new(),
@@ -64,6 +74,8 @@ impl<M> NodeBuilder<M> {
             lease: None,
             force_new_cluster: false,
             accept_data_loss: false,
+            #[cfg(feature = "testing")]
+            network: None,
         }
     }
 
@@ -83,7 +95,7 @@ impl<M> NodeBuilder<M> {
         self
     }
 
-    /// Joins a running cluster that has already added this member with [`Node::add_learner`].
+    /// Joins a running cluster that has already added this member with [`RawNode::add_voter`].
     /// [`Self::members`] must list only this member, with the address under which it was added.
     ///
     /// `contacts` are addresses of running members. They are not needed for a restart with the same
@@ -106,10 +118,20 @@ impl<M> NodeBuilder<M> {
         self
     }
 
+    /// Serves the peers on your own server, instead of on a port of their own. The addresses in
+    /// [`Self::members`] are then those of these servers.
+    ///
+    /// If the servers use TLS, also call `tls`. It then applies only to outgoing connections.
+    pub fn shared_port(mut self, port: &SharedPort) -> Self {
+        self.listen = Listen::Shared(port.clone());
+        self
+    }
+
     /// Uses TLS for all connections to and from peers. With [`crate::TlsConfig::mutual`], a peer
     /// needs a certificate of the CA that is valid for the host of its address.
     ///
     /// All members must use TLS from their first start, because the log stores their URLs.
+    #[cfg(feature = "tls")]
     pub fn tls(mut self, tls: Tls) -> Self {
         self.tls = Some(tls);
         self
@@ -117,6 +139,7 @@ impl<M> NodeBuilder<M> {
 
     /// Accepts peers that connect from an address that their certificate does not name, for example
     /// through a proxy.
+    #[cfg(feature = "tls")]
     pub const fn skip_client_san_verification(mut self) -> Self {
         self.skip_client_san_verification = true;
         self
@@ -199,58 +222,93 @@ impl<M> NodeBuilder<M> {
             .collect();
         Ok((cluster_id(&self.cluster, ids), peers))
     }
-}
 
-impl<M> NodeBuilder<M>
-where
-    M: StateMachine<Reply: Send + 'static> + Send + 'static,
-{
-    /// Opens or creates the log and starts the member. Call this in the Tokio runtime whose tasks
-    /// use the node. It returns without waiting for a leader; requests wait instead.
+    /// Returns the peer URLs of this member.
+    fn urls(&self) -> Vec<String> {
+        self.address().iter().map(|address| peer_url(address, self.tls.is_some())).collect()
+    }
+
+    fn address(&self) -> Option<String> {
+        self.members.iter().find(|(id, _)| *id == self.id).map(|(_, address)| address.clone())
+    }
+
+    /// Fills the empty data directory from a file of [`RawNode::backup`]. The call blocks.
+    ///
+    /// Restore the same file on all [`Self::members`], and then start them. They found a new
+    /// cluster, which may have other members than the old one. Old members cannot disturb it.
+    ///
+    /// # Errors
+    /// Fails if the directory has data, or if the backup is damaged. A failed call can be repeated.
+    pub fn restore(&self, backup: impl AsRef<Path>) -> Result<(), BackupError> {
+        let (cluster, mut peers) = self.check()?;
+        peers.push(Peer { id: self.id, urls: self.urls() });
+        let identity = Identity { cluster, member: self.id.value(), directory: new_directory_id() };
+        backup::restore(backup.as_ref(), &self.data_dir, identity, Peer::voters(peers))
+    }
+
+    /// Opens or creates the log and starts the member. `machine` must be in its initial state,
+    /// because the log is replayed into it.
+    ///
+    /// Call this in the Tokio runtime whose tasks use the node. It returns without waiting for a
+    /// leader; requests wait instead.
     ///
     /// # Errors
     /// Fails if the settings are invalid or the address is in use. Also fails if the data directory
     /// is damaged, is in use, or belongs to another member.
-    pub async fn start(self) -> Result<Node<M>, StartError> {
-        let (cluster, peers) = self.check()?;
-        let has_tls = self.tls.is_some();
-        let own = self.members.into_iter().find(|(id, _)| *id == self.id);
-        let urls: Vec<_> = own.iter().map(|(_, address)| peer_url(address, has_tls)).collect();
-        let mut contacts = rejoin_urls(&self.data_dir);
-        contacts.extend(self.contacts.iter().map(|address| peer_url(address, has_tls)));
-        let founds = contacts.is_empty();
-        let stored = StoredIdentity::load(&self.data_dir, founds.then_some(cluster))?;
-        let joined = if founds || stored.is_some() {
-            None
-        } else {
-            Some(Joined::find(&contacts, &urls, self.timing, self.tls.as_ref(), None).await?)
-        };
-        let cluster = match (stored, &joined) {
-            // A member that joined cannot derive the cluster id from its settings.
-            (Some(stored), _) if !founds => stored.cluster,
-            (_, Some(joined)) => joined.cluster,
-            (_, None) => cluster,
-        };
-        let listener = match (self.listen, own) {
+    pub async fn start<M: StateMachine>(self, machine: M) -> Result<Node<M>, StartError> {
+        self.start_raw(Sessions::new(Typed(machine))).await.map(Node)
+    }
+
+    /// Like [`Self::start`], for a state machine that applies batches of bytes.
+    ///
+    /// # Errors
+    /// As [`Self::start`].
+    pub async fn start_raw<M>(mut self, machine: M) -> Result<RawNode<M>, StartError>
+    where
+        M: RawStateMachine<Reply: Send + 'static> + Send + 'static,
+    {
+        let (listen, address) = (std::mem::replace(&mut self.listen, Listen::Own), self.address());
+        let contacts = std::mem::take(&mut self.contacts);
+        #[cfg(feature = "testing")]
+        if let Some(network) = self.network.take() {
+            let start = |config, machine, shared, halt| async move {
+                crate::driver::start_in_memory(&network, config, machine, shared, halt)
+            };
+            return RawNode::with_driver(self.into_config()?, machine, start).await;
+        }
+        let mut config = self.into_config()?;
+        find_cluster(&mut config, &contacts).await?;
+        let listener = match (listen, address) {
+            (Listen::Shared(port), _) => {
+                config.shared_port = Some(port);
+                return RawNode::start(config, machine).await;
+            }
             (Listen::Bound(listener), _) => listener,
-            (Listen::At(address), _) | (Listen::Own, Some((_, address))) => bind(address).await?,
+            (Listen::At(address), _) | (Listen::Own, Some(address)) => bind(address).await?,
             (Listen::Own, None) => unreachable!("this member was found among the members"),
         };
-        let listener = listener.into();
-        let (listeners, tls_listeners) =
-            if has_tls { (Vec::new(), vec![listener]) } else { (vec![listener], Vec::new()) };
-        let config = NodeConfig {
+        let has_tls = config.tls.is_some();
+        if has_tls { &mut config.tls_listeners } else { &mut config.listeners }
+            .push(listener.into());
+        RawNode::start(config, machine).await
+    }
+
+    /// Returns the configuration of a founder without listeners.
+    fn into_config(self) -> Result<NodeConfig, ConfigError> {
+        let (cluster, peers) = self.check()?;
+        Ok(NodeConfig {
             token: cluster,
             cluster,
             member: self.id,
-            urls,
+            urls: self.urls(),
             peers,
-            founds,
-            joined,
+            founds: true,
+            joined: None,
             force_new_cluster: self.force_new_cluster,
             accept_data_loss: self.accept_data_loss,
-            listeners,
-            tls_listeners,
+            listeners: Vec::new(),
+            tls_listeners: Vec::new(),
+            shared_port: None,
             tls: self.tls,
             local_address: None,
             skip_client_san_verification: self.skip_client_san_verification,
@@ -260,9 +318,26 @@ where
             lease: self.lease,
             names: Names::default(),
             buffer_bytes_max: u64::MAX,
-        };
-        Node::start(config, self.machine).await
+        })
     }
+}
+
+/// Sets the cluster of a member that joins, or that has joined earlier. Such a member cannot derive
+/// the cluster id from its settings.
+async fn find_cluster(config: &mut NodeConfig, addresses: &[String]) -> Result<(), StartError> {
+    let (mut contacts, tls) = (rejoin_urls(&config.data_dir), config.tls.as_ref());
+    contacts.extend(addresses.iter().map(|address| peer_url(address, tls.is_some())));
+    config.founds = contacts.is_empty();
+    match StoredIdentity::load(&config.data_dir, config.founds.then_some(config.cluster))? {
+        _ if config.founds => {}
+        Some(stored) => config.cluster = stored.cluster,
+        None => {
+            let joined = Joined::find(&contacts, &config.urls, config.timing, tls, None).await?;
+            (config.cluster, config.joined) = (joined.cluster, Some(joined));
+        }
+    }
+    config.token = config.cluster;
+    Ok(())
 }
 
 async fn bind(address: String) -> Result<TcpListener, StartError> {
@@ -285,7 +360,7 @@ mod tests {
     use super::*;
 
     fn rejection(id: u64, members: &[(u64, &str)]) -> ConfigError {
-        let builder = NodeBuilder::new(id, PathBuf::new(), ()).members(members.iter().copied());
+        let builder = NodeBuilder::new(id, "").members(members.iter().copied());
         builder.check().expect_err("it is wrong")
     }
 
@@ -311,7 +386,7 @@ mod tests {
     #[test]
     fn timers_are_checked_as_well() {
         let timing = Timing { heartbeat_interval: std::time::Duration::ZERO, ..Timing::default() };
-        let builder = NodeBuilder::new(1, PathBuf::new(), ()).members([(1, "h:1")]).timing(timing);
+        let builder = NodeBuilder::new(1, "").members([(1, "h:1")]).timing(timing);
         assert_eq!(builder.check().unwrap_err(), ConfigError::HeartbeatZero);
     }
 

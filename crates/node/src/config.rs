@@ -11,10 +11,11 @@ use quorate_raft::{LeaseConfig, NodeId};
 use quorate_replica::SnapshotPolicy;
 use quorate_tls::{Listener, Tls, Url};
 
+use crate::SharedPort;
 use crate::membership::join::Joined;
 
 /// The full configuration of a node, for programs that assign cluster and member ids themselves.
-/// [`crate::Node::builder`] is simpler to use.
+/// [`crate::NodeBuilder`] is simpler to use.
 #[derive(Debug)]
 pub struct NodeConfig {
     /// The cluster id, which is unique, permanent, and the same on all members. A member rejects
@@ -45,6 +46,8 @@ pub struct NodeConfig {
     pub listeners: Vec<Listener>,
     /// The peer listeners for TLS.
     pub tls_listeners: Vec<Listener>,
+    /// The routes on the application's server, which can replace the listeners.
+    pub shared_port: Option<SharedPort>,
     /// The settings for `tls_listeners` and `https://` peers. They also let `listeners` accept TLS.
     pub tls: Option<Tls>,
     /// The source address of connections to peers. By default, the operating system chooses it.
@@ -107,7 +110,7 @@ impl Timing {
 
     /// Returns timers whose election timeout ranges from `election_timeout` to twice that value.
     #[must_use]
-    pub fn new(heartbeat_interval: Duration, election_timeout: Duration) -> Self {
+    pub const fn new(heartbeat_interval: Duration, election_timeout: Duration) -> Self {
         let election_timeout_max = election_timeout.saturating_mul(2);
         Self { heartbeat_interval, election_timeout, election_timeout_max }
     }
@@ -142,7 +145,7 @@ impl Timing {
 }
 
 impl NodeConfig {
-    /// Validates the configuration. [`crate::Node::start`] calls this before it writes anything.
+    /// Validates the configuration. [`crate::RawNode::start`] calls this before it writes anything.
     ///
     /// # Errors
     /// Returns the first violated rule.
@@ -164,9 +167,15 @@ impl NodeConfig {
         if !self.tls_listeners.is_empty() && self.tls.is_none() {
             return Err(ConfigError::TlsMissing);
         }
+        if self.shared_port.as_ref().is_some_and(|port| port.secret.len() < SECRET_BYTES_MIN) {
+            return Err(ConfigError::SecretTooShort);
+        }
         self.timing.check()
     }
 }
+
+/// The minimum size of the secret of a [`SharedPort`].
+const SECRET_BYTES_MIN: usize = 16;
 
 /// Validates the peer URLs of a member.
 pub(crate) fn check_urls(id: NodeId, urls: &[String]) -> Result<(), ConfigError> {
@@ -279,6 +288,9 @@ pub enum ConfigError {
     /// This member has a TLS listener, but no TLS settings.
     #[error("an https:// peer URL needs TLS; specify a peer certificate, its key and the CA")]
     TlsMissing,
+    /// The secret of the shared port could be guessed.
+    #[error("the secret of the shared port is too short; use at least {SECRET_BYTES_MIN} bytes")]
+    SecretTooShort,
     /// The heartbeat interval is zero.
     #[error("heartbeat_interval is zero; set it to a tenth of election_timeout")]
     HeartbeatZero,
@@ -369,6 +381,7 @@ mod tests {
             accept_data_loss: false,
             listeners: vec![std::net::TcpListener::bind("127.0.0.1:0").unwrap().into()],
             tls_listeners: Vec::new(),
+            shared_port: None,
             tls: None,
             local_address: None,
             skip_client_san_verification: false,

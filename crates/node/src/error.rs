@@ -13,14 +13,14 @@ use crate::node::COMMAND_BYTES_MAX;
 /// The reason why a request failed.
 ///
 /// After [`Error::Stopped`] or [`Error::Unknown`], the command may or may not be applied. After any
-/// other error, it is never applied.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+/// other error but [`Error::ReplyLost`], it is never applied.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The command was rejected; it will not be applied.
     #[error(transparent)]
     Rejected(#[from] EnqueueError),
     /// The outcome is unknown. This member installed a snapshot instead of applying the entries
-    /// that may have contained the command.
+    /// that may have contained the command. A [`crate::Client`] fails only if its session expired.
     #[error("the outcome is unknown: the command may or may not have been applied")]
     Unknown,
     /// The command has more than [`COMMAND_BYTES_MAX`] bytes; it will not be applied.
@@ -32,6 +32,15 @@ pub enum Error {
         /// The size of the command.
         bytes: usize,
     },
+    /// The command does not survive its encoding with serde; it will not be applied.
+    #[error("cannot encode and decode the command ({0}); check the serde attributes of its type")]
+    Encoding(String),
+    /// The idempotency key belongs to a different command; this one will not be applied.
+    #[error("the key was used for a different command; use a new key for each command")]
+    KeyReused,
+    /// An earlier attempt applied the command. Its reply exceeded 1 MiB, or was evicted.
+    #[error("the command was applied, but its reply was not kept; read the state instead")]
+    ReplyLost,
     /// The node has stopped. The command may still be applied.
     #[error("the member has stopped")]
     Stopped,
@@ -45,13 +54,12 @@ pub enum LeadershipTransferError {
     Rejected(#[from] TransferError),
     /// The target did not become leader within an election timeout, or another member was elected.
     #[error(
-        "member {:x} did not take over in time; check that it is running and reachable, then try \
-         again",
-        to.value()
+        "member {to:x} did not take over in time; check that it is running and reachable, then try \
+         again"
     )]
     NotElected {
         /// The target of the transfer.
-        to: NodeId,
+        to: u64,
     },
     /// The node has stopped.
     #[error("the member has stopped")]

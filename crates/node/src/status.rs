@@ -6,12 +6,13 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_log::{EntryKind, Log, ReadJob, RealDisk};
+use quorate_log::{EntryKind, Log, ReadJob};
 use quorate_raft::{
     Index, Instant, MemberKind, NodeId, PeerView, ReplicationState, RoleName, Status,
 };
 use quorate_replica::Replica;
 
+use crate::Storage;
 use crate::driver::Machine;
 use crate::lock;
 use crate::transport::member_number;
@@ -28,7 +29,7 @@ pub struct NodeStatus {
     /// The current term (§5.1), which increases with each election.
     pub term: u64,
     /// The leader of the current term, if known. It may be this member.
-    pub leader: Option<NodeId>,
+    pub leader: Option<u64>,
     /// The highest index known to be committed.
     pub commit_index: u64,
     /// The highest index applied to the state machine.
@@ -52,7 +53,7 @@ pub struct Leadership {
     /// The current term.
     pub term: u64,
     /// The leader of that term, if known.
-    pub leader: Option<NodeId>,
+    pub leader: Option<u64>,
     /// True if this member is that leader. It may have been deposed without knowing it.
     pub is_leader: bool,
 }
@@ -65,7 +66,7 @@ impl Leadership {
     }
 
     pub(crate) fn of(status: &Status) -> Self {
-        let leader = status.leader.map(member_number);
+        let leader = status.leader.map(NodeId::value);
         Self { term: status.term.value(), leader, is_leader: status.role == RoleName::Leader }
     }
 }
@@ -152,7 +153,7 @@ impl SharedStatus {
         NodeStatus {
             role: ROLES[usize::from(self.role.load(Ordering::Relaxed))],
             term: self.term.load(Ordering::Relaxed),
-            leader: (leader != NO_LEADER).then(|| NodeId::new(leader)),
+            leader: (leader != NO_LEADER).then_some(leader),
             commit_index: self.commit_index.load(Ordering::Relaxed),
             applied_index: self.applied_index.load(Ordering::Relaxed),
             last_term: self.last_term.load(Ordering::Relaxed),
@@ -246,10 +247,10 @@ pub struct EntryDetail {
 impl NodeDetail {
     /// Captures the state at `now`. Also returns the read of at most `entries_max` entries.
     pub(crate) fn of<M: Machine>(
-        replica: &Replica<RealDisk, M>,
+        replica: &Replica<Storage, M>,
         now: Instant,
         entries_max: u64,
-    ) -> (Self, Option<ReadJob<RealDisk>>) {
+    ) -> (Self, Option<ReadJob<Storage>>) {
         let status = replica.status();
         let raft = replica.raft();
         let timer = raft.election_timer().map(|timer| TimerDetail {
@@ -285,7 +286,7 @@ impl NodeDetail {
 
     /// Adds the entries of `read`, blocking on the disk. If the log cannot be read, adds nothing.
     /// The error is reported when the replica reads these entries to replicate or apply them.
-    pub(crate) fn with_entries(self, read: Option<ReadJob<RealDisk>>) -> Self {
+    pub(crate) fn with_entries(self, read: Option<ReadJob<Storage>>) -> Self {
         let blocks = read.and_then(|read| read.run().ok()).unwrap_or_default();
         let entries = blocks.iter().flat_map(|block| block.entries());
         let detail = |entry: quorate_log::Entry| EntryDetail {
@@ -300,7 +301,7 @@ impl NodeDetail {
 }
 
 /// Returns the read of the last entries of the log, within [`SHOWN_BYTES_MAX`].
-fn last_entries(log: &Log<RealDisk>, entries_max: u64) -> Option<ReadJob<RealDisk>> {
+fn last_entries(log: &Log<Storage>, entries_max: u64) -> Option<ReadJob<Storage>> {
     let (base, end) = (log.base().index, log.last().index.next());
     let oldest = end.value().saturating_sub(entries_max).max(base.value() + 1);
     let fits = |&first: &u64| {

@@ -1,12 +1,15 @@
-//! Checks that the guide shows the example that the tests compile and run.
+//! Checks that the front pages show the example that the tests compile and run.
 
 #[test]
-fn the_guide_shows_the_counter_as_it_is() {
-    let guide = include_str!("../../../docs/using/embedding.md");
+fn the_guide_and_the_readme_show_the_counter_as_it_is() {
     let counter = include_str!("../examples/counter.rs");
     let (_, code) = counter.split_once("\n\n").expect("a comment precedes the code");
-    let (_, block) = guide.split_once("```rust,no_run\n").expect("the guide shows a program");
-    let (block, _) = block.split_once("```\n").expect("the block ends");
-    assert!(block == code, "copy crates/node/examples/counter.rs into docs/using/embedding.md");
-    assert!(counter.lines().count() <= 60, "the example must stay short");
+    let (program, tests) = code.split_at(code.find("#[tokio::test]").expect("it has tests"));
+    let (guide, readme) =
+        (include_str!("../../../docs/using/embedding.md"), include_str!("../README.md"));
+    let program = program.trim_end();
+    let is_current = guide.contains(program) && guide.contains(tests) && readme.contains(program);
+    assert!(is_current, "copy examples/counter.rs into docs/using/embedding.md and README.md");
+    assert!(program.lines().count() <= 30, "the example must stay short");
+    assert!(tests.split("\n\n").all(|test| test.lines().count() <= 10), "and so must its tests");
 }

@@ -74,11 +74,6 @@ package! {
 }
 
 package! {
-    /// The peer protocol.
-    peer, "/quorate.peer.v1.rs"
-}
-
-package! {
     /// quorate's message queue API.
     v1, "/quorate.v1.rs"
 }

@@ -52,7 +52,7 @@ use crate::message::Body;
 use crate::replica::Replica;
 use crate::replica::retry::Retry;
 use crate::startup::marker;
-use crate::state_machine::StateMachine;
+use crate::state_machine::RawStateMachine;
 
 /// The maximum number of checks that are tracked.
 const RECENT_MAX: usize = 8;
@@ -290,7 +290,7 @@ fn outcome(reports: &BTreeMap<NodeId, u64>, membership: &Membership) -> CheckOut
     }
 }
 
-impl<D: Disk, M: StateMachine> Replica<D, M> {
+impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Applies a check entry. `digests` yields the digest before each check request.
     pub(crate) fn on_check(
         &mut self,

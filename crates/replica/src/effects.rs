@@ -15,7 +15,7 @@ use crate::replica::apply_job::ApplyJob;
 use crate::replica::limits::Limits;
 use crate::snapshot::SnapshotPolicy;
 use crate::snapshot::job::SnapshotJob;
-use crate::state_machine::StateMachine;
+use crate::state_machine::RawStateMachine;
 
 /// The settings for opening a replica.
 #[derive(Clone, Debug)]
@@ -55,7 +55,7 @@ pub struct Setup {
 
 /// The work that a replica requests from its driver.
 #[derive(Debug)]
-pub struct Effects<D: Disk, M, R = <M as StateMachine>::Reply> {
+pub struct Effects<D: Disk, M, R = <M as RawStateMachine>::Reply> {
     /// The messages to send. They may be lost, duplicated or reordered.
     pub messages: Vec<PeerMessage>,
     /// A log write to run in the background. Pass its result to `Replica::synced`.
@@ -82,7 +82,7 @@ pub struct Effects<D: Disk, M, R = <M as StateMachine>::Reply> {
 }
 
 // A derived implementation would require `D: Default` and `M: Default`.
-impl<D: Disk, M: StateMachine> Default for Effects<D, M> {
+impl<D: Disk, M: RawStateMachine> Default for Effects<D, M> {
     fn default() -> Self {
         Self {
             messages: Vec::new(),

@@ -22,7 +22,7 @@ use crate::effects::{Fatal, Notice};
 use crate::replica::Replica;
 use crate::replica::retry::Retry;
 use crate::startup::marker;
-use crate::state_machine::StateMachine;
+use crate::state_machine::RawStateMachine;
 
 /// The marker file that prevents the restart of a sole founder whose cluster exists elsewhere.
 pub(crate) const SUPERSEDED: &str = "superseded";
@@ -158,7 +158,7 @@ impl HistoryState {
     }
 }
 
-impl<D: Disk, M: StateMachine> Replica<D, M> {
+impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Returns the history of this member's data directory.
     #[must_use]
     pub fn history(&self) -> HistoryId {

@@ -16,14 +16,14 @@
 //! use quorate_log::{Identity, MemDisk, Options};
 //! use quorate_raft::{Config, Instant, Membership, NodeId};
 //! use quorate_replica::{
-//!     CheckPolicy, Command, Members, Replica, Setup, SnapshotPolicy, StateMachine, ReplyMode,
+//!     CheckPolicy, Command, Members, Replica, Setup, SnapshotPolicy, RawStateMachine, ReplyMode,
 //!     WriteSnapshot,
 //! };
 //!
 //! /// Counts the bytes of all commands.
 //! struct Bytecount(usize);
 //!
-//! impl StateMachine for Bytecount {
+//! impl RawStateMachine for Bytecount {
 //!     type Reply = usize;
 //!
 //!     fn apply(&mut self, commands: &[Command], replies: &mut Vec<usize>) {
@@ -148,6 +148,6 @@ pub use startup::fork::Fork;
 pub use startup::lost_entries::members_before_loss;
 pub use startup::survivor::{Precedence, Survivor};
 pub use state_machine::{
-    Base, Checkpoint, Command, DeltaReader, EncodeDelta, History, ReplyMode, StateMachine,
-    WriteSnapshot,
+    Base, Checkpoint, Command, DeltaReader, EncodeDelta, History, RawStateMachine, ReplyMode,
+    WriteSnapshot, typed,
 };

@@ -19,7 +19,7 @@ use quorate_proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use quorate_raft::{Index, Term};
-use quorate_replica::{Command, ReplyMode, StateMachine};
+use quorate_replica::{Command, RawStateMachine, ReplyMode};
 use quorate_state::{Entry, Operation, ServerState};
 
 fn main() {

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use quorate_proto::etcdserverpb::PutRequest;
 use quorate_raft::{Index, Term};
 use quorate_replica::sessions::{ClientId, RequestHeader};
-use quorate_replica::{Command, ReplyMode, StateMachine};
+use quorate_replica::{Command, RawStateMachine, ReplyMode};
 use quorate_state::{Entry, ServerState};
 
 const KEYS: u64 = 100_000;

@@ -217,7 +217,7 @@ mod tests {
 
     use quorate_proto::etcdserverpb::LeaseGrantRequest;
     use quorate_raft::{Index, Term};
-    use quorate_replica::{Command, ReplyMode, StateMachine};
+    use quorate_replica::{Command, RawStateMachine, ReplyMode};
     use quorate_store::{Notification, WatchStep};
 
     use super::*;

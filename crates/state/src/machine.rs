@@ -11,7 +11,7 @@ use quorate_queue::Topics;
 use quorate_raft::Term;
 use quorate_replica::sessions::{Limits, SessionTable};
 use quorate_replica::{
-    Base, Checkpoint, Command, DeltaReader, History, ReplyMode, StateMachine, WriteSnapshot,
+    Base, Checkpoint, Command, DeltaReader, History, RawStateMachine, ReplyMode, WriteSnapshot,
 };
 use quorate_store::Store;
 
@@ -246,7 +246,7 @@ impl Data {
     }
 }
 
-impl StateMachine for ServerState {
+impl RawStateMachine for ServerState {
     type Reply = Reply;
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Reply>) {

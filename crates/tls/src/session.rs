@@ -9,7 +9,7 @@ use rustls::CertificateError;
 use rustls::pki_types::UnixTime;
 use tokio::sync::watch;
 
-use crate::error::explain;
+use crate::net::explain::explain;
 use crate::tls::State;
 use crate::trust::Remote;
 use crate::{Certificate, lock};

@@ -7,12 +7,14 @@ use std::sync::{Arc, Mutex};
 use std::{fmt, thread};
 
 use rustls::client::Resumption;
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::ServerName;
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::SingleCertAndKey;
 use rustls::version::{TLS12, TLS13};
-use rustls::{ClientConfig, ServerConfig};
+use rustls::{ClientConfig, ServerConfig, SupportedCipherSuite};
 
+use crate::net::p521::P521;
 use crate::net::server_name::server_provider;
 use crate::net::{HTTP1, HTTP2};
 use crate::reload::{Material, Reloader};
@@ -171,4 +173,42 @@ impl State {
         client.dangerous().set_certificate_verifier(Arc::new(ServerVerifier { trust, host }));
         (Arc::new(client), name)
     }
+}
+
+impl TlsConfig {
+    /// Returns the cryptography with the configured cipher suites.
+    pub(crate) fn provider(&self) -> Result<CryptoProvider, Error> {
+        let mut provider = aws_lc_rs::default_provider();
+        provider.kx_groups.push(&P521);
+        // AES-128 is the fastest cipher, and etcd prefers it too.
+        provider.cipher_suites.sort_by_key(|suite| !suite_name(suite).contains("AES_128"));
+        if self.cipher_suites.is_empty() {
+            return Ok(provider);
+        }
+        let names: Vec<_> = provider.cipher_suites.iter().map(suite_name).collect();
+        let fix = format!("use some of {}", names.join(", "));
+        let mut chosen = Vec::new();
+        for name in &self.cipher_suites {
+            // Go has a second name for the ChaCha20 suites, without the hash.
+            let hash = if name.ends_with("_POLY1305") { "_SHA256" } else { "" };
+            let name = format!("{name}{hash}");
+            if names.contains(&name) {
+                chosen.push(name);
+            } else if ["TLS_RSA_", "_CBC_", "_RC4_"].iter().any(|weak| name.contains(weak)) {
+                tracing::warn!("skipping the cipher suite {name}, which is weak and not supported");
+            } else {
+                return Err(Error::Invalid(format!("the cipher suite '{name}' is unknown; {fix}")));
+            }
+        }
+        if chosen.is_empty() {
+            return Err(Error::Invalid(format!("no listed cipher suite is supported; {fix}")));
+        }
+        let suites = &mut provider.cipher_suites;
+        suites.retain(|suite| suite.tls13().is_some() || chosen.contains(&suite_name(suite)));
+        Ok(provider)
+    }
+}
+
+fn suite_name(suite: &SupportedCipherSuite) -> String {
+    suite.suite().as_str().unwrap_or_default().replace("TLS13_", "TLS_")
 }

@@ -8,8 +8,8 @@
 //! Frames are destructured exhaustively, so a new field in the `.proto` file does not compile until
 //! the checksum covers it.
 
-use quorate_proto::peer as wire;
-use quorate_proto::peer::{
+use crate::peer as wire;
+use crate::peer::{
     append_entries_request, append_entries_response, forward_request, forward_response,
     request_vote_response,
 };

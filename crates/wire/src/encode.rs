@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use quorate_log::Block;
-use quorate_proto::peer as wire;
-use quorate_proto::peer::{
+use crate::peer as wire;
+use crate::peer::{
     append_entries_request, append_entries_response, forward_request, forward_response,
     request_vote_response,
 };
+use quorate_log::Block;
 use quorate_raft::{EntryId, Message, VoteResult};
 use quorate_replica::{Body, HistoryId, PeerMessage, RejectReason};
 

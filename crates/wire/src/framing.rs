@@ -1,8 +1,8 @@
 //! Frames as plain bytes, for links that are not gRPC: one byte for the kind of the frame, then the
 //! frame in protobuf.
 
+use crate::peer as wire;
 use prost::Message;
-use quorate_proto::peer as wire;
 use quorate_replica::PeerMessage;
 
 use crate::checksum::Kind;

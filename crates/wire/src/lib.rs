@@ -20,6 +20,22 @@ mod decode;
 mod encode;
 mod framing;
 
+/// The frames, as generated from `peer.proto` in `quorate-proto`.
+#[allow(clippy::allow_attributes, reason = "the output of the generator varies")]
+#[allow(
+    missing_docs,
+    unused_qualifications,
+    clippy::all,
+    clippy::wildcard_enum_match_arm,
+    clippy::too_many_lines,
+    clippy::use_self,
+    clippy::allow_attributes_without_reason,
+    reason = "generated code"
+)]
+pub mod peer {
+    include!("../generated/peer.rs");
+}
+
 // The fuzz targets repair the checksums of their frames.
 #[doc(hidden)]
 pub use checksum::Checked;

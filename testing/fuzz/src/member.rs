@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_log::{Identity, MemDisk, Options};
 use quorate_raft::{Config, Instant, Membership, NodeId, invariants};
 use quorate_replica::{
-    CheckPolicy, Fatal, Members, PeerMessage, Replica, Setup, SnapshotPolicy, StateMachine,
+    CheckPolicy, Fatal, Members, PeerMessage, RawStateMachine, Replica, Setup, SnapshotPolicy,
 };
 use quorate_state::ServerState;
 
@@ -18,7 +18,7 @@ pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(20);
 /// The number of polls after which a member must be idle.
 const POLLS_MAX: usize = 1000;
 
-pub(crate) struct Member<M: StateMachine> {
+pub(crate) struct Member<M: RawStateMachine> {
     pub(crate) replica: Replica<MemDisk, M>,
     pub(crate) now: Instant,
 }
@@ -64,7 +64,7 @@ pub(crate) fn open(setup: Setup, disk: MemDisk) -> Option<Member<ServerState>> {
     Some(Member { replica, now })
 }
 
-impl<M: StateMachine> Member<M> {
+impl<M: RawStateMachine> Member<M> {
     pub(crate) fn wait(&mut self, duration: Duration) {
         self.now = self.now.after(duration);
         self.replica.timeout(self.now);

@@ -15,7 +15,7 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::v1::{AckRequest, AppendRequest, CreateTopicRequest, TakeRequest};
 use quorate_raft::{Index, Term};
 use quorate_replica::sessions::{ClientId, RequestHeader};
-use quorate_replica::{Command, ReplyMode, StateMachine};
+use quorate_replica::{Command, RawStateMachine, ReplyMode};
 use quorate_state::{Entry, Principal, ServerState};
 use quorate_store::{Reader, WatchStep};
 
@@ -119,7 +119,7 @@ pub(crate) fn entries(bodies: &[Bytes], reply_mode: ReplyMode) -> Vec<Command> {
     (1..).zip(bodies.iter().cloned()).map(entry).collect()
 }
 
-pub(crate) fn snapshot(machine: &impl StateMachine) -> Vec<u8> {
+pub(crate) fn snapshot(machine: &impl RawStateMachine) -> Vec<u8> {
     let mut bytes = Vec::new();
     machine.snapshot()(&mut bytes).expect("a state can be written");
     bytes

@@ -1,6 +1,7 @@
 //! A deterministic simulator that tests a cluster under faults generated from a seed.
 //!
-//! To test your own state machine, implement [`Workload`] and call [`check()`].
+//! To test your own state machine, call [`simulate`]. For a state machine of bytes, or for checks
+//! of your own, implement [`Workload`] and call [`check()`].
 
 pub mod workload;
 
@@ -15,6 +16,7 @@ mod schedule;
 mod workloads;
 mod world;
 
+pub use check::typed::simulate;
 pub use check::{Options, check};
 pub use checkers::{Checker, history};
 pub use faults::membership::ChangeKind;

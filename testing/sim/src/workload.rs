@@ -7,7 +7,7 @@
 use std::fmt::Debug;
 
 use bytes::Bytes;
-use quorate_replica::StateMachine;
+use quorate_replica::RawStateMachine;
 
 use crate::runner::Mark;
 use crate::schedule::{Random, Settings};
@@ -19,7 +19,7 @@ use crate::schedule::{Random, Settings};
 /// seed does not reproduce its run.
 pub trait Workload: Clone + Debug + Sync {
     /// The state machine, exactly as it is in production.
-    type Machine: StateMachine<Reply: Clone + Debug + PartialEq>;
+    type Machine: RawStateMachine<Reply: Clone + Debug + PartialEq>;
 
     /// A client's command. The state machine receives it as bytes.
     type Command: Clone + Debug + Into<Bytes>;
@@ -54,6 +54,12 @@ pub trait Workload: Clone + Debug + Sync {
 
     /// Answers a query from the state of `machine`.
     fn query(&self, machine: &Self::Machine, query: &Self::Query) -> Self::Answer;
+
+    /// Describes a state with one field on each line. A report quotes the lines that a snapshot
+    /// loses.
+    fn describe(&self, _machine: &Self::Machine) -> String {
+        String::new()
+    }
 
     /// Observes a response that a client received. Implement this if requests depend on earlier
     /// responses.
@@ -90,7 +96,7 @@ pub struct ServerAccess<W: Workload> {
 }
 
 /// The reply type of a workload's state machine.
-pub type Reply<W> = <<W as Workload>::Machine as StateMachine>::Reply;
+pub type Reply<W> = <<W as Workload>::Machine as RawStateMachine>::Reply;
 
 /// The context for generating a client's next request.
 #[derive(Debug)]

@@ -17,8 +17,8 @@ const ARROWS: [(&str, &[&str]); 21] = [
     ("state", &["raft", "replica", "store", "queue", "auth", "proto"]),
     ("tls", &[]),
     ("proto", &[]),
-    ("wire", &["raft", "log", "replica", "proto"]),
-    ("node", &["codec", "raft", "log", "replica", "wire", "proto", "tls"]),
+    ("wire", &["raft", "log", "replica"]),
+    ("node", &["codec", "raft", "log", "replica", "wire", "tls"]),
     ("command", &[]),
     (
         "server",

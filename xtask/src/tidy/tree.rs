@@ -13,7 +13,7 @@ pub(super) struct Tree {
 }
 
 impl Tree {
-    /// Reads the repository. A file that is not UTF-8 gets an empty text.
+    /// Reads the repository. A file that is generated or is not UTF-8 gets an empty text.
     pub(super) fn load(root: &Path) -> anyhow::Result<Self> {
         let output = Command::new("git")
             .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
@@ -27,6 +27,7 @@ impl Tree {
         let mut files = BTreeMap::new();
         for path in String::from_utf8_lossy(&output.stdout).split_terminator('\0') {
             match std::fs::read(root.join(path)) {
+                Ok(_) if path.contains("/generated/") => _ = files.insert(path.into(), "".into()),
                 Ok(bytes) => {
                     files.insert(path.to_owned(), String::from_utf8(bytes).unwrap_or_default());
                 }

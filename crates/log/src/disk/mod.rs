@@ -68,3 +68,25 @@ pub trait DiskFile: Debug + Send + Sync + 'static {
     /// Makes the content and the length durable.
     fn sync_data(&self) -> io::Result<()>;
 }
+
+impl DiskFile for Box<dyn DiskFile> {
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        (**self).read_at(buffer, offset)
+    }
+
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        (**self).write_at(bytes, offset)
+    }
+
+    fn allocate(&self, length: u64) -> io::Result<()> {
+        (**self).allocate(length)
+    }
+
+    fn length(&self) -> io::Result<u64> {
+        (**self).length()
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        (**self).sync_data()
+    }
+}

@@ -5,24 +5,25 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_log::{ReadJob, RealDisk, SyncFailure, Synced};
-use quorate_raft::{Index, NodeId};
+use quorate_log::{ReadJob, SyncFailure, Synced};
+use quorate_raft::{EntryId, Index, NodeId};
 use quorate_replica::{
-    AppendRead, ApplyDone, Deltas, HistoryId, Impairment, Members, PeerMessage, SnapshotDone,
-    StateMachine, Survivor,
+    AppendRead, ApplyDone, Deltas, HistoryId, Impairment, Members, PeerMessage, RawStateMachine,
+    SnapshotDone, Survivor, WriteSnapshot,
 };
 use tokio::sync::{Notify, oneshot};
 
 use super::pending::TransferWaiter;
 use super::replies::{Query, ReadWaiter, ReplyWaiter};
 use super::timeline::{RoundTimelines, Stages, Stopwatch, Timeline};
+use crate::Storage;
 use crate::error::Halted;
 use crate::lock;
 use crate::membership::change::{Change, ChangeWaiter};
 use crate::status::NodeDetail;
 
 /// An input of the driver.
-pub(crate) enum Event<M: StateMachine> {
+pub(crate) enum Event<M: RawStateMachine> {
     /// A client proposes a command.
     Propose(Bytes, ReplyWaiter<M::Reply>),
     /// A client wants a linearizable read.
@@ -41,7 +42,7 @@ pub(crate) enum Event<M: StateMachine> {
     /// A peer that is about to force a new cluster requests the state of the log.
     Survey(oneshot::Sender<Survivor>),
     /// A client requests the detailed status, with at most this number of log entries.
-    Detail(u64, oneshot::Sender<(NodeDetail, Option<ReadJob<RealDisk>>)>),
+    Detail(u64, oneshot::Sender<(NodeDetail, Option<ReadJob<Storage>>)>),
     /// A client requests a membership change.
     Change(Change, ChangeWaiter),
     /// One peer rejected a connection, claiming that this member was removed from the cluster.
@@ -65,9 +66,9 @@ pub(crate) enum Event<M: StateMachine> {
     /// The connection to a peer broke.
     Disconnected(NodeId),
     /// A log write finished.
-    Synced(Result<Synced<RealDisk>, SyncFailure<RealDisk>>),
+    Synced(Result<Synced<Storage>, SyncFailure<Storage>>),
     /// A snapshot job finished.
-    SnapshotDone(Box<SnapshotDone<RealDisk>>),
+    SnapshotDone(Box<SnapshotDone<Storage>>),
     /// A job of the state machine finished.
     Applied(Box<ApplyDone<M>>),
     /// The entries for a peer were read from disk.
@@ -75,7 +76,9 @@ pub(crate) enum Event<M: StateMachine> {
     /// A background job panicked, which must stop the member.
     Panicked(Box<dyn Any + Send>),
     /// A client requests the deltas of the newest checkpoint.
-    Deltas(oneshot::Sender<Deltas<RealDisk>>),
+    Deltas(oneshot::Sender<Deltas<Storage>>),
+    /// The application requests the state for a backup.
+    Backup(oneshot::Sender<(EntryId, WriteSnapshot)>),
     /// The application requests a snapshot.
     TakeSnapshot,
     /// The application reports that this member cannot serve.
@@ -99,14 +102,14 @@ pub(crate) struct MembersView {
 ///
 /// The queue needs no limit, because its sources are limited: the waiting requests, each peer's
 /// messages in flight, and one disk job.
-pub(crate) struct Inbox<M: StateMachine> {
+pub(crate) struct Inbox<M: RawStateMachine> {
     /// `None` after the driver has exited. Later events are dropped, which closes their reply
     /// channels.
     events: Mutex<Option<(Vec<Event<M>>, RoundTimelines)>>,
     wake: Notify,
 }
 
-impl<M: StateMachine> Inbox<M> {
+impl<M: RawStateMachine> Inbox<M> {
     pub(crate) fn new() -> Self {
         Self { events: Mutex::new(Some(Default::default())), wake: Notify::new() }
     }

@@ -4,41 +4,52 @@ use std::io::{self, Write};
 use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Sender, channel};
+use std::sync::mpsc::channel;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use quorate_log::{RealDisk, SyncFailure, SyncJob, Synced};
+use quorate_log::{SyncFailure, SyncJob, Synced};
 use quorate_replica::{AppendJob, ApplyJob, SnapshotDone, SnapshotJob};
 
 use super::Machine;
 use super::inbox::{Event, Inbox};
+use crate::Storage;
 use crate::metrics::NodeMetrics;
 
 /// The retry interval for a write to a full disk. The thread must poll, because no event signals
 /// that space was freed.
 const FULL_PAUSE: Duration = Duration::from_millis(250);
 
-/// The threads for the replica's background jobs. Each result arrives in the inbox.
+/// A function that queues a job, or runs it. The result arrives in the inbox.
+type Worker<J> = Box<dyn Fn(J) + Send>;
+
+/// The threads for the replica's background jobs.
 ///
 /// The replica limits the jobs in flight, so the queues need no bound.
 pub(crate) struct Workers<M: Machine> {
-    log_writes: Sender<SyncJob<RealDisk>>,
-    apply: Sender<ApplyJob<RealDisk, M>>,
-    log_reads: Sender<AppendJob<RealDisk>>,
-    checkpoints: Sender<SnapshotJob<RealDisk>>,
+    log_writes: Worker<SyncJob<Storage>>,
+    apply: Worker<ApplyJob<Storage, M>>,
+    log_reads: Worker<AppendJob<Storage>>,
+    checkpoints: Worker<SnapshotJob<Storage>>,
     /// The other snapshot jobs, so that a transfer never waits for a checkpoint.
-    transfers: Sender<SnapshotJob<RealDisk>>,
+    transfers: Worker<SnapshotJob<Storage>>,
     is_stopping: Arc<AtomicBool>,
     /// The number of jobs in flight, without the log write.
     in_flight: u32,
 }
 
 impl<M: Machine> Workers<M> {
-    /// Starts the threads. They exit when this handle is dropped.
-    pub(crate) fn start(inbox: &Arc<Inbox<M>>, metrics: &Arc<NodeMetrics>) -> io::Result<Self> {
+    /// Starts the threads. They exit when this handle is dropped. A disk in memory never blocks, so
+    /// with `is_inline` the driver runs all jobs itself.
+    pub(crate) fn start(
+        inbox: &Arc<Inbox<M>>,
+        metrics: &Arc<NodeMetrics>,
+        is_inline: bool,
+    ) -> io::Result<Self> {
         let is_stopping = Arc::<AtomicBool>::default();
+        let (flag, shared, own) = (is_stopping.clone(), metrics.clone(), inbox.clone());
+        let sync = move |job| Event::Synced(run_sync_job(job, &own, &flag, &shared));
         let (flag, shared) = (is_stopping.clone(), metrics.clone());
         let download = Arc::new(Mutex::new(Instant::now()));
         let snapshot = move |job| {
@@ -49,39 +60,39 @@ impl<M: Machine> Workers<M> {
             Event::Applied(Box::new(shared.measure_apply(job.is_restore(), || job.run())))
         };
         let read = |job: AppendJob<_>| Event::AppendRead(Box::new(job.run()));
+        let spawner = Spawner { inbox, is_inline };
         Ok(Self {
-            log_writes: spawn_disk_thread(inbox.clone(), is_stopping.clone(), metrics.clone())?,
-            apply: spawn_worker("quorate-apply", || (), inbox, apply)?,
-            log_reads: spawn_worker("quorate-read", || (), inbox, read)?,
-            checkpoints: spawn_worker("quorate-snapshot", lower_priority, inbox, snapshot.clone())?,
-            transfers: spawn_worker("quorate-snapio", lower_priority, inbox, snapshot)?,
+            log_writes: spawner.spawn("quorate-disk", || (), sync)?,
+            apply: spawner.spawn("quorate-apply", || (), apply)?,
+            log_reads: spawner.spawn("quorate-read", || (), read)?,
+            checkpoints: spawner.spawn("quorate-snapshot", lower_priority, snapshot.clone())?,
+            transfers: spawner.spawn("quorate-snapio", lower_priority, snapshot)?,
             is_stopping,
             in_flight: 0,
         })
     }
 
     /// Submits a log write, even after [`Self::end`].
-    pub(crate) fn sync(&self, job: SyncJob<RealDisk>) {
-        // Sending fails only if the thread has died, which ends the process.
-        drop(self.log_writes.send(job));
+    pub(crate) fn sync(&self, job: SyncJob<Storage>) {
+        (self.log_writes)(job);
     }
 
-    pub(crate) fn apply(&mut self, job: ApplyJob<RealDisk, M>) {
+    pub(crate) fn apply(&mut self, job: ApplyJob<Storage, M>) {
         self.in_flight += u32::from(self.submit(&self.apply, job));
     }
 
-    pub(crate) fn read(&mut self, job: AppendJob<RealDisk>) {
+    pub(crate) fn read(&mut self, job: AppendJob<Storage>) {
         self.in_flight += u32::from(self.submit(&self.log_reads, job));
     }
 
-    pub(crate) fn snapshot(&mut self, job: SnapshotJob<RealDisk>) {
-        let queue = if job.is_long() { &self.checkpoints } else { &self.transfers };
-        self.in_flight += u32::from(self.submit(queue, job));
+    pub(crate) fn snapshot(&mut self, job: SnapshotJob<Storage>) {
+        let worker = if job.is_long() { &self.checkpoints } else { &self.transfers };
+        self.in_flight += u32::from(self.submit(worker, job));
     }
 
     /// Returns whether the job was queued. After [`Self::end`], jobs are dropped.
-    fn submit<J>(&self, queue: &Sender<J>, job: J) -> bool {
-        !self.is_stopping.load(Ordering::Relaxed) && queue.send(job).is_ok()
+    fn submit<J>(&self, worker: &Worker<J>, job: J) -> bool {
+        (!self.is_stopping.load(Ordering::Relaxed)).then(|| worker(job)).is_some()
     }
 
     /// Records that a job has finished.
@@ -100,28 +111,13 @@ impl<M: Machine> Workers<M> {
     }
 }
 
-/// Starts the thread that writes and syncs the log.
-fn spawn_disk_thread<M: Machine>(
-    inbox: Arc<Inbox<M>>,
-    is_stopping: Arc<AtomicBool>,
-    metrics: Arc<NodeMetrics>,
-) -> io::Result<Sender<SyncJob<RealDisk>>> {
-    let (jobs, queue) = channel();
-    thread::Builder::new().name("quorate-disk".into()).spawn(move || {
-        while let Ok(job) = queue.recv() {
-            inbox.push(Event::Synced(run_sync_job(job, &inbox, &is_stopping, &metrics)));
-        }
-    })?;
-    Ok(jobs)
-}
-
 /// Runs a job, retrying while the disk is full. This is safe because nothing was acknowledged yet.
 fn run_sync_job<M: Machine>(
-    mut job: SyncJob<RealDisk>,
+    mut job: SyncJob<Storage>,
     inbox: &Inbox<M>,
     is_stopping: &AtomicBool,
     metrics: &NodeMetrics,
-) -> Result<Synced<RealDisk>, SyncFailure<RealDisk>> {
+) -> Result<Synced<Storage>, SyncFailure<Storage>> {
     let mut is_logged = false;
     loop {
         let (begun, bytes) = (Instant::now(), job.bytes());
@@ -154,31 +150,43 @@ fn run_sync_job<M: Machine>(
     }
 }
 
-/// Starts a thread that calls `prepare` once, and then `run` for each job.
-fn spawn_worker<M: Machine, J: Send + 'static>(
-    name: &str,
-    prepare: fn(),
-    inbox: &Arc<Inbox<M>>,
-    run: impl Fn(J) -> Event<M> + Send + 'static,
-) -> io::Result<Sender<J>> {
-    let (jobs, queue) = channel();
-    let inbox = inbox.clone();
-    thread::Builder::new().name(name.into()).spawn(move || {
-        prepare();
-        while let Ok(job) = queue.recv() {
+struct Spawner<'a, M: Machine> {
+    inbox: &'a Arc<Inbox<M>>,
+    is_inline: bool,
+}
+
+impl<M: Machine> Spawner<'_, M> {
+    /// Starts a thread that calls `prepare` once, and then `run` for each job.
+    fn spawn<J: Send + 'static>(
+        &self,
+        name: &str,
+        prepare: fn(),
+        run: impl Fn(J) -> Event<M> + Send + 'static,
+    ) -> io::Result<Worker<J>> {
+        let inbox = self.inbox.clone();
+        let run = move |job| {
             inbox.push(catch_unwind(AssertUnwindSafe(|| run(job))).unwrap_or_else(Event::Panicked));
+        };
+        if self.is_inline {
+            return Ok(Box::new(run));
         }
-    })?;
-    Ok(jobs)
+        let (jobs, queue) = channel();
+        thread::Builder::new().name(name.into()).spawn(move || {
+            prepare();
+            queue.into_iter().for_each(run);
+        })?;
+        // The thread runs as long as the sender exists.
+        Ok(Box::new(move |job| drop(jobs.send(job))))
+    }
 }
 
 /// Runs a job. A checkpoint fails as soon as the member is shutting down.
 fn run_snapshot_job(
-    mut job: SnapshotJob<RealDisk>,
+    mut job: SnapshotJob<Storage>,
     is_stopping: &Arc<AtomicBool>,
     metrics: &NodeMetrics,
     download_begun: &Mutex<Instant>,
-) -> SnapshotDone<RealDisk> {
+) -> SnapshotDone<Storage> {
     let download_begun = || download_begun.lock().unwrap_or_else(PoisonError::into_inner);
     if let SnapshotJob::Write(write) = &mut job {
         let head = std::mem::replace(&mut write.head, Box::new(|_| Ok(())));

@@ -19,10 +19,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use quorate_log::{DiskSpace, RealDisk, SyncFailure};
+use quorate_log::{DiskSpace, SyncFailure};
 use quorate_raft::{Instant, Message, NodeId, Status};
 use quorate_replica::{
-    ApplyJob, Availability, Body, Effects, EnqueueError, PeerMessage, Pulled, Replica, StateMachine,
+    ApplyJob, Availability, Body, Effects, EnqueueError, PeerMessage, Pulled, RawStateMachine,
+    Replica,
 };
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
@@ -38,7 +39,10 @@ use self::pending::{PendingRequests, PendingTransfers};
 use self::replies::{Answers, Outbox, Reader, ReplyWaiter};
 pub use self::start::new_directory_id;
 pub(crate) use self::start::start;
+#[cfg(feature = "testing")]
+pub(crate) use self::start::start_in_memory;
 use self::timeline::{Timeline, Timelines};
+use crate::Storage;
 use crate::error::{Error, Halted};
 use crate::metrics::NodeMetrics;
 use crate::status::{NodeDetail, SharedStatus, Space};
@@ -77,7 +81,7 @@ impl<M: Machine> Drop for Shared<M> {
 /// This file has the loop itself. Further methods are in `start.rs`, `shutdown.rs`, `members.rs`
 /// (membership) and `leadership.rs` (log messages about a missing leader).
 struct Driver<M: Machine> {
-    replica: Replica<RealDisk, M>,
+    replica: Replica<Storage, M>,
     transport: Transport<M>,
     membership: MembershipState,
     leadership: Leadership,
@@ -137,7 +141,9 @@ impl<M: Machine> Driver<M> {
         }
         let (due, mut event) = (self.clock.at(deadline), pin!(self.shared.inbox.wait()));
         if event.as_mut().now_or_never().is_some() {
-            yield_now().await;
+            if !self.transport.is_in_memory() {
+                yield_now().await;
+            }
         } else {
             // Most rounds postpone the deadline. Moving the timer each time costs system calls.
             let expired = poll_fn(|context| {
@@ -266,6 +272,7 @@ impl<M: Machine> Driver<M> {
             }
             Event::Panicked(panic) => std::panic::resume_unwind(panic),
             Event::Deltas(waiter) => drop(waiter.send(self.replica.deltas())),
+            Event::Backup(waiter) => self.replica.backup(|last, it| drop(waiter.send((last, it)))),
             Event::TakeSnapshot => self.replica.take_snapshot(),
             Event::Impair(impairment) => self.replica.impair(impairment),
             Event::Stop => {
@@ -317,7 +324,7 @@ impl<M: Machine> Driver<M> {
     fn execute_effects(
         &mut self,
         now: Instant,
-        effects: Effects<RealDisk, M>,
+        effects: Effects<Storage, M>,
     ) -> Result<NextRound, Failure> {
         let Effects {
             messages,
@@ -530,16 +537,16 @@ impl Clock {
 
 /// A state machine that can move to the driver thread, and whose replies can be sent to other
 /// threads.
-pub(crate) trait Machine: StateMachine<Reply: Send + 'static> + Send + 'static {}
+pub(crate) trait Machine: RawStateMachine<Reply: Send + 'static> + Send + 'static {}
 
-impl<M: StateMachine<Reply: Send + 'static> + Send + 'static> Machine for M {}
+impl<M: RawStateMachine<Reply: Send + 'static> + Send + 'static> Machine for M {}
 
 /// An empty state machine for tests.
 #[cfg(test)]
 pub(crate) struct EmptyMachine;
 
 #[cfg(test)]
-impl StateMachine for EmptyMachine {
+impl RawStateMachine for EmptyMachine {
     type Reply = ();
 
     fn apply(&mut self, _: &[quorate_replica::Command], _: &mut Vec<()>) {}

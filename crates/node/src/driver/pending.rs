@@ -170,7 +170,7 @@ impl<M: Machine> PendingRequests<M> {
 }
 
 /// A caller that waits for a leadership transfer.
-pub(crate) type TransferWaiter = oneshot::Sender<Result<NodeId, LeadershipTransferError>>;
+pub(crate) type TransferWaiter = oneshot::Sender<Result<u64, LeadershipTransferError>>;
 
 /// The callers that wait for a leadership transfer, each with its target.
 #[derive(Debug, Default)]
@@ -195,10 +195,8 @@ impl PendingTransfers {
     pub(crate) fn answer(&mut self, status: &Status, transferring: Option<NodeId>) {
         for (to, waiter) in self.0.extract_if(.., |(to, _)| is_over(*to, status, transferring)) {
             let outcome = match status.leader {
-                Some(leader) if leader == to => Ok(member_number(to)),
-                Some(_) | None => {
-                    Err(LeadershipTransferError::NotElected { to: member_number(to) })
-                }
+                Some(leader) if leader == to => Ok(to.value()),
+                Some(_) | None => Err(LeadershipTransferError::NotElected { to: to.value() }),
             };
             waiter.send(outcome).ok();
         }

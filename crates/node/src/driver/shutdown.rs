@@ -41,6 +41,7 @@ impl<M: Machine> Driver<M> {
                 | Event::TransferLeadership(..)
                 | Event::Members(_)
                 | Event::Deltas(_)
+                | Event::Backup(_)
                 | Event::TakeSnapshot
                 | Event::Detail(..)
                 | Event::Change(..)

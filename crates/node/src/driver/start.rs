@@ -3,7 +3,6 @@
 
 use std::hash::{BuildHasher, RandomState};
 use std::os::unix::fs::PermissionsExt;
-use std::panic::resume_unwind;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
@@ -22,6 +21,7 @@ use super::pending::{PendingRequests, PendingTransfers};
 use super::replies::Answers;
 use super::timeline::Timelines;
 use super::{Clock, Driver, Machine, Shared, Turns, logging};
+use crate::Storage;
 use crate::config::{NodeConfig, Peer};
 use crate::error::{Halted, StartError};
 use crate::membership::join::RejoinCheck;
@@ -50,12 +50,10 @@ pub(crate) async fn start<M: Machine>(
                 }
             };
             let ended = runtime.block_on(async move {
-                match Driver::open(config, machine, shared) {
+                match Driver::on_disk(config, machine, shared) {
                     Ok(driver) => {
                         drop(opened.send(Ok(driver.transport.local().clone())));
-                        // Waking a task is cheaper than waking the future of `block_on`.
-                        let ended = tokio::spawn(driver.run()).await;
-                        Some(ended.unwrap_or_else(|error| resume_unwind(error.into_panic())))
+                        Some(driver.spawn().await)
                     }
                     Err(error) => {
                         drop(opened.send(Err(error)));
@@ -72,6 +70,24 @@ pub(crate) async fn start<M: Machine>(
     open.await.unwrap_or_else(|_| {
         Err(io("the member's thread ended early")(std::io::ErrorKind::Other.into()))
     })
+}
+
+/// Like [`start`], but the driver is a task of the current runtime.
+#[cfg(feature = "testing")]
+pub(crate) fn start_in_memory<M: Machine>(
+    network: &crate::testing::Network,
+    config: NodeConfig,
+    machine: M,
+    shared: Shared<M>,
+    halt: watch::Sender<Option<Halted>>,
+) -> Result<LocalIdentity, StartError> {
+    let disk = network.disk(config.member);
+    let driver = Driver::open(config, machine, shared, disk, |local, shared| {
+        Ok(Transport::in_memory(local, network, shared.peers.clone(), &shared.inbox))
+    })?;
+    let local = driver.transport.local().clone();
+    tokio::spawn(async move { halt.send_replace(Some(driver.spawn().await)) });
+    Ok(local)
 }
 
 fn runtime() -> Result<Runtime, StartError> {
@@ -103,10 +119,21 @@ fn compare_survivors<M: Machine>(
 }
 
 impl<M: Machine> Driver<M> {
+    /// Runs the event loop as a task, which is cheaper to wake than the future of `block_on`.
+    async fn spawn(self) -> Halted {
+        tokio::spawn(self.run()).await.unwrap_or_else(|error| {
+            let panic = error.try_into_panic().ok();
+            let text = panic.as_ref().and_then(|panic| {
+                let owned = panic.downcast_ref().map(String::as_str);
+                owned.or_else(|| panic.downcast_ref().copied())
+            });
+            let text = text.unwrap_or("there is no message");
+            Halted::Failed(format!("the state machine or the library panicked: {text}"))
+        })
+    }
+
     /// Opens the data directory and starts serving the peers.
-    fn open(config: NodeConfig, machine: M, shared: Shared<M>) -> Result<Self, StartError> {
-        let io = |what| move |error| StartError::Io { what, error };
-        let clock = Clock::start();
+    fn on_disk(config: NodeConfig, machine: M, shared: Shared<M>) -> Result<Self, StartError> {
         let above = config.data_dir.parent().unwrap_or(Path::new(""));
         let disk = std::fs::create_dir_all(above).and_then(|()| RealDisk::at(&config.data_dir));
         let disk = disk.map_err(|error| StartError::DataDir {
@@ -114,6 +141,23 @@ impl<M: Machine> Driver<M> {
             error,
         })?;
         warn_if_exposed(&config.data_dir);
+        let listeners = Listeners::of(&config);
+        #[cfg(feature = "testing")]
+        let disk = Storage::Real(disk);
+        Self::open(config, machine, shared, disk, |local, shared| {
+            Transport::start(local, listeners, shared.peers.clone(), &shared.inbox)
+        })
+    }
+
+    fn open(
+        config: NodeConfig,
+        machine: M,
+        shared: Shared<M>,
+        disk: Storage,
+        transport: impl FnOnce(LocalIdentity, &Shared<M>) -> std::io::Result<Transport<M>>,
+    ) -> Result<Self, StartError> {
+        let io = |what| move |error| StartError::Io { what, error };
+        let clock = Clock::start();
         let found = identity(&disk).map_err(|error| StartError::Open(error.into()))?;
         let directory = found.map_or_else(new_directory_id, |found| found.directory);
         let setup = setup(&config, directory);
@@ -125,13 +169,11 @@ impl<M: Machine> Driver<M> {
             first.clone_from(&replica.members_applied().contexts);
         }
         notices.iter().for_each(|notice| logging::note(notice, &shared.peers));
-        let workers =
-            Workers::start(&shared.inbox, &shared.metrics).map_err(io("cannot start a thread"))?;
         let local =
             local_identity(&config, replica.cluster(), replica.raft().id(), replica.history());
-        let listeners = Listeners::of(&config);
-        let transport = Transport::start(local, listeners, shared.peers.clone(), &shared.inbox)
-            .map_err(io("cannot serve the peer URL"))?;
+        let transport = transport(local, &shared).map_err(io("cannot serve the peer URL"))?;
+        let workers = Workers::start(&shared.inbox, &shared.metrics, transport.is_in_memory())
+            .map_err(io("cannot start a thread"))?;
         let timeout = config.timing.election_timeout;
         let leadership = Leadership::new(clock.now(), timeout, replica.raft().is_blank());
         let mut driver = Self {
@@ -173,10 +215,10 @@ impl<M: Machine> Driver<M> {
 fn open_replica<M: Machine>(
     config: &NodeConfig,
     setup: Setup,
-    disk: RealDisk,
+    disk: Storage,
     machine: M,
     clock: Clock,
-) -> Result<(Replica<RealDisk, M>, Vec<Notice>), StartError> {
+) -> Result<(Replica<Storage, M>, Vec<Notice>), StartError> {
     let (check, mut serving) = (RejoinCheck::of(config), None);
     let mut may_rejoin = |cluster, reason: &str| {
         serving = check.run(cluster, reason);
@@ -211,6 +253,7 @@ fn local_identity(
         member,
         history,
         founders,
+        secret: config.shared_port.as_ref().map(|port| port.secret.clone()),
         dialer: Dialer::of(config),
     }
 }

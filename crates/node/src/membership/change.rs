@@ -7,15 +7,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_proto::peer::change_request::Change as Wire;
-use quorate_proto::peer::{ChangeRequest, MemberAdd, MemberSet, MemberUpdate};
 use quorate_raft::{ChangeError as CoreError, Index, Membership, MembershipChange, NodeId};
 use quorate_replica::{ChangeRejected, Members};
+use quorate_wire::peer::change_request::Change as Wire;
+use quorate_wire::peer::{ChangeRequest, MemberAdd, MemberSet, MemberUpdate};
 use tokio::sync::oneshot;
 
 use crate::membership::MemberMetadata;
 
-/// A change of membership; see [`crate::Node::change`].
+/// A change of membership; see [`crate::RawNode::change`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     /// Adds a member as a learner.
@@ -171,7 +171,7 @@ impl From<ChangeRejected> for ChangeError {
             ChangeRejected::ContextTooLarge { .. } | ChangeRejected::NotAMember { .. } => {
                 ChangeErrorKind::Invalid
             }
-            // `Node::change` retries errors of this kind.
+            // `RawNode::change` retries errors of this kind.
             ChangeRejected::Comparing { .. } => ChangeErrorKind::NotLeader,
             ChangeRejected::Unconfirmed { .. } => ChangeErrorKind::NotReady,
             ChangeRejected::DiskFull => ChangeErrorKind::DiskFull,

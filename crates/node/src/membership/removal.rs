@@ -62,7 +62,7 @@ mod tests {
     use quorate_raft::NodeId;
 
     use super::*;
-    use crate::Node;
+    use crate::NodeBuilder;
     use crate::driver::EmptyMachine;
     use crate::membership::MemberMetadata;
 
@@ -87,8 +87,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let node = Node::builder(1, dir.path(), EmptyMachine).members([(1, address.clone())]);
-        let node = node.listener(listener).start().await.unwrap();
+        let node = NodeBuilder::new(1, dir.path()).members([(1, address.clone())]);
+        let node = node.listener(listener).start_raw(EmptyMachine).await.unwrap();
         node.linearize().await.unwrap();
         let (cluster, url) = (node.cluster(), format!("http://{address}"));
         let voters = |ids: &[u64]| ids.iter().copied().map(NodeId::new).collect::<BTreeSet<_>>();

@@ -205,14 +205,7 @@ impl FirstStage {
             Some(_) | None => (None, Box::new(stream)),
         };
         let Ok(slot) = self.ready.reserve().await else { return Ok(()) };
-        let caller = Arc::new(Caller {
-            address,
-            certificate,
-            guest,
-            member: SetOnce::new(),
-            verdict: SetOnce::new(),
-            calls: AtomicUsize::new(0),
-        });
+        let caller = Arc::new(Caller { certificate, guest, ..Caller::at(address) });
         let permit = self.unidentified.admit_from(address.ip());
         let identified = Box::pin(caller.clone().identified(permit, self.identify_timeout));
         let limits = Some(Limits { identified, bytes_left: UNIDENTIFIED_BYTES_MAX });
@@ -236,6 +229,12 @@ pub(super) struct Caller {
 }
 
 impl Caller {
+    /// Returns a caller that has proven nothing yet.
+    pub(super) fn at(address: RemoteAddress) -> Self {
+        let (member, verdict) = (SetOnce::new(), SetOnce::new());
+        Self { address, certificate: None, guest: None, member, verdict, calls: 0.into() }
+    }
+
     /// Counts a call, and returns whether it is within the limit.
     pub(super) fn on_call(&self) -> bool {
         if UNIDENTIFIED_CALLS_MAX <= self.calls.fetch_add(1, Ordering::Relaxed) {

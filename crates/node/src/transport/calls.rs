@@ -1,17 +1,17 @@
 //! Requests between the applications of two members.
 
+use super::services::application_client::ApplicationClient;
+use super::services::application_server::Application;
 use bytes::Bytes;
-use quorate_proto::peer::Payload;
-use quorate_proto::peer::application_client::ApplicationClient;
-use quorate_proto::peer::application_server::Application;
 use quorate_raft::NodeId;
 use quorate_replica::ConnectionClass;
+use quorate_wire::peer::Payload;
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Request, Response, Status};
 
 use super::{LocalIdentity, PEERS_MAX, Peers, SharedPeers, identity, lock};
 
-/// A request from another member, sent with [`Node::call`](crate::Node::call).
+/// A request from another member, sent with [`RawNode::call`](crate::RawNode::call).
 #[derive(Debug)]
 pub struct PeerCall {
     /// The request.
@@ -34,10 +34,11 @@ pub(crate) fn accept(peers: &Peers) -> mpsc::Receiver<PeerCall> {
 pub(crate) async fn call(
     local: &LocalIdentity,
     peers: &Peers,
-    to: NodeId,
+    to: u64,
     class: ConnectionClass,
     body: Bytes,
 ) -> Result<Bytes, CallError> {
+    let to = NodeId::new(to);
     let channel = peers.get(to).and_then(|state| {
         lock(&state.requests).as_ref().map(|(_, requests)| requests.of(class).channel.clone())
     });

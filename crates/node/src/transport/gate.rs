@@ -19,7 +19,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use quorate_raft::NodeId;
-use quorate_replica::{HistoryId, StateMachine};
+use quorate_replica::{HistoryId, RawStateMachine};
 use quorate_tls::RemoteAddress;
 use quorate_wire::Route;
 use tokio::sync::Mutex;
@@ -39,7 +39,7 @@ use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox};
 use crate::membership::{PeerUrls, peer_urls};
 
-const PACKAGE: &str = "/quorate.peer.v1.";
+pub(super) const PACKAGE: &str = "/quorate.peer.v1.";
 
 /// The lifetime of a fetched member list. It bounds the load that unknown callers cause.
 const LIST_AGE_MAX: Duration = Duration::from_millis(250);
@@ -58,7 +58,7 @@ pub(super) struct Admitted {
     caller: Arc<Caller>,
 }
 
-pub(super) struct Gate<M: StateMachine> {
+pub(super) struct Gate<M: RawStateMachine> {
     pub(super) local: LocalIdentity,
     pub(super) states: SharedPeers,
     pub(super) inbox: Arc<Inbox<M>>,
@@ -98,6 +98,7 @@ impl<M: Machine> Gate<M> {
             self.check_peer(caller, &urls).await.map_err(Status::permission_denied)?;
             return Ok(None);
         }
+        identity::check_secret(metadata, &self.local)?;
         let (own, history) = (self.local.history(), identity::history(metadata));
         let is_founded = matches!(history, HistoryId::Founded(_));
         if (is_founded || history.is_restored())
@@ -254,9 +255,9 @@ fn not_a_member(id: NodeId) -> String {
 }
 
 /// The peer services behind the gate.
-pub(super) struct Gated<M: StateMachine>(pub(super) Arc<Gate<M>>, pub(super) Routes);
+pub(super) struct Gated<M: RawStateMachine>(pub(super) Arc<Gate<M>>, pub(super) Routes);
 
-impl<M: StateMachine> Clone for Gated<M> {
+impl<M: RawStateMachine> Clone for Gated<M> {
     fn clone(&self) -> Self {
         Self(self.0.clone(), self.1.clone())
     }

@@ -45,9 +45,7 @@ impl Guest {
 impl Invitations {
     /// Invites a peer until the result is dropped.
     pub(super) fn issue(&self, peer: NodeId) -> Arc<u128> {
-        let mut bytes = [0; 16];
-        aws_lc_rs::rand::fill(&mut bytes).expect("the operating system provides random bytes");
-        let (token, mut issued) = (Arc::new(u128::from_be_bytes(bytes)), lock(&self.issued));
+        let (token, mut issued) = (Arc::new(crate::random_id()), lock(&self.issued));
         issued.retain(|_, token| 0 < token.strong_count());
         issued.insert(member_number(peer), Arc::downgrade(&token));
         token

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::services::members_client::MembersClient;
+use super::services::members_server::Members as MembersApi;
 use hyper_util::client::legacy::connect::HttpConnector;
-use quorate_proto::peer::members_client::MembersClient;
-use quorate_proto::peer::members_server::Members as MembersApi;
-use quorate_proto::peer::{
+use quorate_raft::{EntryId, Index, NodeId, Term};
+use quorate_replica::{Members, RawStateMachine, Survivor};
+use quorate_tls::Url;
+use quorate_wire::peer::{
     ChangeRequest, ChangeResponse, ListRequest, ListResponse, SurveyRequest, SurveyResponse,
 };
-use quorate_raft::{EntryId, Index, NodeId, Term};
-use quorate_replica::{Members, StateMachine, Survivor};
-use quorate_tls::Url;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
@@ -25,7 +25,7 @@ use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeRepl
 /// The pause before a rejected read is repeated, and between two looks at the leader.
 const PAUSE: Duration = Duration::from_millis(50);
 
-pub(super) struct MembersService<M: StateMachine> {
+pub(super) struct MembersService<M: RawStateMachine> {
     /// The id that the cluster was founded with.
     pub(super) founded: u64,
     pub(super) inbox: Arc<Inbox<M>>,
@@ -225,7 +225,7 @@ mod tests {
     use std::net::TcpListener;
 
     use super::*;
-    use crate::Node;
+    use crate::NodeBuilder;
     use crate::driver::EmptyMachine;
 
     /// Lists the members at a node that has `others` peers, all of them down.
@@ -236,8 +236,8 @@ mod tests {
         let is_only = others == 0;
         let others = (0..others).map(|other| (2 + other, format!("127.0.0.1:{}", 1 + other)));
         let members = [(1, own.clone())].into_iter().chain(others);
-        let node = Node::builder(1, dir.path(), EmptyMachine).members(members).listener(listener);
-        let node = node.start().await.unwrap();
+        let node = NodeBuilder::new(1, dir.path()).members(members).listener(listener);
+        let node = node.start_raw(EmptyMachine).await.unwrap();
         if is_only {
             node.linearize().await.unwrap();
         }

@@ -32,19 +32,35 @@ mod invitations;
 pub(crate) mod members;
 mod outbound;
 
+/// The gRPC clients and servers, as generated from `peer.proto` in `quorate-proto`.
+#[allow(clippy::allow_attributes, reason = "the output of the generator varies")]
+#[allow(
+    unreachable_pub,
+    unused_qualifications,
+    clippy::all,
+    clippy::wildcard_enum_match_arm,
+    clippy::too_many_lines,
+    clippy::use_self,
+    clippy::allow_attributes_without_reason,
+    reason = "generated code"
+)]
+mod services {
+    include!("../../generated/peer.rs");
+}
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use prost::Message;
-use quorate_proto::peer::{
+use quorate_raft::{Message as RaftMessage, NodeId};
+use quorate_replica::{Body, ConnectionClass, HistoryId, PeerMessage, RawStateMachine};
+use quorate_tls::Listener;
+use quorate_wire::peer::{
     AppendEntriesRequest, AppendEntriesResponse, ForwardRequest, ForwardResponse,
     RequestVoteRequest, RequestVoteResponse,
 };
-use quorate_raft::{Message as RaftMessage, NodeId};
-use quorate_replica::{Body, ConnectionClass, HistoryId, PeerMessage, StateMachine};
-use quorate_tls::Listener;
 use quorate_wire::{Incoming, Outgoing, Route};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -53,6 +69,8 @@ use tonic::Status;
 use self::accept::{Acceptor, Rejections};
 pub(crate) use self::dialer::Dialer;
 use self::gate::Gate;
+use self::inbound::shared_port::Mounted;
+pub use self::inbound::shared_port::SharedPort;
 use crate::config::Names;
 use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox};
@@ -86,6 +104,8 @@ pub(crate) struct LocalIdentity {
     pub(crate) history: Arc<Mutex<HistoryId>>,
     /// The peer URLs of the configured members, for error messages.
     pub(crate) founders: Arc<str>,
+    /// The secret that members with a [`SharedPort`] require from each other.
+    pub(crate) secret: Option<Arc<[u8]>>,
     pub(crate) dialer: Dialer,
 }
 
@@ -102,7 +122,8 @@ impl LocalIdentity {
     pub(crate) fn for_test(cluster: u64, member: NodeId) -> Self {
         let (history, founders, mut dialer) = (Arc::default(), "".into(), Dialer::default());
         dialer.timeouts = Timeouts { silence_max: Duration::from_secs(5) };
-        Self { cluster, founded: cluster, token: cluster, member, history, founders, dialer }
+        let (founded, token) = (cluster, cluster);
+        Self { cluster, founded, token, member, history, founders, secret: None, dialer }
     }
 }
 
@@ -110,6 +131,7 @@ impl LocalIdentity {
 pub(crate) struct Listeners {
     pub(crate) clear: Vec<Listener>,
     pub(crate) tls: Vec<Listener>,
+    pub(crate) shared: Option<SharedPort>,
     /// True if a caller's address must match a host of its certificate.
     pub(crate) checks_address: bool,
 }
@@ -117,7 +139,12 @@ pub(crate) struct Listeners {
 impl Listeners {
     pub(crate) fn of(config: &crate::NodeConfig) -> Self {
         let (clear, tls) = (config.listeners.clone(), config.tls_listeners.clone());
-        Self { clear, tls, checks_address: !config.skip_client_san_verification }
+        Self {
+            clear,
+            tls,
+            shared: config.shared_port.clone(),
+            checks_address: !config.skip_client_san_verification,
+        }
     }
 }
 
@@ -291,6 +318,12 @@ impl Peers {
         });
     }
 
+    fn close_inbound(&self) {
+        for state in self.states.read().unwrap_or_else(PoisonError::into_inner).values() {
+            *lock(&state.replies) = ByClass::default();
+        }
+    }
+
     /// Returns the metrics of each peer.
     pub(crate) fn metrics(&self) -> Vec<PeerMetrics> {
         let states = self.states.read().unwrap_or_else(PoisonError::into_inner);
@@ -312,9 +345,12 @@ impl Peers {
 }
 
 /// The streams to all peers, and the tasks that maintain them.
-pub(crate) struct Transport<M: StateMachine> {
+pub(crate) struct Transport<M: RawStateMachine> {
     local: LocalIdentity,
-    _acceptor: Acceptor,
+    listeners: Option<(Acceptor, Option<Mounted>)>,
+    /// The network that replaces all streams in a test cluster.
+    #[cfg(feature = "testing")]
+    port: Option<crate::testing::Port>,
     inbox: Arc<Inbox<M>>,
     states: SharedPeers,
     /// The tasks that connect to the peers.
@@ -359,8 +395,34 @@ impl<M: Machine> Transport<M> {
                 inbound::start(&gate, acceptor.listen(listener, requires_tls, &local.dialer)?);
             }
         }
-        let inbox = inbox.clone();
-        Ok(Self { local, _acceptor: acceptor, inbox, states, links: BTreeMap::new() })
+        let mounted = listeners.shared.map(|port| port.mount(&gate));
+        Ok(Self { listeners: Some((acceptor, mounted)), ..Self::new(local, states, inbox) })
+    }
+
+    #[cfg(feature = "testing")]
+    pub(crate) fn in_memory(
+        local: LocalIdentity,
+        network: &crate::testing::Network,
+        states: SharedPeers,
+        inbox: &Arc<Inbox<M>>,
+    ) -> Self {
+        Self { port: Some(network.attach(local.member, inbox)), ..Self::new(local, states, inbox) }
+    }
+
+    fn new(local: LocalIdentity, states: SharedPeers, inbox: &Arc<Inbox<M>>) -> Self {
+        Self {
+            local,
+            listeners: None,
+            #[cfg(feature = "testing")]
+            port: None,
+            inbox: inbox.clone(),
+            states,
+            links: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) const fn is_in_memory(&self) -> bool {
+        self.listeners.is_none()
     }
 
     pub(crate) const fn local(&self) -> &LocalIdentity {
@@ -373,6 +435,9 @@ impl<M: Machine> Transport<M> {
     /// New URLs do not end an established connection. A peer listens on its old URLs until it
     /// restarts, and may be the leader until then.
     pub(crate) fn connect_to(&mut self, peers: &BTreeMap<NodeId, Option<Vec<String>>>) {
+        if self.is_in_memory() {
+            return;
+        }
         // A member has two ids while its data directory is being replaced. Both have the same
         // address, so they share one connection.
         let by_number = peers.iter().map(|(id, urls)| (member_number(*id), urls.clone()));
@@ -423,20 +488,16 @@ impl<M: Machine> Transport<M> {
 
     /// Sends a message, or drops it.
     pub(crate) fn send(&self, message: PeerMessage) {
+        #[cfg(feature = "testing")]
+        if let Some(port) = &self.port {
+            return port.send(message);
+        }
         let Some(state) = self.states.get(message.to) else { return };
         let (class, mut to) = (message.connection_class(), message.to);
-        let is_vote_request = matches!(
-            message.body,
-            Body::Raft(RaftMessage::PreVote { .. } | RaftMessage::Vote { .. })
-        );
+        let is_for_any = reaches_any_directory(&message);
         let outgoing = quorate_wire::encode(message);
         let (requests, replies) = (lock(&state.requests), lock(&state.replies));
-        if is_vote_request
-            && to.directory() == 0
-            && let Some((present, _)) = &*requests
-        {
-            // A member that founds a cluster does not know its peers' data directory ids yet. Send
-            // its vote request to whichever directory is connected.
+        if is_for_any && let Some((present, _)) = &*requests {
             to = *present;
         }
         let requests = requests.as_ref().filter(|(present, _)| *present == to);
@@ -477,6 +538,10 @@ impl<M: Machine> Transport<M> {
 
     /// Returns whether this member has a connection to `peer`.
     pub(crate) fn is_connected(&self, peer: NodeId) -> bool {
+        #[cfg(feature = "testing")]
+        if let Some(port) = &self.port {
+            return port.is_connected(peer);
+        }
         let is_present = |state: Arc<PeerState>| {
             let requests = lock(&state.requests);
             requests.as_ref().is_some_and(|(id, _)| *id == peer || member_number(*id) == peer)
@@ -487,6 +552,9 @@ impl<M: Machine> Transport<M> {
     /// Returns whether the queue to `peer` can accept more entries. If the queue is too full, the
     /// driver is woken once it has capacity again.
     pub(crate) fn has_capacity(&self, peer: NodeId) -> bool {
+        if self.is_in_memory() {
+            return self.is_connected(peer);
+        }
         let Some(state) = self.states.get(peer) else { return false };
         let requests = lock(&state.requests);
         let Some((_, requests)) = requests.as_ref().filter(|(id, _)| *id == peer) else {
@@ -496,6 +564,16 @@ impl<M: Machine> Transport<M> {
         state.wants_capacity.store(!has_capacity, Ordering::Relaxed);
         has_capacity
     }
+}
+
+/// Returns whether a message is for whichever data directory its receiver has. A member that founds
+/// a cluster requests votes before it knows its peers' directory ids.
+pub(crate) fn reaches_any_directory(message: &PeerMessage) -> bool {
+    message.to.directory() == 0
+        && matches!(
+            message.body,
+            Body::Raft(RaftMessage::PreVote { .. } | RaftMessage::Vote { .. })
+        )
 }
 
 /// Queues a message and returns its size, or returns `None` if the message was dropped.

@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::services::raft_client::RaftClient;
 use futures_util::{Stream, stream};
 use hyper_util::client::legacy::connect::HttpConnector;
 use prost::Message;
-use quorate_proto::peer::raft_client::RaftClient;
-use quorate_proto::peer::{AppendEntriesResponse, ForwardResponse, RequestVoteResponse};
 use quorate_raft::NodeId;
-use quorate_replica::{ConnectionClass, StateMachine};
+use quorate_replica::{ConnectionClass, RawStateMachine};
 use quorate_tls::Url;
+use quorate_wire::peer::{AppendEntriesResponse, ForwardResponse, RequestVoteResponse};
 use quorate_wire::{Incoming, Route};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -44,7 +44,7 @@ pub(super) fn start<M: Machine>(
     tokio::spawn(link.maintain())
 }
 
-struct Link<M: StateMachine> {
+struct Link<M: RawStateMachine> {
     local: LocalIdentity,
     /// The peer's member number, without a data directory id.
     id: NodeId,

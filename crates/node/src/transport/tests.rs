@@ -32,8 +32,12 @@ pub(super) fn start_with(member: NodeId, timeouts: Timeouts) -> Started {
     local.dialer.timeouts = timeouts;
     local.publish_history(HistoryId::from_numbers([0xa, 0, 0]));
     let inbox = Arc::new(Inbox::new());
-    let listeners =
-        Listeners { clear: vec![listener.into()], tls: Vec::new(), checks_address: true };
+    let listeners = Listeners {
+        clear: vec![listener.into()],
+        tls: Vec::new(),
+        shared: None,
+        checks_address: true,
+    };
     let transport = Transport::start(local, listeners, SharedPeers::default(), &inbox).unwrap();
     transport.admit([(ME, Vec::new()), (PEER, Vec::new())].into());
     (transport, inbox, address)

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_node::{
-    Command, Error, Halted, Node, NodeBuilder, OpenError, ReplyMode, StartError, StateMachine,
-    WriteSnapshot,
+    Command, Error, Halted, NodeBuilder, OpenError, RawNode, RawStateMachine, ReplyMode,
+    StartError, WriteSnapshot,
 };
 use tokio::time::timeout;
 
@@ -21,7 +21,7 @@ struct Bytecount {
     is_wrong: bool,
 }
 
-impl StateMachine for Bytecount {
+impl RawStateMachine for Bytecount {
     type Reply = u64;
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<u64>) {
@@ -50,13 +50,18 @@ impl StateMachine for Bytecount {
     }
 }
 
-fn member(dir: &Path, id: u64, addresses: &[String]) -> NodeBuilder<Bytecount> {
-    let machine = Bytecount { count: 0, is_wrong: id == 3 };
-    Node::builder(id, dir.join(id.to_string()), machine).members((1..).zip(addresses.to_vec()))
+async fn start(
+    dir: &Path,
+    id: u64,
+    addresses: &[String],
+    listener: TcpListener,
+) -> Result<RawNode<Bytecount>, StartError> {
+    let member = NodeBuilder::new(id, dir.join(id.to_string())).members((1..).zip(addresses));
+    member.listener(listener).start_raw(Bytecount { count: 0, is_wrong: id == 3 }).await
 }
 
 /// Proposes a large command. About two such commands trigger a consistency check.
-async fn propose(node: &Node<Bytecount>) -> Result<u64, Error> {
+async fn propose(node: &RawNode<Bytecount>) -> Result<u64, Error> {
     timeout(TIMEOUT, node.propose(vec![7; 600 << 10])).await.expect("in time")
 }
 
@@ -68,7 +73,7 @@ async fn a_diverged_member_stops_with_a_reason() {
         listeners.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect();
     let mut nodes = Vec::new();
     for (id, listener) in (1..).zip(listeners) {
-        nodes.push(member(dir.path(), id, &addresses).listener(listener).start().await.unwrap());
+        nodes.push(start(dir.path(), id, &addresses, listener).await.unwrap());
     }
     let wrong = nodes.remove(2);
     assert_eq!(wrong.halted(), None);
@@ -96,7 +101,7 @@ async fn a_diverged_member_stops_with_a_reason() {
         propose(node).await.expect("the other members continue");
         assert_eq!(node.halted(), None);
     }
-    let again = member(dir.path(), 3, &addresses).listen("127.0.0.1:0").start().await;
+    let again = start(dir.path(), 3, &addresses, TcpListener::bind("127.0.0.1:0").unwrap()).await;
     let rejected = again.expect_err("it is still wrong");
     assert!(matches!(rejected, StartError::Open(OpenError::Diverged { .. })), "{rejected}");
 }

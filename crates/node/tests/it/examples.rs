@@ -1,5 +1,6 @@
 //! Runs the examples as real processes, and kills and restarts them.
 
+use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
@@ -174,4 +175,75 @@ fn a_table_on_disk_skips_what_it_holds_already() {
     let applied = members[0].ask("applied");
     assert!(applied != "0 at the start" && applied.ends_with(" at the start"), "{applied}");
     assert!(whole < std::fs::metadata(&state).unwrap().len());
+}
+
+#[test]
+fn sqlite_refuses_what_is_not_deterministic_and_a_member_joins() {
+    let dir = tempfile::tempdir().unwrap();
+    let [own, new] = <[_; 2]>::try_from(addresses(2)).unwrap();
+    let mut first = Process::start("sqlite", dir.path(), &["1".into(), own.clone()]);
+    assert_eq!(first.ask("CREATE TABLE t (name, born DEFAULT CURRENT_TIMESTAMP)"), "ok");
+    assert_eq!(first.ask("INSERT INTO t VALUES ('ann', 1990) RETURNING rowid"), "1");
+    for (sql, reason) in [
+        ("INSERT INTO t (name) VALUES ('bob')", "not deterministic"),
+        ("INSERT INTO t VALUES (random(), date('now'))", "not deterministic"),
+        ("CREATE TABLE temp.u (n)", "not authorized"),
+        ("PRAGMA foreign_keys = OFF", "not authorized"),
+        ("BEGIN", "not authorized"),
+        ("VACUUM", "authoriz"),
+        ("INSERT INTO missing VALUES (1)", "no such table"),
+        ("nonsense", "syntax error"),
+    ] {
+        let reply = first.ask(sql);
+        assert!(reply.starts_with("error: ") && reply.contains(reason), "{sql}: {reply}");
+    }
+    assert_eq!(first.ask(&format!(".add 2 {new}")), "ok");
+    let mut second = Process::start("sqlite", dir.path(), &["2".into(), new, "--join".into(), own]);
+    assert_eq!(second.ask("SELECT * FROM t"), "\"ann\", 1990");
+}
+
+#[test]
+fn sqlite_keeps_every_acknowledged_row_through_fifty_kills() {
+    let dir = tempfile::tempdir().unwrap();
+    let addresses = addresses(3);
+    let start = |id| Process::start("sqlite", dir.path(), &arguments(id, &addresses));
+    let mut members: Vec<_> = (1..=3).map(start).collect();
+    assert_eq!(members[0].ask("CREATE TABLE t (n)"), "ok");
+    let (mut numbers, mut replies) = (0.., Vec::new());
+    for round in 0..50 {
+        for member in &mut members {
+            assert_eq!(member.ask("SELECT 1"), "1");
+        }
+        for (position, member) in members.iter_mut().enumerate() {
+            if position == round % 4 {
+                assert_eq!(member.ask(".snapshot"), "ok");
+            }
+            for number in numbers.by_ref().take(20) {
+                writeln!(member.input, "INSERT INTO t VALUES ({number}) RETURNING n").unwrap();
+            }
+        }
+        // Kill one member while all write, and every tenth time all of them.
+        let receive = |member: &Process| member.lines.recv_timeout(TIMEOUT).expect("it answers");
+        replies.extend((0..round % 7).map(|_| receive(&members[round % 3])));
+        let is_killed = |position| position == round % 3 || round % 10 == 9;
+        for position in (0..3).filter(|position| is_killed(*position)) {
+            members[position].child.kill().unwrap();
+        }
+        for (position, member) in members.iter_mut().enumerate() {
+            if is_killed(position) {
+                member.child.wait().unwrap();
+                replies.extend(member.lines.iter());
+                *member = start(position + 1);
+            } else {
+                replies.extend((0..20).map(|_| receive(member)));
+            }
+        }
+    }
+    assert!(1800 <= replies.len());
+    let tables: Vec<_> =
+        members.iter_mut().map(|it| it.ask("SELECT n FROM t ORDER BY n")).collect();
+    assert!(tables.iter().all(|table| *table == tables[0]));
+    let rows: BTreeSet<_> = tables[0].split("; ").collect();
+    assert_eq!(rows.len(), tables[0].split("; ").count(), "no row is inserted twice");
+    assert_eq!(replies.iter().find(|reply| !rows.contains(reply.as_str())), None);
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use quorate_cluster::ports;
 use quorate_node::{
-    ChangeErrorKind, Command, Halted, MemberInfo, MemberKind, Node, NodeBuilder, NodeId, ReplyMode,
-    SnapshotPolicy, StateMachine, Timing, Tls, TlsConfig, WriteSnapshot,
+    ChangeErrorKind, Command, Halted, MemberInfo, MemberKind, NodeBuilder, RawNode,
+    RawStateMachine, ReplyMode, SnapshotPolicy, Timing, Tls, TlsConfig, WriteSnapshot,
 };
 use quorate_tls::pki::{Directory, LIFETIME};
 use tempfile::TempDir;
@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Default)]
 struct Text(String);
 
-impl StateMachine for Text {
+impl RawStateMachine for Text {
     type Reply = usize;
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<usize>) {
@@ -55,19 +55,19 @@ fn listener() -> (String, TcpListener) {
     (address, listener)
 }
 
-fn builder(dir: &TempDir, id: u64) -> NodeBuilder<Text> {
+fn builder(dir: &TempDir, id: u64) -> NodeBuilder {
     let timing = Timing::new(Duration::from_millis(50), Duration::from_millis(500));
     let snapshots = SnapshotPolicy { log_bytes: 8 << 20, trailing_bytes: 0, ..Default::default() };
-    let node = Node::builder(id, dir.path().join(id.to_string()), Text::default());
+    let node = NodeBuilder::new(id, dir.path().join(id.to_string()));
     node.timing(timing).snapshots(snapshots)
 }
 
-async fn cluster(dir: &TempDir) -> (Vec<Node<Text>>, Vec<String>) {
+async fn cluster(dir: &TempDir) -> (Vec<RawNode<Text>>, Vec<String>) {
     let (addresses, listeners): (Vec<_>, Vec<_>) = (0..3).map(|_| listener()).unzip();
     let mut nodes = Vec::new();
     for (id, listener) in (1..).zip(listeners) {
         let node = builder(dir, id).members((1..).zip(addresses.clone())).listener(listener);
-        nodes.push(node.start().await.expect("it starts"));
+        nodes.push(node.start_raw(Text::default()).await.expect("it starts"));
     }
     (nodes, addresses)
 }
@@ -78,21 +78,21 @@ async fn join(
     id: u64,
     (address, listener): (String, TcpListener),
     contacts: &[String],
-) -> Node<Text> {
+) -> RawNode<Text> {
     let node = builder(dir, id).members([(id, address)]).join(contacts).listener(listener);
-    node.start().await.expect("it joins")
+    node.start_raw(Text::default()).await.expect("it joins")
 }
 
-async fn propose(node: &Node<Text>, command: &'static str) -> usize {
+async fn propose(node: &RawNode<Text>, command: &'static str) -> usize {
     timeout(TIMEOUT, node.propose(command)).await.expect("in time").expect("it is accepted")
 }
 
-async fn text(node: &Node<Text>) -> String {
+async fn text(node: &RawNode<Text>) -> String {
     timeout(TIMEOUT, node.read(|text| text.0.clone())).await.expect("in time").expect("it reads")
 }
 
 /// Promotes a learner as soon as it has caught up.
-async fn promote(node: &Node<Text>, id: u64) {
+async fn promote(node: &RawNode<Text>, id: u64) {
     let promoted = async {
         loop {
             match node.promote(id).await {
@@ -113,7 +113,7 @@ async fn promote(node: &Node<Text>, id: u64) {
 }
 
 /// Waits until a member that started with a new data directory has the given kind.
-async fn await_kind(node: &Node<Text>, kind: MemberKind) {
+async fn await_kind(node: &RawNode<Text>, kind: MemberKind) {
     let reached = async {
         while node.status().member_kind != kind
             || node.membership().await.expect("it runs").is_joint()
@@ -124,9 +124,9 @@ async fn await_kind(node: &Node<Text>, kind: MemberKind) {
     timeout(TIMEOUT, reached).await.expect("the leader adds the data directory");
 }
 
-async fn ids(node: &Node<Text>) -> Vec<u64> {
+async fn ids(node: &RawNode<Text>) -> Vec<u64> {
     let members = node.members().await.expect("it runs");
-    members.iter().map(|member| member.id.value()).collect()
+    members.iter().map(|member| member.id).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -163,10 +163,10 @@ async fn all_members_are_replaced_and_nothing_is_lost() {
 /// Replaces members 2 and 3, and returns the new members.
 async fn replace_two(
     dir: &TempDir,
-    nodes: Vec<Node<Text>>,
+    nodes: Vec<RawNode<Text>>,
     contacts: &[String],
-) -> Vec<Node<Text>> {
-    let mut newcomers: Vec<Node<Text>> = Vec::new();
+) -> Vec<RawNode<Text>> {
+    let mut newcomers: Vec<RawNode<Text>> = Vec::new();
     for (id, old) in [(4, 2), (5, 3)] {
         let (address, listener) = listener();
         let contact = newcomers.first().unwrap_or(&nodes[2]);
@@ -194,7 +194,11 @@ async fn a_lost_directory_is_replaced_by_members_that_came_later() {
     // `stop` releases the peer port, so the member can restart immediately.
     first.stop().await;
     std::fs::remove_dir_all(dir.path().join("1")).unwrap();
-    let first = builder(&dir, 1).members((1..).zip(addresses.clone())).start().await.unwrap();
+    let first = builder(&dir, 1)
+        .members((1..).zip(addresses.clone()))
+        .start_raw(Text::default())
+        .await
+        .unwrap();
     assert_eq!(text(&first).await, "ab");
     assert_eq!(ids(&first).await, [1, 4, 5]);
     await_kind(&first, MemberKind::Voter).await;
@@ -223,7 +227,11 @@ async fn a_member_catches_up_after_all_its_peers_were_replaced() {
             timeout(TIMEOUT, node.propose(vec![0; 8 << 20])).await.unwrap().unwrap();
         }
     }
-    let first = builder(&dir, 1).members((1..).zip(addresses.clone())).start().await.unwrap();
+    let first = builder(&dir, 1)
+        .members((1..).zip(addresses.clone()))
+        .start_raw(Text::default())
+        .await
+        .unwrap();
     assert_eq!(text(&first).await, "ab");
     newcomers[0].stop().await;
     propose(&first, "c").await;
@@ -257,7 +265,7 @@ async fn delaying_proxy(to: String, delay: Duration) -> String {
 
 /// Starts three members. `far` lists member ids with the delay of their inbound messages, in
 /// milliseconds. The delays are far below the election timeout.
-async fn cluster_with_delays(dir: &TempDir, far: &[(usize, u64)]) -> Vec<Node<Text>> {
+async fn cluster_with_delays(dir: &TempDir, far: &[(usize, u64)]) -> Vec<RawNode<Text>> {
     let (mut addresses, listeners): (Vec<_>, Vec<_>) = (0..3).map(|_| listener()).unzip();
     for (id, delay) in far {
         let address = &mut addresses[id - 1];
@@ -266,7 +274,7 @@ async fn cluster_with_delays(dir: &TempDir, far: &[(usize, u64)]) -> Vec<Node<Te
     let mut nodes = Vec::new();
     for (id, listener) in (1..).zip(listeners) {
         let node = builder(dir, id).members((1..).zip(addresses.clone())).listener(listener);
-        nodes.push(node.start().await.expect("it starts"));
+        nodes.push(node.start_raw(Text::default()).await.expect("it starts"));
     }
     nodes
 }
@@ -278,8 +286,8 @@ async fn of_two_changes_at_once_the_second_is_rejected() {
     let nodes = cluster_with_delays(&dir, &[(2, 40), (3, 40)]).await;
     propose(&nodes[0], "a").await;
     for (id, node) in (2..).zip(&nodes[1..]) {
-        if node.status().leader == Some(NodeId::new(id)) {
-            timeout(TIMEOUT, transfer(node, NodeId::new(1))).await.unwrap().unwrap();
+        if node.status().leader == Some(id) {
+            timeout(TIMEOUT, transfer(node, 1)).await.unwrap().unwrap();
         }
     }
     propose(&nodes[0], "b").await;
@@ -301,8 +309,8 @@ async fn a_change_is_visible_on_the_member_that_requested_it() {
     let dir = tempfile::tempdir().unwrap();
     let nodes = cluster_with_delays(&dir, &[(3, 150)]).await;
     propose(&nodes[2], "a").await;
-    if nodes[2].status().leader == Some(NodeId::new(3)) {
-        timeout(TIMEOUT, transfer(&nodes[2], NodeId::new(1))).await.unwrap().unwrap();
+    if nodes[2].status().leader == Some(3) {
+        timeout(TIMEOUT, transfer(&nodes[2], 1)).await.unwrap().unwrap();
     }
     propose(&nodes[2], "b").await;
     // A learner can be added even if it is unreachable.
@@ -326,7 +334,7 @@ async fn a_member_that_joined_starts_again_without_asking_anybody() {
     node.stop().await;
     propose(&nodes[0], "b").await;
     let again = builder(&dir, 9).members([(9, address)]).join(["127.0.0.1:1"]);
-    let node = again.start().await.expect("it knows all it needs");
+    let node = again.start_raw(Text::default()).await.expect("it knows all it needs");
     assert_eq!(text(&node).await, "ab");
 }
 
@@ -341,7 +349,7 @@ async fn a_member_removed_while_down_stops_after_its_restart() {
     timeout(TIMEOUT, nodes[0].remove(3)).await.unwrap().unwrap();
     assert_eq!(ids(&nodes[0]).await, [1, 2]);
     let back = builder(&dir, 3).members((1..).zip(addresses.clone()));
-    let back = back.start().await.expect("it starts");
+    let back = back.start_raw(Text::default()).await.expect("it starts");
     let halted = timeout(TIMEOUT, back.stopped()).await.expect("it learns of its removal");
     assert_eq!(halted, Halted::Removed);
     propose(&nodes[1], "c").await;
@@ -385,10 +393,10 @@ async fn members_join_and_leave_with_tls() {
     };
     let (one, two) = (listener(), listener());
     let (contact, address) = (one.0.clone(), two.0.clone());
-    let first = secure(1, one).start().await.unwrap();
+    let first = secure(1, one).start_raw(Text::default()).await.unwrap();
     propose(&first, "a").await;
     first.add_learner(2, &address).await.unwrap();
-    let second = secure(2, two).join([contact]).start().await.unwrap();
+    let second = secure(2, two).join([contact]).start_raw(Text::default()).await.unwrap();
     promote(&second, 2).await;
     timeout(TIMEOUT, second.remove(1)).await.unwrap().unwrap();
     assert_eq!(timeout(TIMEOUT, first.stopped()).await.unwrap(), Halted::Removed);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use quorate_cluster::ports;
 use quorate_node::{
     COMMAND_BYTES_MAX, Command, ConfigError, EntryKind, Error, Halted, LeadershipTransferError,
-    Node, NodeBuilder, NodeId, ReplyMode, RoleName, StartError, StateMachine, TransferError,
+    NodeBuilder, NodeId, RawNode, RawStateMachine, ReplyMode, RoleName, StartError, TransferError,
     WriteSnapshot,
 };
 use tempfile::TempDir;
@@ -26,7 +26,7 @@ static GATE: Barrier = Barrier::new(2);
 #[derive(Default)]
 struct Text(String);
 
-impl StateMachine for Text {
+impl RawStateMachine for Text {
     type Reply = usize;
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<usize>) {
@@ -70,30 +70,30 @@ fn directory(dir: &TempDir, id: u64) -> std::path::PathBuf {
     dir.path().join(id.to_string())
 }
 
-fn single(dir: &Path, address: &str) -> NodeBuilder<Text> {
-    Node::builder(1, dir, Text::default()).members([(1, address)])
+fn single(dir: &Path, address: &str) -> NodeBuilder {
+    NodeBuilder::new(1, dir).members([(1, address)])
 }
 
-async fn cluster(dir: &TempDir) -> Vec<Node<Text>> {
+async fn cluster(dir: &TempDir) -> Vec<RawNode<Text>> {
     let listeners = listeners(3);
     let addresses: Vec<_> = listeners.iter().map(|(address, _)| address.clone()).collect();
     let mut nodes = Vec::new();
     for (id, (_, listener)) in (1..).zip(listeners) {
-        let node = Node::builder(id, directory(dir, id), Text::default())
+        let node = NodeBuilder::new(id, directory(dir, id))
             .members((1..).zip(addresses.clone()))
             .listener(listener)
-            .start()
+            .start_raw(Text::default())
             .await;
         nodes.push(node.expect("it starts"));
     }
     nodes
 }
 
-async fn text(node: &Node<Text>) -> String {
+async fn text(node: &RawNode<Text>) -> String {
     timeout(TIMEOUT, node.read(|text| text.0.clone())).await.expect("in time").expect("it reads")
 }
 
-async fn propose(node: &Node<Text>, command: &'static str) -> Result<usize, Error> {
+async fn propose(node: &RawNode<Text>, command: &'static str) -> Result<usize, Error> {
     timeout(TIMEOUT, node.propose(command)).await.expect("in time")
 }
 
@@ -117,7 +117,11 @@ async fn a_clean_stop_takes_a_snapshot_if_the_log_is_long() {
     let (mut snapshots, mut command) = (Vec::new(), String::new());
     for _ in 0..2 {
         let (address, listener) = listeners(1).remove(0);
-        let node = single(dir.path(), &address).listener(listener).start().await.unwrap();
+        let node = single(dir.path(), &address)
+            .listener(listener)
+            .start_raw(Text::default())
+            .await
+            .unwrap();
         snapshots.push(node.detail(0).await.unwrap().snapshot_index);
         assert_eq!(text(&node).await, command);
         command = "x".repeat(3 << 20);
@@ -131,7 +135,7 @@ async fn a_clean_stop_takes_a_snapshot_if_the_log_is_long() {
 
 /// Waits until a member is the leader or has an election timer. A new member has no timer until it
 /// has caught up.
-async fn may_lead(node: &Node<Text>) {
+async fn may_lead(node: &RawNode<Text>) {
     let settled = async {
         loop {
             let detail = node.detail(0).await.expect("it runs");
@@ -188,11 +192,11 @@ async fn leadership_is_transferred_to_the_target() {
     propose(&nodes[0], "a").await.unwrap();
     let leader = nodes.iter().find(|node| node.status().role == RoleName::Leader).unwrap();
     let old = leader.status().leader.unwrap();
-    let to = NodeId::new(old.value() % 3 + 1);
+    let to = old % 3 + 1;
     assert_eq!(timeout(TIMEOUT, transfer(leader, to)).await.unwrap(), Ok(to));
     assert_eq!(leader.status().leader, Some(to));
     let rejected = leader.transfer_leadership(None).await;
-    let leader = Some(to);
+    let leader = Some(NodeId::new(to));
     assert_eq!(
         rejected,
         Err(LeadershipTransferError::Rejected(TransferError::NotLeader { leader }))
@@ -204,7 +208,8 @@ async fn leadership_is_transferred_to_the_target() {
 async fn acknowledged_commands_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let (address, listener) = listeners(1).remove(0);
-    let node = single(dir.path(), &address).listener(listener).start().await.unwrap();
+    let node =
+        single(dir.path(), &address).listener(listener).start_raw(Text::default()).await.unwrap();
     assert_eq!(propose(&node, "kept").await, Ok(4));
     assert_eq!(node.stop().await, Halted::Requested);
     assert_eq!(propose(&node, "late").await, Err(Error::Stopped));
@@ -214,7 +219,8 @@ async fn acknowledged_commands_survive_a_restart() {
 
     // The address may change across a restart.
     let (address, listener) = listeners(1).remove(0);
-    let node = single(dir.path(), &address).listener(listener).start().await.unwrap();
+    let node =
+        single(dir.path(), &address).listener(listener).start_raw(Text::default()).await.unwrap();
     assert_eq!(text(&node).await, "kept");
 }
 
@@ -223,10 +229,10 @@ async fn a_stale_read_needs_no_leader() {
     let dir = tempfile::tempdir().unwrap();
     let (address, listener) = listeners(1).remove(0);
     // The second member never starts.
-    let node = Node::builder(1, dir.path(), Text::default())
+    let node = NodeBuilder::new(1, dir.path())
         .members([(1, address.as_str()), (2, "127.0.0.1:1")])
         .listener(listener)
-        .start()
+        .start_raw(Text::default())
         .await
         .unwrap();
     let stale = timeout(TIMEOUT, node.stale_read(|text| text.0.clone())).await;
@@ -238,7 +244,8 @@ async fn a_stale_read_needs_no_leader() {
 async fn a_panic_in_a_query_propagates_to_the_caller() {
     let dir = tempfile::tempdir().unwrap();
     let (address, listener) = listeners(1).remove(0);
-    let node = single(dir.path(), &address).listener(listener).start().await.unwrap();
+    let node =
+        single(dir.path(), &address).listener(listener).start_raw(Text::default()).await.unwrap();
     let reader = node.clone();
     let read = tokio::spawn(async move { reader.read(|_| -> () { panic!("my own") }).await });
     let error = read.await.expect_err("the task panicked");
@@ -250,12 +257,13 @@ async fn a_panic_in_a_query_propagates_to_the_caller() {
 async fn a_machine_that_panics_stops_the_member_and_nobody_waits_for_ever() {
     let dir = tempfile::tempdir().unwrap();
     let (address, listener) = listeners(1).remove(0);
-    let node = single(dir.path(), &address).listener(listener).start().await.unwrap();
+    let node =
+        single(dir.path(), &address).listener(listener).start_raw(Text::default()).await.unwrap();
     assert_eq!(propose(&node, "panic").await, Err(Error::Stopped));
     let Halted::Failed(reason) = timeout(TIMEOUT, node.stopped()).await.unwrap() else {
         panic!("expected a failure");
     };
-    assert!(reason.contains("panicked"), "{reason}");
+    assert!(reason.ends_with("panicked: a deliberate panic"), "{reason}");
     assert_eq!(propose(&node, "late").await, Err(Error::Stopped));
     assert_eq!(timeout(TIMEOUT, node.read(|_| ())).await.unwrap(), Err(Error::Stopped));
 }
@@ -264,7 +272,8 @@ async fn a_machine_that_panics_stops_the_member_and_nobody_waits_for_ever() {
 async fn a_command_that_is_too_long_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let (address, listener) = listeners(1).remove(0);
-    let node = single(dir.path(), &address).listener(listener).start().await.unwrap();
+    let node =
+        single(dir.path(), &address).listener(listener).start_raw(Text::default()).await.unwrap();
     let bytes = COMMAND_BYTES_MAX + 1;
     assert_eq!(node.propose(vec![0; bytes]).await, Err(Error::TooLarge { bytes }));
 }
@@ -275,14 +284,14 @@ async fn settings_that_cannot_work_leave_no_trace() {
     let data = dir.path().join("data");
     let (address, listener) = listeners(1).remove(0);
 
-    let non_member = Node::builder(2, &data, Text::default()).members([(1, address.as_str())]);
-    let error = non_member.start().await.unwrap_err();
+    let non_member = NodeBuilder::new(2, &data).members([(1, address.as_str())]);
+    let error = non_member.start_raw(Text::default()).await.unwrap_err();
     assert!(matches!(error, StartError::Config(ConfigError::NotAMember { .. })), "{error}");
 
-    let error = single(&data, "nowhere").start().await.unwrap_err();
+    let error = single(&data, "nowhere").start_raw(Text::default()).await.unwrap_err();
     assert!(matches!(error, StartError::Config(ConfigError::Address { .. })), "{error}");
 
-    let error = single(&data, &address).start().await.unwrap_err();
+    let error = single(&data, &address).start_raw(Text::default()).await.unwrap_err();
     assert!(matches!(&error, StartError::Listen { .. }), "{error}");
     assert!(error.to_string().starts_with(&format!("cannot listen on {address}")), "{error}");
     drop(listener);
@@ -296,21 +305,21 @@ async fn a_directory_of_another_member_or_in_use_is_rejected() {
     let members = || [(1, "127.0.0.1:1"), (2, "127.0.0.1:2")];
     let mut builder = |id: u64| {
         let listener = listeners.pop().unwrap().1;
-        let builder = Node::builder(id, dir.path(), Text::default());
+        let builder = NodeBuilder::new(id, dir.path());
         builder.members(members()).listener(listener)
     };
-    let node = builder(1).start().await.unwrap();
-    let in_use = builder(1).start().await.unwrap_err();
+    let node = builder(1).start_raw(Text::default()).await.unwrap();
+    let in_use = builder(1).start_raw(Text::default()).await.unwrap_err();
     assert!(matches!(in_use, StartError::Open(_) | StartError::DataDir { .. }), "{in_use}");
     node.stop().await;
-    let other = builder(2).start().await.unwrap_err();
+    let other = builder(2).start_raw(Text::default()).await.unwrap_err();
     assert!(matches!(other, StartError::Open(_)), "{other}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn entries_are_committed_while_the_state_machine_is_busy() {
     let dir = tempfile::tempdir().unwrap();
-    let node = single(dir.path(), &ports::free_address()).start().await.unwrap();
+    let node = single(dir.path(), &ports::free_address()).start_raw(Text::default()).await.unwrap();
     let spawn = |command| {
         let node = node.clone();
         tokio::spawn(async move { propose(&node, command).await })

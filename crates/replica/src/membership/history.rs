@@ -16,7 +16,7 @@ use quorate_raft::{ChangeError, EntryId, Index, Instant, Membership, MembershipC
 
 use crate::membership::{CONTEXT_BYTES_MAX, Members};
 use crate::replica::Replica;
-use crate::state_machine::StateMachine;
+use crate::state_machine::RawStateMachine;
 
 /// The members after each membership entry of the log.
 #[derive(Clone, Debug)]
@@ -131,7 +131,7 @@ pub enum ChangeOutcome {
     Unknown,
 }
 
-impl<D: Disk, M: StateMachine> Replica<D, M> {
+impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Starts a membership change on the leader. `contexts` holds the metadata of new members and
     /// of members whose metadata changes.
     ///

@@ -20,7 +20,7 @@ use quorate_raft::{Instant, Membership, MembershipChange, NodeId, Term};
 use crate::effects::Notice;
 use crate::replica::Replica;
 use crate::replica::retry::Retry;
-use crate::state_machine::StateMachine;
+use crate::state_machine::RawStateMachine;
 
 /// The data directory with which each peer last connected.
 #[derive(Clone, Debug)]
@@ -99,7 +99,7 @@ fn step(
     Some(MembershipChange { voters, learners, expected: None })
 }
 
-impl<D: Disk, M: StateMachine> Replica<D, M> {
+impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Starts or completes the replacement of a lost data directory, if this member is the leader.
     pub(crate) fn maybe_replace(&mut self, now: Instant) {
         let is_due = self.peer_directories.retry.is_due(now);

@@ -50,7 +50,7 @@ use crate::message::{Append, Body, RejectReason};
 use crate::proposals::dedup::BatchOrder;
 use crate::replica::Replica;
 use crate::replica::retry::Retry;
-use crate::state_machine::StateMachine;
+use crate::state_machine::RawStateMachine;
 
 /// The number of disk-full reports per election timeout. Some reports may be lost.
 const REPORTS_PER_TIMEOUT: u32 = 8;
@@ -143,7 +143,7 @@ impl Admission {
     }
 }
 
-impl<D: Disk, M: StateMachine> Replica<D, M> {
+impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Decides whether this leader accepts a forwarded batch that is not a duplicate.
     pub(crate) fn admit_forwarded(
         &mut self,

@@ -7,13 +7,13 @@ use crate::message::{Body, Proposals};
 use crate::proposals::Batch;
 use crate::proposals::dedup::BatchOrder;
 use crate::replica::Replica;
-use crate::state_machine::StateMachine;
+use crate::state_machine::RawStateMachine;
 
 /// The maximum number of forwarded batches in flight. The limit is low enough that they all fit
 /// into the send queue for a peer. Further proposals accumulate in larger batches.
 const FORWARDED_MAX: usize = 8;
 
-impl<D: Disk, M: StateMachine> Replica<D, M> {
+impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Appends the queued proposals if this member is the leader, and otherwise forwards them.
     /// Without a leader they stay queued.
     pub(crate) fn send_proposals(&mut self, now: Instant) {

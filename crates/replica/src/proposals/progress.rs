@@ -6,7 +6,7 @@ use quorate_log::{Block, Disk, EntryKind};
 use quorate_raft::{Index, ReadTicket, Term};
 
 use crate::replica::Replica;
-use crate::state_machine::StateMachine;
+use crate::state_machine::RawStateMachine;
 
 /// The last pending request that has reached each stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub struct RequestProgress {
     pub confirmed: Option<ReadTicket>,
 }
 
-impl<D: Disk, M: StateMachine> Replica<D, M> {
+impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Returns the progress of the requests. Call this after [`Self::poll`].
     #[must_use]
     pub fn request_progress(&self) -> RequestProgress {

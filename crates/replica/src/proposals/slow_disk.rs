@@ -16,7 +16,7 @@ use quorate_raft::{Index, Instant, PeerView, Term};
 use crate::effects::Notice;
 use crate::replica::Replica;
 use crate::replica::retry::Retry;
-use crate::state_machine::StateMachine;
+use crate::state_machine::RawStateMachine;
 
 /// The leader's disk is slow if its latency reaches this multiple of the quorum's latency. A write
 /// may have to wait for the previous one, so even equal disks can differ by a factor of two.
@@ -62,7 +62,7 @@ struct SlowWrite {
     others: Duration,
 }
 
-impl<D: Disk, M: StateMachine> Replica<D, M> {
+impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Transfers leadership if the local disk is too slow.
     pub(crate) fn maybe_transfer_from_slow_disk(&mut self, now: Instant) {
         let Some(slow) = self.find_slow_write(now).filter(|_| self.slow_disk.retry.is_due(now))

@@ -6,15 +6,15 @@
 use std::vec;
 
 use quorate_log::{Block, Disk, EntryKind};
-use quorate_raft::Instant;
+use quorate_raft::{EntryId, Instant};
 
 use crate::effects::Fatal;
 use crate::membership::Members;
 use crate::replica::Replica;
-use crate::replica::apply_job::{Applied, ApplyDone, ApplyJob, Outcome, Task};
-use crate::state_machine::StateMachine;
+use crate::replica::apply_job::{Applied, ApplyDone, ApplyJob, BackupRequest, Outcome, Task};
+use crate::state_machine::{RawStateMachine, WriteSnapshot};
 
-impl<D: Disk, M: StateMachine> Replica<D, M> {
+impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Starts the next job if the state machine is idle. Runs the job immediately if it is short,
     /// or if `is_blocking` is set.
     pub(crate) fn poll_machine(&mut self, now: Instant, is_blocking: bool) -> Result<(), Fatal> {
@@ -33,9 +33,19 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
         Ok(())
     }
 
+    /// Requests the whole state for a backup. An [`ApplyJob`] passes the last applied entry and the
+    /// captured state to `receive`.
+    pub fn backup(&mut self, receive: impl FnOnce(EntryId, WriteSnapshot) + Send + 'static) {
+        self.backups.push_back(BackupRequest(Box::new(receive)));
+    }
+
     /// Returns whether the state machine is idle although it has work.
     pub(crate) fn has_machine_work(&self) -> bool {
-        self.machine.is_some() && (self.can_apply() || self.needs_maintenance)
+        self.machine.is_some() && (self.can_apply() || self.can_back_up() || self.needs_maintenance)
+    }
+
+    fn can_back_up(&self) -> bool {
+        !self.backups.is_empty() && !self.lacks_state()
     }
 
     fn can_apply(&self) -> bool {
@@ -46,6 +56,9 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
     fn next_task(&mut self, now: Instant) -> Result<Option<Task<D>>, Fatal> {
         if let Some(task) = self.begin_restore(now).or_else(|| self.begin_capture()) {
             return Ok(Some(task));
+        }
+        if self.can_back_up() {
+            return Ok(self.backups.pop_front().map(|request| Task::Backup(self.applied, request)));
         }
         let commit_index = self.raft.commit_index();
         assert!(self.applied.index <= commit_index, "only committed entries are applied");

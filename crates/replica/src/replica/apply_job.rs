@@ -2,14 +2,15 @@
 //!
 //! A job owns the state machine while it runs, so no lock is needed and jobs cannot overlap.
 
-use std::io;
+use std::{fmt, io};
 
 use quorate_log::{Block, Disk, EntryKind, ReadError, ReadJob};
+use quorate_raft::EntryId;
 
 use crate::consistency::CheckEntry;
 use crate::proposals::Awaited;
 use crate::snapshot::stored::StoredCheckpoint;
-use crate::state_machine::{Checkpoint, Command, ReplyMode, StateMachine};
+use crate::state_machine::{Checkpoint, Command, RawStateMachine, ReplyMode, WriteSnapshot};
 
 /// The maximum number and total size of the entries in a short job.
 const SHORT_ENTRIES_MAX: u32 = 256;
@@ -38,12 +39,23 @@ pub(crate) enum Task<D: Disk> {
     Capture(u64),
     /// Replaces the state with a peer's checkpoint.
     Restore(StoredCheckpoint<D>),
+    /// Captures the whole state, which ends with this entry, for a backup.
+    Backup(EntryId, BackupRequest),
+}
+
+/// The receiver of a state for a backup.
+pub(crate) struct BackupRequest(pub(crate) Box<dyn FnOnce(EntryId, WriteSnapshot) + Send>);
+
+impl fmt::Debug for BackupRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("BackupRequest")
+    }
 }
 
 /// The result of an [`ApplyJob`].
 #[derive(Debug)]
 #[must_use = "pass the result to `Replica::apply_done`"]
-pub struct ApplyDone<M: StateMachine> {
+pub struct ApplyDone<M: RawStateMachine> {
     pub(crate) machine: Box<M>,
     pub(crate) outcome: Outcome<M::Reply>,
     pub(crate) has_digest: bool,
@@ -68,9 +80,9 @@ pub(crate) struct Applied<R> {
     pub(crate) digests: Vec<u64>,
 }
 
-impl<D: Disk, M: StateMachine> ApplyJob<D, M> {
+impl<D: Disk, M: RawStateMachine> ApplyJob<D, M> {
     /// Returns the state machine, which still reflects [`crate::Replica::applied`]. Returns
-    /// `None` if its state was [discarded](StateMachine::discard).
+    /// `None` if its state was [discarded](RawStateMachine::discard).
     #[must_use]
     pub fn machine(&self) -> Option<&M> {
         (!self.is_discarded).then_some(&self.machine)
@@ -100,6 +112,10 @@ impl<D: Disk, M: StateMachine> ApplyJob<D, M> {
                 Outcome::Applied(read.run().map(|blocks| apply(&mut *machine, blocks, awaited)))
             }
             Task::Capture(stored) => Outcome::Captured(machine.checkpoint(stored)),
+            Task::Backup(applied, BackupRequest(receive)) => {
+                receive(applied, machine.snapshot());
+                Outcome::Applied(Ok(apply(&mut *machine, Vec::new(), awaited)))
+            }
             Task::Restore(checkpoint) => {
                 is_discarded |= machine.discard();
                 let result = checkpoint.restore(&mut *machine);
@@ -113,7 +129,7 @@ impl<D: Disk, M: StateMachine> ApplyJob<D, M> {
     }
 }
 
-fn apply<M: StateMachine>(
+fn apply<M: RawStateMachine>(
     machine: &mut M,
     blocks: Vec<Block>,
     awaited: Awaited,

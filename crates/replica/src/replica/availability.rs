@@ -40,7 +40,7 @@ use quorate_raft::{Index, Instant, Message, NodeId, PeerView, Term, TransferErro
 use crate::message::Body;
 use crate::replica::Replica;
 use crate::replica::retry::Retry;
-use crate::state_machine::StateMachine;
+use crate::state_machine::RawStateMachine;
 
 /// The lag at which a member is impaired, in election timeouts.
 const IMPAIRED_TIMEOUTS: u32 = 2;
@@ -259,7 +259,7 @@ impl<T: Copy> Stopwatch<T> {
     }
 }
 
-impl<D: Disk, M: StateMachine> Replica<D, M> {
+impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Returns whether this member can serve clients, as of the last [`Self::poll`].
     #[must_use]
     pub fn availability(&self) -> Availability {

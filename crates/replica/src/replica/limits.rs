@@ -3,7 +3,7 @@
 use quorate_log::Disk;
 
 use crate::replica::Replica;
-use crate::state_machine::StateMachine;
+use crate::state_machine::RawStateMachine;
 
 /// The sizes of batches and tables. The defaults suit all real clusters. The simulator lowers them,
 /// so that short runs reach them.
@@ -30,7 +30,7 @@ impl Default for Limits {
     }
 }
 
-impl<D: Disk, M: StateMachine> Replica<D, M> {
+impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Returns the name, the length and the allowed length of each internal queue and table.
     ///
     /// The allowed lengths apply once single requests have completed and the cluster is idle. The

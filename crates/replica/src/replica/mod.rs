@@ -38,7 +38,7 @@ use crate::replica::reads::{BoundedRead, StateAge};
 use crate::replica::retry::Retry;
 use crate::snapshot::Snapshots;
 use crate::snapshot::install::Install;
-use crate::state_machine::StateMachine;
+use crate::state_machine::RawStateMachine;
 
 /// A cluster member without threads, sockets or clocks. See the crate documentation.
 ///
@@ -54,7 +54,7 @@ use crate::state_machine::StateMachine;
 /// - `history.rs`: the separation of different histories.
 /// - `consistency.rs`: comparison of state digests.
 #[derive(Debug)]
-pub struct Replica<D: Disk, M: StateMachine> {
+pub struct Replica<D: Disk, M: RawStateMachine> {
     /// The cluster id, which is constant within an incarnation.
     pub(crate) cluster: u64,
     pub(crate) history: HistoryState,
@@ -66,10 +66,12 @@ pub struct Replica<D: Disk, M: StateMachine> {
     pub(crate) has_digest: bool,
     /// True if the state machine has deferred work.
     pub(crate) needs_maintenance: bool,
-    /// The result of [`StateMachine::retains_too_much`] after the last job.
+    /// The result of [`RawStateMachine::retains_too_much`] after the last job.
     pub(crate) retains_too_much: bool,
     /// True if a restore failed after the state machine had discarded its state.
     pub(crate) is_discarded: bool,
+    /// The backups that wait for the state machine.
+    backups: VecDeque<apply_job::BackupRequest>,
     /// The peer's checkpoint that is being installed.
     pub(crate) install: Option<Install<D, M>>,
     /// The peers for which entries are being read from disk.
@@ -146,7 +148,7 @@ pub(crate) struct Parts<D: Disk, M> {
     pub(crate) limits: Limits,
 }
 
-impl<D: Disk, M: StateMachine> Replica<D, M> {
+impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     pub(crate) fn new(parts: Parts<D, M>) -> Self {
         let recovered = parts.raft.last().index;
         Self {
@@ -159,6 +161,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
             needs_maintenance: false,
             retains_too_much: false,
             is_discarded: false,
+            backups: VecDeque::new(),
             install: None,
             reading_for: BTreeSet::new(),
             snapshots: parts.snapshots,

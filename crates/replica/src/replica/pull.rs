@@ -8,7 +8,7 @@ use quorate_raft::{EntryId, Envelope, Index, Instant, Message, NodeId, Sizes, Te
 use crate::effects::Fatal;
 use crate::message::{Append, Body, PeerMessage};
 use crate::replica::Replica;
-use crate::state_machine::StateMachine;
+use crate::state_machine::RawStateMachine;
 
 /// The result of [`Replica::pull`].
 #[derive(Debug)]
@@ -51,7 +51,7 @@ impl<D: Disk> AppendJob<D> {
     }
 }
 
-impl<D: Disk, M: StateMachine> Replica<D, M> {
+impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Returns the next append for `peer`. Call it when the connection can accept a message.
     /// Returns `None` if there is nothing to send or the in-flight limit is reached.
     ///

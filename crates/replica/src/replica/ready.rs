@@ -10,12 +10,12 @@ use crate::history::derive_id;
 use crate::membership::Members;
 use crate::message::{Append, Body, PeerMessage};
 use crate::replica::Replica;
-use crate::state_machine::StateMachine;
+use crate::state_machine::RawStateMachine;
 
 /// An index that no real log reaches. Appends above it are invalid.
 const INDEX_MAX: u64 = 1 << 60;
 
-impl<D: Disk, M: StateMachine> Replica<D, M> {
+impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Processes the inputs since the last call and returns the work for the driver.
     ///
     /// # Errors

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::envelope::{self, Envelope, RequestHeader};
 use super::{Limits, SavedReply, SessionError, SessionTable};
 use crate::state_machine::{
-    Checkpoint, Command, DeltaReader, ReplyMode, StateMachine, WriteSnapshot,
+    Checkpoint, Command, DeltaReader, RawStateMachine, ReplyMode, WriteSnapshot,
 };
 
 /// A state machine that applies each client request once. See [the module](super).
@@ -15,14 +15,14 @@ use crate::state_machine::{
 /// Encode its commands with [`RequestHeader::encode`], or with [`plain`](super::plain) if they have
 /// no session.
 #[derive(Debug)]
-pub struct Sessions<M: StateMachine> {
+pub struct Sessions<M: RawStateMachine> {
     machine: M,
     table: SessionTable,
     /// A reusable buffer for the replies of the inner state machine.
     replies: Vec<M::Reply>,
 }
 
-impl<M: StateMachine<Reply: SavedReply>> Sessions<M> {
+impl<M: RawStateMachine<Reply: SavedReply>> Sessions<M> {
     /// Wraps a state machine, which must be in its initial state.
     #[must_use]
     pub fn new(machine: M) -> Self {
@@ -88,7 +88,7 @@ impl<M: StateMachine<Reply: SavedReply>> Sessions<M> {
     }
 }
 
-impl<M: StateMachine<Reply: SavedReply>> StateMachine for Sessions<M> {
+impl<M: RawStateMachine<Reply: SavedReply>> RawStateMachine for Sessions<M> {
     type Reply = Result<M::Reply, SessionError>;
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Self::Reply>) {

@@ -14,7 +14,7 @@ use super::error::SessionError;
 ///
 /// Equal replies must have identical encodings on every member, because snapshots are compared and
 /// reply sizes determine evictions. A retry receives the reply decoded from the saved bytes.
-pub trait SavedReply: Clone + Send + Sync + 'static {
+pub trait SavedReply: Sized + Send + 'static {
     /// Returns the number of bytes that [`Self::save`] writes.
     fn saved_len(&self) -> usize;
 

@@ -19,7 +19,7 @@ use crate::replica::Replica;
 use crate::replica::apply_job::Task;
 use crate::snapshot::meta::Meta;
 use crate::snapshot::stored::StoredCheckpoint;
-use crate::state_machine::StateMachine;
+use crate::state_machine::RawStateMachine;
 
 /// A received checkpoint that is not installed yet.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ pub(crate) struct Install<D: Disk, M> {
     restored: Option<Box<M>>,
 }
 
-impl<D: Disk, M: StateMachine> Replica<D, M> {
+impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Ends the transfer, and queues its checkpoint for the state machine.
     pub(crate) fn on_fetched(&mut self, now: Instant, checkpoint: StoredCheckpoint<D>) {
         self.snapshots.fetch = None;

@@ -33,7 +33,7 @@ use crate::snapshot::meta::Meta;
 use crate::snapshot::stored::{Deltas, StoredCheckpoint};
 use crate::snapshot::verify::Verification;
 use crate::snapshot::write::{CheckpointWrite, Stage, Written};
-use crate::state_machine::{Checkpoint, StateMachine};
+use crate::state_machine::{Checkpoint, RawStateMachine};
 
 /// The number of election timeouts after which a peer that makes no progress no longer delays a
 /// snapshot. The value is high because a peer may need a long time to restore a large state.
@@ -318,7 +318,7 @@ impl<D: Disk> Snapshots<D> {
     }
 }
 
-impl<D: Disk, M: StateMachine> Replica<D, M> {
+impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Requests a snapshot. The request is ignored if a snapshot is being written or no entry was
     /// applied since the last one.
     pub fn take_snapshot(&mut self) {

@@ -16,7 +16,7 @@ use quorate_log::{
 use quorate_raft::{EntryId, Index};
 
 use crate::snapshot::meta::{DeltaInfo, Meta};
-use crate::state_machine::{DeltaReader, StateMachine};
+use crate::state_machine::{DeltaReader, RawStateMachine};
 
 /// A durable snapshot file with its deltas.
 #[derive(Clone, Debug)]
@@ -72,7 +72,7 @@ impl<D: Disk> StoredCheckpoint<D> {
         self.files().nth(usize::try_from(delta).ok()?)
     }
 
-    pub(crate) fn restore(&self, machine: &mut impl StateMachine) -> io::Result<()> {
+    pub(crate) fn restore(&self, machine: &mut impl RawStateMachine) -> io::Result<()> {
         machine.restore_checkpoint(self.deltas.readers(), &mut self.file.reader())
     }
 }

@@ -19,7 +19,7 @@ use crate::replica::retry::Retry;
 use crate::snapshot::Snapshots;
 use crate::snapshot::job::SnapshotJob;
 use crate::snapshot::stored::StoredCheckpoint;
-use crate::state_machine::StateMachine;
+use crate::state_machine::RawStateMachine;
 
 /// The bytes that the timer verifies in one step. An election timeout separates two steps.
 pub(crate) const STEP_BYTES: u64 = 8 << 20;
@@ -66,7 +66,7 @@ impl<D: Disk> Snapshots<D> {
     }
 }
 
-impl<D: Disk, M: StateMachine> Replica<D, M> {
+impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Starts a repair or the next step of the verification, if one is due.
     pub(crate) fn poll_verification(&mut self, now: Instant) {
         let snapshots = &mut self.snapshots;

@@ -16,7 +16,7 @@ use crate::effects::Fatal;
 use crate::membership::Members;
 use crate::replica::Replica;
 use crate::startup::marker;
-use crate::state_machine::StateMachine;
+use crate::state_machine::RawStateMachine;
 
 /// An upper bound on the size of a marker, which holds the encoded members.
 const MARKER_BYTES_MAX: usize = 1 << 20;
@@ -35,7 +35,7 @@ pub fn members_before_loss<D: Disk>(disk: &D) -> Option<Members> {
     Some(Members::decode(&bytes[..count]).unwrap_or_default())
 }
 
-impl<D: Disk, M: StateMachine> Replica<D, M> {
+impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Marks the data directory and fails if the core has proof that entries were lost.
     pub(crate) fn check_lost_entries(&self) -> Result<(), Fatal> {
         for event in &self.effects.events {

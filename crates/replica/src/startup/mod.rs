@@ -37,7 +37,7 @@ use crate::snapshot::meta::Meta;
 use crate::snapshot::stored::StoredCheckpoint;
 use crate::startup::fork::ClusterIds;
 use crate::startup::replace_log::LogOpener;
-use crate::state_machine::{StateMachine, WriteSnapshot};
+use crate::state_machine::{RawStateMachine, WriteSnapshot};
 
 /// The contents of a data directory.
 struct Found<D: Disk> {
@@ -59,7 +59,7 @@ struct StartSnapshot<D: Disk> {
     older: Option<StoredCheckpoint<D>>,
 }
 
-impl<D: Disk, M: StateMachine> Replica<D, M> {
+impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Opens or creates the log on `disk` and starts as a follower. Returns the replica and the
     /// notices from recovery.
     ///
@@ -191,7 +191,7 @@ impl<D: Disk, M: StateMachine> Replica<D, M> {
 
 impl<D: Disk> LogOpener<'_, D> {
     /// Opens or replaces the log, and restores the snapshot that precedes it.
-    fn find<M: StateMachine>(&mut self, machine: &mut M) -> Result<Found<D>, OpenError> {
+    fn find<M: RawStateMachine>(&mut self, machine: &mut M) -> Result<Found<D>, OpenError> {
         let (mut log, mut recovered) = self.open()?;
         self.notices.extend(std::mem::take(&mut recovered.notes).into_iter().map(Notice::Log));
         sweep_snapshots(self.disk)?;
@@ -213,7 +213,7 @@ impl<D: Disk> LogOpener<'_, D> {
 
     /// Restores the newest valid snapshot that includes the entries up to `base`. If no such
     /// snapshot can be restored, returns the newest one whose membership is readable.
-    fn restore_newest<M: StateMachine>(
+    fn restore_newest<M: RawStateMachine>(
         &mut self,
         found: Vec<FoundSnapshot<D>>,
         base: Index,

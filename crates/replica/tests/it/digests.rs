@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use quorate_log::{BlockBuilder, Disk, EntryKind, Log, MemDisk};
 use quorate_raft::{EntryId, HardState, Index, Instant, Message, NodeId, Term};
 use quorate_replica::{
-    Append, Body, Command, HistoryId, PeerMessage, Replica, StateMachine, WriteSnapshot,
+    Append, Body, Command, HistoryId, PeerMessage, RawStateMachine, Replica, WriteSnapshot,
 };
 
 use crate::{IDENTITY, options, setup};
@@ -14,7 +14,7 @@ use crate::{IDENTITY, options, setup};
 #[derive(Debug)]
 struct Count(u64);
 
-impl StateMachine for Count {
+impl RawStateMachine for Count {
     type Reply = ();
 
     fn apply(&mut self, commands: &[Command], _: &mut Vec<()>) {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_log::{BlockBuilder, Choices, Disk, EntryKind, Log, MemDisk};
 use quorate_raft::{EntryId, HardState, Index, Instant, Membership, NodeId, Term};
 use quorate_replica::{
-    Command, Members, Notice, OpenError, Replica, Setup, StateMachine, WriteSnapshot, bootstrap,
+    Command, Members, Notice, OpenError, RawStateMachine, Replica, Setup, WriteSnapshot, bootstrap,
 };
 
 use crate::{IDENTITY, options, setup};
@@ -16,7 +16,7 @@ use crate::{IDENTITY, options, setup};
 #[derive(Debug, Default)]
 struct Count(usize);
 
-impl StateMachine for Count {
+impl RawStateMachine for Count {
     type Reply = ();
 
     fn apply(&mut self, commands: &[Command], _: &mut Vec<()>) {

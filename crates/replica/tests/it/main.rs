@@ -18,7 +18,7 @@ use std::time::Duration;
 use quorate_log::{Identity, Options};
 use quorate_raft::{Config, Membership, NodeId};
 use quorate_replica::{
-    CheckPolicy, Command, Members, Setup, SnapshotPolicy, StateMachine, WriteSnapshot,
+    CheckPolicy, Command, Members, RawStateMachine, Setup, SnapshotPolicy, WriteSnapshot,
 };
 
 const IDENTITY: Identity = Identity { cluster: 7, member: 1, directory: 0 };
@@ -65,7 +65,7 @@ fn setup(voters: impl IntoIterator<Item = u64>) -> Setup {
 #[derive(Debug)]
 struct Stateless;
 
-impl StateMachine for Stateless {
+impl RawStateMachine for Stateless {
     type Reply = ();
 
     fn apply(&mut self, _: &[Command], _: &mut Vec<()>) {}

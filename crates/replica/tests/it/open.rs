@@ -9,8 +9,8 @@ use quorate_raft::{
     EntryId, HardState, Index, Instant, MemberKind, Membership, Message, NodeId, Term,
 };
 use quorate_replica::{
-    Body, Command, HistoryId, Members, Notice, OpenError, PeerMessage, Replica, Setup,
-    SnapshotChunk, SnapshotPolicy, StateMachine, WriteSnapshot, bootstrap,
+    Body, Command, HistoryId, Members, Notice, OpenError, PeerMessage, RawStateMachine, Replica,
+    Setup, SnapshotChunk, SnapshotPolicy, WriteSnapshot, bootstrap,
 };
 
 use crate::{IDENTITY, Stateless, options};
@@ -203,7 +203,7 @@ fn the_members_are_those_of_the_snapshot() {
 #[derive(Debug)]
 struct Lost;
 
-impl StateMachine for Lost {
+impl RawStateMachine for Lost {
     type Reply = ();
 
     fn apply(&mut self, commands: &[Command], _: &mut Vec<()>) {
@@ -256,7 +256,7 @@ struct Damaged {
     is_damaged: bool,
 }
 
-impl StateMachine for Damaged {
+impl RawStateMachine for Damaged {
     type Reply = ();
 
     fn apply(&mut self, _: &[Command], _: &mut Vec<()>) {}

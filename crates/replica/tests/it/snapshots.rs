@@ -8,8 +8,8 @@ use bytes::Bytes;
 use quorate_log::{Disk, MemDisk};
 use quorate_raft::{EntryId, Index, Instant, NodeId};
 use quorate_replica::{
-    Body, Command, HistoryId, Notice, OpenError, PeerMessage, Replica, ReplyMode, Setup,
-    SnapshotPolicy, StateMachine, WriteSnapshot,
+    Body, Command, HistoryId, Notice, OpenError, PeerMessage, RawStateMachine, Replica, ReplyMode,
+    Setup, SnapshotPolicy, WriteSnapshot,
 };
 
 use crate::{ELECTION_TIMEOUT, setup};
@@ -24,7 +24,7 @@ const BODY_BYTES: usize = 100_000;
 #[derive(Debug, Default)]
 struct Sum(u64);
 
-impl StateMachine for Sum {
+impl RawStateMachine for Sum {
     type Reply = ();
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<()>) {

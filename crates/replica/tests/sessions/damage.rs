@@ -1,7 +1,7 @@
 //! Tests of session snapshots, both valid and damaged.
 
 use proptest::prelude::*;
-use quorate_replica::StateMachine;
+use quorate_replica::RawStateMachine;
 use quorate_replica::sessions::{Limits, SessionError, Sessions};
 
 use crate::rig::{Ledger, Rig, SMALL, header, keyed, reply, since};

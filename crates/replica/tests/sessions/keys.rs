@@ -1,6 +1,6 @@
 //! Tests of idempotency keys.
 
-use quorate_replica::StateMachine;
+use quorate_replica::RawStateMachine;
 use quorate_replica::sessions::{Limits, SessionError};
 
 use crate::rig::{Rig, SMALL, keyed, reply, since};

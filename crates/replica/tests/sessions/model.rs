@@ -7,7 +7,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_raft::{Index, Term};
 use quorate_replica::sessions::{Limits, RequestHeader, SessionError, Sessions, plain};
-use quorate_replica::{Command, ReplyMode, StateMachine};
+use quorate_replica::{Command, RawStateMachine, ReplyMode};
 
 use crate::rig::{Answer, Ledger, Reply, SMALL, header, keyed, reply};
 

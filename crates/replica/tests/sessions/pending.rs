@@ -5,7 +5,7 @@ use std::io::{self, Read};
 
 use quorate_raft::{Index, Term};
 use quorate_replica::sessions::{Limits, RequestHeader, SavedReply, SessionError, Sessions};
-use quorate_replica::{Command, ReplyMode, StateMachine, WriteSnapshot};
+use quorate_replica::{Command, RawStateMachine, ReplyMode, WriteSnapshot};
 
 use crate::rig::header;
 
@@ -38,7 +38,7 @@ impl SavedReply for Taken {
     }
 }
 
-impl StateMachine for Mailbox {
+impl RawStateMachine for Mailbox {
     type Reply = Taken;
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Taken>) {

@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use bytes::Bytes;
 use quorate_raft::{Index, Term};
 use quorate_replica::sessions::{ClientId, Limits, RequestHeader, SessionError, Sessions};
-use quorate_replica::{Command, ReplyMode, StateMachine, WriteSnapshot};
+use quorate_replica::{Command, RawStateMachine, ReplyMode, WriteSnapshot};
 
 /// A reply, which contains the position and the body of its command.
 pub(crate) type Reply = Bytes;
@@ -17,7 +17,7 @@ pub(crate) struct Ledger {
     pub(crate) calls: usize,
 }
 
-impl StateMachine for Ledger {
+impl RawStateMachine for Ledger {
     type Reply = Reply;
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Reply>) {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_raft::{Index, Term};
 use quorate_replica::sessions::{Limits, SessionError, Sessions, plain};
-use quorate_replica::{Command, ReplyMode, StateMachine};
+use quorate_replica::{Command, RawStateMachine, ReplyMode};
 
 use crate::rig::{Ledger, Rig, SMALL, header, reply, since};
 

@@ -5,7 +5,7 @@ use std::io::{self, Read};
 
 use quorate_raft::{Index, Term};
 use quorate_replica::sessions::{RequestHeader, SavedReply, SessionError, Sessions};
-use quorate_replica::{Command, ReplyMode, StateMachine, WriteSnapshot};
+use quorate_replica::{Command, RawStateMachine, ReplyMode, WriteSnapshot};
 
 use crate::rig::{SMALL, header, keyed};
 
@@ -31,7 +31,7 @@ impl SavedReply for Fragile {
     }
 }
 
-impl StateMachine for Counter {
+impl RawStateMachine for Counter {
     type Reply = Fragile;
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Fragile>) {

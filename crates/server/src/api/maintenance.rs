@@ -10,7 +10,7 @@ use quorate_proto::etcdserverpb::{
     DowngradeInfo, DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest,
     HashResponse, MoveLeaderRequest, MoveLeaderResponse, StatusResponse,
 };
-use quorate_raft::{MemberKind, NodeId, TransferError};
+use quorate_raft::{MemberKind, TransferError};
 use quorate_state::ALARMS_MAX;
 use tokio::task::spawn_blocking;
 
@@ -51,7 +51,7 @@ pub(crate) async fn status(
         header: Some(member.header(revision)),
         version: API_VERSION.to_owned(),
         db_size: used,
-        leader: node.leader.map_or(0, NodeId::value),
+        leader: node.leader.unwrap_or(0),
         raft_index,
         raft_term: node.term,
         raft_applied_index: node.applied_index,
@@ -127,7 +127,7 @@ pub(crate) async fn move_leader(
     request: MoveLeaderRequest,
 ) -> Result<MoveLeaderResponse, Error> {
     member.authorize(Access::Admin).await?;
-    let to = Some(NodeId::new(request.target_id));
+    let to = Some(request.target_id);
     member.in_time(member.node.transfer_leadership(to)).await?.map_err(of_transfer)?;
     Ok(MoveLeaderResponse { header: None })
 }

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::sync::Arc;
 
-use quorate_log::RealDisk;
+use quorate_node::Storage;
 use quorate_replica::Deltas;
 use quorate_state::ServerState;
 use quorate_state::snapshot::Head;
@@ -19,7 +19,7 @@ pub struct Content {
     /// The users and roles.
     pub auth: Arc<quorate_auth::View>,
     /// The deltas of an earlier checkpoint of the same store.
-    pub deltas: Option<Deltas<RealDisk>>,
+    pub deltas: Option<Deltas<Storage>>,
 }
 
 impl Content {
@@ -46,7 +46,7 @@ impl Content {
 
     /// Returns whether the deltas are intact and free of compacted versions. A backup must not
     /// contain values that were deleted and compacted.
-    fn can_copy(&self, deltas: &Deltas<RealDisk>) -> bool {
+    fn can_copy(&self, deltas: &Deltas<Storage>) -> bool {
         let compacted = self.store.view().status().compacted;
         let is_current = |reader| Delta::open(reader).is_ok_and(|one| one.compacted() == compacted);
         let warn = |error: &_| tracing::warn!(%error, "the backup does not use a damaged delta");

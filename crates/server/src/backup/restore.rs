@@ -16,7 +16,7 @@ use quorate_log::{Identity, Options, RealDisk};
 use quorate_node::{Peer, new_directory_id};
 use quorate_proto::entry::Publish;
 use quorate_raft::{EntryId, Index, NodeId, Term};
-use quorate_replica::{Members, StateMachine, WriteSnapshot};
+use quorate_replica::{Members, RawStateMachine, WriteSnapshot};
 use quorate_state::{Attributes, ServerState};
 use quorate_store::{AdvanceError, Status};
 

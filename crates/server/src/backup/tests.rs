@@ -10,7 +10,7 @@ use quorate_proto::etcdserverpb::{LeaseGrantRequest, Member, PutRequest};
 use quorate_proto::v1::{AppendRequest, CreateTopicRequest};
 use quorate_queue::Topics;
 use quorate_raft::{EntryId, Index, Membership, NodeId, Term};
-use quorate_replica::{Command, StateMachine, WriteSnapshot};
+use quorate_replica::{Command, RawStateMachine, WriteSnapshot};
 use quorate_state::{Entry, ServerState, snapshot};
 use quorate_store::{ReplyMode, Store};
 use tempfile::TempDir;

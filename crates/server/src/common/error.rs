@@ -131,6 +131,10 @@ impl From<NodeError> for Error {
             NodeError::Rejected(EnqueueError::DiskFull) => Self::DiskFull,
             NodeError::Unknown => Self::TimedOut,
             NodeError::TooLarge { .. } => Self::TooLarge,
+            // Only a typed node has these errors.
+            NodeError::Encoding(_) | NodeError::KeyReused | NodeError::ReplyLost => {
+                Self::Invalid(error.to_string())
+            }
             NodeError::Stopped => Self::Stopped,
         }
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use http::HeaderMap;
-use quorate_node::{Availability, Impairment, Node, StateMachine};
+use quorate_node::{Availability, Impairment, RawNode, RawStateMachine};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -151,8 +151,8 @@ async fn first<T>(
 }
 
 /// Maintains [`LocalMember::availability`] until the node stops.
-pub(crate) async fn track<M: StateMachine<Reply: Send + 'static> + Send + 'static>(
-    node: Node<M>,
+pub(crate) async fn track<M: RawStateMachine<Reply: Send + 'static> + Send + 'static>(
+    node: RawNode<M>,
     availability: watch::Sender<Availability>,
     election_timeout: Duration,
 ) {
@@ -210,7 +210,7 @@ mod tests {
 
     struct Empty;
 
-    impl StateMachine for Empty {
+    impl RawStateMachine for Empty {
         type Reply = ();
 
         fn apply(&mut self, _: &[Command], _: &mut Vec<()>) {}
@@ -229,8 +229,8 @@ mod tests {
         let (directory, listener) = (tempfile::tempdir(), TcpListener::bind("127.0.0.1:0"));
         let (directory, listener) = (directory.unwrap(), listener.unwrap());
         let members = [(1, listener.local_addr().unwrap().to_string())];
-        let builder = Node::builder(1, directory.path(), Empty).members(members);
-        let node = builder.listener(listener).start().await.unwrap();
+        let builder = quorate_node::NodeBuilder::new(1, directory.path()).members(members);
+        let node = builder.listener(listener).start_raw(Empty).await.unwrap();
         let (sender, changes) = watch::channel(Availability::default());
         tokio::spawn(track(node.clone(), sender, Duration::from_millis(10)));
         let reaches = async |wanted| {

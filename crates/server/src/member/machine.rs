@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_replica::{Checkpoint, Command, DeltaReader, StateMachine, WriteSnapshot};
+use quorate_replica::{Checkpoint, Command, DeltaReader, RawStateMachine, WriteSnapshot};
 use quorate_state::tasks::Usage;
 use quorate_state::{Changes, Reply, ServerState};
 use tokio::sync::{Notify, watch};
@@ -54,7 +54,7 @@ impl MeasuredState {
     }
 }
 
-impl StateMachine for MeasuredState {
+impl RawStateMachine for MeasuredState {
     type Reply = Reply;
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Reply>) {

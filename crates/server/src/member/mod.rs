@@ -17,7 +17,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures_util::TryFutureExt;
-use quorate_node::{Availability, Error as NodeError, MemberInfo, Names, Node};
+use quorate_node::{Availability, Error as NodeError, MemberInfo, Names, RawNode};
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, Member as MemberRecord, ResponseHeader};
 use quorate_replica::EnqueueError;
 use quorate_state::Attributes;
@@ -48,7 +48,7 @@ use crate::metrics::slow::SlowLog;
 /// `read.rs`, `availability.rs`, `auth/mod.rs` and `auth/barrier.rs`.
 #[derive(Debug)]
 pub(crate) struct LocalMember {
-    pub(crate) node: Node<MeasuredState>,
+    pub(crate) node: RawNode<MeasuredState>,
     pub(crate) quota: Arc<Quota>,
     pub(crate) admission: Admission,
     pub(crate) reader: Reader,
@@ -182,7 +182,7 @@ impl LocalMember {
     /// Returns whether the member `id` was added as a voter, but has no vote yet.
     pub(crate) async fn awaits_promotion(&self, id: u64) -> bool {
         let members = self.node.members().await.unwrap_or_default();
-        members.iter().any(|member| member.id.value() == id && member.awaits_promotion)
+        members.iter().any(|member| member.id == id && member.awaits_promotion)
     }
 
     /// Returns all members with their published attributes, sorted by id. A member that was added
@@ -191,9 +191,9 @@ impl LocalMember {
         let members = self.node.members().await?;
         let known = self.attributes.read().unwrap_or_else(PoisonError::into_inner);
         let record = |member: MemberInfo| {
-            let published = known.get(&member.id.value()).cloned().unwrap_or_default();
+            let published = known.get(&member.id).cloned().unwrap_or_default();
             MemberRecord {
-                id: member.id.value(),
+                id: member.id,
                 name: published.name,
                 peer_ur_ls: member.urls,
                 client_ur_ls: published.client_urls,

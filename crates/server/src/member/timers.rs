@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
-use quorate_node::{Leadership, Node};
+use quorate_node::{Leadership, RawNode};
 use quorate_proto::lessor::{TimerQueries, TimerQuery, TimerState, TimerStates};
 use quorate_state::tasks::TimerRound;
 use quorate_store::Lessor;
@@ -31,14 +31,14 @@ type Waiting = (Vec<TimerQuery>, oneshot::Sender<Vec<TimerState>>);
 #[derive(Clone, Debug)]
 pub(crate) struct LeaseTimers {
     queue: mpsc::Sender<Waiting>,
-    node: Node<MeasuredState>,
+    node: RawNode<MeasuredState>,
     pub(crate) lessor: Lessor,
     epoch: Instant,
 }
 
 impl LeaseTimers {
     pub(crate) fn start(
-        node: Node<MeasuredState>,
+        node: RawNode<MeasuredState>,
         lessor: Lessor,
         tasks: &mut JoinSet<()>,
     ) -> Self {

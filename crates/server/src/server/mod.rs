@@ -12,7 +12,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use quorate_node::{
-    Error as NodeError, Halted, Impairment, LeadershipTransferError, LeaseConfig, Names, Node,
+    Error as NodeError, Halted, Impairment, LeadershipTransferError, LeaseConfig, Names, RawNode,
     SnapshotPolicy, StartError, Timing,
 };
 use quorate_proto::entry::Publish;
@@ -254,7 +254,7 @@ impl Server {
             (machine.state.auth().reader(), machine.auth_changes.subscribe());
         let (quota, metrics) = (machine.quota.clone(), machine.compaction.metrics.clone());
         let (applied, is_freeing) = (machine.applied.clone(), machine.is_freeing.subscribe());
-        let node = Node::start(node, machine).await?;
+        let node = RawNode::start(node, machine).await?;
         let (cluster, id) = (node.cluster(), id.value());
         let mut tasks = JoinSet::new();
         tasks.spawn(watches::dispatch(reader.clone(), applied));
@@ -377,7 +377,7 @@ impl Server {
     /// Returns true if this member is the leader.
     #[must_use]
     pub fn is_leader(&self) -> bool {
-        self.member.node.status().leader == Some(NodeId::new(self.member.id))
+        self.member.node.status().leader == Some(self.member.id)
     }
 
     /// Waits until the member stops, and returns the reason.
@@ -395,7 +395,8 @@ impl Server {
         if self.is_leader() {
             match timeout(self.stop_step_timeout, node.transfer_leadership(None)).await {
                 Ok(Ok(to)) => {
-                    tracing::info!("transferred the leadership to {}", self.member.names.of(to));
+                    let name = self.member.names.of(NodeId::new(to));
+                    tracing::info!("transferred the leadership to {name}");
                 }
                 // The only voter remains leader until it stops.
                 Ok(Err(LeadershipTransferError::Rejected(TransferError::NoSuccessor))) => {}

@@ -57,6 +57,7 @@ pub(super) async fn node_config(
         accept_data_loss: config.accept_data_loss,
         listeners: mem::take(&mut config.peer_listeners),
         tls_listeners: mem::take(&mut config.peer_tls_listeners),
+        shared_port: None,
         tls: config.peer_tls.clone(),
         local_address: config.peer_local_address,
         skip_client_san_verification: config.peer_skip_client_san_verification,

@@ -12,7 +12,6 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::response::Response;
 use bytes::Bytes;
-use quorate_node::NodeId;
 use quorate_proto::etcdserverpb::Member as MemberRecord;
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
@@ -107,7 +106,7 @@ pub(crate) async fn own_status(member: &LocalMember) -> Result<Box<RawValue>, St
 }
 
 async fn fetch_status(member: &LocalMember, id: u64) -> Result<Box<RawValue>, String> {
-    let reply = timeout(FETCH_TIMEOUT, member.node.call_large(NodeId::new(id), STATUS_CALL)).await;
+    let reply = timeout(FETCH_TIMEOUT, member.node.call_large(id, STATUS_CALL)).await;
     let reply = reply.map_err(|_| format!("no response within {FETCH_TIMEOUT:?}"))?;
     let body = reply.map_err(|error| error.to_string())?;
     serde_json::from_slice(&body).map_err(|error| format!("the response is not JSON: {error}"))

@@ -42,7 +42,7 @@ async fn follow_quotas(member: &LocalMember) {
     while let Ok(members) = member.node.members().await {
         let quotas = {
             let known = member.attributes.read().unwrap_or_else(PoisonError::into_inner);
-            members.iter().filter_map(|it| known.get(&it.id.value())?.quota).collect()
+            members.iter().filter_map(|it| known.get(&it.id)?.quota).collect()
         };
         member.quota.published.send_replace(quotas);
         sleep(QUOTAS_INTERVAL).await;
@@ -132,9 +132,12 @@ async fn health(leader: &LocalMember) -> Result<Vec<MemberHealth>, Error> {
     let (members, peers) = (leader.node.members().await?, leader.node.detail(0).await?.peers);
     let full = leader.node.members_without_space();
     let health = |MemberInfo { id, .. }| MemberHealth {
-        id: id.value(),
-        silence: peers.iter().find(|peer| peer.id == id).map_or(Duration::MAX, |it| it.silence),
-        has_disk_space: full.iter().all(|full| full.value() != id.value()),
+        id,
+        silence: peers
+            .iter()
+            .find(|peer| peer.id.value() == id)
+            .map_or(Duration::MAX, |it| it.silence),
+        has_disk_space: full.iter().all(|full| full.value() != id),
     };
     Ok(members.into_iter().map(health).collect())
 }

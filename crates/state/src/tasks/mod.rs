@@ -101,7 +101,7 @@ pub enum Event {
 #[cfg(test)]
 mod fixture {
     use quorate_raft::{Index, Term};
-    use quorate_replica::{Command, ReplyMode, StateMachine};
+    use quorate_replica::{Command, RawStateMachine, ReplyMode};
 
     use super::*;
     use crate::{Entry, ServerState};

@@ -297,7 +297,7 @@ fn clear(member: u64) -> Step {
 mod tests {
     use quorate_proto::entry::{ActivateAlarm, DeactivateAlarm};
     use quorate_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest};
-    use quorate_replica::StateMachine;
+    use quorate_replica::RawStateMachine;
 
     use super::super::fixture::{Member, sleep_until};
     use super::*;

@@ -9,7 +9,7 @@ use quorate_proto::lessor::Expiry;
 use quorate_proto::v1::{CreateTopicRequest, Redelivery};
 use quorate_raft::Index;
 use quorate_replica::sessions::{ClientId, RequestHeader};
-use quorate_replica::{ReplyMode, StateMachine};
+use quorate_replica::{RawStateMachine, ReplyMode};
 use quorate_state::{self as state, Principal, Request, Response, ServerState};
 use sha2::{Digest, Sha256};
 

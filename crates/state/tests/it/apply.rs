@@ -12,7 +12,7 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::v1::{AppendRequest, CreateTopicRequest, DeleteTopicRequest, TakeRequest};
 use quorate_queue::check::{MESSAGE_BYTES_MAX, REPLY_BYTES_MAX};
 use quorate_replica::sessions::{ClientId, RequestHeader, SessionError};
-use quorate_replica::{ReplyMode, StateMachine};
+use quorate_replica::{RawStateMachine, ReplyMode};
 use quorate_state::{
     Changes, Entry, Error, Operation, Principal, Request, Response, ServerState, TakeWait,
 };

@@ -6,7 +6,7 @@ use quorate_proto::etcdserverpb::PutRequest;
 use quorate_proto::v1::{AppendRequest, CreateTopicRequest};
 use quorate_raft::{Index, Term};
 use quorate_replica::sessions::{ClientId, RequestHeader};
-use quorate_replica::{Command, ReplyMode, StateMachine};
+use quorate_replica::{Command, RawStateMachine, ReplyMode};
 use quorate_state::{Entry, Principal, Reply, Request, ServerState};
 
 /// Encodes an anonymous entry without a session.

@@ -1,7 +1,7 @@
 //! Tests of snapshots and of the digest.
 
 use quorate_proto::entry::{Publish, RaiseAlarm};
-use quorate_replica::StateMachine;
+use quorate_replica::RawStateMachine;
 use quorate_state::ServerState;
 
 use crate::fixture::{apply, keyed, plain, put, with_messages, written};

@@ -10,10 +10,11 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, copy, sink};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+use super::explain::{explain, explain_io};
 use super::socket::Socket;
 use super::stream::Inner;
-use super::{HTTP1, HTTP2, TLS_REQUIRED};
-use crate::error::{explain, explain_io, refusal};
+use super::{HANDSHAKE_RECORD, HTTP1, HTTP2, TLS_REQUIRED};
+use crate::error::refusal;
 use crate::files::Contents;
 use crate::tls::State;
 use crate::trust::{Remote, parse_chain};
@@ -29,9 +30,6 @@ pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The bytes that are discarded during that time.
 const LINGER_BYTES_MAX: u64 = 256 << 10;
-
-/// The first byte of every TLS connection.
-pub const HANDSHAKE_RECORD: u8 = 22;
 
 impl Tls {
     /// Performs the server's handshake. If either side refuses the other, the error has the kind

@@ -1,12 +1,21 @@
 //! URLs, sockets, handshakes and streams.
 
 pub(crate) mod connector;
+#[cfg(not(feature = "tls"))]
+pub(crate) mod disabled;
+#[cfg(feature = "tls")]
+pub(crate) mod explain;
+#[cfg(feature = "tls")]
 pub(crate) mod handshake;
 pub(crate) mod limiter;
 pub(crate) mod listener;
+#[cfg(feature = "tls")]
 pub(crate) mod p521;
+#[cfg(feature = "tls")]
 pub(crate) mod server_name;
+#[cfg(feature = "tls")]
 mod socket;
+#[cfg(feature = "tls")]
 pub(crate) mod stream;
 pub(crate) mod url;
 
@@ -14,6 +23,9 @@ use std::io;
 use std::os::fd::OwnedFd;
 
 use tokio::net::{TcpStream, UnixStream};
+
+/// The first byte of every TLS handshake.
+pub const HANDSHAKE_RECORD: u8 = 22;
 
 /// The ALPN name of HTTP/2.
 pub(crate) const HTTP2: &[u8] = b"h2";

@@ -12,7 +12,7 @@ use rustls::crypto::hash::{Context, Hash, HashAlgorithm, Output};
 use rustls::crypto::{CipherSuiteCommon, CryptoProvider, aws_lc_rs};
 use rustls::{SupportedCipherSuite, Tls12CipherSuite, Tls13CipherSuite};
 
-use super::handshake::HANDSHAKE_RECORD;
+use super::HANDSHAKE_RECORD;
 
 const CLIENT_HELLO: usize = 1;
 const VERSION_AND_RANDOM_BYTES: usize = 34;

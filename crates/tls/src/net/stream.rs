@@ -9,8 +9,9 @@ use futures_util::task::AtomicWaker;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::HTTP2;
+use super::explain::explain_io;
 use super::socket::Socket;
-use crate::error::{explain_io, refusal};
+use crate::error::refusal;
 use crate::session::Session;
 use crate::{Certificate, Tls};
 

@@ -49,7 +49,9 @@ impl Remote {
         now: SystemTime,
     ) -> Result<(), crate::Error> {
         let verified = path::verify(chain, roots, self, now);
-        verified.map_err(|error| crate::Error::Invalid(crate::error::explain(&error, self.name())))
+        verified.map_err(|error| {
+            crate::Error::Invalid(crate::net::explain::explain(&error, self.name()))
+        })
     }
 }
 

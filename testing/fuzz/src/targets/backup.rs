@@ -4,7 +4,7 @@ use std::io::Cursor;
 use std::path::Path;
 
 use quorate_raft::EntryId;
-use quorate_replica::{ReplyMode, StateMachine};
+use quorate_replica::{RawStateMachine, ReplyMode};
 use quorate_server::backup::{self, Backup, BackupError, BackupInfo, Content, HashCheck};
 use quorate_state::ServerState;
 use sha2::{Digest, Sha256};

@@ -5,7 +5,7 @@
 
 use quorate_log::{Log, MemDisk};
 use quorate_raft::EntryId;
-use quorate_replica::{ReplyMode, Setup, StateMachine};
+use quorate_replica::{RawStateMachine, ReplyMode, Setup};
 use quorate_state::ServerState;
 
 use super::{join, split, tagged};

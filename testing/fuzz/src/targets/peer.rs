@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use prost::Message;
 use quorate_log::MemDisk;
-use quorate_proto::peer;
 use quorate_raft::NodeId;
-use quorate_replica::{Body, Members, PeerMessage, Setup, StateMachine};
+use quorate_replica::{Body, Members, PeerMessage, RawStateMachine, Setup};
+use quorate_wire::peer;
 use quorate_wire::{Checked, Incoming, Route, from_bytes, to_bytes};
 
 use super::{join, split, tagged};
@@ -45,13 +45,13 @@ pub(super) fn run(input: &[u8]) -> bool {
     is_valid
 }
 
-fn open(id: u8) -> Member<impl StateMachine> {
+fn open(id: u8) -> Member<impl RawStateMachine> {
     let setup = member::setup(id.into(), 3);
     let setup = Setup { founders: setup.bootstrap, bootstrap: Members::default(), ..setup };
     member::open(setup, MemDisk::unrecorded()).expect("an empty disk is valid")
 }
 
-fn apply(member: &mut Member<impl StateMachine>, step: &[u8]) -> Option<()> {
+fn apply(member: &mut Member<impl RawStateMachine>, step: &[u8]) -> Option<()> {
     let (now, node) = (member.now, |id: u8| NodeId::new(id.into()));
     match *step {
         [RECEIVE, from, ref frame @ ..] => {

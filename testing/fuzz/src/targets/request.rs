@@ -12,7 +12,7 @@ use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
 use quorate_command::json;
 use quorate_proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use quorate_proto::v1::{AckRequest, AppendRequest};
-use quorate_replica::{ReplyMode, StateMachine};
+use quorate_replica::{RawStateMachine, ReplyMode};
 use quorate_server::fuzzing;
 use quorate_state::{Entry, ServerState};
 use quorate_store::{Reader, check};

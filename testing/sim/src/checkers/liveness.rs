@@ -17,7 +17,7 @@
 
 use quorate_log::DiskSpace;
 use quorate_raft::{Index, Membership, NodeId};
-use quorate_replica::{Replica, StateMachine};
+use quorate_replica::{RawStateMachine, Replica};
 
 use crate::checkers::{
     Checker, Reference, Verdict, ensure, has_number, is_quorum, real_time, slots, violated,

@@ -10,7 +10,7 @@ use std::io::{self, Read};
 
 use quorate_raft::Index;
 use quorate_replica::sessions::{Limits, SessionError, Sessions};
-use quorate_replica::{Command, ReplyMode, StateMachine, WriteSnapshot};
+use quorate_replica::{Command, RawStateMachine, ReplyMode, WriteSnapshot};
 
 use crate::checkers::{Applied, Checker, Verdict, ensure, violated};
 use crate::clients::Token;
@@ -365,7 +365,7 @@ impl<M: Tested> Standalone<M> {
     }
 }
 
-impl<M: Tested> StateMachine for Standalone<M> {
+impl<M: Tested> RawStateMachine for Standalone<M> {
     type Reply = Token;
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Token>) {

@@ -2,7 +2,7 @@
 
 use quorate_log::MemDisk;
 use quorate_raft::{EntryId, Index, Term};
-use quorate_replica::{StateMachine, bootstrap};
+use quorate_replica::{RawStateMachine, bootstrap};
 
 use super::host::Directory;
 use super::ledger::Ledger;

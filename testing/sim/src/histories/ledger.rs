@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 
-use quorate_replica::{Command, ReplyMode, StateMachine, WriteSnapshot};
+use quorate_replica::{Command, RawStateMachine, ReplyMode, WriteSnapshot};
 
 use crate::checkers::ensure;
 use crate::schedule::mix;
@@ -16,7 +16,7 @@ use crate::schedule::mix;
 #[derive(Debug, Default)]
 pub(super) struct Ledger(pub(super) Vec<u32>);
 
-impl StateMachine for Ledger {
+impl RawStateMachine for Ledger {
     type Reply = ();
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<()>) {

@@ -11,7 +11,7 @@ use std::io;
 
 use quorate_log::MemDisk;
 use quorate_raft::{Index, Membership, NodeId, RoleName};
-use quorate_replica::{Body, PeerMessage, Replica, StateMachine};
+use quorate_replica::{Body, PeerMessage, RawStateMachine, Replica};
 
 use crate::schedule::mix;
 use crate::workload::Workload;
@@ -237,7 +237,7 @@ impl<M: Tested> fmt::Display for MemberSummary<'_, M> {
             status.durable_index,
             status.commit_index,
             self.replica.applied().index,
-            self.replica.machine().map_or(0, StateMachine::digest)
+            self.replica.machine().map_or(0, RawStateMachine::digest)
         )?;
         if raft.membership_index() == Index::ZERO {
             return Ok(());

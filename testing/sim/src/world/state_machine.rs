@@ -12,7 +12,9 @@ use std::rc::Rc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_replica::sessions::{Limits, RequestHeader, SessionError, Sessions, plain};
-use quorate_replica::{Checkpoint, Command, DeltaReader, ReplyMode, StateMachine, WriteSnapshot};
+use quorate_replica::{
+    Checkpoint, Command, DeltaReader, RawStateMachine, ReplyMode, WriteSnapshot,
+};
 
 use crate::checkers::{AppliedLog, ApplyReport, ensure};
 use crate::clients::Token;
@@ -21,9 +23,9 @@ use crate::clients::Token;
 const NUMBER_BYTES: usize = 8;
 
 /// A state machine whose replies can be compared.
-pub(crate) trait Tested: StateMachine<Reply: Clone + Debug + PartialEq> {}
+pub(crate) trait Tested: RawStateMachine<Reply: Clone + Debug + PartialEq> {}
 
-impl<M: StateMachine<Reply: Clone + Debug + PartialEq>> Tested for M {}
+impl<M: RawStateMachine<Reply: Clone + Debug + PartialEq>> Tested for M {}
 
 /// The state machine of one incarnation of a member.
 #[derive(Debug)]
@@ -112,7 +114,7 @@ pub(crate) fn split_command(bytes: &Bytes) -> (Bytes, u64) {
     (bytes.slice(..end), u64::from_le_bytes(number.unwrap_or_default()))
 }
 
-impl<M: Tested> StateMachine for Machine<M> {
+impl<M: Tested> RawStateMachine for Machine<M> {
     type Reply = CommandResponse;
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<CommandResponse>) {
@@ -204,7 +206,7 @@ struct Inner<M: Tested> {
     replies: Vec<M::Reply>,
 }
 
-impl<M: Tested> StateMachine for Inner<M> {
+impl<M: Tested> RawStateMachine for Inner<M> {
     type Reply = Token;
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Token>) {

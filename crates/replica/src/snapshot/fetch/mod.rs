@@ -20,7 +20,7 @@ use crate::replica::retry::Retry;
 use crate::snapshot::fetch::assembly::{Assembly, Fetched};
 use crate::snapshot::fetch::window::ReceiveWindow;
 use crate::snapshot::job::SnapshotJob;
-use crate::state_machine::StateMachine;
+use crate::state_machine::RawStateMachine;
 
 /// The number of consecutive timeouts after which another peer is tried. The timeout doubles each
 /// time.
@@ -86,7 +86,7 @@ impl<D: Disk> Fetch<D> {
     }
 }
 
-impl<D: Disk, M: StateMachine> Replica<D, M> {
+impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Returns the time at which a response is overdue or the next fetch must start.
     pub(crate) fn fetch_deadline(&self) -> Option<Instant> {
         match &self.snapshots.fetch {

@@ -29,7 +29,7 @@ const PART_BYTES: usize = 1 << 18;
 #[derive(Debug)]
 struct Stateless;
 
-impl StateMachine for Stateless {
+impl RawStateMachine for Stateless {
     type Reply = ();
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<()>) {

@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::rc::Rc;
 
 use quorate_log::MemDisk;
-use quorate_replica::{Command, Replica, ReplyMode, StateMachine, WriteSnapshot};
+use quorate_replica::{Command, RawStateMachine, Replica, ReplyMode, WriteSnapshot};
 
 /// A state machine that records all commands in order.
 #[derive(Debug)]
@@ -25,7 +25,7 @@ impl Ledger {
     }
 }
 
-impl StateMachine for Ledger {
+impl RawStateMachine for Ledger {
     type Reply = usize;
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<usize>) {

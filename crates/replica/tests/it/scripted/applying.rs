@@ -6,7 +6,7 @@ use quorate_log::{Block, EntryKind, Fault, MemDisk, OperationKind, Options};
 use quorate_raft::{Index, Message, Term};
 use quorate_replica::sessions::{ClientId, RequestHeader, Sessions, plain};
 use quorate_replica::{
-    ApplyJob, Body, BoundedRead, Command, Fatal, Limits, ReplyMode, Setup, StateMachine,
+    ApplyJob, Body, BoundedRead, Command, Fatal, Limits, RawStateMachine, ReplyMode, Setup,
 };
 
 use super::{Journal, Member, PEER_INCARNATION, commands, internal, millis, three};

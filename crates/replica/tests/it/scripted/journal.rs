@@ -5,7 +5,7 @@ use std::io::{self, Cursor, Read};
 
 use bytes::Bytes;
 use quorate_replica::{
-    Checkpoint, Command, DeltaReader, History, ReplyMode, StateMachine, WriteSnapshot,
+    Checkpoint, Command, DeltaReader, History, RawStateMachine, ReplyMode, WriteSnapshot,
 };
 
 /// A list of commands. Its revision, its digest and its reply are the number of applied commands.
@@ -64,7 +64,7 @@ impl Journal {
     }
 }
 
-impl StateMachine for Journal {
+impl RawStateMachine for Journal {
     type Reply = u64;
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<u64>) {

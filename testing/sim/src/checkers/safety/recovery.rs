@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use quorate_log::{Choices, Disk, MemDisk, identity};
 use quorate_raft::{EntryId, Index, NodeId};
-use quorate_replica::{Notice, OpenError, Replica, StateMachine};
+use quorate_replica::{Notice, OpenError, RawStateMachine, Replica};
 
 use crate::checkers::{Durable, SafetyChecker, ensure};
 use crate::clients::limits;
@@ -208,7 +208,8 @@ impl<W: Workload> World<W> {
         let digest = self.applied_log.borrow().digest_at(applied.index);
         ensure!(
             self.safety.is_committed(applied)
-                && digest.is_none_or(|it| replica.machine().map(StateMachine::digest) == Some(it)),
+                && digest
+                    .is_none_or(|it| replica.machine().map(RawStateMachine::digest) == Some(it)),
             StateMachineSafety,
             "member {id} recovers a state at {applied} that no member had there"
         );

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use quorate_auth::Auth;
 use quorate_queue::Topics;
 use quorate_replica::sessions::SavedReply;
-use quorate_replica::{Checkpoint, Command, DeltaReader, StateMachine, WriteSnapshot};
+use quorate_replica::{Checkpoint, Command, DeltaReader, RawStateMachine, WriteSnapshot};
 use quorate_state::{Attributes, Reply, Saved, ServerState};
 use quorate_store::Store;
 
@@ -49,7 +49,7 @@ impl CheckedState {
     }
 }
 
-impl StateMachine for CheckedState {
+impl RawStateMachine for CheckedState {
     type Reply = Reply;
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Reply>) {

@@ -8,7 +8,7 @@ use quorate_proto::v1::{
 };
 use quorate_raft::{Index, Term};
 use quorate_replica::sessions::{ClientId, RequestHeader};
-use quorate_replica::{ReplyMode, StateMachine};
+use quorate_replica::{RawStateMachine, ReplyMode};
 use quorate_state::Response as Applied;
 
 use super::*;

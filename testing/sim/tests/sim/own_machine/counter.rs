@@ -4,7 +4,7 @@ use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use quorate_replica::{Command, ReplyMode, StateMachine, WriteSnapshot};
+use quorate_replica::{Command, RawStateMachine, ReplyMode, WriteSnapshot};
 use quorate_sim::{Request, Turn, Workload};
 
 /// The planted bug.
@@ -33,7 +33,7 @@ impl Counter {
     }
 }
 
-impl StateMachine for Counter {
+impl RawStateMachine for Counter {
     type Reply = (u64, u64);
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<(u64, u64)>) {

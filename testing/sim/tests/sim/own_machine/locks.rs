@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Read};
 
 use bytes::Bytes;
-use quorate_replica::{Command, ReplyMode, StateMachine, WriteSnapshot};
+use quorate_replica::{Command, RawStateMachine, ReplyMode, WriteSnapshot};
 use quorate_sim::workload::{Outcome, Reply, Response};
 use quorate_sim::{History, Request, Turn, Workload};
 
@@ -74,7 +74,7 @@ impl Locks {
     }
 }
 
-impl StateMachine for Locks {
+impl RawStateMachine for Locks {
     /// The current holder of the lock.
     type Reply = Option<u8>;
 

@@ -2,6 +2,7 @@
 
 mod counter;
 mod locks;
+mod typed;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -32,6 +33,7 @@ fn a_field_that_no_snapshot_has_is_found() {
     let report = report(workload, Options::seeds(20).seconds(4));
     assert!(report.contains("linearizability"), "{report}");
     assert!(report.contains("the reference state machine"), "{report}");
+    assert!(report.contains("likely cause: the snapshot omits"), "{report}");
     assert!(report.contains("to run it again: Options::seed("), "{report}");
 }
 

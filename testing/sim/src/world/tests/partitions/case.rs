@@ -4,7 +4,7 @@
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use quorate_replica::StateMachine;
+use quorate_replica::RawStateMachine;
 
 use super::digraph::Digraph;
 use crate::checkers::Violation;

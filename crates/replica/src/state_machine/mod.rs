@@ -1,4 +1,6 @@
-//! The state machine trait, which the application implements.
+//! The traits that the application implements: bytes and batches here, and types in [`typed`].
+
+pub mod typed;
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -7,15 +9,16 @@ use bytes::Bytes;
 pub use quorate_codec::ReplyMode;
 use quorate_raft::{Index, Term};
 
-/// A function that writes the state as of the call to [`StateMachine::snapshot`]. It runs on
+/// A function that writes the state as of the call to [`RawStateMachine::snapshot`]. It runs on
 /// another thread while further commands are applied. It may be dropped without being called.
 pub type WriteSnapshot = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
 
-/// A deterministic state machine, of which each member has a copy (§2).
+/// A deterministic state machine, of which each member has a copy (§2). It applies batches of
+/// bytes. [`typed::StateMachine`] is easier to implement.
 ///
 /// The same commands in the same order must produce the same state and replies on every member.
-/// [`StateMachine::apply`] must not depend on clocks, randomness, hash map order or local settings.
-pub trait StateMachine {
+/// [`RawStateMachine::apply`] must not depend on clocks, randomness, hash map order or local settings.
+pub trait RawStateMachine {
     /// The result of a command, which is returned to the client that proposed it.
     type Reply;
 

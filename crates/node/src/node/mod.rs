@@ -1,4 +1,8 @@
-//! The public handle of a node.
+//! The public handles of a node.
+
+pub(crate) mod backup;
+pub(crate) mod client;
+pub(crate) mod typed;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -8,14 +12,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_log::RealDisk;
+use futures_util::{Stream, StreamExt, stream};
 use quorate_raft::{Membership, NodeId};
 use quorate_replica::{
-    Availability, ConnectionClass, Deltas, HistoryId, Impairment, Members, StateMachine,
+    Availability, ConnectionClass, Deltas, HistoryId, Impairment, Members, RawStateMachine,
 };
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::builder::NodeBuilder;
+use self::backup::BackupError;
+#[cfg(doc)]
+use crate::NodeBuilder;
+use crate::Storage;
 use crate::config::{NodeConfig, peer_url};
 use crate::driver;
 use crate::driver::inbox::{Event, Inbox};
@@ -40,7 +47,7 @@ const CHANGE_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberInfo {
     /// The member id.
-    pub id: NodeId,
+    pub id: u64,
     /// The peer URLs, with the scheme `http`, `https`, `unix` or `unixs`.
     pub urls: Vec<String>,
     /// True for a voter, false for a learner.
@@ -49,29 +56,31 @@ pub struct MemberInfo {
     pub awaits_promotion: bool,
 }
 
-/// A running member with the state machine `M`. Clones are handles to the same node. Dropping the
-/// last handle shuts the node down cleanly.
-pub struct Node<M: StateMachine> {
+/// A running member whose commands are bytes. [`crate::Node`] has typed commands, and all other
+/// methods of this type.
+///
+/// Clones are handles to the same node. Dropping the last handle shuts the node down cleanly.
+pub struct RawNode<M: RawStateMachine> {
     inner: Arc<Inner<M>>,
 }
 
 // A derived implementation would require `M: Clone`.
-impl<M: StateMachine> Clone for Node<M> {
+impl<M: RawStateMachine> Clone for RawNode<M> {
     fn clone(&self) -> Self {
         Self { inner: self.inner.clone() }
     }
 }
 
-impl<M: StateMachine> fmt::Debug for Node<M> {
+impl<M: RawStateMachine> fmt::Debug for RawNode<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Node")
+        f.debug_struct("RawNode")
             .field("status", &self.inner.status.read())
             .field("halted", &*self.inner.halted.borrow())
             .finish()
     }
 }
 
-struct Inner<M: StateMachine> {
+struct Inner<M: RawStateMachine> {
     inbox: Arc<Inbox<M>>,
     status: Arc<SharedStatus>,
     metrics: Arc<NodeMetrics>,
@@ -82,26 +91,16 @@ struct Inner<M: StateMachine> {
     local: LocalIdentity,
 }
 
-impl<M: StateMachine> Drop for Inner<M> {
+impl<M: RawStateMachine> Drop for Inner<M> {
     fn drop(&mut self) {
         self.inbox.push(Event::Stop);
     }
 }
 
-impl<M> Node<M>
+impl<M> RawNode<M>
 where
-    M: StateMachine<Reply: Send + 'static> + Send + 'static,
+    M: RawStateMachine<Reply: Send + 'static> + Send + 'static,
 {
-    /// Returns a builder for the member `id` (1 or higher), which keeps its log in `data_dir`.
-    /// `machine` must be in its initial state, because the log is replayed into it.
-    ///
-    /// A data directory belongs to one id forever. If the directory is lost, start the member with
-    /// an empty one. The member catches up and then becomes a voter again. If a majority of the
-    /// members lose their directories at once, they wait for the members that still have the data.
-    pub fn builder(id: u64, data_dir: impl Into<PathBuf>, machine: M) -> NodeBuilder<M> {
-        NodeBuilder::new(id, data_dir.into(), machine)
-    }
-
     /// Opens the log and starts the member. Call this in the runtime whose tasks use the node.
     ///
     /// # Errors
@@ -109,6 +108,14 @@ where
     /// started.
     pub async fn start(config: NodeConfig, machine: M) -> Result<Self, StartError> {
         config.check()?;
+        Self::with_driver(config, machine, driver::start).await
+    }
+
+    pub(crate) async fn with_driver<F: Future<Output = Result<LocalIdentity, StartError>>>(
+        config: NodeConfig,
+        machine: M,
+        start: impl FnOnce(NodeConfig, M, driver::Shared<M>, watch::Sender<Option<Halted>>) -> F,
+    ) -> Result<Self, StartError> {
         let inbox = Arc::new(Inbox::new());
         let status = Arc::new(SharedStatus::default());
         let metrics = Arc::new(NodeMetrics::default());
@@ -125,7 +132,7 @@ where
         };
         let leadership = shared.leadership.subscribe();
         let availability = shared.availability.subscribe();
-        let local = driver::start(config, machine, shared, halt).await?;
+        let local = start(config, machine, shared, halt).await?;
         let inner =
             Inner { inbox, status, metrics, peers, halted, leadership, availability, local };
         Ok(Self { inner: Arc::new(inner) })
@@ -265,8 +272,9 @@ where
     /// timeout.
     pub async fn transfer_leadership(
         &self,
-        to: Option<NodeId>,
-    ) -> Result<NodeId, LeadershipTransferError> {
+        to: Option<u64>,
+    ) -> Result<u64, LeadershipTransferError> {
+        let to = to.map(NodeId::new);
         let taken = self.inner.inbox.ask(|waiter| Event::TransferLeadership(to, waiter));
         taken.await.unwrap_or(Err(LeadershipTransferError::Stopped))
     }
@@ -302,7 +310,7 @@ where
             let is_voter = members.membership.is_voter(id)
                 || infos.get(&id.value()).is_some_and(|other| other.is_voter);
             let awaits_promotion = auto_promote && !is_voter;
-            let info = MemberInfo { id: member_number(id), urls, is_voter, awaits_promotion };
+            let info = MemberInfo { id: id.value(), urls, is_voter, awaits_promotion };
             infos.insert(id.value(), info);
         }
         Ok(infos.into_values().collect())
@@ -368,6 +376,15 @@ where
         self.change(Change::Add { id: NodeId::new(id), urls, promote: false }).await
     }
 
+    /// Like [`Self::add_learner`], but the leader promotes the member as soon as it has caught up.
+    ///
+    /// # Errors
+    /// As [`Self::change`].
+    pub async fn add_voter(&self, id: u64, address: &str) -> Result<(), ChangeError> {
+        let urls = vec![peer_url(address, self.inner.local.dialer.has_tls())];
+        self.change(Change::Add { id: NodeId::new(id), urls, promote: true }).await
+    }
+
     /// Promotes a learner that has caught up.
     ///
     /// # Errors
@@ -429,6 +446,19 @@ where
         self.inner.leadership.clone()
     }
 
+    /// Returns the current term and leader, and then each change. A slow reader sees only the
+    /// latest one. The stream ends when the node stops.
+    pub fn leadership_changes(&self) -> impl Stream<Item = Leadership> + Send + Unpin + use<M> {
+        let mut channel = self.leadership();
+        channel.mark_changed();
+        let next = |mut channel: watch::Receiver<Leadership>| async {
+            channel.changed().await.ok()?;
+            let current = *channel.borrow_and_update();
+            Some((current, channel))
+        };
+        stream::unfold(channel, next).boxed()
+    }
+
     /// Returns a channel that shows whether this member can serve clients. It closes when the node
     /// stops. The node itself accepts requests in every state.
     #[must_use]
@@ -449,7 +479,7 @@ where
     ///
     /// # Errors
     /// Fails if the member is unreachable or does not reply. It may have received the request.
-    pub async fn call(&self, to: NodeId, request: Bytes) -> Result<Bytes, CallError> {
+    pub async fn call(&self, to: u64, request: Bytes) -> Result<Bytes, CallError> {
         calls::call(&self.inner.local, &self.inner.peers, to, ConnectionClass::Control, request)
             .await
     }
@@ -459,7 +489,7 @@ where
     ///
     /// # Errors
     /// As [`Self::call`].
-    pub async fn call_large(&self, to: NodeId, request: Bytes) -> Result<Bytes, CallError> {
+    pub async fn call_large(&self, to: u64, request: Bytes) -> Result<Bytes, CallError> {
         calls::call(&self.inner.local, &self.inner.peers, to, ConnectionClass::Data, request).await
     }
 
@@ -501,11 +531,30 @@ where
         self.inner.inbox.push(Event::TakeSnapshot);
     }
 
+    /// Writes the whole state to a file, which it replaces atomically. The backup contains every
+    /// command that any member answered before this call. [`NodeBuilder::restore`] reads it.
+    ///
+    /// The call waits while there is no leader.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written, or if the node stops.
+    pub async fn backup(&self, path: impl Into<PathBuf>) -> Result<(), BackupError> {
+        let path = path.into();
+        self.linearize().await?;
+        let (last, state) =
+            self.inner.inbox.ask(Event::Backup).await.map_err(|_| Error::Stopped)?;
+        let written = tokio::task::spawn_blocking(move || backup::write(&path, last, state)).await;
+        written.map_err(|error| match error.try_into_panic() {
+            Ok(panic) => resume_unwind(panic),
+            Err(_) => Error::Stopped,
+        })?
+    }
+
     /// Returns the deltas of the newest checkpoint, for example to copy them into a backup.
     ///
     /// # Errors
     /// Fails if the node stops.
-    pub async fn deltas(&self) -> Result<Deltas<RealDisk>, Error> {
+    pub async fn deltas(&self) -> Result<Deltas<Storage>, Error> {
         self.inner.inbox.ask(Event::Deltas).await.map_err(|_| Error::Stopped)
     }
 
@@ -551,11 +600,7 @@ where
     }
 }
 
-/// Returns the stop reason for a driver thread that exited without one.
+/// Returns the stop reason for a driver that exited without one.
 fn panicked() -> Halted {
-    Halted::Failed(
-        "the member's thread panicked, in the state machine or in the library; see the panic \
-         message for details"
-            .into(),
-    )
+    Halted::Failed("the member's thread or runtime has ended unexpectedly".into())
 }

@@ -1,21 +1,23 @@
 //! The service at the peer URL, which accepts streams from peers.
 
+pub(super) mod shared_port;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::services::application_server::ApplicationServer;
+use super::services::members_server::MembersServer;
+use super::services::raft_server::{Raft, RaftServer};
 use futures_util::{StreamExt, stream};
 use prost::Message;
-use quorate_proto::peer::application_server::ApplicationServer;
-use quorate_proto::peer::members_server::MembersServer;
-use quorate_proto::peer::raft_server::{Raft, RaftServer};
-use quorate_proto::peer::{
+use quorate_raft::{Message as RaftMessage, NodeId};
+use quorate_replica::{Body, RawStateMachine};
+use quorate_wire::Incoming;
+use quorate_wire::peer::{
     AppendEntriesRequest, AppendEntriesResponse, ForwardRequest, ForwardResponse,
     RequestVoteRequest, RequestVoteResponse,
 };
-use quorate_raft::{Message as RaftMessage, NodeId};
-use quorate_replica::{Body, StateMachine};
-use quorate_wire::Incoming;
 use tokio::sync::mpsc;
 use tonic::codegen::BoxStream;
 use tonic::service::Routes;
@@ -47,15 +49,19 @@ const FRAME_BYTES_MAX: u32 = 256 * 1024;
 /// The maximum number of concurrent calls on a connection.
 const CALLS_MAX: u32 = 512;
 
-/// Serves the peers for as long as the runtime lives.
-pub(super) fn start<M: Machine>(gate: &Arc<Gate<M>>, sockets: Sockets) {
+fn service<M: Machine>(gate: &Arc<Gate<M>>) -> Gated<M> {
     let (founded, inbox, timeouts) = (gate.local.founded, gate.inbox.clone(), gate.timeouts);
     let members = MembersService { founded, inbox, timeouts };
     let raft = RaftServer::new(Service(gate.clone()));
     let routes = Routes::new(raft.max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(ApplicationServer::new(CallService { states: gate.states.clone() }))
         .add_service(MembersServer::new(members).max_decoding_message_size(MEMBERS_REQUEST_MAX));
-    let service = Gated(gate.clone(), routes.prepare());
+    Gated(gate.clone(), routes.prepare())
+}
+
+/// Serves the peers for as long as the runtime lives.
+pub(super) fn start<M: Machine>(gate: &Arc<Gate<M>>, sockets: Sockets) {
+    let service = service(gate);
     let server = Server::builder()
         .http2_keepalive_interval(Some(gate.timeouts.silence_max))
         .http2_keepalive_timeout(Some(PING_TIMEOUT))
@@ -70,7 +76,7 @@ pub(super) fn start<M: Machine>(gate: &Arc<Gate<M>>, sockets: Sockets) {
     });
 }
 
-struct Service<M: StateMachine>(Arc<Gate<M>>);
+struct Service<M: RawStateMachine>(Arc<Gate<M>>);
 
 impl<M: Machine> Service<M> {
     /// Starts receiving the stream of an admitted caller. At the end of the stream, the driver
@@ -207,8 +213,8 @@ mod tests {
     use std::pin::Pin;
     use std::task::{Context, Poll};
 
+    use crate::transport::services::raft_client::RaftClient;
     use futures_core::Stream;
-    use quorate_proto::peer::raft_client::RaftClient;
     use quorate_raft::{EntryId, Index, Instant, Membership, Message, Term};
     use quorate_replica::{Body, HistoryId, Members, PeerMessage};
     use quorate_wire::{Outgoing, encode};

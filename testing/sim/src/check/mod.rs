@@ -1,5 +1,8 @@
 //! [`check`] runs the whole simulator from one line of a test.
 
+mod cause;
+pub(crate) mod typed;
+
 use std::fmt::Write;
 use std::fs::File;
 use std::io::BufWriter;
@@ -112,7 +115,7 @@ impl Options {
 /// The cluster is checked for the five properties of Raft, for durability, and for liveness after
 /// the faults. The state machine is checked as follows:
 ///
-/// - All members have the same [digest](quorate_replica::StateMachine::digest) after the same
+/// - All members have the same [digest](quorate_replica::RawStateMachine::digest) after the same
 ///   command.
 /// - Every reply equals that of a reference state machine. The reference applies the same commands
 ///   in batches of different sizes, and is repeatedly restored from its own snapshots.
@@ -124,13 +127,13 @@ impl Options {
 /// Implement [`Workload::check`] to add your own checks.
 ///
 /// ```
-/// use quorate_replica::{Command, StateMachine, ReplyMode, WriteSnapshot};
+/// use quorate_replica::{Command, RawStateMachine, ReplyMode, WriteSnapshot};
 /// use quorate_sim::{Options, Request, Turn, Workload, check};
 ///
 /// #[derive(Default)]
 /// struct Counter(u64);
 ///
-/// impl StateMachine for Counter {
+/// impl RawStateMachine for Counter {
 ///     type Reply = u64;
 ///
 ///     fn apply(&mut self, commands: &[Command], replies: &mut Vec<u64>) {
@@ -182,8 +185,8 @@ impl Options {
 /// ```
 ///
 /// # Panics
-/// Panics if a seed fails. The message contains the seed, the violation, the options that reproduce
-/// it, and the faults that remain after shrinking.
+/// Panics if a seed fails. The message contains the seed, the likely cause, the violation, the
+/// options that reproduce it, and the faults that remain after shrinking.
 #[track_caller]
 #[expect(clippy::needless_pass_by_value, reason = "a test has no further use for either")]
 pub fn check<W: Workload>(workload: W, options: Options) -> Summary {
@@ -219,27 +222,29 @@ fn report<W: Workload>(
     failure: &SeedFailure,
 ) -> String {
     let again = options.again(seed);
+    let schedule = Schedule::generate(&options.batch.profile, seed, options.batch.duration);
+    let cause = cause::likely_cause(workload, &schedule);
+    let cause = cause.map(|cause| format!("\n  likely cause: {cause}")).unwrap_or_default();
     match failure {
         SeedFailure::NotDeterministic { same, .. } => format!(
             "seed {seed} failed: two runs diverged after event {same}, so the code is not \
-             deterministic\n  to run it again: {again}"
+             deterministic{cause}\n  to run it again: {again}"
         ),
         SeedFailure::Failed(failure) => {
             let Failure { checker, message, at, event } = failure;
             let (seconds, micros) = (at / 1_000_000, at % 1_000_000);
-            let left = shrunk(workload, &options.batch, seed, failure);
+            let left = shrunk(workload, &schedule, failure);
             format!(
-                "seed {seed} failed: {checker}, after {seconds}.{micros:06} s, at event {event}\n  \
-                 {message}\n  to run it again: {again}\n  {left}"
+                "seed {seed} failed: {checker}, after {seconds}.{micros:06} s, at event {event}\
+                 {cause}\n  {message}\n  to run it again: {again}\n  {left}"
             )
         }
     }
 }
 
 /// Shrinks the schedule of a failed seed and describes the result.
-fn shrunk<W: Workload>(workload: &W, batch: &Batch, seed: u64, failure: &Failure) -> String {
-    let schedule = Schedule::generate(&batch.profile, seed, batch.duration);
-    let shrunk = shrink_workload(workload, &schedule, failure, SHRINK_BUDGET, &mut |_| ());
+fn shrunk<W: Workload>(workload: &W, schedule: &Schedule, failure: &Failure) -> String {
+    let shrunk = shrink_workload(workload, schedule, failure, SHRINK_BUDGET, &mut |_| ());
     let Some(left) = shrunk.failure else {
         return "the failure did not recur, so the code is not deterministic".to_owned();
     };

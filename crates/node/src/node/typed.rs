@@ -1,0 +1,79 @@
+//! The handle of a node with a typed state machine.
+
+use std::fmt;
+use std::ops::Deref;
+
+use quorate_replica::sessions::{Sessions, plain};
+use quorate_replica::typed::{StateMachine, Typed};
+
+use super::RawNode;
+use super::client::Client;
+use crate::error::Error;
+
+/// A running member with the state machine `M`. Start it with [`crate::NodeBuilder`].
+///
+/// Clones are handles to the same member. Dropping the last handle stops the member. The methods
+/// for membership, leadership, backups and monitoring come from [`RawNode`].
+pub struct Node<M: StateMachine>(pub(crate) RawNode<Sessions<Typed<M>>>);
+
+impl<M: StateMachine> Node<M> {
+    /// Returns a client that retries commands, and applies each exactly once. Create one client,
+    /// and clone it for your tasks.
+    #[must_use]
+    pub fn client(&self) -> Client<M> {
+        Client::new(vec![self.clone()])
+    }
+
+    /// Replicates and applies a command at most once, and returns its reply. Unlike
+    /// [`Client::propose`], it stores no reply, and does not retry after an error.
+    ///
+    /// # Errors
+    /// As [`RawNode::propose`]. Also fails if the command cannot be encoded.
+    pub async fn propose(&self, command: M::Command) -> Result<M::Reply, Error> {
+        let command = Typed::<M>::encode(&command).map_err(Error::Encoding)?;
+        let reply = self.0.propose(plain(command)).await?;
+        Ok(reply.expect("a command without a session has no session error").0)
+    }
+
+    /// Runs a short linearizable query. [`RawNode::read`] has the details.
+    ///
+    /// # Errors
+    /// Fails if too many reads are waiting, or if the node stops.
+    pub async fn read<T: Send + 'static>(
+        &self,
+        query: impl FnOnce(&M) -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        self.0.read(|sessions| query(&sessions.machine().0)).await
+    }
+
+    /// Runs a short query on the local state, which may be stale. It needs no leader.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub async fn stale_read<T: Send + 'static>(
+        &self,
+        query: impl FnOnce(&M) -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        self.0.stale_read(|sessions| query(&sessions.machine().0)).await
+    }
+}
+
+impl<M: StateMachine> Deref for Node<M> {
+    type Target = RawNode<Sessions<Typed<M>>>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
+}
+
+impl<M: StateMachine> Clone for Node<M> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
+impl<M: StateMachine> fmt::Debug for Node<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}

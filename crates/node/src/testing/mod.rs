@@ -1,0 +1,119 @@
+//! Clusters in one process, for the tests of your own service. It needs the feature `testing`.
+//!
+//! The members run the production code as tasks of the test's runtime. Their disks and their
+//! network are in memory. The membership is fixed.
+//!
+//! With `#[tokio::test(start_paused = true)]`, elections take no real time.
+
+mod network;
+mod storage;
+
+use std::fmt;
+use std::time::Duration;
+
+use quorate_replica::typed::StateMachine;
+use tokio::time::{sleep, timeout};
+
+pub use self::network::Network;
+pub(crate) use self::network::Port;
+pub use self::storage::Storage;
+use crate::{Client, Halted, Node, Timing};
+
+/// The timers of a test cluster.
+const TIMING: Timing = Timing::new(Duration::from_millis(20), Duration::from_millis(200));
+
+/// A cluster whose members a test can stop, restart and partition. Their ids start at 1.
+///
+/// The methods panic if an id is unknown, or if a member has failed.
+pub struct Cluster<M: StateMachine> {
+    network: Network,
+    /// The client, which also holds the members.
+    client: Client<M>,
+    new: Box<dyn Fn() -> M + Send + Sync>,
+}
+
+impl<M: StateMachine> Cluster<M> {
+    /// Starts `size` members, and waits until each of them serves. `new` returns the initial state,
+    /// and is called at each start of a member.
+    pub async fn start(size: u64, new: impl Fn() -> M + Send + Sync + 'static) -> Self {
+        let (network, mut nodes) = (Network::new(size), Vec::new());
+        for id in 1..=size {
+            nodes.push(start(&network, id, new()).await);
+        }
+        for node in &nodes {
+            node.linearize().await.expect("a new cluster serves");
+        }
+        Self { network, client: Client::new(nodes), new: Box::new(new) }
+    }
+
+    /// Returns a client that moves to another member if its member stops or does not reply. Its
+    /// calls wait while no majority is connected.
+    #[must_use]
+    pub fn client(&self) -> Client<M> {
+        self.client.clone()
+    }
+
+    /// Returns a member. After its restart, call this method again.
+    #[must_use]
+    pub fn node(&self, id: u64) -> Node<M> {
+        self.client.nodes()[self.network.position(id)].clone()
+    }
+
+    /// Waits for a leader that a majority follows, and returns its id.
+    pub async fn leader(&self) -> u64 {
+        loop {
+            for id in self.network.ids() {
+                let node = self.node(id);
+                check(id, node.halted());
+                let is_leader = || node.leadership().borrow().is_leader;
+                let confirmed = timeout(TIMING.election_timeout, node.linearize());
+                if is_leader() && confirmed.await == Ok(Ok(())) && is_leader() {
+                    return id;
+                }
+            }
+            sleep(TIMING.heartbeat_interval).await;
+        }
+    }
+
+    /// Stops a member, and keeps its disk. The member first writes a snapshot, so that its restart
+    /// tests your snapshots.
+    pub async fn stop(&self, id: u64) {
+        let node = self.node(id);
+        node.take_snapshot();
+        check(id, Some(node.stop().await));
+    }
+
+    /// Starts a member from its disk. If the member is running, it is stopped first.
+    pub async fn restart(&self, id: u64) {
+        self.stop(id).await;
+        let node = start(&self.network, id, (self.new)()).await;
+        self.client.nodes()[self.network.position(id)] = node;
+    }
+
+    /// Separates `group` from the other members, and ends any earlier partition.
+    pub fn partition(&self, group: impl IntoIterator<Item = u64>) {
+        self.network.partition(group);
+    }
+
+    /// Ends the partition.
+    pub fn heal(&self) {
+        self.network.partition([]);
+    }
+}
+
+impl<M: StateMachine> fmt::Debug for Cluster<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Cluster").field(&self.client.nodes()).finish()
+    }
+}
+
+async fn start<M: StateMachine>(network: &Network, id: u64, machine: M) -> Node<M> {
+    let started = network.builder(id).start(machine).await;
+    started.unwrap_or_else(|error| panic!("member {id} cannot start: {error}"))
+}
+
+fn check(id: u64, halted: Option<Halted>) {
+    if let Some(Halted::Failed(reason)) = halted {
+        panic!("member {id} has failed: {reason}");
+    }
+}

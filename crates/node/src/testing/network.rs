@@ -1,0 +1,149 @@
+//! The network and the disks of a test cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::ops::RangeInclusive;
+use std::sync::{Arc, Mutex};
+
+use quorate_log::MemDisk;
+use quorate_raft::NodeId;
+use quorate_replica::PeerMessage;
+
+use super::{Storage, TIMING};
+use crate::driver::Machine;
+use crate::driver::inbox::{Event, Inbox};
+use crate::transport::reaches_any_directory;
+use crate::{NodeBuilder, lock};
+
+/// A network in memory, with a disk in memory for each member.
+///
+/// [`super::Cluster`] is easier to use. Use this type for other settings, or for a
+/// [`crate::RawStateMachine`].
+#[derive(Clone)]
+pub struct Network {
+    disks: Arc<[MemDisk]>,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The running members by number, with their full ids.
+    members: BTreeMap<u64, (NodeId, Arc<dyn Receiver>)>,
+    /// One side of the partition.
+    group: BTreeSet<u64>,
+}
+
+impl Network {
+    /// Creates the network of the members 1 to `size`, and their empty disks.
+    #[must_use]
+    pub fn new(size: u64) -> Self {
+        assert!(0 < size, "a cluster needs a member");
+        Self { disks: (0..size).map(|_| MemDisk::unrecorded()).collect(), state: Arc::default() }
+    }
+
+    /// Returns the settings that start or restart a member. Its election timeout is 200 ms.
+    pub fn builder(&self, id: u64) -> NodeBuilder {
+        // The addresses are never used.
+        let members = self.ids().map(|id| (id, format!("127.0.0.1:{id}")));
+        let mut builder = NodeBuilder::new(id, "").members(members).timing(TIMING);
+        builder.network = Some(self.clone());
+        builder
+    }
+
+    /// Drops all messages between `group` and the other members, and ends any earlier partition.
+    pub fn partition(&self, group: impl IntoIterator<Item = u64>) {
+        let group = group.into_iter().inspect(|id| _ = self.position(*id)).collect();
+        let mut state = lock(&self.state);
+        let before = std::mem::replace(&mut state.group, group);
+        for (number, (id, _)) in &state.members {
+            let was_cut = |peer: &NodeId| before.contains(&peer.value()) != before.contains(number);
+            for (_, inbox) in state.peers(*number).filter(|(peer, _)| was_cut(peer)) {
+                inbox.on_connection(*id, true);
+            }
+        }
+    }
+
+    pub(super) fn ids(&self) -> RangeInclusive<u64> {
+        1..=self.disks.len() as u64
+    }
+
+    pub(super) fn position(&self, id: u64) -> usize {
+        let position = self.ids().position(|known| known == id);
+        position.unwrap_or_else(|| panic!("member {id} is unknown; use one of {:?}", self.ids()))
+    }
+
+    pub(crate) fn disk(&self, id: NodeId) -> Storage {
+        Storage::Memory(self.disks[self.position(id.value())].clone())
+    }
+
+    /// Connects a member until the result is dropped.
+    pub(crate) fn attach<M: Machine>(&self, id: NodeId, inbox: &Arc<Inbox<M>>) -> Port {
+        let mut state = lock(&self.state);
+        state.members.insert(id.value(), (id, inbox.clone()));
+        for (peer, theirs) in state.peers(id.value()) {
+            inbox.on_connection(*peer, true);
+            theirs.on_connection(id, true);
+        }
+        Port { id, state: self.state.clone() }
+    }
+}
+
+impl fmt::Debug for Network {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Network").field("members", &self.ids()).finish_non_exhaustive()
+    }
+}
+
+impl State {
+    /// Returns the other running members that `number` reaches.
+    fn peers(&self, number: u64) -> impl Iterator<Item = &(NodeId, Arc<dyn Receiver>)> {
+        let side = self.group.contains(&number);
+        let is_reached = move |peer: u64| peer != number && self.group.contains(&peer) == side;
+        self.members.values().filter(move |(peer, _)| is_reached(peer.value()))
+    }
+}
+
+/// A member's connection to the network.
+pub(crate) struct Port {
+    id: NodeId,
+    state: Arc<Mutex<State>>,
+}
+
+impl Port {
+    pub(crate) fn send(&self, message: PeerMessage) {
+        let (state, to) = (lock(&self.state), message.to);
+        let is_for =
+            |id: NodeId| id == to || id.value() == to.value() && reaches_any_directory(&message);
+        if let Some((to, inbox)) = state.peers(self.id.value()).find(|(id, _)| is_for(*id)) {
+            inbox.on_message(PeerMessage { to: *to, ..message });
+        }
+    }
+
+    pub(crate) fn is_connected(&self, peer: NodeId) -> bool {
+        lock(&self.state).peers(self.id.value()).any(|(id, _)| id.value() == peer.value())
+    }
+}
+
+impl Drop for Port {
+    fn drop(&mut self) {
+        let mut state = lock(&self.state);
+        state.peers(self.id.value()).for_each(|(_, inbox)| inbox.on_connection(self.id, false));
+        state.members.remove(&self.id.value());
+    }
+}
+
+/// An inbox, whatever its state machine.
+trait Receiver: Send + Sync {
+    fn on_message(&self, message: PeerMessage);
+    fn on_connection(&self, peer: NodeId, is_open: bool);
+}
+
+impl<M: Machine> Receiver for Inbox<M> {
+    fn on_message(&self, message: PeerMessage) {
+        self.push(Event::Message(message));
+    }
+
+    fn on_connection(&self, peer: NodeId, is_open: bool) {
+        self.push(if is_open { Event::Connected(peer) } else { Event::Disconnected(peer) });
+    }
+}

@@ -1,0 +1,239 @@
+//! Tests of typed state machines, their client, backups and the shared port.
+
+use std::path::Path;
+use std::time::Duration;
+
+use axum::routing::get;
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use quorate_cluster::ports;
+use quorate_node::testing::Cluster;
+use quorate_node::{
+    BackupError, ConfigError, Error, Halted, Node, NodeBuilder, RawNode, SharedPort, StartError,
+    StateMachine,
+};
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const SECRET: &str = "sixteen or more bytes";
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct List(Vec<u64>);
+
+#[derive(Serialize, Deserialize)]
+enum Change {
+    Push(u64),
+    /// Returns this number of letters.
+    Letters(usize),
+    #[serde(skip_deserializing)]
+    Unreadable,
+}
+
+impl StateMachine for List {
+    type Command = Change;
+    type Reply = String;
+
+    fn apply(&mut self, change: Change) -> String {
+        match change {
+            Change::Push(number) => self.0.push(number),
+            Change::Letters(count) => return "x".repeat(count),
+            Change::Unreadable => unreachable!("it is never proposed"),
+        }
+        self.0.len().to_string()
+    }
+}
+
+async fn list(node: &Node<List>) -> Vec<u64> {
+    timeout(TIMEOUT, node.read(|list| list.0.clone())).await.expect("in time").expect("it runs")
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_command_is_applied_once_under_restarts_and_partitions() {
+    let (cluster, mut clients) = (Cluster::start(3, List::default).await, JoinSet::new());
+    for first in 0..10 {
+        let client = cluster.client();
+        clients.spawn(async move {
+            let mut replies = Vec::new();
+            for number in (first..1000).step_by(10) {
+                replies.push((client.propose(Change::Push(number)).await.unwrap(), number));
+                sleep(Duration::from_millis(20)).await;
+            }
+            replies
+        });
+    }
+    for _ in 0..10 {
+        let leader = cluster.leader().await;
+        cluster.partition([leader]);
+        let next = cluster.leader().await;
+        cluster.heal();
+        cluster.restart(next).await;
+    }
+    let replies = timeout(TIMEOUT, clients.join_all()).await.unwrap().concat();
+    let list = list(&cluster.node(1)).await;
+    assert_eq!(list.len(), 1000);
+    for (reply, number) in replies {
+        assert_eq!(list[reply.parse::<usize>().unwrap() - 1], number);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn more_calls_than_the_limits_admit_all_succeed() {
+    let client = Cluster::start(1, List::default).await.client();
+    let push = |number| {
+        let client = client.clone();
+        async move { client.propose(Change::Push(number)).await }
+    };
+    // The calls exceed the pending proposals of a member, and evict each other's sessions.
+    let calls: JoinSet<_> = (0..17_000).map(push).collect();
+    assert!(calls.join_all().await.iter().all(Result::is_ok));
+    assert_eq!(client.read(|list| list.0.len()).await, Ok(17_000));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_returns_the_first_reply_at_every_member() {
+    let cluster = Cluster::start(3, List::default).await;
+    for id in 1..=3 {
+        let client = cluster.node(id).client();
+        assert_eq!(client.propose_with_key(7, Change::Push(5)).await.unwrap(), "1");
+        assert_eq!(client.propose_with_key(7, Change::Push(6)).await, Err(Error::KeyReused));
+        cluster.restart(id % 3 + 1).await;
+    }
+    let client = cluster.client();
+    assert!(client.propose_with_key(8, Change::Letters(2 << 20)).await.is_ok());
+    assert_eq!(client.propose_with_key(8, Change::Letters(2 << 20)).await, Err(Error::ReplyLost));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_command_that_cannot_be_decoded_is_refused_or_stops_the_member() {
+    let node = Cluster::start(1, List::default).await.node(1);
+    let refused = node.client().propose(Change::Unreadable).await;
+    assert!(matches!(refused, Err(Error::Encoding(_))), "{refused:?}");
+    assert_eq!(node.propose(Change::Push(1)).await.unwrap(), "1");
+
+    // A newer version proposes a variant that this one lacks.
+    assert!(RawNode::propose(&node, &b"\xa5Clear"[..]).await.is_err());
+    let Halted::Failed(reason) = node.stopped().await else { panic!("it must fail") };
+    assert!(reason.contains("unknown variant `Clear`"), "{reason}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_stream_reports_each_leader_and_ends_with_the_member() {
+    let cluster = Cluster::start(3, List::default).await;
+    let old = cluster.leader().await;
+    let follower = old % 3 + 1;
+    let mut leaders = cluster.node(follower).leadership_changes().map(|change| change.leader);
+    assert_eq!(leaders.next().await, Some(Some(old)));
+    cluster.stop(old).await;
+    let new = cluster.leader().await;
+    while leaders.next().await.unwrap() != Some(new) {}
+    cluster.stop(follower).await;
+    timeout(TIMEOUT, leaders.count()).await.unwrap();
+}
+
+fn members(dir: &Path, count: usize) -> impl Fn(u64) -> NodeBuilder {
+    let addresses: Vec<_> = (0..count).map(|_| ports::free_address()).collect();
+    move |id| NodeBuilder::new(id, dir.join(id.to_string())).members((1..).zip(&addresses))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_founds_a_cluster_of_another_size() {
+    let dir = tempfile::tempdir().unwrap();
+    let (file, cluster) = (dir.path().join("backup"), Cluster::start(5, List::default).await);
+    cluster.restart(cluster.leader().await).await;
+    cluster.client().propose(Change::Push(1)).await.unwrap();
+    cluster.client().propose_with_key(7, Change::Push(2)).await.unwrap();
+    cluster.node(2).backup(&file).await.unwrap();
+    cluster.client().propose(Change::Push(99)).await.unwrap();
+
+    let (member, mut nodes) = (members(dir.path(), 3), Vec::new());
+    for id in 1..=3 {
+        member(id).restore(&file).unwrap();
+        assert!(matches!(member(id).restore(&file), Err(BackupError::NotEmpty(_))));
+        nodes.push(member(id).start(List::default()).await.unwrap());
+    }
+    assert_eq!(list(&nodes[2]).await, [1, 2]);
+    assert_eq!(nodes[0].client().propose_with_key(7, Change::Push(2)).await.unwrap(), "2");
+    assert_eq!(nodes[1].client().propose(Change::Push(3)).await.unwrap(), "3");
+    nodes[0].stop().await;
+    assert_eq!(list(&member(1).start(List::default()).await.unwrap()).await, [1, 2, 3]);
+}
+
+#[tokio::test]
+async fn a_damaged_backup_is_refused_before_anything_is_written() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("backup");
+    Cluster::start(1, List::default).await.node(1).backup(&file).await.unwrap();
+    let (intact, member) = (std::fs::read(&file).unwrap(), members(dir.path(), 1)(1));
+    for position in 0..intact.len() {
+        let mut flipped = intact.clone();
+        flipped[position] ^= 1;
+        for damaged in [&flipped, &intact[..position]] {
+            std::fs::write(&file, damaged).unwrap();
+            assert!(matches!(member.restore(&file), Err(BackupError::File { .. })), "{position}");
+        }
+    }
+    assert!(!dir.path().join("1").exists());
+}
+
+/// Serves the peers and a page at one address.
+async fn serve(secret: &str) -> (String, SharedPort) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
+    let (address, port) =
+        (listener.local_addr().expect("it is bound").to_string(), SharedPort::new(secret));
+    let routes = axum::Router::new().route("/", get(async || "own page")).merge(port.routes());
+    tokio::spawn(axum::serve(listener, routes).into_future());
+    (address, port)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_share_the_ports_of_their_programs_and_restart_behind_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let (addresses, ports): (Vec<_>, Vec<_>) =
+        join_all([SECRET; 3].map(serve)).await.into_iter().unzip();
+    let start = async |id: u64| {
+        let member = NodeBuilder::new(id, dir.path().join(id.to_string()));
+        let member = member.shared_port(&ports[usize::try_from(id).unwrap() - 1]);
+        member.members((1..).zip(&addresses)).start(List::default()).await.unwrap()
+    };
+    let mut nodes = vec![start(1).await, start(2).await, start(3).await];
+    for id in 1..=3 {
+        join_all(nodes.iter().map(list)).await;
+        nodes.remove(0).stop().await;
+        timeout(TIMEOUT, nodes[0].propose(Change::Push(id))).await.unwrap().unwrap();
+        nodes.push(start(id).await);
+    }
+    assert_eq!(list(&nodes[2]).await, [1, 2, 3]);
+
+    let (mut page, mut stream) = (String::new(), TcpStream::connect(&addresses[0]).await.unwrap());
+    stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await.unwrap();
+    stream.read_to_string(&mut page).await.unwrap();
+    assert!(page.ends_with("own page"), "{page}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shared_port_of_tonic_rejects_a_peer_with_another_secret() {
+    let dir = tempfile::tempdir().unwrap();
+    let (own, port) = (ports::free_address(), SharedPort::new(SECRET));
+    let server = tonic::transport::Server::builder().add_routes(port.routes().into());
+    tokio::spawn(server.serve(own.parse().unwrap()));
+    let (other, wrong) = serve("sixteen or more bytez").await;
+    let start = |id: u64, port| {
+        let member = NodeBuilder::new(id, dir.path().join(id.to_string())).shared_port(port);
+        member.members([(1, &own), (2, &other)]).start(List::default())
+    };
+    let short = SharedPort::new("short");
+    let refused = start(1, &short).await.unwrap_err();
+    assert!(matches!(refused, StartError::Config(ConfigError::SecretTooShort)), "{refused}");
+    let (_first, second) = (start(1, &port).await.unwrap(), start(2, &wrong).await.unwrap());
+    let rejected = async {
+        while !second.call(1, "".into()).await.unwrap_err().to_string().contains("the secret") {
+            tokio::task::yield_now().await;
+        }
+    };
+    timeout(TIMEOUT, rejected).await.unwrap();
+    assert_eq!(second.status().leader, None);
+}

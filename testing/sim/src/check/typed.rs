@@ -1,0 +1,143 @@
+//! The workload of a typed state machine.
+
+use std::fmt::{self, Debug};
+
+use bytes::Bytes;
+use quorate_replica::typed::{StateMachine, Typed};
+
+use super::{Options, check};
+use crate::runner::Summary;
+use crate::schedule::Random;
+use crate::workload::{Request, Turn, Workload};
+
+/// Runs a state machine through crashes, partitions and damaged disks, with five seeds.
+///
+/// `new` returns the initial state, and `command` generates a command. `query` returns the part of
+/// the state that your program reads. [`check`] lists the checks, and [`Options::simulate`] runs
+/// more seeds.
+///
+/// ```
+/// use quorate_replica::typed::StateMachine;
+///
+/// #[derive(Clone, Debug, Default, serde::Serialize, serde::Deserialize)]
+/// struct Sum(u64);
+///
+/// impl StateMachine for Sum {
+///     type Command = u64;
+///     type Reply = ();
+///
+///     fn apply(&mut self, amount: u64) {
+///         self.0 += amount;
+///     }
+/// }
+///
+/// quorate_sim::simulate(Sum::default, |random| random.below(10), |sum| sum.0);
+/// ```
+///
+/// # Panics
+/// Panics if a seed fails. The message names the likely cause, and the options that repeat the run.
+#[track_caller]
+pub fn simulate<M, A>(
+    new: impl Fn() -> M + Sync,
+    command: impl Fn(&mut Random) -> M::Command + Sync,
+    query: impl Fn(&M) -> A + Sync,
+) -> Summary
+where
+    M: StateMachine<Command: Debug, Reply: Clone + Debug + PartialEq> + Debug,
+    A: Clone + Debug + PartialEq,
+{
+    Options::seeds(5).seconds(4).simulate(new, command, query)
+}
+
+impl Options {
+    /// Runs [`simulate`] with these options.
+    ///
+    /// # Panics
+    /// Panics if a seed fails.
+    #[track_caller]
+    pub fn simulate<M, A>(
+        self,
+        new: impl Fn() -> M + Sync,
+        command: impl Fn(&mut Random) -> M::Command + Sync,
+        query: impl Fn(&M) -> A + Sync,
+    ) -> Summary
+    where
+        M: StateMachine<Command: Debug, Reply: Clone + Debug + PartialEq> + Debug,
+        A: Clone + Debug + PartialEq,
+    {
+        check(Closures { new: &new, command: &command, query: &query }, self)
+    }
+}
+
+struct Closures<'a, M: StateMachine, A> {
+    new: &'a (dyn Fn() -> M + Sync),
+    command: &'a (dyn Fn(&mut Random) -> M::Command + Sync),
+    query: &'a (dyn Fn(&M) -> A + Sync),
+}
+
+impl<M, A> Workload for Closures<'_, M, A>
+where
+    M: StateMachine<Command: Debug, Reply: Clone + Debug + PartialEq> + Debug,
+    A: Clone + Debug + PartialEq,
+{
+    type Machine = Typed<M>;
+    type Command = Encoded;
+    type Query = ();
+    type Answer = A;
+
+    fn machine(&self) -> Typed<M> {
+        Typed((self.new)())
+    }
+
+    fn next(&mut self, turn: Turn<'_>) -> Request<Encoded, ()> {
+        if turn.random.below(4) == 0 {
+            return Request::Query(());
+        }
+        let command = (self.command)(turn.random);
+        let bytes = Typed::<M>::encode(&command).unwrap_or_else(|reason| {
+            panic!(
+                "{command:?} cannot be encoded and decoded ({reason}); check its serde attributes"
+            )
+        });
+        Request::Command(Encoded { bytes, text: format!("{command:?}") })
+    }
+
+    fn query(&self, machine: &Typed<M>, (): &()) -> A {
+        (self.query)(&machine.0)
+    }
+
+    fn describe(&self, machine: &Typed<M>) -> String {
+        format!("{:#?}", machine.0)
+    }
+}
+
+impl<M: StateMachine, A> Clone for Closures<'_, M, A> {
+    fn clone(&self) -> Self {
+        Self { ..*self }
+    }
+}
+
+impl<M: StateMachine, A> Debug for Closures<'_, M, A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(std::any::type_name::<M>())
+    }
+}
+
+/// A command, which reports show as the user's type.
+#[derive(Clone)]
+struct Encoded {
+    bytes: Bytes,
+    text: String,
+}
+
+impl From<Encoded> for Bytes {
+    fn from(command: Encoded) -> Self {
+        command.bytes
+    }
+}
+
+impl Debug for Encoded {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
