@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use anyhow::{Context, bail};
 
-use crate::{print, tidy};
+use crate::{features, print, tidy};
 
 /// The command of a step.
 enum Action {
@@ -16,6 +16,8 @@ enum Action {
     Cargo { arguments: &'static [&'static str], variable: Option<(&'static str, &'static str)> },
     /// `cargo xtask tidy`, in this process.
     Tidy,
+    /// [`features::run`].
+    Features,
 }
 
 struct Step {
@@ -24,7 +26,7 @@ struct Step {
 }
 
 /// The steps, with the fastest first.
-const STEPS: [Step; 5] = [
+const STEPS: [Step; 6] = [
     Step {
         name: "fmt",
         action: Action::Cargo { arguments: &["fmt", "--all", "--", "--check"], variable: None },
@@ -44,6 +46,7 @@ const STEPS: [Step; 5] = [
         },
     },
     Step { name: "tidy", action: Action::Tidy },
+    Step { name: "features", action: Action::Features },
     // Packaging skips the build, because the tests have already built the same sources.
     Step {
         name: "package",
@@ -90,6 +93,7 @@ impl Action {
     fn line(&self) -> String {
         match self {
             Self::Tidy => "cargo xtask tidy".to_owned(),
+            Self::Features => "cargo xtask features".to_owned(),
             Self::Cargo { arguments, variable } => {
                 let variable = variable.map(|(name, value)| format!("{name}='{value}' "));
                 format!("{}cargo {}", variable.unwrap_or_default(), arguments.join(" "))
@@ -100,6 +104,7 @@ impl Action {
     fn run(&self, root: &Path) -> anyhow::Result<()> {
         match self {
             Self::Tidy => tidy::run(root),
+            Self::Features => features::run(root),
             Self::Cargo { arguments, variable } => {
                 // Use the cargo that started this program, which may differ from the one on the
                 // PATH.

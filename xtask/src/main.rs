@@ -3,6 +3,7 @@
 mod ci;
 mod explore;
 mod faults;
+mod features;
 mod fuzz;
 mod mutants;
 mod sweep;
@@ -16,8 +17,9 @@ const USAGE: &str = "\
 Usage: cargo xtask <COMMAND>
 
 Commands:
-  ci       the lints: fmt, clippy, doc, tidy and package; stops at the first failure
+  ci       the lints: fmt, clippy, doc, tidy, features and package; stops at the first failure
   tidy     checks crate dependencies, names, comments, folders and links
+  features checks quorate-node with each combination of its features, and counts its crates
   lines    counts the product's lines of code, without blanks, comments, tests and test tools
   explore  checks all runs of the Raft core within small bounds; see --help
   faults   injects faults into real members under load, and checks the history; see --help
@@ -32,6 +34,7 @@ fn main() -> ExitCode {
     let result = match arguments[..] {
         ["ci"] => ci::run(&root()),
         ["tidy"] => tidy::run(&root()),
+        ["features"] => features::run(&root()),
         ["lines"] => tidy::print_lines(&root()),
         ["faults", ref rest @ ..] => faults::run(&root(), rest),
         ["explore", ref rest @ ..] => explore::run(&root(), rest),
