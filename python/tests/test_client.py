@@ -13,7 +13,16 @@ from typing import Any, Callable, Dict, Iterator, List, Tuple
 
 import pytest
 
-from quorate import Cluster, DistDict, OutcomeUnknown, QuorateError, Refused, Timeout, Unavailable
+from quorate import (
+    Cluster,
+    DistDict,
+    OutcomeUnknown,
+    Queue,
+    QuorateError,
+    Refused,
+    Timeout,
+    Unavailable,
+)
 from quorate._session import Sessions
 
 #: The status, headers and body. ``None`` closes the connection without a response.
@@ -233,6 +242,22 @@ def test_endpoints_as_they_are_written() -> None:
     assert repr(Cluster("h:1, http://[::1]:2")) == "Cluster(['h:1', '[::1]:2'])"
     with pytest.raises(ValueError):
         Cluster("h:1", timeout=0)
+
+
+def test_endpoints_come_from_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("QUORATE_ENDPOINTS", "")
+    monkeypatch.delenv("ETCDCTL_ENDPOINTS", raising=False)
+    assert repr(Cluster()) == "Cluster(['127.0.0.1:2379'])"
+    monkeypatch.setenv("ETCDCTL_ENDPOINTS", "etcd:1")
+    assert repr(Cluster()) == "Cluster(['etcd:1'])"
+    monkeypatch.setenv("QUORATE_ENDPOINTS", "h:1, http://[::1]:2/")
+    assert repr(Cluster()) == "Cluster(['h:1', '[::1]:2'])"
+    assert repr(Cluster("given:1")) == "Cluster(['given:1'])"
+    with fakes([DONE]) as ([member], _):
+        monkeypatch.setenv("QUORATE_ENDPOINTS", member.endpoint)
+        with DistDict() as d, Queue(None, "jobs"):
+            d["a"] = "1"
+        assert len(member.heard) == 2
 
 
 def test_finished_writes_are_acknowledged() -> None:

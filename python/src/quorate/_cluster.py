@@ -15,7 +15,7 @@ from urllib.parse import quote, urlencode
 import urllib3
 
 from ._endpoint import RETRYABLE, Endpoint, is_unsent
-from ._endpoint.security import File, Login, Tls
+from ._endpoint.security import File, Login, Tls, variable
 from ._session import INDEX, OUTCOME, REQUEST, Sessions, Ticket
 from .errors import (
     AccessDenied,
@@ -91,6 +91,7 @@ class Cluster:
     member, which forwards it. Failed calls are retried on other members for up to ``timeout``
     seconds. A forked child process opens its own connections.
 
+    - ``endpoints``: the members' addresses. The default is ``QUORATE_ENDPOINTS``.
     - ``certs``: a client's folder from ``quorate certs``.
     - ``cacert``, ``cert``, ``key``: the trusted CAs, the client's certificate and its key, in PEM.
     - ``user`` and ``password``: the client logs in, and again whenever its token is rejected.
@@ -101,7 +102,7 @@ class Cluster:
 
     def __init__(
         self,
-        endpoints: Union[str, Iterable[str]],
+        endpoints: Union[str, Iterable[str], None] = None,
         *,
         timeout: float = 15.0,
         certs: Optional[File] = None,
@@ -112,6 +113,8 @@ class Cluster:
         password: Optional[str] = None,
         token: Optional[str] = None,
     ) -> None:
+        if endpoints is None:
+            endpoints = variable("ENDPOINTS") or "127.0.0.1:2379"
         texts = endpoints.split(",") if isinstance(endpoints, str) else list(endpoints)
         if not texts:
             raise ValueError("no endpoints: pass the client addresses of the members")
@@ -304,6 +307,10 @@ class Cluster:
         self._sessions.after_fork()
         for endpoint in self._endpoints:
             endpoint.reconnect()
+
+
+#: The members' addresses, a shared cluster, or ``None`` for ``QUORATE_ENDPOINTS``.
+Endpoints = Union[str, Iterable[str], Cluster, None]
 
 
 @dataclass

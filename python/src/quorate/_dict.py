@@ -8,7 +8,6 @@ from typing import (
     Any,
     Dict,
     Generic,
-    Iterable,
     Iterator,
     Literal,
     Mapping,
@@ -21,7 +20,7 @@ from typing import (
 )
 
 from . import _pairs
-from ._cluster import Answer, Cluster, path
+from ._cluster import Answer, Cluster, Endpoints, path
 from ._locks import Election, Lease, Lock
 from ._views import Items, Keys, Values
 from ._watch import Watch
@@ -89,7 +88,7 @@ class DistDict(MutableMapping[str, V]):
     @overload
     def __init__(
         self: DistDict[str],
-        endpoints: Union[str, Iterable[str], Cluster],
+        endpoints: Endpoints = ...,
         *,
         prefix: str = ...,
         codec: Literal["text"] = ...,
@@ -99,7 +98,7 @@ class DistDict(MutableMapping[str, V]):
     @overload
     def __init__(
         self: DistDict[Any],
-        endpoints: Union[str, Iterable[str], Cluster],
+        endpoints: Endpoints = ...,
         *,
         prefix: str = ...,
         codec: Literal["json"],
@@ -109,7 +108,7 @@ class DistDict(MutableMapping[str, V]):
     @overload
     def __init__(
         self: DistDict[bytes],
-        endpoints: Union[str, Iterable[str], Cluster],
+        endpoints: Endpoints = ...,
         *,
         prefix: str = ...,
         codec: Literal["bytes"],
@@ -119,7 +118,7 @@ class DistDict(MutableMapping[str, V]):
     @overload
     def __init__(
         self: DistDict[V],
-        endpoints: Union[str, Iterable[str], Cluster],
+        endpoints: Endpoints = ...,
         *,
         prefix: str = ...,
         codec: Codec[V],
@@ -129,7 +128,7 @@ class DistDict(MutableMapping[str, V]):
 
     def __init__(
         self,
-        endpoints: Union[str, Iterable[str], Cluster],
+        endpoints: Endpoints = None,
         *,
         prefix: str = "",
         codec: Union[str, Codec[Any]] = "text",

@@ -9,9 +9,9 @@ import queue
 import time
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import Any, Callable, Generic, Iterable, Literal, Optional, TypeVar, Union, overload
+from typing import Any, Callable, Generic, Literal, Optional, TypeVar, Union, overload
 
-from ._cluster import Answer, Cluster, path
+from ._cluster import Answer, Cluster, Endpoints, path
 from .codecs import JSON, Codec, named
 from .errors import CodecError, PermissionDenied, TopicNotFound
 
@@ -59,7 +59,7 @@ class Queue(Generic[V]):
     @overload
     def __init__(
         self: Queue[Any],
-        endpoints: Union[str, Iterable[str], Cluster],
+        endpoints: Endpoints,
         topic: str,
         *,
         codec: Literal["json"] = ...,
@@ -68,7 +68,7 @@ class Queue(Generic[V]):
     @overload
     def __init__(
         self: Queue[str],
-        endpoints: Union[str, Iterable[str], Cluster],
+        endpoints: Endpoints,
         topic: str,
         *,
         codec: Literal["text"],
@@ -77,7 +77,7 @@ class Queue(Generic[V]):
     @overload
     def __init__(
         self: Queue[bytes],
-        endpoints: Union[str, Iterable[str], Cluster],
+        endpoints: Endpoints,
         topic: str,
         *,
         codec: Literal["bytes"],
@@ -86,7 +86,7 @@ class Queue(Generic[V]):
     @overload
     def __init__(
         self: Queue[V],
-        endpoints: Union[str, Iterable[str], Cluster],
+        endpoints: Endpoints,
         topic: str,
         *,
         codec: Codec[V],
@@ -95,7 +95,7 @@ class Queue(Generic[V]):
 
     def __init__(
         self,
-        endpoints: Union[str, Iterable[str], Cluster],
+        endpoints: Endpoints,
         topic: str,
         *,
         codec: Union[str, Codec[Any]] = "json",

@@ -40,9 +40,9 @@ class Tls:
     ) -> Optional[Tls]:
         """Returns the settings in the arguments or, without arguments, in the environment."""
         if not (certs or cacert or cert or key):
-            certs = _variable("CLIENT_CERTS")
+            certs = variable("CLIENT_CERTS")
             if not certs:
-                cacert, cert, key = _variable("CACERT"), _variable("CERT"), _variable("KEY")
+                cacert, cert, key = variable("CACERT"), variable("CERT"), variable("KEY")
         if certs:
             return Tls(
                 cacert or os.path.join(certs, "ca.crt"),
@@ -101,11 +101,11 @@ class Login:
     def configured(user: Optional[str], password: Optional[str], token: Optional[str]) -> Login:
         """Completes the arguments from the environment."""
         if user is None and token is None:
-            user, token = _variable("USER"), _variable("AUTH_JWT_TOKEN")
-            if user and ":" in user and password is None and not _variable("PASSWORD"):
+            user, token = variable("USER"), variable("AUTH_JWT_TOKEN")
+            if user and ":" in user and password is None and not variable("PASSWORD"):
                 user, password = user.split(":", 1)
         if password is None and token is None:
-            password = _variable("PASSWORD")
+            password = variable("PASSWORD")
         if (user is None) != (password is None):
             raise ValueError("only one of user and password is set; set both")
         if token is not None:
@@ -128,5 +128,6 @@ def _reject_encrypted_key() -> NoReturn:
     raise ValueError("the private key is encrypted; provide it without a passphrase")
 
 
-def _variable(name: str) -> Optional[str]:
+def variable(name: str) -> Optional[str]:
+    """Returns a setting from the environment, unless it is unset or empty."""
     return os.environ.get(f"QUORATE_{name}") or os.environ.get(f"ETCDCTL_{name}") or None

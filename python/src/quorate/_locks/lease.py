@@ -10,9 +10,9 @@ import contextlib
 import math
 import threading
 import time
-from typing import Iterable, Optional, Union
+from typing import Optional
 
-from .._cluster import Cluster, Deadline, path
+from .._cluster import Cluster, Deadline, Endpoints, path
 from ..errors import QuorateError
 
 #: The interval between keep-alives, as a fraction of the time to live.
@@ -30,7 +30,7 @@ class Lease:
     This class is thread-safe. A forked child process must create its own leases.
     """
 
-    def __init__(self, endpoints: Union[str, Iterable[str], Cluster], *, ttl: int = 10) -> None:
+    def __init__(self, endpoints: Endpoints = None, *, ttl: int = 10) -> None:
         if ttl < 1:
             raise ValueError(f"ttl {ttl}: must be at least 1 second")
         self._cluster = endpoints if isinstance(endpoints, Cluster) else Cluster(endpoints)

@@ -10,10 +10,10 @@ import contextlib
 import math
 import threading
 from dataclasses import dataclass
-from typing import Dict, Generator, Iterable, NamedTuple, Optional, Union
+from typing import Dict, Generator, NamedTuple, Optional
 
 from .. import _pairs
-from .._cluster import Answer, Cluster, Deadline, path
+from .._cluster import Answer, Cluster, Deadline, Endpoints, path
 from .._watch import Watch
 from ..codecs import BYTES
 from ..errors import LockLost, Timeout
@@ -41,9 +41,7 @@ class _Acquisition(NamedTuple):
 class _Contender:
     """The common part of a lock and an election."""
 
-    def __init__(
-        self, endpoints: Union[str, Iterable[str], Cluster], name: str, *, ttl: int = 10
-    ) -> None:
+    def __init__(self, endpoints: Endpoints, name: str, *, ttl: int = 10) -> None:
         if not name:
             raise ValueError("a name must not be empty")
         self._cluster = endpoints if isinstance(endpoints, Cluster) else Cluster(endpoints)
@@ -130,7 +128,7 @@ class Lock(_Contender):
 
     def __init__(
         self,
-        endpoints: Union[str, Iterable[str], Cluster],
+        endpoints: Endpoints,
         name: str,
         *,
         ttl: int = 10,
