@@ -111,6 +111,19 @@ def test_all_attempts_of_a_change_carry_the_same_number() -> None:
         assert member.numbers()[-1] == (client, "2", "1", "5")
 
 
+def test_a_transaction_is_retried_in_its_session() -> None:
+    done: Response = (200, {}, {"header": {"revision": "7"}, "succeeded": True})
+    outcome = {"grpc-metadata-quorate-session": "expired", "grpc-metadata-quorate-index": "90"}
+    no_space: Response = (429, {}, {"error": "etcdserver: mvcc: database space exceeded"})
+    with fakes([(400, outcome, {}), HANG_UP, done, no_space]) as ([member], d):
+        assert d.transact(set={"a": "1"}) == 7
+        numbers = [headers["grpc-metadata-quorate-request"] for *_, headers in member.heard]
+        assert numbers[0].endswith("-1-0-5") and numbers[1].endswith("-1-0-90")
+        assert numbers[1] == numbers[2]
+        with pytest.raises(Refused, match="space exceeded"):
+            d.transact(set={"a": "1"})
+
+
 def test_a_read_has_no_number() -> None:
     found: Response = (200, {"etag": '"7"'}, {"success": True, "key": "a", "value": "1"})
     with fakes([found]) as ([member], d):

@@ -79,6 +79,7 @@ def test_tokens_are_renewed_and_permissions_apply(secured: Secured) -> None:
     with secured.connect(certs=secured.pki / "root", user="ann", password="secret") as cluster:
         d = DistDict(cluster)
         d["other"] = "1"
+        assert d.transact(if_values={"other": "1"})
         with d.watch("app/k") as changes:
             secured.run("auth enable")
             with pytest.raises(PermissionDenied):
@@ -89,6 +90,10 @@ def test_tokens_are_renewed_and_permissions_apply(secured: Secured) -> None:
                     d.fenced(lock)["app/k"] = value
                 change = changes.poll(TIMEOUT)
                 assert change is not None and change.value == value
+            secured.run("user passwd ann --interactive=false")
+            assert d.transact(if_values={"app/k": "b"})
+            with pytest.raises(PermissionDenied):
+                d.transact(delete=["other"])
             assert dict(DistDict(cluster, prefix="app/").items()) == {"k": "b"}
             assert Queue(cluster, "jobs").get_nowait() == "m"
             secured.run("user revoke-role ann app")
@@ -113,6 +118,12 @@ def test_refusals_have_their_own_errors(secured: Secured) -> None:
             assert "secret" not in f"{error.value} {cluster}"
             with pytest.raises(kind):
                 DistDict(cluster).watch()
+
+
+def test_a_transaction_needs_more_than_a_certificate(secured: Secured) -> None:
+    with secured.connect(certs=secured.pki / "root") as cluster:
+        with pytest.raises(AuthenticationFailed, match="pass user and password"):
+            DistDict(cluster).transact(set={"k": "v"})
 
 
 def test_new_connections_use_renewed_files(secured: Secured, tmp_path: Path) -> None:

@@ -8,6 +8,7 @@ from typing import (
     Any,
     Dict,
     Generic,
+    Iterable,
     Iterator,
     Literal,
     Mapping,
@@ -19,7 +20,7 @@ from typing import (
     overload,
 )
 
-from . import _pairs
+from . import _gateway, _pairs
 from ._cluster import Answer, Cluster, Endpoints, path
 from ._locks import Election, Lease, Lock
 from ._views import Items, Keys, Values
@@ -196,16 +197,23 @@ class DistDict(MutableMapping[str, V]):
         return isinstance(key, str) and self._find(key) is not None
 
     @overload
-    def get(self, key: str) -> Optional[V]: ...
+    def get(self, key: str, *, revision: Optional[int] = ...) -> Optional[V]: ...
     @overload
-    def get(self, key: str, default: Union[V, T]) -> Union[V, T]: ...
-    def get(self, key: str, default: Any = None) -> Any:
-        """Returns the value of a key, or ``default``."""
-        entry = self.entry(key)
+    def get(self, key: str, default: V | T, *, revision: Optional[int] = ...) -> V | T: ...
+    def get(self, key: str, default: Any = None, *, revision: Optional[int] = None) -> Any:
+        """Returns the value of a key, now or at ``revision``, or ``default``."""
+        entry = self.entry(key, revision=revision)
         return default if entry is None else entry.value
 
-    def entry(self, key: str) -> Optional[Entry[V]]:
-        """Returns the value and revision of a key, or ``None`` if it is missing."""
+    def entry(self, key: str, *, revision: Optional[int] = None) -> Optional[Entry[V]]:
+        """Returns the value and revision of a key, or ``None`` if it is missing.
+
+        ``revision`` selects a past state. A compacted revision raises :class:`Compacted`, and a
+        future one raises :class:`Refused`.
+        """
+        if revision is not None:
+            (part,) = _gateway.pages(self._cluster, self._full(key), revision, is_prefix=False)
+            return next((Entry(self._codec.read(it.value), it.revision) for it in part.pairs), None)
         answer = self._find(key)
         if answer is None:
             return None
@@ -314,8 +322,10 @@ class DistDict(MutableMapping[str, V]):
         """Returns a view of the values under ``prefix``."""
         return Values(self, prefix)
 
-    def snapshot(self, prefix: str = "") -> Tuple[Dict[str, V], int]:
-        """Returns a consistent copy as a ``dict``, and its revision.
+    def snapshot(
+        self, prefix: str = "", *, revision: Optional[int] = None
+    ) -> Tuple[Dict[str, V], int]:
+        """Returns a consistent copy as a ``dict``, now or at ``revision``, and its revision.
 
         A watch can keep the copy up to date:
 
@@ -324,8 +334,11 @@ class DistDict(MutableMapping[str, V]):
         ...     for change in changes: ...
         """
         copy: Dict[str, V] = {}
-        revision = 0
-        for part in _pairs.pages(self._cluster, self._prefix + prefix):
+        if revision is None:
+            revision, parts = 0, _pairs.pages(self._cluster, self._prefix + prefix)
+        else:
+            parts = _gateway.pages(self._cluster, self._prefix + prefix, revision, is_prefix=True)
+        for part in parts:
             revision = part.revision
             for pair in part.pairs:
                 copy[self._name(pair.key)] = self._codec.read(pair.value)
@@ -346,6 +359,34 @@ class DistDict(MutableMapping[str, V]):
         body, encoding = _pairs.all_encoded(values)
         answer = self._write("PUT", "/kv", {"encoding": encoding}, body)
         self._expect(answer)
+
+    def transact(
+        self,
+        *,
+        if_revisions: Mapping[str, Optional[int]] = {},
+        if_values: Mapping[str, V] = {},
+        set: Mapping[str, V] = {},
+        delete: Iterable[str] = (),
+    ) -> Optional[int]:
+        """Atomically sets and deletes keys, if all conditions hold.
+
+        - ``if_revisions``: the required :attr:`Entry.revision` of keys. ``None`` means missing.
+        - ``if_values``: the required values of keys, which are compared as encoded bytes.
+
+        Returns the revision after the transaction, or ``None`` if a condition failed.
+        """
+        if isinstance(delete, str):
+            raise TypeError(f"'delete' must be a collection of keys; use [{delete!r}]")
+        full, dump, encode = self._full, self._codec.dump, _gateway.encode
+        compare = [_gateway.equals(full(k), "MOD", r or 0) for k, r in if_revisions.items()]
+        compare += [
+            _gateway.equals(full(k), "VALUE", encode(dump(v))) for k, v in if_values.items()
+        ]
+        success = [{"request_delete_range": {"key": encode(full(key))}} for key in delete]
+        for k, v in set.items():
+            success.append({"request_put": {"key": encode(full(k)), "value": encode(dump(v))}})
+        txn = {"compare": compare, "success": success}
+        return _gateway.transact(self._cluster, txn, self._fence)
 
     def popitem(self) -> Tuple[str, V]:
         """Removes and returns the first pair. No other client receives the same pair."""

@@ -10,7 +10,7 @@ from ._cluster import Answer, Cluster
 from .errors import Compacted, QuorateError
 
 #: The number of pairs requested per page. A member returns fewer if they are large.
-_PAGE = 1000
+PAGE = 1000
 
 
 class Pair(NamedTuple):
@@ -70,7 +70,7 @@ def page(
     prefix: str,
     *,
     after: Optional[str] = None,
-    limit: int = _PAGE,
+    limit: int = PAGE,
     values: bool = True,
     timeout: Optional[float] = None,
 ) -> Page:

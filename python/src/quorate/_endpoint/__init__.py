@@ -10,6 +10,7 @@ from typing import Mapping, Optional
 import urllib3
 from urllib3.util import parse_url
 
+from .._session import INDEX, OUTCOME, REQUEST
 from ..errors import AuthenticationFailed, PermissionDenied, TlsError
 from .security import Login, Tls, is_refusal
 
@@ -24,6 +25,8 @@ RETRYABLE = frozenset([408, 429, 500, 502, 503, 504])
 #: The token while users are disabled. Once they are enabled, its rejection triggers a login.
 #: Without it, the client would then act as the user that its certificate names.
 _PLACEHOLDER = "none"
+#: The prefix of the JSON gateway's headers.
+_METADATA = "grpc-metadata-"
 
 
 class _LoginDelayed(OSError):
@@ -77,11 +80,16 @@ class Endpoint:
         request has had no effect.
         """
         headers, token = dict(headers or {}), None
+        is_gateway = target.startswith("/v3/")
+        if is_gateway and REQUEST in headers:
+            headers[_METADATA + REQUEST] = headers.pop(REQUEST)
         for _ in range(2):
             token = self._token(seconds, rejected=token)
             if token is not None:
                 headers["authorization"] = f"Bearer {token}"
             response = self._send(method, target, seconds, headers, body, streams)
+            if is_gateway:
+                _translate_gateway(response)
             if response.status not in (401, 403):
                 return response
             problem = f"{self.text}: {_field(response, 'error') or response.reason}"
@@ -169,6 +177,20 @@ def is_unsent(error: Exception) -> bool:
     """Returns whether the error proves that the request did not reach the member."""
     unconnected = urllib3.exceptions.NewConnectionError, urllib3.exceptions.ConnectTimeoutError
     return isinstance(error, (*unconnected, _LoginDelayed, TlsError))
+
+
+def _translate_gateway(response: urllib3.BaseHTTPResponse) -> None:
+    """Converts the gateway's headers and status to those of REST, so the same retry rules apply."""
+    for name in (INDEX, OUTCOME):
+        if value := response.headers.get(_METADATA + name):
+            response.headers[name] = value
+    error = "" if response.status == 200 else _field(response, "error")
+    if "user name is empty" in error or "revision of auth store is old" in error:
+        response.status = 401
+    elif "database space exceeded" in error:
+        response.status = 507
+    elif "larger than max" in error:
+        response.status = 413
 
 
 def _field(response: urllib3.BaseHTTPResponse, name: str) -> str:
