@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import queue
 import shutil
 import subprocess
 from pathlib import Path
@@ -18,6 +20,7 @@ from quorate import (
     PermissionDenied,
     Queue,
     TlsError,
+    aio,
 )
 
 
@@ -124,6 +127,22 @@ def test_a_transaction_needs_more_than_a_certificate(secured: Secured) -> None:
     with secured.connect(certs=secured.pki / "root") as cluster:
         with pytest.raises(AuthenticationFailed, match="pass user and password"):
             DistDict(cluster).transact(set={"k": "v"})
+
+
+def test_a_wait_over_tls_is_interrupted(secured: Secured, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorate._queue._WAIT_SECONDS", TIMEOUT)
+
+    async def run() -> None:
+        async with aio.Cluster(secured.member.endpoint, certs=secured.pki / "root") as cluster:
+            q = aio.Queue(cluster, "tls")
+            assert await q.empty()
+            with pytest.raises(asyncio.TimeoutError):
+                await asyncio.wait_for(q.get(), 0.2)
+            # This call begins after the cancelled one has ended.
+            with pytest.raises(queue.Empty):
+                await asyncio.wait_for(q.get_nowait(), TIMEOUT / 2)
+
+    asyncio.run(run())
 
 
 def test_new_connections_use_renewed_files(secured: Secured, tmp_path: Path) -> None:

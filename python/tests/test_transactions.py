@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 from pathlib import Path
+from typing import Any
 
 import pytest
 from members import Members
@@ -14,12 +15,13 @@ from quorate import Cluster, Compacted, DistDict, Entry, Lock, LockLost, Refused
 def test_a_transaction_needs_all_its_conditions(d: DistDict[str]) -> None:
     first = d.transact(set={"a": "1", "b": ""})
     assert first is not None and d.entry("a") == Entry("1", first)
-    for revisions, values in [
+    cases: Any = [
         ({"a": first, "b": first - 1}, {"a": "1"}),
         ({"a": first, "b": None}, {"a": "1"}),
         ({"a": first}, {"a": "1", "b": "2"}),
         ({"a": first}, {"missing": ""}),
-    ]:
+    ]
+    for revisions, values in cases:
         failed = d.transact(if_revisions=revisions, if_values=values, set={"c": "3"}, delete=["a"])
         assert failed is None and dict(d) == {"a": "1", "b": ""}
     second = d.transact(

@@ -14,6 +14,7 @@ from urllib.parse import quote, urlencode
 
 import urllib3
 
+from . import _cancel
 from ._endpoint import RETRYABLE, Endpoint, is_unsent
 from ._endpoint.security import File, Login, Tls, variable
 from ._session import INDEX, OUTCOME, REQUEST, Sessions, Ticket
@@ -178,7 +179,8 @@ class Cluster:
         try:
             call = _Call(
                 method=method,
-                target=target(path, query),
+                path=path,
+                query=dict(query or {}),
                 body=None if body is None else json.dumps(body).encode(),
                 headers=dict(headers or {}),
                 ticket=ticket,
@@ -234,10 +236,14 @@ class Cluster:
     def _attempt(self, call: _Call, endpoint: Endpoint) -> Optional[Answer]:
         """Makes one attempt. Returns ``None`` if the call should be retried."""
         sent_at = time.monotonic()
+        is_long_poll = "wait_ms" in call.query and not _cancel.is_cancelled()
         try:
-            response = call.send(endpoint)
+            response = call.send(endpoint, is_long_poll)
         except (urllib3.exceptions.HTTPError, OSError, TlsError) as error:
             call.sent -= is_unsent(error)
+            if is_long_poll and _cancel.is_cancelled():
+                # The member has not failed. Ask it for the outcome of the interrupted attempt.
+                return self._attempt(call, endpoint)
             call.problem = f"{endpoint.text}: {error}"
             self.fail(endpoint)
             call.refusals += isinstance(error, TlsError)
@@ -318,7 +324,8 @@ class _Call:
     """The state of a call across its attempts."""
 
     method: str
-    target: str
+    path: str
+    query: Dict[str, str]
     body: Optional[bytes]
     headers: Dict[str, str]
     ticket: Optional[Ticket]
@@ -331,17 +338,24 @@ class _Call:
     refusals: int = 0
     problem: str = "no member was contacted"
 
-    def send(self, endpoint: Endpoint) -> urllib3.BaseHTTPResponse:
+    def send(self, endpoint: Endpoint, is_long_poll: bool) -> urllib3.BaseHTTPResponse:
         headers = dict(self.headers)
         if self.body is not None:
             headers["content-type"] = "application/json"
         if self.ticket is not None:
             headers[REQUEST] = self.ticket.header()
         seconds = max(0.01, min(self.seconds, self.deadline.left()))
+        if "wait_ms" in self.query and not is_long_poll:
+            # The shortest wait closes the request, so that no earlier attempt can take a message
+            # later. Zero would be a different request, which cannot reuse the sequence number.
+            self.query["wait_ms"] = "1"
+        url = target(self.path, self.query)
         self.sent += 1
-        return endpoint.send(
-            self.method, self.target, seconds=seconds, headers=headers, body=self.body
-        )
+        _cancel.current.is_long_poll = is_long_poll
+        try:
+            return endpoint.send(self.method, url, seconds=seconds, headers=headers, body=self.body)
+        finally:
+            _cancel.current.is_long_poll = False
 
     def timeout_error(self) -> QuorateError:
         """Returns the error to raise at the deadline."""

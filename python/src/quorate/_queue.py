@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any, Callable, Generic, Literal, Optional, TypeVar, Union, overload
 
+from . import _cancel
 from ._cluster import Answer, Cluster, Endpoints, path
 from .codecs import JSON, Codec, named
 from .errors import CodecError, PermissionDenied, TopicNotFound
@@ -142,7 +143,10 @@ class Queue(Generic[V]):
 
         A queue is never full, so ``block`` is ignored. ``timeout`` overrides the queue's timeout.
         """
-        body = {"topic": self._topic, "message": self._dump(item)}
+        self._append(self._dump(item), timeout)
+
+    def _append(self, message: Any, timeout: Optional[float]) -> None:
+        body = {"topic": self._topic, "message": message}
         answer = self._cluster.call("PUT", "/message", body=body, changes=True, timeout=timeout)
         if answer.status == 404:
             raise TopicNotFound(f"topic {self._topic!r} no longer exists; create a new Queue")
@@ -159,7 +163,7 @@ class Queue(Generic[V]):
         Raises :class:`queue.Empty` after ``timeout`` seconds, or immediately if ``block`` is false.
         Raises :class:`TopicNotFound` if the topic is deleted during the wait.
         """
-        return self._load(self._next(block, timeout, {}).body.get("message"))
+        return self._load(self._next(block, timeout, None).body.get("message"))
 
     def take(
         self, *, ack_within: float, block: bool = True, timeout: Optional[float] = None
@@ -168,11 +172,7 @@ class Queue(Generic[V]):
 
         Unless :meth:`ack` follows within ``ack_within`` seconds, the message is delivered again.
         """
-        if not 0 < ack_within < math.inf:
-            raise ValueError("'ack_within' must be a positive number")
-        body = self._next(block, timeout, {"ack_within_ms": str(math.ceil(1000 * ack_within))}).body
-        message = body.get("message")
-        return Delivery(body["delivery"], body["delivery_count"], lambda: self._load(message))
+        return self._delivery(self._next(block, timeout, ack_within))
 
     def ack(self, delivery: Delivery[V]) -> bool:
         """Removes a message that :meth:`take` returned.
@@ -185,11 +185,28 @@ class Queue(Generic[V]):
             raise answer.refusal()
         return answer.status == 200
 
-    def _next(self, block: bool, timeout: Optional[float], query: dict[str, str]) -> Answer:
+    def _delivery(self, answer: Answer) -> Delivery[V]:
+        body, message = answer.body, answer.body.get("message")
+        return Delivery(body["delivery"], body["delivery_count"], lambda: self._load(message))
+
+    def _put_back(self, answer: Answer) -> None:
+        """Appends a message that was taken for a cancelled call."""
+        self._append(answer.body.get("message"), None)
+        if "delivery" in answer.body:
+            # The copy is stored first, so that a crash in between loses nothing.
+            self.ack(self._delivery(answer))
+
+    def _next(self, block: bool, timeout: Optional[float], ack_within: Optional[float]) -> Answer:
+        query = {}
+        if ack_within is not None:
+            if not 0 < ack_within < math.inf:
+                raise ValueError("'ack_within' must be a positive number")
+            query["ack_within_ms"] = str(math.ceil(1000 * ack_within))
         if timeout is not None and timeout < 0:
             raise ValueError("'timeout' must be a non-negative number")
         end = None if timeout is None else time.monotonic() + timeout
         while True:
+            _cancel.check()
             left = _WAIT_SECONDS if end is None else max(0.0, end - time.monotonic())
             wait = min(left, _WAIT_SECONDS) if block else 0.0
             answer = self._take(wait, query)
@@ -199,6 +216,7 @@ class Queue(Generic[V]):
                 raise answer.refusal()
             if not block or (left <= wait and end is not None):
                 raise queue.Empty
+            _cancel.check()
             # Empty and deleted topics both return 404. qsize() raises if the topic was deleted.
             self.qsize()
 
@@ -225,7 +243,7 @@ class Queue(Generic[V]):
 
     def _take(self, wait: float, query: dict[str, str]) -> Answer:
         if wait > 0:
-            query = {**query, "wait_ms": str(int(1000 * wait))}
+            query = {**query, "wait_ms": str(math.ceil(1000 * wait))}
         target = path("message", self._topic)
         return self._cluster.call("GET", target, query=query, changes=True, waits=wait)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import math
 import queue
 import threading
 import time
@@ -12,8 +13,8 @@ from typing import Any, Dict, Generic, Iterator, Optional, TypeVar, Union
 
 import urllib3
 
-from . import _pairs
-from ._cluster import Answer, Cluster, target
+from . import _cancel, _pairs
+from ._cluster import Answer, Cluster, Deadline, target
 from ._endpoint import Endpoint
 from .codecs import Codec
 from .errors import QuorateError, Timeout, TlsError, Unavailable
@@ -63,7 +64,7 @@ class Watch(Generic[V]):
     ) -> None:
         self._codec = codec
         self._cut = len(base)
-        self._items: queue.Queue[Union[_Pair, QuorateError, None]] = queue.Queue(_AHEAD_MAX)
+        self._items: queue.Queue[Union[_Pair, QuorateError]] = queue.Queue(_AHEAD_MAX)
         self._end: Optional[QuorateError] = None
         self._is_closed = False
         self._reader = _Reader(cluster, base + prefix, since, self._items)
@@ -87,23 +88,37 @@ class Watch(Generic[V]):
     def poll(self, timeout: Optional[float] = 0.0) -> Optional[Change[V]]:
         """Returns the next change, or ``None`` after ``timeout`` seconds or if the watch is closed.
         """
+        deadline = Deadline(math.inf if timeout is None else timeout)
+        while (change := self._next()) is None and self._wait(deadline):
+            pass
+        return change
+
+    def _next(self) -> Optional[Change[V]]:
+        """Removes and returns a buffered change, without waiting."""
         if self._end is not None:
             raise self._end
         if self._is_closed:
             return None
         try:
-            item = self._items.get(timeout=timeout)
+            item = self._items.get_nowait()
         except queue.Empty:
-            return None
-        if item is None:
-            # Wake the next waiting thread.
-            self._wake()
             return None
         if isinstance(item, QuorateError):
             self._end = item
+            self._wake()
             raise item
         value = None if item.value is None else self._codec.read(item.value)
         return Change(item.key[self._cut :], value, item.revision, item.value is None)
+
+    def _wait(self, deadline: Deadline) -> bool:
+        """Waits until :meth:`_next` has a result. It removes nothing, so it is safe to cancel."""
+        with _cancel.waiting(self._items.not_empty) as wait:
+            while not (self._items.queue or self._end or self._is_closed) and deadline.left() > 0:
+                wait(deadline.left())
+            # The queue wakes only one thread, whose call may be cancelled before it takes the item.
+            if self._items.queue:
+                self._items.not_empty.notify_all()
+            return not self._is_closed and bool(self._items.queue or self._end)
 
     @property
     def revision(self) -> int:
@@ -120,9 +135,8 @@ class Watch(Generic[V]):
         self._wake()
 
     def _wake(self) -> None:
-        # If the buffer is full, no thread is waiting.
-        with contextlib.suppress(queue.Full):
-            self._items.put_nowait(None)
+        with self._items.not_empty:
+            self._items.not_empty.notify_all()
 
     def __enter__(self) -> Watch[V]:
         return self
@@ -166,7 +180,7 @@ class _Reader(threading.Thread):
         cluster: Cluster,
         prefix: str,
         since: Optional[int],
-        items: queue.Queue[Union[_Pair, QuorateError, None]],
+        items: queue.Queue[Union[_Pair, QuorateError]],
     ) -> None:
         super().__init__(name="quorate-watch", daemon=True)
         self.begun = threading.Event()

@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
+import socket
 import threading
 import time
-from typing import Mapping, Optional
+from typing import Any, Mapping, Optional
 
 import urllib3
 from urllib3.util import parse_url
 
+from .. import _cancel
 from .._session import INDEX, OUTCOME, REQUEST
 from ..errors import AuthenticationFailed, PermissionDenied, TlsError
 from .security import Login, Tls, is_refusal
 
-#: The pool size. Additional connections are opened on demand.
-_CONNECTIONS_KEPT = 32
+#: The pool size. Each waiting call uses a connection. Additional ones are opened on demand.
+_CONNECTIONS_KEPT = 256
 #: The connection timeout.
 _CONNECT_SECONDS = 2.0
 #: The period during which a failed member is tried last.
@@ -31,6 +34,23 @@ _METADATA = "grpc-metadata-"
 
 class _LoginDelayed(OSError):
     """A temporary failure to obtain a valid token. The request had no effect."""
+
+
+class _Interruptible(urllib3.connection.HTTPConnection):
+    """A connection that is shut down if its long poll is cancelled."""
+
+    def getresponse(self) -> Any:
+        if not _cancel.current.is_long_poll:
+            return super().getresponse()
+        sock = self.sock
+
+        def interrupt() -> None:
+            # The method of a TLS socket would discard state that the reading thread uses.
+            with contextlib.suppress(OSError):
+                socket.socket.shutdown(sock, socket.SHUT_RDWR)
+
+        with _cancel.on_cancel(interrupt):
+            return super().getresponse()
 
 
 class Endpoint:
@@ -55,14 +75,15 @@ class Endpoint:
         # Each member has its own lock, so that a frozen member cannot delay a failover.
         self._login_lock = threading.Lock()
         if self.tls:
-            self._pool: urllib3.HTTPConnectionPool = urllib3.HTTPSConnectionPool(
+            pool: urllib3.HTTPConnectionPool = urllib3.HTTPSConnectionPool(
                 self._host, self._port, maxsize=_CONNECTIONS_KEPT
             )
-            self._pool.ConnectionCls = self.tls.connection_class()
+            bases = _Interruptible, self.tls.connection_class()
+            pool.ConnectionCls = type("Connection", bases, {})
         else:
-            self._pool = urllib3.HTTPConnectionPool(
-                self._host, self._port, maxsize=_CONNECTIONS_KEPT
-            )
+            pool = urllib3.HTTPConnectionPool(self._host, self._port, maxsize=_CONNECTIONS_KEPT)
+            pool.ConnectionCls = _Interruptible
+        self._pool = pool
 
     def send(
         self,

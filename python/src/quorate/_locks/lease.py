@@ -12,6 +12,7 @@ import threading
 import time
 from typing import Optional
 
+from .. import _cancel
 from .._cluster import Cluster, Deadline, Endpoints, path
 from ..errors import QuorateError
 
@@ -63,9 +64,9 @@ class Lease:
     def wait_lost(self, timeout: Optional[float] = None) -> bool:
         """Waits until the lease is lost or revoked. Returns ``False`` after ``timeout`` seconds."""
         deadline = Deadline(math.inf if timeout is None else timeout)
-        with self._changed:
+        with _cancel.waiting(self._changed) as wait:
             while self.is_alive() and deadline.left() > 0:
-                self._changed.wait(min(self._left(), deadline.left()))
+                wait(min(self._left(), deadline.left()))
             return not self.is_alive()
 
     def revoke(self) -> bool:

@@ -12,7 +12,7 @@ import threading
 from dataclasses import dataclass
 from typing import Dict, Generator, NamedTuple, Optional
 
-from .. import _pairs
+from .. import _cancel, _pairs
 from .._cluster import Answer, Cluster, Deadline, Endpoints, path
 from .._watch import Watch
 from ..codecs import BYTES
@@ -48,7 +48,8 @@ class _Contender:
         self._name = name
         self._ttl = ttl
         # Threads that share this object exclude each other even after a lease is lost.
-        self._local = threading.Lock()
+        self._is_busy = False
+        self._changed = threading.Condition()
         self._acquisition: Optional[_Acquisition] = None
 
     def __repr__(self) -> str:
@@ -78,10 +79,15 @@ class _Contender:
         if timeout is not None and timeout < 0:
             raise ValueError("'timeout' must be a non-negative number")
         deadline = Deadline(math.inf if timeout is None else timeout)
-        if not self._local.acquire(timeout=-1 if timeout is None else timeout):
-            return False
+        with _cancel.waiting(self._changed) as wait:
+            while self._is_busy:
+                if deadline.left() <= 0:
+                    return False
+                wait(deadline.left())
+            self._is_busy = True
         with contextlib.ExitStack() as undo:
-            undo.callback(self._local.release)
+            undo.callback(self._unlock)
+            _cancel.check()
             lease = undo.enter_context(Lease(self._cluster, ttl=self._ttl))
             while (holder := self._poll(lease, value, deadline)) is None:
                 if deadline.left() <= 0:
@@ -96,6 +102,7 @@ class _Contender:
         answer = self._cluster.call(
             "POST", path("lock", self._name), query=query, body={"value": value}, waits=wait
         )
+        _cancel.check()
         if answer.status == 404 or not lease.is_alive():
             raise LockLost(f"the lease ended while it waited for {self._name!r}; try again")
         return None if answer.status == 423 else _holder(answer)
@@ -107,7 +114,12 @@ class _Contender:
         try:
             return lease.revoke()
         finally:
-            self._local.release()
+            self._unlock()
+
+    def _unlock(self) -> None:
+        with self._changed:
+            self._is_busy = False
+            self._changed.notify_all()
 
     def _read_holder(self) -> Optional[Holder]:
         answer = self._cluster.call("GET", path("lock", self._name), query={"encoding": "text"})

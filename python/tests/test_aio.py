@@ -1,0 +1,327 @@
+"""Tests of the asyncio classes, and of their cancellation."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import math
+import os
+import queue
+import random
+import subprocess
+import sys
+import threading
+import time
+from typing import Any, Awaitable, Callable, Coroutine, Iterator, List, Set
+
+import pytest
+from members import TIMEOUT, Members, wait_for
+
+import quorate
+from quorate import LockLost, QuorateError, Refused, aio
+from quorate.aio._calls import _RUNNING
+
+#: A time that no test waits for. An expiry can therefore not hide a claim or a delivery.
+HOUR = 3600
+
+
+def in_loop(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
+    """Runs a test in an event loop, with a time limit."""
+
+    @functools.wraps(test)
+    def run(**fixtures: Any) -> None:
+        asyncio.run(asyncio.wait_for(test(**fixtures), 2 * TIMEOUT))
+
+    return run
+
+
+def sockets() -> Set[str]:
+    paths = (os.path.realpath(f"/proc/self/fd/{name}") for name in os.listdir("/proc/self/fd"))
+    return {path for path in paths if "socket:" in path}
+
+
+@pytest.fixture
+def client(members: Members, caplog: pytest.LogCaptureFixture) -> Iterator[aio.Cluster]:
+    """A cluster. After its end, the test must have left no thread, socket or logged error."""
+    threads, before = set(threading.enumerate()), sockets()
+    cluster = aio.Cluster(members.endpoints, timeout=TIMEOUT)
+    yield cluster
+    asyncio.run(cluster.close())
+    wait_for(lambda: set(threading.enumerate()) <= threads)
+    assert sockets() <= before
+    assert not [record for record in caplog.get_records("call") if record.levelname == "ERROR"]
+
+
+async def until(condition: Callable[[], bool]) -> None:
+    await asyncio.to_thread(wait_for, condition)
+
+
+async def cancel(task: asyncio.Future[Any]) -> None:
+    assert task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+
+
+async def cancel_at_result(call: Awaitable[object]) -> None:
+    """Cancels a call whose thread has its result, before the task can receive it."""
+    before = _RUNNING.copy()
+    task = asyncio.ensure_future(call)
+    await asyncio.sleep(0)
+    (thread,) = _RUNNING - before
+    # This blocks the event loop on purpose.
+    thread.future.result(TIMEOUT)
+    await cancel(task)
+
+
+def long_polls() -> int:
+    """Returns the number of calls that can be interrupted now."""
+    return sum(call.cancellation.interrupt is not None for call in _RUNNING.copy())
+
+
+@in_loop
+async def test_a_thousand_cancelled_gets_lose_no_message(
+    members: Members, client: aio.Cluster, prefix: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    returned: List[object] = []
+    put_back = quorate.Queue._put_back
+
+    def record(q: quorate.Queue[int], answer: Any) -> None:
+        returned.append(answer)
+        put_back(q, answer)
+
+    monkeypatch.setattr(quorate.Queue, "_put_back", record)
+    sent: List[int] = []
+    received: List[int] = []
+    cancelled, goal = 0, math.inf
+
+    async def consume(seed: int) -> None:
+        nonlocal cancelled
+        rng, q = random.Random(seed), aio.Queue(client, prefix)
+        while cancelled < goal:
+            get = asyncio.ensure_future(q.get())
+            # With few messages, most calls wait. A new message races with the cancellations.
+            if len(sent) - len(received) < 4:
+                sent.append(len(sent))
+                await q.put(sent[-1])
+            await asyncio.wait([get], timeout=rng.choice([0, 0.002, 0.02, 0.1]) * rng.random())
+            get.cancel()
+            try:
+                received.append(await get)
+            except asyncio.CancelledError:
+                cancelled += 1
+            # Otherwise, the next call could spend all its time waiting for this one's cleanup.
+            await q.close()
+
+    async def kill_leader() -> None:
+        nonlocal goal
+        await until(lambda: cancelled >= 500)
+        await asyncio.to_thread(members.kill_leader)
+        goal = cancelled + 500
+
+    await asyncio.gather(kill_leader(), *(consume(seed) for seed in range(16)))
+    q = aio.Queue(client, prefix)
+    received += [await q.get_nowait() for _ in range(await q.qsize())]
+    assert sorted(received) == sent
+    assert len(returned) >= 20, "too few cancellations met a delivery"
+
+
+@in_loop
+async def test_a_message_for_a_cancelled_call_returns_at_once(
+    client: aio.Cluster, prefix: str
+) -> None:
+    q = aio.Queue(client, prefix, codec="bytes")
+    await q.put(b"\xff")
+    await cancel_at_result(q.get())
+    await cancel_at_result(q.get_nowait())
+    await cancel_at_result(q.take(ack_within=HOUR))
+    delivery = await q.take(ack_within=HOUR, block=False)
+    assert (delivery.message, delivery.count) == (b"\xff", 1)
+    assert await q.ack(delivery) and await q.empty()
+    # The cancelled delivery is not in flight, so it cannot return as a duplicate.
+    assert not await q.ack(quorate.Delivery(delivery.number - 1, 1, bytes))
+    with pytest.raises(queue.Empty):
+        await q.get(timeout=0.01)
+
+
+@in_loop
+async def test_waiting_calls_delay_nothing_and_end_at_once(
+    client: aio.Cluster, prefix: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("quorate._queue._WAIT_SECONDS", TIMEOUT)
+    q, d = aio.Queue(client, prefix), aio.DistDict(client, prefix=prefix)
+    assert await q.empty()
+    gets = [asyncio.ensure_future(q.get()) for _ in range(200)]
+    await until(lambda: long_polls() == 200)
+    begun = time.monotonic()
+    await asyncio.gather(*(d.set(str(number), "x") for number in range(100)))
+    await q.put("one")
+    (done,), waiting = await asyncio.wait(gets, return_when=asyncio.FIRST_COMPLETED)
+    assert done.result() == "one"
+    await cancel(waiting.pop())
+    await q.close()
+    for error in await asyncio.gather(*waiting, return_exceptions=True):
+        assert isinstance(error, QuorateError) and "closed" in str(error)
+    assert time.monotonic() - begun < TIMEOUT / 2
+    # No abandoned request takes a later message, so the order is unchanged.
+    for number in range(3):
+        await q.put(number)
+    assert [await q.get_nowait() for _ in range(3)] == [0, 1, 2]
+
+
+@in_loop
+async def test_a_frozen_cluster_blocks_neither_the_loop_nor_a_cancellation(
+    members: Members, client: aio.Cluster, prefix: str
+) -> None:
+    q = aio.Queue(client, prefix)
+    await q.put("kept")
+    for member in members.all:
+        member.pause()
+    try:
+        for call in q.get(), aio.DistDict(client).count():
+            with pytest.raises(asyncio.TimeoutError):
+                await asyncio.wait_for(call, 0.05)
+    finally:
+        for member in members.all:
+            member.resume()
+    assert await q.get_nowait() == "kept"
+
+
+def test_an_exit_without_close_loses_no_message(members: Members, prefix: str) -> None:
+    script = """if True:
+        import asyncio, sys
+        from quorate import aio
+
+        async def main():
+            q = aio.Queue(None, sys.argv[1])
+            await q.put("kept")
+            get = asyncio.ensure_future(q.get())
+            await asyncio.sleep(0)
+            for call in aio._calls._RUNNING.copy():
+                call.future.result()
+            get.cancel()
+
+        asyncio.run(main())
+    """
+    env = {**os.environ, "QUORATE_ENDPOINTS": ",".join(members.endpoints)}
+    subprocess.run([sys.executable, "-c", script, prefix], env=env, check=True, timeout=TIMEOUT)
+    with quorate.Queue(members.endpoints, prefix, timeout=TIMEOUT) as q:
+        assert q.get_nowait() == "kept"
+
+
+@in_loop
+async def test_a_cancelled_acquisition_leaves_no_claim(
+    client: aio.Cluster, prefix: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("quorate._locks.lock._WAIT_SECONDS", TIMEOUT)
+    claims = quorate.DistDict(client._sync, prefix=f"{prefix}lock/")
+    first, second = (aio.Lock(client, f"{prefix}lock", ttl=HOUR) for _ in range(2))
+    async with first:
+        queued = asyncio.ensure_future(second.acquire())
+        local = asyncio.ensure_future(first.acquire())
+        await until(lambda: len(claims) == 2 and long_polls() == 2)
+        begun = time.monotonic()
+        await cancel(queued)
+        await cancel(local)
+        await until(lambda: len(claims) == 1 and not _RUNNING)
+        assert time.monotonic() - begun < TIMEOUT / 2
+        for step in range(20):
+            with pytest.raises(asyncio.TimeoutError):
+                await asyncio.wait_for(second.acquire(), step / 2000)
+            await second.close()
+            assert len(claims) == 1 and first.is_held()
+    await cancel_at_result(second.acquire())
+    await cancel_at_result(second.__aenter__())
+    assert await second.acquire(blocking=False)
+    await cancel(asyncio.ensure_future(second.wait_lost()))
+    await second.release()
+    assert not claims and await first.holder() is None
+
+
+@in_loop
+async def test_tasks_share_a_lock(members: Members, client: aio.Cluster, prefix: str) -> None:
+    lock = aio.Lock(members.endpoints, f"{prefix}lock", ttl=HOUR)
+    d = aio.DistDict(client, prefix=prefix, codec="json")
+
+    async def increment() -> aio.DistDict[Any]:
+        async with lock:
+            await d.fenced(lock).set("count", await d.get("count", 0) + 1)
+            return d.fenced(lock)
+
+    stale, *_ = await asyncio.gather(*(increment() for _ in range(5)))
+    with pytest.raises(LockLost):
+        await stale.set("count", 0)
+    assert await d.get("count") == 5
+
+
+@in_loop
+async def test_elections(client: aio.Cluster, prefix: str) -> None:
+    async with aio.Election(client, prefix, ttl=HOUR) as election:
+        await cancel_at_result(election.campaign("cancelled"))
+        await until(lambda: not _RUNNING)
+        leaders = election.observe()
+        assert await leaders.__anext__() is None
+        assert await election.campaign("a")
+        leader = await leaders.__anext__()
+        assert leader is not None and (leader.value, leader.token) == ("a", election.token)
+        waits = [asyncio.ensure_future(it) for it in (leaders.__anext__(), election.wait_lost())]
+        await until(lambda: long_polls() == 2)
+        for wait in waits:
+            await cancel(wait)
+        await cancel_at_result(election.campaign("b"))
+        await until(lambda: not _RUNNING)
+        assert election.is_leader(), "the leadership is older than the cancelled call"
+    assert await election.leader() is None
+
+
+@in_loop
+async def test_a_cancelled_watch_loses_no_change(client: aio.Cluster, prefix: str) -> None:
+    d = aio.DistDict(client, prefix=prefix, codec="json")
+    await cancel_at_result(d.watch().__aenter__())
+    async with d.watch() as changes:
+        for number in range(20):
+            poll = asyncio.ensure_future(changes.poll(None))
+            await until(lambda: long_polls() == 1)
+            # The loop is blocked, so the change arrives before the task can resume.
+            d._sync["k"] = number
+            if number % 2:
+                wait_for(lambda: long_polls() == 0)
+            await cancel(poll)
+            assert (await changes.__anext__()).value == number
+        assert await changes.poll(0.01) is None
+        last = asyncio.ensure_future(changes.poll(None))
+        await until(lambda: long_polls() == 1)
+    assert await last is None and [change async for change in changes] == []
+
+
+@in_loop
+async def test_the_dictionary(client: aio.Cluster, prefix: str) -> None:
+    d = aio.DistDict(client, prefix=prefix)
+    await d.update({"a": "1"}, b="2")
+    _, old = await d.snapshot()
+    assert await d.transact(if_values={"a": "1", "b": "0"}, delete=["a"]) is None
+    new = await d.transact(if_revisions={"a": old, "c": None}, set={"c": "3"}, delete=["a"])
+    assert await d.entry("c") == quorate.Entry("3", new or 0)
+    assert (await d.get("a"), await d.get("a", revision=old)) == (None, "1")
+    assert await d.snapshot(revision=old) == ({"a": "1", "b": "2"}, old)
+    with pytest.raises(Refused, match="future revision"):
+        await d.entry("a", revision=old + 1000)
+    assert [key async for key in d] == ["b", "c"]
+    assert [pair async for pair in d.items("c")] == [("c", "3")]
+    assert [value async for value in d.values()] == ["2", "3"]
+    assert await d.compare_and_set("c", "4", new) and await d.setdefault("c", "5") == "4"
+    assert (await d.pop("c"), await d.pop("c", 0), await d.popitem()) == ("4", 0, ("b", "2"))
+    with pytest.raises(KeyError):
+        await d.delete("b")
+    await cancel_at_result(aio.Lease(client, ttl=HOUR).__aenter__())
+    async with aio.Lease(client, ttl=HOUR) as lease:
+        await d.set("e", "", ttl=lease)
+        assert await d.contains("e") and await d.ttl("e") and not await lease.wait_lost(0.01)
+    assert await d.count() == 0 and not lease.is_alive()
+
+
+@pytest.mark.parametrize("name", aio.__all__)
+def test_each_blocking_method_has_an_asynchronous_form(name: str) -> None:
+    missing = set(dir(getattr(quorate, name))) - set(dir(getattr(aio, name)))
+    # The first three are internal, `keys` and `items` replace the next two, and `topic` is a field.
+    known = {"call", "order", "fail", "iterate", "pairs", "topic"}
+    assert {method for method in missing if not method.startswith("_")} <= known
