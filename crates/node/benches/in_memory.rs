@@ -3,7 +3,7 @@
 //!     OPENRAFT_BENCH=/path/to/bench cargo bench -p quorate-node --bench in_memory
 //!
 //! The variable is optional. It names the program of `benchmarks/minimal` in openraft's repository,
-//! which then runs in turn. The table has the medians of five rounds, in commands per second.
+//! which then runs in turn. The table has the medians of nine rounds, in commands per second.
 #![expect(clippy::print_stdout, reason = "it prints its results")]
 
 use std::io::{self, Read};
@@ -16,10 +16,10 @@ use tokio::task::JoinSet;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
-const ROUNDS: usize = 5;
+const ROUNDS: usize = 9;
 
 /// The numbers of clients, each with its total number of commands.
-const LOADS: [(u32, u32); 3] = [(1, 40_000), (256, 1 << 20), (4096, 1 << 20)];
+const LOADS: [(u32, u32); 3] = [(1, 20_000), (256, 1 << 20), (4096, 1 << 20)];
 
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
 struct Counter(u64);
