@@ -45,7 +45,7 @@ impl EntryKind {
 
 /// One entry of a block; the body shares the block's memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub struct Entry<B = Bytes> {
     /// The term and index.
     pub id: EntryId,
     /// The purpose of the entry.
@@ -56,7 +56,7 @@ pub struct Entry {
     /// The sequence number assigned by the proposer.
     pub sequence: u64,
     /// The payload.
-    pub body: Bytes,
+    pub body: B,
 }
 
 /// Consecutive entries of one term, in encoded form. Cloning does not copy the payload.
@@ -206,9 +206,32 @@ impl Block {
     }
 
     /// Returns an iterator over the entries.
-    #[must_use]
-    pub fn entries(&self) -> Entries {
-        Entries { next: EntryId::new(self.term, self.first), left: self.bytes.clone() }
+    #[inline]
+    pub fn entries(&self) -> impl Iterator<Item = Entry> {
+        self.borrowed_entries().map(|Entry { id, kind, incarnation, sequence, body }| Entry {
+            id,
+            kind,
+            incarnation,
+            sequence,
+            body: self.bytes.slice_ref(body),
+        })
+    }
+
+    /// Works like [`Self::entries`], but saves two atomic operations for each entry.
+    #[inline]
+    pub fn borrowed_entries(&self) -> impl Iterator<Item = Entry<&[u8]>> {
+        let mut left = &self.bytes[..];
+        (0..self.count).map(move |position| {
+            let bytes;
+            (bytes, left) = left.split_at(LENGTH_BYTES + narrow(u64::from(u32_at(left, 0))));
+            Entry {
+                id: EntryId::new(self.term, self.first.plus(position.into())),
+                kind: EntryKind::from_code(bytes[LENGTH_BYTES]).expect("checked by Block::parse"),
+                incarnation: u64_at(bytes, LENGTH_BYTES + 1),
+                sequence: u64_at(bytes, LENGTH_BYTES + 9),
+                body: &bytes[FRAME_BYTES..],
+            }
+        })
     }
 
     /// Assigns a new first index and term. A leader uses this to append a forwarded block.
@@ -264,31 +287,6 @@ impl Block {
             offset += LENGTH_BYTES + narrow(u64::from(u32_at(&self.bytes, offset)));
         }
         offset
-    }
-}
-
-/// The iterator returned by [`Block::entries`].
-#[derive(Clone, Debug)]
-pub struct Entries {
-    next: EntryId,
-    left: Bytes,
-}
-
-impl Iterator for Entries {
-    type Item = Entry;
-
-    fn next(&mut self) -> Option<Entry> {
-        if self.left.is_empty() {
-            return None;
-        }
-        let length = LENGTH_BYTES + narrow(u64::from(u32_at(&self.left, 0)));
-        let mut bytes = self.left.split_to(length);
-        let kind = EntryKind::from_code(bytes[LENGTH_BYTES]).expect("checked by Block::parse");
-        let incarnation = u64_at(&bytes, LENGTH_BYTES + 1);
-        let sequence = u64_at(&bytes, LENGTH_BYTES + 9);
-        let id = self.next;
-        self.next.index = id.index.next();
-        Some(Entry { id, kind, incarnation, sequence, body: bytes.split_off(FRAME_BYTES) })
     }
 }
 

@@ -354,6 +354,7 @@ pub(crate) const fn wide(length: usize) -> u64 {
 }
 
 /// Converts a length or offset to `usize`. The caller must have checked that it fits.
+#[inline]
 pub(crate) fn narrow(length: u64) -> usize {
     usize::try_from(length).expect("a length was checked against a limit that fits into memory")
 }
@@ -364,6 +365,7 @@ pub(crate) fn field(length: usize) -> u32 {
 }
 
 /// Reads the little-endian 32-bit field at `offset`.
+#[inline]
 pub(crate) fn u32_at(bytes: &[u8], offset: usize) -> u32 {
     let mut field = [0; 4];
     field.copy_from_slice(&bytes[offset..offset + 4]);
@@ -371,6 +373,7 @@ pub(crate) fn u32_at(bytes: &[u8], offset: usize) -> u32 {
 }
 
 /// Reads the little-endian 64-bit field at `offset`.
+#[inline]
 pub(crate) fn u64_at(bytes: &[u8], offset: usize) -> u64 {
     let mut field = [0; 8];
     field.copy_from_slice(&bytes[offset..offset + 8]);

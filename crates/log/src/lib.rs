@@ -38,7 +38,7 @@ mod recovery;
 mod segments;
 mod snapshot;
 
-pub use block::{Block, BlockBuilder, Entries, Entry, EntryKind, Malformed};
+pub use block::{Block, BlockBuilder, Entry, EntryKind, Malformed};
 #[cfg(feature = "memory-disk")]
 pub use disk::memory::{
     MemDisk, MemFile, MemLock,

@@ -149,7 +149,10 @@ where
     /// A rejected command is never applied. After [`Error::Stopped`] or [`Error::Unknown`], the
     /// outcome is unknown.
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<M::Reply, Error> {
-        self.propose_timed(command.into(), drop).await
+        let (event, reply) = proposal(command.into())?;
+        let attempt = Attempt::new(&self.inner.metrics.proposals_failed);
+        self.inner.inbox.push(event);
+        attempt.end(reply.await.unwrap_or(Err(Error::Stopped)))
     }
 
     /// Like [`Self::propose`], but calls `report` when the call ends or its future is dropped.
@@ -161,12 +164,9 @@ where
         command: Bytes,
         report: impl FnMut(Stages),
     ) -> Result<M::Reply, Error> {
-        if command.len() > COMMAND_BYTES_MAX {
-            return Err(Error::TooLarge { bytes: command.len() });
-        }
-        let (waiter, reply) = oneshot::channel();
+        let (event, reply) = proposal(command)?;
         let attempt = Attempt::new(&self.inner.metrics.proposals_failed);
-        let _stopwatch = self.inner.inbox.push_timed(Event::Propose(command, waiter), report);
+        let _stopwatch = self.inner.inbox.push_timed(event, report);
         attempt.end(reply.await.unwrap_or(Err(Error::Stopped)))
     }
 
@@ -598,6 +598,16 @@ where
             Err(_) => panicked(),
         }
     }
+}
+
+type Reply<R> = oneshot::Receiver<Result<R, Error>>;
+
+fn proposal<M: RawStateMachine>(command: Bytes) -> Result<(Event<M>, Reply<M::Reply>), Error> {
+    if command.len() > COMMAND_BYTES_MAX {
+        return Err(Error::TooLarge { bytes: command.len() });
+    }
+    let (waiter, reply) = oneshot::channel();
+    Ok((Event::Propose(command, waiter), reply))
 }
 
 /// Returns the stop reason for a driver that exited without one.

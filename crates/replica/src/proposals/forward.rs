@@ -137,7 +137,7 @@ fn forwarded(incarnation: u64, batch: &Batch) -> Proposals {
 /// end at `last`.
 fn is_valid_batch(block: &Block, incarnation: u64, last: u64) -> bool {
     let Some(mut sequence) = last.checked_sub(u64::from(block.count())) else { return false };
-    block.entries().all(|entry| {
+    block.borrowed_entries().all(|entry| {
         sequence += 1;
         (entry.kind, entry.incarnation, entry.sequence)
             == (EntryKind::Command, incarnation, sequence)

@@ -41,7 +41,7 @@ impl Positions {
         while self.0.pop_front_if(|(index, _)| *index <= applied).is_some() {}
         for block in blocks {
             while self.0.pop_back_if(|(index, _)| block.first() <= *index).is_some() {}
-            if let Some(first) = block.entries().next()
+            if let Some(first) = block.borrowed_entries().next()
                 && (first.kind, first.incarnation) == (EntryKind::Command, incarnation)
             {
                 let last = first.sequence.saturating_add(u64::from(block.count()) - 1);

@@ -112,7 +112,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         // `applied_proposals` needs only the last sequence number of each incarnation. Update it
         // once per run of consecutive entries from the same incarnation.
         let mut run: Option<(u64, u64)> = None;
-        for entry in block.entries() {
+        for entry in block.borrowed_entries() {
             match entry.kind {
                 EntryKind::Command => {
                     if let Some((incarnation, sequence)) = run
@@ -131,12 +131,12 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
                     self.checks.on_command(entry.body.len());
                 }
                 EntryKind::Membership => {
-                    let members = Members::decode(&entry.body);
+                    let members = Members::decode(entry.body);
                     let members = members.expect("memberships were decoded when appended");
                     self.membership = (entry.id.index, members);
                     self.membership_history.compact(entry.id.index);
                 }
-                EntryKind::Check => self.on_check(entry.id.index, &entry.body, digests)?,
+                EntryKind::Check => self.on_check(entry.id.index, entry.body, digests)?,
                 EntryKind::NoOp => {}
             }
         }

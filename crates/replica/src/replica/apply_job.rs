@@ -134,7 +134,8 @@ fn apply<M: RawStateMachine>(
     blocks: Vec<Block>,
     awaited: Awaited,
 ) -> Applied<M::Reply> {
-    let (mut commands, mut replies, mut digests) = (Vec::new(), Vec::new(), Vec::new());
+    let mut commands = Vec::with_capacity(blocks.iter().map(|it| it.count() as usize).sum());
+    let (mut replies, mut digests) = (Vec::new(), Vec::new());
     for entry in blocks.iter().flat_map(Block::entries) {
         match entry.kind {
             EntryKind::Command => {

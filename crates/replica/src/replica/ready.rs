@@ -184,8 +184,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
                 Some(run) if run.term == block.term() => run.count += count,
                 Some(_) | None => runs.push(Run { term: block.term(), count }),
             }
-            for entry in block.entries().filter(|entry| entry.kind == EntryKind::Membership) {
-                staged.push((entry.id.index, Members::decode(&entry.body)?));
+            for entry in block.borrowed_entries().filter(|it| it.kind == EntryKind::Membership) {
+                staged.push((entry.id.index, Members::decode(entry.body)?));
             }
         }
         let Append { previous, blocks, commit_index } = append;

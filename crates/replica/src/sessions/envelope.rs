@@ -131,6 +131,7 @@ impl RequestHeader {
 /// Encodes a log command without a session. Returns `body` unchanged, unless its first byte needs
 /// escaping.
 #[must_use]
+#[inline]
 pub fn plain(body: Bytes) -> Bytes {
     match body.first() {
         Some(&SESSION | &PLAIN) => {
@@ -157,6 +158,7 @@ pub(super) enum Envelope {
 }
 
 /// Decodes the envelope of a command.
+#[inline]
 pub(super) fn open(bytes: &[u8]) -> Envelope {
     match bytes.split_first() {
         Some((&SESSION, rest)) => match RequestHeader::take(rest) {
