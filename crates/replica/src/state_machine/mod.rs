@@ -1,6 +1,7 @@
 //! The traits that the application implements: bytes and batches here, and types in [`typed`].
 
 pub mod typed;
+mod validate;
 
 use std::fmt;
 use std::io::{self, Read, Write};

@@ -1,17 +1,23 @@
 //! State machines with typed commands, replies and snapshots.
 //!
 //! All values are encoded as MessagePack, with the names of their fields and variants. A later
-//! version can therefore add variants, reorder them, and add fields with `#[serde(default)]`.
+//! version can therefore add variants, reorder them, and add named fields with a default.
 //!
 //! **Invariant.** A member never skips data that it does not understand. An unknown variant, an
 //! unknown field or a trailing byte stops it, because its state would otherwise diverge.
+//!
+//! **Invariant.** A command or snapshot is stored only after it was decoded once.
 
-use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::borrow::Borrow;
+use std::fmt::Display;
+use std::io::{self, Read, Write};
 
 use bytes::Bytes;
+use rmp_serde::encode::write_named;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserializer, Serialize};
 
+use super::validate::validate;
 use super::{Command, RawStateMachine, ReplyMode, WriteSnapshot};
 use crate::sessions::SavedReply;
 
@@ -62,24 +68,22 @@ pub trait Snapshot {
 impl<T: Clone + Serialize + DeserializeOwned + Send + 'static> Snapshot for T {
     fn snapshot(&self) -> WriteSnapshot {
         let state = self.clone();
-        Box::new(move |out| {
-            let mut out = FirstError::new(BufWriter::new(out));
-            let written = rmp_serde::encode::write_named(&mut out, &state);
-            out.explain(written.map_err(|error| error.to_string()))?;
-            out.flush()
-        })
+        Box::new(move |out| out.write_all(&encode_checked::<Self>(state).map_err(invalid_data)?))
     }
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
-        let mut from = FirstError::new(BufReader::new(from));
-        let state = deserialize(&mut rmp_serde::Deserializer::new(&mut from));
-        let state = from.explain(state)?;
-        if from.read(&mut [0])? != 0 {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, TRAILING_BYTES));
-        }
-        *self = state;
+        let mut bytes = Vec::new();
+        from.read_to_end(&mut bytes)?;
+        *self = decode(&bytes).map_err(invalid_data)?;
         Ok(())
     }
+}
+
+fn invalid_data(reason: impl Display) -> io::Error {
+    io::Error::new(
+        io::ErrorKind::InvalidData,
+        format!("cannot encode or decode the state: {reason}"),
+    )
 }
 
 /// The adapter that runs a [`StateMachine`] as a [`RawStateMachine`].
@@ -96,9 +100,7 @@ impl<M: StateMachine> Typed<M> {
     /// # Errors
     /// Returns serde's description of the problem.
     pub fn encode(command: &M::Command) -> Result<Bytes, String> {
-        let bytes = rmp_serde::to_vec_named(command).map_err(|error| error.to_string())?;
-        decode::<M::Command>(&bytes)?;
-        Ok(bytes.into())
+        encode_checked::<M::Command>(command).map(Bytes::from)
     }
 }
 
@@ -140,12 +142,11 @@ impl<M: StateMachine> RawStateMachine for Typed<M> {
 impl<R: Serialize + DeserializeOwned + Send + 'static> SavedReply for Reply<R> {
     /// Returns `usize::MAX` for a reply that cannot be encoded, so that it is not cached.
     fn saved_len(&self) -> usize {
-        let mut length = Length(0);
-        rmp_serde::encode::write_named(&mut length, &self.0).map_or(usize::MAX, |()| length.0)
+        encoded_len(&self.0).unwrap_or(usize::MAX)
     }
 
     fn save(&self, out: &mut Vec<u8>) {
-        rmp_serde::encode::write_named(out, &self.0).expect("the reply was encoded before");
+        write_named(out, &self.0).expect("the reply was encoded before");
     }
 
     fn load(bytes: &[u8]) -> Option<Self> {
@@ -155,19 +156,35 @@ impl<R: Serialize + DeserializeOwned + Send + 'static> SavedReply for Reply<R> {
 
 const TRAILING_BYTES: &str = "unknown bytes follow the value";
 
-fn decode<T: DeserializeOwned>(mut bytes: &[u8]) -> Result<T, String> {
-    let value = deserialize(&mut rmp_serde::Deserializer::new(&mut bytes))?;
-    if bytes.is_empty() { Ok(value) } else { Err(TRAILING_BYTES.to_owned()) }
+/// Encodes a value that must not enter the log or replace it unless it can be decoded again.
+fn encode_checked<T: Serialize + DeserializeOwned>(
+    value: impl Borrow<T>,
+) -> Result<Vec<u8>, String> {
+    // A vector without spare capacity becomes `Bytes` without a second allocation.
+    let mut bytes = Vec::with_capacity(encoded_len(value.borrow())?);
+    write_named(&mut bytes, value.borrow()).map_err(|error| error.to_string())?;
+    // The value may be a copy of the whole state.
+    drop(value);
+    decode::<T>(&bytes)?;
+    Ok(bytes)
 }
 
-/// Deserializes a value. Unlike serde, it fails at an unknown field.
-fn deserialize<'de, T: DeserializeOwned>(from: impl Deserializer<'de>) -> Result<T, String> {
-    let mut unknown = None;
-    let value = serde_ignored::deserialize(from, |path| unknown = Some(path.to_string()));
-    match unknown {
-        Some(field) => Err(format!("unknown field `{field}`")),
-        None => value.map_err(|error| error.to_string()),
+fn encoded_len(value: &impl Serialize) -> Result<usize, String> {
+    validate(value)?;
+    let mut length = Length(0);
+    write_named(&mut length, value).map_err(|error| error.to_string())?;
+    Ok(length.0)
+}
+
+/// Decodes a value. Unlike serde, it fails at an unknown field.
+fn decode<T: DeserializeOwned>(mut bytes: &[u8]) -> Result<T, String> {
+    let (mut from, mut unknown) = (rmp_serde::Deserializer::new(&mut bytes), None);
+    let value = serde_ignored::deserialize(&mut from, |path| unknown = Some(path.to_string()));
+    if let Some(field) = unknown {
+        return Err(format!("unknown field `{field}`"));
     }
+    let value = value.map_err(|error| error.to_string())?;
+    if bytes.is_empty() { Ok(value) } else { Err(TRAILING_BYTES.to_owned()) }
 }
 
 /// A writer that only counts.
@@ -181,50 +198,6 @@ impl Write for Length {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
-    }
-}
-
-/// A reader or writer that keeps its error. The replica must distinguish a full or damaged disk
-/// from an unknown format, but serde reports only a text.
-struct FirstError<T> {
-    io: T,
-    error: Option<io::Error>,
-}
-
-impl<T> FirstError<T> {
-    const fn new(io: T) -> Self {
-        Self { io, error: None }
-    }
-
-    fn explain<V>(&mut self, result: Result<V, String>) -> io::Result<V> {
-        let invalid = |reason| io::Error::new(io::ErrorKind::InvalidData, reason);
-        result.map_err(|reason| self.error.take().unwrap_or_else(|| invalid(reason)))
-    }
-
-    fn record(&mut self, result: io::Result<usize>) -> io::Result<usize> {
-        result.map_err(|error| {
-            let copy = io::Error::new(error.kind(), error.to_string());
-            self.error = Some(error);
-            copy
-        })
-    }
-}
-
-impl<T: Read> Read for FirstError<T> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let result = self.io.read(buffer);
-        self.record(result)
-    }
-}
-
-impl<T: Write> Write for FirstError<T> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let result = self.io.write(bytes);
-        self.record(result)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.io.flush()
     }
 }
 
@@ -276,9 +249,28 @@ mod tests {
         }
     }
 
+    #[derive(Clone, Serialize, Deserialize)]
+    struct Nested(Vec<Self>);
+
+    #[derive(Clone, Serialize, Deserialize)]
+    struct NoDefault {
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        list: Vec<u8>,
+    }
+
     #[test]
-    fn a_failed_write_keeps_its_kind() {
-        let error = vec![7_u64; 100_000].snapshot()(&mut &mut [0; 8][..]).unwrap_err();
-        assert_eq!(error.kind(), io::ErrorKind::WriteZero);
+    fn a_state_that_would_not_be_restored_as_it_is_has_no_snapshot() {
+        let write = |state: &dyn Snapshot| state.snapshot()(&mut io::sink());
+        let nested = |depth| (0..depth).fold(Nested(Vec::new()), |inner, _| Nested(vec![inner]));
+        for (state, reason) in [
+            (&NoDefault { list: Vec::new() } as &dyn Snapshot, "missing field `list`"),
+            (&vec![(1, Some(None::<u8>))], "Some(None)"),
+            (&Ok::<_, ()>(Some(())), "Some(())"),
+            (&nested(129), "levels of nesting"),
+        ] {
+            let error = write(state).unwrap_err().to_string();
+            assert!(error.contains(reason), "{error}");
+        }
+        write(&(nested(126), Some(Some(1)), None::<Option<u8>>, Some(Ok::<(), ()>(())))).unwrap();
     }
 }
