@@ -1,10 +1,11 @@
 //! The search for the likely cause of a failed run, by an experiment without a cluster.
 //!
-//! Three state machines receive the same requests. The *twin* only repeats the original. The *copy*
-//! is replaced by its own snapshot after each command. The first one that differs names the cause.
+//! Three state machines receive the same requests. The *copy* is replaced by its own snapshot after
+//! each command. The *twin* repeats the original a second later, which reveals even a coarse clock.
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
 
 use quorate_raft::{Index, Term};
 use quorate_replica::{Command, RawStateMachine, ReplyMode};
@@ -27,52 +28,54 @@ pub(super) fn likely_cause<W: Workload>(workload: &W, schedule: &Schedule) -> Op
 fn experiment<W: Workload>(mut workload: W, schedule: &Schedule) -> Option<String> {
     let (settings, mut random) = (&schedule.settings, Random::new(schedule.seed, 0));
     workload.prepare(settings, schedule.seed);
-    let mut machines = [(); 3].map(|()| workload.machine());
-    let (mut lost, mut snapshot_cause) = (None, None);
-    for operation in 0..REQUESTS {
-        let request = workload.next(Turn { random: &mut random, client: 0, operation, settings });
-        let [original, twin, copy] = machines.each_mut().map(|machine| {
-            let response = match &request {
-                Request::Command(command) => Response::Reply(apply(machine, operation, command)),
-                Request::Query(query) | Request::LocalQuery(query) => {
-                    Response::Answer(workload.query(machine, query))
-                }
-            };
-            (response, machine.digest())
-        });
-        if twin != original {
+    let next =
+        |operation| workload.next(Turn { random: &mut random, client: 0, operation, settings });
+    let requests = Vec::from_iter((0..REQUESTS).map(next));
+    let run = |machine: &mut W::Machine, operation| {
+        let response = match &requests[operation] {
+            Request::Command(command) => Response::Reply(apply(machine, operation, command)),
+            Request::Query(query) | Request::LocalQuery(query) => {
+                Response::Answer(workload.query(machine, query))
+            }
+        };
+        (response, machine.digest())
+    };
+    let [mut original, mut twin, mut copy] = [(); 3].map(|()| workload.machine());
+    let expected = Vec::from_iter((0..requests.len()).map(|it| run(&mut original, it)));
+    std::thread::sleep(Duration::from_secs(1));
+    if let Some(operation) = (0..requests.len()).find(|it| run(&mut twin, *it) != expected[*it]) {
+        return Some(format!(
+            "the state machine is not deterministic. After the same commands, two instances \
+             answer {:?} differently. Look for a clock, randomness, or a loop over a HashMap",
+            requests[operation]
+        ));
+    }
+    let mut lost = None;
+    for (operation, request) in requests.iter().enumerate() {
+        if run(&mut copy, operation) != expected[operation] {
             return Some(format!(
-                "the state machine is not deterministic. After the same commands, two instances \
-                 answer {request:?} differently. Look for a clock, randomness, or a loop over a \
-                 HashMap or HashSet"
-            ));
-        }
-        if copy != original && snapshot_cause.is_none() {
-            // Continue, because a difference by chance also shows in the twin sooner or later.
-            snapshot_cause = Some(format!(
                 "the snapshot omits a part of the state, so a restored instance answers \
                  {request:?} differently{}",
-                lost.take().unwrap_or_default()
+                lost.unwrap_or_default()
             ));
         }
         let (mut bytes, mut restored) = (Vec::new(), workload.machine());
-        let written = machines[2].snapshot()(&mut bytes);
+        let written = copy.snapshot()(&mut bytes);
         if let Err(error) = written.and_then(|()| restored.restore(&mut &bytes[..])) {
             return Some(format!("a snapshot cannot be written and restored: {error}"));
         }
-        let [before, after] = [&machines[2], &restored].map(|it| workload.describe(it));
-        lost = difference(&before, &after).or(lost);
-        machines[2] = restored;
+        lost = difference(&workload.describe(&copy), &workload.describe(&restored)).or(lost);
+        copy = restored;
     }
-    snapshot_cause
+    None
 }
 
 fn apply<M: RawStateMachine>(
     machine: &mut M,
-    operation: u64,
+    operation: usize,
     command: &(impl Clone + Into<bytes::Bytes>),
 ) -> Vec<M::Reply> {
-    let (index, term, mut replies) = (Index::new(operation + 1), Term::new(1), Vec::new());
+    let (index, term, mut replies) = (Index::new(operation as u64 + 1), Term::new(1), Vec::new());
     let body = command.clone().into();
     machine.apply(&[Command { index, term, body, reply_mode: ReplyMode::Reply }], &mut replies);
     replies

@@ -3,12 +3,13 @@
 use std::fmt::{self, Debug};
 
 use bytes::Bytes;
-use quorate_replica::typed::{StateMachine, Typed};
+use quorate_replica::sessions::SavedReply;
+use quorate_replica::typed::{Reply, StateMachine, Typed};
 
 use super::{Options, check};
 use crate::runner::Summary;
 use crate::schedule::Random;
-use crate::workload::{Request, Turn, Workload};
+use crate::workload::{History, Outcome, Request, Response, Turn, Workload};
 
 /// Runs a state machine through crashes, partitions and damaged disks, with five seeds.
 ///
@@ -95,15 +96,34 @@ where
         }
         let command = (self.command)(turn.random);
         let bytes = Typed::<M>::encode(&command).unwrap_or_else(|reason| {
-            panic!(
-                "{command:?} cannot be encoded and decoded ({reason}); check its serde attributes"
-            )
+            panic!("{command:?} cannot be encoded and decoded ({reason}); change its type")
         });
         Request::Command(Encoded { bytes, text: format!("{command:?}") })
     }
 
     fn query(&self, machine: &Typed<M>, (): &()) -> A {
         (self.query)(&machine.0)
+    }
+
+    /// Checks that a retry would receive each reply unchanged.
+    fn check(&self, history: History<Self>) -> Result<(), String> {
+        for operation in history.operations {
+            let Outcome::Returned { response: Response::Reply(reply), .. } = operation.outcome
+            else {
+                continue;
+            };
+            let mut bytes = Vec::new();
+            if reply.saved_len() != usize::MAX {
+                reply.save(&mut bytes);
+            }
+            if Reply::load(&bytes).as_ref() != Some(&reply) {
+                return Err(format!(
+                    "a retry cannot receive {reply:?}, because serde changes it; avoid skipped \
+                     fields, Some(None) and Some(())"
+                ));
+            }
+        }
+        Ok(())
     }
 
     fn describe(&self, machine: &Typed<M>) -> String {

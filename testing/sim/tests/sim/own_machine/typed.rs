@@ -60,3 +60,21 @@ fn the_report_names_the_order_of_a_hash_set() {
     });
     assert!(report.contains("likely cause: the state machine is not deterministic"), "{report}");
 }
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Lossy;
+
+impl StateMachine for Lossy {
+    type Command = ();
+    type Reply = Option<()>;
+
+    fn apply(&mut self, (): ()) -> Option<()> {
+        Some(())
+    }
+}
+
+#[test]
+fn a_reply_that_a_retry_cannot_receive_is_found() {
+    let report = report(|| _ = simulate(|| Lossy, |_| (), |_| ()));
+    assert!(report.contains("a retry cannot receive Reply(Some(()))"), "{report}");
+}
