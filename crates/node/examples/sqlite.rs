@@ -11,9 +11,10 @@
 //! **Every member runs the same SQL, so it must be deterministic.**
 //! - Compute times and random values in the client, and write them into the statement. The
 //!   functions in [`FORBIDDEN`] fail, also in a column's default.
-//! - The state of a connection is not in a snapshot. Pragmas, temporary tables and transactions
-//!   over several commands are therefore refused.
-//! - If the order of rows matters, use `ORDER BY`. Run the same SQLite version on all members.
+//! - The state of a connection is not in a snapshot. Pragmas, temporary tables, `ANALYZE` and
+//!   transactions over several commands are therefore refused.
+//! - `AUTOINCREMENT` is refused, because its overflow looks like a full disk.
+//! - Use `ORDER BY`, also in `INSERT … SELECT`. Run the same SQLite version on all members.
 //! - Never insert the largest rowid, because SQLite then chooses the next ones at random.
 #![expect(clippy::print_stdout, reason = "it is an interactive program")]
 
@@ -33,6 +34,9 @@ type Result<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>
 /// The functions whose results may differ between members.
 const FORBIDDEN: &str = "random randomblob date time datetime julianday unixepoch strftime \
     timediff current_date current_time current_timestamp changes total_changes last_insert_rowid";
+
+/// The limit of one command. Unlike a timeout, it ends an endless statement alike on all members.
+const STEPS_MAX: i32 = 50_000_000;
 
 #[derive(Debug)]
 struct Database {
@@ -55,16 +59,20 @@ impl Database {
                 Err::<i64, _>(Error::UserFunctionError(reason.into()))
             })?;
         }
+        connection.progress_handler(STEPS_MAX, Some(|| true))?;
         connection.authorizer(Some(authorize))?;
         Ok(Self { connection, dir })
     }
 }
 
 fn authorize(context: AuthContext<'_>) -> Authorization {
-    use AuthAction::{Attach, CreateVtable, Insert, Pragma, Savepoint, Transaction};
+    use AuthAction::{
+        Analyze, Attach, CreateTable, CreateVtable, Insert, Pragma, Savepoint, Transaction,
+    };
     let action = context.action;
     let is_local = matches!(action, Attach { .. } | CreateVtable { .. } | Pragma { .. })
-        || matches!(action, Savepoint { .. } | Transaction { .. })
+        || matches!(action, Savepoint { .. } | Transaction { .. } | Analyze { .. })
+        || matches!(action, CreateTable { table_name: "sqlite_sequence" })
         || matches!(action, Insert { .. }) && context.database_name == Some("temp");
     if is_local { Authorization::Deny } else { Authorization::Allow }
 }
@@ -97,7 +105,7 @@ impl StateMachine for Database {
 
     fn apply(&mut self, sql: String) -> Self::Reply {
         use ErrorCode::{AuthorizationForStatementDenied, ConstraintViolation};
-        use ErrorCode::{TooBig, TypeMismatch, Unknown};
+        use ErrorCode::{OperationInterrupted, TooBig, TypeMismatch, Unknown};
         run(&self.connection, &sql).map_err(|error| {
             // Other errors, such as a full disk, occur only on this member. It must stop.
             let shared = [
@@ -105,6 +113,7 @@ impl StateMachine for Database {
                 ConstraintViolation,
                 TypeMismatch,
                 TooBig,
+                OperationInterrupted,
                 AuthorizationForStatementDenied,
             ];
             let is_shared = error.sqlite_error_code().is_none_or(|code| shared.contains(&code));
