@@ -14,6 +14,7 @@ use crate::config::{ConfigError, Names, NodeConfig, Peer, Timing, check_address,
 use crate::error::StartError;
 use crate::membership::join::{Joined, StoredIdentity, rejoin_urls};
 use crate::node::backup::{self, BackupError};
+use crate::transport::Dialer;
 use crate::{Node, RawNode, SharedPort, new_directory_id};
 
 /// The settings of a node. Finish them with [`Self::start`].
@@ -98,8 +99,8 @@ impl NodeBuilder {
     /// Joins a running cluster that has already added this member with [`RawNode::add_voter`].
     /// [`Self::members`] must list only this member, with the address under which it was added.
     ///
-    /// `contacts` are addresses of running members. They are not needed for a restart with the same
-    /// data directory.
+    /// `contacts` are addresses of running members. Keep this call for later starts. With the same
+    /// data directory, the contacts need not be running.
     pub fn join<A: Into<String>>(mut self, contacts: impl IntoIterator<Item = A>) -> Self {
         self.contacts.extend(contacts.into_iter().map(Into::into));
         self
@@ -277,12 +278,12 @@ impl NodeBuilder {
             return RawNode::with_driver(self.into_config()?, machine, start).await;
         }
         let mut config = self.into_config()?;
+        if let Listen::Shared(port) = &listen {
+            config.shared_port = Some(port.clone());
+        }
         find_cluster(&mut config, &contacts).await?;
         let listener = match (listen, address) {
-            (Listen::Shared(port), _) => {
-                config.shared_port = Some(port);
-                return RawNode::start(config, machine).await;
-            }
+            (Listen::Shared(_), _) => return RawNode::start(config, machine).await,
             (Listen::Bound(listener), _) => listener,
             (Listen::At(address), _) | (Listen::Own, Some(address)) => bind(address).await?,
             (Listen::Own, None) => unreachable!("this member was found among the members"),
@@ -332,7 +333,7 @@ async fn find_cluster(config: &mut NodeConfig, addresses: &[String]) -> Result<(
         _ if config.founds => {}
         Some(stored) => config.cluster = stored.cluster,
         None => {
-            let joined = Joined::find(&contacts, &config.urls, config.timing, tls, None).await?;
+            let joined = Joined::find_with(&Dialer::of(config), &contacts, &config.urls).await?;
             (config.cluster, config.joined) = (joined.cluster, Some(joined));
         }
     }

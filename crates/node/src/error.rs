@@ -33,10 +33,14 @@ pub enum Error {
         bytes: usize,
     },
     /// The command does not survive its encoding with serde; it will not be applied.
-    #[error("cannot encode and decode the command ({0}); check the serde attributes of its type")]
+    #[error("cannot encode and decode the command ({0}); change its type")]
     Encoding(String),
-    /// The idempotency key belongs to a different command; this one will not be applied.
-    #[error("the key was used for a different command; use a new key for each command")]
+    /// An earlier command with this idempotency key was applied, and had another encoding. It may
+    /// be an equal command with a `HashMap`, or from an older version. This one is not applied.
+    #[error(
+        "a command with this key was already applied, but its bytes differ; read the state before \
+         you use a new key"
+    )]
     KeyReused,
     /// An earlier attempt applied the command. Its reply exceeded 1 MiB, or was evicted.
     #[error("the command was applied, but its reply was not kept; read the state instead")]

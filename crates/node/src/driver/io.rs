@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use quorate_log::{SyncFailure, SyncJob, Synced};
 use quorate_replica::{AppendJob, ApplyJob, SnapshotDone, SnapshotJob};
 
-use super::Machine;
 use super::inbox::{Event, Inbox};
+use super::{Machine, STACK_BYTES};
 use crate::Storage;
 use crate::metrics::NodeMetrics;
 
@@ -171,7 +171,7 @@ impl<M: Machine> Spawner<'_, M> {
             return Ok(Box::new(run));
         }
         let (jobs, queue) = channel();
-        thread::Builder::new().name(name.into()).spawn(move || {
+        thread::Builder::new().name(name.into()).stack_size(STACK_BYTES).spawn(move || {
             prepare();
             queue.into_iter().for_each(run);
         })?;

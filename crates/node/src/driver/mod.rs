@@ -54,6 +54,10 @@ const CPU_SAMPLE_INTERVAL: Duration = Duration::from_millis(4);
 /// The longest time that a requested stop waits for a checkpoint, which shortens the next start.
 const LAST_CHECKPOINT_MAX: Duration = Duration::from_secs(3);
 
+/// The stack of each thread that runs the state machine. It equals that of a usual main thread, on
+/// which a command may have been checked.
+const STACK_BYTES: usize = 8 << 20;
+
 /// A fatal error that stops the driver.
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 

@@ -20,7 +20,7 @@ use super::members::MembershipState;
 use super::pending::{PendingRequests, PendingTransfers};
 use super::replies::Answers;
 use super::timeline::Timelines;
-use super::{Clock, Driver, Machine, Shared, Turns, logging};
+use super::{Clock, Driver, Machine, STACK_BYTES, Shared, Turns, logging};
 use crate::Storage;
 use crate::config::{NodeConfig, Peer};
 use crate::error::{Halted, StartError};
@@ -41,6 +41,7 @@ pub(crate) async fn start<M: Machine>(
     let io = |what| move |error| StartError::Io { what, error };
     thread::Builder::new()
         .name("quorate-driver".into())
+        .stack_size(STACK_BYTES)
         .spawn(move || {
             let runtime = match compare_survivors(&config, &shared).and_then(|()| runtime()) {
                 Ok(runtime) => runtime,
@@ -253,7 +254,6 @@ fn local_identity(
         member,
         history,
         founders,
-        secret: config.shared_port.as_ref().map(|port| port.secret.clone()),
         dialer: Dialer::of(config),
     }
 }

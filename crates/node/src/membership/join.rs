@@ -137,14 +137,21 @@ impl Joined {
         tls: Option<&Tls>,
         local_address: Option<IpAddr>,
     ) -> Result<Self, JoinError> {
-        let dialer = Dialer::new(tls, own, timing, local_address);
+        Self::find_with(&Dialer::new(tls, own, timing, local_address), peer_urls, own).await
+    }
+
+    pub(crate) async fn find_with(
+        dialer: &Dialer,
+        peer_urls: &[String],
+        own: &[String],
+    ) -> Result<Self, JoinError> {
         let ends_at = Instant::now() + JOIN_TIMEOUT;
         let mut is_logged = false;
         loop {
             let mut failed =
                 JoinError::Unreachable { reason: "no other peer URL is configured".to_owned() };
             for url in peer_urls.iter().filter(|url| !own.contains(url)) {
-                match members::list(&dialer, None, url).await {
+                match members::list(dialer, None, url).await {
                     Ok((cluster, members)) => match find_own(&members, own) {
                         Some(member) => return Ok(Self::begin(cluster, member, members)),
                         None => failed = JoinError::Unknown { urls: own.join(",") },

@@ -4,6 +4,7 @@
 //! of all that. Numbers are big-endian. A restored log continues after that entry, because the
 //! state may contain indexes.
 
+use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Read, Seek, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -25,8 +26,8 @@ const CHECKSUM_BYTES: u64 = 4;
 /// The folder in the data directory that holds an incomplete restore.
 const STAGING: &str = "restore.partial";
 
-/// The reason why a backup or a restore failed.
-#[derive(Debug, thiserror::Error)]
+/// The reason why a backup or a restore failed. `Debug` prints the same text as `Display`.
+#[derive(thiserror::Error)]
 pub enum BackupError {
     /// The member could not provide its state.
     #[error(transparent)]
@@ -45,6 +46,12 @@ pub enum BackupError {
         /// The cause.
         error: io::Error,
     },
+}
+
+impl fmt::Debug for BackupError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
 }
 
 fn at(path: &Path) -> impl FnOnce(io::Error) -> BackupError {

@@ -12,7 +12,7 @@ use quorate_raft::Index;
 use quorate_replica::EnqueueError;
 use quorate_replica::sessions::{ClientId, RequestHeader, SessionError};
 use quorate_replica::typed::{StateMachine, Typed};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::typed::Node;
 use crate::error::{Error, Halted};
@@ -24,6 +24,9 @@ const BACKOFF_MAX: Duration = Duration::from_millis(100);
 
 /// The time after which the client of a test cluster tries the next member.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// The time after which a test cluster without a majority fails its test.
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A handle that numbers commands, retries them, and returns their replies. See [`Node::client`].
 ///
@@ -71,7 +74,7 @@ impl<M: StateMachine> Client<M> {
     /// million keys.
     ///
     /// # Errors
-    /// As [`Self::propose`]. Also fails if the key was used for a different command.
+    /// As [`Self::propose`]. Also fails with [`Error::KeyReused`].
     pub async fn propose_with_key(
         &self,
         key: u128,
@@ -88,9 +91,10 @@ impl<M: StateMachine> Client<M> {
         &self,
         query: impl FnOnce(&M) -> T + Clone + Send + 'static,
     ) -> Result<T, Error> {
+        let mut begun = None;
         loop {
             let query = query.clone();
-            match self.attempt(|node| async move { node.read(query).await }).await {
+            match self.attempt(&mut begun, |node| async move { node.read(query).await }).await {
                 Err(Error::Unknown | Error::Rejected(_)) => sleep(BACKOFF_MIN).await,
                 result => return result,
             }
@@ -103,10 +107,11 @@ impl<M: StateMachine> Client<M> {
         command: M::Command,
     ) -> Result<M::Reply, Error> {
         let body = Typed::<M>::encode(&command).map_err(Error::Encoding)?;
-        let (mut may_be_applied, mut backoff) = (false, BACKOFF_MIN);
+        let (mut may_be_applied, mut backoff, mut begun) = (false, BACKOFF_MIN, None);
         loop {
             let command = header.encode(&body);
-            match self.attempt(|node| async move { node.0.propose(command).await }).await {
+            let propose = |node: Node<M>| async move { node.0.propose(command).await };
+            match self.attempt(&mut begun, propose).await {
                 Ok(Ok(reply)) => return Ok(reply.0),
                 Ok(Err(SessionError::Expired { at })) if !may_be_applied => header.since = Some(at),
                 Ok(Err(SessionError::ReplyTooLarge { .. })) => return Err(Error::ReplyLost),
@@ -130,7 +135,12 @@ impl<M: StateMachine> Client<M> {
     }
 
     /// Calls the current member. If another one should be tried, the result is [`Error::Unknown`].
-    async fn attempt<T, F>(&self, call: impl FnOnce(Node<M>) -> F) -> Result<T, Error>
+    /// `begun` is the time of the first such result.
+    async fn attempt<T, F>(
+        &self,
+        begun: &mut Option<Instant>,
+        call: impl FnOnce(Node<M>) -> F,
+    ) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
@@ -140,6 +150,10 @@ impl<M: StateMachine> Client<M> {
             Ok(Err(Error::Stopped)) | Err(_) => self.0.current.store(next, Ordering::Relaxed),
             Ok(result) => return result,
         }
+        assert!(
+            begun.get_or_insert_with(Instant::now).elapsed() < TEST_TIMEOUT,
+            "no member has replied for {TEST_TIMEOUT:?}; restart or heal a majority"
+        );
         // After a panic of the state machine, a test must fail instead of waiting.
         let has_failed = |node: &Node<M>| matches!(node.halted(), Some(Halted::Failed(_)));
         Err(if self.nodes().iter().any(has_failed) { Error::Stopped } else { Error::Unknown })

@@ -12,11 +12,12 @@ use std::fmt;
 use std::time::Duration;
 
 use quorate_replica::typed::StateMachine;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 pub use self::network::Network;
 pub(crate) use self::network::Port;
 pub use self::storage::Storage;
+use crate::node::client::TEST_TIMEOUT;
 use crate::{Client, Halted, Node, Timing};
 
 /// The timers of a test cluster.
@@ -24,7 +25,7 @@ const TIMING: Timing = Timing::new(Duration::from_millis(20), Duration::from_mil
 
 /// A cluster whose members a test can stop, restart and partition. Their ids start at 1.
 ///
-/// The methods panic if an id is unknown, or if a member has failed.
+/// The methods panic if an id is unknown, if a member has failed, or after 30 s without a majority.
 pub struct Cluster<M: StateMachine> {
     network: Network,
     /// The client, which also holds the members.
@@ -47,7 +48,7 @@ impl<M: StateMachine> Cluster<M> {
     }
 
     /// Returns a client that moves to another member if its member stops or does not reply. Its
-    /// calls wait while no majority is connected.
+    /// calls wait while no majority is connected, and panic after 30 s.
     #[must_use]
     pub fn client(&self) -> Client<M> {
         self.client.clone()
@@ -61,7 +62,8 @@ impl<M: StateMachine> Cluster<M> {
 
     /// Waits for a leader that a majority follows, and returns its id.
     pub async fn leader(&self) -> u64 {
-        loop {
+        let begun = Instant::now();
+        while begun.elapsed() < TEST_TIMEOUT {
             for id in self.network.ids() {
                 let node = self.node(id);
                 check(id, node.halted());
@@ -73,12 +75,19 @@ impl<M: StateMachine> Cluster<M> {
             }
             sleep(TIMING.heartbeat_interval).await;
         }
+        panic!("no leader for {TEST_TIMEOUT:?}; restart or heal a majority");
     }
 
     /// Stops a member, and keeps its disk. The member first writes a snapshot, so that its restart
     /// tests your snapshots.
     pub async fn stop(&self, id: u64) {
         let node = self.node(id);
+        // The member would only log a failure, and would restart from its log.
+        if let Ok(write) = node.stale_read(M::snapshot).await
+            && let Err(error) = write(&mut std::io::sink())
+        {
+            panic!("member {id} cannot write a snapshot: {error}");
+        }
         node.take_snapshot();
         check(id, Some(node.stop().await));
     }

@@ -15,14 +15,15 @@ use quorate_tls::{Connection, Connector, Tls, Url, is_tls_url};
 use tokio::io::AsyncWriteExt;
 use tonic::Status;
 use tonic::codegen::http::uri::Scheme;
+use tonic::metadata::MetadataMap;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tower::service_fn;
 
-use super::Timeouts;
 use super::accept::Handshakes;
 use super::certificates::check_name;
 use super::invitations::Invitations;
 use super::outbound::causes;
+use super::{SharedPort, Timeouts};
 use crate::config::{Names, NodeConfig, Timing};
 
 /// The settings for outbound connections.
@@ -37,6 +38,8 @@ pub(crate) struct Dialer {
     pub(super) backoff_max: Duration,
     pub(super) timeouts: Timeouts,
     names: Names,
+    /// The port whose secret the peers require.
+    shared_port: Option<SharedPort>,
     pub(super) invitations: Arc<Invitations>,
     /// The thread for handshakes. It is `None` until the transport has started.
     pub(super) handshakes: Option<Handshakes>,
@@ -46,7 +49,7 @@ impl Dialer {
     pub(crate) fn of(config: &NodeConfig) -> Self {
         let dialer =
             Self::new(config.tls.as_ref(), &config.urls, config.timing, config.local_address);
-        Self { names: config.names.clone(), ..dialer }
+        Self { names: config.names.clone(), shared_port: config.shared_port.clone(), ..dialer }
     }
 
     /// Returns the dialer of a member with the `own` URLs, which knows no names yet.
@@ -64,6 +67,10 @@ impl Dialer {
             timeouts: Timeouts { silence_max: timing.election_timeout_max },
             ..Self::default()
         }
+    }
+
+    pub(super) fn add_secret(&self, metadata: &mut MetadataMap) {
+        self.shared_port.iter().for_each(|port| port.add_secret(metadata));
     }
 
     pub(crate) const fn has_tls(&self) -> bool {

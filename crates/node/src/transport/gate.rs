@@ -98,7 +98,6 @@ impl<M: Machine> Gate<M> {
             self.check_peer(caller, &urls).await.map_err(Status::permission_denied)?;
             return Ok(None);
         }
-        identity::check_secret(metadata, &self.local)?;
         let (own, history) = (self.local.history(), identity::history(metadata));
         let is_founded = matches!(history, HistoryId::Founded(_));
         if (is_founded || history.is_restored())

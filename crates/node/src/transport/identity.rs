@@ -1,8 +1,6 @@
 //! The stream metadata that identifies both ends. The caller writes it, and the receiver validates
 //! it.
 
-use std::hint::black_box;
-
 use quorate_raft::NodeId;
 use quorate_replica::{ConnectionClass, HistoryConflict, HistoryId};
 use quorate_wire::Route;
@@ -28,7 +26,6 @@ const DIRECTORY: &str = "quorate-directory";
 
 /// The peer URLs of all members in the caller's configuration.
 const FOUNDERS: &str = "quorate-initial-cluster";
-const SECRET: &str = "quorate-secret-bin";
 
 /// The class of the connection: control or data.
 const CONNECTION: &str = "quorate-connection";
@@ -70,23 +67,7 @@ pub(super) fn introduce<T>(request: &mut Request<T>, local: &LocalIdentity, to: 
     if let Ok(founders) = MetadataValue::try_from(&*local.founders) {
         metadata.insert(FOUNDERS, founders);
     }
-    if let Some(secret) = &local.secret {
-        let mut secret = MetadataValue::from_bytes(secret);
-        secret.set_sensitive(true);
-        metadata.insert_bin(SECRET, secret);
-    }
-}
-
-/// Fails if this member has a secret, and the caller does not know it.
-pub(super) fn check_secret(metadata: &MetadataMap, local: &LocalIdentity) -> Result<(), Status> {
-    let Some(secret) = &local.secret else { return Ok(()) };
-    let sent = metadata.get_bin(SECRET).and_then(|it| it.to_bytes().ok()).unwrap_or_default();
-    // The time of the comparison must not reveal the length of a correct prefix.
-    let differences = secret.iter().zip(&sent).fold(0, |all, (a, b)| all | black_box(a ^ b));
-    if differences == 0 && secret.len() == sent.len() {
-        return Ok(());
-    }
-    Err(Status::failed_precondition("the secret is wrong; pass the same to each `SharedPort`"))
+    local.dialer.add_secret(metadata);
 }
 
 fn put_number(metadata: &mut MetadataMap, key: &'static str, value: u64) {

@@ -181,6 +181,7 @@ pub(crate) async fn list(
     let (mut client, dial) = connect(dialer, peer, url).await?;
     let mut request = Request::new(ListRequest {});
     identity::advertise_urls(&mut request, &dialer.own_urls);
+    dialer.add_secret(request.metadata_mut());
     let listed = timeout(dialer.timeouts.list(), client.list(request)).await;
     let listed = listed.map_err(|_| {
         Status::deadline_exceeded("the member did not send the member list in time")
@@ -194,6 +195,7 @@ pub(crate) async fn survey(dialer: &Dialer, url: &str) -> Result<Survivor, Statu
     let (mut client, dial) = connect(dialer, None, url).await?;
     let mut request = Request::new(SurveyRequest {});
     identity::advertise_urls(&mut request, &dialer.own_urls);
+    dialer.add_secret(request.metadata_mut());
     let found = client.survey(request).await.map_err(|status| dial.explain(status))?.into_inner();
     Ok(Survivor {
         founded: found.cluster,

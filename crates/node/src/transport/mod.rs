@@ -104,8 +104,6 @@ pub(crate) struct LocalIdentity {
     pub(crate) history: Arc<Mutex<HistoryId>>,
     /// The peer URLs of the configured members, for error messages.
     pub(crate) founders: Arc<str>,
-    /// The secret that members with a [`SharedPort`] require from each other.
-    pub(crate) secret: Option<Arc<[u8]>>,
     pub(crate) dialer: Dialer,
 }
 
@@ -123,7 +121,7 @@ impl LocalIdentity {
         let (history, founders, mut dialer) = (Arc::default(), "".into(), Dialer::default());
         dialer.timeouts = Timeouts { silence_max: Duration::from_secs(5) };
         let (founded, token) = (cluster, cluster);
-        Self { cluster, founded, token, member, history, founders, secret: None, dialer }
+        Self { cluster, founded, token, member, history, founders, dialer }
     }
 }
 
@@ -395,7 +393,7 @@ impl<M: Machine> Transport<M> {
                 inbound::start(&gate, acceptor.listen(listener, requires_tls, &local.dialer)?);
             }
         }
-        let mounted = listeners.shared.map(|port| port.mount(&gate));
+        let mounted = listeners.shared.map(|port| port.mount(&gate)).transpose()?;
         Ok(Self { listeners: Some((acceptor, mounted)), ..Self::new(local, states, inbox) })
     }
 

@@ -185,6 +185,14 @@ impl<M: Machine> Link<M> {
             client_v.request_vote(self.request(votes, class)),
             client_f.forward(self.request(forwards, class)),
         )?;
+        // tonic reports an HTTP error only at the end of a stream.
+        let kind = appends.metadata().get("content-type");
+        if !kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
+            return Err(Status::unimplemented(
+                "the server at this address has no peer service; correct the address, or add the \
+                 routes of its `SharedPort`",
+            ));
+        }
         let replies = Replies {
             from: identity::answered_by(appends.metadata(), self.id),
             appends: appends.into_inner(),

@@ -134,6 +134,14 @@ async fn the_stream_reports_each_leader_and_ends_with_the_member() {
     timeout(TIMEOUT, leaders.count()).await.unwrap();
 }
 
+#[tokio::test(start_paused = true)]
+#[should_panic = "restart or heal a majority"]
+async fn a_test_without_a_majority_fails_instead_of_hanging() {
+    let cluster = Cluster::start(2, List::default).await;
+    cluster.stop(1).await;
+    cluster.client().propose(Change::Push(1)).await.ok();
+}
+
 fn members(dir: &Path, count: usize) -> impl Fn(u64) -> NodeBuilder {
     let addresses: Vec<_> = (0..count).map(|_| ports::free_address()).collect();
     move |id| NodeBuilder::new(id, dir.join(id.to_string())).members((1..).zip(&addresses))
@@ -206,7 +214,13 @@ async fn members_share_the_ports_of_their_programs_and_restart_behind_them() {
         timeout(TIMEOUT, nodes[0].propose(Change::Push(id))).await.unwrap().unwrap();
         nodes.push(start(id).await);
     }
-    assert_eq!(list(&nodes[2]).await, [1, 2, 3]);
+    let new = |id: u64| NodeBuilder::new(id, dir.path().join(id.to_string()));
+    let (address, port) = serve(SECRET).await;
+    nodes[0].add_learner(4, &address).await.unwrap();
+    let joining = new(4).members([(4, &address)]).join(&addresses).shared_port(&port);
+    assert_eq!(list(&joining.start(List::default()).await.unwrap()).await, [1, 2, 3]);
+    let second = new(5).members([(5, &address)]).shared_port(&ports[0]).start(List::default());
+    assert!(second.await.unwrap_err().to_string().contains("another member uses"));
 
     let (mut page, mut stream) = (String::new(), TcpStream::connect(&addresses[0]).await.unwrap());
     stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await.unwrap();
@@ -215,23 +229,28 @@ async fn members_share_the_ports_of_their_programs_and_restart_behind_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_shared_port_of_tonic_rejects_a_peer_with_another_secret() {
+async fn a_wrong_secret_and_missing_routes_are_reported() {
     let dir = tempfile::tempdir().unwrap();
     let (own, port) = (ports::free_address(), SharedPort::new(SECRET));
     let server = tonic::transport::Server::builder().add_routes(port.routes().into());
     tokio::spawn(server.serve(own.parse().unwrap()));
     let (other, wrong) = serve("sixteen or more bytez").await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let bare = listener.local_addr().unwrap().to_string();
+    tokio::spawn(axum::serve(listener, axum::Router::new()).into_future());
     let start = |id: u64, port| {
         let member = NodeBuilder::new(id, dir.path().join(id.to_string())).shared_port(port);
-        member.members([(1, &own), (2, &other)]).start(List::default())
+        member.members([(1, &own), (2, &other), (3, &bare)]).start(List::default())
     };
     let short = SharedPort::new("short");
     let refused = start(1, &short).await.unwrap_err();
     assert!(matches!(refused, StartError::Config(ConfigError::SecretTooShort)), "{refused}");
     let (_first, second) = (start(1, &port).await.unwrap(), start(2, &wrong).await.unwrap());
     let rejected = async {
-        while !second.call(1, "".into()).await.unwrap_err().to_string().contains("the secret") {
-            tokio::task::yield_now().await;
+        for (id, reason) in [(1, "the secret is wrong"), (3, "has no peer service")] {
+            while !second.call(id, "".into()).await.unwrap_err().to_string().contains(reason) {
+                tokio::task::yield_now().await;
+            }
         }
     };
     timeout(TIMEOUT, rejected).await.unwrap();

@@ -1,9 +1,10 @@
 //! The peer service on the application's own server.
 
 use std::convert::Infallible;
-use std::fmt;
+use std::hint::black_box;
 use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex};
+use std::{fmt, io};
 
 use axum::Router;
 use axum::extract::Request;
@@ -12,6 +13,7 @@ use tokio::runtime::Handle;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::Response;
+use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::transport::server::TcpConnectInfo;
 use tower::util::BoxCloneService;
 use tower::{ServiceExt, service_fn};
@@ -22,13 +24,16 @@ use crate::transport::SharedPeers;
 use crate::transport::accept::Caller;
 use crate::transport::gate::{Gate, PACKAGE};
 
+const SECRET_HEADER: &str = "quorate-secret-bin";
+
 type Service = BoxCloneService<Request<Body>, Response<Body>, Infallible>;
 
 /// The peer service as routes for your own axum or tonic server, so that one port serves both.
 ///
 /// Pass the port to [`crate::NodeBuilder::shared_port`], and add [`Self::routes`] to your server.
 /// The server must speak HTTP/2, should set `TCP_NODELAY`, and must not limit the duration or size
-/// of these calls. It may start before the member, and may outlive it.
+/// of these calls. It may start before the member, and may outlive it. Its graceful shutdown ends
+/// only after the member has stopped.
 #[derive(Clone)]
 pub struct SharedPort {
     pub(crate) secret: Arc<[u8]>,
@@ -38,7 +43,7 @@ pub struct SharedPort {
 
 impl SharedPort {
     /// Creates the routes. All members need the same random `secret` of at least 16 bytes, because
-    /// your own clients reach this port too. Without it, a caller can only list the members.
+    /// your own clients reach this port too. Calls without it are refused.
     pub fn new(secret: impl AsRef<[u8]>) -> Self {
         Self { secret: secret.as_ref().into(), member: Arc::default() }
     }
@@ -54,6 +59,10 @@ impl SharedPort {
     }
 
     async fn call(self, mut request: Request) -> Result<Response<Body>, Infallible> {
+        if !self.has_secret(&MetadataMap::from_headers(request.headers().clone())) {
+            let text = "the secret is wrong; pass the same to each `SharedPort`";
+            return Ok(Status::failed_precondition(text).into_http());
+        }
         let stopped = || Ok(Status::unavailable("the member is not running").into_http());
         let Some((service, driver)) = lock(&self.member).clone() else { return stopped() };
         let address = request.extensions().get().and_then(TcpConnectInfo::remote_addr);
@@ -63,11 +72,31 @@ impl SharedPort {
         driver.spawn(service.oneshot(request.map(Body::new))).await.unwrap_or_else(|_| stopped())
     }
 
+    pub(in crate::transport) fn add_secret(&self, metadata: &mut MetadataMap) {
+        let mut secret = MetadataValue::from_bytes(&self.secret);
+        secret.set_sensitive(true);
+        metadata.insert_bin(SECRET_HEADER, secret);
+    }
+
+    fn has_secret(&self, metadata: &MetadataMap) -> bool {
+        let sent = metadata.get_bin(SECRET_HEADER).and_then(|it| it.to_bytes().ok());
+        // The time of the comparison must not reveal the length of a correct prefix.
+        sent.filter(|sent| sent.len() == self.secret.len()).is_some_and(|sent| {
+            self.secret.iter().zip(sent).fold(0, |all, (a, b)| all | black_box(a ^ b)) == 0
+        })
+    }
+
     /// Serves the member of `gate` in the current runtime, until the result is dropped.
-    pub(in crate::transport) fn mount<M: Machine>(self, gate: &Arc<Gate<M>>) -> Mounted {
-        let service = BoxCloneService::new(super::service(gate));
-        *lock(&self.member) = Some((service, Handle::current()));
-        Mounted { port: self, states: gate.states.clone() }
+    pub(in crate::transport) fn mount<M: Machine>(
+        &self,
+        gate: &Arc<Gate<M>>,
+    ) -> io::Result<Mounted> {
+        let mut member = lock(&self.member);
+        if member.is_some() {
+            return Err(io::Error::other("another member uses this `SharedPort`; stop it first"));
+        }
+        *member = Some((BoxCloneService::new(super::service(gate)), Handle::current()));
+        Ok(Mounted { port: self.clone(), states: gate.states.clone() })
     }
 }
 
