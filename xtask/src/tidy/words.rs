@@ -30,6 +30,10 @@ const IMPURE: [(&str, &str); 5] = [
 const PURE: [&str; 10] =
     ["codec", "raft", "log", "replica", "store", "queue", "auth", "state", "wire", "sim"];
 
+/// The search for nondeterminism in a user's state machine, and its test.
+const EXEMPT: [&str; 2] =
+    ["testing/sim/src/check/cause.rs", "testing/sim/tests/sim/own_machine/typed.rs"];
+
 /// Finds unfinished work, disabled tests and machine-specific paths.
 pub(super) fn forbidden(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
@@ -59,6 +63,7 @@ pub(super) fn impure(tree: &Tree) -> Vec<Finding> {
             ["crates", "testing"].iter().any(|top| path.starts_with(&format!("{top}/{name}/")))
         };
         PURE.iter().any(|name| below(name))
+            && !EXEMPT.contains(&path)
             && !path.contains("/benches/")
             && !path.starts_with("testing/sim/cli/")
     };

@@ -99,7 +99,7 @@ pub(crate) fn restore(
         let state = Box::new(move |out: &mut dyn Write| io::copy(&mut state, out).map(drop));
         bootstrap(&disk, identity, Options::default(), members, last, state)
             .map_err(io::Error::other)?;
-        // The directory counts as vacant until it has the identity, so that file moves last.
+        // The directory is vacant until it has the identity, so that file moves last.
         let mut names = disk.list()?;
         names.retain(|name| !data_dir.join(name).exists() || name != "lock");
         names.sort_by_key(|name| name == IDENTITY_FILE);

@@ -135,11 +135,11 @@ async fn the_stream_reports_each_leader_and_ends_with_the_member() {
 }
 
 #[tokio::test(start_paused = true)]
-#[should_panic = "restart or heal a majority"]
 async fn a_test_without_a_majority_fails_instead_of_hanging() {
     let cluster = Cluster::start(2, List::default).await;
     cluster.stop(1).await;
-    cluster.client().propose(Change::Push(1)).await.ok();
+    let call = tokio::spawn(async move { cluster.client().propose(Change::Push(1)).await });
+    assert!(call.await.unwrap_err().to_string().contains("restart or heal a majority"));
 }
 
 fn members(dir: &Path, count: usize) -> impl Fn(u64) -> NodeBuilder {

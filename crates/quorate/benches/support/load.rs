@@ -178,7 +178,7 @@ pub(crate) async fn measure_until(
     let threads_before = cluster.thread_seconds()?;
     tokio::select! {
         outcome = finished => outcome?,
-        Some(ended) = watchers.join_next() => return Err(format!("a watch ended: {ended:?}").into()),
+        Some(ended) = watchers.join_next() => return Err(format!("watch ended: {ended:?}").into()),
         // A client returns early only with an error.
         Some(failed) = running.join_next() => drop(failed??),
     }

@@ -18,7 +18,7 @@ pub type WriteSnapshot = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send
 /// bytes. [`typed::StateMachine`] is easier to implement.
 ///
 /// The same commands in the same order must produce the same state and replies on every member.
-/// [`RawStateMachine::apply`] must not depend on clocks, randomness, hash map order or local settings.
+/// [`Self::apply`] must not depend on clocks, randomness, hash map order or local settings.
 pub trait RawStateMachine {
     /// The result of a command, which is returned to the client that proposed it.
     type Reply;

@@ -187,7 +187,7 @@ fn decode<T: DeserializeOwned>(mut bytes: &[u8]) -> Result<T, String> {
     if bytes.is_empty() { Ok(value) } else { Err(TRAILING_BYTES.to_owned()) }
 }
 
-/// A writer that only counts.
+/// A writer that keeps only the number of bytes.
 struct Length(usize);
 
 impl Write for Length {
