@@ -113,8 +113,9 @@ impl<W: Workload> Search<'_, W> {
     /// Tries every simplification once, and returns whether any succeeded.
     fn round(&mut self) -> bool {
         let before = self.best.clone();
-        self.shorten();
+        // Without some faults, the failure may occur later. A shortened run would then miss it.
         self.drop_faults();
+        self.shorten();
         self.try_all(without_spares);
         self.try_all(without_members);
         self.try_each(CLIENTS);

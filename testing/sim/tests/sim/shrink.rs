@@ -50,8 +50,7 @@ fn a_shrunk_schedule_is_small_and_fails_in_the_same_way() {
         let smallest = &shrunk.schedule;
         let left = shrunk.failure.as_ref().expect("it still fails");
         assert_eq!(left.checker, failure.checker);
-        // If a failure depends on exact timing, each earlier fault is needed to reproduce it.
-        assert!(smallest.faults.len() <= schedule.faults.len() / 2, "{smallest:?}");
+        assert!(smallest.faults.len() <= schedule.faults.len() / 3, "{smallest:?}");
         assert!(left.event <= failure.event / 4 * 3, "{} of {} events", left.event, failure.event);
         assert!(shrunk.runs <= BUDGET);
         let faults = smallest.faults.len();
