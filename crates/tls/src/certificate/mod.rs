@@ -15,7 +15,9 @@ use time::format_description::well_known::Rfc3339;
 
 use self::key::{Key, Signed};
 use self::names::Name;
-pub(crate) use self::names::{ip, is_hostname};
+pub(crate) use self::names::ip;
+#[cfg(feature = "certs")]
+pub(crate) use self::names::is_hostname;
 use self::parse::Extensions;
 use crate::Error;
 use crate::files::Contents;
