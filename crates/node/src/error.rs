@@ -12,8 +12,9 @@ use crate::node::COMMAND_BYTES_MAX;
 
 /// The reason why a request failed.
 ///
-/// After [`Error::Stopped`] or [`Error::Unknown`], the command may or may not be applied. After any
-/// other error but [`Error::ReplyLost`], it is never applied.
+/// After [`Error::Stopped`] or [`Error::Unknown`], the command may or may not be applied. After
+/// [`Error::ReplyLost`] or [`Error::KeyReused`], an earlier attempt was applied. After any other
+/// error, the command is never applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The command was rejected; it will not be applied.

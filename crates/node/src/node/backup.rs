@@ -99,9 +99,10 @@ pub(crate) fn restore(
         let state = Box::new(move |out: &mut dyn Write| io::copy(&mut state, out).map(drop));
         bootstrap(&disk, identity, Options::default(), members, last, state)
             .map_err(io::Error::other)?;
-        // The directory is vacant until it has the identity, so that file moves last.
         let mut names = disk.list()?;
-        names.retain(|name| !data_dir.join(name).exists() || name != "lock");
+        // Replacing the lock file would admit a second process.
+        names.retain(|name| name != "lock");
+        // The directory is vacant until it has the identity, so that file moves last.
         names.sort_by_key(|name| name == IDENTITY_FILE);
         for name in names {
             fs::rename(staging.join(&name), data_dir.join(&name))?;
