@@ -184,7 +184,7 @@ fn of_downgrade(target: &str) -> Error {
         target if target == previous => Error::Conflict(
             "quorate: etcd cannot read this data directory, so a downgrade in place is impossible; \
              run `quorate snapshot save --format etcd` and restore the file with etcdutl \
-             (docs/operating/migration.md)"
+             (docs/deploying/migration.md)"
                 .into(),
         ),
         Some(_) => Error::Invalid("etcdserver: invalid downgrade target version".into()),

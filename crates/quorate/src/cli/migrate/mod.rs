@@ -174,7 +174,7 @@ impl Report {
         match self.findings.iter().map(|finding| finding.level).min() {
             Some(Refused) => (1, "refused", "Not ready: fix each refusal, and repeat the check."),
             Some(Unchecked) => (3, "incomplete", "Incomplete: some parts were not checked."),
-            Some(Differs) | None => (0, "ready", "Ready. Next steps: docs/operating/migration.md"),
+            Some(Differs) | None => (0, "ready", "Ready. Next steps: docs/deploying/migration.md"),
         }
     }
 

@@ -1,5 +1,5 @@
 //! `quorate mirror`: keeps one cluster equal to another through etcd's API
-//! (docs/operating/mirror.md).
+//! (docs/deploying/mirror.md).
 //!
 //! **Invariant:** the mirror only reads the source. It accounts for every revision of the target,
 //! and stops at the first revision that it did not intend.

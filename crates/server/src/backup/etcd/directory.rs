@@ -31,7 +31,7 @@ const DEFAULT_CLUSTER: &str = "default=http://localhost:2380";
 const RECOVER: &str = "Start etcd once more, write any key, and stop it with SIGTERM";
 
 const MIGRATE: &str = "Run 'etcdctl snapshot save FILE' against etcd, then 'quorate snapshot \
-                       restore FILE' for each member (docs/operating/migration.md)";
+                       restore FILE' for each member (docs/deploying/migration.md)";
 
 /// The reason why etcd's data directory is not imported. etcd can still use it.
 #[derive(Debug, thiserror::Error)]
