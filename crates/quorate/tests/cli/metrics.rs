@@ -283,7 +283,7 @@ fn queries(value: &serde_json::Value, found: &mut Vec<String>) {
 
 #[test]
 fn the_dashboard_uses_only_existing_metrics() {
-    let text = fs::read_to_string(root().join("deploy/grafana/quorate.json")).unwrap();
+    let text = fs::read_to_string(root().join("deploy/helm/quorate/files/dashboard.json")).unwrap();
     let mut found = Vec::new();
     queries(&serde_json::from_str(&text).unwrap(), &mut found);
     assert!(found.len() > 15, "{} queries", found.len());
