@@ -92,20 +92,16 @@ fn print_threads(rows: &[Row]) -> Outcome<()> {
     Ok(())
 }
 
-/// Prints the ratios of the throughputs as a Mermaid chart, if etcd was measured.
+/// Prints the ratios of the throughputs as a bar chart, if etcd was measured.
 fn print_chart(rows: &[Row]) -> Outcome<()> {
-    let (mut names, mut ratios) = (Vec::new(), Vec::new());
+    let mut chart = "\n```text\noperations per second, as a multiple of etcd's\n\n".to_owned();
     for (name, figures) in rows {
         let [etcd, quorate] = &figures[..] else { return Ok(()) };
-        names.push(name);
-        ratios.push(quorate.ops / etcd.ops);
+        let ratio = quorate.ops / etcd.ops;
+        let tenths = (1..=100).take_while(|&n| f64::from(n) <= (ratio * 10.0).round());
+        chart += &format!("{name:<24} {ratio:.1} {}\n", "█".repeat(tenths.count()));
     }
-    let end = ratios.iter().copied().fold(1.0, f64::max).ceil();
-    print_line(&format!(
-        "\n```mermaid\nxychart-beta horizontal\n    x-axis {names:?}\n    \
-         y-axis \"operations per second, as a multiple of etcd's\" 0 --> {end}\n    \
-         bar {ratios:.1?}\n```"
-    ))
+    print_line(&(chart + "```"))
 }
 
 fn print_head(columns: impl Iterator<Item = String>) -> Outcome<()> {
