@@ -1,6 +1,7 @@
 //! The development commands of `cargo xtask`, which [`USAGE`] lists.
 
 mod ci;
+mod docs;
 mod explore;
 mod faults;
 mod features;
@@ -21,6 +22,8 @@ Commands:
   tidy     checks crate dependencies, names, comments, folders and links
   features checks quorate-node with each combination of its features, and counts its crates
   lines    counts the product's lines of code, without blanks, comments, tests and test tools
+  site     checks the links, and builds the documentation site in target/site/html; needs mdbook
+  pictures renews the screenshots in docs/images; needs Chromium
   explore  checks all runs of the Raft core within small bounds; see --help
   faults   injects faults into real members under load, and checks the history; see --help
   fuzz     searches for inputs that break a decoder; see --help
@@ -36,6 +39,8 @@ fn main() -> ExitCode {
         ["tidy"] => tidy::run(&root()),
         ["features"] => features::run(&root()),
         ["lines"] => tidy::print_lines(&root()),
+        ["site"] => docs::site::run(&root()),
+        ["pictures"] => docs::pictures::run(&root()),
         ["faults", ref rest @ ..] => faults::run(&root(), rest),
         ["explore", ref rest @ ..] => explore::run(&root(), rest),
         ["fuzz", "help" | "--help" | "-h"] => print(fuzz::USAGE),

@@ -1,76 +1,56 @@
-//! Links between the documents.
+//! Links between the documents, and the table of contents.
+
+use std::collections::BTreeSet;
 
 use super::Finding;
 use super::tree::Tree;
+use crate::docs::{CONTENTS, HOME, markdown};
 
-/// Finds broken relative links in Markdown. Ignores external links and anchors.
+/// Finds relative links to missing files or headings. Ignores external links.
 pub(super) fn broken(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for (path, text) in tree.ending(".md") {
-        let mut fenced = false;
-        for (position, line) in text.lines().enumerate() {
-            let fence = line.trim_start();
-            if fence.starts_with("```") || fence.starts_with("~~~") {
-                fenced = !fenced;
-            }
-            if fenced {
-                continue;
-            }
-            for target in targets(line) {
-                let file = target.split(['#', '?']).next().unwrap_or_default();
-                let is_good = file.is_empty()
-                    || file.contains("://")
-                    || file.starts_with("mailto:")
-                    || resolve(path, file).is_some_and(|file| tree.has(&file));
-                if !is_good {
-                    let cause = format!("the link {target} is broken");
-                    let fix = "write the path from this file's folder to a file of the repository";
-                    findings.push(Finding::new(path, position + 1, cause, fix));
+    for (file, text) in tree.ending(".md") {
+        for link in markdown::links(file, text) {
+            let fix = match (link.path.filter(|path| tree.has(path)), link.anchor) {
+                (None, _) => "write the path from this file's folder to a file of the repository",
+                (Some(path), Some(anchor)) if lacks_anchor(tree, &path, &anchor) => {
+                    "name a heading of that page, in lower case and with hyphens"
                 }
-            }
+                (Some(_), _) => continue,
+            };
+            let line = text[..link.range.start].matches('\n').count() + 1;
+            let cause = format!("the link {} is broken", &text[link.range]);
+            findings.push(Finding::new(file, line, cause, fix));
         }
     }
     findings
 }
 
-/// Returns the targets of `[text](target)` and `[name]: target` outside of inline code.
-fn targets(line: &str) -> Vec<&str> {
-    let mut found = Vec::new();
-    // Every second part is inline code.
-    for (position, part) in line.split('`').enumerate() {
-        let begins = if position == 0 && part.starts_with('[') { part.find("]: ") } else { None };
-        if let Some(at) = begins {
-            found.extend(part[at + 3..].split_whitespace().next());
-        }
-        if position % 2 == 0 {
-            for (at, _) in part.match_indices("](") {
-                let rest = &part[at + 2..];
-                let target = rest.split(')').next().unwrap_or_default();
-                // A title may follow the target.
-                found.extend(target.split_whitespace().next());
-            }
-        }
-    }
-    found
+fn lacks_anchor(tree: &Tree, path: &str, anchor: &str) -> bool {
+    path.ends_with(".md")
+        && !markdown::anchors(tree.text(path).unwrap_or_default()).contains(anchor)
 }
 
-/// Resolves `target` relative to `file`. Returns `None` if the result is outside the repository.
-fn resolve(file: &str, target: &str) -> Option<String> {
-    let mut parts: Vec<&str> = file.split('/').collect();
-    parts.pop();
-    if target.starts_with('/') {
-        return None;
-    }
-    for part in target.split('/') {
-        match part {
-            "" | "." => {}
-            ".." => {
-                parts.pop()?;
-            }
-            _ => parts.push(part),
+/// Finds the pages that the site would lack: those in `docs/`, and those that the site links to.
+pub(super) fn unlisted(tree: &Tree) -> Vec<Finding> {
+    let Some(contents) = tree.text(CONTENTS) else { return Vec::new() };
+    let mut findings = Vec::new();
+    let mut listed = BTreeSet::from([HOME.to_owned(), CONTENTS.to_owned()]);
+    for markdown::Chapter { path, .. } in markdown::chapters(contents) {
+        if !path.ends_with(".md") || !listed.insert(path.clone()) {
+            let cause = format!("{path} is not a page, or is listed twice");
+            findings.push(Finding::new(CONTENTS, 0, cause, "move the link to the second column"));
         }
     }
-    Some(parts.join("/"))
+    let links = |page: &String| markdown::links(page, tree.text(page).unwrap_or_default());
+    let linked: BTreeSet<String> = listed.iter().flat_map(links).filter_map(|to| to.path).collect();
+    for (page, _) in tree.ending(".md") {
+        if (page.starts_with("docs/") || linked.contains(page)) && !listed.contains(page) {
+            let cause = "the page is missing from the table of contents";
+            findings.push(Finding::new(page, 0, cause, format!("add a row to {CONTENTS}")));
+        }
+    }
+    findings
 }
 
 #[cfg(test)]
@@ -78,25 +58,46 @@ mod tests {
     use super::*;
 
     fn found(text: &str) -> Vec<String> {
-        let tree = Tree::sample([("docs/a.md", text), ("docs/b.md", ""), ("src/c.rs", "")]);
+        let b = "# X\n## `GET /a_b`, *or* --c\n## X\n```sh\n# comment\n```\n";
+        let tree = Tree::sample([("docs/a.md", text), ("docs/b.md", b), ("src/c.rs", "")]);
         broken(&tree).iter().map(Finding::to_string).collect()
     }
 
     #[test]
     fn valid_links_pass() {
-        let text = "[b](b.md) and [part](b.md#x) and [`c`](../src/c.rs \"title\")\n\
+        let text = "# Top\n[b](b.md) and [part](b.md#x) and [`c`](../src/c.rs#L1 \"title\")\n\
                     [src](../src/), [root](..), [web](https://a.b/c), [here](#top)\n\
-                    [m](mailto:a@b)\n[ref]: ../src/c.rs\n`[code](nowhere.md)`\n\
+                    [second](b.md#x-1), [markup](b.md#get-a_b-or---c)\n\
+                    [m](mailto:a@b)\n\n[ref]: ../src/c.rs\n`[code](nowhere.md)`\n\
                     ```\n[code](nowhere.md)\n```\n";
         assert_eq!(found(text), [""; 0]);
     }
 
     #[test]
     fn links_that_lead_nowhere_are_found() {
-        for bad in ["[x](c.md)", "[x](../../b.md)", "[x](/b.md)", "[x]: c.md", "[`x`](c.md#y)"] {
+        let files = ["[x](c.md)", "[x](../../b.md)", "[x](/b.md)", "[x]: c.md", "![x](c.png)"];
+        let anchors = ["[x](#x)", "[x](b.md#X)", "[x](b.md#x-2)", "[`x`](b.md#comment)"];
+        for bad in files.into_iter().chain(anchors) {
             let found = found(&format!("\n{bad}\n"));
             assert_eq!(found.len(), 1, "{bad}: {found:?}");
             assert!(found[0].starts_with("docs/a.md:2: the link"), "{}", found[0]);
         }
+    }
+
+    #[test]
+    fn the_table_of_contents_lists_each_page_of_the_site_once() {
+        let check = |rows: &str| {
+            let tree = Tree::sample([
+                (CONTENTS, &format!("| | |\n|-|-|\n{rows}")),
+                ("docs/a.md", "[b](../B.md)"),
+                ("B.md", ""),
+                ("unlinked.md", ""),
+            ]);
+            unlisted(&tree).into_iter().map(|finding| finding.file).collect::<Vec<_>>()
+        };
+        assert_eq!(check("| [A](a.md) | |\n| [B](../B.md) | |\n"), [""; 0]);
+        assert_eq!(check("| [B](../B.md) | |\n"), ["docs/a.md"]);
+        assert_eq!(check("| [A](a.md) | [B](../B.md) |\n"), ["B.md"]);
+        assert_eq!(check("| [A](a.md), [A](a.md) | |\n| [B](../B.md) | |\n"), [CONTENTS]);
     }
 }

@@ -21,7 +21,7 @@ use anyhow::bail;
 
 use crate::print;
 pub(crate) use lines::print_lines;
-use tree::Tree;
+pub(crate) use tree::Tree;
 
 /// A violation of a rule.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -52,12 +52,22 @@ pub(crate) fn run(root: &Path) -> anyhow::Result<()> {
     for note in layout::notes(&tree) {
         print(&format!("note: {note}\n"))?;
     }
-    let findings = check(&tree);
-    for finding in &findings {
+    report(&check(&tree))?;
+    print(&format!("tidy: {} files passed\n", tree.len()))
+}
+
+/// Runs only the checks of the links and of the table of contents.
+pub(crate) fn check_links(tree: &Tree) -> anyhow::Result<()> {
+    report(&[links::broken(tree), links::unlisted(tree)].concat())
+}
+
+/// Prints the findings, and fails if there are any.
+fn report(findings: &[Finding]) -> anyhow::Result<()> {
+    for finding in findings {
         print(&format!("{finding}\n"))?;
     }
     match findings.len() {
-        0 => print(&format!("tidy: {} files passed\n", tree.len())),
+        0 => Ok(()),
         1 => bail!("tidy: 1 problem found"),
         count => bail!("tidy: {count} problems found"),
     }
@@ -81,6 +91,7 @@ fn check(tree: &Tree) -> Vec<Finding> {
         layout::large_folders,
         layout::long_files,
         links::broken,
+        links::unlisted,
     ];
     let mut findings: Vec<Finding> = checks.iter().flat_map(|check| check(tree)).collect();
     findings.sort();
@@ -105,6 +116,8 @@ mod tests {
             ("crates/raft/src/lib.rs", "fn f() { std::thread::sleep(d) } \n"),
             ("crates/server/src/api/kv.rs", "use crate::grpc;\n"),
             ("README.md", "[gone](gone.md)\n"),
+            ("docs/README.md", ""),
+            ("docs/unlisted.md", ""),
             ("crates/raft/src/trail.rs", "/// What it is.\nstruct Roster;\n"),
         ]);
         let text: String = check(&tree).iter().map(|finding| format!("{finding}\n")).collect();
@@ -117,6 +130,7 @@ mod tests {
             "trailing blank",
             "thread::sleep",
             "gone.md",
+            "unlisted.md",
             "`trail`",
             "`roster`",
             "begins with \"What\"",

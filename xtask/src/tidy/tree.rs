@@ -8,13 +8,13 @@ use anyhow::{Context, bail};
 
 /// The text files that git tracks or would track, by their paths from the root.
 #[derive(Debug, Default)]
-pub(super) struct Tree {
+pub(crate) struct Tree {
     files: BTreeMap<String, String>,
 }
 
 impl Tree {
     /// Reads the repository. A file that is generated or is not UTF-8 gets an empty text.
-    pub(super) fn load(root: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn load(root: &Path) -> anyhow::Result<Self> {
         let output = Command::new("git")
             .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
             .current_dir(root)
@@ -42,7 +42,7 @@ impl Tree {
     }
 
     #[cfg(test)]
-    pub(super) fn sample<const N: usize>(files: [(&str, &str); N]) -> Self {
+    pub(crate) fn sample<const N: usize>(files: [(&str, &str); N]) -> Self {
         let owned = |(path, text): (&str, &str)| (path.to_owned(), text.to_owned());
         Self { files: files.into_iter().map(owned).collect() }
     }
@@ -52,7 +52,7 @@ impl Tree {
     }
 
     /// Returns the path and text of each file.
-    pub(super) fn files(&self) -> impl Iterator<Item = (&str, &str)> {
+    pub(crate) fn files(&self) -> impl Iterator<Item = (&str, &str)> {
         self.files.iter().map(|(path, text)| (path.as_str(), text.as_str()))
     }
 
@@ -61,7 +61,7 @@ impl Tree {
         self.files().filter(move |(path, _)| path.ends_with(end))
     }
 
-    pub(super) fn text(&self, path: &str) -> Option<&str> {
+    pub(crate) fn text(&self, path: &str) -> Option<&str> {
         self.files.get(path).map(String::as_str)
     }
 
