@@ -1,6 +1,6 @@
 //! The dashboard's login form in a real browser.
 
-use quorate_cluster::clients::browser::{Browser, Screenshots};
+use quorate_cluster::clients::browser::Browser;
 use serde_json::json;
 
 use super::{PASSWORD, change, start, status, token};
@@ -36,7 +36,7 @@ fn the_page_asks_for_a_login_and_keeps_it_during_a_failover() {
         println!("skipped: there is no Chromium; install it, or name it in QUORATE_TEST_CHROMIUM");
         return;
     };
-    let (browser, screenshots) = (&mut browser, Screenshots::open());
+    let browser = &mut browser;
     let mut cluster = start(3);
     let [first, second, _] = &mut cluster.members[..] else { unreachable!() };
     let root = token(first, "root", PASSWORD);
@@ -46,13 +46,11 @@ fn the_page_asks_for_a_login_and_keeps_it_during_a_failover() {
     browser.open(&first.client_url());
     submit(browser, "ann", "wrong");
     wait_for_text(browser, "the user name or the password is wrong");
-    screenshots.keep(browser, "dashboard-login");
     submit(browser, "ann", "another secret");
     for text in ["Only users with the role root", "n2", "n3"] {
         wait_for_text(browser, text);
     }
     assert_eq!(browser.text("document.getElementById('user').innerText"), "ann");
-    screenshots.keep(browser, "dashboard-user");
     let linked = browser.text(FOLLOW_LINK);
     assert!(linked.contains(r#""members""#), "{linked}");
 
