@@ -158,11 +158,15 @@ pub(super) async fn confirm_full(member: &LocalMember) -> Result<bool, Error> {
     let quota = &member.quota;
     member.linearize().await?;
     let _first = quota.waiting.lock().await;
-    while !quota.has_alarm() && must_wait(member) {
+    // The alarm is read once for each decision, because it may be disarmed at any moment.
+    while !quota.has_alarm() {
+        if !must_wait(member) {
+            return Ok(false);
+        }
         quota.write_waits.fetch_add(1, Ordering::Relaxed);
         sleep(WAIT_STEP).await;
     }
-    Ok(quota.has_alarm())
+    Ok(true)
 }
 
 /// Waits for a write like [`LocalMember::in_time`], but a pause of the writes restarts the timeout.
