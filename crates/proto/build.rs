@@ -24,6 +24,7 @@ fn main() -> anyhow::Result<()> {
         "quorate/entry.proto",
         PEER,
         "quorate/queue.proto",
+        "quorate/upgrade.proto",
     ];
     let mut files = protox::compile(sources, ["proto"])?;
     let services = std::env::var_os("CARGO_FEATURE_GRPC").is_some();

@@ -13,6 +13,8 @@ use quorate_proto::etcdserverpb::{
     MemberAddRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
     MoveLeaderRequest, RangeRequest, SnapshotRequest, SnapshotResponse, StatusRequest,
 };
+use quorate_proto::v1::upgrade_client::UpgradeClient;
+use quorate_proto::v1::{FinalizeRequest, FinalizeResponse};
 use quorate_tls::Tls;
 use tokio::time::timeout;
 use tonic::body::Body;
@@ -308,6 +310,18 @@ impl Client {
     pub async fn member_promote(&self, id: u64) -> Result<MemberPromoteResponse, Error> {
         let request = MemberPromoteRequest { id };
         let call = |channel| async { cluster(channel).member_promote(request).await };
+        self.pool.write_once(call).await
+    }
+
+    /// Raises the cluster version to the highest one that all members support. This ends the time
+    /// in which a rollback is possible. Without a pending upgrade, nothing changes.
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`]. The leader rejects the request if a member is not upgraded, or is down.
+    pub async fn finalize_upgrade(&self) -> Result<FinalizeResponse, Error> {
+        let call =
+            |channel| async { UpgradeClient::new(channel).finalize(FinalizeRequest {}).await };
         self.pool.write_once(call).await
     }
 }

@@ -95,5 +95,5 @@ pub mod message {
     };
     pub use quorate_proto::mvccpb::event::EventType;
     pub use quorate_proto::mvccpb::{Event, KeyValue};
-    pub use quorate_proto::v1::{Message, Topic};
+    pub use quorate_proto::v1::{FinalizeResponse, Message, Topic};
 }

@@ -7,7 +7,7 @@ use quorate_log::Identity;
 use quorate_raft::{LeaseConfig, NodeId};
 use quorate_replica::sessions::Sessions;
 use quorate_replica::typed::{StateMachine, Typed};
-use quorate_replica::{RawStateMachine, SnapshotPolicy};
+use quorate_replica::{RawStateMachine, SnapshotPolicy, UpgradePolicy};
 use quorate_tls::Tls;
 
 use crate::config::{ConfigError, Names, NodeConfig, Peer, Timing, check_address, peer_url};
@@ -34,6 +34,7 @@ pub struct NodeBuilder {
     skip_client_san_verification: bool,
     timing: Timing,
     snapshots: SnapshotPolicy,
+    upgrades: UpgradePolicy,
     lease: Option<LeaseConfig>,
     force_new_cluster: bool,
     accept_data_loss: bool,
@@ -72,6 +73,7 @@ impl NodeBuilder {
             skip_client_san_verification: false,
             timing: Timing::default(),
             snapshots: SnapshotPolicy::default(),
+            upgrades: UpgradePolicy::default(),
             lease: None,
             force_new_cluster: false,
             accept_data_loss: false,
@@ -156,6 +158,14 @@ impl NodeBuilder {
     /// [`SnapshotPolicy::default`].
     pub const fn snapshots(mut self, snapshots: SnapshotPolicy) -> Self {
         self.snapshots = snapshots;
+        self
+    }
+
+    /// Sets the time for which this member must run before the leader raises the cluster version.
+    /// Until then, a rollback is possible. The default is 24 hours. With `None`, only
+    /// [`RawNode::finalize_upgrade`] raises the version.
+    pub const fn upgrade_delay(mut self, delay: Option<std::time::Duration>) -> Self {
+        self.upgrades.delay = delay;
         self
     }
 
@@ -316,6 +326,7 @@ impl NodeBuilder {
             data_dir: self.data_dir,
             timing: self.timing,
             snapshots: self.snapshots,
+            upgrades: self.upgrades,
             lease: self.lease,
             names: Names::default(),
             buffer_bytes_max: u64::MAX,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_raft::{LeaseConfig, NodeId};
-use quorate_replica::SnapshotPolicy;
+use quorate_replica::{SnapshotPolicy, UpgradePolicy};
 use quorate_tls::{Listener, Tls, Url};
 
 use crate::SharedPort;
@@ -60,6 +60,8 @@ pub struct NodeConfig {
     pub timing: Timing,
     /// The policy for snapshots and log compaction.
     pub snapshots: SnapshotPolicy,
+    /// The settings for upgrades.
+    pub upgrades: UpgradePolicy,
     /// The settings for lease reads, or `None` to disable them. All members must use the same
     /// value. docs/internals/raft.md, *Leases*, describes the assumptions about clocks.
     pub lease: Option<LeaseConfig>,
@@ -388,6 +390,7 @@ mod tests {
             data_dir: PathBuf::new(),
             timing: Timing::default(),
             snapshots: SnapshotPolicy::default(),
+            upgrades: UpgradePolicy::default(),
             lease: None,
             names: Names::default(),
             buffer_bytes_max: u64::MAX,

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use quorate_raft::{Membership, NodeId, TransferError};
-use quorate_replica::{EnqueueError, OpenError};
+use quorate_replica::{EnqueueError, OpenError, Version};
 
 use crate::config::ConfigError;
 use crate::membership::join::JoinError;
@@ -36,6 +36,17 @@ pub enum Error {
     /// The command does not survive its encoding with serde; it will not be applied.
     #[error("cannot encode and decode the command ({0}); change its type")]
     Encoding(String),
+    /// The cluster version is too low for the command; it will not be applied.
+    #[error(
+        "the command needs cluster version {needed}, but the version is {current}; upgrade all \
+         members, and then finalize the upgrade"
+    )]
+    NeedsUpgrade {
+        /// The version that introduced the command.
+        needed: Version,
+        /// The cluster version.
+        current: Version,
+    },
     /// An earlier command with this idempotency key was applied, and had another encoding. It may
     /// be an equal command with a `HashMap`, or from an older version. This one is not applied.
     #[error(

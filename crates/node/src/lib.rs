@@ -70,7 +70,8 @@ pub use quorate_raft::{
 pub use quorate_replica::typed::{self, Snapshot, StateMachine};
 pub use quorate_replica::{
     Availability, Checkpoint, Command, DeltaReader, EncodeDelta, EnqueueError, History, Impairment,
-    Members, OpenError, RawStateMachine, ReplyMode, SnapshotPolicy, WriteSnapshot, sessions,
+    Members, OpenError, RawStateMachine, Release, ReplyMode, SnapshotPolicy, UnsupportedVersion,
+    Upgrade, UpgradePolicy, Version, WriteSnapshot, sessions,
 };
 #[cfg(feature = "certs")]
 pub use quorate_tls::pki;

@@ -10,7 +10,7 @@ use quorate_log::{EntryKind, Log, ReadJob};
 use quorate_raft::{
     Index, Instant, MemberKind, NodeId, PeerView, ReplicationState, RoleName, Status,
 };
-use quorate_replica::Replica;
+use quorate_replica::{Replica, Upgrade, Version};
 
 use crate::Storage;
 use crate::driver::Machine;
@@ -45,6 +45,8 @@ pub struct NodeStatus {
     /// True if proposals are rejected because a disk is full: the local one, the leader's, or those
     /// of a majority.
     pub rejects_writes: bool,
+    /// The cluster version as of the applied index.
+    pub cluster_version: Version,
 }
 
 /// A term and its leader, as one member knows them at one moment.
@@ -86,6 +88,8 @@ pub(crate) struct SharedStatus {
     member_kind: AtomicU8,
     disk_full: AtomicBool,
     rejects_writes: AtomicBool,
+    cluster_version: AtomicU64,
+    upgrade: Mutex<Upgrade>,
     /// The members whose disks are full, as far as this one knows.
     full: Mutex<Vec<NodeId>>,
     /// The initial members that must start before the cluster can be founded.
@@ -134,6 +138,15 @@ impl SharedStatus {
         lock(&self.full).clone_from(&space.full);
     }
 
+    pub(crate) fn publish_versions(&self, cluster: Version, upgrade: Upgrade) {
+        self.cluster_version.store(cluster.to_number(), Ordering::Relaxed);
+        *lock(&self.upgrade) = upgrade;
+    }
+
+    pub(crate) fn upgrade(&self) -> Upgrade {
+        lock(&self.upgrade).clone()
+    }
+
     /// Returns the members whose disks are known to be full.
     pub(crate) fn full(&self) -> Vec<NodeId> {
         lock(&self.full).clone()
@@ -161,6 +174,7 @@ impl SharedStatus {
             member_kind: MEMBER_KINDS[usize::from(self.member_kind.load(Ordering::Relaxed))],
             disk_full: self.disk_full.load(Ordering::Relaxed),
             rejects_writes: self.rejects_writes.load(Ordering::Relaxed),
+            cluster_version: Version::from_number(self.cluster_version.load(Ordering::Relaxed)),
         }
     }
 }

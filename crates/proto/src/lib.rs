@@ -74,7 +74,7 @@ package! {
 }
 
 package! {
-    /// quorate's message queue API.
+    /// quorate's own API: topics and upgrades.
     v1, "/quorate.v1.rs"
 }
 

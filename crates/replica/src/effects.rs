@@ -10,6 +10,7 @@ use quorate_raft::{Config, EntryId, Event, Index, NodeId, ReadTicket, RestoreErr
 use crate::consistency::{CheckOutcome, CheckPolicy};
 use crate::history::{HistoryConflict, HistoryId};
 use crate::membership::Members;
+use crate::membership::version::{UnsupportedVersion, UpgradePolicy, Version};
 use crate::message::PeerMessage;
 use crate::replica::apply_job::ApplyJob;
 use crate::replica::limits::Limits;
@@ -30,6 +31,8 @@ pub struct Setup {
     pub snapshots: SnapshotPolicy,
     /// The frequency of consistency checks.
     pub checks: CheckPolicy,
+    /// The settings for upgrades.
+    pub upgrades: UpgradePolicy,
     /// The founding members, identified by member number. Ignored once the log has entries. Empty
     /// if this member is not a founder.
     pub founders: Members,
@@ -150,6 +153,11 @@ pub enum Notice {
         /// The member, with its new data directory.
         member: NodeId,
     },
+    /// This member applied the entry that raises the cluster version.
+    Upgraded {
+        /// The new cluster version.
+        version: Version,
+    },
     /// A snapshot was taken.
     Taken {
         /// The last entry included in the snapshot.
@@ -240,7 +248,7 @@ impl Notice {
     #[must_use]
     pub const fn is_warning(&self) -> bool {
         match self {
-            Self::Taken { .. } | Self::Installed { .. } => false,
+            Self::Taken { .. } | Self::Installed { .. } | Self::Upgraded { .. } => false,
             Self::Log(_)
             | Self::Quarantined { .. }
             | Self::SnapshotUnusable { .. }
@@ -316,6 +324,9 @@ impl fmt::Display for Notice {
                  the log to it again",
                 member.value()
             ),
+            Self::Upgraded { version } => {
+                write!(f, "the cluster version is now {version}; older releases can no longer run")
+            }
             Self::Taken { last_included, bytes, written } => {
                 write!(
                     f,
@@ -429,6 +440,9 @@ pub enum OpenError {
     /// The log does not hold a valid Raft state, or the settings are inconsistent.
     #[error(transparent)]
     Restore(#[from] RestoreError),
+    /// The data needs a later release.
+    #[error(transparent)]
+    Version(#[from] UnsupportedVersion),
     /// A membership entry cannot be decoded.
     #[error(
         "the membership entry at index {index} has an unsupported format; run the version that \
@@ -534,6 +548,9 @@ pub enum Fatal {
     /// The log cannot be read any more.
     #[error("the log cannot be read: {0}")]
     Read(#[from] quorate_log::ReadError),
+    /// The cluster needs a later release. Nothing of that version was applied.
+    #[error(transparent)]
+    Version(#[from] UnsupportedVersion),
     /// A committed proposal of this member is repeated, out of order, or was never sent.
     #[error(
         "the log up to entry {index} contains a request of this member that is repeated, out of \

@@ -67,6 +67,7 @@
 //!     log: Options::default(),
 //!     snapshots: SnapshotPolicy::default(),
 //!     checks: CheckPolicy::default(),
+//!     upgrades: quorate_replica::UpgradePolicy::default(),
 //!     founders: Members::default(),
 //!     bootstrap: Membership::of_voters([me]).into(),
 //!     force_new_cluster: false,
@@ -109,6 +110,8 @@
 //! Members compare state digests through the log, and a member that differs from the majority stops
 //! ([`CheckPolicy`]).
 //!
+//! Members of different releases run together, because they follow one cluster [`Version`].
+//!
 //! [`sessions`] wraps a state machine so that each client request is applied only once.
 
 mod consistency;
@@ -127,6 +130,9 @@ pub use consistency::{CheckOutcome, CheckPolicy};
 pub use effects::{Effects, EnqueueError, Fatal, Notice, OpenError, Setup};
 pub use history::{HistoryConflict, HistoryId};
 pub use membership::history::{ChangeOutcome, ChangeRejected};
+pub use membership::version::{
+    Greeting, Release, UnsupportedVersion, Upgrade, UpgradePolicy, Version,
+};
 pub use membership::{CONTEXT_BYTES_MAX, Members};
 pub use message::{
     Append, Body, ConnectionClass, PeerMessage, Proposals, RejectReason, SnapshotChunk,

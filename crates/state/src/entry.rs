@@ -90,9 +90,16 @@ impl Entry {
     /// Decodes an entry. Keys, values and messages are slices of `bytes`, not copies.
     ///
     /// # Errors
-    /// Returns [`Error::Malformed`] if the bytes are not a valid entry.
+    /// Returns [`Error::Malformed`] if the bytes are not a valid entry, and [`Error::Unknown`] if
+    /// they have parts that this release would ignore.
     pub fn decode(bytes: &Bytes) -> Result<Self, Error> {
         let entry = proto::Entry::decode(bytes.clone()).map_err(|_| Error::Malformed)?;
+        // prost drops unknown fields at any depth, and members encode no redundant bytes.
+        let has_unknown_kind = matches!(&entry.operation, Some(Operation::Auth(command))
+            if proto::auth_command::Kind::try_from(command.kind).is_err());
+        if entry.encoded_len() < bytes.len() || has_unknown_kind {
+            return Err(Error::Unknown);
+        }
         let principal = match entry.caller {
             None => Principal::Anonymous,
             Some(Caller::System(_)) => Principal::System,

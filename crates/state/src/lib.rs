@@ -11,7 +11,8 @@
 //!
 //! - The result of an entry depends only on earlier entries. It never depends on a clock, on a
 //!   member's settings, or on how the entries are batched.
-//! - An entry that cannot be decoded changes nothing, on any member.
+//! - An entry that cannot be decoded changes nothing, on any member. If it is well-formed but has
+//!   unknown parts, the member stops instead.
 //! - `entry.proto` defines the bytes of entries and saved replies. They never change their meaning.
 //!
 //! # Out of scope
@@ -38,3 +39,6 @@ pub use quorate_proto::entry::entry::Operation;
 pub use quorate_proto::entry::reply::Response;
 pub use reply::{Error, Reply, Saved};
 pub use request::{Request, TakeWait};
+
+/// The newest release whose entries and checkpoints the server supports.
+pub const RELEASE: quorate_replica::Release = quorate_replica::Release::CURRENT;

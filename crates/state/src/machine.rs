@@ -11,7 +11,8 @@ use quorate_queue::Topics;
 use quorate_raft::Term;
 use quorate_replica::sessions::{Limits, SessionTable};
 use quorate_replica::{
-    Base, Checkpoint, Command, DeltaReader, History, RawStateMachine, ReplyMode, WriteSnapshot,
+    Base, Checkpoint, Command, DeltaReader, History, RawStateMachine, ReplyMode, Version,
+    WriteSnapshot,
 };
 use quorate_store::Store;
 
@@ -37,6 +38,8 @@ pub struct ServerState {
     data: Data,
     sessions: SessionTable,
     load_store: LoadStore,
+    /// The cluster version, on which every new behaviour and format must depend.
+    version: Version,
 }
 
 /// The parts of the state that have changed, for waking the tasks that wait for them. The store
@@ -71,6 +74,7 @@ impl ServerState {
             data: Data { store, topics, auth, alarms, attributes, changes },
             sessions: SessionTable::new(Limits::STANDARD),
             load_store: snapshot::load_store,
+            version: Version::FIRST,
         }
     }
 
@@ -117,12 +121,21 @@ impl ServerState {
 
     /// Applies one entry. Returns its reply if a client of this member waits for it.
     fn apply_entry(&mut self, command: &Command) -> Option<Reply> {
-        let Self { data, sessions, .. } = self;
         let is_wanted = command.reply_mode == ReplyMode::Reply;
         let entry = match Entry::decode(&command.body) {
             Ok(entry) => entry,
+            // Other members may know the entry, so skipping it would make the states diverge.
+            Err(Error::Unknown) => panic!(
+                "entry {} has a command that cluster version {} does not know, so it was not \
+                 applied. Start this member with the newest release that any member has run, \
+                 which must be later than quorate {}",
+                command.index,
+                self.version,
+                env!("CARGO_PKG_VERSION")
+            ),
             Err(error) => return is_wanted.then_some(Err(error)),
         };
+        let Self { data, sessions, .. } = self;
         let Decision { denial, session } = authorize(&entry, &data.auth, &data.store, sessions);
         // No caller is denied a trim, and `execute` cannot reach the sessions.
         if let Operation::TrimSessions(trim) = entry.operation {
@@ -255,6 +268,10 @@ impl RawStateMachine for ServerState {
             replies.extend(self.apply_entry(command));
             self.data.store.free_step();
         }
+    }
+
+    fn set_version(&mut self, version: Version) {
+        self.version = version;
     }
 
     fn is_short(&self, command: &Bytes) -> bool {

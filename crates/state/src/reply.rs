@@ -16,6 +16,9 @@ pub enum Error {
     /// The entry cannot be decoded.
     #[error("quorate: cannot decode the command")]
     Malformed,
+    /// The entry has a field or an operation of a later release. Apply stops at such an entry.
+    #[error("the entry has an operation or a field that this release does not know")]
+    Unknown,
     /// The caller may not run the operation.
     #[error(transparent)]
     Denied(quorate_auth::Error),
@@ -81,7 +84,7 @@ fn failure(error: Error) -> Option<Failure> {
         Error::Auth(error) => number(&quorate_auth::Error::ALL, &error).map(Failure::Auth),
         Error::Denied(error) => number(&quorate_auth::Error::ALL, &error).map(Failure::Denied),
         Error::NoSpace => Some(Failure::NoSpace(Empty {})),
-        Error::Malformed | Error::Session(_) => None,
+        Error::Malformed | Error::Unknown | Error::Session(_) => None,
     }
 }
 

@@ -67,7 +67,7 @@ pub struct SurveyResponse {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeRequest {
     /// The requested change.
-    #[prost(oneof = "change_request::Change", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "change_request::Change", tags = "1, 2, 3, 4, 5, 6")]
     pub change: ::core::option::Option<change_request::Change>,
 }
 /// Nested message and enum types in `ChangeRequest`.
@@ -90,6 +90,9 @@ pub mod change_request {
         /// Replaces the whole membership.
         #[prost(message, tag = "5")]
         Set(super::MemberSet),
+        /// Raises the cluster version.
+        #[prost(bool, tag = "6")]
+        FinalizeUpgrade(bool),
     }
 }
 /// A member is added.
@@ -131,7 +134,7 @@ pub struct MemberSet {
 /// The result of a change.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeResponse {
-    /// 0 on success, or else an error code that is specific to the release.
+    /// 0 on success, or else an error code. Codes are never reused.
     #[prost(uint32, tag = "1")]
     pub error: u32,
     /// The error message.

@@ -6,7 +6,7 @@
 //! begins with its length.
 //!
 //! Frames are destructured exhaustively, so a new field in the `.proto` file does not compile until
-//! the checksum covers it.
+//! the checksum covers it. While a new field is unset, it must add nothing to the checksum.
 
 use crate::peer as wire;
 use crate::peer::{

@@ -8,7 +8,8 @@ use quorate_raft::{Config, Instant, Membership, NodeId, invariants};
 use quorate_replica::{
     CheckPolicy, Fatal, Members, PeerMessage, RawStateMachine, Replica, Setup, SnapshotPolicy,
 };
-use quorate_state::ServerState;
+
+use crate::state::Tolerant;
 
 /// Sizes so small that a short input has several segments.
 pub(crate) const LOG: Options =
@@ -47,6 +48,7 @@ pub(crate) fn setup(member: u64, voters: u64) -> Setup {
         log: LOG,
         snapshots: SnapshotPolicy { log_bytes: 256, trailing_bytes: 0, ..Default::default() },
         checks: CheckPolicy { entries: 16, bytes: u64::MAX },
+        upgrades: quorate_replica::UpgradePolicy::default(),
         founders: Members::default(),
         bootstrap: Membership::of_voters((1..=voters).map(NodeId::new)).into(),
         force_new_cluster: false,
@@ -58,9 +60,9 @@ pub(crate) fn setup(member: u64, voters: u64) -> Setup {
 }
 
 /// Starts a member. Returns `None` if it refuses its data.
-pub(crate) fn open(setup: Setup, disk: MemDisk) -> Option<Member<ServerState>> {
+pub(crate) fn open(setup: Setup, disk: MemDisk) -> Option<Member<Tolerant>> {
     let now = Instant::default();
-    let (replica, _) = Replica::open(setup, disk, ServerState::default(), now).ok()?;
+    let (replica, _) = Replica::open(setup, disk, Tolerant::default(), now).ok()?;
     Some(Member { replica, now })
 }
 

@@ -1,5 +1,6 @@
 //! Valid commands for the server's state machine, and the checks that every state must pass.
 
+use std::io::{self, Read};
 use std::task::Waker;
 
 use bytes::Bytes;
@@ -15,11 +16,67 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::v1::{AckRequest, AppendRequest, CreateTopicRequest, TakeRequest};
 use quorate_raft::{Index, Term};
 use quorate_replica::sessions::{ClientId, RequestHeader};
-use quorate_replica::{Command, RawStateMachine, ReplyMode};
-use quorate_state::{Entry, Principal, ServerState};
+use quorate_replica::{
+    Checkpoint, Command, DeltaReader, RawStateMachine, ReplyMode, WriteSnapshot,
+};
+use quorate_state::{Entry, Error, Principal, Reply, ServerState};
 use quorate_store::{Reader, WatchStep};
 
 const LEASE: i64 = 7;
+
+/// Replaces an entry of a later release, which stops a member on purpose, by a malformed one.
+pub(crate) fn known(body: Bytes) -> Bytes {
+    if Entry::decode(&body) == Err(Error::Unknown) { Bytes::new() } else { body }
+}
+
+/// The server's state machine, which receives only [`known`] entries.
+#[derive(Default)]
+pub(crate) struct Tolerant(pub(crate) ServerState);
+
+impl RawStateMachine for Tolerant {
+    type Reply = Reply;
+
+    fn apply(&mut self, commands: &[Command], replies: &mut Vec<Reply>) {
+        let known = |command: &Command| Command { body: known(command.body.clone()), ..*command };
+        self.0.apply(&Vec::from_iter(commands.iter().map(known)), replies);
+    }
+
+    fn snapshot(&self) -> WriteSnapshot {
+        self.0.snapshot()
+    }
+
+    fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
+        self.0.restore(from)
+    }
+
+    fn discard(&mut self) -> bool {
+        self.0.discard()
+    }
+
+    fn digest(&self) -> u64 {
+        self.0.digest()
+    }
+
+    fn is_short(&self, command: &Bytes) -> bool {
+        self.0.is_short(command)
+    }
+
+    fn maintain(&mut self) -> bool {
+        self.0.maintain()
+    }
+
+    fn checkpoint(&mut self, stored: u64) -> Checkpoint {
+        self.0.checkpoint(stored)
+    }
+
+    fn restore_checkpoint(
+        &mut self,
+        deltas: Vec<DeltaReader>,
+        head: &mut dyn Read,
+    ) -> io::Result<()> {
+        self.0.restore_checkpoint(deltas, head)
+    }
+}
 
 /// Returns commands that leave keys with history, a lease and a compaction.
 pub(crate) fn key_commands() -> Vec<Bytes> {

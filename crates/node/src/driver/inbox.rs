@@ -8,8 +8,8 @@ use bytes::Bytes;
 use quorate_log::{ReadJob, SyncFailure, Synced};
 use quorate_raft::{EntryId, Index, NodeId};
 use quorate_replica::{
-    AppendRead, ApplyDone, Deltas, HistoryId, Impairment, Members, PeerMessage, RawStateMachine,
-    SnapshotDone, Survivor, WriteSnapshot,
+    AppendRead, ApplyDone, Deltas, Greeting, HistoryId, Impairment, Members, PeerMessage,
+    RawStateMachine, SnapshotDone, Survivor, Version, WriteSnapshot,
 };
 use tokio::sync::{Notify, oneshot};
 
@@ -62,7 +62,7 @@ pub(crate) enum Event<M: RawStateMachine> {
     /// A quorum confirmed these members, after the local membership entry at this index.
     Listed(Index, Box<Members>),
     /// A connection to a peer was made.
-    Connected(NodeId),
+    Connected(NodeId, Greeting),
     /// The connection to a peer broke.
     Disconnected(NodeId),
     /// A log write finished.
@@ -78,7 +78,7 @@ pub(crate) enum Event<M: RawStateMachine> {
     /// A client requests the deltas of the newest checkpoint.
     Deltas(oneshot::Sender<Deltas<Storage>>),
     /// The application requests the state for a backup.
-    Backup(oneshot::Sender<(EntryId, WriteSnapshot)>),
+    Backup(oneshot::Sender<(EntryId, Version, WriteSnapshot)>),
     /// The application requests a snapshot.
     TakeSnapshot,
     /// The application reports that this member cannot serve.

@@ -139,5 +139,7 @@ pub(super) fn change(change: &Change, peers: &Peers) {
             let (voters, learners) = (names(voters), names(learners));
             tracing::info!(voters, learners, "changing the membership");
         }
+        // Each member logs the new version when it applies the entry.
+        Change::FinalizeUpgrade => {}
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_raft::{EntryId, Event as CoreEvent, Instant, MemberKind, Membership, NodeId};
-use quorate_replica::{ChangeOutcome, HistoryId, Members, Survivor};
+use quorate_replica::{ChangeOutcome, HistoryId, Members, Survivor, Version};
 use tokio::task::JoinHandle;
 
 use super::inbox::{Event, MembersView};
@@ -40,6 +40,8 @@ pub(super) struct MembershipState {
     check: Option<JoinHandle<()>>,
     /// The pending shutdown, if this member was removed.
     shutdown: Option<PendingShutdown>,
+    /// The cluster version that was last published, and the time of the next publication.
+    published: (Version, Instant),
     election_timeout: Duration,
 }
 
@@ -67,6 +69,7 @@ impl MembershipState {
             last_removed: None,
             check: None,
             shutdown: None,
+            published: Default::default(),
             election_timeout,
         }
     }
@@ -130,7 +133,8 @@ impl<M: Machine> Driver<M> {
             return;
         }
         match self.begin_change(now, change, &members) {
-            Ok(entry) => self.membership.waiters.push((entry, waiter)),
+            Ok(Some(entry)) => self.membership.waiters.push((entry, waiter)),
+            Ok(None) => drop(waiter.send(ChangeReply::Done)),
             Err(error) => {
                 // The caller retries by itself until the leader is ready.
                 if matches!(change, Change::Promote { .. })
@@ -146,12 +150,16 @@ impl<M: Machine> Driver<M> {
         }
     }
 
+    /// Returns the first entry of the change, or `None` if there is nothing to do.
     fn begin_change(
         &mut self,
         now: Instant,
         change: &Change,
         members: &Members,
-    ) -> Result<EntryId, ChangeError> {
+    ) -> Result<Option<EntryId>, ChangeError> {
+        if *change == Change::FinalizeUpgrade {
+            return Ok(self.replica.finalize_upgrade(now)?);
+        }
         let plan = change.plan(members)?;
         let mut contexts = plan.contexts;
         for id in plan.target.voters.iter().chain(&plan.target.learners) {
@@ -168,7 +176,18 @@ impl<M: Machine> Driver<M> {
         if let Change::Promote { .. } = change {
             self.shared.metrics.promotions.increment();
         }
-        Ok(entry)
+        Ok(Some(entry))
+    }
+
+    /// Publishes the versions after a change of the cluster version, and once per heartbeat.
+    pub(super) fn publish_versions(&mut self, now: Instant) {
+        let (version, (published, due)) =
+            (self.replica.cluster_version(), self.membership.published);
+        if version != published || due <= now {
+            self.membership.published = (version, now.after(self.heartbeat_interval));
+            self.transport.local().publish_greeting(self.replica.greeting(now));
+            self.shared.status.publish_versions(version, self.replica.upgrade(now));
+        }
     }
 
     /// Answers the callers whose change has finished.

@@ -249,7 +249,10 @@ impl<M: Machine> Driver<M> {
             Event::Expected(peer, history, urls) => self.on_expected(now, peer, history, &urls),
             Event::Unlisted(peer, urls) => self.check_only_voter(vec![(peer, urls)]),
             Event::Listed(since, current) => self.replica.check_only_voter(since, &current)?,
-            Event::Connected(peer) => self.replica.connected(now, peer),
+            Event::Connected(peer, greeting) => {
+                self.replica.greeted(now, peer, greeting);
+                self.replica.connected(now, peer);
+            }
             Event::Disconnected(peer) => self.replica.disconnected(now, peer),
             Event::Synced(Ok(synced)) => {
                 self.sync_in_flight = false;
@@ -276,7 +279,9 @@ impl<M: Machine> Driver<M> {
             }
             Event::Panicked(panic) => std::panic::resume_unwind(panic),
             Event::Deltas(waiter) => drop(waiter.send(self.replica.deltas())),
-            Event::Backup(waiter) => self.replica.backup(|last, it| drop(waiter.send((last, it)))),
+            Event::Backup(waiter) => {
+                self.replica.backup(|last, version, it| drop(waiter.send((last, version, it))));
+            }
             Event::TakeSnapshot => self.replica.take_snapshot(),
             Event::Impair(impairment) => self.replica.impair(impairment),
             Event::Stop => {
@@ -399,6 +404,7 @@ impl<M: Machine> Driver<M> {
         publish(&self.shared.leadership, crate::Leadership::of(&status));
         publish(&self.shared.availability, self.replica.availability());
         self.publish_space(now);
+        self.publish_versions(now);
         self.publish_metrics(&status);
         self.answer_changes();
         self.transfers.answer(&status, self.replica.raft().transferring());

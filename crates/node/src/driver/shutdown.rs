@@ -30,7 +30,7 @@ impl<M: Machine> Driver<M> {
                 | Event::Expected(..)
                 | Event::Unlisted(..)
                 | Event::Listed(..)
-                | Event::Connected(_)
+                | Event::Connected(..)
                 | Event::Disconnected(_)
                 | Event::Synced(_)
                 | Event::SnapshotDone(_)

@@ -172,6 +172,7 @@ impl<M: Machine> Driver<M> {
         notices.iter().for_each(|notice| logging::note(notice, &shared.peers));
         let local =
             local_identity(&config, replica.cluster(), replica.raft().id(), replica.history());
+        local.publish_greeting(replica.greeting(clock.now()));
         let transport = transport(local, &shared).map_err(io("cannot serve the peer URL"))?;
         let workers = Workers::start(&shared.inbox, &shared.metrics, transport.is_in_memory())
             .map_err(io("cannot start a thread"))?;
@@ -208,6 +209,7 @@ impl<M: Machine> Driver<M> {
         // The transport must know the removed members before it accepts its first connection.
         driver.reject_removed();
         driver.connect();
+        driver.publish_versions(clock.now());
         Ok(driver)
     }
 }
@@ -253,6 +255,7 @@ fn local_identity(
         token: config.token,
         member,
         history,
+        greeting: Arc::default(),
         founders,
         dialer: Dialer::of(config),
     }
@@ -323,6 +326,7 @@ fn setup(config: &NodeConfig, directory: u64) -> Setup {
         },
         snapshots: config.snapshots,
         checks: CheckPolicy::default(),
+        upgrades: config.upgrades,
         founders,
         bootstrap,
         force_new_cluster: config.force_new_cluster,

@@ -55,6 +55,8 @@ pub enum Change {
         /// effect, the change is rejected.
         expected: Option<Index>,
     },
+    /// Raises the cluster version; see [`crate::RawNode::finalize_upgrade`].
+    FinalizeUpgrade,
 }
 
 /// The category of a [`ChangeError`].
@@ -88,9 +90,12 @@ pub enum ChangeErrorKind {
     Unknown,
     /// This member has stopped.
     Stopped,
+    /// A member does not support the new cluster version, or does not respond.
+    NotUpgraded,
 }
 
-const KINDS: [ChangeErrorKind; 14] = [
+/// The kinds in the order of their codes. A new kind goes to the end.
+const KINDS: [ChangeErrorKind; 15] = [
     ChangeErrorKind::NotFound,
     ChangeErrorKind::Exists,
     ChangeErrorKind::AddressTaken,
@@ -105,6 +110,7 @@ const KINDS: [ChangeErrorKind; 14] = [
     ChangeErrorKind::DiskFull,
     ChangeErrorKind::Unknown,
     ChangeErrorKind::Stopped,
+    ChangeErrorKind::NotUpgraded,
 ];
 
 impl ChangeErrorKind {
@@ -174,6 +180,7 @@ impl From<ChangeRejected> for ChangeError {
             // `RawNode::change` retries errors of this kind.
             ChangeRejected::Comparing { .. } => ChangeErrorKind::NotLeader,
             ChangeRejected::Unconfirmed { .. } => ChangeErrorKind::NotReady,
+            ChangeRejected::NotUpgraded { .. } => ChangeErrorKind::NotUpgraded,
             ChangeRejected::DiskFull => ChangeErrorKind::DiskFull,
         };
         Self::new(kind, rejected.to_string())
@@ -265,6 +272,7 @@ impl Change {
                 target = set(now, voters, learners);
                 target.expected = *expected;
             }
+            Self::FinalizeUpgrade => {}
         }
         Ok(Plan { target, contexts })
     }
@@ -285,6 +293,7 @@ impl Change {
                 learners: values(learners),
                 expected: expected.map(Index::value),
             }),
+            Self::FinalizeUpgrade => Wire::FinalizeUpgrade(true),
         };
         ChangeRequest { change: Some(change) }
     }
@@ -295,6 +304,7 @@ impl Change {
             Wire::Add(MemberAdd { id, urls, promote }) => {
                 Self::Add { id: NodeId::new(id), urls, promote }
             }
+            Wire::FinalizeUpgrade(_) => Self::FinalizeUpgrade,
             Wire::Promote(id) => Self::Promote { id: NodeId::new(id) },
             Wire::Remove(id) => Self::Remove { id: NodeId::new(id) },
             Wire::Update(MemberUpdate { id, urls }) => Self::Update { id: NodeId::new(id), urls },
@@ -425,6 +435,7 @@ mod tests {
             Change::Remove { id: ONE },
             Change::Update { id: ONE, urls },
             Change::Set { voters, learners, expected: Some(Index::new(7)) },
+            Change::FinalizeUpgrade,
         ] {
             assert_eq!(Change::of_request(change.to_request()), Some(change));
         }

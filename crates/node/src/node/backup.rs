@@ -1,8 +1,8 @@
 //! Backups of the state machine.
 //!
-//! A file has [`MAGIC`], the term and index of the last applied entry, the snapshot, and a CRC-32C
-//! of all that. Numbers are big-endian. A restored log continues after that entry, because the
-//! state may contain indexes.
+//! A file has [`MAGIC`], the term, index and cluster version of the last applied entry, the
+//! snapshot, and a CRC-32C of all that. Numbers are big-endian. A restored log continues after that
+//! entry, because the state may contain indexes.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -13,14 +13,14 @@ use std::path::{Path, PathBuf};
 use crc32c::{Crc32cReader, Crc32cWriter};
 use quorate_log::{Disk, IDENTITY_FILE, Identity, Options, RealDisk};
 use quorate_raft::{EntryId, Index, Term};
-use quorate_replica::{Members, WriteSnapshot, bootstrap};
+use quorate_replica::{Members, Version, WriteSnapshot, bootstrap};
 
 use crate::config::ConfigError;
 use crate::membership::join::is_vacant;
 use crate::{Error, random_id};
 
-const MAGIC: &[u8; 16] = b"quorate state 1\n";
-const HEAD_BYTES: u64 = 32;
+const MAGIC: &[u8; 16] = b"quorate state 2\n";
+const HEAD_BYTES: u64 = 40;
 const CHECKSUM_BYTES: u64 = 4;
 
 /// The folder in the data directory that holds an incomplete restore.
@@ -59,7 +59,12 @@ fn at(path: &Path) -> impl FnOnce(io::Error) -> BackupError {
 }
 
 /// Replaces the file at `path` atomically.
-pub(super) fn write(path: &Path, last: EntryId, state: WriteSnapshot) -> Result<(), BackupError> {
+pub(super) fn write(
+    path: &Path,
+    last: EntryId,
+    version: Version,
+    state: WriteSnapshot,
+) -> Result<(), BackupError> {
     let partial = path.with_added_extension(format!("{:x}.partial", random_id()));
     let write = || {
         let file = File::options().write(true).create_new(true).mode(0o600).open(&partial)?;
@@ -67,6 +72,7 @@ pub(super) fn write(path: &Path, last: EntryId, state: WriteSnapshot) -> Result<
         out.write_all(MAGIC)?;
         out.write_all(&last.term.value().to_be_bytes())?;
         out.write_all(&last.index.value().to_be_bytes())?;
+        out.write_all(&version.to_number().to_be_bytes())?;
         state(&mut out)?;
         out.flush()?;
         (&file).write_all(&out.get_ref().crc32c().to_be_bytes())?;
@@ -87,8 +93,12 @@ pub(crate) fn restore(
     if !is_vacant(data_dir) {
         return Err(BackupError::NotEmpty(data_dir.to_owned()));
     }
-    let (last, checksum, mut state) = open(path).map_err(at(path))?;
-    let members = members.restored([last.term.value(), last.index.value(), checksum.into()]);
+    let (last, version, checksum, mut state) = open(path).map_err(at(path))?;
+    let members = Members { version, ..members }.restored([
+        last.term.value(),
+        last.index.value(),
+        checksum.into(),
+    ]);
     let staging = data_dir.join(STAGING);
     let write = || {
         fs::create_dir_all(data_dir.parent().unwrap_or(Path::new("")))?;
@@ -113,8 +123,8 @@ pub(crate) fn restore(
     write().map_err(at(data_dir))
 }
 
-/// Verifies a backup. Returns its last entry, its checksum and its state.
-fn open(path: &Path) -> io::Result<(EntryId, u32, io::Take<File>)> {
+/// Verifies a backup. Returns its last entry, its version, its checksum and its state.
+fn open(path: &Path) -> io::Result<(EntryId, Version, u32, io::Take<File>)> {
     let invalid = |reason| io::Error::new(io::ErrorKind::InvalidData, reason);
     let mut file = File::open(path)?;
     let bytes = file.metadata()?.len().checked_sub(HEAD_BYTES + CHECKSUM_BYTES);
@@ -123,6 +133,7 @@ fn open(path: &Path) -> io::Result<(EntryId, u32, io::Take<File>)> {
         invalid("the file is no backup of this version; use a file that `backup` wrote")
     })?;
     let (term, index) = (u64::from_be_bytes(read(&file)?), u64::from_be_bytes(read(&file)?));
+    let version = Version::from_number(u64::from_be_bytes(read(&file)?));
     file.rewind()?;
     let mut content = Crc32cReader::new((&file).take(HEAD_BYTES + bytes));
     io::copy(&mut content, &mut io::sink())?;
@@ -131,7 +142,7 @@ fn open(path: &Path) -> io::Result<(EntryId, u32, io::Take<File>)> {
         return Err(invalid("the backup is damaged or incomplete; use another copy"));
     }
     file.seek(io::SeekFrom::Start(HEAD_BYTES))?;
-    Ok((EntryId::new(Term::new(term), Index::new(index)), checksum, file.take(bytes)))
+    Ok((EntryId::new(Term::new(term), Index::new(index)), version, checksum, file.take(bytes)))
 }
 
 fn read<const N: usize>(mut file: &File) -> io::Result<[u8; N]> {

@@ -9,9 +9,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_raft::Index;
-use quorate_replica::EnqueueError;
 use quorate_replica::sessions::{ClientId, RequestHeader, SessionError};
 use quorate_replica::typed::{StateMachine, Typed};
+use quorate_replica::{EnqueueError, Version};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::typed::Node;
@@ -107,10 +107,16 @@ impl<M: StateMachine> Client<M> {
         command: M::Command,
     ) -> Result<M::Reply, Error> {
         let body = Typed::<M>::encode(&command).map_err(Error::Encoding)?;
+        let machine = M::version_of(&command);
         let (mut may_be_applied, mut backoff, mut begun) = (false, BACKOFF_MIN, None);
         loop {
             let command = header.encode(&body);
-            let propose = |node: Node<M>| async move { node.0.propose(command).await };
+            let propose = |node: Node<M>| async move {
+                if machine != 0 {
+                    node.0.require_version(Version { machine, ..Version::FIRST }).await?;
+                }
+                node.0.propose(command).await
+            };
             match self.attempt(&mut begun, propose).await {
                 Ok(Ok(reply)) => return Ok(reply.0),
                 Ok(Err(SessionError::Expired { at })) if !may_be_applied => header.since = Some(at),

@@ -16,6 +16,7 @@ use futures_util::{Stream, StreamExt, stream};
 use quorate_raft::{Membership, NodeId};
 use quorate_replica::{
     Availability, ConnectionClass, Deltas, HistoryId, Impairment, Members, RawStateMachine,
+    Upgrade, Version,
 };
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -410,6 +411,38 @@ where
         self.change(Change::Update { id: NodeId::new(id), urls }).await
     }
 
+    /// Raises the cluster version to the highest one that all members support, without waiting for
+    /// [`NodeBuilder::upgrade_delay`]. Older programs can then no longer run. Returns the cluster
+    /// version, which is unchanged if no upgrade is pending.
+    ///
+    /// # Errors
+    /// As [`Self::change`]. Fails if only some members support a higher version.
+    pub async fn finalize_upgrade(&self) -> Result<Version, ChangeError> {
+        self.change(Change::FinalizeUpgrade).await?;
+        self.linearize().await.ok();
+        Ok(self.status().cluster_version)
+    }
+
+    /// Returns the state of an upgrade, without waiting for the driver thread.
+    #[must_use]
+    pub fn upgrade(&self) -> Upgrade {
+        self.inner.status.upgrade()
+    }
+
+    /// Checks that the cluster version is at least `needed`. Call this before you propose a command
+    /// that older programs do not know. The call waits only if it is about to fail.
+    ///
+    /// # Errors
+    /// Fails with [`Error::NeedsUpgrade`], or like [`Self::linearize`].
+    pub async fn require_version(&self, needed: Version) -> Result<(), Error> {
+        if !self.status().cluster_version.covers(needed) {
+            // This member may still be replaying its log.
+            self.linearize().await?;
+        }
+        let current = self.status().cluster_version;
+        current.covers(needed).then_some(()).ok_or(Error::NeedsUpgrade { needed, current })
+    }
+
     /// Waits until all earlier proposals at this member are answered, or the node has stopped. The
     /// call keeps waiting while there is no leader.
     pub async fn flush(&self) {
@@ -541,9 +574,10 @@ where
     pub async fn backup(&self, path: impl Into<PathBuf>) -> Result<(), BackupError> {
         let path = path.into();
         self.linearize().await?;
-        let (last, state) =
+        let (last, version, state) =
             self.inner.inbox.ask(Event::Backup).await.map_err(|_| Error::Stopped)?;
-        let written = tokio::task::spawn_blocking(move || backup::write(&path, last, state)).await;
+        let written =
+            tokio::task::spawn_blocking(move || backup::write(&path, last, version, state)).await;
         written.map_err(|error| match error.try_into_panic() {
             Ok(panic) => resume_unwind(panic),
             Err(_) => Error::Stopped,

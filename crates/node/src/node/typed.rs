@@ -6,6 +6,8 @@ use std::ops::Deref;
 use quorate_replica::sessions::{Sessions, plain};
 use quorate_replica::typed::{StateMachine, Typed};
 
+use quorate_replica::Version;
+
 use super::RawNode;
 use super::client::Client;
 use crate::error::Error;
@@ -28,9 +30,13 @@ impl<M: StateMachine> Node<M> {
     /// [`Client::propose`], it stores no reply, and does not retry after an error.
     ///
     /// # Errors
-    /// As [`RawNode::propose`]. Also fails if the command cannot be encoded.
+    /// As [`RawNode::propose`]. Also fails if the command cannot be encoded, or needs an upgrade.
     pub async fn propose(&self, command: M::Command) -> Result<M::Reply, Error> {
+        let machine = M::version_of(&command);
         let command = Typed::<M>::encode(&command).map_err(Error::Encoding)?;
+        if machine != 0 {
+            self.0.require_version(Version { machine, ..Version::FIRST }).await?;
+        }
         let reply = self.0.propose(plain(command)).await?;
         Ok(reply.expect("a command without a session has no session error").0)
     }

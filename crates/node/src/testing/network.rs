@@ -7,12 +7,12 @@ use std::sync::{Arc, Mutex};
 
 use quorate_log::MemDisk;
 use quorate_raft::NodeId;
-use quorate_replica::PeerMessage;
+use quorate_replica::{Greeting, PeerMessage};
 
 use super::{Storage, TIMING};
 use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox};
-use crate::transport::reaches_any_directory;
+use crate::transport::{LocalIdentity, reaches_any_directory};
 use crate::{NodeBuilder, lock};
 
 /// A network in memory, with a disk in memory for each member.
@@ -29,6 +29,8 @@ pub struct Network {
 struct State {
     /// The running members by number, with their full ids.
     members: BTreeMap<u64, (NodeId, Arc<dyn Receiver>)>,
+    /// The versions of the members that have run, by number.
+    greetings: BTreeMap<u64, Arc<Mutex<Greeting>>>,
     /// One side of the partition.
     group: BTreeSet<u64>,
 }
@@ -58,7 +60,7 @@ impl Network {
         for (number, (id, _)) in &state.members {
             let was_cut = |peer: &NodeId| before.contains(&peer.value()) != before.contains(number);
             for (_, inbox) in state.peers(*number).filter(|(peer, _)| was_cut(peer)) {
-                inbox.on_connection(*id, true);
+                inbox.on_connection(*id, state.greeting(*id));
             }
         }
     }
@@ -77,12 +79,13 @@ impl Network {
     }
 
     /// Connects a member until the result is dropped.
-    pub(crate) fn attach<M: Machine>(&self, id: NodeId, inbox: &Arc<Inbox<M>>) -> Port {
-        let mut state = lock(&self.state);
+    pub(crate) fn attach<M: Machine>(&self, local: &LocalIdentity, inbox: &Arc<Inbox<M>>) -> Port {
+        let (id, mut state) = (local.member, lock(&self.state));
+        state.greetings.insert(id.value(), local.greeting.clone());
         state.members.insert(id.value(), (id, inbox.clone()));
         for (peer, theirs) in state.peers(id.value()) {
-            inbox.on_connection(*peer, true);
-            theirs.on_connection(id, true);
+            inbox.on_connection(*peer, state.greeting(*peer));
+            theirs.on_connection(id, state.greeting(id));
         }
         Port { id, state: self.state.clone() }
     }
@@ -95,6 +98,10 @@ impl fmt::Debug for Network {
 }
 
 impl State {
+    fn greeting(&self, id: NodeId) -> Option<Greeting> {
+        self.greetings.get(&id.value()).map(|greeting| *lock(greeting))
+    }
+
     /// Returns the other running members that `number` reaches.
     fn peers(&self, number: u64) -> impl Iterator<Item = &(NodeId, Arc<dyn Receiver>)> {
         let side = self.group.contains(&number);
@@ -127,7 +134,7 @@ impl Port {
 impl Drop for Port {
     fn drop(&mut self) {
         let mut state = lock(&self.state);
-        state.peers(self.id.value()).for_each(|(_, inbox)| inbox.on_connection(self.id, false));
+        state.peers(self.id.value()).for_each(|(_, inbox)| inbox.on_connection(self.id, None));
         state.members.remove(&self.id.value());
     }
 }
@@ -135,7 +142,8 @@ impl Drop for Port {
 /// An inbox, whatever its state machine.
 trait Receiver: Send + Sync {
     fn on_message(&self, message: PeerMessage);
-    fn on_connection(&self, peer: NodeId, is_open: bool);
+    /// Handles a new connection, or without a greeting its end.
+    fn on_connection(&self, peer: NodeId, greeting: Option<Greeting>);
 }
 
 impl<M: Machine> Receiver for Inbox<M> {
@@ -143,7 +151,7 @@ impl<M: Machine> Receiver for Inbox<M> {
         self.push(Event::Message(message));
     }
 
-    fn on_connection(&self, peer: NodeId, is_open: bool) {
-        self.push(if is_open { Event::Connected(peer) } else { Event::Disconnected(peer) });
+    fn on_connection(&self, peer: NodeId, greeting: Option<Greeting>) {
+        self.push(greeting.map_or(Event::Disconnected(peer), |it| Event::Connected(peer, it)));
     }
 }

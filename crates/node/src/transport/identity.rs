@@ -1,8 +1,10 @@
 //! The stream metadata that identifies both ends. The caller writes it, and the receiver validates
 //! it.
 
+use std::time::Duration;
+
 use quorate_raft::NodeId;
-use quorate_replica::{ConnectionClass, HistoryConflict, HistoryId};
+use quorate_replica::{ConnectionClass, Greeting, HistoryConflict, HistoryId, Version};
 use quorate_wire::Route;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Request, Status};
@@ -11,7 +13,6 @@ use super::LocalIdentity;
 use crate::config::check_urls;
 use crate::log_texts::ID_MISMATCH;
 
-const PROTOCOL: &str = "quorate-protocol";
 const CLUSTER: &str = "quorate-cluster";
 const FROM: &str = "quorate-from";
 const TO: &str = "quorate-to";
@@ -46,14 +47,15 @@ const OTHER_MEMBER: &str = "quorate-other-member";
 /// The number of the leader that a member heard from while it failed to list the members.
 const LEADER: &str = "quorate-leader";
 
-/// The version of the peer protocol.
-const PROTOCOL_VERSION: u64 = 10;
+/// The parts of the [`Greeting`] in a response. The delay is in milliseconds, and may be omitted.
+const CLUSTER_VERSION: &str = "quorate-cluster-version";
+const SUPPORTED_VERSION: &str = "quorate-supported-version";
+const UPGRADE_DELAY: &str = "quorate-upgrade-delay";
 
 /// Adds the identities of the caller and the receiver to a request.
 pub(super) fn introduce<T>(request: &mut Request<T>, local: &LocalIdentity, to: NodeId) {
     let metadata = request.metadata_mut();
     let entries = [
-        (PROTOCOL, PROTOCOL_VERSION),
         (CLUSTER, local.cluster),
         (TOKEN, local.token),
         (FROM, local.member.value()),
@@ -164,6 +166,25 @@ pub(super) fn answered_by(metadata: &MetadataMap, to: NodeId) -> NodeId {
     to.in_directory(number(metadata, DIRECTORY).unwrap_or_default())
 }
 
+/// Adds this member's versions to a response.
+pub(super) fn greet(metadata: &mut MetadataMap, Greeting { cluster, supported, delay }: Greeting) {
+    put_number(metadata, CLUSTER_VERSION, cluster.to_number());
+    put_number(metadata, SUPPORTED_VERSION, supported.to_number());
+    if let Some(millis) = delay.and_then(|delay| delay.as_millis().try_into().ok()) {
+        put_number(metadata, UPGRADE_DELAY, millis);
+    }
+}
+
+/// Returns the versions in a peer's response.
+pub(super) fn greeting(metadata: &MetadataMap) -> Option<Greeting> {
+    let version = |key| number(metadata, key).map(Version::from_number);
+    Some(Greeting {
+        cluster: version(CLUSTER_VERSION)?,
+        supported: version(SUPPORTED_VERSION)?,
+        delay: number(metadata, UPGRADE_DELAY).map(Duration::from_millis),
+    })
+}
+
 /// Adds the connection class to a request.
 pub(super) fn name_connection<T>(request: &mut Request<T>, class: ConnectionClass) {
     let name = match class {
@@ -210,13 +231,6 @@ pub(super) fn admit(
             ))
         })
     };
-    let protocol = number(PROTOCOL)?;
-    if protocol != PROTOCOL_VERSION {
-        return Err(Status::failed_precondition(format!(
-            "protocol version {protocol} of the caller is not this member's {PROTOCOL_VERSION}: \
-             run the same release on all members"
-        )));
-    }
     let from = NodeId::new(number(FROM)?).in_directory(number(DIRECTORY)?);
     let (cluster, to) = (number(CLUSTER)?, NodeId::new(number(TO)?));
     if cluster != local.cluster {
@@ -329,6 +343,20 @@ mod tests {
     }
 
     #[test]
+    fn a_greeting_survives_its_encoding() {
+        assert_eq!(greeting(&MetadataMap::new()), None);
+        let supported = Version::from_number(0x0001_0007_0000_0009);
+        for delay in [None, Some(Duration::ZERO), Some(Duration::from_hours(24))] {
+            let sent = Greeting { cluster: Version::FIRST, supported, delay };
+            let mut reply = MetadataMap::new();
+            greet(&mut reply, sent);
+            assert_eq!(greeting(&reply), Some(sent));
+            assert_eq!(reply.get("quorate-cluster-version").unwrap(), "200000000");
+            assert_eq!(reply.get("quorate-supported-version").unwrap(), "1000700000009");
+        }
+    }
+
+    #[test]
     fn a_caller_advertises_its_urls() {
         let urls = ["http://h:1".to_owned(), "http://[::1]:2".to_owned()];
         let (mut request, caller) = (Request::new(()), NodeId::new(2));
@@ -364,10 +392,5 @@ mod tests {
         assert!(!is_removal(&call(0xd, 2, 1).expect_err("refused")));
         let non_member = admit(&MetadataMap::new(), &local(0xc, 0xa, 1), |_| false);
         assert!(reason(non_member).contains("clients connect to a client URL"));
-        let mut earlier = Request::new(());
-        introduce(&mut earlier, &local(0xc, 0xc, 2), NodeId::new(1));
-        put_number(earlier.metadata_mut(), PROTOCOL, 1);
-        let earlier = admit(earlier.metadata(), &local(0xc, 0xa, 1), |_| false);
-        assert!(reason(earlier).contains("run the same release on all members"));
     }
 }

@@ -55,7 +55,7 @@ use std::time::Duration;
 
 use prost::Message;
 use quorate_raft::{Message as RaftMessage, NodeId};
-use quorate_replica::{Body, ConnectionClass, HistoryId, PeerMessage, RawStateMachine};
+use quorate_replica::{Body, ConnectionClass, Greeting, HistoryId, PeerMessage, RawStateMachine};
 use quorate_tls::Listener;
 use quorate_wire::peer::{
     AppendEntriesRequest, AppendEntriesResponse, ForwardRequest, ForwardResponse,
@@ -102,6 +102,8 @@ pub(crate) struct LocalIdentity {
     pub(crate) member: NodeId,
     /// The history of the data directory, as the driver last published it.
     pub(crate) history: Arc<Mutex<HistoryId>>,
+    /// The versions of this member, as the driver last published them.
+    pub(crate) greeting: Arc<Mutex<Greeting>>,
     /// The peer URLs of the configured members, for error messages.
     pub(crate) founders: Arc<str>,
     pub(crate) dialer: Dialer,
@@ -116,12 +118,29 @@ impl LocalIdentity {
         *lock(&self.history) = history;
     }
 
+    pub(crate) fn greeting(&self) -> Greeting {
+        *lock(&self.greeting)
+    }
+
+    pub(crate) fn publish_greeting(&self, greeting: Greeting) {
+        *lock(&self.greeting) = greeting;
+    }
+
     #[cfg(test)]
     pub(crate) fn for_test(cluster: u64, member: NodeId) -> Self {
         let (history, founders, mut dialer) = (Arc::default(), "".into(), Dialer::default());
         dialer.timeouts = Timeouts { silence_max: Duration::from_secs(5) };
         let (founded, token) = (cluster, cluster);
-        Self { cluster, founded, token, member, history, founders, dialer }
+        Self {
+            cluster,
+            founded,
+            token,
+            member,
+            history,
+            greeting: Arc::default(),
+            founders,
+            dialer,
+        }
     }
 }
 
@@ -404,7 +423,7 @@ impl<M: Machine> Transport<M> {
         states: SharedPeers,
         inbox: &Arc<Inbox<M>>,
     ) -> Self {
-        Self { port: Some(network.attach(local.member, inbox)), ..Self::new(local, states, inbox) }
+        Self { port: Some(network.attach(&local, inbox)), ..Self::new(local, states, inbox) }
     }
 
     fn new(local: LocalIdentity, states: SharedPeers, inbox: &Arc<Inbox<M>>) -> Self {

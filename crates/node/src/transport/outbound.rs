@@ -9,7 +9,7 @@ use futures_util::{Stream, stream};
 use hyper_util::client::legacy::connect::HttpConnector;
 use prost::Message;
 use quorate_raft::NodeId;
-use quorate_replica::{ConnectionClass, RawStateMachine};
+use quorate_replica::{ConnectionClass, Greeting, RawStateMachine};
 use quorate_tls::Url;
 use quorate_wire::peer::{AppendEntriesResponse, ForwardResponse, RequestVoteResponse};
 use quorate_wire::{Incoming, Route};
@@ -159,7 +159,7 @@ impl<M: Machine> Link<M> {
             let peer = self.state.name();
             tracing::warn!(%peer, "a peer's URL selects clear text, so it needs no certificate");
         }
-        self.inbox.push(Event::Connected(peer));
+        self.inbox.push(Event::Connected(peer, control_replies.greeting));
         let ended = tokio::select! {
             ended = self.receive_all(control_replies) => ended,
             ended = self.receive_all(data_replies) => ended,
@@ -186,14 +186,14 @@ impl<M: Machine> Link<M> {
             client_f.forward(self.request(forwards, class)),
         )?;
         // tonic reports an HTTP error only at the end of a stream.
-        let kind = appends.metadata().get("content-type");
-        if !kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
+        let Some(greeting) = identity::greeting(appends.metadata()) else {
             return Err(Status::unimplemented(
                 "the server at this address has no peer service; correct the address, or add the \
                  routes of its `SharedPort`",
             ));
-        }
+        };
         let replies = Replies {
+            greeting,
             from: identity::answered_by(appends.metadata(), self.id),
             appends: appends.into_inner(),
             votes: votes.into_inner(),
@@ -258,6 +258,7 @@ impl<M: Machine> Link<M> {
 struct Replies {
     /// The member that answers.
     from: NodeId,
+    greeting: Greeting,
     appends: Streaming<AppendEntriesResponse>,
     votes: Streaming<RequestVoteResponse>,
     forwards: Streaming<ForwardResponse>,

@@ -83,7 +83,7 @@ async fn a_heartbeat_does_not_wait_for_entries_on_a_slow_link() {
     let (_peer, peer_inbox, address) = start(PEER);
     let url = format!("http://{}", stopping_link(address).await);
     transport.connect_to(&BTreeMap::from([(PEER, Some(vec![url]))]));
-    wait_for(&inbox, |event| matches!(event, Event::Connected(PEER))).await;
+    wait_for(&inbox, |event| matches!(event, Event::Connected(PEER, _))).await;
 
     let mut builder = BlockBuilder::new();
     builder.push(EntryKind::Command, 1, 1, &vec![7; 1 << 20]);

@@ -23,7 +23,7 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use quorate_client::{Client, Options};
 
-use cluster::{member, move_leader, probe, status};
+use cluster::{member, move_leader, probe, status, upgrade};
 pub(crate) use coordination::launcher::launch_if_requested;
 use coordination::{elect, lease, lock};
 use failure::Failure;
@@ -73,6 +73,8 @@ pub(crate) enum ClientCommand {
     Member(WithSubcommand<member::Member>),
     /// Transfer leadership to another member
     MoveLeader(WithOptions<move_leader::MoveLeader>),
+    /// Finalize a rolling upgrade
+    Upgrade(WithSubcommand<upgrade::Upgrade, JsonOptions>),
     /// Back up and restore the cluster
     #[command(subcommand)]
     Snapshot(snapshot::Snapshot),
@@ -121,6 +123,7 @@ async fn try_run(before: ClientOptions, command: ClientCommand) -> Result<(), Fa
         ClientCommand::MoveLeader(it) => it.command.run(&connect(it.options)?).await,
         ClientCommand::Mirror(mirror) => mirror.run(&connect(mirror.options())?).await,
         ClientCommand::User(it) => it.command.run(&connect(it.options.client())?).await,
+        ClientCommand::Upgrade(it) => it.command.run(&connect(it.options.client())?).await,
         ClientCommand::Role(it) => it.command.run(&connect(it.options.client())?).await,
         // These commands may work offline. They then need no password and no certificate.
         ClientCommand::Auth(it) => it.command.run(it.options.client().or(before)).await,

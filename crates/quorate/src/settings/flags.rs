@@ -196,6 +196,11 @@ pub struct Settings {
           require_equals = true, default_missing_value = "true")]
     pub enable_lease_checkpoint: Option<bool>,
 
+    /// Time for which this member runs a new release before the cluster may finalize the upgrade;
+    /// 'never' waits for 'quorate upgrade finalize' [default: 24h]
+    #[arg(long, value_name = "DURATION", env = "QUORATE_UPGRADE_DELAY")]
+    pub upgrade_delay: Option<String>,
+
     /// Serve etcd's JSON gateway under /v3 [default: true]
     #[arg(long, value_name = "BOOL", env = "QUORATE_ENABLE_GRPC_GATEWAY", num_args = 0..=1,
           require_equals = true, default_missing_value = "true")]

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use quorate_node::{COMMAND_BYTES_MAX, LeaseConfig, SnapshotPolicy, Timing};
+use quorate_node::{COMMAND_BYTES_MAX, LeaseConfig, SnapshotPolicy, Timing, UpgradePolicy};
 use quorate_server::ServerConfig;
 
 /// The valid range of `--election-timeout`.
@@ -151,6 +151,17 @@ pub(super) fn lease(
         timing.election_timeout,
     );
     Ok(Some(lease))
+}
+
+/// Returns the delay before an upgrade is finalized, or `None` if the operator finalizes it.
+pub(super) fn upgrade_delay(text: Option<&str>) -> Result<Option<Duration>> {
+    match text {
+        None => Ok(UpgradePolicy::default().delay),
+        Some("never") => Ok(None),
+        Some(text) => crate::duration::parse_with_unit(text).map(Some).map_err(|_| {
+            anyhow::anyhow!("--upgrade-delay is '{text}'; use a duration such as 24h, or 'never'")
+        }),
+    }
 }
 
 #[cfg(test)]

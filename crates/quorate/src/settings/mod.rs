@@ -150,6 +150,7 @@ impl Settings {
             web_access: web_access(self.host_whitelist.as_deref(), self.cors.as_deref())?,
             strict_reconfig_check: self.strict_reconfig_check.unwrap_or(true),
             enable_lease_checkpoints: self.enable_lease_checkpoint.unwrap_or(false),
+            upgrade_delay: limits::upgrade_delay(self.upgrade_delay.as_deref())?,
             enable_gateway: self.enable_grpc_gateway.unwrap_or(true),
             peer_skip_client_san_verification: self.peer_skip_client_san_verification == Some(true),
             audit_log: self.audit_log.clone(),

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use quorate_log::Disk;
 use quorate_raft::{ChangeError, EntryId, Index, Instant, Membership, MembershipChange, NodeId};
 
+use crate::membership::version::Version;
 use crate::membership::{CONTEXT_BYTES_MAX, Members};
 use crate::replica::Replica;
 use crate::state_machine::RawStateMachine;
@@ -25,11 +26,14 @@ pub(crate) struct MembershipHistory {
     by_index: BTreeMap<Index, Members>,
     /// The contexts supplied with the change that is being proposed.
     new_contexts: BTreeMap<NodeId, Bytes>,
+    /// The cluster version of the change that is being proposed, if it rises.
+    pub(super) new_version: Option<Version>,
 }
 
 impl MembershipHistory {
     pub(crate) fn new(by_index: impl IntoIterator<Item = (Index, Members)>) -> Self {
-        Self { by_index: by_index.into_iter().collect(), new_contexts: BTreeMap::new() }
+        let by_index = by_index.into_iter().collect();
+        Self { by_index, new_contexts: BTreeMap::new(), new_version: None }
     }
 
     /// Returns the members currently in effect.
@@ -52,7 +56,8 @@ impl MembershipHistory {
     /// Returns the members for a membership entry that the core is appending.
     pub(crate) fn next(&mut self, membership: &Membership) -> Members {
         let new_contexts = std::mem::take(&mut self.new_contexts);
-        self.current().followed_by(membership.clone(), &new_contexts)
+        let next = self.current().followed_by(membership.clone(), &new_contexts);
+        Members { version: self.new_version.unwrap_or(next.version), ..next }
     }
 
     /// Drops the memberships that were superseded at or before `applied`.
@@ -112,6 +117,17 @@ pub enum ChangeRejected {
     Unconfirmed {
         /// The new voter.
         member: NodeId,
+    },
+    /// A member does not support the version to which the cluster should be upgraded.
+    #[error(
+        "member {member:x} does not support version {target}, or does not respond; start it with \
+         the new release, or remove it"
+    )]
+    NotUpgraded {
+        /// The number of the first such member.
+        member: u64,
+        /// The version that other members support.
+        target: Version,
     },
     /// The disk is full on this member or on a majority of the voters.
     #[error("the disk is full; free space on the members' disks")]

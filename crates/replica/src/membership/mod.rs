@@ -9,9 +9,13 @@
 //! 4. The list of removed ids, oldest first.
 //! 5. The index and cluster id of the [`Fork`], or two zeros without a fork.
 //! 6. The id of the history and the fingerprint of its backup, with 0 for a missing one.
+//! 7. The cluster version (64 bits), unless it is the first one.
+//!
+//! A later release may only append fields, so that every release can read the cluster version.
 
 pub(crate) mod history;
 pub(crate) mod replace;
+pub(crate) mod version;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
@@ -20,6 +24,7 @@ use bytes::Bytes;
 use quorate_raft::{Index, Membership, NodeId};
 
 use crate::history::{HistoryId, derive_id};
+use crate::membership::version::{Release, Version};
 use crate::startup::fork::Fork;
 
 const VERSION: u8 = 5;
@@ -49,6 +54,8 @@ pub struct Members {
     pub history: Option<NonZeroU64>,
     /// The fingerprint of the restore that the cluster began with, if any.
     pub backup: Option<NonZeroU64>,
+    /// The cluster version.
+    pub version: Version,
 }
 
 impl From<Membership> for Members {
@@ -147,6 +154,9 @@ impl Members {
         let (index, cluster) = self.fork.map_or((0, 0), |fork| (fork.index.value(), fork.cluster));
         let [history, backup] = [self.history, self.backup].map(|id| id.map_or(0, NonZeroU64::get));
         out.extend([index, cluster, history, backup].map(u64::to_le_bytes).as_flattened());
+        if self.version != Version::FIRST {
+            out.extend(self.version.to_number().to_le_bytes());
+        }
         out
     }
 
@@ -176,7 +186,13 @@ impl Members {
         members.fork = (index != 0).then_some(Fork { index: Index::new(index), cluster });
         members.history = NonZeroU64::new(take_number(&mut rest)?);
         members.backup = NonZeroU64::new(take_number(&mut rest)?);
-        rest.is_empty().then_some(members)
+        if rest.is_empty() {
+            return Some(members);
+        }
+        members.version = Version::from_number(take_number(&mut rest)?);
+        let is_valid = members.version != Version::FIRST && members.version.covers(Version::FIRST);
+        let is_later = Release::CURRENT < members.version.release;
+        (is_valid && (rest.is_empty() || is_later)).then_some(members)
     }
 }
 
@@ -243,6 +259,16 @@ mod tests {
             }
             let longer = [&bytes[..], &[0]].concat();
             assert_eq!(Members::decode(&longer), None);
+        }
+    }
+
+    #[test]
+    fn only_a_later_release_may_append_fields() {
+        for (release, is_later) in [(Release::CURRENT, false), (Release::CURRENT.next(), true)] {
+            let members = Members { version: Version { release, machine: 7 }, ..members() };
+            assert_eq!(Members::decode(&members.encode()).as_ref(), Some(&members));
+            let longer = [members.encode(), vec![1, 2, 3]].concat();
+            assert_eq!(Members::decode(&longer), is_later.then_some(members));
         }
     }
 

@@ -8,8 +8,9 @@ use std::vec;
 use quorate_log::{Block, Disk, EntryKind};
 use quorate_raft::{EntryId, Instant};
 
-use crate::effects::Fatal;
+use crate::effects::{Fatal, Notice};
 use crate::membership::Members;
+use crate::membership::version::Version;
 use crate::replica::Replica;
 use crate::replica::apply_job::{Applied, ApplyDone, ApplyJob, BackupRequest, Outcome, Task};
 use crate::state_machine::{RawStateMachine, WriteSnapshot};
@@ -24,7 +25,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             return Ok(());
         };
         let (awaited, has_digest) = (self.own.awaited(), self.has_digest);
-        let job = ApplyJob { machine, task, awaited, has_digest, is_discarded: self.is_discarded };
+        let (is_discarded, supported) = (self.is_discarded, self.versions.supported());
+        let job = ApplyJob { machine, task, awaited, has_digest, is_discarded, supported };
         self.snapshots.job_began = now;
         if is_blocking || (!self.needs_maintenance && job.is_short()) {
             return self.apply_done(now, job.run());
@@ -33,9 +35,12 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         Ok(())
     }
 
-    /// Requests the whole state for a backup. An [`ApplyJob`] passes the last applied entry and the
-    /// captured state to `receive`.
-    pub fn backup(&mut self, receive: impl FnOnce(EntryId, WriteSnapshot) + Send + 'static) {
+    /// Requests the whole state for a backup. An [`ApplyJob`] passes the last applied entry, its
+    /// cluster version and the captured state to `receive`.
+    pub fn backup(
+        &mut self,
+        receive: impl FnOnce(EntryId, Version, WriteSnapshot) + Send + 'static,
+    ) {
         self.backups.push_back(BackupRequest(Box::new(receive)));
     }
 
@@ -58,7 +63,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             return Ok(Some(task));
         }
         if self.can_back_up() {
-            return Ok(self.backups.pop_front().map(|request| Task::Backup(self.applied, request)));
+            let (applied, version) = (self.applied, self.cluster_version());
+            return Ok(self.backups.pop_front().map(|it| Task::Backup(applied, version, it)));
         }
         let commit_index = self.raft.commit_index();
         assert!(self.applied.index <= commit_index, "only committed entries are applied");
@@ -133,6 +139,10 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
                 EntryKind::Membership => {
                     let members = Members::decode(entry.body);
                     let members = members.expect("memberships were decoded when appended");
+                    let (before, version) = (&self.membership.1, members.version);
+                    if before.version != version && before.history == members.history {
+                        self.effects.notices.push(Notice::Upgraded { version });
+                    }
                     self.membership = (entry.id.index, members);
                     self.membership_history.compact(entry.id.index);
                 }

@@ -4,10 +4,13 @@
 
 use std::{fmt, io};
 
-use quorate_log::{Block, Disk, EntryKind, ReadError, ReadJob};
+use quorate_log::{Block, Disk, EntryKind, ReadJob};
 use quorate_raft::EntryId;
 
 use crate::consistency::CheckEntry;
+use crate::effects::Fatal;
+use crate::membership::Members;
+use crate::membership::version::Version;
 use crate::proposals::Awaited;
 use crate::snapshot::stored::StoredCheckpoint;
 use crate::state_machine::{Checkpoint, Command, RawStateMachine, ReplyMode, WriteSnapshot};
@@ -27,6 +30,8 @@ pub struct ApplyJob<D: Disk, M> {
     pub(crate) has_digest: bool,
     /// True if the state machine has no state, because an earlier restore failed.
     pub(crate) is_discarded: bool,
+    /// The highest cluster version that may be applied.
+    pub(crate) supported: Version,
 }
 
 #[derive(Debug)]
@@ -38,13 +43,13 @@ pub(crate) enum Task<D: Disk> {
     /// Captures the state for a checkpoint whose deltas end at this revision.
     Capture(u64),
     /// Replaces the state with a peer's checkpoint.
-    Restore(StoredCheckpoint<D>),
+    Restore(StoredCheckpoint<D>, Version),
     /// Captures the whole state, which ends with this entry, for a backup.
-    Backup(EntryId, BackupRequest),
+    Backup(EntryId, Version, BackupRequest),
 }
 
 /// The receiver of a state for a backup.
-pub(crate) struct BackupRequest(pub(crate) Box<dyn FnOnce(EntryId, WriteSnapshot) + Send>);
+pub(crate) struct BackupRequest(pub(crate) Box<dyn FnOnce(EntryId, Version, WriteSnapshot) + Send>);
 
 impl fmt::Debug for BackupRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -65,7 +70,7 @@ pub struct ApplyDone<M: RawStateMachine> {
 
 #[derive(Debug)]
 pub(crate) enum Outcome<R> {
-    Applied(Result<Applied<R>, ReadError>),
+    Applied(Result<Applied<R>, Fatal>),
     Captured(Checkpoint),
     Restored(io::Result<()>),
 }
@@ -91,7 +96,7 @@ impl<D: Disk, M: RawStateMachine> ApplyJob<D, M> {
     /// Returns whether the job replaces the whole state.
     #[must_use]
     pub fn is_restore(&self) -> bool {
-        matches!(self.task, Task::Restore(_))
+        matches!(self.task, Task::Restore(..))
     }
 
     /// Returns whether the job is cheaper than passing it to another thread.
@@ -105,20 +110,23 @@ impl<D: Disk, M: RawStateMachine> ApplyJob<D, M> {
 
     /// Runs the job. It may block on the disk, and has no time limit.
     pub fn run(self) -> ApplyDone<M> {
-        let Self { mut machine, task, awaited, has_digest, mut is_discarded } = self;
+        let Self { mut machine, task, awaited, has_digest, mut is_discarded, supported } = self;
+        let apply = |machine: &mut M, blocks| apply(machine, blocks, awaited, supported);
         let outcome = match task {
-            Task::Apply(blocks) => Outcome::Applied(Ok(apply(&mut *machine, blocks, awaited))),
+            Task::Apply(blocks) => Outcome::Applied(apply(&mut machine, blocks)),
             Task::Replay(read) => {
-                Outcome::Applied(read.run().map(|blocks| apply(&mut *machine, blocks, awaited)))
+                let blocks = read.run().map_err(Fatal::from);
+                Outcome::Applied(blocks.and_then(|blocks| apply(&mut machine, blocks)))
             }
             Task::Capture(stored) => Outcome::Captured(machine.checkpoint(stored)),
-            Task::Backup(applied, BackupRequest(receive)) => {
-                receive(applied, machine.snapshot());
-                Outcome::Applied(Ok(apply(&mut *machine, Vec::new(), awaited)))
+            Task::Backup(applied, version, BackupRequest(receive)) => {
+                receive(applied, version, machine.snapshot());
+                Outcome::Applied(apply(&mut machine, Vec::new()))
             }
-            Task::Restore(checkpoint) => {
+            Task::Restore(checkpoint, version) => {
                 is_discarded |= machine.discard();
-                let result = checkpoint.restore(&mut *machine);
+                let result =
+                    checkpoint.restore(&mut *machine).map(|()| machine.set_version(version));
                 is_discarded &= result.is_err();
                 Outcome::Restored(result)
             }
@@ -133,7 +141,8 @@ fn apply<M: RawStateMachine>(
     machine: &mut M,
     blocks: Vec<Block>,
     awaited: Awaited,
-) -> Applied<M::Reply> {
+    supported: Version,
+) -> Result<Applied<M::Reply>, Fatal> {
     let mut commands = Vec::with_capacity(blocks.iter().map(|it| it.count() as usize).sum());
     let (mut replies, mut digests) = (Vec::new(), Vec::new());
     for entry in blocks.iter().flat_map(Block::entries) {
@@ -149,9 +158,16 @@ fn apply<M: RawStateMachine>(
                 machine.apply(&std::mem::take(&mut commands), &mut replies);
                 digests.push(machine.digest());
             }
-            EntryKind::Check | EntryKind::Membership | EntryKind::NoOp => {}
+            EntryKind::Membership => {
+                let members = Members::decode(&entry.body);
+                let version = members.expect("memberships were decoded when appended").version;
+                supported.check(version)?;
+                machine.apply(&std::mem::take(&mut commands), &mut replies);
+                machine.set_version(version);
+            }
+            EntryKind::Check | EntryKind::NoOp => {}
         }
     }
     machine.apply(&commands, &mut replies);
-    Applied { blocks, replies, digests }
+    Ok(Applied { blocks, replies, digests })
 }

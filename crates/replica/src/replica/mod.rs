@@ -25,6 +25,7 @@ use crate::history::HistoryState;
 use crate::membership::Members;
 use crate::membership::history::MembershipHistory;
 use crate::membership::replace::PeerDirectories;
+use crate::membership::version::Versions;
 use crate::message::{Body, PeerMessage};
 use crate::proposals::OwnProposals;
 use crate::proposals::admission::Admission;
@@ -49,7 +50,7 @@ use crate::state_machine::RawStateMachine;
 ///   ability to serve clients (`availability.rs`).
 /// - `startup/`: opening and recovery.
 /// - `proposals/`: forwarding, admission control, progress and slow disk detection.
-/// - `membership/`: membership changes and replacement of lost data directories.
+/// - `membership/`: membership changes, lost data directories and the cluster version.
 /// - `snapshot/`: writing, serving, fetching and installing snapshots.
 /// - `history.rs`: the separation of different histories.
 /// - `consistency.rs`: comparison of state digests.
@@ -103,6 +104,7 @@ pub struct Replica<D: Disk, M: RawStateMachine> {
     pub(crate) membership: (Index, Members),
     pub(crate) membership_history: MembershipHistory,
     pub(crate) peer_directories: PeerDirectories,
+    pub(crate) versions: Versions,
     /// The decoded membership entries in `staged`. This field is filled and emptied together with
     /// `staged`.
     pub(crate) staged_members: Vec<(Index, Members)>,
@@ -141,6 +143,7 @@ pub(crate) struct Parts<D: Disk, M> {
     pub(crate) membership_history: MembershipHistory,
     pub(crate) applied_proposals: AppliedProposals,
     pub(crate) checks: Checks,
+    pub(crate) versions: Versions,
     pub(crate) incarnation: u64,
     pub(crate) election_timeout: Duration,
     pub(crate) proposals_max: u64,
@@ -173,6 +176,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             membership: parts.membership,
             membership_history: parts.membership_history,
             peer_directories: PeerDirectories::new(parts.election_timeout),
+            versions: parts.versions,
             staged_members: Vec::new(),
             applied_proposals: parts.applied_proposals,
             checks: parts.checks,

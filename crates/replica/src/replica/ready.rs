@@ -19,8 +19,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Processes the inputs since the last call and returns the work for the driver.
     ///
     /// # Errors
-    /// Fails if the log cannot be read or has lost entries, or if the state has diverged. The
-    /// member must then stop.
+    /// Fails if the log cannot be read or has lost entries, if the state has diverged, or if the
+    /// cluster version is too new. The member must then stop.
     pub fn poll(&mut self, now: Instant) -> Result<Effects<D, M>, Fatal> {
         self.poll_with(now, false)
     }
@@ -35,6 +35,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
     fn poll_with(&mut self, now: Instant, is_blocking: bool) -> Result<Effects<D, M>, Fatal> {
         self.process_ready();
+        self.versions.check_announced()?;
         self.check_superseded()?;
         self.check_lost_entries()?;
         self.maybe_install(now)?;
@@ -45,6 +46,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         self.maybe_report_disk_full(now);
         self.maybe_transfer_from_slow_disk(now);
         self.maybe_replace(now);
+        self.maybe_finalize_upgrade(now);
         self.send_proposals(now);
         self.poll_machine(now, is_blocking)?;
         self.poll_checks(now);
@@ -132,6 +134,11 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
                 let run = entries.runs.first().expect("a membership is one entry");
                 let mut members = self.membership_history.next(membership);
                 if self.raft.is_blank() {
+                    let highest = self.versions.of_founders(membership);
+                    members.version = match members.is_restored() {
+                        true => highest.lowest(members.version),
+                        false => highest,
+                    };
                     members.history = Some(derive_id([self.own.incarnation(), run.term.value()]));
                 }
                 let mut builder = BlockBuilder::new();

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::envelope::{self, Envelope, RequestHeader};
 use super::{Limits, SavedReply, SessionError, SessionTable};
+use crate::membership::version::Version;
 use crate::state_machine::{
     Checkpoint, Command, DeltaReader, RawStateMachine, ReplyMode, WriteSnapshot,
 };
@@ -127,6 +128,14 @@ impl<M: RawStateMachine<Reply: SavedReply>> RawStateMachine for Sessions<M> {
             }
             Envelope::Malformed => true,
         }
+    }
+
+    fn version(&self) -> u32 {
+        self.machine.version()
+    }
+
+    fn set_version(&mut self, version: Version) {
+        self.machine.set_version(version);
     }
 
     fn maintain(&mut self) -> bool {

@@ -36,6 +36,11 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         self.snapshots.fetch = None;
         self.snapshots.begun = None;
         let last_included = checkpoint.last_included();
+        if let Some(version) = Meta::version(checkpoint.file.meta())
+            && !self.versions.supported().covers(version)
+        {
+            return self.versions.announce(version);
+        }
         let meta = Meta::decode(checkpoint.file.meta());
         let Some(meta) = meta.filter(|meta| meta.is_valid_at(last_included)) else {
             self.snapshots.fetch_retry.start(now);
@@ -47,7 +52,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
     /// Returns the task that restores the queued checkpoint, unless the checkpoint is obsolete.
     pub(crate) fn begin_restore(&mut self, now: Instant) -> Option<Task<D>> {
-        let checkpoint = &self.install.as_ref()?.checkpoint;
+        let Install { checkpoint, meta, .. } = self.install.as_ref()?;
         let last_included = checkpoint.last_included();
         let lacks_state = self.lacks_state();
         let repairs_state = lacks_state
@@ -61,7 +66,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             self.install = None;
             return None;
         }
-        Some(Task::Restore(checkpoint.clone()))
+        Some(Task::Restore(checkpoint.clone(), meta.membership.1.version))
     }
 
     pub(crate) fn on_restored(

@@ -9,11 +9,14 @@
 //! 6. For each incarnation: its id, its last sequence number and the log index (64 bits each).
 //! 7. The number of deltas (32 bits).
 //! 8. For each delta: the fields of [`DeltaInfo`] (64 bits each).
+//!
+//! No release moves the first three fields, so that every release can read the cluster version.
 
 use quorate_log::FileId;
 use quorate_raft::{EntryId, Index, NUMBER_MAX, Term};
 
 use crate::membership::Members;
+use crate::membership::version::Version;
 use crate::proposals::dedup::AppliedProposals;
 
 const VERSION: u8 = 3;
@@ -104,14 +107,15 @@ impl Meta {
         out
     }
 
+    /// Returns the cluster version in the metadata of any release.
+    pub(crate) fn version(bytes: &[u8]) -> Option<Version> {
+        let ((_, members), _) = membership(bytes.get(1..)?)?;
+        Some(members.version)
+    }
+
     /// Returns `None` if the bytes are invalid or have an unknown version.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let rest = bytes.strip_prefix(&[VERSION])?;
-        let (index, rest) = number(rest)?;
-        let (length, rest) = rest.split_first_chunk::<4>()?;
-        let length = usize::try_from(u32::from_le_bytes(*length)).ok()?;
-        let (body, rest) = rest.split_at_checked(length)?;
-        let members = Members::decode(body).filter(|members| members.membership.is_valid())?;
+        let (membership, rest) = membership(bytes.strip_prefix(&[VERSION])?)?;
         let (evicted_through, rest) = number(rest)?;
         let (count, rest) = rest.split_first_chunk::<4>()?;
         let mut applied_proposals = AppliedProposals {
@@ -132,8 +136,17 @@ impl Meta {
             let (index, _) = number(rest)?;
             applied_proposals.incarnations.insert(incarnation, (sequence, Index::new(index)));
         }
-        Some(Self { membership: (Index::new(index), members), applied_proposals, deltas })
+        Some(Self { membership, applied_proposals, deltas })
     }
+}
+
+fn membership(bytes: &[u8]) -> Option<((Index, Members), &[u8])> {
+    let (index, rest) = number(bytes)?;
+    let (length, rest) = rest.split_first_chunk::<4>()?;
+    let length = usize::try_from(u32::from_le_bytes(*length)).ok()?;
+    let (body, rest) = rest.split_at_checked(length)?;
+    let members = Members::decode(body).filter(|members| members.membership.is_valid())?;
+    Some(((Index::new(index), members), rest))
 }
 
 fn number(bytes: &[u8]) -> Option<(u64, &[u8])> {

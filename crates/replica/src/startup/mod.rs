@@ -29,6 +29,7 @@ use crate::effects::{Notice, OpenError, Setup};
 use crate::history::{HistoryState, SUPERSEDED};
 use crate::membership::Members;
 use crate::membership::history::MembershipHistory;
+use crate::membership::version::{Version, Versions};
 use crate::proposals::dedup::AppliedProposals;
 use crate::replica::{Parts, Replica};
 use crate::snapshot::Snapshots;
@@ -101,12 +102,14 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if !setup.force_new_cluster && marker::exists(&disk, SUPERSEDED)? {
             return Err(OpenError::Superseded { path: disk.path_of(SUPERSEDED) });
         }
+        let supported = Version { release: setup.upgrades.release, machine: machine.version() };
+        supported.check(setup.bootstrap.version)?;
         let mut notices = Vec::new();
         let cluster_ids = ClusterIds::load(&disk, setup.identity.cluster, setup.bootstrap.fork)?;
         let may_rejoin = &mut |reason: &str| may_rejoin(cluster_ids.cluster(&[]), reason);
         let Found { mut log, mut recovered, start, needs_pruning } =
             LogOpener { disk: &disk, setup: &mut setup, may_rejoin, notices: &mut notices }
-                .find(&mut machine)?;
+                .find(&mut machine, supported)?;
         let last_included = start.as_ref().map_or(EntryId::ZERO, |start| start.last_included);
         if log.term_at(last_included.index) != Some(last_included.term) {
             reset_log(&mut log, &mut recovered, last_included)?;
@@ -129,6 +132,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             notices.push(Notice::StateMissing { base: recovered.base });
         }
         if setup.force_new_cluster {
+            // The new cluster commits all entries.
+            history.iter().try_for_each(|(_, members)| supported.check(members.version))?;
             // An interrupted transfer may have left a history that the new cluster will not have.
             prune_deltas(&disk, |id| log.last().index < id.last_included.index)?;
         }
@@ -179,6 +184,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             membership_history: MembershipHistory::new(history),
             applied_proposals,
             checks,
+            versions: Versions::new(supported, setup.upgrades.delay, election_timeout, now),
             incarnation: setup.incarnation,
             election_timeout,
             proposals_max: setup.proposals_max,
@@ -191,11 +197,17 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
 impl<D: Disk> LogOpener<'_, D> {
     /// Opens or replaces the log, and restores the snapshot that precedes it.
-    fn find<M: RawStateMachine>(&mut self, machine: &mut M) -> Result<Found<D>, OpenError> {
+    fn find<M: RawStateMachine>(
+        &mut self,
+        machine: &mut M,
+        supported: Version,
+    ) -> Result<Found<D>, OpenError> {
         let (mut log, mut recovered) = self.open()?;
         self.notices.extend(std::mem::take(&mut recovered.notes).into_iter().map(Notice::Log));
         sweep_snapshots(self.disk)?;
         let found = snapshots(self.disk, self.setup.identity)?;
+        let files = found.iter().filter_map(|found| found.file.as_ref().ok());
+        files.filter_map(|it| Meta::version(it.meta())).try_for_each(|it| supported.check(it))?;
         let needs_pruning = found.len() > 2;
         let damage = replace_log::damage(&found, recovered.base.index);
         let mut start = self.restore_newest(found, recovered.base.index, machine);
@@ -248,6 +260,7 @@ impl<D: Disk> LogOpener<'_, D> {
             let opened = open(file).map_err(std::io::Error::from);
             match opened.and_then(|checkpoint| checkpoint.restore(machine).map(|()| checkpoint)) {
                 Ok(checkpoint) => {
+                    machine.set_version(meta.membership.1.version);
                     let older = found.find_map(|found| found.file.and_then(open).ok());
                     return Some(StartSnapshot {
                         last_included,
@@ -292,7 +305,8 @@ fn reset_log<D: Disk>(
 /// founding entry follows.
 fn initial_membership(Setup { founders, bootstrap, .. }: &Setup) -> (Index, Members) {
     let members = if founders.membership.incoming.is_empty() {
-        bootstrap.clone()
+        // A member that joins has the present version here, but applies the log from its start.
+        Members { version: Version::FIRST, ..bootstrap.clone() }
     } else {
         Members { membership: Membership::default(), ..founders.clone() }
     };

@@ -10,6 +10,8 @@ use bytes::Bytes;
 pub use quorate_codec::ReplyMode;
 use quorate_raft::{Index, Term};
 
+use crate::membership::version::Version;
+
 /// A function that writes the state as of the call to [`RawStateMachine::snapshot`]. It runs on
 /// another thread while further commands are applied. It may be dropped without being called.
 pub type WriteSnapshot = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
@@ -30,7 +32,8 @@ pub trait RawStateMachine {
     /// Indexes ascend, with gaps for internal entries.
     ///
     /// This method must not fail on an invalid command, because the command is already committed.
-    /// Every member must handle it in the same way.
+    /// Every member must handle it in the same way. If the command may come from a later version
+    /// of the program, panic instead. That stops this member before its state can diverge.
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Self::Reply>);
 
     /// Captures the current state and returns a function that writes it in the background.
@@ -47,6 +50,19 @@ pub trait RawStateMachine {
     /// # Errors
     /// Fails if `from` fails or has an unknown format. The state must then be unchanged.
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()>;
+
+    /// Returns the highest version that this state machine supports. It must not change while the
+    /// member runs. Raise it with each change to commands, replies, snapshots or the digest.
+    fn version(&self) -> u32 {
+        0
+    }
+
+    /// Receives the cluster version for all following commands and snapshots. At each version, the
+    /// state machine must behave exactly like every other program that supports it.
+    ///
+    /// This is called between commands, and after each restore. Calls may repeat a version. Before
+    /// the first call, the version is [`Version::FIRST`].
+    fn set_version(&mut self, _version: Version) {}
 
     /// Frees the state before a peer's snapshot replaces it, so that the member never holds two
     /// states. Returns whether it did. The default implementation keeps the state.

@@ -19,6 +19,7 @@ use serde::de::DeserializeOwned;
 
 use super::validate::validate;
 use super::{Command, RawStateMachine, ReplyMode, WriteSnapshot};
+use crate::membership::version::Version;
 use crate::sessions::SavedReply;
 
 /// A deterministic state machine, of which each member has a copy (§2).
@@ -35,6 +36,10 @@ pub trait StateMachine: Snapshot + Send + 'static {
     /// a thread switch.
     const IS_SHORT: bool = false;
 
+    /// The highest version that this program supports. Raise it with each change to the commands,
+    /// their effects or the state. A new version takes effect once all members support it.
+    const VERSION: u32 = 0;
+
     /// Applies a committed command.
     ///
     /// The same commands must produce the same state and replies on every member. Do not use
@@ -47,6 +52,15 @@ pub trait StateMachine: Snapshot + Send + 'static {
     fn digest(&self) -> u64 {
         0
     }
+
+    /// Returns the version that introduced a command. Before it, such a proposal fails.
+    fn version_of(_command: &Self::Command) -> u32 {
+        0
+    }
+
+    /// Receives the version for all following commands, if their effects depend on it. It is also
+    /// called after each restore, so keep it in a field with `#[serde(skip)]`.
+    fn set_version(&mut self, _version: u32) {}
 }
 
 /// A state that can be saved and restored (§7).
@@ -132,6 +146,14 @@ impl<M: StateMachine> RawStateMachine for Typed<M> {
 
     fn digest(&self) -> u64 {
         self.0.digest()
+    }
+
+    fn version(&self) -> u32 {
+        M::VERSION
+    }
+
+    fn set_version(&mut self, version: Version) {
+        self.0.set_version(version.machine);
     }
 
     fn is_short(&self, _: &Bytes) -> bool {

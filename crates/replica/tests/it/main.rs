@@ -51,6 +51,7 @@ fn setup(voters: impl IntoIterator<Item = u64>) -> Setup {
         log: options(),
         snapshots: SnapshotPolicy::default(),
         checks: CheckPolicy::default(),
+        upgrades: quorate_replica::UpgradePolicy::default(),
         founders: Members::default(),
         bootstrap: Membership::of_voters(voters.into_iter().map(NodeId::new)).into(),
         force_new_cluster: false,

@@ -10,12 +10,13 @@ use std::hash::BuildHasher;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_auth::Access;
-use quorate_node::{Change, ChangeError, ChangeErrorKind, NodeId};
+use quorate_node::{Change, ChangeError, ChangeErrorKind, NodeId, Upgrade};
 use quorate_proto::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
     MemberUpdateRequest, MemberUpdateResponse,
 };
+use quorate_proto::v1::{FinalizeRequest, FinalizeResponse};
 use quorate_raft::VOTERS_MAX;
 use tokio::time::{Instant, sleep};
 
@@ -82,9 +83,49 @@ pub(crate) async fn list(
     Ok(MemberListResponse { header: Some(member.header(0)), members })
 }
 
+/// Raises the cluster version to the highest one that all members support.
+pub(crate) async fn finalize_upgrade(
+    member: &LocalMember,
+    _: FinalizeRequest,
+) -> Result<FinalizeResponse, Error> {
+    let version = async || {
+        member.linearize().await?;
+        Ok::<_, Error>(member.node.status().cluster_version.to_string())
+    };
+    let previous_version = version().await?;
+    commit(member, Change::FinalizeUpgrade).await?;
+    Ok(FinalizeResponse { cluster_version: version().await?, previous_version })
+}
+
+/// Describes a pending upgrade, with the operator's next step.
+pub(crate) fn describe_upgrade(member: &LocalMember) -> Option<String> {
+    let (target, state) = match member.node.upgrade() {
+        Upgrade::None => return None,
+        Upgrade::Waiting { target, members } => {
+            let names = members.iter().map(|id| member.names.of(NodeId::new(*id)));
+            (target, format!("waits for {}", names.collect::<Vec<_>>().join(", ")))
+        }
+        Upgrade::Ready { target, delay: None } => {
+            (target, "waits for 'quorate upgrade finalize'".to_owned())
+        }
+        Upgrade::Ready { target, delay: Some(delay) } => {
+            let minutes = delay.as_secs().div_ceil(60);
+            let time = format!("{}h{}m", minutes / 60, minutes % 60);
+            (target, format!("is finalized in {time}, or by 'quorate upgrade finalize'"))
+        }
+    };
+    Some(format!("The upgrade to {target} {state}. A rollback is still possible."))
+}
+
 /// Changes the membership, and returns the members once the change is complete.
 async fn change(member: &LocalMember, id: NodeId, change: Change) -> Result<Vec<Member>, Error> {
     audit::record_target("member", &hex_id(id.value()));
+    commit(member, change).await?;
+    member.members().await
+}
+
+/// Checks a change, and waits until it is complete.
+async fn commit(member: &LocalMember, change: Change) -> Result<(), Error> {
     // The change does not pass the state machine, so this check needs the current state.
     member.await_permissions().await?;
     member.authorize_read(Access::Admin).await?;
@@ -106,7 +147,8 @@ async fn change(member: &LocalMember, id: NodeId, change: Change) -> Result<Vec<
         | Change::Promote { .. }
         | Change::Remove { .. }
         | Change::Update { .. }
-        | Change::Set { .. } => {}
+        | Change::Set { .. }
+        | Change::FinalizeUpgrade => {}
     }
     // The client cannot know of an automatic promotion, so its change waits for any other.
     let changed = member.in_time(async {
@@ -119,8 +161,7 @@ async fn change(member: &LocalMember, id: NodeId, change: Change) -> Result<Vec<
     });
     let changed = changed.await?;
     drop(span);
-    changed.map_err(|error| of_change(&error, is_removal))?;
-    member.members().await
+    changed.map_err(|error| of_change(&error, is_removal))
 }
 
 /// Checks, as etcd does, that the connected voters would be a quorum with one more voter. A single
@@ -172,6 +213,7 @@ fn of_change(error: &ChangeError, is_removal: bool) -> Error {
             conflict("re-configuration failed due to not enough started members")
         }
         ChangeErrorKind::Invalid => Error::Invalid(BAD_URLS.into()),
+        ChangeErrorKind::NotUpgraded => Error::Conflict(format!("quorate: {error}")),
         ChangeErrorKind::DiskFull => Error::DiskFull,
         ChangeErrorKind::InProgress | ChangeErrorKind::NotLeader | ChangeErrorKind::Unknown => {
             Error::TimedOut

@@ -67,6 +67,8 @@ pub(crate) async fn status(
         quorate_last_index: node.last_index,
         quorate_is_stale: is_stale,
         quorate_history: member.node.history_id().unwrap_or(0),
+        quorate_cluster_version: node.cluster_version.to_string(),
+        quorate_upgrade: super::cluster::describe_upgrade(member).unwrap_or_default(),
     })
 }
 

@@ -174,6 +174,9 @@ pub(super) fn bootstrap(
     members: Members,
     body: WriteSnapshot,
 ) -> io::Result<()> {
+    // This release has encoded the state.
+    let version = quorate_node::Version { release: quorate_state::RELEASE, machine: 0 };
+    let members = Members { version, ..members };
     quorate_replica::bootstrap(disk, identity, Options::default(), members, POINT, body)
         .map_err(io::Error::other)
 }

@@ -109,7 +109,7 @@ impl Error {
             Rejection::NoSpace => Self::QuotaExceeded.saved_in(session),
             Rejection::Auth(error) | Rejection::Denied(error) => error.into(),
             Rejection::Session(error) => error.into(),
-            Rejection::Malformed => quorate_store::Error::Malformed.into(),
+            Rejection::Malformed | Rejection::Unknown => quorate_store::Error::Malformed.into(),
         }
     }
 
@@ -134,6 +134,9 @@ impl From<NodeError> for Error {
             // Only a typed node has these errors.
             NodeError::Encoding(_) | NodeError::KeyReused | NodeError::ReplyLost => {
                 Self::Invalid(error.to_string())
+            }
+            NodeError::NeedsUpgrade { .. } => {
+                Self::Conflict(format!("quorate: {error} with 'quorate upgrade finalize'"))
             }
             NodeError::Stopped => Self::Stopped,
         }

@@ -85,6 +85,9 @@ const TABLE: &[(&str, &[Columns])] = &[
         ("Observe",  User, Data, Waiting, &["election/observe"]),
         ("Resign",   User, Data, Plain,   &["election/resign"]),
     ]),
+    ("quorate.v1.Upgrade", &[
+        ("Finalize", Admin, Kib(1), Plain, &[]),
+    ]),
     ("quorate.v1.Queue", &[
         ("CreateTopic", User, Data, Plain,   &[]),
         ("ListTopics",  User, Data, Plain,   &[]),

@@ -67,6 +67,7 @@ const ADAPTERS: &[(&str, Adapter)] = &[
     ("/etcdserverpb.Maintenance/Alarm", |call| call.unary(maintenance::alarm)),
     ("/etcdserverpb.Maintenance/MoveLeader", |call| call.unary(maintenance::move_leader)),
     ("/etcdserverpb.Maintenance/Downgrade", |call| call.unary(maintenance::downgrade)),
+    ("/quorate.v1.Upgrade/Finalize", |call| call.unary(cluster::finalize_upgrade)),
     ("/etcdserverpb.Maintenance/Defragment", |call| call.unary(maintenance::defragment)),
     ("/etcdserverpb.Maintenance/Hash", |call| call.unary(maintenance::hash)),
     ("/etcdserverpb.Maintenance/HashKV", |call| call.unary(maintenance::hash_kv)),

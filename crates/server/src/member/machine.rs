@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_replica::{Checkpoint, Command, DeltaReader, RawStateMachine, WriteSnapshot};
+use quorate_replica::{Checkpoint, Command, DeltaReader, RawStateMachine, Version, WriteSnapshot};
 use quorate_state::tasks::Usage;
 use quorate_state::{Changes, Reply, ServerState};
 use tokio::sync::{Notify, watch};
@@ -62,6 +62,10 @@ impl RawStateMachine for MeasuredState {
         self.state.apply(commands, replies);
         self.compaction.metrics.applies.record(begun.elapsed());
         self.signal_changes();
+    }
+
+    fn set_version(&mut self, version: Version) {
+        self.state.set_version(version);
     }
 
     fn is_short(&self, command: &Bytes) -> bool {

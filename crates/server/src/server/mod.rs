@@ -122,6 +122,8 @@ pub struct ServerConfig {
     pub slow_request_threshold: Duration,
     /// True to replicate the remaining time of long leases, so that an election does not reset it.
     pub enable_lease_checkpoints: bool,
+    /// See [`quorate_node::UpgradePolicy::delay`].
+    pub upgrade_delay: Option<Duration>,
     /// True to serve etcd's JSON gateway under `/v3`.
     pub enable_gateway: bool,
     /// The TLS settings of the client listeners that use TLS.

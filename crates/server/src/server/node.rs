@@ -2,7 +2,9 @@
 
 use std::{io, mem};
 
-use quorate_node::{Joined, Names, NodeConfig, NodeId, Peer, StartError, StoredIdentity};
+use quorate_node::{
+    Joined, Names, NodeConfig, NodeId, Peer, StartError, StoredIdentity, UpgradePolicy,
+};
 use tokio::task::spawn_blocking;
 
 use super::{ServerConfig, ServerError};
@@ -64,6 +66,7 @@ pub(super) async fn node_config(
         data_dir: files(&config.data_dir),
         timing: config.timing,
         snapshots: config.snapshots,
+        upgrades: UpgradePolicy { delay: config.upgrade_delay, release: quorate_state::RELEASE },
         lease: config.lease,
         names,
         buffer_bytes_max: memory.node_buffers(),

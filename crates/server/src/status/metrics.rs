@@ -70,6 +70,8 @@ fn identity(page: &mut Page, member: &LocalMember) {
     add("etcd_cluster_version", "The minor version of etcd's API", ("cluster_version", minor));
     add("etcd_server_go_version", "The absence of Go", ("server_go_version", "none"));
     add("quorate_build_info", "The quorate version", ("version", env!("CARGO_PKG_VERSION")));
+    let cluster = member.node.status().cluster_version.to_string();
+    add("quorate_cluster_version", "The cluster version", ("version", &cluster));
 }
 
 fn raft(page: &mut Page, member: &LocalMember) {

@@ -105,6 +105,8 @@ pub(crate) struct Body {
     #[serde(skip_serializing_if = "Option::is_none")]
     auth_revision: Option<u64>,
     version: &'static str,
+    cluster_version: String,
+    upgrade: Option<String>,
     etcd_version: &'static str,
     availability: &'static str,
     problems: Vec<String>,
@@ -196,6 +198,8 @@ pub(crate) async fn body(member: &LocalMember) -> Result<Body, ApiError> {
         revision: is_current.then(|| member.reader.revision()),
         auth_revision: member.auth_revision(),
         version: env!("CARGO_PKG_VERSION"),
+        cluster_version: member.node.status().cluster_version.to_string(),
+        upgrade: crate::api::cluster::describe_upgrade(member),
         etcd_version: API_VERSION,
         availability: match member.availability() {
             Availability::Serving => "serving",

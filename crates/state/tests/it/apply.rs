@@ -45,12 +45,29 @@ fn a_malformed_entry_changes_nothing() {
     let mut bodies = vec![
         entry(Principal::Anonymous, Some(acknowledging_itself), write()),
         [b"\x12\x03\x0a\x01\xff", &plain(write())[..]].concat().into(),
-        Bytes::from_static(b"\xfa\x7f\x00"),
     ];
     bodies.extend((0..whole.len()).map(|length| whole.slice(..length)));
     let mut state = ServerState::default();
     assert_eq!(apply(&mut state, &bodies), vec![Err(Error::Malformed); bodies.len()]);
     assert_eq!(written(&state), written(&ServerState::default()));
+}
+
+#[test]
+fn an_entry_with_unknown_parts_stops_the_member_before_it_has_an_effect() {
+    let unknown_field = b"\xf8\x7f\x01";
+    let bodies: [Vec<u8>; 4] = [
+        b"\xfa\x7f\x00".into(),
+        [&plain(put("k", 0))[..], unknown_field].concat(),
+        [&b"\x22\x06\x0a\x01k"[..], unknown_field].concat(),
+        b"\xf2\x01\x0a\x08\x63\x12\x00\x1a\x00\x30\x00\x38\x00".into(),
+    ];
+    for body in bodies {
+        let mut state = ServerState::default();
+        let applied = std::panic::AssertUnwindSafe(|| apply(&mut state, &[body.into()]));
+        let text = std::panic::catch_unwind(applied).unwrap_err().downcast::<String>().unwrap();
+        assert!(text.contains("must be later than quorate 0."), "{text}");
+        assert_eq!(written(&state), written(&ServerState::default()));
+    }
 }
 
 proptest! {

@@ -29,7 +29,7 @@ pub(super) fn run(input: &[u8]) -> bool {
     let Some(mut member) = member.filter(|member| member.replica.applied() != EntryId::ZERO) else {
         return false;
     };
-    state::check_snapshot(member.replica.machine().expect("no job runs"));
+    state::check_snapshot(&member.replica.machine().expect("no job runs").0);
     member.wait(10 * HEARTBEAT_INTERVAL);
     member.propose(&state::commands());
     member.settle().is_ok()

@@ -64,7 +64,7 @@ pub(super) fn run(input: &[u8]) -> bool {
 /// snapshot halfway and builds no replies.
 pub(super) fn writes(input: &[u8]) -> bool {
     let bodies = split(input).into_iter().take(WRITES_MAX).map(Bytes::copy_from_slice);
-    let bodies = Vec::from_iter(bodies);
+    let bodies = Vec::from_iter(bodies.map(state::known));
     let (half, entries) = (bodies.len() / 2, state::entries(&bodies, ReplyMode::Reply));
     let (mut proposer, mut replies) = (ServerState::default(), Vec::new());
     let empty = proposer.digest();

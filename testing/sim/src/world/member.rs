@@ -330,6 +330,7 @@ pub(crate) fn setup(settings: &Settings, seed: u64, id: NodeId, incarnation: u32
             verify_interval: Duration::from_secs(1 << (random.to_le_bytes()[1] % 8)),
         },
         checks: CHECKS,
+        upgrades: quorate_replica::UpgradePolicy::default(),
         founders: founders(settings.members),
         bootstrap: Members::default(),
         force_new_cluster: false,

@@ -226,6 +226,7 @@ impl<W: Workload> World<W> {
                 }
                 Mark::SnapshotInstalled
             }
+            Notice::Upgraded { .. } => return,
             Notice::StartedOver { .. } => Mark::TransferStartedOver,
             Notice::NotTaken { .. } => {
                 self.members[member].snapshots.on_disturbed();

@@ -133,6 +133,7 @@ impl<M: Machine> Service<M> {
         let answers = stream::poll_fn(move |context| answers.poll_recv(context));
         let mut response = Response::new(answers.map(Ok).boxed());
         identity::name_directory(response.metadata_mut(), self.0.local.member);
+        identity::greet(response.metadata_mut(), self.0.local.greeting());
         Ok(response)
     }
 }

@@ -5,3 +5,4 @@ pub(super) mod member;
 pub(super) mod move_leader;
 pub(super) mod probe;
 pub(super) mod status;
+pub(super) mod upgrade;

@@ -32,7 +32,8 @@ endpoint, id, etcd API version, data size, is leader, is learner, term, last ind
 errors. If a member does not respond, the others are still shown and the exit status is 1.
 It is also 1 if the endpoints belong to separate clusters. The last index is that of the member's
 log, and needs no quorum. The size is '-' until a restarted member has caught up.
-Warnings about alarms, expiring certificates and clear text are printed to stderr.
+Warnings about alarms, expiring certificates and clear text are printed to stderr, and so is the
+state of a pending upgrade.
 
 --watch polls one endpoint for the whole cluster, and fails over to another if necessary.
 Keys: q or Esc quits, the arrows or Tab select a member, Enter shows only that member, p pauses.";
@@ -172,6 +173,11 @@ impl Rows {
                 note(&format!("Warning: {}: {warning}", endpoint.as_given()));
             }
         }
+        // Only the leader knows which members respond.
+        let best = self.0.iter().max_by_key(|row| row.is_leader()).map(|row| &row.status);
+        if let Some(status) = best.filter(|status| !status.quorate_upgrade.is_empty()) {
+            note(&status.quorate_upgrade);
+        }
         let mut errors = self.0.iter().flat_map(|row| &row.status.errors);
         if errors.any(|error| member_without_space(error).is_some()) {
             note(&format!("Warning: alarm NOSPACE rejects writes; {NO_SPACE_HINT}"));
@@ -260,6 +266,8 @@ impl State {
             .optional("storageVersion", &status.storage_version)
             .optional("dbSizeQuota", status.db_size_quota)
             .optional("quorateVersion", &status.quorate_version)
+            .optional("quorateClusterVersion", &status.quorate_cluster_version)
+            .optional("quorateUpgrade", &status.quorate_upgrade)
             .optional("quorateWarnings", &status.quorate_warnings)
             .optional("quorateLastTerm", status.quorate_last_term)
             .optional("quorateLastIndex", status.quorate_last_index)
@@ -268,15 +276,23 @@ impl State {
         Object::new().field("Endpoint", self.endpoint.as_given()).field("Status", status)
     }
 
-    /// Returns the cells of the table, which has two more columns than the plain lines.
-    fn table_cells(&self) -> [String; 12] {
+    /// Returns the cells of the table, which has three more columns than the plain lines.
+    fn table_cells(&self) -> [String; 13] {
         let [endpoint, id, api, size, leads, learns, term, index, applied, errors] = self.cells();
-        let (version, last_term) = match self.status.quorate_version.as_str() {
+        let status = &self.status;
+        let [version, cluster, last] = match status.quorate_version.as_str() {
             // The endpoint is an etcd server.
-            "" => ("-".to_owned(), "-".to_owned()),
-            version => (version.to_owned(), self.status.quorate_last_term.to_string()),
+            "" => ["-"; 3].map(str::to_owned),
+            version => [
+                version.to_owned(),
+                status.quorate_cluster_version.clone(),
+                status.quorate_last_term.to_string(),
+            ],
         };
-        [endpoint, id, version, api, size, leads, learns, term, last_term, index, applied, errors]
+        [
+            endpoint, id, version, api, size, leads, learns, term, last, index, applied, cluster,
+            errors,
+        ]
     }
 }
 
@@ -304,6 +320,7 @@ impl Report for Rows {
             "LAST TERM",
             "LAST INDEX",
             "APPLIED INDEX",
+            "CLUSTER VERSION",
             "ERRORS",
         ];
         Some(Table::new(heading, self.0.iter().map(State::table_cells)))

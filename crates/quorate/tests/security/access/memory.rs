@@ -82,6 +82,7 @@ HashKV {}
 Snapshot {}
 MoveLeader! {"targetID":1}
 Downgrade {"action":2}
+Finalize {}
 Authenticate {"name":"root","password":"PASSWORD"}
 AuthStatus {}
 UserGet {"name":"large"}

@@ -67,6 +67,7 @@ root Hash maintenance/hash {}
 root HashKV maintenance/hashkv {}
 root Snapshot maintenance/snapshot {}
 root! MoveLeader maintenance/transfer-leadership {"targetID":1}
+root Finalize - {}
 root Downgrade maintenance/downgrade {"action":2}
 all Authenticate auth/authenticate {"name":"alice","password":"PASSWORD"}
 all AuthStatus auth/status {}

@@ -69,6 +69,7 @@ fn setup(bootstrap: Members) -> Setup {
         log: Options { segment_bytes: 4096, ..Options::default() },
         snapshots: SnapshotPolicy::default(),
         checks: CheckPolicy::default(),
+        upgrades: crate::UpgradePolicy::default(),
         founders: Members::default(),
         bootstrap,
         force_new_cluster: false,

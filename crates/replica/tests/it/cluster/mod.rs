@@ -204,6 +204,7 @@ impl Cluster {
             },
             snapshots: self.policy,
             checks: self.checks,
+            upgrades: quorate_replica::UpgradePolicy::default(),
             incarnation: 1000 + self.incarnations,
             proposals_max: self.proposals_max.0,
             proposal_bytes_max: self.proposals_max.1,

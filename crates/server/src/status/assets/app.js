@@ -122,6 +122,7 @@ function show() {
   setText($("health-word"), word);
   setText($("health-why"), why);
   setText($("problems"), model.problems().join("\n"));
+  setText($("upgrade"), model.upgrade());
   document.title = `${word} · quorate`;
   if (!model.view) return;
   showFacts();
@@ -135,7 +136,8 @@ function show() {
 
 function showFacts() {
   const polled = model.view.members.find((member) => member.id === model.view.asked);
-  setText($("cluster"), `cluster ${model.view.cluster}`);
+  const version = polled?.status ? `, version ${polled.status.cluster_version}` : "";
+  setText($("cluster"), `cluster ${model.view.cluster}${version}`);
   const elsewhere = base ? ", since the member that this page came from does not answer" : "";
   setText($("seen-from"), `seen by ${polled?.name ?? model.view.asked}${elsewhere}`);
 }
@@ -169,7 +171,7 @@ function makeRow(member) {
   const cell = (className) => element("td", { className });
   const cells = {
     role: cell("role"), term: cell("number"), vote: cell(""),
-    commit: cell("number"), applied: cell("number"),
+    commit: cell("number"), applied: cell("number"), version: cell(""),
   };
   const id = element("span", { className: "id", textContent: member.id });
   const line = element("tr", {},
@@ -194,6 +196,7 @@ function fillRow({ line, button, cells, lag, timer }, member) {
   setText(cells.vote, status?.voted_for ? nameOf(status.voted_for) : "–");
   setText(cells.commit, number(status?.commit_index));
   setText(cells.applied, number(status?.applied_index));
+  setText(cells.version, status?.version ?? "–");
   const behind = model.lag(member);
   // A full bar is 100,000 entries. The scale is logarithmic, so a lag of one entry is visible.
   fill(lag, Math.log10(1 + (behind ?? 0)) / 5, behind === null ? "–" : number(behind));

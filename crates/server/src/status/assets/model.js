@@ -103,6 +103,11 @@ export class Model {
     return [...new Set(members.flatMap((member) => member.status?.problems ?? []))];
   }
 
+  /** Returns the leader's description of a pending upgrade, or an empty text. */
+  upgrade() {
+    return (this.answered && Model.leaderOf(this.view)?.status.upgrade) || "";
+  }
+
   /** Returns the cluster's health: `{ health, word, why }`. */
   health() {
     if (!this.answered) {

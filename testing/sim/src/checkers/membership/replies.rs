@@ -94,6 +94,7 @@ impl<W: Workload> World<W> {
             ChangeRejected::Comparing { member } | ChangeRejected::Unconfirmed { member } => {
                 (raft.is_leader() && is_promoted(member), Some(Mark::PromotedUnconfirmed))
             }
+            ChangeRejected::NotUpgraded { .. } => (false, None),
             ChangeRejected::DiskFull => (raft.is_leader(), Some(Mark::ChangeFull)),
             ChangeRejected::Core(error) => match error {
                 ChangeError::NotLeader { leader } if raft.is_leader() => {

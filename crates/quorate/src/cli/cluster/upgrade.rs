@@ -1,0 +1,38 @@
+//! `upgrade finalize`: raises the cluster version.
+
+use clap::Subcommand;
+use quorate_client::message::FinalizeResponse;
+
+use crate::cli::Session;
+use crate::cli::failure::Failure;
+use crate::cli::output::Outcome;
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate status --cluster    show each member's version, and the state of the upgrade
+  quorate upgrade finalize
+
+First restart the members with the new release, one at a time. They behave like the old release
+until the upgrade is finalized, so you can roll back in the same way. Afterwards, you cannot.
+Without this command, the leader finalizes once every member has run for its --upgrade-delay.";
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Upgrade {
+    /// Raise the cluster version to the members' release; a rollback is then impossible
+    #[command(after_help = EXAMPLES)]
+    Finalize,
+}
+
+impl Upgrade {
+    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let Self::Finalize = self;
+        let FinalizeResponse { cluster_version: version, previous_version: previous } =
+            session.client.finalize_upgrade().await?;
+        let line = match version == previous {
+            true => format!("No upgrade is pending; the cluster version is {version}"),
+            false => format!("Raised the cluster version from {previous} to {version}"),
+        };
+        let outcome = Outcome::new(None, [line]).field("clusterVersion", version);
+        session.print(&outcome.field("previousVersion", previous))
+    }
+}
