@@ -20,7 +20,6 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use quorate::settings::etcd::{self, Invocation};
 use quorate::settings::{Logging, json_log, serve_flags};
 use quorate_server::ServerError;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::runtime::Builder;
 
 /// A replicated store that speaks etcd's API.
@@ -156,8 +155,7 @@ fn serve(command: impl Future<Output = Result<()>>) -> Result<ExitCode> {
     abort_on_panic();
     // Each connection needs a file descriptor, and the soft limit is usually far below the hard
     // one.
-    let limit = getrlimit(Resource::Nofile);
-    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
+    if let Err(error) = quorate_os::raise_open_files_limit() {
         tracing::warn!(%error, "cannot raise the limit on open files");
     }
     allocator::start_purging()?;

@@ -3,9 +3,7 @@
 use std::env;
 use std::ffi::OsStr;
 use std::io;
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::ffi::OsStrExt;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
@@ -22,12 +20,8 @@ pub(crate) fn notify(state: &str) {
     }
 }
 
-/// Sends a datagram to a socket. A name that begins with `@` is in Linux's abstract namespace.
 fn send(socket: &OsStr, state: &str) -> io::Result<()> {
-    let address = match socket.as_bytes().strip_prefix(b"@") {
-        Some(name) => SocketAddr::from_abstract_name(name)?,
-        None => SocketAddr::from_pathname(socket)?,
-    };
+    let address = quorate_os::socket_address(socket)?;
     UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address).map(drop)
 }
 
@@ -71,10 +65,10 @@ mod tests {
         send(path.as_os_str(), "READY=1").unwrap();
         assert_eq!(received(&supervisor), "READY=1");
 
-        let name = format!("quorate-test-{}", std::process::id());
-        let address = SocketAddr::from_abstract_name(&name).unwrap();
+        let name = format!("@quorate-test-{}", std::process::id());
+        let address = quorate_os::socket_address(name.as_ref()).unwrap();
         let supervisor = UnixDatagram::bind_addr(&address).unwrap();
-        send(OsStr::new(&format!("@{name}")), "STOPPING=1").unwrap();
+        send(name.as_ref(), "STOPPING=1").unwrap();
         assert_eq!(received(&supervisor), "STOPPING=1");
 
         assert!(send(dir.path().join("nobody").as_os_str(), "READY=1").is_err());

@@ -5,7 +5,7 @@ use super::manifest::{Dependency, Role, dependencies, entries};
 use super::tree::Tree;
 
 /// The workspace crates that each crate may depend on; `*` allows all. Tests may use more.
-const ARROWS: [(&str, &[&str]); 21] = [
+const ARROWS: [(&str, &[&str]); 22] = [
     ("codec", &[]),
     ("raft", &[]),
     ("explore", &["raft"]),
@@ -20,11 +20,12 @@ const ARROWS: [(&str, &[&str]); 21] = [
     ("wire", &["raft", "log", "replica"]),
     ("node", &["codec", "raft", "log", "replica", "wire", "tls"]),
     ("command", &[]),
+    ("os", &[]),
     (
         "server",
         &[
             "codec", "raft", "log", "replica", "node", "store", "queue", "auth", "state", "tls",
-            "proto", "command",
+            "proto", "command", "os",
         ],
     ),
     ("client", &["proto", "tls"]),

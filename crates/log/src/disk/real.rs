@@ -124,6 +124,10 @@ impl DiskFile for RealFile {
         if length <= old {
             return Ok(());
         }
+        // On macOS, each call of `fallocate` would reserve the whole length again.
+        if cfg!(target_os = "macos") {
+            return self.write_zeros(old, length);
+        }
         loop {
             match rustix::fs::fallocate(&self.0, FallocateFlags::empty(), old, length - old) {
                 Ok(()) => return Ok(()),
@@ -140,6 +144,7 @@ impl DiskFile for RealFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
+        // On macOS, the standard library uses `F_FULLFSYNC`. An `fsync` would not reach the disk.
         self.0.sync_data()
     }
 }

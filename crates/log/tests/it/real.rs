@@ -56,6 +56,7 @@ fn a_log_with_default_sizes_survives_reopening() {
     assert_eq!(log.read(Index::new(2), Index::new(42), u64::MAX).unwrap(), [large]);
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn compaction_frees_disk_space() {
     let directory = tempfile::tempdir().unwrap();

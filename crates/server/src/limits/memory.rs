@@ -1,10 +1,7 @@
 //! The memory limit of a member, and its division between the state and the buffers.
 
-use std::path::Path;
-use std::{env, fs};
+use std::env;
 
-use procfs::process::{MountInfo, Process};
-use procfs::{Current, Meminfo, ProcessCGroup};
 use quorate_store::WatchLimits;
 
 use super::budget::{Budget, Budgets};
@@ -13,7 +10,7 @@ use super::delivery::PAIR_BYTES;
 /// The variable that replaces the detected limit of the process.
 const VARIABLE: &str = "QUORATE_MEMORY_LIMIT";
 
-/// The limit that is assumed if `/proc` is unavailable.
+/// The limit that is assumed if the system reports none.
 const ASSUMED_BYTES: u64 = 2 << 30;
 
 /// The lowest valid value of the variable.
@@ -38,7 +35,7 @@ impl Memory {
 
     /// Returns the limit that the system sets for a process, if it is known.
     pub fn of_process(pid: i32) -> Option<Self> {
-        system_limit(Process::new(pid).ok()).map(Self)
+        quorate_os::memory_limit(Some(pid)).map(Self)
     }
 
     /// Returns the lowest limit whose default quota holds `usage`.
@@ -53,7 +50,7 @@ impl Memory {
                 let limit = text.parse().ok().filter(|limit| LIMIT_MIN <= *limit);
                 limit.ok_or(text)?
             }
-            None => system_limit(Process::myself().ok()).unwrap_or_else(|| {
+            None => quorate_os::memory_limit(None).unwrap_or_else(|| {
                 tracing::warn!("the memory limit is unknown and 2 GiB is assumed; set {VARIABLE}");
                 ASSUMED_BYTES
             }),
@@ -136,57 +133,9 @@ impl Memory {
     }
 }
 
-/// Returns the anonymous resident memory of the process. The system can reclaim the rest.
-pub(crate) fn resident() -> Option<u64> {
-    let pages = Process::myself().and_then(|process| process.statm()).ok()?;
-    Some(pages.resident.saturating_sub(pages.shared) * procfs::page_size())
-}
-
-/// Returns the host's memory, or the limit of the process's cgroups if that is lower.
-fn system_limit(process: Option<Process>) -> Option<u64> {
-    let of_cgroups = || {
-        let (groups, mounts) =
-            (process?.cgroups().ok()?, Process::myself().ok()?.mountinfo().ok()?);
-        mounts.iter().filter_map(|mount| cgroup_limit(&groups.0, mount)).min()
-    };
-    Meminfo::current().ok().map(|host| host.mem_total).into_iter().chain(of_cgroups()).min()
-}
-
-/// Returns the lowest limit of the process's cgroup and its ancestors in one mount.
-fn cgroup_limit(groups: &[ProcessCGroup], mount: &MountInfo) -> Option<u64> {
-    let has_memory = |group: &&ProcessCGroup| group.controllers.iter().any(|name| name == "memory");
-    let (group, files) = match mount.fs_type.as_str() {
-        "cgroup2" => {
-            (groups.iter().find(|group| group.hierarchy == 0)?, ["memory.max", "memory.high"])
-        }
-        "cgroup" => (groups.iter().find(has_memory)?, ["memory.limit_in_bytes", "memory.stat"]),
-        _ => return None,
-    };
-    let below = Path::new(&group.pathname).strip_prefix(&mount.root).ok()?;
-    let paths =
-        below.ancestors().flat_map(|at| files.map(|file| mount.mount_point.join(at).join(file)));
-    // In version 1, this statistic includes the ancestors that a container cannot see.
-    let parse = |line: &str| line.trim_start_matches("hierarchical_memory_limit ").parse().ok();
-    paths.filter_map(|path| fs::read_to_string(path).ok()?.lines().find_map(parse)).min()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// Returns the limit of the cgroup `/a/b`, if `root` is mounted and has these files.
-    fn limit(kind: &str, root: &str, files: &[(&str, &str)]) -> Option<u64> {
-        let directory = tempfile::tempdir().unwrap();
-        fs::create_dir_all(directory.path().join("a/b")).unwrap();
-        for (name, text) in files {
-            fs::write(directory.path().join(name), format!("{text}\n")).unwrap();
-        }
-        let line = format!("40 36 0:36 {root} {} rw - {kind} x rw", directory.path().display());
-        let groups = [(4, vec!["memory".into()]), (0, vec![])].map(|(hierarchy, controllers)| {
-            ProcessCGroup { hierarchy, controllers, pathname: "/a/b".into() }
-        });
-        cgroup_limit(&groups, &MountInfo::from_line(&line).unwrap())
-    }
 
     #[test]
     fn all_shares_fit_and_one_client_cannot_lower_the_quota() {
@@ -207,22 +156,5 @@ mod tests {
             assert!(member + clients <= limit, "{limit}");
             assert!(member + clients / 2 <= limit / 10 * 9, "{limit}");
         }
-    }
-
-    #[test]
-    fn the_lowest_limit_of_all_ancestors_applies() {
-        let files = [("a/b/memory.max", "max"), ("a/memory.max", "500"), ("memory.max", "900")];
-        assert_eq!(limit("cgroup2", "/", &files), Some(500));
-        assert_eq!(limit("cgroup2", "/", &files[..1]), None);
-        assert_eq!(limit("cgroup2", "/other", &files), None);
-        assert_eq!(limit("tmpfs", "/", &files), None);
-    }
-
-    #[test]
-    fn a_container_sees_its_cgroup_at_the_mount_point() {
-        let statistics = ("memory.stat", "rss 1\nhierarchical_memory_limit 600");
-        let files = [("memory.limit_in_bytes", "700"), statistics];
-        assert_eq!(limit("cgroup", "/a/b", &files[..1]), Some(700));
-        assert_eq!(limit("cgroup", "/a/b", &files), Some(600));
     }
 }

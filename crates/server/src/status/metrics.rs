@@ -2,7 +2,7 @@
 //! computes.
 //!
 //! **Invariant:** a scrape neither waits for the node nor delays it. It reads only atomics, store
-//! statistics and `/proc`, so it also works without a leader and after the member has stopped.
+//! statistics and the system, so it also works without a leader and after the member has stopped.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

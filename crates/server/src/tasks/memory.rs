@@ -10,7 +10,7 @@ use futures_util::future::Fuse;
 use quorate_state::tasks::{MemoryCheck, MemorySample};
 use tokio::time::{Instant, sleep};
 
-use crate::limits::memory::{Memory, resident};
+use crate::limits::memory::Memory;
 use crate::member::LocalMember;
 
 /// The time between two measurements.
@@ -34,7 +34,8 @@ pub(crate) async fn run(member: Arc<LocalMember>, memory: Memory, members: usize
             }
         }
         // A state that is being loaded needs memory, but has no usage yet.
-        let Some(resident) = resident().filter(|_| !*quota.is_loading.borrow()) else { continue };
+        let resident = quorate_os::anonymous_memory().filter(|_| !*quota.is_loading.borrow());
+        let Some(resident) = resident else { continue };
         // One client's large response must not stop the writes, so it gives way instead.
         let response = member.budgets.responses.exempt() as u64;
         let resident = (resident / members.max(1) as u64).saturating_sub(response);

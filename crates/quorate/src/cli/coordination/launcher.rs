@@ -7,10 +7,7 @@ use std::env;
 use std::ffi::OsStr;
 use std::io::{self, ErrorKind};
 use std::os::unix::process::{CommandExt, parent_id};
-use std::path::Path;
 use std::process::{self, Command, ExitCode};
-
-use rustix::process::{Signal, set_parent_process_death_signal};
 
 use super::LOST;
 use crate::cli::failure::Failure;
@@ -18,19 +15,14 @@ use crate::cli::failure::Failure;
 /// The launcher's first argument. The parent's process id and the command follow it.
 const FLAG: &str = "--launch-for-lock";
 
-/// The path of this program, which remains valid if an upgrade replaces the file.
-const OWN_PROGRAM: &str = "/proc/self/exe";
-
 /// The exit codes of a shell for a command that cannot start.
 const NOT_EXECUTABLE: u8 = 126;
 const NOT_FOUND: u8 = 127;
 
-/// Returns a command that ends with the thread that spawns it, provided that `/proc` exists.
+/// Returns a command that ends with the thread that spawns it. That needs Linux and `/proc`.
 pub(super) fn command(program: &OsStr) -> Command {
-    if !Path::new(OWN_PROGRAM).exists() {
-        return Command::new(program);
-    }
-    let mut command = Command::new(OWN_PROGRAM);
+    let Some(launcher) = quorate_os::own_program() else { return Command::new(program) };
+    let mut command = Command::new(launcher);
     command.arg(FLAG).arg(process::id().to_string()).arg(program);
     command
 }
@@ -40,11 +32,11 @@ pub(crate) fn launch_if_requested() -> Option<ExitCode> {
     let mut arguments = env::args_os();
     arguments.nth(1).filter(|first| first == FLAG)?;
     let (parent, program) = (arguments.next()?, arguments.next()?);
-    let error = match set_parent_process_death_signal(Some(Signal::KILL)) {
+    let error = match quorate_os::die_with_parent() {
         // The parent died before the request, so no signal will arrive.
         Ok(()) if parent != parent_id().to_string().as_str() => return Some(LOST.into()),
         Ok(()) => Command::new(&program).args(arguments).exec(),
-        Err(error) => error.into(),
+        Err(error) => error,
     };
     Some(cannot_run(&program, &error).report())
 }

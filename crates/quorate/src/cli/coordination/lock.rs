@@ -30,7 +30,8 @@ The token is a fencing token: each holder has a greater one than all earlier hol
 Signals are forwarded to the command and its descendants. If renewals fail, these processes
 receive SIGTERM after 80% of the TTL and SIGKILL after 90%. If the key is deleted, they receive
 SIGKILL at once. After a signal, the lock is held until all of them have exited. Ctrl-Z does not
-suspend them. If quorate itself is killed, the command receives SIGKILL, but its descendants do not.
+suspend them. If quorate itself is killed, the descendants keep running. On Linux, the command
+then receives SIGKILL.
 
 Exit status: that of the command, 124 if the lock was not free in time, 125 if it was lost,
 126 or 127 if the command cannot start, 128+N after signal N, 1 for other errors.";

@@ -1,15 +1,15 @@
 //! A command together with all processes that it starts.
 //!
 //! The command stays in this process group, so it can use the terminal.
-//! Its descendants are found in `/proc`. This process adopts their orphans, so none is overlooked.
+//! On Linux, this process adopts the orphans among its descendants, so none is overlooked.
 
 use std::process::Command;
 use std::time::Duration;
 
-use procfs::process::{Process, Stat, all_processes};
-use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, wait};
+use quorate_os::Descendants;
+use rustix::process::{Pid, Signal, WaitOptions, getpgid, getpgrp, kill_process, wait};
 use tokio::signal::unix;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::{launcher, signals};
 use crate::cli::failure::Failure;
@@ -17,14 +17,17 @@ use crate::cli::failure::Failure;
 /// The time after which SIGKILL is repeated, for processes that were forked in the meantime.
 const KILL_INTERVAL: Duration = Duration::from_millis(10);
 
+/// The interval of the checks for descendants, because only the exit of a child sends a signal.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
 /// A running command and its descendants.
 pub(super) struct ProcessTree {
     root: Pid,
     exit_code: Option<u8>,
     /// True if a signal ended the command, which then could not wait for its children.
     was_killed: bool,
-    /// The descendants that existed before the command, such as the logger of a wrapper script.
-    unrelated: Vec<Pid>,
+    /// The descendants, without earlier ones such as the logger of a wrapper script.
+    descendants: Descendants,
     child_exits: unix::Signal,
     /// Ctrl-Z, which must not suspend the renewals while any process can still run.
     suspensions: unix::Signal,
@@ -34,14 +37,14 @@ impl ProcessTree {
     pub(super) fn spawn(command: &mut Command) -> Result<Self, Failure> {
         let child_exits = signals::catch(Signal::CHILD)?;
         let suspensions = signals::catch(Signal::TSTP)?;
-        if let Err(error) = set_child_subreaper(Some(getpid())) {
+        if let Err(error) = quorate_os::adopt_orphans() {
             tracing::warn!(%error, "cannot adopt the command's orphans; they may outlive the lock");
         }
-        let unrelated = descendants(&[]);
+        let descendants = Descendants::from_now();
         let child =
             command.spawn().map_err(|error| launcher::cannot_run(command.get_program(), &error))?;
         let root = Pid::from_child(&child);
-        Ok(Self { root, exit_code: None, was_killed: false, unrelated, child_exits, suspensions })
+        Ok(Self { root, exit_code: None, was_killed: false, descendants, child_exits, suspensions })
     }
 
     /// Waits for the command and returns its exit code. If `with_descendants` is true or a signal
@@ -56,13 +59,13 @@ impl ProcessTree {
                 }
             }
             if let Some(code) = self.exit_code
-                && (!(with_descendants || self.was_killed)
-                    || descendants(&self.unrelated).is_empty())
+                && (!(with_descendants || self.was_killed) || self.descendants.list().is_empty())
             {
                 return code;
             }
             tokio::select! {
                 _ = self.child_exits.recv() => {}
+                () = sleep(CHECK_INTERVAL), if self.exit_code.is_some() => {}
                 // A suspended command would block the terminal, because this process still runs.
                 _ = self.suspensions.recv() => {
                     self.signal(Signal::CONT);
@@ -72,12 +75,12 @@ impl ProcessTree {
     }
 
     /// Sends a signal to all processes. Returns false if no process could receive it.
-    pub(super) fn signal(&self, signal: Signal) -> bool {
+    pub(super) fn signal(&mut self, signal: Signal) -> bool {
         self.signal_if(signal, |_| true)
     }
 
-    fn signal_if(&self, signal: Signal, is_target: impl Fn(&Pid) -> bool) -> bool {
-        let mut pids = descendants(&self.unrelated);
+    fn signal_if(&mut self, signal: Signal, is_target: impl Fn(&Pid) -> bool) -> bool {
+        let mut pids = self.descendants.list();
         // Without `/proc`, only the command itself is known.
         if self.exit_code.is_none() && !pids.contains(&self.root) {
             pids.push(self.root);
@@ -87,15 +90,10 @@ impl ProcessTree {
     }
 
     /// Forwards a signal, except to the process group that has received it from a terminal.
-    pub(super) fn forward(&self, signal: Signal) {
-        let own = Process::myself().and_then(|own| own.stat()).ok();
-        let foreground = own.filter(|own| own.tpgid > 0 && own.tpgid == own.pgrp);
-        let group_of =
-            |pid: &Pid| Process::new(pid.as_raw_nonzero().get())?.stat().map(|stat| stat.pgrp);
-        match foreground.filter(|_| [Signal::INT, Signal::QUIT].contains(&signal)) {
-            Some(own) => self.signal_if(signal, |pid| group_of(pid).ok() != Some(own.pgrp)),
-            None => self.signal(signal),
-        };
+    pub(super) fn forward(&mut self, signal: Signal) {
+        let is_delivered =
+            [Signal::INT, Signal::QUIT].contains(&signal) && quorate_os::is_in_foreground();
+        self.signal_if(signal, |pid| !is_delivered || getpgid(Some(*pid)) != Ok(getpgrp()));
     }
 
     /// Kills all processes. Returns false if some remain, because they belong to another user.
@@ -108,19 +106,4 @@ impl ProcessTree {
             }
         }
     }
-}
-
-/// Returns the descendants of this process, parents first, without the subtrees of `excluded`.
-fn descendants(excluded: &[Pid]) -> Vec<Pid> {
-    let processes = all_processes().into_iter().flatten();
-    let mut stats: Vec<Stat> = processes.filter_map(|process| process.ok()?.stat().ok()).collect();
-    let mut found = vec![getpid()];
-    let mut position = 0;
-    while let Some(&parent) = found.get(position) {
-        let children = stats.extract_if(.., |stat| Pid::from_raw(stat.ppid) == Some(parent));
-        let pids = children.filter_map(|stat| Pid::from_raw(stat.pid));
-        found.extend(pids.filter(|pid| !excluded.contains(pid)));
-        position += 1;
-    }
-    found.split_off(1)
 }

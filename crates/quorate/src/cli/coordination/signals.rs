@@ -3,7 +3,6 @@
 use std::future::poll_fn;
 use std::task::Poll;
 
-use procfs::process::Process;
 use rustix::process::Signal;
 use tokio::signal::unix::{self, SignalKind};
 
@@ -18,8 +17,7 @@ pub(super) struct Signals(Vec<(Signal, unix::Signal)>);
 impl Signals {
     /// Installs the handlers. Ignored signals remain ignored, which `nohup` relies on.
     pub(super) fn catch() -> Result<Self, Failure> {
-        let ignored = Process::myself().and_then(|own| own.stat()).map_or(0, |stat| stat.sigignore);
-        let signals = CAUGHT.into_iter().filter(|signal| ignored >> (signal.as_raw() - 1) & 1 == 0);
+        let signals = CAUGHT.into_iter().filter(|signal| !quorate_os::is_ignored(*signal));
         signals.map(|signal| Ok((signal, catch(signal)?))).collect::<Result<_, _>>().map(Self)
     }
 

@@ -1,13 +1,13 @@
 //! The source of etcd's settings: its process, or flags on the command line.
 
-use std::ffi::{OsStr, OsString};
+use std::env;
+use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
-use std::{env, fs, io};
 
 use anyhow::{Result, anyhow, bail};
-use procfs::process::{FDTarget, Process, all_processes};
 use quorate::settings::etcd::Invoked;
+use quorate_os::{Launch, launch_of};
 
 pub(super) struct Etcd {
     /// A description of the source.
@@ -39,13 +39,13 @@ pub(super) fn find(pid: Option<i32>, flags: &[OsString]) -> Result<Etcd> {
 }
 
 fn only_etcd() -> Result<i32> {
-    let is_member = |process: &Process| {
-        let is_proxy = |word: &String| word == "gateway" || word == "grpc-proxy";
-        process.stat().is_ok_and(|stat| stat.comm == "etcd" && stat.state != 'Z')
-            && process.pid.cast_unsigned() != std::process::id()
-            && process.cmdline().is_ok_and(|words| !words.get(1).is_some_and(is_proxy))
+    let is_proxy = |word: &OsString| word == "gateway" || word == "grpc-proxy";
+    let is_member = |pid: &i32| {
+        pid.cast_unsigned() != std::process::id()
+            && !launch_of(*pid).is_ok_and(|launch| launch.arguments.first().is_some_and(is_proxy))
     };
-    let pids: Vec<_> = all_processes()?.flatten().filter(is_member).map(|it| it.pid).collect();
+    let named = quorate_os::processes().into_iter().filter(|it| it.name == "etcd" && !it.is_zombie);
+    let pids: Vec<_> = named.map(|process| process.pid.as_raw_pid()).filter(is_member).collect();
     match pids[..] {
         [pid] => Ok(pid),
         [] => bail!("no etcd runs on this host; use --pid, or pass etcd's flags after --"),
@@ -54,22 +54,8 @@ fn only_etcd() -> Result<i32> {
 }
 
 fn read(pid: i32) -> Result<Etcd> {
-    let (process, folder) = (Process::new(pid)?, PathBuf::from(format!("/proc/{pid}")));
-    // `procfs` omits empty arguments, which would shift the values of the flags.
-    let line = fs::read(folder.join("cmdline"))?;
-    let words = line.strip_suffix(&[0]).unwrap_or(&line).split(|byte| *byte == 0);
-    let link = |name| fs::read_link(folder.join(name));
-    let has_our_files = link("root")?.as_os_str() == "/"
-        && link("ns/mnt").ok() == fs::read_link("/proc/self/ns/mnt").ok();
-    // The files of a container are reached through its links in /proc.
-    let path = |name| if has_our_files { link(name) } else { io::Result::Ok(folder.join(name)) };
-    let invoked = Invoked {
-        arguments: words.skip(1).map(|word| OsStr::from_bytes(word).to_owned()).collect(),
-        environment: process.environ()?.into_iter().collect(),
-        root: path("root")?,
-        working_directory: path("cwd")?,
-    };
-    let sockets = process.fd()?.flatten().filter(|it| matches!(it.target, FDTarget::Socket(_)));
-    let source = format!("from the process {pid}");
-    Ok(Etcd { source, pid: Some(pid), sockets: sockets.count(), invoked })
+    let Launch { arguments, environment, root, working_directory, sockets } = launch_of(pid)?;
+    let environment = environment.into_iter().collect();
+    let invoked = Invoked { arguments, environment, root, working_directory };
+    Ok(Etcd { source: format!("from the process {pid}"), pid: Some(pid), sockets, invoked })
 }

@@ -1,0 +1,136 @@
+//! The calls that differ between Linux and macOS. Both modules export the same items.
+//!
+//! A sync needs no call here. On macOS, `File::sync_data` and `File::sync_all` use `F_FULLFSYNC`,
+//! which also flushes the drive's cache. The `fsync` of other crates does not.
+
+#[cfg(target_os = "linux")]
+mod linux;
+// Most of this module also works on Linux, so the tests there compare it with the other one.
+#[cfg(any(target_os = "macos", test))]
+#[cfg_attr(target_os = "linux", expect(dead_code, unreachable_pub, reason = "only for the tests"))]
+mod macos;
+#[cfg(test)]
+mod tests;
+
+#[cfg(not(any(target_os = "linux", target_os = "macos")))]
+compile_error!("quorate's server runs only on Linux and macOS");
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::path::PathBuf;
+use std::{io, mem, ptr};
+
+use rustix::process::{Pid, Resource, Rlimit, Signal, getpgrp, getpid, getrlimit, setrlimit};
+use rustix::termios::tcgetpgrp;
+
+#[cfg(target_os = "linux")]
+pub use self::linux::*;
+#[cfg(target_os = "macos")]
+pub use self::macos::*;
+
+/// The resources that this process uses.
+#[derive(Debug)]
+pub struct Usage {
+    /// The user and system time.
+    pub cpu_seconds: f64,
+    /// The start time, in seconds since the Unix epoch.
+    pub started: f64,
+    /// The resident memory, including mapped files.
+    pub resident_bytes: u64,
+    /// The size of the address space.
+    pub virtual_bytes: u64,
+    /// The number of threads, which is unknown on macOS.
+    pub threads: Option<u64>,
+    /// The number of open file descriptors.
+    pub open_files: u64,
+}
+
+/// An entry in the system's list of processes.
+#[derive(Debug)]
+pub struct Process {
+    /// The process id.
+    pub pid: Pid,
+    /// The id of the parent.
+    pub parent: Option<Pid>,
+    /// The start time in the system's own unit. It distinguishes processes with the same id.
+    pub started: u64,
+    /// The file name of the program.
+    pub name: OsString,
+    /// True if the process has exited, and its parent has not yet waited for it.
+    pub is_zombie: bool,
+}
+
+/// The inputs with which a process was started.
+#[derive(Debug)]
+pub struct Launch {
+    /// The arguments, without the program.
+    pub arguments: Vec<OsString>,
+    /// The environment variables.
+    pub environment: Vec<(OsString, OsString)>,
+    /// The path under which this process reaches the other's root directory.
+    pub root: PathBuf,
+    /// The path under which this process reaches the other's working directory.
+    pub working_directory: PathBuf,
+    /// The number of open sockets. On macOS, it includes all other files.
+    pub sockets: usize,
+}
+
+/// The descendants that this process gains after the creation of this value.
+///
+/// A listed process remains a descendant if its parent exits, even without [`adopt_orphans`].
+#[derive(Debug, Default)]
+pub struct Descendants {
+    earlier: Vec<(Pid, u64)>,
+    listed: Vec<(Pid, u64)>,
+}
+
+impl Descendants {
+    /// Excludes the current descendants, and all processes that they start.
+    pub fn from_now() -> Self {
+        let mut all = Self::default();
+        all.list();
+        Self { earlier: all.listed, listed: Vec::new() }
+    }
+
+    /// Returns the descendants, parents first. Zombies count, because one may have started a child
+    /// that this call has missed.
+    pub fn list(&mut self) -> Vec<Pid> {
+        let key = |process: &Process| (process.pid, process.started);
+        let mut others = processes();
+        others.retain(|process| !self.earlier.contains(&key(process)));
+        self.listed.retain(|listed| others.iter().any(|process| key(process) == *listed));
+        others.retain(|process| !self.listed.contains(&key(process)));
+        let (mut parent, mut position) = (Some(getpid()), 0);
+        while parent.is_some() {
+            let children = others.extract_if(.., |process| process.parent == parent);
+            self.listed.extend(children.map(|child| key(&child)));
+            parent = self.listed.get(position).map(|(pid, _)| *pid);
+            position += 1;
+        }
+        self.listed.iter().map(|(pid, _)| *pid).collect()
+    }
+}
+
+/// Raises the soft limit on open files as far as the system allows.
+pub fn raise_open_files_limit() -> io::Result<()> {
+    let limit = getrlimit(Resource::Nofile);
+    let highest = limit.maximum.unwrap_or(u64::MAX).min(OPEN_FILES_MAX);
+    let current = limit.current.map(|current| current.max(highest));
+    Ok(setrlimit(Resource::Nofile, Rlimit { current, ..limit })?)
+}
+
+/// Returns true if this process is in the foreground of its terminal.
+pub fn is_in_foreground() -> bool {
+    File::open("/dev/tty").is_ok_and(|terminal| tcgetpgrp(terminal) == Ok(getpgrp()))
+}
+
+/// Returns true if this process ignores the signal.
+#[expect(unsafe_code, reason = "no safe call reads a handler without replacing it")]
+pub fn is_ignored(signal: Signal) -> bool {
+    // SAFETY: Zeros are a valid action. Without a new action, the call only writes the current one.
+    unsafe {
+        let mut action: libc::sigaction = mem::zeroed();
+        libc::sigaction(signal.as_raw(), ptr::null(), &raw mut action) == 0
+            && action.sa_sigaction == libc::SIG_IGN
+    }
+}
