@@ -8,26 +8,29 @@ mod output;
 mod serve;
 mod supervisor;
 
-use std::env;
 use std::num::NonZero;
 use std::panic;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{self, ExitCode};
 use std::thread::available_parallelism;
+use std::{env, fs};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use quorate::settings::etcd::{self, Invocation};
 use quorate::settings::{Logging, json_log, serve_flags};
 use quorate_server::ServerError;
 use tokio::runtime::Builder;
 
+const LONG_VERSION: &str =
+    concat!(env!("CARGO_PKG_VERSION"), " (", env!("COMMIT"), ")\netcd Version: 3.7.5");
+
 /// A replicated store that speaks etcd's API.
 #[derive(Debug, Parser)]
 #[command(
     name = "quorate",
     version,
-    long_version = concat!(env!("CARGO_PKG_VERSION"), "\netcd Version: 3.7.5"),
+    long_version = LONG_VERSION,
     after_help = "\
 Examples:
   quorate dev                        run a durable three-member cluster locally
@@ -54,6 +57,16 @@ enum Command {
     Client(cli::ClientCommand),
     #[command(subcommand)]
     Config(config::Config),
+    /// Print the completion script for a shell
+    #[command(after_help = "Example:\n  source <(quorate completion bash)")]
+    Completion {
+        shell: clap_complete::Shell,
+    },
+    /// Write a man page for each command
+    Man {
+        /// The directory for the pages, such as /usr/local/share/man/man1
+        directory: PathBuf,
+    },
 }
 
 fn main() -> ExitCode {
@@ -78,7 +91,10 @@ fn run() -> Result<ExitCode> {
         Invocation::Command(line, compatibility) => (line, compatibility),
         Invocation::Version => {
             let (api, own) = (quorate_server::API_VERSION, env!("CARGO_PKG_VERSION"));
-            output::print(format!("etcd Version: {api}\nquorate Version: {own}\n"))?;
+            let commit = env!("COMMIT");
+            output::print(format!(
+                "etcd Version: {api}\nquorate Version: {own}\nGit SHA: {commit}\n"
+            ))?;
             return Ok(ExitCode::SUCCESS);
         }
     };
@@ -117,6 +133,18 @@ fn run() -> Result<ExitCode> {
             Ok(runtime.block_on(cli::run(client, command)))
         }
         Command::Config(config) => config.run().map(|()| ExitCode::SUCCESS),
+        Command::Completion { shell } => {
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut Arguments::command(), "quorate", &mut script);
+            output::print(script)?;
+            Ok(ExitCode::SUCCESS)
+        }
+        Command::Man { directory } => {
+            fs::create_dir_all(&directory)
+                .and_then(|()| clap_mangen::generate_to(Arguments::command(), &directory))
+                .with_context(|| format!("cannot write the pages to {}", directory.display()))?;
+            Ok(ExitCode::SUCCESS)
+        }
     }
 }
 

@@ -1,6 +1,8 @@
 //! Log lines, supervisor notifications and terminal output.
 
+use std::fs;
 use std::os::unix::net::UnixDatagram;
+use std::path::Path;
 
 use quorate_cluster::clients::screen::Screen;
 use quorate_cluster::process::{Process, WAIT_MAX, quorate};
@@ -112,4 +114,29 @@ fn a_terminal_gets_tables_and_hints() {
     shows(&["get", "nokey"], &["key not found"]);
     shows(&["get", "nokey", "--prefix"], &["no keys found"]);
     shows(&["status", "-w", "simple"], &[&format!("{endpoint}, ")]);
+}
+
+#[test]
+fn the_version_names_the_commit() {
+    let version = quorate_cluster::process::run(&["--version"]).stdout;
+    let prefix = concat!("quorate ", env!("CARGO_PKG_VERSION"), " (");
+    let (commit, _) = version.strip_prefix(prefix).and_then(|rest| rest.split_once(")\n")).unwrap();
+    // A copy of the sources may belong to no commit.
+    let is_checkout = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../.git").exists();
+    assert!(!is_checkout || u64::from_str_radix(commit, 16).is_ok(), "{version}");
+}
+
+#[test]
+fn nested_commands_have_man_pages_and_completions() {
+    let directory = tempfile::tempdir().unwrap();
+    let pages = directory.path().join("man1");
+    let man = |path: &Path| quorate_cluster::process::run(&["man", path.to_str().unwrap()]);
+    assert_eq!(man(&pages).code, Some(0));
+    let page = pages.join("quorate-member-add.1");
+    assert!(fs::read_to_string(&page).unwrap().contains(r"\-\-peer\-urls"));
+    assert!(man(&page).stderr.contains("cannot write the pages to"));
+    for shell in ["bash", "fish", "zsh"] {
+        let script = quorate_cluster::process::run(&["completion", shell]);
+        assert!(script.code == Some(0) && script.stdout.contains("peer-urls"), "{}", script.stderr);
+    }
 }
