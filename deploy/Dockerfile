@@ -6,17 +6,22 @@
 #
 #   docker build -f deploy/Dockerfile -t quorate --target prebuilt target/release
 #
-# Both images contain only the base and the binary, and run as non-root. See
-# docs/operating/operations.md.
+# Both images contain only the base and the binary, and run as non-root. A release uses the second
+# form, on a base with only BusyBox (deploy/packages/build.py). See docs/deploying/install.md.
 
 # The build image and the runtime image must have matching C library versions.
 ARG BUILD_BASE=rust:1-bookworm
 ARG RUNTIME_BASE=debian:bookworm-slim
 
+# The member's stages run no command, so they build for any processor without an emulator.
+FROM ${RUNTIME_BASE} AS empty
+WORKDIR /empty
+
 FROM ${RUNTIME_BASE} AS member
 # The user ID is numeric so that Kubernetes can verify that it is not root.
-RUN install -d -o 65532 -g 65532 -m 0700 /var/lib/quorate
-ENV QUORATE_DATA_DIR=/var/lib/quorate/data \
+COPY --from=empty --chown=65532:65532 /empty /var/lib/quorate
+ENV PATH=/usr/local/bin:/usr/bin:/bin \
+    QUORATE_DATA_DIR=/var/lib/quorate/data \
     QUORATE_LISTEN_CLIENT_URLS=http://0.0.0.0:2379 \
     QUORATE_LISTEN_PEER_URLS=http://0.0.0.0:2380 \
     QUORATE_LISTEN_METRICS_URLS=http://127.0.0.1:2381

@@ -92,8 +92,8 @@ impl Descendants {
         Self { earlier: all.listed, listed: Vec::new() }
     }
 
-    /// Returns the descendants, parents first. Zombies count, because one may have started a child
-    /// that this call has missed.
+    /// Returns the descendants, parents first. It includes zombies, because one may have started a
+    /// child that this call has missed.
     pub fn list(&mut self) -> Vec<Pid> {
         let key = |process: &Process| (process.pid, process.started);
         let mut others = processes();

@@ -1,0 +1,301 @@
+#!/usr/bin/env python3
+"""Builds the packages of a release into target/packages.
+
+On Linux, it builds all of them except the archives for macOS. On macOS, it builds only those.
+"""
+
+import argparse
+import functools
+import gzip
+import hashlib
+import json
+import os
+import platform
+import re
+import shutil
+import string
+import subprocess
+import sys
+import tarfile
+import tempfile
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+ROOT = HERE.parent.parent
+TARGET = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
+OUTPUT = TARGET / "packages"
+TOOLS = TARGET / "packages-tools"
+
+IS_LINUX = sys.platform == "linux"
+# The name of each processor in Rust, and in Debian and images.
+PROCESSORS = {"x86_64": "amd64", "aarch64": "arm64"}
+HOST = platform.machine().replace("arm64", "aarch64")
+LINUX, MACOS = "unknown-linux-musl", "apple-darwin"
+
+# Zig is the C compiler and the linker for both processors.
+PYTHON_TOOLS = ["build==1.3.0", "cargo-zigbuild==0.24.1", "ziglang==0.17.1"]
+DEBIAN_SUITE = "bookworm"
+DEBIAN_MIRROR = "http://deb.debian.org/debian"
+DEBIAN_KEYRING = "/usr/share/keyrings/debian-archive-keyring.gpg"
+# The commands of BusyBox in the image. The chart needs a shell, and `kubectl cp` needs tar.
+IMAGE_COMMANDS = "cat cut env grep ls mkdir mv rm sed sh sleep tar tr".split()
+# The paths of the completions, below share/.
+COMPLETIONS = {
+    "bash": "bash-completion/completions/quorate",
+    "fish": "fish/vendor_completions.d/quorate.fish",
+    "zsh": "zsh/site-functions/_quorate",
+}
+NOTICE_NAME = re.compile(r"(licen[cs]e|copying|copyright|notice)(?!.*\.(rs|go|py|sh)$)", re.I)
+
+
+def run(*command, **options):
+    """Runs a command that must succeed, and returns its output."""
+    words = [str(word) for word in command]
+    options = {"cwd": ROOT, "stdout": subprocess.PIPE, "text": True, **options}
+    done = subprocess.run(words, check=False, **options)
+    if done.returncode:
+        sys.exit(f"{done.stdout or ''}Error: status {done.returncode} from: {' '.join(words)}")
+    return done.stdout
+
+
+def require(*programs):
+    missing = [program for program in programs if not shutil.which(program)]
+    if missing:
+        sys.exit(f"Error: install {', '.join(missing)}; see 'Releases' in CONTRIBUTING.md")
+
+
+def say(text):
+    print(f"== {text}", flush=True)
+
+
+def write(path, text):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(text, encoding="utf-8")
+
+
+def install(source, path, mode=0o644):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    shutil.copyfile(source, path)
+    path.chmod(mode)
+
+
+@functools.cache
+def crates():
+    """Returns all crates of the dependency graph by name and version."""
+    metadata = json.loads(run("cargo", "metadata", "--locked", "--format-version=1"))
+    return {(crate["name"], crate["version"]): crate for crate in metadata["packages"]}
+
+
+def version():
+    return next(number for name, number in crates() if name == "quorate")
+
+
+def published_crates():
+    return [name for (name, _), it in crates().items() if not it["source"] and it["publish"] != []]
+
+
+def install_zig():
+    if not (TOOLS / "bin/pip").exists():
+        run(sys.executable, "-m", "venv", TOOLS)
+    run(TOOLS / "bin/pip", "install", "--quiet", "--disable-pip-version-check", *PYTHON_TOOLS)
+    os.environ["PATH"] = f"{TOOLS / 'bin'}:{os.environ['PATH']}"
+
+
+def compile_binary(target, profile):
+    say(f"the binary for {target}")
+    run("rustup", "--quiet", "target", "add", target)
+    command = "zigbuild" if IS_LINUX else "build"
+    run("cargo", command, "--locked", "--package=quorate", "--profile", profile, "--target", target)
+    return TARGET / target / ("debug" if profile == "dev" else profile) / "quorate"
+
+
+def notices(target):
+    """Returns the licences of the crates and of the C libraries in a binary."""
+    options = ["--package=quorate", "--edges=normal,no-proc-macro", "--prefix=none"]
+    tree = run("cargo", "tree", "--locked", "--target", target, *options)
+    owners = {}
+    for key in sorted(set(re.findall(r"^(\S+) v(\S+)", tree, re.M))):
+        crate = crates()[key]
+        if not crate["source"]:
+            continue
+        # The search includes subfolders, because some crates contain the sources of C libraries.
+        files = sorted(Path(crate["manifest_path"]).parent.rglob("*"))
+        files = [file for file in files if NOTICE_NAME.match(file.name) and file.is_file()]
+        texts = [file.read_text(encoding="utf-8", errors="replace").strip() for file in files]
+        authors = ", ".join(crate["authors"]) or "its authors"
+        fallback = f"The crate has no licence file. It is by {authors}; see {crate['repository']}."
+        for text in dict.fromkeys(texts or [fallback]):
+            owners.setdefault(text, []).append(f"{key[0]} {key[1]} ({crate['license']})")
+    if IS_LINUX:
+        zig = Path(run(TOOLS / "bin/python", "-c", "import ziglang; print(*ziglang.__path__)")[:-1])
+        for name, file in [
+            ("musl", "lib/libc/musl/COPYRIGHT"),
+            ("libunwind", "lib/libunwind/LICENSE.TXT"),
+            ("The runtime library of Zig", "LICENSE"),
+        ]:
+            owners.setdefault((zig / file).read_text(encoding="utf-8").strip(), []).append(name)
+    title = "quorate contains this software. RUST-NOTICES.html covers Rust's standard library.\n"
+    parts = ["\n".join(["=" * 80, *names, "", text, ""]) for text, names in owners.items()]
+    return "\n".join([title, *parts])
+
+
+def lay_out(prefix, binary, host_binary, target):
+    """Creates the files of an installation, as they appear below /usr/local."""
+    install(binary, prefix / "bin/quorate", 0o755)
+    run(host_binary, "man", prefix / "share/man/man1")
+    for shell, path in COMPLETIONS.items():
+        write(prefix / "share" / path, run(host_binary, "completion", shell))
+    documents = prefix / "share/doc/quorate"
+    for name in ["LICENSE", "README.md", "CHANGELOG.md"]:
+        install(ROOT / name, documents / name)
+    write(documents / "THIRD-PARTY-NOTICES", notices(target))
+    rust = Path(run("rustc", "--print=sysroot").strip())
+    install(rust / "share/doc/rust/COPYRIGHT-library.html", documents / "RUST-NOTICES.html")
+
+
+def archive(prefix):
+    def normalise(entry):
+        entry.uid, entry.gid, entry.uname, entry.gname = 0, 0, "", ""
+        entry.mtime = int(os.environ["SOURCE_DATE_EPOCH"])
+        return entry
+
+    with gzip.GzipFile(OUTPUT / f"{prefix.name}.tar.gz", "wb", 6, mtime=0) as file:
+        with tarfile.open(fileobj=file, mode="w") as tar:
+            tar.add(prefix, prefix.name, filter=normalise)
+
+
+def debian_package(prefix, architecture, work, is_optimised):
+    say(f"the Debian package for {architecture}")
+    root, source = work / f"debian-{architecture}", HERE / "debian"
+    shutil.copytree(prefix, root / "usr")
+    share = root / "usr/share"
+    run("gzip", "-9n", *(share / "man/man1").iterdir())
+    (share / "zsh/site-functions").rename(share / "zsh/vendor-completions")
+    (share / "doc/quorate/LICENSE").rename(share / "doc/quorate/copyright")
+    install(source / "quorate.service", root / "usr/lib/systemd/system/quorate.service")
+    install(source / "default", root / "etc/default/quorate")
+    control = string.Template((source / "control").read_text()).substitute(
+        # In Debian's order, only a tilde sorts a release candidate before its release.
+        version=version().replace("-", "~"),
+        architecture=architecture,
+        maintainer=os.environ.get("QUORATE_MAINTAINER") or "The quorate authors",
+        size=run("du", "-sk", "--apparent-size", root).split()[0],
+    )
+    write(root / "DEBIAN/control", control)
+    write(root / "DEBIAN/conffiles", "/etc/default/quorate\n")
+    for script in ["postinst", "prerm"]:
+        install(source / script, root / "DEBIAN" / script, 0o755)
+    level = "-z6" if is_optimised else "-z0"
+    run("dpkg-deb", "--root-owner-group", "-Zxz", level, "--build", root, OUTPUT)
+
+
+def image_base(prefix, architecture, work):
+    """Returns a root directory with Debian's static BusyBox and the licences."""
+    root, apt = work / f"image-{architecture}", work / f"apt-{architecture}"
+    (apt / "lists/partial").mkdir(parents=True)
+    write(apt / "list", f"deb [signed-by={DEBIAN_KEYRING}] {DEBIAN_MIRROR} {DEBIAN_SUITE} main\n")
+    settings = {
+        "APT::Architecture": architecture,
+        "APT::Architectures": architecture,
+        "APT::Sandbox::User": "root",
+        "Dir::Cache": apt,
+        "Dir::Etc::SourceList": apt / "list",
+        "Dir::Etc::SourceParts": "/dev/null",
+        "Dir::State::Lists": apt / "lists",
+        "Dir::State::Status": "/dev/null",
+    }
+    options = [f"-o={name}={value}" for name, value in settings.items()]
+    run("apt-get", "-qq", *options, "update")
+    run("apt-get", "-qq", *options, "download", "busybox-static", cwd=apt)
+    (package,) = apt.glob("*.deb")
+    run("dpkg-deb", "--extract", package, apt / "files")
+    install(apt / "files/bin/busybox", root / "bin/busybox", 0o755)
+    for command in IMAGE_COMMANDS:
+        (root / "bin" / command).symlink_to("busybox")
+    notice, licence = "usr/share/doc/busybox-static/copyright", "usr/share/common-licenses/GPL-2"
+    install(apt / "files" / notice, root / notice)
+    install(f"/{licence}", root / licence)
+    # This file names the exact sources of BusyBox, and scanners for vulnerabilities read it.
+    write(root / "var/lib/dpkg/status.d/busybox-static", run("dpkg-deb", "--field", package))
+    shutil.copytree(prefix / "share/doc", root / "usr/local/share/doc")
+    (root / "tmp").mkdir()
+    (root / "tmp").chmod(0o1777)
+    return root
+
+
+def image(prefixes, work):
+    """Builds deploy/Dockerfile for each processor, into one OCI archive."""
+    say("the image")
+    storage = ["--storage-driver=vfs", "--root", work / "images", "--runroot", work / "run"]
+    buildah = functools.partial(run, "buildah", *storage)
+    time = f"--timestamp={os.environ['SOURCE_DATE_EPOCH']}"
+    labels = {"version": version(), "revision": run("git", "rev-parse", "HEAD").strip()}
+    labels = [f"--label=org.opencontainers.image.{name}={text}" for name, text in labels.items()]
+    try:
+        for architecture, prefix in prefixes.items():
+            container, base = buildah("from", "scratch").strip(), f"localhost/base-{architecture}"
+            buildah("add", container, image_base(prefix, architecture, work), "/")
+            buildah("config", "--arch", architecture, container)
+            buildah("commit", "--quiet", "--rm", time, container, base)
+            buildah(
+                *["build", "--quiet", "--isolation=chroot", "--pull-never", "--manifest=all", time],
+                *["--file=deploy/Dockerfile", "--target=prebuilt", *labels],
+                *[f"--platform=linux/{architecture}", f"--build-arg=RUNTIME_BASE={base}"],
+                prefix / "bin",
+            )
+        file = f"oci-archive:{OUTPUT}/quorate-{version()}-image.tar:quorate:{version()}"
+        buildah("manifest", "push", "--quiet", "--all", "all", file)
+    finally:
+        # Without root, only buildah can delete the files of the image's user.
+        buildah("rmi", "--all", "--force")
+
+
+def portable_packages(work):
+    say("the wheel, the crates and the chart")
+    run(TOOLS / "bin/python", "-m", "build", "--outdir", OUTPUT / "python", "python")
+    selection = [f"--package={name}" for name in published_crates()]
+    # `cargo publish` compiles each crate again, so this command does not.
+    run("cargo", "package", "--quiet", "--locked", "--no-verify", "--allow-dirty", *selection)
+    for file in (f"{name}-{version()}.crate" for name in published_crates()):
+        install(TARGET / "package" / file, OUTPUT / "crates" / file)
+    shutil.copytree(ROOT / "deploy/helm/quorate", work / "chart")
+    install(ROOT / "LICENSE", work / "chart/LICENSE")
+    run("helm", "package", work / "chart", "--destination", OUTPUT)
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--profile", default="release", help="cargo's profile; dev is for a trial")
+    profile = parser.parse_args().profile
+    require("git", "rustup", *(["apt-get", "buildah", "dpkg-deb", "helm"] if IS_LINUX else []))
+    if profile == "release" and run("git", "status", "--porcelain", "--untracked-files=no"):
+        sys.exit("Error: the packages would differ from the commit that they name; commit first")
+    os.umask(0o022)
+    os.environ["SOURCE_DATE_EPOCH"] = run("git", "log", "-1", "--format=%ct").strip()
+    if IS_LINUX:
+        install_zig()
+    targets = {it: f"{it}-{LINUX if IS_LINUX else MACOS}" for it in PROCESSORS}
+    binaries = {it: compile_binary(target, profile) for it, target in targets.items()}
+
+    shutil.rmtree(OUTPUT, ignore_errors=True)
+    OUTPUT.mkdir(parents=True)
+    with tempfile.TemporaryDirectory() as directory:
+        work, prefixes = Path(directory), {}
+        for processor, target in targets.items():
+            say(f"the archive for {target}")
+            prefix = prefixes[PROCESSORS[processor]] = work / f"quorate-{version()}-{target}"
+            lay_out(prefix, binaries[processor], binaries[HOST], target)
+            archive(prefix)
+        if IS_LINUX:
+            for architecture, prefix in prefixes.items():
+                debian_package(prefix, architecture, work, profile == "release")
+            image(prefixes, work)
+            portable_packages(work)
+    files = sorted(file for file in OUTPUT.iterdir() if file.is_file())
+    sums = "".join(f"{hashlib.sha256(it.read_bytes()).hexdigest()}  {it.name}\n" for it in files)
+    write(OUTPUT / "SHA256SUMS", sums)
+    say(f"the packages are in {OUTPUT}")
+
+
+if __name__ == "__main__":
+    main()

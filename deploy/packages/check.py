@@ -1,0 +1,333 @@
+#!/usr/bin/env python3
+"""Checks the packages that build.py has written. On Linux, this needs root and an x86-64 host."""
+
+import argparse
+import base64
+import contextlib
+import json
+import os
+import re
+import shutil
+import socket
+import subprocess
+import sys
+import tarfile
+import tempfile
+import time
+import urllib.request
+import zipfile
+from pathlib import Path
+
+sys.dont_write_bytecode = True
+
+import build
+from build import HOST, IS_LINUX, LINUX, MACOS, OUTPUT, require, run, say, version
+
+# The time for any one event. It suits an unoptimised binary under emulation.
+WAIT_SECONDS = 180
+HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+BALLAST = "x" * 2**20
+DOCUMENTS = ["THIRD-PARTY-NOTICES", "RUST-NOTICES.html"]
+
+
+def expect(condition, text):
+    if not condition:
+        sys.exit(f"Error: expected {text}")
+
+
+def free_url():
+    with socket.socket() as listener:
+        listener.bind(("127.0.0.1", 0))
+        return f"http://127.0.0.1:{listener.getsockname()[1]}"
+
+
+def encode(text):
+    return base64.b64encode(text.encode()).decode()
+
+
+class Member:
+    """A running member. Its log is printed if a check fails."""
+
+    def __init__(self, command, url, environment=None):
+        self.url, self.log = url, tempfile.TemporaryFile("w+")
+        words = [shutil.which(command[0]), *command[1:]]
+        self.process = subprocess.Popen(words, env=environment or {}, stderr=self.log)
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, failure, *_):
+        self.process.kill()
+        self.process.wait()
+        if failure:
+            self.log.seek(0)
+            print(f"The log of {self.url} ends with:", "".join(self.log.readlines()[-20:]), sep="\n")
+
+    def wait_for(self, description, attempt):
+        """Repeats a call until it returns a true value."""
+        deadline, outcome = time.monotonic() + WAIT_SECONDS, None
+        while self.process.poll() is None and time.monotonic() < deadline:
+            try:
+                if outcome := attempt():
+                    return outcome
+            except OSError as error:
+                outcome = error
+            time.sleep(0.1)
+        sys.exit(f"Error: expected {description} at {self.url}; the last result was {outcome}")
+
+    def call(self, method, **request):
+        def attempt():
+            with HTTP.open(f"{self.url}/v3/{method}", json.dumps(request).encode(), 30) as response:
+                return json.load(response)
+
+        return self.wait_for(f"a response to {method}", attempt)
+
+    def metric(self, name):
+        with HTTP.open(f"{self.url}/metrics", timeout=30) as response:
+            return float(re.search(rf"^{name} (\S+)", response.read().decode(), re.M)[1])
+
+    def put(self, key, value):
+        return int(self.call("kv/put", key=encode(key), value=encode(value))["header"]["revision"])
+
+    def check_put(self):
+        self.put("greeting", "hello")
+        pairs = self.call("kv/range", key=encode("greeting"))["kvs"]
+        expect(pairs[0]["value"] == encode("hello"), "the value of the put")
+
+    def stop(self):
+        self.process.terminate()
+        expect(self.process.wait(WAIT_SECONDS) == 0, "status 0 after SIGTERM")
+
+
+def serve(command, environment, supervisor=None):
+    """Checks that a command runs a single member. Only its ports differ from the environment."""
+    url = free_url()
+    ports = {"QUORATE_LISTEN_CLIENT_URLS": url, "QUORATE_LISTEN_PEER_URLS": free_url()}
+    with Member(command, url, {**environment, **ports}) as member:
+        if supervisor:
+            expect(supervisor.recv(100) == b"READY=1", "the notification READY=1")
+        member.check_put()
+        member.stop()
+
+
+def unpack(work, processor, system=LINUX):
+    name = f"quorate-{version()}-{processor}-{system}"
+    run("tar", "-C", work, "-xf", OUTPUT / f"{name}.tar.gz")
+    return work / name
+
+
+def expect_files(folder, names):
+    for name in names:
+        expect((folder / name).is_file() and (folder / name).stat().st_size, f"the file {name}")
+
+
+def check_archive(work):
+    """The checksums match, and the archive holds a complete installation of this commit."""
+    run("shasum", "--algorithm=256", "--check", "SHA256SUMS", cwd=OUTPUT)
+    prefix = unpack(work, HOST, LINUX if IS_LINUX else MACOS)
+    expect_files(prefix / "share", ["man/man1/quorate-serve.1", *build.COMPLETIONS.values()])
+    expect_files(prefix / "share/doc/quorate", ["LICENSE", *DOCUMENTS])
+    notices = (prefix / "share/doc/quorate" / DOCUMENTS[0]).read_text(encoding="utf-8")
+    for owner in ["Tokio Contributors", "OpenSSL", "Microsoft Corporation, Daan Leijen"]:
+        expect(owner in notices, f"a notice of {owner}")
+    line = f"quorate {version()} ({run('git', 'rev-parse', 'HEAD')[:12]})\n"
+    expect(run(prefix / "bin/quorate", "--version").startswith(line), f"the version {line}")
+    serve([prefix / "bin/quorate", "serve", f"--data-dir={work}/data"], {})
+
+
+def check_sources(_work):
+    """The wheel, the crates and the chart have the version and the licence."""
+    licence = (build.ROOT / "LICENSE").read_bytes()
+    with zipfile.ZipFile(OUTPUT / f"python/quorate-{version()}-py3-none-any.whl") as wheel:
+        found = wheel.read(f"quorate-{version()}.dist-info/licenses/LICENSE")
+        expect(found == licence, "the licence in the wheel")
+    folders = [f"{name}-{version()}" for name in build.published_crates()]
+    files = {f"crates/{folder}.crate": folder for folder in folders}
+    for file, folder in {**files, f"quorate-{version()}.tgz": "quorate"}.items():
+        with tarfile.open(OUTPUT / file) as tar:
+            expect(tar.extractfile(f"{folder}/LICENSE").read() == licence, f"the licence in {file}")
+
+
+def check_static(work):
+    """The binary serves in a root that contains nothing else."""
+    build.install(unpack(work, HOST) / "bin/quorate", work / "root/quorate", 0o755)
+    serve(["chroot", work / "root", "/quorate", "serve"], {})
+
+
+def check_debian(work):
+    """The package installs in a fresh Debian, and the command of its unit serves."""
+    require("debootstrap")
+    root, package = work / "root", f"quorate_{version().replace('-', '~')}_amd64.deb"
+    options = ["--variant=minbase", "--include=systemd"]
+    run("debootstrap", *options, build.DEBIAN_SUITE, root, build.DEBIAN_MIRROR)
+    shutil.copy(OUTPUT / package, root)
+    run("chroot", root, "dpkg", "--install", package)
+    expect_files(root / "usr/share/doc/quorate", ["copyright", *DOCUMENTS])
+    analyse = ["chroot", root, "systemd-analyze"]
+    warnings = run(*analyse, "verify", "--man=no", "quorate.service", stderr=subprocess.STDOUT)
+    expect("quorate.service" not in warnings, f"a valid unit, but: {warnings}")
+    # The exposure ranges from 0 to 100. A service without restrictions has about 90.
+    run(*analyse, "security", "--offline=true", "--threshold=20", "quorate.service")
+
+    # These steps stand in for systemd, which does not run in a chroot.
+    text = (root / "usr/lib/systemd/system/quorate.service").read_text()
+    unit = dict(re.findall(r"^(\w+)=(.*)", text, re.M))
+    user, state = unit["User"], f"/var/lib/{unit['StateDirectory']}"
+    run("chroot", root, "install", "-d", "-o", user, "-m", unit["StateDirectoryMode"], state)
+    settings = unit["Environment"] + "\n" + (root / unit["EnvironmentFile"][2:]).read_text()
+    command = ["chroot", f"--userspec={user}:{user}", root, "/usr/bin/env", "-C"]
+    command += [unit["WorkingDirectory"], *unit["ExecStart"].split()]
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as supervisor:
+        supervisor.bind(f"\0{work}")
+        supervisor.settimeout(WAIT_SECONDS)
+        environment = dict(re.findall(r"^(\w+)=(.*)", settings, re.M))
+        serve(command, {**environment, "NOTIFY_SOCKET": f"@{work}"}, supervisor)
+
+    # An upgrade keeps the settings, and a purge keeps the data.
+    build.write(root / "etc/default/quorate", "QUORATE_NAME=n1\n")
+    run("chroot", root, "dpkg", "--install", package)
+    expect((root / "etc/default/quorate").read_text() == "QUORATE_NAME=n1\n", "the same settings")
+    run("chroot", root, "dpkg", "--purge", "quorate")
+    expect((root / state[1:] / "data/member").is_dir(), "the data after a purge")
+
+
+def check_image(work):
+    """The entry point of each processor's image serves from the unpacked layers, without root."""
+    require("qemu-aarch64-static")
+    run("tar", "-C", work, "-xf", OUTPUT / f"quorate-{version()}-image.tar")
+
+    def path(descriptor):
+        return work / "blobs" / descriptor["digest"].replace(":", "/")
+
+    def read(descriptor):
+        return json.loads(path(descriptor).read_text())
+
+    (index,) = json.loads((work / "index.json").read_text())["manifests"]
+    manifests = {it["platform"]["architecture"]: read(it) for it in read(index)["manifests"]}
+    for architecture, emulator in [("amd64", []), ("arm64", ["/qemu"])]:
+        root, manifest = work / architecture, manifests[architecture]
+        root.mkdir()
+        for layer in manifest["layers"]:
+            run("tar", "-C", root, "--numeric-owner", "-xf", path(layer))
+        expect_files(root / "usr/local/share/doc/quorate", ["LICENSE", *DOCUMENTS])
+        if emulator:
+            shutil.copy(shutil.which("qemu-aarch64-static"), root / "qemu")
+        config = read(manifest["config"])["config"]
+        expect(re.fullmatch(r"[1-9]\d*:[1-9]\d*", config["User"]), "a numeric user other than root")
+        enter = ["chroot", f"--userspec={config['User']}", root, *emulator]
+        environment = dict(variable.split("=", 1) for variable in config["Env"])
+        script = ["/bin/sh", "-c", f"PATH={environment['PATH']}; command -v quorate"]
+        expect(run(*enter, *script).split() == config["Entrypoint"], "a shell that finds quorate")
+        environment["QUORATE_LISTEN_METRICS_URLS"] = free_url()
+        serve([*enter, *config["Entrypoint"], *config["Cmd"]], environment)
+
+
+def check_arm64(work):
+    """Three ARM64 members survive a crash. Snapshots pass between both processors."""
+    require("qemu-aarch64-static")
+    arm = ["qemu-aarch64-static", unpack(work, "aarch64") / "bin/quorate"]
+    x86 = [unpack(work, "x86_64") / "bin/quorate"]
+    urls = [(free_url(), free_url()) for _ in range(3)]
+    founders = ",".join(f"n{number}={peer}" for number, (_, peer) in enumerate(urls))
+    values = {}
+
+    def start(number, program):
+        client, peer = urls[number]
+        flags = f"""serve --name=n{number} --data-dir={work}/n{number} --initial-cluster={founders}
+            --listen-client-urls={client} --listen-peer-urls={peer} --election-timeout=3s
+            --snapshot-log-bytes=8000000 --snapshot-trailing-bytes=0"""
+        return stack.enter_context(Member([*program, *flags.split()], client))
+
+    def put(member):
+        key, value = f"key/{len(values):05}", os.urandom(8192).hex()
+        values[key] = value
+        return member.put(key, value)
+
+    def compare():
+        revision = put(members[0])
+        for member in members:
+            pairs = member.call("kv/range", key=encode("key/"), range_end=encode("key0"))["kvs"]
+            expect([it["value"] for it in pairs] == [*map(encode, values.values())], "all values")
+        hashes = {it.call("maintenance/hashkv", revision=revision)["hash"] for it in members}
+        expect(len(hashes) == 1, f"equal hashes, but they are {hashes}")
+
+    def restart(number, program):
+        members[number].stop()
+        members[number] = start(number, program)
+
+    def await_own_snapshot(member):
+        """Writes until the member has a snapshot of all earlier writes."""
+        member.call("kv/compaction", revision=put(member))
+        index = member.metric("quorate_raft_commit_index")
+        member.wait_for(
+            "a snapshot of its own",
+            lambda: member.put("ballast", BALLAST)
+            and member.metric("quorate_snapshot_index") > index,
+        )
+
+    def start_from_snapshot(number, program):
+        member = members[number] = start(number, program)
+        member.wait_for("a snapshot", lambda: member.metric("quorate_snapshots_installed_total"))
+        compare()
+
+    with contextlib.ExitStack() as stack:
+        members = [start(number, arm) for number in range(3)]
+        compare()
+        leader = [member.metric("etcd_server_is_leader") for member in members].index(1)
+        members[leader].process.kill()
+        members[leader].process.wait()
+        put(members[leader - 1])
+        members[leader] = start(leader, arm)
+        compare()
+
+        # From x86-64 to ARM64. The ballast fills several segments of the log, which are deleted.
+        restart(1, x86)
+        restart(2, x86)
+        members[0].stop()
+        for _ in range(100):
+            members[1].put("ballast", BALLAST)
+        for member in members[1:]:
+            await_own_snapshot(member)
+        start_from_snapshot(0, arm)
+
+        # From ARM64 to x86-64.
+        restart(1, arm)
+        for member in members[:2]:
+            await_own_snapshot(member)
+        members[2].stop()
+        shutil.rmtree(work / "n2")
+        start_from_snapshot(2, x86)
+
+
+def check_macos(_work):
+    """The product compiles for macOS. Linking would need Apple's SDK."""
+    build.install_zig()
+    for target in (f"{processor}-{MACOS}" for processor in build.PROCESSORS):
+        run("rustup", "--quiet", "target", "add", target)
+        options = ["--locked", "--package=quorate", "--target", target]
+        run("cargo-zigbuild", "clippy", *options, "--", "--deny=warnings")
+
+
+def main():
+    checks = {name[6:]: it for name, it in globals().items() if name.startswith("check_")}
+    listing = "\n".join(f"  {name:8} {check.__doc__}" for name, check in checks.items())
+    parser = argparse.ArgumentParser(description=__doc__, epilog=f"checks:\n{listing}")
+    parser.formatter_class = argparse.RawTextHelpFormatter
+    parser.add_argument("check", nargs="*", help="the checks to run [default: all]")
+    names = parser.parse_args().check or (list(checks) if IS_LINUX else ["archive"])
+    for name in set(names) - set(checks):
+        parser.error(f"'{name}' is not a check; use one of: {', '.join(checks)}")
+    if {"static", "debian", "image"} & set(names) and os.geteuid() != 0:
+        sys.exit("Error: chroot needs root; run this command as root, or name other checks")
+    if names != ["macos"] and not (OUTPUT / "SHA256SUMS").exists():
+        sys.exit(f"Error: {OUTPUT} has no packages; run deploy/packages/build.py")
+    os.umask(0o022)
+    for name in names:
+        started = time.monotonic()
+        with tempfile.TemporaryDirectory() as work:
+            checks[name](Path(work))
+        say(f"{name}: ok after {time.monotonic() - started:.0f} s")
+
+
+if __name__ == "__main__":
+    main()
