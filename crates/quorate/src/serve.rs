@@ -1,6 +1,7 @@
 //! `quorate serve`: one member of a cluster.
 
 use std::cell::Cell;
+use std::fs;
 use std::net::SocketAddr;
 
 use anyhow::{Result, bail, ensure};
@@ -12,6 +13,9 @@ use quorate_node::{Halted, has_lost_entries};
 use quorate_server::{API_VERSION, Scope, Server, ServerConfig, data_dir};
 
 use crate::supervisor;
+
+/// The file from which a start script learns that the cluster has removed this member.
+const REMOVED_FILE: &str = "removed";
 
 /// Run one member of a cluster.
 #[derive(Args, Debug)]
@@ -93,6 +97,8 @@ impl Planned {
         let listeners = listeners(&config);
         let manner = if config.client_tls.is_some() { "securely" } else { "insecurely" };
         let server = Server::start(config).await?;
+        // A forced new cluster makes the data valid again.
+        fs::remove_file(files.join(REMOVED_FILE)).ok();
         for (serves, address) in listeners {
             tracing::info!(serves, %address, "listening");
         }
@@ -118,6 +124,10 @@ impl Planned {
                     tracing::warn!("restarting to rejoin the cluster");
                     let error = supervisor::restart();
                     tracing::error!(%error, "cannot restart; start this member again");
+                }
+                if halted == Halted::Removed {
+                    // If this fails, the next start finds the removal again.
+                    fs::write(files.join(REMOVED_FILE), "").ok();
                 }
                 return ended(&halted, was_ready.get());
             }

@@ -139,6 +139,7 @@ fn a_removed_founder_starts_only_after_it_was_added_again() {
     let mut again = cluster.members.remove(2);
     succeeds(&cluster.members, &["member", "remove", "n3"]);
     assert!(again.ended().success());
+    assert!(again.files().join("removed").exists());
     std::fs::remove_dir_all(&again.data_dir).unwrap();
     let rejected = process::run_command(&mut again.command());
     assert_eq!(rejected.code, Some(1), "{}", rejected.stderr);
@@ -349,6 +350,9 @@ fn a_member_removed_while_down_fails_to_start() {
     let mut cluster = Cluster::start(3);
     let mut removed = cluster.members.remove(2);
     assert!(removed.stop().success());
+    // The start script of the chart deletes a data directory that has this file.
+    let marker = removed.files().join("removed");
+    assert!(!marker.exists());
     succeeds(&cluster.members, &["member", "remove", "n3"]);
     removed.start();
     let stderr = removed.process().stderr.clone();
@@ -356,6 +360,13 @@ fn a_member_removed_while_down_fails_to_start() {
     let output = stderr.text();
     assert!(output.contains("this member was removed from the cluster"), "{output}");
     assert!(output.contains("quorate member add"), "{output}");
+    assert!(marker.exists());
+
+    removed.flags = vec!["--force-new-cluster".into(), "--accept-data-loss".into()];
+    cluster.members.iter_mut().for_each(Member::kill);
+    removed.start();
+    removed.wait_until_ready();
+    assert!(!marker.exists());
 }
 
 /// Forcing a new cluster from an empty directory would silently lose all data.
