@@ -301,8 +301,8 @@ fn the_dashboard_uses_only_existing_metrics() {
 }
 
 #[test]
-fn the_documented_alerts_use_only_existing_metrics() {
-    let text = fs::read_to_string(root().join("docs/operating/operations.md")).unwrap();
+fn the_alerts_use_only_existing_metrics() {
+    let text = fs::read_to_string(root().join("deploy/helm/quorate/files/alerts.yaml")).unwrap();
     let documented = documented();
     let queries = text.lines().filter_map(|line| line.trim().strip_prefix("expr: "));
     let mut count = 0;

@@ -1,12 +1,12 @@
-//! Compatibility tests against external programs: etcd, etcdctl and the Kubernetes tools.
+//! Compatibility tests against external programs: etcd, etcdctl and helm.
 
 #![cfg(test)]
 
+mod chart;
 mod deployments;
 mod differential;
 mod etcdctl;
 mod gateway;
-mod kubernetes;
 mod migration;
 mod monitoring;
 mod servers;

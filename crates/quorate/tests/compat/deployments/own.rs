@@ -2,23 +2,17 @@
 
 use std::fs;
 use std::os::unix::fs::symlink;
-use std::process::Command;
 
-use quorate_cluster::pki;
 use quorate_cluster::process::{Process, quorate, run_command};
 use quorate_cluster::programs::program;
-use quorate_tls::TlsConfig;
-use quorate_tls::pki::{Authority, LIFETIME, Subject, Usage, Validity};
-use yaml_rust2::{Yaml, YamlLoader};
+use yaml_rust2::Yaml;
 
 use super::files::{strings, yaml};
 use super::{READY, Site};
-use crate::kubernetes::rendered;
 
 const IMAGE: &str = include_str!("../../../../../deploy/Dockerfile");
 const COMPOSE: &str = include_str!("../../../../../deploy/compose.yaml");
 const COMPOSE_TLS: &str = include_str!("../../../../../deploy/compose.tls.yaml");
-const START: &str = include_str!("../../../../../deploy/kubernetes/base/start.sh");
 
 /// Starts members with the image's variables and their own, enables users, and runs the image's
 /// health check.
@@ -82,48 +76,4 @@ fn compose_is_healthy_under_mutual_tls() {
             .map(|file| assignments(&yaml(file)["services"][host]["environment"]))
             .concat()
     });
-}
-
-#[test]
-fn the_probes_of_the_manifests_pass_under_mutual_tls() {
-    let Some(manifest) = rendered("tls") else { return };
-    let objects = YamlLoader::load_from_str(&manifest).unwrap();
-    let set = objects.iter().find(|object| object["kind"].as_str() == Some("StatefulSet")).unwrap();
-    let container = &set["spec"]["template"]["spec"]["containers"][0];
-    let hosts = [0, 1, 2].map(|pod| format!("quorate-{pod}.quorate-peers.quorate.svc"));
-    let (mut site, hosts) = (Site::quorate(), hosts.each_ref().map(String::as_str));
-
-    let (secrets, validity) = (site.home("secrets"), Validity::from_now(LIFETIME));
-    let [clients, peers] = ["clients", "peers"].map(|name| Authority::new(name, validity).unwrap());
-    let server = || Subject::server("member", &["127.0.0.1"]);
-    let create_secret = |name, authority: &Authority, subject| {
-        fs::create_dir(secrets.join(name)).unwrap();
-        let [ca, cert, key] =
-            ["ca.crt", "tls.crt", "tls.key"].map(|file| secrets.join(name).join(file));
-        fs::write(&ca, authority.cert_pem()).unwrap();
-        authority.issue(&subject, validity).unwrap().write(&cert, &key).unwrap();
-        TlsConfig::mutual(ca, cert, key)
-    };
-    create_secret("server", &clients, server());
-    create_secret("peer", &peers, Subject { usage: Usage::Peer, ..server() });
-    site.client_flags = pki::flags(&create_secret("root", &clients, Subject::client("root")));
-    for host in hosts {
-        symlink(&secrets, site.home(host).join("tls")).unwrap();
-    }
-
-    let _members = start(&site, hosts, |host| {
-        let literals = container["env"].as_vec().unwrap().iter();
-        let literals =
-            literals.filter_map(|entry| entry["name"].as_str().zip(entry["value"].as_str()));
-        let mut script = Command::new("/bin/sh");
-        script.args(["-c", &START.replace("exec quorate serve", "env")]).env_clear().envs(literals);
-        script.env("POD_NAME", host.split('.').next().unwrap());
-        run_command(script.envs([("POD_NAMESPACE", "quorate"), ("FOUNDERS", "3")])).stdout
-    });
-    for probe in ["startupProbe", "livenessProbe", "readinessProbe"] {
-        let (get, ports) = (&container[probe]["httpGet"], container["ports"].as_vec().unwrap());
-        let port = &ports.iter().find(|port| port["name"] == get["port"]).unwrap()["containerPort"];
-        let port = port.as_i64().unwrap().try_into().unwrap();
-        assert_eq!(site.http_status(hosts[0], port, get["path"].as_str().unwrap()), 200);
-    }
 }

@@ -46,7 +46,7 @@ fn pods_come_and_go(engine: &Engine, runtime: &Runtime) {
     let print_line =
         |what: &str| print_line(&format!("{:>4} s: {what}", begun.elapsed().as_secs()));
     let founders: Vec<_> = (0..FOUNDERS).collect();
-    let mut pods = Pods::new(engine, runtime, FOUNDERS + 1);
+    let pods = Pods::new(engine, runtime, FOUNDERS + 1);
     founders.iter().for_each(|pod| pods.start(*pod));
     founders.iter().for_each(|pod| pods.wait_until_ready(*pod));
     let clients = Clients::start(pods.ports.clone(), 1);
@@ -79,14 +79,6 @@ fn pods_come_and_go(engine: &Engine, runtime: &Runtime) {
     votes(&pods, 1);
     clients.wait_for_writes(WRITES_BETWEEN);
     print_line("a member lost its volume, and votes again");
-
-    let removed = pods.exec(0, &["member", "remove", &Pods::name(2)]);
-    assert!(removed.is_success, "{}", removed.stderr);
-    pods.lose(2);
-    pods.joined = "2".to_owned();
-    joins(&pods, 2);
-    clients.wait_for_writes(WRITES_BETWEEN);
-    print_line("a member was removed, and added again");
     clients.check();
 }
 

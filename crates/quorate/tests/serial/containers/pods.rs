@@ -1,4 +1,4 @@
-//! Containers that imitate Kubernetes pods. Each runs the start script of the manifests, has its
+//! Containers that imitate Kubernetes pods. Each runs the start script of the chart, has its
 //! pod's DNS name on a peer network, and stores its data in a volume. Clients use a second network.
 
 use std::time::{Duration, Instant};
@@ -27,9 +27,6 @@ pub(crate) struct Pods<'a> {
     members: String,
     clients: String,
     pub(crate) ports: Vec<u16>,
-    /// The start script's `JOINED` variable: the ordinals of founding pods whose members were
-    /// removed and added again.
-    pub(crate) joined: String,
 }
 
 impl<'a> Pods<'a> {
@@ -44,7 +41,6 @@ impl<'a> Pods<'a> {
             members: engine.make("network", "members"),
             clients: engine.make("network", "clients"),
             ports: (0..count).map(|_| ports::free()).collect(),
-            joined: String::new(),
         }
     }
 
@@ -70,14 +66,16 @@ impl<'a> Pods<'a> {
 
     /// Starts a pod in a new container with its existing volume.
     pub(crate) fn start(&self, pod: usize) {
-        let script = format!("{}:/etc/quorate:ro", deploy().join("kubernetes/base").display());
+        let script = format!("{}:/etc/quorate:ro", deploy().join("helm/quorate/files").display());
         let volume = format!("{}:/var/lib/quorate", self.volume(pod));
         let port = format!("127.0.0.1:{}:2379", self.ports[pod]);
         let variables = [
-            format!("POD_NAME={}", Self::name(pod)),
-            format!("POD_NAMESPACE={NAMESPACE}"),
-            format!("FOUNDERS={FOUNDERS}"),
-            format!("JOINED={}", self.joined),
+            format!("QUORATE_NAME={}", Self::name(pod)),
+            format!("QUORATE_ADVERTISE_CLIENT_URLS=http://{}:2379", Self::dns_name(pod)),
+            format!("DOMAIN=quorate-peers.{NAMESPACE}.svc"),
+            format!("MEMBERS={FOUNDERS}"),
+            "NAME=quorate".to_owned(),
+            "PEER_SCHEME=http".to_owned(),
             // The history of the load must contain every compaction.
             "QUORATE_AUTO_COMPACTION_RETENTION=0".to_owned(),
         ];
@@ -133,12 +131,9 @@ impl<'a> Pods<'a> {
         self.engine.must(&["rm", &self.container(pod)]);
     }
 
-    /// Stops a pod as Kubernetes does, with the pre-stop hook and then the signal. Asserts a clean
-    /// shutdown.
+    /// Stops a pod with the signal, as Kubernetes does. Asserts a clean shutdown.
     pub(crate) fn stop(&self, pod: usize) {
-        let (container, name) = (self.container(pod), Self::name(pod));
-        let hook = self.exec(pod, &["move-leader", "--from", &name]);
-        assert!(hook.is_success, "the hook before a stop: {}", hook.stderr);
+        let container = self.container(pod);
         self.engine.must(&["stop", "--time", GRACE_SECONDS, &container]);
         let code = self.engine.must(&["inspect", "--format", "{{.State.ExitCode}}", &container]);
         assert_eq!(code, "0", "{}", self.log(pod));

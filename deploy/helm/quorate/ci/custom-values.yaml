@@ -1,0 +1,34 @@
+# Existing secrets, and the values that the other files leave unchanged.
+fullnameOverride: store
+image: {registry: registry.example.com, tag: "1", pullSecrets: [registry]}
+auth:
+  rbac: {existingSecret: own-password, existingSecretPasswordKey: password}
+  client:
+    secureTransport: true
+    enableAuthentication: true
+    existingSecret: own-server
+    existingRootSecret: own-root
+  peer: {secureTransport: true, existingSecret: own-peer}
+logLevel: debug
+autoCompactionMode: revision
+autoCompactionRetention: 1000000
+upgradeDelay: never
+extraEnvVars: [{name: QUORATE_AUDIT_LOG, value: /audit/log}]
+extraVolumes: [{name: audit, emptyDir: {}}]
+extraVolumeMounts: [{name: audit, mountPath: /audit}]
+persistence: {storageClass: fast, size: 20Gi, annotations: {backup: "false"}}
+service: {type: NodePort, annotations: {team: storage}}
+podAntiAffinityPreset: soft
+topologySpreadConstraints:
+  - topologyKey: rack
+    maxSkew: 1
+    whenUnsatisfiable: DoNotSchedule
+    labelSelector: {matchLabels: {team: storage}}
+nodeSelector: {disk: ssd}
+tolerations: [{key: storage, operator: Exists}]
+priorityClassName: system-cluster-critical
+podLabels: {team: storage}
+podAnnotations: {team: storage}
+networkPolicy:
+  allowExternal: false
+  extraIngress: [{from: [{namespaceSelector: {matchLabels: {team: shop}}}], ports: [{port: 2379}]}]

@@ -1,0 +1,6 @@
+# One member, and nothing optional.
+replicaCount: 1
+auth: {rbac: {create: false}}
+pdb: {create: false}
+networkPolicy: {enabled: false}
+metrics: {enabled: false}

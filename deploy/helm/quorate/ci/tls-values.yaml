@@ -1,0 +1,4 @@
+# Mutual TLS with the CAs of the chart.
+auth:
+  client: {secureTransport: true, enableAuthentication: true}
+  peer: {secureTransport: true}

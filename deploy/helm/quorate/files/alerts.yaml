@@ -1,0 +1,64 @@
+# Prometheus rules for the job `quorate`. docs/operating/operations.md, *Alarms*, explains them.
+groups:
+  - name: quorate
+    rules:
+      - alert: QuorateMemberDown
+        expr: up{job="quorate"} == 0
+        for: 3m
+        labels: {severity: critical}
+        annotations: {summary: "The member cannot be scraped."}
+      - alert: QuorateNoLeader
+        expr: etcd_server_has_leader{job="quorate"} == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "The member has no leader."}
+      - alert: QuorateMemberRestarts
+        expr: changes(process_start_time_seconds{job="quorate"}[1h]) > 2
+        labels: {severity: warning}
+        annotations: {summary: "The member keeps restarting."}
+      - alert: QuorateLeaderChanges
+        expr: increase(etcd_server_leader_changes_seen_total{job="quorate"}[15m]) >= 4
+        labels: {severity: warning}
+        annotations: {summary: "The leader changes frequently."}
+      - alert: QuorateDiskFull
+        expr: quorate_disk_full{job="quorate"} == 1
+        labels: {severity: critical}
+        annotations: {summary: "The disk of the member is full."}
+      - alert: QuorateDiskSlow
+        expr: histogram_quantile(0.99, rate(etcd_disk_wal_fsync_duration_seconds_bucket{job="quorate"}[5m])) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "More than 1% of syncs exceed 100 ms."}
+      - alert: QuorateWritesFail
+        expr: rate(etcd_server_proposals_failed_total{job="quorate"}[15m]) > 0.01
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "Writes are rejected or time out."}
+      - alert: QuorateCallsFail
+        expr: sum by (grpc_method) (rate(grpc_server_handled_total{job="quorate",grpc_type="unary",grpc_code=~"Unavailable|Internal|ResourceExhausted|DataLoss"}[5m])) / sum by (grpc_method) (rate(grpc_server_handled_total{job="quorate"}[5m])) > 0.05
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "More than 5% of calls fail."}
+      - alert: QuorateMemberBehind
+        expr: max by (job) (quorate_raft_commit_index{job="quorate"}) - on (job) group_right () quorate_raft_applied_index{job="quorate"} > 10000
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "The member applies entries too slowly."}
+      - alert: QuorateMemberCutOff
+        expr: quorate_peer_connected{job="quorate"} == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "The connection to another member is down."}
+      - alert: QuorateSnapshotsFail
+        expr: increase(quorate_snapshots_failed_total{job="quorate"}[1h]) > 0
+        labels: {severity: warning}
+        annotations: {summary: "A snapshot could not be written."}
+      - alert: QuorateCertificateExpires
+        expr: quorate_tls_expiry_timestamp_seconds{job="quorate"} - time() < 30 * 86400
+        labels: {severity: warning}
+        annotations: {summary: "A certificate expires within 30 days."}
+      - alert: QuorateStoreGrows
+        expr: predict_linear(process_resident_memory_bytes{job="quorate"}[4h], 86400) > 8e9
+        for: 1h
+        labels: {severity: warning}
+        annotations: {summary: "At this rate, the member needs more than 8 GB within a day."}

@@ -1,0 +1,36 @@
+# Starts the member of this pod. The script never changes the membership; only members.sh does.
+#
+# A member with data ignores the list of founders. An empty member founds a cluster only if all
+# MEMBERS pods are empty. Otherwise it joins, at the latest when the running cluster calls it.
+set -eu
+files=$QUORATE_DATA_DIR/member/snap/db
+peer() { echo "$NAME-$1=$PEER_SCHEME://$NAME-$1.$DOMAIN:2380"; }
+
+# The volume is left from a larger cluster. A quorum has confirmed that it no longer needs the data.
+if [ -e "$files/removed" ]; then
+    echo "deleting the data of a member that the cluster has removed" >&2
+    # An interrupted deletion must not leave a damaged data directory.
+    mv "$QUORATE_DATA_DIR" "$QUORATE_DATA_DIR.removed"
+fi
+rm -rf "$QUORATE_DATA_DIR.removed"
+
+cluster='' pod=0
+while [ "$pod" -lt "$MEMBERS" ]; do
+    cluster="$cluster${cluster:+,}$(peer "$pod")"
+    # If a member is ready, an empty one need not wait for that call.
+    if [ ! -e "$files/identity" ] && [ -z "${QUORATE_INITIAL_CLUSTER_STATE:-}" ] &&
+        quorate probe --timeout 1s "http://$NAME-$pod.$DOMAIN:2381" >/dev/null 2>&1; then
+        export QUORATE_INITIAL_CLUSTER_STATE=existing
+    fi
+    pod=$((pod + 1))
+done
+ordinal=${QUORATE_NAME##*-}
+own=$(peer "$ordinal")
+if [ "$ordinal" -ge "$MEMBERS" ]; then
+    echo "this pod exceeds replicaCount, which is $MEMBERS; scale with 'helm upgrade'" >&2
+    cluster="$cluster,$own"
+    export QUORATE_INITIAL_CLUSTER_STATE=existing
+fi
+
+export QUORATE_INITIAL_CLUSTER="$cluster" QUORATE_INITIAL_ADVERTISE_PEER_URLS="${own#*=}"
+exec quorate serve

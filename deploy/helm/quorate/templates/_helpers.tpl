@@ -1,0 +1,147 @@
+{{- define "quorate.name" -}}
+{{ .Values.nameOverride | default .Chart.Name }}
+{{- end }}
+
+{{/* Kubernetes derives a label from this name, which limits it to 52 characters. */}}
+{{- define "quorate.fullname" -}}
+{{- $name := include "quorate.name" . }}
+{{- $full := ternary .Release.Name (print .Release.Name "-" $name) (contains $name .Release.Name) }}
+{{- .Values.fullnameOverride | default $full | trunc 52 | trimSuffix "-" }}
+{{- end }}
+
+{{/* The DNS domain of the pods. */}}
+{{- define "quorate.domain" -}}
+{{ include "quorate.fullname" . }}-peers.{{ .Release.Namespace }}.svc
+{{- end }}
+
+{{- define "quorate.releaseLabels" -}}
+app.kubernetes.io/name: {{ include "quorate.name" . | quote }}
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- define "quorate.memberLabels" -}}
+{{ include "quorate.releaseLabels" . }}
+app.kubernetes.io/component: member
+{{- end }}
+
+{{- define "quorate.labels" -}}
+{{ include "quorate.releaseLabels" . }}
+app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+helm.sh/chart: {{ print .Chart.Name "-" .Chart.Version | replace "+" "_" }}
+{{- end }}
+
+{{/* Takes the root context, the suffix of the name, and optionally further labels. */}}
+{{- define "quorate.metadata" -}}
+{{- $root := first . -}}
+name: {{ include "quorate.fullname" $root }}{{ index . 1 }}
+namespace: {{ $root.Release.Namespace | quote }}
+labels:
+  {{- include "quorate.labels" $root | nindent 2 }}
+  {{- range $labels := slice . 2 }}
+  {{- range $key, $value := $labels }}
+  {{ $key }}: {{ $value | quote }}
+  {{- end }}
+  {{- end }}
+{{- end }}
+
+{{/* Takes `auth.client` or `auth.peer`. */}}
+{{- define "quorate.scheme" -}}
+{{ ternary "https" "http" .secureTransport }}
+{{- end }}
+
+{{/* Takes the root context and `server`, `peer`, `root` or `password`. */}}
+{{- define "quorate.secret" -}}
+{{- $auth := (first .).Values.auth }}
+{{- $own := dict "server" $auth.client.existingSecret "root" $auth.client.existingRootSecret
+  "peer" $auth.peer.existingSecret "password" $auth.rbac.existingSecret }}
+{{- get $own (last .) | default (print (include "quorate.fullname" (first .)) "-" (last .)) }}
+{{- end }}
+
+{{- define "quorate.passwordReference" -}}
+name: {{ include "quorate.secret" (list . "password") }}
+key: {{ .Values.auth.rbac.existingSecretPasswordKey }}
+{{- end }}
+
+{{/*
+The certificates that the chart or cert-manager issues, by their CA. Clients and peers have
+separate CAs, so that no client can act as a member.
+*/}}
+{{- define "quorate.certificates" -}}
+{{- $name := include "quorate.fullname" . }}
+{{- $pods := print "*." (include "quorate.domain" .) }}
+{{- $service := print $name "." .Release.Namespace }}
+{{- with .Values.auth.client }}
+{{- if and .secureTransport (not .existingSecret) }}
+client-ca:
+  server:
+    commonName: quorate server
+    dnsNames:
+      {{- $domain := $.Values.clusterDomain }}
+      {{- $names := list $pods (print $pods "." $domain) $name $service (print $service ".svc")
+        (print $service ".svc." $domain) "localhost" }}
+      {{- concat $names .extraDnsNames | toYaml | nindent 6 }}
+    ipAddresses: [127.0.0.1]
+    usages: [digital signature, server auth]
+  {{- if and .enableAuthentication (not .existingRootSecret) }}
+  root:
+    commonName: root
+    usages: [digital signature, client auth]
+  {{- end }}
+{{- end }}
+{{- end }}
+{{- if and .Values.auth.peer.secureTransport (not .Values.auth.peer.existingSecret) }}
+peer-ca:
+  peer:
+    commonName: quorate peer
+    dnsNames: [{{ quote $pods }}]
+    usages: [digital signature, server auth, client auth]
+{{- end }}
+{{- end }}
+
+{{/* The fields that the pods of the members and of the hook share. */}}
+{{- define "quorate.pod" -}}
+automountServiceAccountToken: false
+# The variables of a service with the name `quorate` would look like settings.
+enableServiceLinks: false
+{{- if .Values.podSecurityContext.enabled }}
+securityContext: {{- omit .Values.podSecurityContext "enabled" | toYaml | nindent 2 }}
+{{- end }}
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ . }}
+  {{- end }}
+{{- end }}
+{{- range $field := list "nodeSelector" "tolerations" "priorityClassName" }}
+{{- with get $.Values $field }}
+{{ dict $field . | toYaml }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Takes the root context and a script. Ends with the variables that both scripts read. */}}
+{{- define "quorate.container" -}}
+{{- $root := first . }}
+{{- with $root.Values.image -}}
+{{- $tag := print ":" (.tag | default $root.Chart.AppVersion) }}
+{{- $version := ternary $tag (print "@" .digest) (empty .digest) -}}
+image: {{ print (list .registry .repository | compact | join "/") $version | quote }}
+imagePullPolicy: {{ .pullPolicy }}
+{{- end }}
+{{- if $root.Values.containerSecurityContext.enabled }}
+securityContext: {{- omit $root.Values.containerSecurityContext "enabled" | toYaml | nindent 2 }}
+{{- end }}
+command:
+  - /bin/sh
+  - -c
+  - |
+    {{- $root.Files.Get (last .) | trim | nindent 4 }}
+env:
+  - name: NAME
+    value: {{ include "quorate.fullname" $root }}
+  - name: DOMAIN
+    value: {{ include "quorate.domain" $root }}
+  - name: PEER_SCHEME
+    value: {{ include "quorate.scheme" $root.Values.auth.peer }}
+{{- end }}

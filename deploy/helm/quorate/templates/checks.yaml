@@ -1,0 +1,21 @@
+{{- /* Rejects values that contradict each other. values.schema.json checks the single values. */}}
+{{- with .Values.auth }}
+{{- if and (not .client.secureTransport) (or .client.enableAuthentication .client.existingSecret) }}
+{{- fail "certificates for clients need TLS; set auth.client.secureTransport" }}
+{{- end }}
+{{- if and (not .peer.secureTransport) .peer.existingSecret }}
+{{- fail "certificates for peers need TLS; set auth.peer.secureTransport" }}
+{{- end }}
+{{- if and .client.enableAuthentication .client.existingSecret (not .client.existingRootSecret) }}
+{{- fail "scaling needs a client certificate for root; set auth.client.existingRootSecret" }}
+{{- end }}
+{{- if and .certManager.enabled (not (include "quorate.certificates" $)) }}
+{{- fail "cert-manager has nothing to issue; set secureTransport in auth.client or auth.peer" }}
+{{- end }}
+{{- if and .rbac.rootPassword (or .rbac.existingSecret (not .rbac.create)) }}
+{{- fail "auth.rbac.rootPassword has no effect with existingSecret or without create; remove it" }}
+{{- end }}
+{{- end }}
+{{- if and .Values.metrics.prometheusRule.enabled (not .Values.metrics.serviceMonitor.enabled) }}
+{{- fail "the alert rules need the ServiceMonitor; set metrics.serviceMonitor.enabled" }}
+{{- end }}

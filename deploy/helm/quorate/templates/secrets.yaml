@@ -1,0 +1,59 @@
+{{- /*
+The generated secrets. An upgrade reuses the stored ones, and they outlive the release, as the
+volumes do. `helm template` cannot read them, so they are immutable: Kubernetes then rejects the
+new random values, which would lock everybody out.
+*/}}
+{{- define "quorate.generated" }}
+---
+apiVersion: v1
+kind: Secret
+metadata:
+  {{- include "quorate.metadata" (list .root (print "-" .name)) | nindent 2 }}
+  annotations:
+    helm.sh/resource-policy: keep
+type: {{ .type | default "kubernetes.io/tls" }}
+immutable: true
+data: {{- toYaml .data | nindent 2 }}
+{{- end }}
+
+{{- $prefix := print (include "quorate.fullname" .) "-" }}
+{{- $namespace := .Release.Namespace }}
+{{- with .Values.auth.rbac }}
+{{- if and .create (not .existingSecret) }}
+{{- $key := .existingSecretPasswordKey }}
+{{- $password := .rootPassword | default (randAlphaNum 32) | b64enc }}
+{{- $data := (lookup "v1" "Secret" $namespace (print $prefix "password")).data }}
+{{- $data = $data | default (dict $key $password) }}
+{{- if and .rootPassword (ne $password (get $data $key)) }}
+{{- fail "the chart cannot change a password; use 'quorate user passwd' and existingSecret" }}
+{{- end }}
+{{- include "quorate.generated" (dict "root" $ "name" "password" "type" "Opaque" "data" $data) }}
+{{- end }}
+{{- end }}
+
+{{- if not .Values.auth.certManager.enabled }}
+{{- $days := 3650 }}
+{{- range $issuer, $certificates := include "quorate.certificates" . | fromYaml }}
+{{- $stored := (lookup "v1" "Secret" $namespace (print $prefix $issuer)).data }}
+{{- $pair := $stored }}
+{{- if not $stored }}
+{{- $new := genCA (print "quorate " $issuer) $days }}
+{{- $pair = dict "tls.crt" (b64enc $new.Cert) "tls.key" (b64enc $new.Key) }}
+{{- end }}
+{{- include "quorate.generated" (dict "root" $ "name" $issuer "data" $pair) }}
+{{- $ca := buildCustomCert (get $pair "tls.crt") (get $pair "tls.key") }}
+{{- range $name, $subject := $certificates }}
+{{- $data := (lookup "v1" "Secret" $namespace (print $prefix $name)).data }}
+{{- if and $data (not $stored) }}
+{{- fail (printf "the Secret %s%s is missing; restore it, or use existingSecret" $prefix $issuer) }}
+{{- end }}
+{{- if not $data }}
+{{- $addresses := $subject.ipAddresses | default list }}
+{{- $new := genSignedCert $subject.commonName $addresses ($subject.dnsNames | default list) $days $ca }}
+{{- $data = dict "tls.crt" (b64enc $new.Cert) "tls.key" (b64enc $new.Key)
+  "ca.crt" (b64enc $ca.Cert) }}
+{{- end }}
+{{- include "quorate.generated" (dict "root" $ "name" $name "data" $data) }}
+{{- end }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,168 @@
+{{- $name := include "quorate.fullname" . }}
+{{- $auth := .Values.auth }}
+{{- $selector := dict "matchLabels" (include "quorate.memberLabels" . | fromYaml) }}
+{{- $client := include "quorate.scheme" $auth.client }}
+{{- $secrets := list }}
+{{- $settings := dict
+  "DATA_DIR" "/var/lib/quorate/data"
+  "LISTEN_CLIENT_URLS" (print $client "://0.0.0.0:2379")
+  "LISTEN_PEER_URLS" (print (include "quorate.scheme" $auth.peer) "://0.0.0.0:2380")
+  "LISTEN_METRICS_URLS" "http://0.0.0.0:2381"
+  "ADVERTISE_CLIENT_URLS" (printf "%s://$(QUORATE_NAME).%s:2379" $client (include "quorate.domain" .))
+  "LOG_LEVEL" .Values.logLevel
+  "AUTO_COMPACTION_MODE" .Values.autoCompactionMode
+  "AUTO_COMPACTION_RETENTION" (.Values.autoCompactionRetention | toJson | trimAll "\"")
+  "UPGRADE_DELAY" .Values.upgradeDelay }}
+{{- if $auth.client.secureTransport }}
+{{- $secrets = append $secrets "server" }}
+{{- $settings = merge $settings (dict
+  "CERT_FILE" "/etc/quorate/server/tls.crt"
+  "KEY_FILE" "/etc/quorate/server/tls.key") }}
+{{- end }}
+{{- if $auth.client.enableAuthentication }}
+{{- $settings = merge $settings (dict
+  "TRUSTED_CA_FILE" "/etc/quorate/server/ca.crt"
+  "CLIENT_CERT_AUTH" "true") }}
+{{- end }}
+{{- if $auth.peer.secureTransport }}
+{{- $secrets = append $secrets "peer" }}
+{{- /* The address is not verified, because DNS can lag behind the new address of a pod. */}}
+{{- $settings = merge $settings (dict
+  "PEER_CERT_FILE" "/etc/quorate/peer/tls.crt"
+  "PEER_KEY_FILE" "/etc/quorate/peer/tls.key"
+  "PEER_TRUSTED_CA_FILE" "/etc/quorate/peer/ca.crt"
+  "PEER_CLIENT_CERT_AUTH" "true"
+  "PEER_SKIP_CLIENT_SAN_VERIFICATION" "true") }}
+{{- end }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  {{- include "quorate.metadata" (list . "") | nindent 2 }}
+spec:
+  replicas: {{ .Values.replicaCount }}
+  serviceName: {{ $name }}-peers
+  selector: {{- toYaml $selector | nindent 4 }}
+  # No pod becomes ready alone. An update still replaces one pod at a time.
+  podManagementPolicy: Parallel
+  template:
+    metadata:
+      labels: {{- merge (dict) $selector.matchLabels .Values.podLabels | toYaml | nindent 8 }}
+      {{- $annotations := deepCopy .Values.podAnnotations }}
+      {{- if .Values.metrics.enabled }}
+      {{- $scrape := dict "prometheus.io/scrape" "true" "prometheus.io/port" "2381" }}
+      {{- $annotations = merge $annotations $scrape }}
+      {{- end }}
+      {{- with $annotations }}
+      annotations: {{- toYaml . | nindent 8 }}
+      {{- end }}
+    spec:
+      {{- include "quorate.pod" . | nindent 6 }}
+      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
+      affinity:
+        {{- $apart := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector }}
+        {{- if .Values.affinity }}
+        {{- toYaml .Values.affinity | nindent 8 }}
+        {{- else if eq .Values.podAntiAffinityPreset "hard" }}
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution: {{- list $apart | toYaml | nindent 12 }}
+        {{- else }}
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm: {{- toYaml $apart | nindent 16 }}
+        {{- end }}
+      topologySpreadConstraints:
+        {{- with .Values.topologySpreadConstraints }}
+        {{- toYaml . | nindent 8 }}
+        {{- else }}
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector: {{- toYaml $selector | nindent 12 }}
+        {{- end }}
+      containers:
+        - name: quorate
+          {{- include "quorate.container" (list . "files/start.sh") | nindent 10 }}
+            - name: MEMBERS
+              valueFrom:
+                configMapKeyRef: {name: {{ $name }}, key: members}
+            - name: QUORATE_NAME
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+            {{- range $setting, $value := $settings }}
+            {{- if $value }}
+            - name: QUORATE_{{ $setting }}
+              value: {{ quote $value }}
+            {{- end }}
+            {{- end }}
+            {{- if $auth.rbac.create }}
+            - name: QUORATE_ROOT_PASSWORD
+              valueFrom:
+                secretKeyRef: {{- include "quorate.passwordReference" . | nindent 18 }}
+            {{- end }}
+            {{- with .Values.extraEnvVars }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+          ports:
+            - {name: client, containerPort: 2379}
+            - {name: peer, containerPort: 2380}
+            - {name: metrics, containerPort: 2381}
+          # A member has ten minutes to recover its log.
+          startupProbe:
+            httpGet: {path: /livez, port: metrics}
+            periodSeconds: 2
+            failureThreshold: 300
+          livenessProbe:
+            httpGet: {path: /livez, port: metrics}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /readyz, port: metrics}
+            periodSeconds: 3
+            timeoutSeconds: 3
+            failureThreshold: 3
+          lifecycle:
+            # The service stops routing to this pod first. The shutdown transfers the leadership.
+            preStop:
+              exec:
+                command: [sleep, "3"]
+          resources: {{- toYaml .Values.resources | nindent 12 }}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/quorate}
+            {{- range $secrets }}
+            - {name: {{ . }}, mountPath: /etc/quorate/{{ . }}, readOnly: true}
+            {{- end }}
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+      {{- if or $secrets .Values.extraVolumes }}
+      volumes:
+        {{- range $secrets }}
+        - name: {{ . }}
+          secret:
+            secretName: {{ include "quorate.secret" (list $ .) }}
+            defaultMode: 0440
+        {{- end }}
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+      {{- end }}
+  volumeClaimTemplates:
+    {{- with .Values.persistence }}
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
+        name: data
+        {{- with .annotations }}
+        annotations: {{- toYaml . | nindent 10 }}
+        {{- end }}
+      spec:
+        accessModes: {{ toJson .accessModes }}
+        {{- with .storageClass }}
+        storageClassName: {{ ternary "" . (eq . "-") | quote }}
+        {{- end }}
+        resources:
+          requests:
+            storage: {{ .size }}
+    {{- end }}

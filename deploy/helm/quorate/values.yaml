@@ -1,0 +1,134 @@
+# Most names are those of Bitnami's etcd chart. docs/deploying/helm.md is the guide.
+
+# The number of members: 1, 3 or 5. Change it with `helm upgrade`, never with `kubectl scale`.
+replicaCount: 3
+
+image:
+  # The registry to which you have pushed the image.
+  registry: ""
+  repository: quorate
+  # The default is the chart's appVersion. A digest takes precedence over the tag.
+  tag: ""
+  digest: ""
+  pullPolicy: IfNotPresent
+  # The names of Secrets.
+  pullSecrets: []
+
+nameOverride: ""
+fullnameOverride: ""
+clusterDomain: cluster.local
+
+auth:
+  rbac:
+    # Creates the user root and enables users, unless the cluster has ever had a user.
+    create: true
+    # The first password of root. The default is a random one.
+    rootPassword: ""
+    # Your own Secret with the current password of root.
+    existingSecret: ""
+    existingSecretPasswordKey: root-password
+  client:
+    # Serves clients over TLS.
+    secureTransport: false
+    # Also requires a certificate from each client.
+    enableAuthentication: false
+    # Further DNS names for the certificate of the members.
+    extraDnsNames: []
+    # Your own Secret for the members, with tls.crt, tls.key and ca.crt.
+    existingSecret: ""
+    # Your own Secret with a client certificate for the user root, in tls.crt and tls.key.
+    # It is required if you set both existingSecret and enableAuthentication.
+    existingRootSecret: ""
+  peer:
+    # Connects the members over mutual TLS. This value cannot change after the installation.
+    secureTransport: false
+    # Your own Secret for the members, with tls.crt, tls.key and ca.crt.
+    existingSecret: ""
+  certManager:
+    # Lets cert-manager issue and renew the certificates. Otherwise the chart creates them.
+    enabled: false
+
+# These values set the flags of the same names. An empty value keeps the flag's default.
+logLevel: ""
+autoCompactionMode: ""
+autoCompactionRetention: ""
+upgradeDelay: ""
+# Each other flag has a variable, such as {name: QUORATE_LOG_FORMAT, value: json}.
+extraEnvVars: []
+extraVolumes: []
+extraVolumeMounts: []
+
+# The quota of the store is about half of the memory limit.
+resources:
+  requests:
+    cpu: 500m
+    memory: 512Mi
+  limits:
+    memory: 4Gi
+
+# Kubernetes does not allow a change of these values after the installation.
+persistence:
+  storageClass: ""
+  size: 8Gi
+  accessModes: [ReadWriteOnce]
+  annotations: {}
+
+service:
+  type: ClusterIP
+  annotations: {}
+
+# With `hard`, no node runs two members. A cluster with fewer nodes than members needs `soft`.
+podAntiAffinityPreset: hard
+# This value replaces the preset.
+affinity: {}
+# The default spreads the members over the zones, if possible.
+topologySpreadConstraints: []
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+podLabels: {}
+podAnnotations: {}
+terminationGracePeriodSeconds: 60
+
+podSecurityContext:
+  enabled: true
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+containerSecurityContext:
+  enabled: true
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: [ALL]
+
+pdb:
+  # Lets Kubernetes evict only one member at a time.
+  create: true
+
+networkPolicy:
+  # Lets only members reach the peer port.
+  enabled: true
+  # If false, only pods with the label `FULLNAME-client: "true"` reach the client port.
+  allowExternal: true
+  extraIngress: []
+
+metrics:
+  # Annotates the pods for a Prometheus without the operator.
+  enabled: true
+  serviceMonitor:
+    enabled: false
+    interval: 30s
+    additionalLabels: {}
+  # The rules of files/alerts.yaml. They need the ServiceMonitor.
+  prometheusRule:
+    enabled: false
+    additionalLabels: {}
+  # A ConfigMap with files/dashboard.json, for Grafana's sidecar.
+  dashboard:
+    enabled: false
+    additionalLabels: {}
