@@ -49,7 +49,7 @@ install_kubernetes() {
     [[ ${QUORATE_TEST_KUBERNETES:-} ]] && return
     if ! [[ -x $prefix/bin/kubeadm ]]; then
         if ! command -v micromamba >/dev/null; then
-            echo "control-plane: NOT TESTED; install micromamba, or set QUORATE_TEST_KUBERNETES" >&2
+            echo "Kubernetes: NOT TESTED; install micromamba, or set QUORATE_TEST_KUBERNETES" >&2
             exit 3
         fi
         micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge \

@@ -1,0 +1,256 @@
+//go:build linux
+
+package chart
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+const release = "quorate"
+
+// installation is a release of the chart, to which a client writes all the time.
+type installation struct {
+	*kubelet
+	values, scheme string
+	// credentials are those of the first installation. They must stay valid.
+	credentials []string
+	// size and acknowledged are protected by the mutex of the kubelet.
+	size         int
+	acknowledged []string
+	clusterID    uint64
+	// ids has the id of each current member.
+	ids map[string]uint64
+}
+
+func install(t *testing.T, variant string, size int) *installation {
+	i := &installation{kubelet: startKubelet(startCluster(t)), scheme: "http"}
+	i.values = i.chart + "/ci/" + variant + "-values.yaml"
+	i.check(i.deploy(size, "--install"))
+	if root, err := i.secret(release + "-root"); err == nil {
+		i.scheme, i.credentials = "https", []string{
+			"QUORATE_CACERT=" + i.write("ca.crt", root["ca.crt"]),
+			"QUORATE_CERT=" + i.write("root.crt", root["tls.crt"]),
+			"QUORATE_KEY=" + i.write("root.key", root["tls.key"]),
+		}
+	} else {
+		password, err := i.secret(release + "-password")
+		i.check(err)
+		i.credentials = []string{"QUORATE_USER=root:" + string(password["root-password"])}
+	}
+	i.size = size
+	i.running.Go(i.writeKeys)
+	i.verify(fmt.Sprint("installed ", size), size)
+	status, err := i.command(0, "auth", "status")
+	if err != nil || !strings.Contains(status, "Status: true") {
+		t.Fatalf("users are not enabled: %s %v", status, err)
+	}
+	return i
+}
+
+func podName(ordinal int) string { return fmt.Sprint(release, "-", ordinal) }
+
+// deploy runs `helm upgrade`, and waits until the pods are updated and ready.
+func (i *installation) deploy(size int, flags ...string) error {
+	_, err := i.helm(append([]string{"upgrade", release, i.chart, "--values", i.values, "--wait",
+		"--timeout", patience.String(), "--set", fmt.Sprint("replicaCount=", size)}, flags...)...)
+	return err
+}
+
+// command runs a client command against one pod.
+func (i *installation) command(ordinal int, arguments ...string) (string, error) {
+	command := exec.CommandContext(i.Context(), i.quorate, arguments...)
+	command.Env = append(slices.Clone(i.credentials), fmt.Sprintf(
+		"QUORATE_ENDPOINTS=%s://%s.%s-peers.%s.svc:2379", i.scheme, podName(ordinal), release, namespace))
+	return output(command)
+}
+
+// writeKeys writes to each pod in turn, so a second cluster would acknowledge keys too.
+func (i *installation) writeKeys() {
+	for number := 0; i.Context().Err() == nil; number++ {
+		key, ordinal := fmt.Sprint("key-", number), 0
+		i.locked(func() { ordinal = number % i.size })
+		if _, err := i.command(ordinal, "put", key, "value"); err == nil {
+			i.locked(func() { i.acknowledged = append(i.acknowledged, key) })
+		}
+		time.Sleep(pause)
+	}
+}
+
+// verify waits until the pods are the voters of the first cluster, and accept writes.
+// Each pod must have all acknowledged keys, and no member may have been removed and added again.
+func (i *installation) verify(step string, size int) {
+	i.Helper()
+	var before, keys []string
+	i.locked(func() { i.size, before = size, i.acknowledged })
+	i.await(func() error {
+		if i.locked(func() { keys = i.acknowledged }); len(keys) == len(before) {
+			return errors.New(step + ": no write succeeds")
+		}
+		return nil
+	})
+	ids := map[string]uint64{}
+	for ordinal := range size {
+		i.await(func() (err error) { ids, err = i.voters(ordinal, size); return err })
+		var stored string
+		i.await(func() (err error) {
+			stored, err = i.command(ordinal, "get", "key-", "--prefix", "--keys-only")
+			return err
+		})
+		found := strings.Fields(stored)
+		for _, key := range keys {
+			if !slices.Contains(found, key) {
+				i.Fatalf("%s: %s lacks %s", step, podName(ordinal), key)
+			}
+		}
+	}
+	for name, id := range ids {
+		if earlier, existed := i.ids[name]; existed && earlier != id {
+			i.Fatalf("%s: %s was removed and added again", step, name)
+		}
+	}
+	i.ids = ids
+	i.Logf("%s %s: %d keys", time.Now().Format(time.TimeOnly), step, len(keys))
+}
+
+// voters returns the ids of the members, if the pod is ready and lists `size` voters.
+func (i *installation) voters(ordinal, size int) (map[string]uint64, error) {
+	host := fmt.Sprintf("http://%s.%s-peers.%s.svc:2381", podName(ordinal), release, namespace)
+	if _, err := output(exec.Command(i.quorate, "probe", host)); err != nil {
+		return nil, err
+	}
+	text, err := i.command(ordinal, "member", "list", "-w", "json")
+	if err != nil {
+		return nil, err
+	}
+	var list struct {
+		Header struct {
+			ClusterID uint64 `json:"cluster_id"`
+		}
+		Members []struct {
+			ID        uint64
+			Name      string
+			IsLearner bool
+		}
+	}
+	i.check(json.Unmarshal([]byte(text), &list))
+	if i.clusterID == 0 {
+		i.clusterID = list.Header.ClusterID
+	} else if i.clusterID != list.Header.ClusterID {
+		i.Fatalf("%s belongs to a second cluster", podName(ordinal))
+	}
+	ids := map[string]uint64{}
+	for _, member := range list.Members {
+		if member.Name != "" && !member.IsLearner {
+			ids[member.Name] = member.ID
+		}
+	}
+	if len(ids) != size || len(list.Members) != size {
+		return nil, fmt.Errorf("%s lists %s", podName(ordinal), text)
+	}
+	return ids, nil
+}
+
+// restarts runs an action, and returns the number of container starts in each pod.
+func (i *installation) restarts(action func()) map[string]int {
+	var before, after map[string]int
+	i.locked(func() { before = maps.Clone(i.starts) })
+	action()
+	i.locked(func() { after = maps.Clone(i.starts) })
+	for name := range before {
+		after[name] -= before[name]
+	}
+	return after
+}
+
+// scale changes the size. The pods that stay must not restart.
+func (i *installation) scale(size int) {
+	i.Helper()
+	from := len(i.ids)
+	restarts := i.restarts(func() {
+		i.check(i.deploy(size))
+		i.verify(fmt.Sprintf("scaled from %d to %d", from, size), size)
+	})
+	for ordinal := range min(from, size) {
+		if restarts[podName(ordinal)] != 0 {
+			i.Fatalf("%s has restarted", podName(ordinal))
+		}
+	}
+}
+
+// update changes the template of the pods. Each pod must restart once.
+func (i *installation) update() {
+	i.Helper()
+	size := len(i.ids)
+	restarts := i.restarts(func() {
+		i.check(i.deploy(size, "--set", "podAnnotations.update=yes"))
+		i.verify("updated", size)
+	})
+	for ordinal := range size {
+		if count := restarts[podName(ordinal)]; count != 1 {
+			i.Fatalf("%s has restarted %d times", podName(ordinal), count)
+		}
+	}
+}
+
+// stop deletes pods, and keeps their successors from starting until `resume`.
+func (i *installation) stop(ordinals ...int) {
+	uids := map[string]string{}
+	for _, ordinal := range ordinals {
+		var old pod
+		i.locked(func() { i.held[podName(ordinal)] = true })
+		i.check(i.call("DELETE", core+"/pods/"+podName(ordinal), "", &old))
+		uids[old.Metadata.Name] = old.Metadata.UID
+	}
+	for name, uid := range uids {
+		i.await(func() error {
+			var current pod
+			err := i.call("GET", core+"/pods/"+name, "", &current)
+			if err == nil && current.Metadata.UID == uid {
+				return errors.New(name + " still runs")
+			}
+			return err
+		})
+	}
+}
+
+func (i *installation) resume() { i.locked(func() { clear(i.held) }) }
+
+// loseVolume deletes a claim and its pod, and lets only that pod start again.
+func (i *installation) loseVolume(ordinal int) {
+	i.check(i.call("DELETE", core+"/persistentvolumeclaims/data-"+podName(ordinal), "", nil))
+	i.stop(ordinal)
+	i.locked(func() { delete(i.held, podName(ordinal)) })
+}
+
+// awaitLog runs an action, and waits until a log has a new line with this text.
+func (i *installation) awaitLog(name, text string, action func()) {
+	i.Helper()
+	before, _ := os.ReadFile(i.logFile(name))
+	action()
+	i.await(func() error {
+		log, _ := os.ReadFile(i.logFile(name))
+		if !strings.Contains(string(log[len(before):]), text) {
+			return fmt.Errorf("%s has not logged '%s'", name, text)
+		}
+		return nil
+	})
+}
+
+// refuses checks that the hook stops an upgrade.
+func (i *installation) refuses(reason string, size int, flags ...string) {
+	i.Helper()
+	i.awaitLog("hook", reason, func() {
+		if err := i.deploy(size, flags...); err == nil || !strings.Contains(err.Error(), "pre-upgrade") {
+			i.Fatalf("the hook did not stop the upgrade: %v", err)
+		}
+	})
+}
