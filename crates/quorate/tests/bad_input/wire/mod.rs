@@ -283,6 +283,21 @@ fn unread_frames_do_not_keep_the_buffers_in_which_they_arrived() {
 /// etcd clients send invalid values in the HTTP/2 `:authority` header. Like etcd, the member must
 /// still answer.
 #[test]
+fn a_client_that_misses_the_shutdown_learns_which_calls_it_may_repeat() {
+    let mut cluster = Cluster::start(1);
+    let mut connection = connect(cluster.members[0].client_port);
+    http2::open(&mut connection);
+    connection.write_all(&get(1, b'k')).unwrap();
+    assert!(http2::has_answer(&mut connection, 1));
+    assert!(cluster.members[0].stop().success());
+    let mut received = Vec::new();
+    connection.read_to_end(&mut received).unwrap();
+    // The payload has the last accepted stream, and the code for no error.
+    let last = http2::frame(http2::GOAWAY, 0, 0, &[0, 0, 0, 1, 0, 0, 0, 0]);
+    assert!(received.ends_with(&last), "{received:?}");
+}
+
+#[test]
 fn an_invalid_authority_is_ignored() {
     let cluster = Cluster::start(1);
     let port = cluster.members[0].client_port;

@@ -12,6 +12,7 @@ use std::task::{Context, Poll, ready};
 use std::time::SystemTime;
 
 use bytes::{Buf, Bytes};
+use futures_util::FutureExt;
 use h2::server::{Builder, Connection, SendResponse};
 use h2::{Ping, PingPong, Reason, RecvStream, SendStream};
 use http::header::{CONNECTION, CONTENT_LENGTH, DATE};
@@ -151,6 +152,13 @@ impl Served {
     /// Sends GOAWAY. Active calls continue.
     pub(super) fn shut_down(&mut self) {
         self.connection.graceful_shutdown();
+    }
+
+    /// Closes the connection without waiting for the client. A last GOAWAY names the last accepted
+    /// call, so a slow client knows that it may send its later calls to another member.
+    pub(super) fn close(&mut self) {
+        self.connection.abrupt_shutdown(Reason::NO_ERROR);
+        drop(self.now_or_never());
     }
 
     fn on_request(&mut self, request: Request<RecvStream>, mut sender: SendResponse<Chunk>) {

@@ -248,10 +248,12 @@ impl Listener {
                 () = &mut dismissed => None,
             };
             let Some(Ok(connection)) = opened else { return };
-            let served =
-                pin!(Served::new(connection, (socket.clone(), output), service, turn, table));
-            until_end(slot, outdated, dismissed, served, |served| served.get_mut().shut_down())
-                .await;
+            let mut served =
+                Served::new(connection, (socket.clone(), output), service, turn, table);
+            let shut_down = |served: Pin<&mut Served>| served.get_mut().shut_down();
+            if !until_end(slot, outdated, dismissed, Pin::new(&mut served), shut_down).await {
+                served.close();
+            }
         } else {
             let (service, upgrade) = (Arc::new(service), Upgrade::default());
             let service = service_fn(|request| service.respond_http1(request, &upgrade));
@@ -263,7 +265,7 @@ impl Listener {
                 }
             });
             tokio::select! {
-                () = served => {}
+                _ = served => {}
                 () = socket.disconnected() => {}
             }
         }
@@ -271,18 +273,19 @@ impl Listener {
 }
 
 /// Serves a connection until the client closes it or the server evicts or dismisses it. Its
-/// active calls may then still finish.
+/// active calls may then still finish. Returns false if the connection has not closed by itself.
 async fn until_end<S: Future<Output = Result<(), E>>, E: Display>(
     slot: &Slot<'_>,
     outdated: BoxFuture<'_, ()>,
     dismissed: impl Future<Output = ()>,
     mut served: Pin<&mut S>,
     shut_down: impl Fn(Pin<&mut S>),
-) {
+) -> bool {
     let report = |served: Result<(), E>| {
         if let Err(error) = served {
             tracing::debug!(%error, "client connection failed");
         }
+        true
     };
     let (mut outdated, mut dismissed) = (outdated.fuse(), pin!(dismissed));
     loop {
@@ -295,13 +298,13 @@ async fn until_end<S: Future<Output = Result<(), E>>, E: Display>(
     }
     let connection = slot.connection();
     if connection.is_evicted_anonymous() {
-        return;
+        return false;
     }
     loop {
         shut_down(served.as_mut());
         match timeout(GRACE_PERIOD, served.as_mut()).await {
             Ok(served) => return report(served),
-            Err(_) if connection.can_end() => return,
+            Err(_) if connection.can_end() => return false,
             Err(_) => {}
         }
     }
