@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 )
 
@@ -112,6 +113,13 @@ func (p *process) kill() {
 	p.isKilled.Store(true)
 	p.command.Process.Kill()
 	<-p.exited
+}
+
+// terminate sends SIGTERM, and returns the exit code.
+func (p *process) terminate() int {
+	p.isKilled.Store(true)
+	p.command.Process.Signal(syscall.SIGTERM)
+	return p.wait()
 }
 
 // wait waits until the process exits, and returns its exit code.
