@@ -11,7 +11,9 @@ fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     let archived = || (!ARCHIVED.starts_with('$')).then(|| ARCHIVED.to_owned());
     let commit = of_crate().or_else(archived).or_else(of_checkout).unwrap_or_default();
-    println!("cargo::rustc-env=COMMIT={}", commit.get(..12).unwrap_or("unknown"));
+    let note =
+        if cfg!(feature = "next-release") { " with next-release; only for tests" } else { "" };
+    println!("cargo::rustc-env=COMMIT={}{note}", commit.get(..12).unwrap_or("unknown"));
 }
 
 /// Returns the commit that `cargo package` has recorded.

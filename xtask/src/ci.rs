@@ -26,7 +26,7 @@ struct Step {
 }
 
 /// The steps, with the fastest first.
-const STEPS: [Step; 6] = [
+const STEPS: [Step; 7] = [
     Step {
         name: "fmt",
         action: Action::Cargo { arguments: &["fmt", "--all", "--", "--check"], variable: None },
@@ -35,6 +35,23 @@ const STEPS: [Step; 6] = [
         name: "clippy",
         action: Action::Cargo {
             arguments: &["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"],
+            variable: None,
+        },
+    },
+    // The example selects the dependencies of the previous step, so only three crates are checked.
+    Step {
+        name: "next-release",
+        action: Action::Cargo {
+            arguments: &[
+                "clippy",
+                "--workspace",
+                "--bin=quorate",
+                "--example=counter",
+                "--features=quorate/next-release",
+                "--",
+                "-D",
+                "warnings",
+            ],
             variable: None,
         },
     },

@@ -26,6 +26,8 @@ mod entry;
 mod growth;
 pub mod locks;
 mod machine;
+#[cfg(feature = "next-release")]
+pub mod next_release;
 mod reply;
 mod request;
 pub mod snapshot;
@@ -41,4 +43,7 @@ pub use reply::{Error, Reply, Saved};
 pub use request::{Request, TakeWait};
 
 /// The newest release whose entries and checkpoints the server supports.
-pub const RELEASE: quorate_replica::Release = quorate_replica::Release::CURRENT;
+pub const RELEASE: quorate_replica::Release = std::cfg_select! {
+    feature = "next-release" => next_release::NEXT,
+    _ => quorate_replica::Release::CURRENT,
+};

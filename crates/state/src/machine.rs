@@ -40,6 +40,8 @@ pub struct ServerState {
     load_store: LoadStore,
     /// The cluster version, on which every new behaviour and format must depend.
     version: Version,
+    #[cfg(feature = "next-release")]
+    proposers: crate::next_release::Proposers,
 }
 
 /// The parts of the state that have changed, for waking the tasks that wait for them. The store
@@ -75,6 +77,8 @@ impl ServerState {
             sessions: SessionTable::new(Limits::STANDARD),
             load_store: snapshot::load_store,
             version: Version::FIRST,
+            #[cfg(feature = "next-release")]
+            proposers: Default::default(),
         }
     }
 
@@ -121,6 +125,8 @@ impl ServerState {
 
     /// Applies one entry. Returns its reply if a client of this member waits for it.
     fn apply_entry(&mut self, command: &Command) -> Option<Reply> {
+        #[cfg(feature = "next-release")]
+        let command = &self.proposers.apply(command, self.version);
         let is_wanted = command.reply_mode == ReplyMode::Reply;
         let entry = match Entry::decode(&command.body) {
             Ok(entry) => entry,
@@ -173,8 +179,18 @@ impl ServerState {
         let members = self.data.attributes.read().unwrap_or_else(PoisonError::into_inner).clone();
         let (alarms, auth, topics) =
             (self.alarms().clone(), self.auth().view(), self.topics().snapshot());
+        #[cfg(feature = "next-release")]
+        let proposers = self.proposers.section(self.version);
         self.sessions.followed_by(Box::new(move |out| {
-            Head { members, alarms, auth: &auth, topics: &topics }.write(out, Vec::new(), keys)
+            Head {
+                members,
+                alarms,
+                auth: &auth,
+                topics: &topics,
+                #[cfg(feature = "next-release")]
+                proposers,
+            }
+            .write(out, Vec::new(), keys)
         }))
     }
 }
@@ -324,6 +340,10 @@ impl RawStateMachine for ServerState {
         *data.attributes.write().unwrap_or_else(PoisonError::into_inner) = loaded.members;
         data.changes = Changes { auth: true, alarms: true, pause: false };
         self.sessions = sessions;
+        #[cfg(feature = "next-release")]
+        {
+            self.proposers = loaded.proposers;
+        }
         Ok(())
     }
 
@@ -337,6 +357,8 @@ impl RawStateMachine for ServerState {
 
     fn digest(&self) -> u64 {
         let data = self.store().state_hash() ^ self.topics().state_hash();
+        #[cfg(feature = "next-release")]
+        let data = data ^ self.proposers.digest();
         self.sessions.digest(data ^ self.alarms().digest() ^ self.auth().view().state_hash())
     }
 }

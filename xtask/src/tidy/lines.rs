@@ -8,7 +8,7 @@ use super::tree::Tree;
 use crate::print;
 
 /// The test tools inside the product's crates. Only a feature builds them.
-const TEST_TOOLS: [&str; 2] = ["/disk/memory/", "/fuzzing.rs"];
+const TEST_TOOLS: [&str; 3] = ["/disk/memory/", "/fuzzing.rs", "/next_release.rs"];
 
 /// Prints the number of lines of each crate, and their sum.
 pub(crate) fn print_lines(root: &Path) -> anyhow::Result<()> {

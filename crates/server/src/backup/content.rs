@@ -41,7 +41,15 @@ impl Content {
         let keys = |out: &mut dyn Write| self.store.write_after(stored, out);
         // The members and the alarms belong to the old cluster.
         let (members, alarms) = Default::default();
-        Head { members, alarms, auth: &self.auth, topics: &self.topics }.write(out, copies, keys)
+        Head {
+            members,
+            alarms,
+            auth: &self.auth,
+            topics: &self.topics,
+            #[cfg(feature = "next-release")]
+            proposers: None,
+        }
+        .write(out, copies, keys)
     }
 
     /// Returns whether the deltas are intact and free of compacted versions. A backup must not

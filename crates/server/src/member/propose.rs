@@ -65,7 +65,16 @@ impl LocalMember {
     }
 
     async fn submit(&self, entry: &Entry) -> Result<Reply, Error> {
-        let propose = || self.node.propose_timed(entry.encode(), slow::record_stages);
+        let propose = || {
+            let body = entry.encode();
+            #[cfg(feature = "next-release")]
+            let body = quorate_state::next_release::with_proposer(
+                body,
+                self.id,
+                self.node.status().cluster_version,
+            );
+            self.node.propose_timed(body, slow::record_stages)
+        };
         Ok(Self::until_accepted(propose).await?)
     }
 }

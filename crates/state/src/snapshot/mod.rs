@@ -12,12 +12,16 @@ use quorate_store::Delta;
 
 use self::sections::{Label, Section, array, expect_end};
 use crate::Alarms;
+#[cfg(feature = "next-release")]
+use crate::next_release::Proposers;
 
 /// The published attributes of the members.
 const MEMBERS: Label<'_> = ("members", 2);
 const ALARMS: Label<'_> = ("alarms", 2);
 const AUTH: Label<'_> = ("auth", 1);
 const TOPICS: Label<'_> = ("topics", 1);
+#[cfg(feature = "next-release")]
+const PROPOSERS: Label<'_> = ("proposers", 1);
 /// A copy of one delta of a checkpoint. Only backups have such sections.
 const DELTA: Label<'_> = ("delta", 1);
 /// The part of the store that follows all deltas.
@@ -44,6 +48,9 @@ pub struct Head<'a> {
     pub auth: &'a quorate_auth::View,
     /// The topics.
     pub topics: &'a quorate_queue::Snapshot,
+    /// The section of the next release, if the cluster version has it.
+    #[cfg(feature = "next-release")]
+    pub proposers: Option<Proposers>,
 }
 
 impl Head<'_> {
@@ -58,7 +65,7 @@ impl Head<'_> {
         deltas: Vec<DeltaReader>,
         keys: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> io::Result<()> {
-        let Self { members, alarms, auth, topics } = self;
+        let Self { members, alarms, auth, topics, .. } = self;
         out.write_all(&sections::MAGIC)?;
         if !alarms.is_empty() {
             sections::write(out, ALARMS, |out| out.write_all(&alarms.encode()))?;
@@ -71,6 +78,10 @@ impl Head<'_> {
         }
         if !topics.is_untouched() {
             sections::write(out, TOPICS, |out| topics.write_to(out))?;
+        }
+        #[cfg(feature = "next-release")]
+        if let Some(proposers) = self.proposers {
+            sections::write(out, PROPOSERS, |out| proposers.write(out))?;
         }
         for mut delta in deltas {
             sections::write(out, DELTA, |out| io::copy(&mut delta, out).map(drop))?;
@@ -126,6 +137,9 @@ pub struct Loaded {
     pub topics: quorate_queue::Loaded,
     /// The keys and leases.
     pub store: quorate_store::Loaded,
+    /// The state of the next release.
+    #[cfg(feature = "next-release")]
+    pub proposers: Proposers,
 }
 
 /// Reads the output of [`Head::write`]. A checkpoint has `deltas`; a backup contains its own.
@@ -142,6 +156,8 @@ pub fn read(
     }
     let (mut members, mut alarms, mut auth, mut topics) = Default::default();
     let mut store = None;
+    #[cfg(feature = "next-release")]
+    let mut proposers = Proposers::default();
     while let Some(mut section) = Section::next(from)? {
         match (section.name.as_str(), section.version) {
             ALARMS => {
@@ -156,6 +172,8 @@ pub fn read(
                 }
                 topics = quorate_queue::load(&mut section)?;
             }
+            #[cfg(feature = "next-release")]
+            PROPOSERS => proposers = Proposers::read(&mut section)?,
             DELTA if store.is_some() || deltas.len() == DELTAS_MAX => {
                 return Err(invalid("there are too many deltas").into());
             }
@@ -168,7 +186,15 @@ pub fn read(
         expect_end(&mut section)?;
     }
     let store = store.ok_or(quorate_store::RestoreError::NoSnapshot)?;
-    Ok(Loaded { members, alarms, auth, topics, store })
+    Ok(Loaded {
+        members,
+        alarms,
+        auth,
+        topics,
+        store,
+        #[cfg(feature = "next-release")]
+        proposers,
+    })
 }
 
 /// Loads the store on the calling thread.
