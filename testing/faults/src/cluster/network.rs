@@ -145,9 +145,12 @@ impl Network {
 
 /// Returns the index of the process that owns the socket with these addresses.
 fn owner(local: SocketAddr, remote: SocketAddr, pids: &[Option<Pid>]) -> Option<usize> {
-    let mut sockets = procfs::net::tcp().ok()?.into_iter();
-    let socket = sockets.find(|it| (it.local_address, it.remote_address) == (local, remote))?;
-    let is_socket = |target| matches!(target, FDTarget::Socket(inode) if inode == socket.inode);
+    // Parsing every line would be so slow that callers give up, which adds still more sockets.
+    let host = u32::from_ne_bytes(Ipv4Addr::LOCALHOST.octets());
+    let ends = format!("{host:08X}:{:04X} {host:08X}:{:04X}", local.port(), remote.port());
+    let sockets = std::fs::read_to_string("/proc/self/net/tcp").ok()?;
+    let socket: u64 = sockets.split_once(&ends)?.1.split_whitespace().nth(6)?.parse().ok()?;
+    let is_socket = |target| matches!(target, FDTarget::Socket(inode) if inode == socket);
     pids.iter().position(|pid| {
         let files = pid.and_then(|pid| Process::new(pid.as_raw_pid()).ok()?.fd().ok());
         files.into_iter().flatten().flatten().any(|file| is_socket(file.target))
