@@ -16,14 +16,14 @@ mod run;
 mod schedule;
 
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode, Stdio};
+use std::path::PathBuf;
+use std::process::ExitCode;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use clap::{Parser, value_parser};
 use tokio::task::LocalSet;
 
-use crate::cluster::{disk, launch};
+use crate::cluster::{binaries, disk, launch};
 use crate::report::{Skipped, Verdict};
 use crate::schedule::{Kind, Step};
 
@@ -32,7 +32,8 @@ Examples:
   cargo xtask faults
   cargo xtask faults --seed 7 --faults 200 --binary target/release/quorate
   cargo xtask faults --kinds pause,isolate -- --lease-duration 200
-  cargo xtask faults --binary old/quorate --replace-with new/quorate
+  cargo xtask faults --upgrade --profile release
+  cargo xtask faults --upgrade --binary old/quorate --upgrade-to new/quorate
 
 Exit status: 0 passed, 1 failed, 2 could not run, 130 interrupted.";
 
@@ -42,13 +43,21 @@ Exit status: 0 passed, 1 failed, 2 could not run, 130 interrupted.";
 #[derive(Debug, Parser)]
 #[command(bin_name = "cargo xtask faults", after_help = EXAMPLES)]
 struct Options {
-    /// The quorate binary to test [default: builds the one of this repository]
+    /// The quorate binary to test [default: builds this repository; with --upgrade, its last release]
     #[arg(long, value_name = "PATH")]
     binary: Option<PathBuf>,
 
-    /// A second binary, which replaces the first on each member in turn, and is then replaced again
-    #[arg(long, value_name = "PATH")]
-    replace_with: Option<PathBuf>,
+    /// Between the faults, upgrade all members, roll back, upgrade again and finalize
+    #[arg(long)]
+    upgrade: bool,
+
+    /// The binary with the higher version [default: builds this repository with `next-release`]
+    #[arg(long, value_name = "PATH", requires = "upgrade")]
+    upgrade_to: Option<PathBuf>,
+
+    /// The cargo profile of the builds
+    #[arg(long, value_name = "NAME", default_value = "dev")]
+    profile: String,
 
     /// The seed of the schedule [default: random]
     #[arg(long)]
@@ -62,8 +71,9 @@ struct Options {
     #[arg(long, value_enum, value_delimiter = ',')]
     kinds: Vec<Kind>,
 
-    /// The number of members
-    #[arg(long, value_name = "N", default_value_t = 3)]
+    /// The number of members [default: 3; with --upgrade, 5]
+    #[arg(long, value_name = "N", default_value_t = 3, hide_default_value = true)]
+    #[arg(default_value_if("upgrade", "true", "5"))]
     #[arg(value_parser = value_parser!(u8).range(3..=7))]
     members: u8,
 
@@ -99,7 +109,7 @@ struct Options {
 struct Plan {
     options: Options,
     seed: u64,
-    /// The binary that the members start with, and the second binary if there is one.
+    /// The binary that the members start with, and that of an upgrade if there is one.
     binaries: Vec<PathBuf>,
     /// The steps that this machine can inject.
     steps: Vec<Step>,
@@ -116,11 +126,12 @@ pub fn main() -> ExitCode {
 
 fn execute(options: Options) -> Result<ExitCode> {
     let seed = options.seed.unwrap_or_else(|| fastrand::u64(..1_000_000_000));
-    let replaces = options.replace_with.is_some();
     let members = options.members.into();
-    let faults = schedule::faults(seed, options.faults.into(), &options.kinds, members);
-    let mut steps = if replaces { schedule::with_replacements(faults, members) } else { faults };
-    steps.extend(schedule::failovers(seed, &steps, members));
+    let mut steps = schedule::faults(seed, options.faults.into(), &options.kinds, members);
+    match options.upgrade {
+        true => steps = schedule::with_upgrade(&steps, members),
+        false => steps.extend(schedule::failovers(seed, &steps, members)),
+    }
     if options.dry_run {
         let lines: String = steps.iter().map(|step| format!("{step}\n")).collect();
         write!(io::stdout().lock(), "seed {seed}\n{lines}")?;
@@ -131,9 +142,7 @@ fn execute(options: Options) -> Result<ExitCode> {
         report::progress(format_args!("{skipped}"));
     }
     ensure!(!steps.is_empty(), "no fault is left to inject; change --faults or --kinds");
-    let first = options.binary.clone().map_or_else(build, Ok)?;
-    let binaries: Vec<_> = [first].into_iter().chain(options.replace_with.clone()).collect();
-    binaries.iter().try_for_each(|binary| check_binary(binary))?;
+    let binaries = binaries::prepare(&options)?;
 
     let plan = Plan { options, seed, binaries, steps, skipped };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -174,22 +183,4 @@ fn remove_unavailable(steps: &mut Vec<Step>) -> Vec<Skipped> {
         }
     }
     skipped
-}
-
-/// Builds the binary of this repository, and returns its path.
-fn build() -> Result<PathBuf> {
-    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    cargo.args(["build", "--package=quorate", "--message-format=json-render-diagnostics"]);
-    cargo.current_dir(env!("CARGO_MANIFEST_DIR")).stderr(Stdio::inherit());
-    let output = cargo.output().context("cannot start cargo; pass a binary with --binary")?;
-    ensure!(output.status.success(), "cannot build quorate; fix it, or pass one with --binary");
-    let messages = serde_json::Deserializer::from_slice(&output.stdout);
-    let mut messages = messages.into_iter::<serde_json::Value>().map_while(Result::ok);
-    let path = messages.find_map(|message| message["executable"].as_str().map(PathBuf::from));
-    path.context("cargo reported no executable; pass a binary with --binary")
-}
-
-fn check_binary(binary: &Path) -> Result<()> {
-    launch::execute(Command::new(binary).arg("--version"))
-        .with_context(|| format!("cannot run {}; pass a quorate binary", binary.display()))
 }

@@ -6,6 +6,8 @@ use std::path::PathBuf;
 
 use serde::Serialize;
 
+use crate::load::services::Counts;
+
 /// Writes a line to standard error.
 pub(crate) fn progress(line: fmt::Arguments<'_>) {
     // A closed terminal must not prevent the cleanup.
@@ -21,6 +23,7 @@ pub(crate) struct Report {
     pub(crate) steps: Vec<Completed>,
     pub(crate) skipped: Vec<Skipped>,
     pub(crate) totals: Totals,
+    pub(crate) services: Option<Counts>,
     pub(crate) failures: Vec<String>,
     /// The directory with the logs and the history, which remains after a failure.
     pub(crate) directory: Option<PathBuf>,
@@ -86,6 +89,12 @@ impl fmt::Display for Report {
         )?;
         let Totals { watch_events, watch_streams, .. } = totals;
         writeln!(f, "  watches: {watch_events} events on {watch_streams} streams")?;
+        if let Some(Counts { expired_leases, messages, users, .. }) = self.services {
+            writeln!(
+                f,
+                "  checked: {expired_leases} expiries, {messages} messages, {users} users"
+            )?;
+        }
         for skipped in &self.skipped {
             writeln!(f, "  {skipped}")?;
         }

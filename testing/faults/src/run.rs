@@ -13,8 +13,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::Plan;
 use crate::cluster::{Cluster, name};
-use crate::load::Load;
 use crate::load::history::Ack;
+use crate::load::services::Counts;
+use crate::load::{Credentials, Load};
 use crate::report::{Completed, Report, Verdict, progress};
 use crate::schedule::Step;
 
@@ -39,7 +40,8 @@ pub(crate) async fn run(plan: &Plan) -> Result<Report> {
     let mut directory = tempfile::Builder::new().prefix("quorate-faults-").tempdir()?;
     let cluster = Cluster::new(plan, directory.path()).await?;
     let ports: Vec<_> = cluster.members.iter().map(|member| member.client_port).collect();
-    let load = Load::new(&ports)?;
+    let credentials = if plan.options.upgrade { Credentials::Root } else { Credentials::Anonymous };
+    let load = Load::new(&ports, credentials)?;
     let mut run = Run { plan, cluster, load, completed: Vec::new() };
     let (seed, steps) = (plan.seed, plan.steps.len());
     progress(format_args!("seed {seed}: {steps} steps in {}", directory.path().display()));
@@ -56,6 +58,7 @@ pub(crate) async fn run(plan: &Plan) -> Result<Report> {
         steps: std::mem::take(&mut run.completed),
         skipped: plan.skipped.clone(),
         totals: run.load.history.borrow().totals(),
+        services: plan.options.upgrade.then(|| *run.load.services.counts.borrow()),
         failures: failures.iter().map(|error| format!("{error:#}")).collect(),
         directory: (verdict == Verdict::Failed).then(|| directory.path().to_owned()),
     };
@@ -89,6 +92,7 @@ impl Run<'_> {
         if failures.is_empty() {
             failures.extend(self.run_steps(failovers).await.err());
         }
+        failures.extend(self.cluster.check_digests().err());
         failures
     }
 
@@ -97,8 +101,12 @@ impl Run<'_> {
         (0..self.load.members()).try_for_each(|member| self.cluster.start(member))?;
         let mut clients = self.load.start_clients(&mut random, plan.options.rate);
         let mut watchers = self.load.start_watchers(&mut random);
+        if plan.options.upgrade {
+            self.load.start_services(&mut clients);
+        }
         self.recover().await.context("the cluster did not start")?;
         self.run_steps(steps).await?;
+        self.wait_for_services("a lease to expire", |counts| counts.expired_leases).await?;
         clients.shutdown().await;
         let converge = async |run: &mut Self| Ok(run.load.common_revision().await);
         let revision = self.wait_for("all members to reach the same revision", converge).await?;
@@ -125,7 +133,7 @@ impl Run<'_> {
         let effect = match *step {
             Step::Fault(fault) => self.inject(fault).await?,
             Step::Failover(fault) => return self.check_failover(fault).await,
-            Step::Replace { member, binary } => self.replace(member, binary).await?,
+            Step::Upgrade(step) => self.upgrade(step).await?,
         };
         self.recover().await?;
         Ok(effect)
@@ -139,7 +147,17 @@ impl Run<'_> {
         }
         let resolve = async |run: &mut Self| Ok(run.load.resolve(0).await);
         let revision = self.wait_for("n1 to serve historical reads", resolve).await?;
-        self.wait_for_watchers(revision).await
+        self.wait_for_watchers(revision).await?;
+        self.wait_for_services("the check of a lease", |counts| counts.lease_checks).await?;
+        self.wait_for_services("a message in the topic", |counts| counts.messages).await?;
+        self.wait_for_services("a user to log in and read", |counts| counts.users).await
+    }
+
+    /// Waits until a count rises, if the run uses leases, topics and users.
+    async fn wait_for_services(&mut self, event: &str, count: fn(&Counts) -> u64) -> Result<()> {
+        let count = |run: &Self| count(&run.load.services.counts.borrow());
+        let (before, is_unused) = (count(self), !self.plan.options.upgrade);
+        self.wait_for(event, async |run| Ok((is_unused || before < count(run)).then_some(()))).await
     }
 
     /// Waits until `member` acknowledges a write that was invoked after `since`.
@@ -185,6 +203,7 @@ impl Run<'_> {
         let deadline = self.deadline();
         while Instant::now() < deadline {
             self.cluster.check_running()?;
+            self.load.services.check()?;
             let Ok(result) = timeout_at(deadline, poll(self)).await else { break };
             if let Some(value) = result? {
                 return Ok(value);

@@ -1,6 +1,7 @@
 //! The steps of a run. They depend only on the seed and the options.
 
 use std::fmt;
+use std::ops::Range;
 use std::time::Duration;
 
 use clap::ValueEnum;
@@ -66,18 +67,37 @@ pub(crate) enum Step {
     Fault(Fault),
     /// A fault of a disk, during which a client with all endpoints must keep working.
     Failover(Fault),
-    /// Restarts a member with the binary at this index.
-    Replace {
-        member: usize,
-        binary: usize,
-    },
+    Upgrade(Upgrade),
+}
+
+/// A step of an upgrade. The numbers are indexes of members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Upgrade {
+    /// Restarts a member with a binary.
+    Replace(usize, Binary),
+    /// Isolates a member until it needs a snapshot.
+    Snapshot(usize),
+    /// Transfers the leadership to a member.
+    Lead(usize),
+    /// Tries to finalize while a member has the old binary.
+    FinalizeEarly,
+    Finalize,
+    /// Tries the old binary after the finalization, and returns to the new one.
+    RollBackLate(usize),
+}
+
+/// One of the two binaries of an upgrade.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Binary {
+    Old,
+    New,
 }
 
 impl Step {
     pub(crate) const fn kind(&self) -> Option<Kind> {
         match self {
             Self::Fault(fault) | Self::Failover(fault) => Some(fault.kind),
-            Self::Replace { .. } => None,
+            Self::Upgrade(_) => None,
         }
     }
 }
@@ -104,14 +124,23 @@ pub(crate) fn faults(seed: u64, count: usize, kinds: &[Kind], members: usize) ->
     steps
 }
 
-/// Replaces each member with the second binary, and then with the first. The faults are spread
-/// between these steps, so that they also affect mixed clusters.
-pub(crate) fn with_replacements(faults: Vec<Step>, members: usize) -> Vec<Step> {
+/// Upgrades all members, rolls back, upgrades again, and finalizes. The faults are spread between
+/// these steps, so that they also affect mixed clusters.
+pub(crate) fn with_upgrade(faults: &[Step], members: usize) -> Vec<Step> {
+    use Upgrade::{Finalize, FinalizeEarly, Lead, Replace, RollBackLate, Snapshot};
+    let replace = |range: Range<usize>, binary| range.map(move |member| Replace(member, binary));
+    let last = members - 1;
+    // If a member is alone with its binary, its snapshot can only come from the other binary.
+    let mut upgrade = vec![Replace(0, Binary::New), Snapshot(0), Lead(0)];
+    upgrade.extend(replace(1..last, Binary::New));
+    upgrade.extend([FinalizeEarly, Snapshot(last), Lead(last), Replace(last, Binary::New)]);
+    upgrade.extend(replace(0..members, Binary::Old).chain(replace(0..members, Binary::New)));
+    // The second member certainly has a checkpoint of the new version.
+    upgrade.extend([Finalize, RollBackLate(0), Snapshot(1), RollBackLate(1)]);
+    let boundary = |position: usize| (position * faults.len()).div_ceil(upgrade.len());
     let mut steps = Vec::new();
-    let boundary = |position: usize| (position * faults.len()).div_ceil(2 * members);
-    for position in 0..2 * members {
-        let (member, binary) = (position % members, usize::from(position < members));
-        steps.push(Step::Replace { member, binary });
+    for (position, step) in upgrade.iter().enumerate() {
+        steps.push(Step::Upgrade(*step));
         steps.extend(&faults[boundary(position)..boundary(position + 1)]);
     }
     steps
@@ -148,16 +177,27 @@ impl fmt::Display for Step {
             Self::Failover(Fault { kind, target, .. }) => {
                 write!(f, "{kind} at {}, with a client of all members", role(target))
             }
-            Self::Replace { member, binary } => {
-                let binary = if binary == 0 { "first" } else { "second" };
-                write!(f, "replace {} with the {binary} binary", name(member))
-            }
+            Self::Upgrade(step) => step.fmt(f),
             Self::Fault(Fault { kind: Kind::KillAll, .. }) => write!(f, "{}", Kind::KillAll),
             Self::Fault(Fault { kind, target, duration, kills_other, .. }) => {
                 let target = role(target);
                 let second = if kills_other { ", and kill another member" } else { "" };
                 write!(f, "{kind} at {target} for {} ms{second}", duration.as_millis())
             }
+        }
+    }
+}
+
+impl fmt::Display for Upgrade {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self::Replace(member, Binary::New) => write!(f, "upgrade {}", name(member)),
+            Self::Replace(member, Binary::Old) => write!(f, "roll back {}", name(member)),
+            Self::Snapshot(member) => write!(f, "send a snapshot to {}", name(member)),
+            Self::Lead(member) => write!(f, "transfer the leadership to {}", name(member)),
+            Self::FinalizeEarly => f.write_str("finalize too early"),
+            Self::Finalize => f.write_str("finalize"),
+            Self::RollBackLate(member) => write!(f, "roll back {} too late", name(member)),
         }
     }
 }
@@ -199,15 +239,21 @@ mod tests {
     }
 
     #[test]
-    fn each_member_is_replaced_and_then_replaced_back() {
-        for count in [0, 1, 13] {
-            let faults = faults(4, count, &[], 3);
-            let steps = with_replacements(faults.clone(), 3);
-            let (kept, added): (Vec<_>, Vec<_>) =
-                steps.into_iter().partition(|step| step.kind().is_some());
+    fn an_upgrade_keeps_all_faults_and_sends_snapshots_between_the_binaries() {
+        for (count, members) in [(0, 3), (1, 5), (40, 7)] {
+            let (faults, mut kept) = (faults(4, count, &[], members), Vec::new());
+            let (mut is_new, mut snapshots) = (vec![false; members], Vec::new());
+            for step in with_upgrade(&faults, members) {
+                if let Step::Upgrade(Upgrade::Replace(member, binary)) = step {
+                    is_new[member] = binary == Binary::New;
+                } else if let Step::Upgrade(Upgrade::Snapshot(member)) = step {
+                    snapshots.push((is_new[member], is_new.iter().filter(|it| **it).count()));
+                } else if step.kind().is_some() {
+                    kept.push(step);
+                }
+            }
             assert_eq!(kept, faults);
-            let expected = [(0, 1), (1, 1), (2, 1), (0, 0), (1, 0), (2, 0)];
-            assert_eq!(added, expected.map(|(member, binary)| Step::Replace { member, binary }));
+            assert_eq!(snapshots, [(true, 1), (false, members - 1), (true, members)]);
         }
     }
 }

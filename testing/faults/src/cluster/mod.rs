@@ -1,5 +1,6 @@
 //! The members of a run: their processes, files and links.
 
+pub(crate) mod binaries;
 pub(crate) mod disk;
 pub(crate) mod launch;
 pub(crate) mod network;
@@ -20,6 +21,7 @@ use tokio::task::JoinSet;
 use self::disk::Volume;
 use self::network::Network;
 use crate::Plan;
+use crate::load::ROOT_PASSWORD;
 use crate::schedule::Kind;
 
 /// Settings for quick elections and frequent checkpoints. They are variables, so that flags can
@@ -32,6 +34,16 @@ const SETTINGS: [(&str, &str); 5] = [
     // The history must contain every compaction.
     ("QUORATE_AUTO_COMPACTION_RETENTION", "0"),
 ];
+
+/// The additional settings for an upgrade. They enable users, and leave the finalization to the run.
+const UPGRADE_SETTINGS: [(&str, &str); 3] = [
+    ("QUORATE_UPGRADE_DELAY", "never"),
+    ("QUORATE_ROOT_PASSWORD", ROOT_PASSWORD),
+    ("QUORATE_BCRYPT_COST", "4"),
+];
+
+/// The warning about digests that differ. Without a majority for one of them, no member stops.
+const STATES_DIFFER: &str = "the members' states differ";
 
 /// The number of log lines in an error message.
 const EXCERPT_LINES: usize = 4;
@@ -54,6 +66,7 @@ pub(crate) struct Cluster {
     /// The file system of each data directory, if the run fills disks.
     pub(crate) volumes: Vec<Volume>,
     directory: PathBuf,
+    settings: Vec<(&'static str, &'static str)>,
     _proxies: JoinSet<()>,
 }
 
@@ -77,13 +90,16 @@ impl Cluster {
             member.wrapper = launch::wrapper();
             member.flags.clone_from(&plan.options.flags);
         }
-        Ok(Self { members, network, volumes, directory: directory.to_owned(), _proxies: proxies })
+        let more = UPGRADE_SETTINGS.into_iter().filter(|_| plan.options.upgrade);
+        let (directory, settings) = (directory.into(), SETTINGS.into_iter().chain(more).collect());
+        Ok(Self { members, network, volumes, directory, settings, _proxies: proxies })
     }
 
     /// Starts a member, without waiting until it serves.
     pub(crate) fn start(&mut self, index: usize) -> Result<()> {
         let log = File::options().create(true).append(true).open(self.log(index))?;
-        let process = launch::spawn(self.members[index].command().envs(SETTINGS), log)?;
+        let mut command = self.members[index].command();
+        let process = launch::spawn(command.envs(self.settings.iter().copied()), log)?;
         self.network.on_started(index, process.pid());
         self.members[index].process = Some(process);
         Ok(())
@@ -114,6 +130,18 @@ impl Cluster {
             }
         }
         Ok(())
+    }
+
+    /// Fails if a consistency check has found different digests.
+    pub(crate) fn check_digests(&self) -> Result<()> {
+        let warning = (0..self.members.len()).find_map(|it| self.logged(it, STATES_DIFFER));
+        warning.map_or(Ok(()), |line| bail!("the digests differ: {line}"))
+    }
+
+    /// Returns the first line of a member's log that contains `text`.
+    pub(crate) fn logged(&self, member: usize, text: &str) -> Option<String> {
+        let log = fs::read(self.log(member)).unwrap_or_default();
+        String::from_utf8_lossy(&log).lines().find(|line| line.contains(text)).map(str::to_owned)
     }
 
     /// Returns true if a majority of the members is running.

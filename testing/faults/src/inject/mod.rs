@@ -1,19 +1,18 @@
-//! The faults, and the replacement of a binary.
+//! The faults, and the steps of an upgrade.
 //!
 //! Each method applies its fault, proves that it had an effect, and removes it. It returns the
 //! proof as a text. A fault without an effect fails the run.
 
 mod disk;
+mod upgrade;
 
 use std::cell::Cell;
-use std::fs;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures_util::future::join_all;
-use quorate_cluster::Server;
 use quorate_cluster::process::Process;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
@@ -63,34 +62,6 @@ impl Run<'_> {
             Kind::FailingWrite => self.failing_disk(active, "pwrite64").await,
         };
         Ok(format!("{} {}", name(member), effect.with_context(|| format!("at {}", name(member)))?))
-    }
-
-    /// Stops a member with SIGTERM, and starts it with another binary.
-    pub(crate) async fn replace(&mut self, member: usize, binary: usize) -> Result<String> {
-        let mut process = self.cluster.release(member);
-        process.signal(Signal::TERM);
-        let status = self.wait_for_exit(&mut process).await?;
-        ensure!(
-            status.success(),
-            "{} ended with {status}{}",
-            name(member),
-            self.cluster.excerpt(member)
-        );
-        let (old, new) = (&self.plan.binaries[1 - binary], &self.plan.binaries[binary]);
-        self.cluster.members[member].server = Server::Quorate(new.clone());
-        self.wait_for_others(member).await?;
-        self.cluster.start(member)?;
-        self.recover().await.with_context(|| {
-            format!(
-                "{} cannot replace {} in a running cluster; see CHANGELOG.md for the versions that \
-                 work together",
-                new.display(),
-                old.display()
-            )
-        })?;
-        let pid = self.cluster.process(member).pid().as_raw_pid();
-        let program = fs::read_link(format!("/proc/{pid}/exe"))?;
-        Ok(format!("{} serves with {}", name(member), program.display()))
     }
 
     async fn kill(&mut self, active: Active) -> Result<String> {

@@ -11,8 +11,13 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::mvccpb::KeyValue;
 use quorate_sim::history::{Key, Pair, Request, Response, Value};
+use tonic::metadata::MetadataValue;
+use tonic::service::Interceptor;
+use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
-use tonic::{ConnectError, Status};
+use tonic::{Code, ConnectError, Status};
+
+use crate::cluster::url;
 
 /// The error of a member whose disk is full.
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
@@ -24,6 +29,49 @@ const REJECTIONS: [&str; 3] = [NO_SPACE, "etcdserver: too many requests", "etcds
 
 /// The size of a request that only fills the Raft log.
 const PADDING_BYTES: usize = 1 << 20;
+
+/// The password of `root` in a cluster with users, and the metadata for both.
+pub(crate) const ROOT_PASSWORD: &str = "password";
+const ROOT_CREDENTIALS: &str = "Basic cm9vdDpwYXNzd29yZA==";
+
+/// A connection to one member.
+pub(super) type Connection = InterceptedService<Channel, Credentials>;
+
+/// The credentials of each request that has none of its own.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Credentials {
+    Anonymous,
+    Root,
+}
+
+impl Interceptor for Credentials {
+    fn call(&mut self, mut request: tonic::Request<()>) -> Result<tonic::Request<()>, Status> {
+        let metadata = request.metadata_mut();
+        if matches!(self, Self::Root) && !metadata.contains_key("authorization") {
+            metadata.insert("authorization", MetadataValue::from_static(ROOT_CREDENTIALS));
+        }
+        Ok(request)
+    }
+}
+
+/// Returns a connection to a local port, which opens on demand.
+pub(super) fn connect(port: u16, credentials: Credentials) -> anyhow::Result<Connection> {
+    Ok(Connection::new(Channel::from_shared(url(port))?.connect_lazy(), credentials))
+}
+
+/// Returns true for an answer to a request, as opposed to the effect of a fault.
+pub(super) fn is_final(status: &Status) -> bool {
+    matches!(
+        status.code(),
+        Code::InvalidArgument
+            | Code::NotFound
+            | Code::AlreadyExists
+            | Code::PermissionDenied
+            | Code::FailedPrecondition
+            | Code::Unimplemented
+            | Code::Unauthenticated
+    )
+}
 
 /// The reason why a request has no response.
 #[derive(Debug, PartialEq, Eq)]
@@ -48,15 +96,15 @@ impl From<Status> for Failure {
 }
 
 /// Sends a request once.
-pub(super) async fn send(channel: Channel, request: &Request) -> Result<Response, Failure> {
-    match call(KvClient::new(channel), request).await {
+pub(super) async fn send(to: Connection, request: &Request) -> Result<Response, Failure> {
+    match call(KvClient::new(to), request).await {
         Err(Failure::Unknown(message)) if message == COMPACTED => Ok(Response::Compacted),
         Err(Failure::Unknown(message)) if message == FUTURE => Ok(Response::FutureRevision),
         result => result,
     }
 }
 
-async fn call(mut client: KvClient<Channel>, request: &Request) -> Result<Response, Failure> {
+async fn call(mut client: KvClient<Connection>, request: &Request) -> Result<Response, Failure> {
     Ok(match *request {
         Request::Put { key, value } => {
             let request = PutRequest { prev_kv: true, ..put(key, value_bytes(value)) };
@@ -98,10 +146,10 @@ async fn call(mut client: KvClient<Channel>, request: &Request) -> Result<Respon
 }
 
 /// Sends a large transaction that fills the Raft log, but does not change the store.
-pub(super) async fn pad(channel: Channel) -> Result<(), Status> {
+pub(super) async fn pad(to: Connection) -> Result<(), Status> {
     // No key is ever modified at revision 1.
     let request = swap(0, 1, &vec![0; PADDING_BYTES].into(), None);
-    KvClient::new(channel).txn(request).await.map(drop)
+    KvClient::new(to).txn(request).await.map(drop)
 }
 
 fn swap(key: Key, expected: i64, value: &Bytes, also: Option<Key>) -> TxnRequest {
@@ -190,8 +238,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_request_without_effect_is_rejected() {
-        let url = crate::cluster::url(quorate_cluster::ports::free());
-        let closed = Channel::from_shared(url).unwrap().connect_lazy();
+        let closed = connect(quorate_cluster::ports::free(), Credentials::Anonymous).unwrap();
         let unsent = send(closed, &Request::Put { key: 0, value: 1 }).await;
         assert!(matches!(unsent, Err(Failure::Rejected(_))), "{unsent:?}");
         assert!(matches!(Status::resource_exhausted(NO_SPACE).into(), Failure::Rejected(_)));

@@ -5,6 +5,7 @@
 
 mod api;
 pub(crate) mod history;
+pub(crate) mod services;
 mod watch;
 
 use std::cell::{Cell, RefCell};
@@ -15,16 +16,19 @@ use anyhow::Result;
 use fastrand::Rng;
 use futures_util::future::join_all;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use quorate_proto::etcdserverpb::{StatusRequest, StatusResponse};
+use quorate_proto::etcdserverpb::{MoveLeaderRequest, StatusRequest, StatusResponse};
+use quorate_proto::v1::FinalizeRequest;
+use quorate_proto::v1::upgrade_client::UpgradeClient;
 use quorate_sim::history::{Key, Request, Response};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use tonic::transport::Channel;
+use tonic::Status;
 
-use self::api::Failure;
+use self::api::{Connection, Failure};
+pub(crate) use self::api::{Credentials, ROOT_PASSWORD};
 use self::history::{Ack, History};
+use self::services::Services;
 use crate::check::{self, DELETED_KEYS, KEYS, Stream};
-use crate::cluster::url;
 
 /// The time after which a client abandons a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -42,7 +46,8 @@ const ROAMING_WATCHERS: usize = 3;
 #[derive(Debug)]
 pub(crate) struct Load {
     pub(crate) history: RefCell<History>,
-    channels: Vec<Channel>,
+    pub(crate) services: Services,
+    connections: Vec<Connection>,
     begun: Instant,
     /// The revision up to which the history shows the change of every revision.
     resolved: Cell<i64>,
@@ -51,12 +56,12 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    pub(crate) fn new(ports: &[u16]) -> Result<Rc<Self>> {
-        let connect = |port| Ok(Channel::from_shared(url(port))?.connect_lazy());
-        let channels = ports.iter().copied().map(connect);
+    pub(crate) fn new(ports: &[u16], credentials: Credentials) -> Result<Rc<Self>> {
+        let connections = ports.iter().map(|port| api::connect(*port, credentials));
         Ok(Rc::new(Self {
             history: RefCell::new(History::new(ports.len())),
-            channels: channels.collect::<Result<_>>()?,
+            services: Services::default(),
+            connections: connections.collect::<Result<_>>()?,
             begun: Instant::now(),
             resolved: Cell::new(1),
             modified: RefCell::default(),
@@ -86,8 +91,13 @@ impl Load {
         tasks
     }
 
+    /// Adds the clients of leases, topics, sessions and users to `tasks`.
+    pub(crate) fn start_services(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
+        tasks.spawn_local(self.clone().use_services());
+    }
+
     pub(crate) const fn members(&self) -> usize {
-        self.channels.len()
+        self.connections.len()
     }
 
     /// Returns the microseconds since the start.
@@ -145,22 +155,40 @@ impl Load {
     }
 
     pub(crate) async fn status(&self, member: usize) -> Option<StatusResponse> {
-        let mut client = MaintenanceClient::new(self.channels[member].clone());
+        let mut client = MaintenanceClient::new(self.connections[member].clone());
         let response = timeout(REQUEST_TIMEOUT, client.status(StatusRequest {})).await;
         Some(response.ok()?.ok()?.into_inner())
+    }
+
+    /// Asks `leader` to transfer its leadership, and ignores the result.
+    pub(crate) async fn move_leader(&self, leader: usize, target: usize) {
+        let Some(header) = self.status(target).await.and_then(|it| it.header) else { return };
+        let mut client = MaintenanceClient::new(self.connections[leader].clone());
+        let request = MoveLeaderRequest { target_id: header.member_id };
+        drop(timeout(REQUEST_TIMEOUT, client.move_leader(request)).await);
+    }
+
+    /// Tries to finalize an upgrade. Returns the cluster version or the rejection, if any arrives.
+    pub(crate) async fn finalize_upgrade(&self) -> Option<Result<String, Status>> {
+        let mut client = UpgradeClient::new(self.connections[0].clone());
+        match timeout(REQUEST_TIMEOUT, client.finalize(FinalizeRequest {})).await.ok()? {
+            Ok(response) => Some(Ok(response.into_inner().cluster_version)),
+            Err(status) => api::is_final(&status).then_some(Err(status)),
+        }
     }
 
     /// Returns true if the member answers a linearizable read. The history omits this read.
     pub(crate) async fn serves(&self, member: usize) -> bool {
         let request = Request::Range { first: 0, end: KEYS, at: None, serializable: false };
-        let result = timeout(REQUEST_TIMEOUT, api::send(self.channels[member].clone(), &request));
+        let result =
+            timeout(REQUEST_TIMEOUT, api::send(self.connections[member].clone(), &request));
         matches!(result.await, Ok(Ok(_)))
     }
 
     /// Tries to add 1 MiB to the Raft log, and returns true if it did.
     pub(crate) async fn pad(&self, member: usize) -> bool {
         matches!(
-            timeout(REQUEST_TIMEOUT, api::pad(self.channels[member].clone())).await,
+            timeout(REQUEST_TIMEOUT, api::pad(self.connections[member].clone())).await,
             Ok(Ok(()))
         )
     }
@@ -168,7 +196,8 @@ impl Load {
     /// Sends a request, and records it in the history.
     async fn send(&self, member: usize, request: Request) -> Option<Response> {
         let index = self.history.borrow_mut().on_invoked(member, self.now(), request.clone());
-        let result = timeout(REQUEST_TIMEOUT, api::send(self.channels[member].clone(), &request));
+        let result =
+            timeout(REQUEST_TIMEOUT, api::send(self.connections[member].clone(), &request));
         let timed_out = |_| Err(Failure::Unknown("the client timed out".to_owned()));
         let result = result.await.unwrap_or_else(timed_out);
         let response = result.as_ref().ok().cloned();

@@ -72,7 +72,7 @@ async fn try_receive(load: &Load, index: usize) -> Result<(), Failure> {
     let (_open, closed) = oneshot::channel::<()>();
     let requests = stream::iter([create]).chain(progress).take_until(closed);
     let requests = requests.map(|request| WatchRequest { request_union: Some(request) });
-    let opened = WatchClient::new(load.channels[member].clone()).watch(requests).await;
+    let opened = WatchClient::new(load.connections[member].clone()).watch(requests).await;
     let mut responses = opened?.into_inner();
     while let Some(response) = responses.message().await? {
         let mut history = load.history.borrow_mut();

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::sleep;
 
-use crate::load::Load;
+use crate::load::{Credentials, Load};
 
 /// The requests per second. They leave an unoptimised build enough processor time for elections.
 const RATE: u32 = 600;
@@ -130,7 +130,8 @@ impl Clients {
 
 /// Runs the load and the jobs, until the [`Clients`] are dropped.
 async fn serve(ports: &[u16], seed: u64, mut jobs: mpsc::Receiver<Job>) {
-    let (load, mut random) = (Load::new(ports).expect("the URLs are valid"), Rng::with_seed(seed));
+    let load = Load::new(ports, Credentials::Anonymous).expect("the URLs are valid");
+    let mut random = Rng::with_seed(seed);
     let clients = load.start_clients(&mut random, RATE);
     let watchers = load.start_watchers(&mut random);
     let mut running = Running { load, clients, watchers };

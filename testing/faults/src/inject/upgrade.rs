@@ -1,0 +1,121 @@
+//! The steps of an upgrade.
+
+use std::fs;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use quorate_cluster::Server;
+use rustix::process::Signal;
+use tonic::Code;
+
+use super::Active;
+use crate::cluster::name;
+use crate::run::Run;
+use crate::schedule::{Binary, Fault, Kind, Upgrade};
+
+impl Run<'_> {
+    pub(crate) async fn upgrade(&mut self, step: Upgrade) -> Result<String> {
+        match step {
+            Upgrade::Replace(member, binary) => self.replace(member, binary).await,
+            Upgrade::Snapshot(member) => self.send_snapshot(member).await,
+            Upgrade::Lead(member) => self.lead(member).await,
+            Upgrade::FinalizeEarly => self.finalize_early().await,
+            Upgrade::Finalize => self.finalize().await,
+            Upgrade::RollBackLate(member) => self.roll_back_late(member).await,
+        }
+    }
+
+    async fn replace(&mut self, member: usize, binary: Binary) -> Result<String> {
+        self.terminate(member).await?;
+        self.start_with(member, binary)?;
+        self.wait_for_ack(member, self.load.now()).await?;
+        let pid = self.cluster.process(member).pid().as_raw_pid();
+        let program = fs::read_link(format!("/proc/{pid}/exe"))?;
+        Ok(format!("{} serves with {}", name(member), program.display()))
+    }
+
+    async fn send_snapshot(&mut self, member: usize) -> Result<String> {
+        let (duration, delay, kills_other) = (Duration::ZERO, Duration::ZERO, false);
+        let kind = Kind::FallBehind;
+        let fault = Fault { kind, target: 0, other: 1, duration, delay, kills_other };
+        let other = (member + 1) % self.load.members();
+        let effect = self.fall_behind(Active { fault, member, other }).await?;
+        Ok(format!("{} {effect}", name(member)))
+    }
+
+    async fn lead(&mut self, member: usize) -> Result<String> {
+        let transfer = async |run: &mut Self| {
+            let leader = run.leader().await?;
+            if leader != member {
+                run.load.move_leader(leader, member).await;
+            }
+            Ok((leader == member).then_some(()))
+        };
+        self.wait_for("the transfer of the leadership", transfer).await?;
+        Ok(format!("{} leads", name(member)))
+    }
+
+    async fn finalize_early(&mut self) -> Result<String> {
+        let finalize = async |run: &mut Self| Ok(run.load.finalize_upgrade().await);
+        match self.wait_for("an answer", finalize).await? {
+            Err(status) if status.code() == Code::FailedPrecondition => {
+                Ok(format!("rejected with '{}'", status.message()))
+            }
+            Err(status) => Err(status.into()),
+            Ok(version) => bail!(
+                "it succeeded with the cluster version {version}; check that the new binary \
+                 supports a higher version than the old one"
+            ),
+        }
+    }
+
+    async fn finalize(&mut self) -> Result<String> {
+        let status = async |run: &mut Self| Ok(run.load.status(0).await);
+        let old = self.wait_for("the status of n1", status).await?.quorate_cluster_version;
+        // The leader rejects the request while a member seems to be down.
+        let finalize =
+            async |run: &mut Self| Ok(run.load.finalize_upgrade().await.and_then(Result::ok));
+        let new = self.wait_for("the leader to accept the request", finalize).await?;
+        ensure!(old != new, "the cluster version was already {new}");
+        for member in 0..self.load.members() {
+            let has_applied = async |run: &mut Self| {
+                Ok(run.load.status(member).await.filter(|it| it.quorate_cluster_version == new))
+            };
+            self.wait_for(&format!("{} to report {new}", name(member)), has_applied).await?;
+        }
+        Ok(format!("the cluster version rose from {old} to {new}"))
+    }
+
+    async fn roll_back_late(&mut self, member: usize) -> Result<String> {
+        let status = async |run: &mut Self| Ok(run.load.status(member).await);
+        let version = self.wait_for("the status", status).await?.quorate_cluster_version;
+        self.terminate(member).await?;
+        self.start_with(member, Binary::Old)?;
+        let mut process = self.cluster.release(member);
+        let status = self.wait_for_exit(&mut process).await.context("the old binary still runs")?;
+        let refusal = format!("the cluster version is {version}, but this program supports only");
+        ensure!(
+            status.code() == Some(1) && self.cluster.logged(member, &refusal).is_some(),
+            "the old binary ended with {status}, but must name the cluster version{}",
+            self.cluster.excerpt(member)
+        );
+        self.start_with(member, Binary::New)?;
+        Ok(format!("the old binary refused version {version}, and the new one has replaced it"))
+    }
+
+    /// Stops a member with SIGTERM, and waits until the others serve without it.
+    async fn terminate(&mut self, member: usize) -> Result<()> {
+        let mut process = self.cluster.release(member);
+        process.signal(Signal::TERM);
+        let status = self.wait_for_exit(&mut process).await?;
+        let log = self.cluster.excerpt(member);
+        ensure!(status.success(), "{} ended with {status}{log}", name(member));
+        self.wait_for_others(member).await.map(drop)
+    }
+
+    fn start_with(&mut self, member: usize, binary: Binary) -> Result<()> {
+        let path = &self.plan.binaries[usize::from(binary == Binary::New)];
+        self.cluster.members[member].server = Server::Quorate(path.clone());
+        self.cluster.start(member)
+    }
+}
