@@ -95,7 +95,8 @@ pub(super) fn select(all: &[Mutant], arguments: &Arguments) -> anyhow::Result<Ve
         arguments.names.is_empty() || arguments.names.iter().any(|name| matches(mutant, name))
     };
     let named = all.iter().filter(|mutant| is_named(mutant)).cloned();
-    let named = named.filter(|mutant| !arguments.is_simulated || mutant.package().is_none());
+    let is_simulated = |it: &Mutant| it.package().or(it.upgrade_failure()).is_none();
+    let named = named.filter(|mutant| !arguments.is_simulated || is_simulated(mutant));
     let Part { first, of } = arguments.part.unwrap_or(Part { first: 1, of: 1 });
     Ok(named.skip(first - 1).step_by(of).collect())
 }

@@ -77,7 +77,7 @@ pub(super) struct Share {
 #[derive(Debug)]
 pub(super) struct Hunter {
     tree: PathBuf,
-    runner: Runner,
+    pub(super) runner: Runner,
     /// The duration of one seed on this machine.
     pace: Duration,
 }
@@ -103,7 +103,7 @@ impl Hunter {
         Ok(status.is_some_and(|status| status.success()))
     }
 
-    fn cargo(&self, arguments: &[&str]) -> Command {
+    pub(super) fn cargo(&self, arguments: &[&str]) -> Command {
         let mut command = cargo();
         command.args(arguments).current_dir(&self.tree).env("CARGO_PROFILE_DEV_DEBUG", "0");
         command.env("CARGO_TARGET_DIR", self.runner.folder.join("target"));

@@ -16,6 +16,7 @@ mod report;
 pub(crate) mod switches;
 #[cfg(test)]
 mod tests;
+mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -31,6 +32,7 @@ use patch::{Expectation, Mutant};
 use process::Build;
 use report::{Outcome, Verdict, summary};
 use switches::{Blame, Switches};
+use upgrade::Upgrade;
 
 pub(crate) use arguments::USAGE;
 pub(crate) use copy::SourceCopy;
@@ -87,6 +89,8 @@ fn hunt_each(root: &Path, chosen: &[Mutant], seeds: u64) -> anyhow::Result<Vec<O
     let mut hunter = Hunter::new(copy.root(), root);
     let (mut results, mut separate) = (Vec::new(), Vec::new());
     let mut report = |result: Outcome| print(&format!("{result}\n")).map(|()| results.push(result));
+    let (upgrades, chosen): (Vec<_>, Vec<_>) =
+        chosen.iter().cloned().partition(|mutant| mutant.upgrade_failure().is_some());
     for package in chosen.iter().map(Mutant::package).collect::<BTreeSet<_>>() {
         let mutants: Vec<&Mutant> =
             chosen.iter().filter(|mutant| mutant.package() == package).collect();
@@ -106,6 +110,12 @@ fn hunt_each(root: &Path, chosen: &[Mutant], seeds: u64) -> anyhow::Result<Vec<O
     separate.sort_by_key(|mutant| (mutant.package(), &mutant.files));
     for mutant in separate {
         report(hunt_one(&copy, &hunter, mutant, NO_SWITCH, seeds))?;
+    }
+    if !upgrades.is_empty() {
+        let upgrade = Upgrade::new(&hunter)?;
+        for mutant in &upgrades {
+            report(upgrade.hunt(&copy, mutant, mutant.upgrade_failure().unwrap_or_default()))?;
+        }
     }
     Ok(results)
 }
@@ -211,6 +221,7 @@ fn hunt_one(
             Expectation::Tests(package) => {
                 Verdict::of_tests(package, hunter.tests_pass(package, switch)?)
             }
+            Expectation::Upgrade(_) => unreachable!("these mutants have their own builds"),
         })
     });
     let verdict = verdict.unwrap_or_else(|error| Verdict::Error(format!("{error:#}")));

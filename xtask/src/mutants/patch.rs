@@ -37,7 +37,7 @@ const CHECKERS: [&str; 22] = [
 ];
 
 /// The groups that a header may name.
-const GROUPS: [&str; 13] = [
+const GROUPS: [&str; 14] = [
     "election",
     "replication",
     "membership",
@@ -50,6 +50,7 @@ const GROUPS: [&str; 13] = [
     "queue",
     "users",
     "alarms",
+    "upgrade",
     "canary",
 ];
 
@@ -82,6 +83,8 @@ pub(super) enum Expectation {
     OneSeedIn(u32),
     /// The tests of this package detect it.
     Tests(String),
+    /// An upgrade of real members fails with this text.
+    Upgrade(String),
 }
 
 impl Mutant {
@@ -95,8 +98,13 @@ impl Mutant {
     pub(super) fn package(&self) -> Option<&str> {
         match &self.expectation {
             Expectation::Tests(package) => Some(package),
-            Expectation::Caught | Expectation::OneSeedIn(_) => None,
+            Expectation::Caught | Expectation::OneSeedIn(_) | Expectation::Upgrade(_) => None,
         }
+    }
+
+    /// Returns the text with which an upgrade must fail, if that is the way to detect the mutant.
+    pub(super) fn upgrade_failure(&self) -> Option<&str> {
+        if let Expectation::Upgrade(text) = &self.expectation { Some(text) } else { None }
     }
 
     /// Returns the path of the patch, relative to the repository root.
@@ -180,11 +188,14 @@ impl Expectation {
         if let Some(package) = text.strip_prefix("tests of ") {
             return Ok(Self::Tests(package.to_owned()));
         }
+        if let Some(failure) = text.strip_prefix("an upgrade fails with ") {
+            return Ok(Self::Upgrade(failure.to_owned()));
+        }
         let number = text.strip_prefix("one seed in ").and_then(|number| number.parse().ok());
         match number {
             Some(number) if number > 0 => Ok(Self::OneSeedIn(number)),
             Some(_) | None => {
-                bail!("{text:?} is not an expectation; use: one seed in 100, or: tests of PACKAGE")
+                bail!("{text:?} is not an expectation; use one of those in the README")
             }
         }
     }

@@ -36,6 +36,8 @@ pub(super) enum Verdict {
     SeenByTests {
         package: String,
     },
+    /// An upgrade of real members failed with the expected text.
+    SeenByUpgrade,
     /// An unexpected checker failed, so either the header or the checker is wrong.
     SeenByAnother {
         checker: String,
@@ -97,7 +99,8 @@ impl Outcome {
             Verdict::Caught { .. }
             | Verdict::Died { .. }
             | Verdict::Seldom(_)
-            | Verdict::SeenByTests { .. } => true,
+            | Verdict::SeenByTests { .. }
+            | Verdict::SeenByUpgrade => true,
             Verdict::SeenByAnother { .. }
             | Verdict::Survived { .. }
             | Verdict::Exceeded(_)
@@ -113,6 +116,7 @@ impl Outcome {
             Verdict::Died { .. }
             | Verdict::Seldom(_)
             | Verdict::SeenByTests { .. }
+            | Verdict::SeenByUpgrade
             | Verdict::SeenByAnother { .. }
             | Verdict::Survived { .. }
             | Verdict::Exceeded(_)
@@ -142,6 +146,7 @@ impl fmt::Display for Verdict {
             Self::Exceeded(limit) => write!(f, "exceeded {limit}"),
             Self::Seldom(Share { failed, seeds }) => write!(f, "{failed} of {seeds} seeds"),
             Self::SeenByTests { package } => write!(f, "seen by the tests of {package}"),
+            Self::SeenByUpgrade => f.write_str("seen by an upgrade of real members"),
             Self::SeenByAnother { checker, expected, message } => {
                 write!(f, "seen by {checker}, not by {expected}: {message}")
             }

@@ -1,0 +1,90 @@
+//! The mutants that only an upgrade of real members reveals.
+//!
+//! They change the feature `next-release`. The old binary is the same tree without that feature.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Instant;
+
+use anyhow::{Context, Result, bail};
+use serde_json::Value;
+
+use super::SourceCopy;
+use super::hunt::Hunter;
+use super::patch::Mutant;
+use super::process::Build;
+use super::report::{Outcome, Verdict};
+use crate::print;
+
+/// The binaries that all of these mutants share.
+#[derive(Debug)]
+pub(super) struct Upgrade<'a> {
+    hunter: &'a Hunter,
+    faults: PathBuf,
+    old: PathBuf,
+}
+
+impl<'a> Upgrade<'a> {
+    /// Builds the binaries, and checks that the upgrade passes without a mutant.
+    pub(super) fn new(hunter: &'a Hunter) -> Result<Self> {
+        print("building the test of an upgrade\n")?;
+        let faults = build(hunter, &["--package=quorate-faults"])?;
+        let built = build(hunter, &["--package=quorate"])?;
+        // The next build replaces this file.
+        let old = built.with_extension("old");
+        std::fs::copy(built, &old).context("cannot save the old binary")?;
+        let upgrade = Self { hunter, faults, old };
+        if let Some(failures) = upgrade.run(&upgrade.build_new()?)? {
+            bail!("the unchanged tree fails the upgrade: {failures}");
+        }
+        print("unchanged: the upgrade passed\n")?;
+        Ok(upgrade)
+    }
+
+    /// Tests a mutant, with which the upgrade must fail with the text `expected`.
+    pub(super) fn hunt(&self, copy: &SourceCopy, mutant: &Mutant, expected: &str) -> Outcome {
+        let began = Instant::now();
+        let new = copy.apply(mutant).and_then(|_patched| self.build_new());
+        let building = began.elapsed();
+        let verdict = match new.and_then(|new| self.run(&new)) {
+            Ok(Some(failures)) if failures.contains(expected) => Verdict::SeenByUpgrade,
+            Ok(Some(failures)) => Verdict::Error(format!("another failure occurred: {failures}")),
+            Ok(None) => Verdict::Survived { seeds: 1 },
+            Err(error) => Verdict::Error(format!("{error:#}")),
+        };
+        Outcome {
+            name: mutant.name.clone(),
+            verdict,
+            building,
+            hunting: began.elapsed() - building,
+        }
+    }
+
+    fn build_new(&self) -> Result<PathBuf> {
+        build(self.hunter, &["--package=quorate", "--features=next-release"])
+    }
+
+    /// Runs an upgrade without faults. Returns its failures, if it has any.
+    fn run(&self, new: &Path) -> Result<Option<String>> {
+        let mut faults = Command::new(&self.faults);
+        faults.args(["--upgrade", "--faults=0", "--members=3", "--json", "--binary"]);
+        let runner = &self.hunter.runner;
+        // A failed run keeps its files, which belong in the target directory.
+        faults.arg(&self.old).arg("--upgrade-to").arg(new).env("TMPDIR", &runner.folder);
+        runner.run(&mut faults, None)?;
+        let Ok(report) = serde_json::from_str::<Value>(&runner.stdout()?) else {
+            bail!("the upgrade did not run: {}", runner.stderr()?.trim());
+        };
+        Ok((report["verdict"] != "passed").then(|| report["failures"].to_string()))
+    }
+}
+
+fn build(hunter: &Hunter, arguments: &[&str]) -> Result<PathBuf> {
+    match hunter.runner.build(hunter.cargo(&["build"]).args(arguments))? {
+        Build::Programs(mut programs) => programs.pop().context("cargo reported no executable"),
+        Build::Errors(errors) => {
+            let first = errors.first().and_then(|error| error["rendered"].as_str());
+            bail!("the sources do not compile: {}", first.unwrap_or_default())
+        }
+    }
+}
