@@ -43,7 +43,7 @@ Exit status: 0 passed, 1 failed, 2 could not run, 130 interrupted.";
 #[derive(Debug, Parser)]
 #[command(bin_name = "cargo xtask faults", after_help = EXAMPLES)]
 struct Options {
-    /// The quorate binary to test [default: builds this repository; with --upgrade, its last release]
+    /// The quorate binary to test [default: builds this tree; with --upgrade, the last release]
     #[arg(long, value_name = "PATH")]
     binary: Option<PathBuf>,
 

@@ -153,7 +153,7 @@ impl Run<'_> {
         self.wait_for_services("a user to log in and read", |counts| counts.users).await
     }
 
-    /// Waits until a count rises, if the run uses leases, topics and users.
+    /// Waits until a counter increases, if the run uses leases, topics and users.
     async fn wait_for_services(&mut self, event: &str, count: fn(&Counts) -> u64) -> Result<()> {
         let count = |run: &Self| count(&run.load.services.counts.borrow());
         let (before, is_unused) = (count(self), !self.plan.options.upgrade);

@@ -35,7 +35,7 @@ const SETTINGS: [(&str, &str); 5] = [
     ("QUORATE_AUTO_COMPACTION_RETENTION", "0"),
 ];
 
-/// The additional settings for an upgrade. They enable users, and leave the finalization to the run.
+/// The additional settings for an upgrade. They enable users, and only the run finalizes.
 const UPGRADE_SETTINGS: [(&str, &str); 3] = [
     ("QUORATE_UPGRADE_DELAY", "never"),
     ("QUORATE_ROOT_PASSWORD", ROOT_PASSWORD),
