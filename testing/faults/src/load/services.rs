@@ -25,11 +25,14 @@ use serde::Serialize;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Request, Status};
 
+use super::Load;
 use super::api::{Connection, is_final};
-use super::{Load, REQUEST_TIMEOUT};
 
 /// The time between two calls of a client.
 const INTERVAL: Duration = Duration::from_millis(100);
+
+/// The time after which an attempt is repeated. It can have several requests, and a login.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The seconds to live of each client's leases. The last lease outlasts the run.
 const TTLS: [u32; 4] = [2, 3, 5, 7 * 24 * 3600];
@@ -190,7 +193,7 @@ impl Load {
         loop {
             sleep(INTERVAL).await;
             let connection = self.connections[fastrand::usize(..self.members())].clone();
-            if let Ok(result) = timeout(REQUEST_TIMEOUT, call(connection)).await
+            if let Ok(result) = timeout(ATTEMPT_TIMEOUT, call(connection)).await
                 && result.as_ref().err().is_none_or(is_final)
             {
                 return result;
