@@ -146,7 +146,7 @@ impl Network {
 /// Returns the index of the process that owns the socket with these addresses.
 fn owner(local: SocketAddr, remote: SocketAddr, pids: &[Option<Pid>]) -> Option<usize> {
     // Parsing every line would be so slow that callers give up, which adds still more sockets.
-    let host = u32::from_ne_bytes(Ipv4Addr::LOCALHOST.octets());
+    let host = u32::from_le_bytes(Ipv4Addr::LOCALHOST.octets());
     let ends = format!("{host:08X}:{:04X} {host:08X}:{:04X}", local.port(), remote.port());
     let sockets = std::fs::read_to_string("/proc/self/net/tcp").ok()?;
     let socket: u64 = sockets.split_once(&ends)?.1.split_whitespace().nth(6)?.parse().ok()?;
