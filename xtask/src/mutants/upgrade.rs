@@ -24,6 +24,12 @@ pub(super) struct Upgrade<'a> {
     old: PathBuf,
 }
 
+/// The reported failures of a run, and the logs of its members.
+struct Failed {
+    failures: String,
+    logs: String,
+}
+
 impl<'a> Upgrade<'a> {
     /// Builds the binaries, and checks that the upgrade passes without a mutant.
     pub(super) fn new(hunter: &'a Hunter) -> Result<Self> {
@@ -34,21 +40,23 @@ impl<'a> Upgrade<'a> {
         let old = built.with_extension("old");
         std::fs::copy(built, &old).context("cannot save the old binary")?;
         let upgrade = Self { hunter, faults, old };
-        if let Some(failures) = upgrade.run(&upgrade.build_new()?)? {
+        if let Some(Failed { failures, .. }) = upgrade.run(&upgrade.build_new()?)? {
             bail!("the unchanged tree fails the upgrade: {failures}");
         }
         print("unchanged: the upgrade passed\n")?;
         Ok(upgrade)
     }
 
-    /// Tests a mutant, with which the upgrade must fail with the text `expected`.
+    /// Tests a mutant, with which the upgrade must fail, and a member must log `expected`.
     pub(super) fn hunt(&self, copy: &SourceCopy, mutant: &Mutant, expected: &str) -> Outcome {
         let began = Instant::now();
         let new = copy.apply(mutant).and_then(|_patched| self.build_new());
         let building = began.elapsed();
         let verdict = match new.and_then(|new| self.run(&new)) {
-            Ok(Some(failures)) if failures.contains(expected) => Verdict::SeenByUpgrade,
-            Ok(Some(failures)) => Verdict::Error(format!("another failure occurred: {failures}")),
+            Ok(Some(Failed { logs, .. })) if logs.contains(expected) => Verdict::SeenByUpgrade,
+            Ok(Some(Failed { failures, .. })) => {
+                Verdict::Error(format!("another failure occurred: {failures}"))
+            }
             Ok(None) => Verdict::Survived { seeds: 1 },
             Err(error) => Verdict::Error(format!("{error:#}")),
         };
@@ -65,7 +73,7 @@ impl<'a> Upgrade<'a> {
     }
 
     /// Runs an upgrade without faults. Returns its failures, if it has any.
-    fn run(&self, new: &Path) -> Result<Option<String>> {
+    fn run(&self, new: &Path) -> Result<Option<Failed>> {
         let mut faults = Command::new(&self.faults);
         faults.args(["--upgrade", "--faults=0", "--members=3", "--json", "--binary"]);
         let runner = &self.hunter.runner;
@@ -75,7 +83,11 @@ impl<'a> Upgrade<'a> {
         let Ok(report) = serde_json::from_str::<Value>(&runner.stdout()?) else {
             bail!("the upgrade did not run: {}", runner.stderr()?.trim());
         };
-        Ok((report["verdict"] != "passed").then(|| report["failures"].to_string()))
+        let directory = Path::new(report["directory"].as_str().unwrap_or_default());
+        let read = |log| std::fs::read_to_string(directory.join(log)).unwrap_or_default();
+        let logs = ["n1.log", "n2.log", "n3.log"].map(read).concat();
+        let failures = report["failures"].to_string();
+        Ok((report["verdict"] != "passed").then_some(Failed { failures, logs }))
     }
 }
 
