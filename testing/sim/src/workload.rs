@@ -107,6 +107,9 @@ pub struct Turn<'a> {
     pub client: usize,
     /// The operation's number, which starts at 0 and is unique within the run.
     pub operation: u64,
+    /// The version of the state machine that the cluster has reached. A command must not need a
+    /// higher one. Some runs begin one below [`RawStateMachine::version`], and then upgrade.
+    pub version: u32,
     /// The settings of the run. `keys` and `value_bytes` are intended for workloads.
     pub settings: &'a Settings,
 }

@@ -11,7 +11,7 @@ const ANY_CHECKER: &str = "any";
 const EARLY_CHECKERS: [&str; 2] = ["promise", "steady state"];
 
 /// The simulator's checkers, which a header may name.
-const CHECKERS: [&str; 22] = [
+const CHECKERS: [&str; 23] = [
     ANY_CHECKER,
     "election safety",
     "log matching",
@@ -30,6 +30,7 @@ const CHECKERS: [&str; 22] = [
     "lock",
     "liveness",
     "membership",
+    "version",
     "history",
     "memory",
     "steady state",

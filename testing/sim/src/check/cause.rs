@@ -8,7 +8,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use quorate_raft::{Index, Term};
-use quorate_replica::{Command, RawStateMachine, ReplyMode};
+use quorate_replica::{Command, RawStateMachine, Release, ReplyMode, Version};
 
 use crate::schedule::{Random, Schedule};
 use crate::workload::{Request, Response, Turn, Workload};
@@ -28,9 +28,12 @@ pub(super) fn likely_cause<W: Workload>(workload: &W, schedule: &Schedule) -> Op
 fn experiment<W: Workload>(mut workload: W, schedule: &Schedule) -> Option<String> {
     let (settings, mut random) = (&schedule.settings, Random::new(schedule.seed, 0));
     workload.prepare(settings, schedule.seed);
-    let next =
-        |operation| workload.next(Turn { random: &mut random, client: 0, operation, settings });
+    let version = workload.machine().version();
+    let next = |operation| {
+        workload.next(Turn { random: &mut random, client: 0, operation, version, settings })
+    };
     let requests = Vec::from_iter((0..REQUESTS).map(next));
+    let version = Version { release: Release::CURRENT, machine: version };
     let run = |machine: &mut W::Machine, operation| {
         let response = match &requests[operation] {
             Request::Command(command) => Response::Reply(apply(machine, operation, command)),
@@ -41,6 +44,7 @@ fn experiment<W: Workload>(mut workload: W, schedule: &Schedule) -> Option<Strin
         (response, machine.digest())
     };
     let [mut original, mut twin, mut copy] = [(); 3].map(|()| workload.machine());
+    [&mut original, &mut twin, &mut copy].into_iter().for_each(|it| it.set_version(version));
     let expected = Vec::from_iter((0..requests.len()).map(|it| run(&mut original, it)));
     std::thread::sleep(Duration::from_secs(1));
     if let Some(operation) = (0..requests.len()).find(|it| run(&mut twin, *it) != expected[*it]) {
@@ -64,6 +68,7 @@ fn experiment<W: Workload>(mut workload: W, schedule: &Schedule) -> Option<Strin
         if let Err(error) = written.and_then(|()| restored.restore(&mut &bytes[..])) {
             return Some(format!("a snapshot cannot be written and restored: {error}"));
         }
+        restored.set_version(version);
         lost = difference(&workload.describe(&copy), &workload.describe(&restored)).or(lost);
         copy = restored;
     }

@@ -17,6 +17,8 @@ use crate::workload::{History, Outcome, Request, Response, Turn, Workload};
 /// the state that your program reads. [`check`] lists the checks, and [`Options::simulate`] runs
 /// more seeds.
 ///
+/// If [`StateMachine::VERSION`] is above 0, some seeds also upgrade from the previous version.
+///
 /// ```
 /// use quorate_replica::typed::StateMachine;
 ///
@@ -95,6 +97,10 @@ where
             return Request::Query(());
         }
         let command = (self.command)(turn.random);
+        if turn.version < M::version_of(&command) {
+            // A member would reject the proposal.
+            return Request::Query(());
+        }
         let bytes = Typed::<M>::encode(&command).unwrap_or_else(|reason| {
             panic!("{command:?} cannot be encoded and decoded ({reason}); change its type")
         });

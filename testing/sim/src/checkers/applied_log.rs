@@ -8,8 +8,8 @@ use std::fmt::Debug;
 
 use bytes::Bytes;
 use quorate_raft::{Index, Term};
-use quorate_replica::Command;
 use quorate_replica::sessions::{Limits, SessionError};
+use quorate_replica::{Command, Version};
 
 use crate::checkers::{Model, Verdict, ensure};
 use crate::runner::{Mark, Marks};
@@ -33,6 +33,8 @@ pub(crate) struct Applied {
     /// The command as stored in the log.
     pub(crate) body: Bytes,
     pub(crate) verdict: Verdict,
+    /// The cluster version at which the command was applied.
+    pub(crate) version: Version,
     /// The digest of the state after the command.
     pub(crate) digest: u64,
 }
@@ -56,6 +58,7 @@ pub(crate) struct ApplyReport<'a> {
     pub(crate) took_effect: bool,
     /// The response, if a client is waiting at this member.
     pub(crate) response: Option<Result<u64, SessionError>>,
+    pub(crate) version: Version,
     pub(crate) digest: u64,
 }
 
@@ -107,6 +110,14 @@ impl<R: Clone + Debug + PartialEq> AppliedLog<R> {
         }
         if let Some(known) = &self.applied[position] {
             ensure!(
+                known.version == report.version,
+                Version,
+                "member {} applied the command at {index} with version {}; another member used {}",
+                report.member,
+                report.version,
+                known.version
+            );
+            ensure!(
                 known.body == report.command.body
                     && known.term == report.command.term
                     && known.digest == report.digest,
@@ -127,6 +138,7 @@ impl<R: Clone + Debug + PartialEq> AppliedLog<R> {
                 // Copy the body, because a shared slice would keep a much larger buffer alive.
                 body: Bytes::copy_from_slice(&report.command.body),
                 verdict,
+                version: report.version,
                 digest: report.digest,
             });
         }
@@ -150,10 +162,11 @@ impl<R: Clone + Debug + PartialEq> AppliedLog<R> {
         verdict
     }
 
-    /// Returns the digest of the state at `index`, unless no command precedes that index.
-    pub(crate) fn digest_at(&self, index: Index) -> Option<u64> {
+    /// Returns the digest of the state at `index`, unless no command of `version` precedes it.
+    pub(crate) fn digest_at(&self, index: Index, version: Version) -> Option<u64> {
         let count = usize::try_from(index.next().value()).expect("indexes are small here");
-        self.applied.iter().take(count).flatten().next_back().map(|applied| applied.digest)
+        let last = self.applied.iter().take(count).flatten().next_back()?;
+        (last.version == version).then_some(last.digest)
     }
 
     /// Returns the index at which an operation took effect.
@@ -184,7 +197,7 @@ impl<R: Clone + Debug + PartialEq> AppliedLog<R> {
 
 /// Checks that a command's effect and response agree with the verdict of the session model.
 fn check_response(report: &ApplyReport<'_>, verdict: Verdict) {
-    let ApplyReport { member, command, operation, took_effect, response, digest: _ } = report;
+    let ApplyReport { member, command, operation, took_effect, response, .. } = report;
     let (index, mut expected) = (command.index, (true, Ok(*operation)));
     match verdict {
         Verdict::Applied => {}

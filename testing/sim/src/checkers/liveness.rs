@@ -13,6 +13,7 @@
 //! - They answer every read, even if no later read follows it.
 //! - If most of their disks stay slow, they get extra time for each write.
 //! - A member that lost its disk is in the membership again, with its new data directory.
+//! - If all members are healed and support a higher version, the cluster version rises.
 //! - Once renewals stop, all leases end. All watchers reach the last revision.
 
 use quorate_log::DiskSpace;
@@ -344,11 +345,18 @@ impl<W: Workload> World<W> {
         );
         let writes = first_leader
             .map_or(0, |first_leader| self.clients.commands_answered - first_leader.writes);
-        let has_clients = self.clients.count() > 0;
-        if first_leader.is_some() && (writes >= WRITES_MIN || !has_clients) {
+        // All commands of the workload may need a version that the cluster has not reached.
+        let can_write = self.clients.count() > 0 && self.upgrades.machine <= self.clients.version;
+        if first_leader.is_some() && (writes >= WRITES_MIN || !can_write) {
             self.is_closing = true;
         }
-        let converged = self.converged(&members);
+        let mut converged = self.converged(&members);
+        let upgrading = converged.take_if(|(leader, here)| self.is_upgrade_due(*leader, here));
+        ensure!(
+            upgrading.is_none() || elapsed <= convergence_max,
+            Version,
+            "all members are healthy and support a higher version, but it is not raised"
+        );
         let is_done = converged.is_some();
         ensure!(
             is_done || elapsed <= convergence_max,
@@ -362,6 +370,9 @@ impl<W: Workload> World<W> {
             self.describe_progress(&members)
         );
         self.healing = Some(Healing { members, since, first_leader, full });
+        if let Some((leader, _)) = upgrading {
+            self.maybe_finalize(leader);
+        }
         if let Some((leader, here)) = converged.filter(|_| self.coordination.is_none()) {
             return self.begin_steady(leader, here);
         }
@@ -502,7 +513,8 @@ impl<W: Workload> World<W> {
         let mut operations = self.clients.take_history();
         let workload = self.clients.workload();
         let (bounds, seed) = (limits(&self.schedule.settings), self.schedule.seed);
-        Reference::new(workload, &mut operations, &steps, bounds, seed).run();
+        let versions = self.safety.memberships.versions();
+        Reference::new(workload, &mut operations, &steps, &versions, bounds, seed).run();
         real_time::check(&operations);
         for mark in operations.iter().filter_map(unknown) {
             self.marks.hit(mark);

@@ -65,6 +65,8 @@ named! {
         /// members agree on each membership, changes occur one at a time, and consecutive quorums
         /// overlap (§6)
         Membership = "membership",
+        /// all members follow one cluster version, which rises once all support it and never falls
+        Version = "version",
         /// no entry crosses from one history into another, and an empty sole founder yields to its
         /// cluster
         History = "history",

@@ -10,13 +10,13 @@ use std::io::{self, Read};
 
 use quorate_raft::Index;
 use quorate_replica::sessions::{Limits, SessionError, Sessions};
-use quorate_replica::{Command, RawStateMachine, ReplyMode, WriteSnapshot};
+use quorate_replica::{Command, RawStateMachine, ReplyMode, Version, WriteSnapshot};
 
 use crate::checkers::{Applied, Checker, Verdict, ensure, violated};
 use crate::clients::Token;
 use crate::schedule::Random;
 use crate::workload::{Operation, Outcome, Reply, Request, Response, Workload};
-use crate::world::{Tested, split_command};
+use crate::world::{Tested, known_part, split_command};
 
 /// The maximum number of commands in a batch.
 const BATCH_MAX: u64 = 64;
@@ -38,12 +38,14 @@ pub(crate) struct Reference<'a, W: Workload> {
     history: &'a mut [Operation<W>],
     /// The commands in log order, with their results at the members.
     steps: &'a [(u64, Applied)],
+    /// The cluster versions in log order, each with its first index.
+    versions: &'a [(u64, Version)],
+    /// The position in `versions` of the version in effect.
+    version: usize,
     limits: Limits,
     /// The answered queries, by descending index.
     queries: Vec<usize>,
     machine: Sessions<Standalone<W::Machine>>,
-    /// The digest of the initial state.
-    first: u64,
     /// The number of steps applied.
     at: usize,
     random: Random,
@@ -55,8 +57,16 @@ pub(crate) struct Reference<'a, W: Workload> {
 enum NextSnapshot {
     /// The snapshot is due after this number of steps.
     Due(usize),
-    /// The snapshot was created after `at` steps and will be written after `until` steps.
-    Taken { at: usize, until: usize, write_out: WriteSnapshot },
+    /// The snapshot was created, and will be written after `until` steps.
+    Taken { of: Captured, until: usize, write_out: WriteSnapshot },
+}
+
+/// The state of the reference when a snapshot was created.
+#[derive(Clone, Copy)]
+struct Captured {
+    at: usize,
+    version: usize,
+    digest: u64,
 }
 
 impl<'a, W: Workload> Reference<'a, W> {
@@ -64,6 +74,7 @@ impl<'a, W: Workload> Reference<'a, W> {
         workload: &'a W,
         history: &'a mut [Operation<W>],
         steps: &'a [(u64, Applied)],
+        versions: &'a [(u64, Version)],
         limits: Limits,
         seed: u64,
     ) -> Self {
@@ -79,10 +90,11 @@ impl<'a, W: Workload> Reference<'a, W> {
         let mut random = Random::new(seed, 10);
         Self {
             workload,
-            first: machine.digest(),
             machine,
             history,
             steps,
+            versions,
+            version: 0,
             limits,
             queries,
             at: 0,
@@ -105,12 +117,25 @@ impl<'a, W: Workload> Reference<'a, W> {
         }
     }
 
+    /// Passes the versions up to `index` to the state machine.
+    fn reach(&mut self, index: u64) {
+        while let Some((_, version)) = self.next_version().filter(|(first, _)| *first <= index) {
+            self.machine.set_version(version);
+            self.version += 1;
+        }
+    }
+
+    fn next_version(&self) -> Option<(u64, Version)> {
+        self.versions.get(self.version + 1).copied()
+    }
+
     /// Checks the queries that were answered from the current state.
     fn check_queries(&mut self) {
         let next = self.steps.get(self.at).map_or(u64::MAX, |(index, _)| *index);
         while let Some(number) =
             self.queries.pop_if(|number| self.history[*number].index < Some(next))
         {
+            self.reach(self.history[number].index.unwrap_or_default());
             let operation = &self.history[number];
             let (Request::Query(query) | Request::LocalQuery(query)) = &operation.request else {
                 continue;
@@ -129,8 +154,9 @@ impl<'a, W: Workload> Reference<'a, W> {
         }
     }
 
-    /// Applies the next batch, which stops at the next query or snapshot.
+    /// Applies the next batch, which stops at the next query, snapshot or version.
     fn apply(&mut self) {
+        self.reach(self.steps[self.at].0);
         let size = usize::try_from(self.random.magnitude(1, BATCH_MAX)).expect("small");
         let stop = match self.snapshot {
             NextSnapshot::Due(at) | NextSnapshot::Taken { until: at, .. } => at,
@@ -138,7 +164,8 @@ impl<'a, W: Workload> Reference<'a, W> {
         let end = self.steps.len().min(self.at + size).min(stop.max(self.at + 1));
         let query_index = self.queries.last().and_then(|number| self.history[*number].index);
         let steps = &self.steps[self.at..end];
-        let count = steps.partition_point(|(index, _)| query_index.is_none_or(|at| *index <= at));
+        let last = query_index.into_iter().chain(self.next_version().map(|(at, _)| at)).min();
+        let count = steps.partition_point(|(index, _)| last.is_none_or(|at| *index <= at));
         let steps = &steps[..count.max(1)];
         let commands: Vec<Command> = steps.iter().map(command).collect();
         self.responses.clear();
@@ -152,6 +179,13 @@ impl<'a, W: Workload> Reference<'a, W> {
         );
         self.at += steps.len();
         for ((index, applied), response) in steps.iter().zip(&self.responses) {
+            let (used, (_, version)) = (applied.version, self.versions[self.version]);
+            ensure!(
+                used == version,
+                Version,
+                "the members applied the command at {index} with version {used}, but the log has \
+                 {version}"
+            );
             compare_verdict(*index, applied, response);
         }
         for effect in self.machine.machine().effects.take() {
@@ -191,20 +225,22 @@ impl<'a, W: Workload> Reference<'a, W> {
         {
             let lag = usize::try_from(self.random.below(LAG_MAX + 1)).expect("small");
             let until = self.steps.len().min(at + lag);
-            self.snapshot = NextSnapshot::Taken { at, until, write_out: self.machine.snapshot() };
+            let of = Captured { at, version: self.version, digest: self.machine.digest() };
+            self.snapshot = NextSnapshot::Taken { of, until, write_out: self.machine.snapshot() };
         }
         let never = NextSnapshot::Due(usize::MAX);
         self.snapshot = match std::mem::replace(&mut self.snapshot, never) {
-            NextSnapshot::Taken { at, until, write_out } if until == self.at => {
-                NextSnapshot::Due(self.restore_from(at, until, write_out))
+            NextSnapshot::Taken { of, until, write_out } if until == self.at => {
+                NextSnapshot::Due(self.restore_from(of, until, write_out))
             }
             waiting @ (NextSnapshot::Due(_) | NextSnapshot::Taken { .. }) => waiting,
         };
     }
 
-    /// Writes the snapshot that was created at step `at`, and restores it. The target is either the
-    /// current state machine or a new one. Returns the step at which the next snapshot is due.
-    fn restore_from(&mut self, at: usize, until: usize, write_out: WriteSnapshot) -> usize {
+    /// Writes a snapshot and restores it. The target is either the current state machine or a new
+    /// one. Returns the step at which the next snapshot is due.
+    fn restore_from(&mut self, of: Captured, until: usize, write_out: WriteSnapshot) -> usize {
+        let Captured { at, version, digest: known } = of;
         let mut bytes = Vec::new();
         if let Err(error) = write_out(&mut bytes) {
             violated(
@@ -233,7 +269,7 @@ impl<'a, W: Workload> Reference<'a, W> {
             from.bytes.len(),
             bytes.len()
         );
-        let known = at.checked_sub(1).map_or(self.first, |last| self.steps[last].1.digest);
+        self.machine.set_version(self.versions[version].1);
         let digest = self.machine.digest();
         ensure!(
             digest == known,
@@ -242,7 +278,7 @@ impl<'a, W: Workload> Reference<'a, W> {
              restored, has digest {digest:016x}",
             until - at
         );
-        self.at = at;
+        (self.at, self.version) = (at, version);
         let bytes = u64::try_from(bytes.len()).expect("lengths fit");
         next_snapshot(&mut self.random, until, bytes)
     }
@@ -395,6 +431,10 @@ impl<M: Tested> RawStateMachine for Standalone<M> {
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
         self.machine.restore(from)
+    }
+
+    fn set_version(&mut self, version: Version) {
+        self.machine.set_version(known_part(version, &self.machine));
     }
 
     fn digest(&self) -> u64 {

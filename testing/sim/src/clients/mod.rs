@@ -38,6 +38,8 @@ pub(crate) struct Clients<W: Workload> {
     pub(crate) commands_answered: u64,
     /// The size of the largest entry that was proposed.
     pub(crate) command_bytes_max: u64,
+    /// The committed version of the state machine.
+    pub(crate) version: u32,
 }
 
 pub(crate) struct Client {
@@ -110,6 +112,7 @@ impl<W: Workload> Clients<W> {
             outstanding_max: settings.outstanding,
             interval: 1_000_000 / settings.operations,
             commands_answered: 0,
+            version: 0,
             command_bytes_max: 0,
         }
     }
@@ -165,7 +168,7 @@ impl<W: Workload> Clients<W> {
     ) -> Request<W::Command, W::Query> {
         let operation = u64::try_from(self.history.len()).expect("operations are few");
         let random = &mut self.clients[client].random;
-        self.workload.next(Turn { random, client, operation, settings })
+        self.workload.next(Turn { random, client, operation, version: self.version, settings })
     }
 
     /// Returns the number of attempts that were sent.

@@ -74,6 +74,16 @@ impl<W: Workload> World<W> {
         })
     }
 
+    /// Returns whether the cluster survives damage to a member's disk. Unlike a lost disk, a
+    /// damaged one can still complete a founding, so a majority of the founders must stay intact.
+    pub(crate) fn may_damage(&self, member: usize) -> bool {
+        let founders = self.schedule.settings.members;
+        let is_intact = |at: &usize| *at != member && self.members[*at].health == Health::Healthy;
+        let is_founded = Index::ZERO < self.safety.commit();
+        self.may_lose(member)
+            && (is_founded || founders < 2 * (0..founders).filter(is_intact).count())
+    }
+
     /// Returns the peer that calls a starting member at once, if it needs one. Returns `None` if
     /// the member is a sole founder that may lack its data, and no member with data reaches it.
     pub(crate) fn witness_for(&mut self, member: usize) -> Option<Option<(NodeId, HistoryId)>> {
@@ -103,6 +113,7 @@ impl<W: Workload> World<W> {
     /// Handles the election of a founding leader, whose founding entry replaces any earlier one.
     pub(crate) fn on_founding(&mut self, member: usize) {
         self.on_truncated(member, Index::new(1));
+        self.check_founding_version(member);
         self.losses.foundings += 1;
         if self.losses.foundings > 1 {
             self.marks.hit(Mark::FoundedAgain);

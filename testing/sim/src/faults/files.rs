@@ -49,7 +49,7 @@ impl<W: Workload> World<W> {
         self.trace.append(format_args!(" {name}"));
         if self.is_complete(member, &disk) {
             self.marks.hit(Mark::SpareFileLost);
-        } else if self.may_lose(member) {
+        } else if self.may_damage(member) {
             self.marks.hit(Mark::NeededFileLost);
             let here = &mut self.members[member];
             (here.health, here.lacks_only_a_file) = (Health::Damaged, true);

@@ -386,7 +386,13 @@ impl<W: Workload> World<W> {
 
     /// Schedules a crash of the member that accepted a change, or of its successor. May instead
     /// delay that member's messages until a successor has replaced the change's entry.
-    fn plan_crash(&mut self, member: usize, kind: ChangeKind, down: Time, random: &mut Random) {
+    pub(super) fn plan_crash(
+        &mut self,
+        member: usize,
+        kind: ChangeKind,
+        down: Time,
+        random: &mut Random,
+    ) {
         if kind == ChangeKind::RemoveLeader && random.below(2) == 0 {
             self.operator.successor_down = Some(down);
             return;
@@ -445,7 +451,7 @@ impl<W: Workload> World<W> {
             // Its founding may still be abandoned. A real join receives a committed membership.
             return;
         }
-        let members = replica.members().clone();
+        let members = Members { version: replica.cluster_version(), ..replica.members().clone() };
         for new in plan.learners.iter().filter(|id| !members.membership.is_member(**id)) {
             let here = &mut self.members[slot_of(new.value())];
             if here.incarnation > 0 || here.joined.is_some() || members.removed.contains(new) {

@@ -5,6 +5,7 @@ mod files;
 pub(crate) mod membership;
 mod old_copy;
 pub(crate) mod triggered;
+mod upgrade;
 
 use quorate_log::{Fault as DiskFault, MemDisk, OperationKind};
 use quorate_raft::{EntryId, Index, Message, NodeId, Term};
@@ -21,6 +22,7 @@ pub(crate) use files::choose_file;
 pub(crate) use membership::{ChangeKind, Operator, founders};
 pub(crate) use old_copy::OldCopies;
 pub(crate) use triggered::Triggers;
+pub(crate) use upgrade::{Greeted, Greetings, NEWEST, Upgrades};
 
 /// One day, in microseconds. Larger clock jumps have their own coverage mark.
 const DAY: u64 = 24 * 3600 * 1_000_000;
@@ -158,6 +160,10 @@ impl<W: Workload> World<W> {
                 self.ends(number, lasting);
             }
             Action::Change { .. } => self.run_operator(number),
+            Action::Upgrade { member, program, down, salt } => {
+                self.change_program(member - 1, program, down, salt);
+            }
+            Action::Finalize { .. } => self.run_finalization(number),
             Action::ClockJump { member, by } => {
                 if by < 0 {
                     self.marks.hit(Mark::ClockBack);
@@ -244,6 +250,7 @@ impl<W: Workload> World<W> {
             }
             // The change was rejected, so retry it.
             Action::Change { .. } => self.run_operator(number),
+            Action::Finalize { .. } => self.run_finalization(number),
             Action::OldCopy { member, salt, .. } => self.start_old_copy(number, member - 1, salt),
             Action::CutTransfer { .. } => self.end_cut_transfer(number),
             Action::Crash { .. }
@@ -256,6 +263,7 @@ impl<W: Workload> World<W> {
             | Action::CrashElected { .. }
             | Action::CrashVoters { .. }
             | Action::Restart { .. }
+            | Action::Upgrade { .. }
             | Action::Pause { .. }
             | Action::Wipe { .. }
             | Action::Late { .. }
@@ -338,9 +346,9 @@ impl<W: Workload> World<W> {
         salt: u32,
         how: impl Fn(&MemDisk, &mut Random),
     ) {
-        let may_lose = self.may_lose(member);
+        let may_damage = self.may_damage(member);
         let here = &mut self.members[member];
-        if may_lose && here.health != Health::Removed {
+        if may_damage && here.health != Health::Removed {
             (here.health, here.lacks_only_a_file) = (Health::Damaged, false);
             here.damages += count;
             how(&here.disk, &mut Random::new(u64::from(salt), 7));

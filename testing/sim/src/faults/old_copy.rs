@@ -9,7 +9,6 @@
 //! member's disk. Otherwise the member restarts from its real disk.
 
 use std::collections::BTreeMap;
-use std::rc::Rc;
 use std::time::Duration;
 
 use quorate_log::{Choices, MemDisk};
@@ -17,7 +16,7 @@ use quorate_raft::{Instant, Message, NodeId, Term};
 use quorate_replica::{Body, Fatal, OpenError, PeerMessage, Replica};
 
 use crate::checkers::ensure;
-use crate::clients::limits;
+use crate::faults::NEWEST;
 use crate::runner::Mark;
 use crate::workload::Workload;
 use crate::world::{Crash, Health, Machine, Tested, Time, World};
@@ -78,10 +77,8 @@ impl<W: Workload> World<W> {
         member: usize,
         disk: &MemDisk,
     ) -> Result<Replica<MemDisk, Machine<W::Machine>>, OpenError> {
-        let (machine, limits) =
-            (self.clients.workload().machine(), limits(&self.schedule.settings));
-        let machine = Machine::new(member + 1, machine, limits, Rc::clone(&self.applied_log));
-        let mut setup = self.setup_of(member, self.members[member].id);
+        let machine = self.machine_of(member, NEWEST, self.clients.workload().machine());
+        let mut setup = self.setup_of(member, self.members[member].id, NEWEST);
         setup.incarnation = !setup.incarnation;
         Replica::open(setup, disk.clone(), machine, instant(self.now)).map(|(replica, _)| replica)
     }
@@ -129,7 +126,7 @@ impl<W: Workload> World<W> {
             member + 1
         );
         let is_healthy = self.members[member].health == Health::Healthy;
-        if self.healing.is_some() || !is_healthy || !self.may_lose(member) {
+        if self.healing.is_some() || !is_healthy || !self.may_damage(member) {
             return;
         }
         self.marks.hit(Mark::OldCopyStopped);

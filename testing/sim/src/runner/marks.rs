@@ -216,6 +216,15 @@ marks! {
     RemovedPreVote = "a removed member asked for pre-votes",
     IgnoredNonMember = "a message of a member that the leader does not know was ignored",
     HealedChanging = "a change was under way when the healing began",
+    // Upgrades.
+    FoundedMixed = "founders with different programs founded a cluster",
+    RolledBack = "a member was rolled back to an older program",
+    FinalizedByDelay = "a leader raised the cluster version after the delay",
+    FinalizedByOperator = "an operator raised the cluster version",
+    FinalizedTooEarly = "a finalization was rejected because a member was not upgraded",
+    RollbackRaced = "a rollback raced with a finalization",
+    StoppedOldProgram = "a member stopped because its program was too old",
+    RefusedOldProgram = "a member did not start because its program was too old",
     // Network and clocks.
     Lost = "a message was lost",
     CutOff = "a message did not come through a cut link",

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::faults::ChangeKind;
+use crate::faults::{ChangeKind, NEWEST};
 use crate::runner::named;
 use crate::world::Time;
 
@@ -305,6 +305,27 @@ pub enum Action {
         /// The seed that selects the affected members.
         salt: u32,
     },
+    /// The process ends, and restarts with a program that supports another version.
+    Upgrade {
+        /// The affected member.
+        member: usize,
+        /// The number of the program, from 0 to 7. Each member begins with 0, the oldest one.
+        program: usize,
+        /// The downtime.
+        down: Time,
+        /// The seed that selects a crash or a clean shutdown.
+        salt: u32,
+    },
+    /// An operator asks the leader to raise the cluster version.
+    Finalize {
+        /// The time for which a rejected request is retried.
+        lasting: Time,
+        /// The maximum downtime of a member that is rolled back or crashes right after the request
+        /// is accepted. With 0, no member does.
+        down: Time,
+        /// The seed that selects that member.
+        salt: u32,
+    },
 }
 
 impl Fault {
@@ -316,6 +337,11 @@ impl Fault {
                 "the fault at {} has a value that is too large: {number}",
                 self.at
             ));
+        }
+        if let Action::Upgrade { program, .. } = self.action
+            && NEWEST < program
+        {
+            return Err(format!("the fault at {} names program {program} of {NEWEST}", self.at));
         }
         let names = self.action.names();
         match names.into_iter().find(|member| !(1..=members).contains(member)) {
@@ -343,12 +369,14 @@ impl Action {
             | Self::CrashVoters { .. }
             | Self::CutLeader { .. }
             | Self::Change { .. }
+            | Self::Finalize { .. }
             | Self::CrashInstalling { .. }
             | Self::Transfer { to: 0, .. } => {}
             Self::Transfer { to, .. } => act(to),
             Self::Crash { member, .. }
             | Self::CutTransfer { member, .. }
             | Self::Restart { member, .. }
+            | Self::Upgrade { member, .. }
             | Self::Pause { member, .. }
             | Self::Wipe { member, .. }
             | Self::OldCopy { member, .. }
@@ -400,6 +428,8 @@ impl Action {
             | Self::LoseFile { down: time, .. }
             | Self::Transfer { lasting: time, .. }
             | Self::Restart { down: time, .. }
+            | Self::Upgrade { down: time, .. }
+            | Self::Finalize { lasting: time, .. }
             | Self::Wipe { down: time, .. }
             | Self::OldCopy { lasting: time, .. }
             | Self::Late { down: time, .. }
@@ -429,6 +459,7 @@ impl Action {
             Self::CrashVoters { down, .. }
             | Self::CutTransfer { down, .. }
             | Self::CrashInstalling { down, .. }
+            | Self::Finalize { down, .. }
             | Self::Change { down, .. } => *down,
             Self::SlowDisk { factor: scale, .. } | Self::ClockRate { rate: scale, .. } => {
                 scale.saturating_mul(NUMBER_MAX / SCALE_MAX)
@@ -440,6 +471,7 @@ impl Action {
             | Self::CrashElected { .. }
             | Self::CutLeader { .. }
             | Self::Restart { .. }
+            | Self::Upgrade { .. }
             | Self::Transfer { .. }
             | Self::Pause { .. }
             | Self::Cut { .. }
@@ -547,6 +579,8 @@ named! {
         CrashStarting = "crash-starting",
         /// a stopped member loses one file
         LoseFile = "lose-file",
+        /// members are upgraded and rolled back in turn, and the cluster version is raised
+        Upgrade = "upgrade",
     }
 }
 

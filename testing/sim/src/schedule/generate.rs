@@ -9,6 +9,7 @@
 
 use crate::clients::{BYTES_ENOUGH, SESSIONS_ENOUGH, TOKEN_BYTES_END};
 use crate::faults::ChangeKind;
+use crate::schedule::upgrades::draw_upgrades;
 use crate::schedule::{
     Action, Clocks, Fault, Kind, Limits, MEMBERS_MAX, MILLION, Profile, Random, Rates, Schedule,
     Settings, VERSION, draw_lease, wide,
@@ -30,12 +31,13 @@ type Intensity = u64;
 /// Generates the schedule of `seed`.
 pub(crate) fn generate(profile: &Profile, seed: u64, duration: Option<Time>) -> Schedule {
     let mut random = Random::new(seed, 1);
-    // Membership changes, slow links and faults in files use separate random streams, so that they
-    // do not affect the rest of the schedule.
+    // Membership changes, slow links, upgrades and faults in files use separate random streams, so
+    // that they do not affect the rest of the schedule.
     let mut of_members = Random::new(seed, 11);
     let mut of_links = Random::new(seed, 24);
     let mut of_snapshots = Random::new(seed, 23);
     let mut of_files = Random::new(seed, 27);
+    let mut of_upgrades = Random::new(seed, 57);
     let mut intensities: Vec<Intensity> = Kind::ALL
         .iter()
         .map(|kind| {
@@ -45,6 +47,8 @@ pub(crate) fn generate(profile: &Profile, seed: u64, duration: Option<Time>) -> 
                 &mut of_links
             } else if matches!(kind, Kind::CutTransfer | Kind::RotSnapshot) {
                 &mut of_snapshots
+            } else if *kind == Kind::Upgrade {
+                &mut of_upgrades
             } else if Kind::RotSnapshot < *kind {
                 &mut of_files
             } else {
@@ -89,6 +93,9 @@ pub(crate) fn generate(profile: &Profile, seed: u64, duration: Option<Time>) -> 
     let rates = generator.rates();
     for kind in Kind::ALL {
         generator.faults_of(*kind);
+    }
+    if generator.intensity(Kind::Upgrade) > 0 {
+        generator.faults.extend(draw_upgrades(&mut generator.settings, &mut of_upgrades));
     }
     if generator.intensity(Kind::Late) > 0 {
         generator.start_late(&mut Random::new(seed, 25));
@@ -167,6 +174,7 @@ fn settings(profile: &Profile, random: &mut Random) -> Settings {
         slow_jobs: 0,
         slow_writes: 0,
         histories: matches!(profile, Profile::Standard | Profile::Mixed),
+        upgrade_delay: 0,
         limits: Limits::STANDARD,
     }
 }
@@ -371,7 +379,8 @@ impl Generator {
             | Kind::Replay
             | Kind::Jitter
             | Kind::Damage
-            | Kind::Late => return,
+            | Kind::Late
+            | Kind::Upgrade => return,
             Kind::Clog => {
                 let (from, to) = self.pair(random);
                 Action::Clog { from, to, lasting }
@@ -636,10 +645,16 @@ impl Generator {
 }
 
 /// Returns the mean time between faults of a kind at full intensity. Returns `None` for message
-/// faults and late starts.
+/// faults, late starts and upgrades.
 const fn mean_interval(kind: Kind) -> Option<Time> {
     let seconds = match kind {
-        Kind::Loss | Kind::Duplicate | Kind::Replay | Kind::Jitter | Kind::Damage | Kind::Late => {
+        Kind::Loss
+        | Kind::Duplicate
+        | Kind::Replay
+        | Kind::Jitter
+        | Kind::Damage
+        | Kind::Late
+        | Kind::Upgrade => {
             return None;
         }
         Kind::Reset => 2,

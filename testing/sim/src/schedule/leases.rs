@@ -85,6 +85,7 @@ pub(crate) fn intensity(kind: Kind, random: &mut Random) -> u64 {
         | Kind::SyncError
         | Kind::DiskFull
         | Kind::SlowDisk
+        | Kind::Upgrade
         | Kind::StalledDisk => 0,
     }
 }

@@ -9,10 +9,11 @@ mod generate;
 pub(crate) mod leases;
 pub(crate) mod profile;
 pub(crate) mod random;
+mod upgrades;
 
 use serde::{Deserialize, Serialize};
 
-use crate::world::{NORMAL_RATE, Time, id, setup};
+use crate::world::{NORMAL_RATE, SECOND, Time, id, setup};
 
 pub(crate) use fault::{Action, Fault, Kind};
 pub(crate) use leases::{Clocks, draw_lease};
@@ -155,6 +156,10 @@ pub struct Settings {
     pub slow_writes: Time,
     /// If true, a small simulation with directories of several histories runs first.
     pub histories: bool,
+    /// The time after a member's start before which no leader raises the cluster version by itself.
+    /// With 0, only the operator raises it.
+    #[serde(default)]
+    pub upgrade_delay: Time,
     /// The limits that real clusters seldom reach.
     pub limits: Limits,
 }
@@ -335,6 +340,7 @@ impl Schedule {
         in_range("key_bytes", wide(settings.key_bytes), 0, 1 << 16)?;
         in_range("slow_jobs", settings.slow_jobs, 0, 100)?;
         in_range("slow_writes", settings.slow_writes, 0, HOUR)?;
+        in_range("upgrade_delay", settings.upgrade_delay, 0, 30 * SECOND)?;
         let limits = &settings.limits;
         in_range("limits.proposal_bytes", limits.proposal_bytes, 1, WIDE)?;
         in_range("limits.batch_entries", u64::from(limits.batch_entries), 1, WIDE)?;

@@ -80,6 +80,10 @@ impl Profile {
                     0
                 }
             }
+            // Upgrades restart each member many times, which hides bugs that need a quiet period.
+            Self::Standard | Self::Mixed if kind == Kind::Upgrade => {
+                100 * u64::from(random.below(6) == 0)
+            }
             Self::Standard | Self::Mixed => {
                 // Enable disk damage rarely. A damaged disk is treated as lost until it is
                 // replaced, so other disk losses may have to be skipped.

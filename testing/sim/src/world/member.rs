@@ -12,7 +12,7 @@ use quorate_replica::{
 };
 
 use crate::checkers::{Durable, SnapshotRecord};
-use crate::faults::founders;
+use crate::faults::{Greetings, founders};
 use crate::schedule::{Settings, mix};
 use crate::world::{Clock, Machine, Tested, Time};
 
@@ -32,6 +32,9 @@ pub(crate) struct Member<M: Tested> {
     pub(crate) replica: Option<Replica<MemDisk, Machine<M>>>,
     /// The number of process starts.
     pub(crate) incarnation: u32,
+    /// The number of the program that the member runs, or will run at its next start.
+    pub(crate) program: usize,
+    pub(crate) greetings: Greetings,
     pub(crate) disk: MemDisk,
     pub(crate) health: Health,
     /// The number of faults that have damaged the disk.
@@ -162,6 +165,8 @@ impl<M: Tested> Member<M> {
             directories: 1,
             replica: None,
             incarnation: 0,
+            program: 0,
+            greetings: Greetings::default(),
             disk: MemDisk::unrecorded(),
             health: Health::Healthy,
             damages: 0,

@@ -22,7 +22,7 @@ use std::rc::Rc;
 
 use quorate_log::DiskSpace;
 use quorate_raft::{Message, NodeId};
-use quorate_replica::{Body, PeerMessage, Replica};
+use quorate_replica::{Body, PeerMessage, RawStateMachine, Replica};
 
 use crate::checkers::{
     Accepted, AppliedLog, Checker, Promises, Rehearsals, SafetyChecker, Steady, Timers, ensure,
@@ -30,7 +30,7 @@ use crate::checkers::{
 };
 use crate::clients::{Clients, limits};
 use crate::coordination::Coordination;
-use crate::faults::{Losses, OldCopies, Operator, Triggers, founders};
+use crate::faults::{Losses, OldCopies, Operator, Triggers, Upgrades, founders};
 use crate::runner::{EventSummary, Mark, Marks, MemberSummary, Trace};
 use crate::schedule::{Random, Schedule};
 use crate::workload::{Reply, Workload};
@@ -42,7 +42,7 @@ pub(crate) use network::{Delivery, Network, SendResult, slot_of};
 pub(crate) use process::{RESTART, RETRY};
 pub(crate) use snapshot_io::intact_checkpoints;
 pub(crate) use state_machine::{
-    CommandResponse, Machine, ReplySource, Tested, encode_command, split_command,
+    CommandResponse, Machine, ReplySource, Tested, encode_command, known_part, split_command,
 };
 pub(crate) use time::{Clock, NORMAL_RATE, Queue, SECOND, Time};
 
@@ -99,6 +99,7 @@ pub(crate) struct World<W: Workload> {
     pub(crate) steady: Option<Steady>,
     pub(crate) triggers: Triggers,
     pub(crate) operator: Operator,
+    pub(crate) upgrades: Upgrades,
     pub(crate) losses: Losses,
     pub(crate) old_copies: OldCopies<W::Machine>,
     pub(crate) is_over: bool,
@@ -171,6 +172,7 @@ impl<W: Workload> World<W> {
         let (seed, all) = (schedule.seed, settings.all());
         let is_coordinated = settings.coordination && settings.clients > 0 && W::SERVER.is_some();
         workload.prepare(settings, seed);
+        let upgrades = Upgrades::new(&schedule, workload.machine().version());
         let mut world = Self {
             now: 0,
             queue: Queue::new(),
@@ -195,6 +197,7 @@ impl<W: Workload> World<W> {
             steady: None,
             triggers: Triggers::default(),
             operator: Operator::default(),
+            upgrades,
             losses: Losses::default(),
             old_copies: OldCopies::new(),
             is_over: false,
@@ -398,6 +401,7 @@ impl<W: Workload> World<W> {
         if !may_drop {
             timers.on_received(receiver, &message);
         }
+        self.before_receiving(to, &message);
         let Some(replica) = &mut self.members[to].replica else { return };
         replica.receive(now, message);
         self.process_effects(to);

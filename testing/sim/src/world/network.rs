@@ -391,6 +391,7 @@ impl<W: Workload> World<W> {
         }
         let (now, id) = (self.local(member), self.members[peer].id);
         let peer_incarnation = self.members[peer].incarnation;
+        self.greet(member, peer);
         let here = &mut self.members[member];
         here.connected.insert(peer, peer_incarnation);
         if let Some(replica) = &mut here.replica {

@@ -2,19 +2,16 @@
 //!
 //! A crash may interrupt a disk write and leave any state that a real disk could leave.
 
-use std::rc::Rc;
-
 use quorate_log::{Choices, OpenError, identity};
 use quorate_raft::{Index, NodeId};
 use quorate_replica::{Members, Notice, Replica, Setup};
 
 use crate::checkers::{Durable, SafetyChecker, ensure};
-use crate::clients::limits;
 use crate::faults::fail;
 use crate::runner::Mark;
 use crate::schedule::{Random, mix};
 use crate::workload::Workload;
-use crate::world::{Crash, Event, Health, Job, Machine, Time, World, setup};
+use crate::world::{Crash, Event, Health, Job, Time, World, setup};
 
 /// The delay before retrying a write to a full disk, or a failed start.
 pub(crate) const RETRY: Time = 200_000;
@@ -40,8 +37,8 @@ impl<W: Workload> World<W> {
         };
         self.members[member].incarnation += 1;
         self.read_identity(member);
-        let setup = self.setup_of(member, self.members[member].id);
-        let here = &mut self.members[member];
+        let program = self.members[member].program;
+        let setup = self.setup_of(member, self.members[member].id, program);
         let machine = match (&mut self.coordination, W::SERVER) {
             (Some(coordination), Some(access)) => {
                 let machine = (access.machine)(coordination.new_store());
@@ -50,8 +47,8 @@ impl<W: Workload> World<W> {
             }
             _ => self.clients.workload().machine(),
         };
-        let bounds = limits(&self.schedule.settings);
-        let machine = Machine::new(member + 1, machine, bounds, Rc::clone(&self.applied_log));
+        let machine = self.machine_of(member, program, machine);
+        let here = &mut self.members[member];
         here.disk.limit_space(here.space);
         here.is_fresh = true;
         if let Some(salt) = here.fails_next.take() {
@@ -79,6 +76,11 @@ impl<W: Workload> World<W> {
                 self.on_started(member, &notes);
             }
             Err(quorate_replica::OpenError::Log(error)) => self.on_open_error(member, &error),
+            Err(quorate_replica::OpenError::Version(error)) => {
+                self.marks.hit(Mark::RefusedOldProgram);
+                let down = self.on_unsupported(member, error);
+                self.start_later(member, down);
+            }
             // An undamaged disk had a transient failure.
             Err(
                 quorate_replica::OpenError::Snapshots(_) | quorate_replica::OpenError::Reset { .. },
@@ -88,9 +90,10 @@ impl<W: Workload> World<W> {
     }
 
     /// Returns the configuration of a member's current incarnation, for the data directory in `id`.
-    pub(crate) fn setup_of(&self, member: usize, id: NodeId) -> Setup {
+    pub(crate) fn setup_of(&self, member: usize, id: NodeId, program: usize) -> Setup {
         let here = &self.members[member];
         let mut setup = setup(&self.schedule.settings, self.schedule.seed, id, here.incarnation);
+        setup.upgrades = self.upgrade_policy(program);
         if let Some(joined) = &here.joined {
             setup.founders = Members::default();
             setup.bootstrap = joined.clone();
@@ -174,6 +177,7 @@ impl<W: Workload> World<W> {
         // Recovery syncs every entry that it keeps, so the whole recovered log is durable.
         let durable = Durable { last: raft.last(), hard_state: replica.log().hard_state() };
         self.safety.on_synced(member, durable);
+        self.reset_greetings(member);
         self.connect(member);
         let local = self.local(member);
         let here = &mut self.members[member];

@@ -4,6 +4,9 @@
 //! 8-byte operation number. The number makes each operation unique, so a duplicate is always
 //! detected. The session layer is the production code. The inner state machine receives only the
 //! workload's command.
+//!
+//! The wrapper also stands for the program's support of versions. Its digest and its snapshots
+//! depend on the cluster version, and a restore forgets that version.
 
 use std::cell::RefCell;
 use std::fmt::Debug;
@@ -13,7 +16,7 @@ use std::rc::Rc;
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_replica::sessions::{Limits, RequestHeader, SessionError, Sessions, plain};
 use quorate_replica::{
-    Checkpoint, Command, DeltaReader, RawStateMachine, ReplyMode, WriteSnapshot,
+    Checkpoint, Command, DeltaReader, RawStateMachine, Release, ReplyMode, Version, WriteSnapshot,
 };
 
 use crate::checkers::{AppliedLog, ApplyReport, ensure};
@@ -35,6 +38,8 @@ pub(crate) struct Machine<M: Tested> {
     applied_log: Rc<RefCell<AppliedLog<M::Reply>>>,
     /// The index of the first command applied since the start or the last restore.
     first: Option<u64>,
+    /// True if snapshots begin with their cluster version.
+    has_stamps: bool,
     /// A reusable buffer for the response to one command.
     responses: Vec<Result<Token, SessionError>>,
 }
@@ -64,21 +69,43 @@ impl<M: Tested> Machine<M> {
         machine: M,
         limits: Limits,
         applied_log: Rc<RefCell<AppliedLog<M::Reply>>>,
+        supported: Version,
+        has_stamps: bool,
     ) -> Self {
         let inner = Inner {
             member,
             machine,
             applied_log: Rc::clone(&applied_log),
+            supported,
+            version: Version::FIRST,
             effects: 0,
             replies: Vec::new(),
         };
         let sessions = Sessions::with_limits(inner, limits);
-        Self { member, sessions, applied_log, first: None, responses: Vec::new() }
+        Self { member, sessions, applied_log, first: None, has_stamps, responses: Vec::new() }
     }
 
     /// Returns the workload's state machine.
     pub(crate) fn inner(&self) -> &M {
         &self.sessions.machine().machine
+    }
+
+    /// Returns the last version that the state machine has received since its start or restore.
+    pub(crate) fn cluster_version(&self) -> Version {
+        self.sessions.machine().version
+    }
+
+    /// Returns the digest of the sessions and the workload's state, without the version.
+    pub(crate) fn state_digest(&self) -> u64 {
+        self.sessions.digest()
+    }
+
+    fn stamped(&self, write: WriteSnapshot) -> WriteSnapshot {
+        if !self.has_stamps {
+            return write;
+        }
+        let stamp = self.cluster_version().to_number().to_le_bytes();
+        Box::new(move |out| out.write_all(&stamp).and_then(|()| write(out)))
     }
 
     fn source(&self, operation: u64, took_effect: bool) -> ReplySource {
@@ -92,6 +119,13 @@ impl<M: Tested> Machine<M> {
             ReplySource::Repeated
         }
     }
+}
+
+/// Limits a cluster version to the versions that really exist for `machine`. Simulated programs
+/// support higher ones.
+pub(crate) fn known_part(version: Version, machine: &impl RawStateMachine) -> Version {
+    let release = version.release.min(Release::CURRENT);
+    Version { release, machine: version.machine.min(machine.version()) }
 }
 
 /// Encodes an operation for the log.
@@ -141,7 +175,8 @@ impl<M: Tested> RawStateMachine for Machine<M> {
                 operation,
                 took_effect,
                 response,
-                digest: self.sessions.digest(),
+                version: self.cluster_version(),
+                digest: self.state_digest(),
             });
             self.first.get_or_insert(command.index.value());
             if let Some(result) = response {
@@ -155,7 +190,15 @@ impl<M: Tested> RawStateMachine for Machine<M> {
     }
 
     fn snapshot(&self) -> WriteSnapshot {
-        self.sessions.snapshot()
+        self.stamped(self.sessions.snapshot())
+    }
+
+    fn version(&self) -> u32 {
+        self.sessions.version()
+    }
+
+    fn set_version(&mut self, version: Version) {
+        self.sessions.set_version(version);
     }
 
     /// Returns true for most commands, so that the simulation covers both kinds of jobs.
@@ -168,7 +211,8 @@ impl<M: Tested> RawStateMachine for Machine<M> {
     }
 
     fn checkpoint(&mut self, stored: u64) -> Checkpoint {
-        self.sessions.checkpoint(stored)
+        let Checkpoint { head, history } = self.sessions.checkpoint(stored);
+        Checkpoint { head: self.stamped(head), history }
     }
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
@@ -180,7 +224,13 @@ impl<M: Tested> RawStateMachine for Machine<M> {
         deltas: Vec<DeltaReader>,
         from: &mut dyn Read,
     ) -> io::Result<()> {
+        let mut stamp = Version::FIRST.to_number().to_le_bytes();
+        if self.has_stamps {
+            from.read_exact(&mut stamp)?;
+        }
         self.sessions.restore_checkpoint(deltas, from)?;
+        let version = Version::from_number(u64::from_le_bytes(stamp));
+        self.sessions.machine().check_supported(version, "a snapshot");
         self.first = None;
         Ok(())
     }
@@ -190,7 +240,9 @@ impl<M: Tested> RawStateMachine for Machine<M> {
     }
 
     fn digest(&self) -> u64 {
-        self.sessions.digest()
+        // An odd factor keeps a missing digest at 0, and all others distinct.
+        let distance = self.cluster_version().to_number() ^ Version::FIRST.to_number();
+        self.state_digest().wrapping_mul(distance << 1 | 1)
     }
 }
 
@@ -200,10 +252,26 @@ struct Inner<M: Tested> {
     member: usize,
     machine: M,
     applied_log: Rc<RefCell<AppliedLog<M::Reply>>>,
+    /// The highest version that the member's program supports.
+    supported: Version,
+    /// The cluster version.
+    version: Version,
     /// The number of commands that reached `machine`.
     effects: u64,
     /// A reusable buffer for the replies to one command.
     replies: Vec<M::Reply>,
+}
+
+impl<M: Tested> Inner<M> {
+    fn check_supported(&self, version: Version, what: &str) {
+        ensure!(
+            self.supported.covers(version),
+            Version,
+            "member {} supports version {}, but has applied {what} of version {version}",
+            self.member,
+            self.supported
+        );
+    }
 }
 
 impl<M: Tested> RawStateMachine for Inner<M> {
@@ -235,6 +303,22 @@ impl<M: Tested> RawStateMachine for Inner<M> {
         self.machine.snapshot()
     }
 
+    fn version(&self) -> u32 {
+        self.supported.machine
+    }
+
+    fn set_version(&mut self, version: Version) {
+        self.check_supported(version, "an entry");
+        let before = std::mem::replace(&mut self.version, version);
+        ensure!(
+            version.covers(before),
+            Version,
+            "the version of member {} fell from {before} to {version}",
+            self.member
+        );
+        self.machine.set_version(known_part(version, &self.machine));
+    }
+
     fn maintain(&mut self) -> bool {
         self.machine.maintain()
     }
@@ -252,7 +336,9 @@ impl<M: Tested> RawStateMachine for Inner<M> {
         deltas: Vec<DeltaReader>,
         from: &mut dyn Read,
     ) -> io::Result<()> {
-        self.machine.restore_checkpoint(deltas, from)
+        self.machine.restore_checkpoint(deltas, from)?;
+        self.version = Version::FIRST;
+        Ok(())
     }
 
     fn discard(&mut self) -> bool {

@@ -313,6 +313,11 @@ impl<W: Workload> World<W> {
     }
 
     pub(crate) fn on_fatal(&mut self, member: usize, fatal: &Fatal) {
+        if let Fatal::Version(error) = fatal {
+            self.marks.hit(Mark::StoppedOldProgram);
+            let down = self.on_unsupported(member, *error);
+            return self.die(member, down);
+        }
         let reason = fatal.to_string();
         // A damaged disk cannot cause this error.
         assert!(!matches!(fatal, Fatal::UnexpectedProposal { .. }), "{reason}");

@@ -9,6 +9,7 @@ mod membership;
 mod own_machine;
 mod sessions;
 mod shrink;
+mod upgrades;
 mod users;
 
 const SECOND: u64 = 1_000_000;

@@ -19,7 +19,7 @@ pub(crate) fn run_all(schedules: impl Iterator<Item = Schedule>) -> Marks {
     marks
 }
 
-fn ensure(marks: &Marks, wanted: &[Mark]) {
+pub(crate) fn ensure(marks: &Marks, wanted: &[Mark]) {
     let missing: Vec<_> = wanted.iter().filter(|mark| marks.count(**mark) == 0).collect();
     assert!(missing.is_empty(), "never: {missing:?}");
 }

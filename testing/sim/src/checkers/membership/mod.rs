@@ -8,6 +8,7 @@
 //! Each member's membership is compared with the leader's entry of the same index and term.
 
 pub(crate) mod replies;
+mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -366,6 +367,11 @@ impl<W: Workload> World<W> {
             // The member's state is damaged, and it is waiting for a peer's snapshot.
             return;
         }
+        if let Some(machine) = replica.machine()
+            && self.members[member].health == Health::Healthy
+        {
+            self.check_version_of(member, machine, applied);
+        }
         let key = self.safety.memberships.key_at(applied);
         let seen = &mut self.safety.seen[member];
         if seen.membership_applied.replace(key) != Some(key) {
@@ -395,7 +401,8 @@ impl<W: Workload> World<W> {
         let members = replica.members().clone();
         let step = self.safety.memberships.on_appended((index, term), before, &members, committed);
         self.safety.seen[member].membership = Some((index, term));
-        if let Some(earlier) = self.safety.memberships.get(before) {
+        if let Some(earlier) = self.safety.memberships.get(before).cloned() {
+            self.check_raise(member, (index, term), &earlier.members, &members);
             self.check_cause((index, term), step, &earlier.members, &members);
         }
         let begun_by = self.safety.memberships.get((index, term)).map(|entry| entry.before.1);
@@ -411,6 +418,7 @@ impl<W: Workload> World<W> {
         let entry = memberships.get(key).expect("it was committed just now");
         let before = memberships.get(entry.before).expect("committed memberships are kept");
         let (after, before) = (entry.members.clone(), before.members.clone());
+        self.clients.version = after.version.machine.min(self.upgrades.machine);
         if key.0 == FOUNDING {
             return;
         }

@@ -31,8 +31,16 @@ pub(crate) struct ChangeRequest {
 pub(crate) struct Accepted {
     /// The contexts that each change supplied, by its first entry.
     contexts: BTreeMap<Key, BTreeMap<NodeId, Bytes>>,
-    /// The member, its incarnation and the first entry of each change that is still pending.
-    pending: Vec<(usize, u32, EntryId)>,
+    /// The member, its incarnation and the first entry of each change. A caller may ask for the
+    /// outcome at any time, so a change stays here until its entry is compacted.
+    awaited: Vec<(usize, u32, EntryId)>,
+}
+
+impl Accepted {
+    /// Records a change whose outcome a member must report correctly.
+    pub(crate) fn await_outcome(&mut self, member: usize, incarnation: u32, entry: EntryId) {
+        self.awaited.push((member, incarnation, entry));
+    }
 }
 
 impl<W: Workload> World<W> {
@@ -75,7 +83,7 @@ impl<W: Workload> World<W> {
                 raft.commit_index()
             );
         }
-        self.accepted.pending.push((*member, here.incarnation, entry));
+        self.accepted.await_outcome(*member, here.incarnation, entry);
         self.accepted.contexts.insert((entry.index, entry.term), contexts.clone());
     }
 
@@ -139,12 +147,12 @@ impl<W: Workload> World<W> {
         mark.into_iter().for_each(|mark| self.marks.hit(mark));
     }
 
-    /// Checks the outcomes that a member reports for its pending changes.
+    /// Checks the outcomes that a member reports for the changes that it has accepted.
     pub(super) fn check_outcomes(&mut self, member: usize) {
         let here = &self.members[member];
         let Some(replica) = &here.replica else { return };
         let (raft, memberships) = (replica.raft(), &self.safety.memberships);
-        self.accepted.pending.retain(|&(owner, incarnation, entry)| {
+        self.accepted.awaited.retain(|&(owner, incarnation, entry)| {
             if (owner, incarnation) != (member, here.incarnation) {
                 return owner != member;
             }
@@ -168,7 +176,7 @@ impl<W: Workload> World<W> {
                 member + 1,
                 raft.commit_index()
             );
-            outcome == ChangeOutcome::Pending
+            outcome != ChangeOutcome::Unknown
         });
     }
 

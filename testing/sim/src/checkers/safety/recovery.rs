@@ -4,15 +4,12 @@
 //! loss of one particular file at that moment is rarer still. A rehearsal does not affect the run,
 //! so it can occur at exactly such a [`Moment`], even if the cluster could not survive the fault.
 
-use std::rc::Rc;
-
 use quorate_log::{Choices, Disk, MemDisk, identity};
 use quorate_raft::{EntryId, Index, NodeId};
-use quorate_replica::{Notice, OpenError, RawStateMachine, Replica};
+use quorate_replica::{Notice, OpenError, Replica};
 
 use crate::checkers::{Durable, SafetyChecker, ensure};
-use crate::clients::limits;
-use crate::faults::choose_file;
+use crate::faults::{NEWEST, choose_file};
 use crate::runner::Mark;
 use crate::schedule::Random;
 use crate::workload::Workload;
@@ -127,10 +124,9 @@ impl<W: Workload> World<W> {
         let directory = identity(disk).ok().flatten().map(|found| found.directory);
         let id = directory.map_or(here.id, |directory| here.id.in_directory(directory));
         let next = (may_rejoin && id == here.id).then(|| here.next_id().directory());
-        let (machine, limits) =
-            (self.clients.workload().machine(), limits(&self.schedule.settings));
-        let machine = Machine::new(member + 1, machine, limits, Rc::clone(&self.applied_log));
-        let (setup, now) = (self.setup_of(member, id), self.local(member));
+        // The disk may hold a snapshot that the member's own program must reject.
+        let machine = self.machine_of(member, NEWEST, self.clients.workload().machine());
+        let (setup, now) = (self.setup_of(member, id, NEWEST), self.local(member));
         Replica::open_or_replace(setup, disk.clone(), machine, now, &mut |_, _| next)
     }
 
@@ -205,11 +201,12 @@ impl<W: Workload> World<W> {
         }
         let key = memberships.key_at(applied.index);
         memberships.check_applied(member, key, replica.members_applied());
-        let digest = self.applied_log.borrow().digest_at(applied.index);
+        let machine = replica.machine().expect("no job has begun");
+        self.check_version_of(member, machine, applied.index);
+        let digest = self.applied_log.borrow().digest_at(applied.index, machine.cluster_version());
         ensure!(
             self.safety.is_committed(applied)
-                && digest
-                    .is_none_or(|it| replica.machine().map(RawStateMachine::digest) == Some(it)),
+                && digest.is_none_or(|it| machine.state_digest() == it),
             StateMachineSafety,
             "member {id} recovers a state at {applied} that no member had there"
         );

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use quorate_auth::Auth;
 use quorate_queue::Topics;
 use quorate_replica::sessions::SavedReply;
-use quorate_replica::{Checkpoint, Command, DeltaReader, RawStateMachine, WriteSnapshot};
+use quorate_replica::{Checkpoint, Command, DeltaReader, RawStateMachine, Version, WriteSnapshot};
 use quorate_state::{Attributes, Reply, Saved, ServerState};
 use quorate_store::Store;
 
@@ -62,6 +62,14 @@ impl RawStateMachine for CheckedState {
             "the revision of a store fell from {before} to {after}"
         );
         replies[first..].iter().for_each(check_saved);
+    }
+
+    fn version(&self) -> u32 {
+        self.0.version()
+    }
+
+    fn set_version(&mut self, version: Version) {
+        self.0.set_version(version);
     }
 
     fn maintain(&mut self) -> bool {
