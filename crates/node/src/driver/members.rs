@@ -128,6 +128,10 @@ impl<M: Machine> Driver<M> {
         let members = self.membership.complete(self.replica.members());
         if !self.replica.raft().is_leader() {
             let leader = self.replica.raft().leader();
+            #[cfg(feature = "testing")]
+            if let Some(port) = &self.transport.port {
+                return port.forward(leader, change, waiter);
+            }
             let leader = leader.and_then(|id| Some((id, urls(members.contexts.get(&id)?))));
             waiter.send(ChangeReply::Redirect(leader)).ok();
             return;

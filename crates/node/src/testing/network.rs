@@ -12,6 +12,7 @@ use quorate_replica::{Greeting, PeerMessage};
 use super::{Storage, TIMING};
 use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox};
+use crate::membership::change::{Change, ChangeReply, ChangeWaiter};
 use crate::transport::{LocalIdentity, reaches_any_directory};
 use crate::{NodeBuilder, lock};
 
@@ -126,6 +127,14 @@ impl Port {
         }
     }
 
+    /// Passes a change to the leader, which answers the caller directly.
+    pub(crate) fn forward(&self, leader: Option<NodeId>, change: &Change, waiter: ChangeWaiter) {
+        match lock(&self.state).peers(self.id.value()).find(|(id, _)| Some(*id) == leader) {
+            Some((_, inbox)) => inbox.on_change(change.clone(), waiter),
+            None => drop(waiter.send(ChangeReply::Redirect(None))),
+        }
+    }
+
     pub(crate) fn is_connected(&self, peer: NodeId) -> bool {
         lock(&self.state).peers(self.id.value()).any(|(id, _)| id.value() == peer.value())
     }
@@ -142,6 +151,7 @@ impl Drop for Port {
 /// An inbox, whatever its state machine.
 trait Receiver: Send + Sync {
     fn on_message(&self, message: PeerMessage);
+    fn on_change(&self, change: Change, waiter: ChangeWaiter);
     /// Handles a new connection, or without a greeting its end.
     fn on_connection(&self, peer: NodeId, greeting: Option<Greeting>);
 }
@@ -149,6 +159,10 @@ trait Receiver: Send + Sync {
 impl<M: Machine> Receiver for Inbox<M> {
     fn on_message(&self, message: PeerMessage) {
         self.push(Event::Message(message));
+    }
+
+    fn on_change(&self, change: Change, waiter: ChangeWaiter) {
+        self.push(Event::Change(change, waiter));
     }
 
     fn on_connection(&self, peer: NodeId, greeting: Option<Greeting>) {

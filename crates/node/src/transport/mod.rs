@@ -367,7 +367,7 @@ pub(crate) struct Transport<M: RawStateMachine> {
     listeners: Option<(Acceptor, Option<Mounted>)>,
     /// The network that replaces all streams in a test cluster.
     #[cfg(feature = "testing")]
-    port: Option<crate::testing::Port>,
+    pub(crate) port: Option<crate::testing::Port>,
     inbox: Arc<Inbox<M>>,
     states: SharedPeers,
     /// The tasks that connect to the peers.

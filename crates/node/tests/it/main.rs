@@ -12,6 +12,7 @@ mod node;
 #[expect(dead_code, reason = "only its tests run here")]
 mod sqlite;
 mod typed;
+mod upgrade;
 
 use quorate_node::{LeadershipTransferError, RawNode, RawStateMachine, TransferError};
 

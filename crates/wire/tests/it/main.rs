@@ -3,4 +3,5 @@
 
 mod damage;
 mod messages;
+mod releases;
 mod round_trip;

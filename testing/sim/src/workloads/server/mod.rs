@@ -6,6 +6,8 @@
 mod machine;
 mod model;
 #[cfg(test)]
+mod releases;
+#[cfg(test)]
 mod tests;
 
 use bytes::Bytes;

@@ -1,6 +1,7 @@
 //! Tests of the contexts and outcomes of membership changes, and of replaced data directories.
 
 mod lost_entries;
+mod versions;
 
 use std::collections::BTreeMap;
 

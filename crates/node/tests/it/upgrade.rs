@@ -1,0 +1,130 @@
+//! Rolling upgrades of a typed state machine.
+
+use std::time::Duration;
+
+use quorate_cluster::ports;
+use quorate_node::testing::Network;
+use quorate_node::{
+    ChangeErrorKind, Error, Node, NodeBuilder, OpenError, StartError, StateMachine, Upgrade,
+    Version,
+};
+use serde::{Deserialize, Serialize};
+use tokio::time::{sleep, timeout};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A counter. From version 1 on, it can be reset, and counts in steps of ten.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Counter<const VERSION: u32> {
+    count: u64,
+    #[serde(skip)]
+    version: u32,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Command {
+    Count,
+    Reset,
+}
+
+impl<const VERSION: u32> StateMachine for Counter<VERSION> {
+    type Command = Command;
+    type Reply = u64;
+    const VERSION: u32 = VERSION;
+
+    fn apply(&mut self, command: Command) -> u64 {
+        assert!(self.version <= VERSION && Self::version_of(&command) <= self.version);
+        self.count = match command {
+            Command::Count => self.count + if self.version == 0 { 1 } else { 10 },
+            Command::Reset => 0,
+        };
+        self.count
+    }
+
+    fn version_of(command: &Command) -> u32 {
+        matches!(command, Command::Reset).into()
+    }
+
+    fn set_version(&mut self, version: u32) {
+        self.version = version;
+    }
+}
+
+const fn version(machine: u32) -> Version {
+    Version { release: quorate_node::Release::CURRENT, machine }
+}
+
+async fn start<const VERSION: u32>(builder: NodeBuilder) -> Node<Counter<VERSION>> {
+    builder.start(Counter::default()).await.unwrap()
+}
+
+async fn count<const VERSION: u32>(node: &Node<Counter<VERSION>>) -> u64 {
+    timeout(TIMEOUT, node.client().propose(Command::Count)).await.unwrap().unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_version_takes_effect_only_once_it_is_finalized() {
+    let network = Network::new(3);
+    let (one, two) = (start::<1>(network.builder(1)).await, start::<1>(network.builder(2)).await);
+    let three = start::<0>(network.builder(3)).await;
+    assert_eq!((count(&one).await, count(&three).await), (1, 2));
+    let refused = Err(Error::NeedsUpgrade { needed: version(1), current: version(0) });
+    assert_eq!(one.client().propose(Command::Reset).await, refused);
+    assert_eq!(two.propose(Command::Reset).await, refused);
+    assert_eq!(one.finalize_upgrade().await.unwrap_err().kind, ChangeErrorKind::NotUpgraded);
+    assert_eq!(one.upgrade(), Upgrade::Waiting { target: version(1), members: vec![3] });
+
+    three.stop().await;
+    let three = start::<1>(network.builder(3)).await;
+    assert_eq!(count(&three).await, 3);
+    three.stop().await;
+    let three = start::<0>(network.builder(3)).await;
+    assert_eq!(count(&three).await, 4, "a rollback is possible");
+    three.stop().await;
+    let three = start::<1>(network.builder(3)).await;
+    assert_eq!(count(&three).await, 5);
+
+    assert_eq!(three.finalize_upgrade().await, Ok(version(1)));
+    assert_eq!((count(&one).await, two.propose(Command::Reset).await), (15, Ok(0)));
+    three.stop().await;
+    let three = start::<0>(network.builder(3)).await;
+    let reason = timeout(TIMEOUT, three.stopped()).await.unwrap().to_string();
+    assert!(reason.contains("with state machine 1 or later"), "{reason}");
+    assert_eq!(count(&start::<1>(network.builder(3)).await).await, 10);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_leader_finalizes_after_the_delay() {
+    let (network, delay) = (Network::new(1), Duration::from_secs(30));
+    let node = start::<0>(network.builder(1)).await;
+    assert_eq!(count(&node).await, 1);
+    node.stop().await;
+    let node = start::<1>(network.builder(1).upgrade_delay(Some(delay))).await;
+    sleep(delay * 9 / 10).await;
+    assert_eq!(count(&node).await, 2);
+    sleep(delay * 2 / 10).await;
+    assert_eq!((count(&node).await, node.upgrade()), (12, Upgrade::None));
+}
+
+#[tokio::test]
+async fn a_backup_keeps_its_version() {
+    let (root, address) = (tempfile::tempdir().unwrap(), ports::free_address());
+    let builder = |name: &str| NodeBuilder::new(1, root.path().join(name)).members([(1, &address)]);
+    let [old, new] = ["old.backup", "new.backup"].map(|name| root.path().join(name));
+    let node = start::<0>(builder("a")).await;
+    assert_eq!(count(&node).await, 1);
+    node.backup(&old).await.unwrap();
+    node.stop().await;
+
+    builder("b").restore(&old).unwrap();
+    let node = start::<1>(builder("b")).await;
+    assert_eq!(count(&node).await, 2);
+    node.finalize_upgrade().await.unwrap();
+    node.backup(&new).await.unwrap();
+    node.stop().await;
+
+    builder("c").restore(&new).unwrap();
+    let refused = builder("c").start(Counter::<0>::default()).await;
+    assert!(matches!(refused, Err(StartError::Open(OpenError::Version(_)))), "{refused:?}");
+    assert_eq!(count(&start::<1>(builder("c")).await).await, 12);
+}
