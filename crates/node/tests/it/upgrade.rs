@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A counter. From version 1 on, it can be reset, and counts in steps of ten.
+/// A counter. From version 1 on, it can be reset, and adds ten instead of one.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Counter<const VERSION: u32> {
     count: u64,
@@ -55,11 +55,14 @@ const fn version(machine: u32) -> Version {
 }
 
 async fn start<const VERSION: u32>(builder: NodeBuilder) -> Node<Counter<VERSION>> {
-    builder.start(Counter::default()).await.unwrap()
+    builder.start(Counter::default()).await.expect("it starts")
 }
 
 async fn count<const VERSION: u32>(node: &Node<Counter<VERSION>>) -> u64 {
-    timeout(TIMEOUT, node.client().propose(Command::Count)).await.unwrap().unwrap()
+    timeout(TIMEOUT, node.client().propose(Command::Count))
+        .await
+        .expect("in time")
+        .expect("it runs")
 }
 
 #[tokio::test(start_paused = true)]

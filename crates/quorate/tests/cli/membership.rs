@@ -362,10 +362,13 @@ fn a_member_removed_while_down_fails_to_start() {
     assert!(output.contains("quorate member add"), "{output}");
     assert!(marker.exists());
 
-    removed.flags = vec!["--force-new-cluster".into(), "--accept-data-loss".into()];
-    cluster.members.iter_mut().for_each(Member::kill);
-    removed.start();
-    removed.wait_until_ready();
+    // A member that serves has no such file, for example after a forced new cluster.
+    let member = &mut cluster.members[0];
+    let marker = member.files().join("removed");
+    member.kill();
+    std::fs::write(&marker, "").unwrap();
+    member.start();
+    member.wait_until_ready();
     assert!(!marker.exists());
 }
 

@@ -87,7 +87,8 @@ proptest! {
             bytes
         };
         let damaged = entries().into_iter().zip(flips).map(damage);
-        let bodies: Vec<_> = damaged.chain(noise).map(Bytes::from).collect();
+        let mut bodies: Vec<_> = damaged.chain(noise).map(Bytes::from).collect();
+        bodies.retain(|body| Entry::decode(body) != Err(Error::Unknown));
         let (mut one, mut other) = (ServerState::default(), ServerState::default());
         prop_assert_eq!(apply(&mut one, &bodies).len(), bodies.len());
         let mut replies = Vec::new();

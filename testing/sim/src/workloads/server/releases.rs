@@ -142,7 +142,8 @@ fn generate(number: u64, release: Release) -> String {
         if COMMANDS <= lines.len() {
             break;
         }
-        let turn = Turn { random: &mut random, client: 0, operation, settings: &settings };
+        let turn =
+            Turn { random: &mut random, client: 0, operation, settings: &settings, version: 0 };
         let request = workload.next(turn);
         let response = match &request {
             Request::Command(command) => {
