@@ -42,6 +42,11 @@ impl MembershipHistory {
         members
     }
 
+    /// Returns the cluster version at `index`.
+    pub(super) fn version_at(&self, index: Index) -> Version {
+        self.by_index.range(..=index).next_back().map_or(Version::FIRST, |(_, it)| it.version)
+    }
+
     /// Removes the memberships at index `first` and above.
     pub(crate) fn truncate(&mut self, first: Index) {
         if self.by_index.last_key_value().is_some_and(|(last, _)| first <= *last) {

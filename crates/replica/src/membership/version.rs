@@ -227,12 +227,6 @@ impl Versions {
     pub(crate) fn announce(&mut self, version: Version) {
         self.announced = self.announced.highest(version);
     }
-
-    /// Fails if a peer has applied a version that this member does not support. This member may be
-    /// unable to decode that peer's frames, so it cannot wait for the entry.
-    pub(crate) fn check_announced(&self) -> Result<(), UnsupportedVersion> {
-        self.own.version.check(self.announced)
-    }
 }
 
 impl<D: Disk, M: RawStateMachine> Replica<D, M> {
@@ -310,6 +304,15 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let entry = self.change_membership(now, &unchanged, BTreeMap::new());
         self.membership_history.new_version = None;
         entry.map(Some)
+    }
+
+    /// Fails once an unsupported version is committed, before this member acts on that commit. As
+    /// a leader, it might otherwise write a membership without the later release's fields.
+    ///
+    /// A peer's greeting is enough, because this member may be unable to decode that peer's frames.
+    pub(crate) fn check_version(&self) -> Result<(), UnsupportedVersion> {
+        let committed = self.membership_history.version_at(self.raft.commit_index());
+        self.versions.supported().check(committed.highest(self.versions.announced))
     }
 
     /// Raises the cluster version if this member is the leader, and all delays have ended.

@@ -25,8 +25,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             return Ok(());
         };
         let (awaited, has_digest) = (self.own.awaited(), self.has_digest);
-        let (is_discarded, supported) = (self.is_discarded, self.versions.supported());
-        let job = ApplyJob { machine, task, awaited, has_digest, is_discarded, supported };
+        let job = ApplyJob { machine, task, awaited, has_digest, is_discarded: self.is_discarded };
         self.snapshots.job_began = now;
         if is_blocking || (!self.needs_maintenance && job.is_short()) {
             return self.apply_done(now, job.run());
@@ -139,8 +138,9 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
                 EntryKind::Membership => {
                     let members = Members::decode(entry.body);
                     let members = members.expect("memberships were decoded when appended");
-                    let (before, version) = (&self.membership.1, members.version);
-                    if before.version != version && before.history == members.history {
+                    let ((since, before), version) = (&self.membership, members.version);
+                    let is_founding = since.value() == 0 && members.history.is_some();
+                    if before.version != version && !is_founding {
                         self.effects.notices.push(Notice::Upgraded { version });
                     }
                     self.membership = (entry.id.index, members);

@@ -4,11 +4,10 @@
 
 use std::{fmt, io};
 
-use quorate_log::{Block, Disk, EntryKind, ReadJob};
+use quorate_log::{Block, Disk, EntryKind, ReadError, ReadJob};
 use quorate_raft::EntryId;
 
 use crate::consistency::CheckEntry;
-use crate::effects::Fatal;
 use crate::membership::Members;
 use crate::membership::version::Version;
 use crate::proposals::Awaited;
@@ -30,8 +29,6 @@ pub struct ApplyJob<D: Disk, M> {
     pub(crate) has_digest: bool,
     /// True if the state machine has no state, because an earlier restore failed.
     pub(crate) is_discarded: bool,
-    /// The highest cluster version that may be applied.
-    pub(crate) supported: Version,
 }
 
 #[derive(Debug)]
@@ -70,7 +67,7 @@ pub struct ApplyDone<M: RawStateMachine> {
 
 #[derive(Debug)]
 pub(crate) enum Outcome<R> {
-    Applied(Result<Applied<R>, Fatal>),
+    Applied(Result<Applied<R>, ReadError>),
     Captured(Checkpoint),
     Restored(io::Result<()>),
 }
@@ -110,18 +107,16 @@ impl<D: Disk, M: RawStateMachine> ApplyJob<D, M> {
 
     /// Runs the job. It may block on the disk, and has no time limit.
     pub fn run(self) -> ApplyDone<M> {
-        let Self { mut machine, task, awaited, has_digest, mut is_discarded, supported } = self;
-        let apply = |machine: &mut M, blocks| apply(machine, blocks, awaited, supported);
+        let Self { mut machine, task, awaited, has_digest, mut is_discarded } = self;
         let outcome = match task {
-            Task::Apply(blocks) => Outcome::Applied(apply(&mut machine, blocks)),
+            Task::Apply(blocks) => Outcome::Applied(Ok(apply(&mut *machine, blocks, awaited))),
             Task::Replay(read) => {
-                let blocks = read.run().map_err(Fatal::from);
-                Outcome::Applied(blocks.and_then(|blocks| apply(&mut machine, blocks)))
+                Outcome::Applied(read.run().map(|blocks| apply(&mut *machine, blocks, awaited)))
             }
             Task::Capture(stored) => Outcome::Captured(machine.checkpoint(stored)),
             Task::Backup(applied, version, BackupRequest(receive)) => {
                 receive(applied, version, machine.snapshot());
-                Outcome::Applied(apply(&mut machine, Vec::new()))
+                Outcome::Applied(Ok(apply(&mut *machine, Vec::new(), awaited)))
             }
             Task::Restore(checkpoint, version) => {
                 is_discarded |= machine.discard();
@@ -141,8 +136,7 @@ fn apply<M: RawStateMachine>(
     machine: &mut M,
     blocks: Vec<Block>,
     awaited: Awaited,
-    supported: Version,
-) -> Result<Applied<M::Reply>, Fatal> {
+) -> Applied<M::Reply> {
     let mut commands = Vec::with_capacity(blocks.iter().map(|it| it.count() as usize).sum());
     let (mut replies, mut digests) = (Vec::new(), Vec::new());
     for entry in blocks.iter().flat_map(Block::entries) {
@@ -161,7 +155,6 @@ fn apply<M: RawStateMachine>(
             EntryKind::Membership => {
                 let members = Members::decode(&entry.body);
                 let version = members.expect("memberships were decoded when appended").version;
-                supported.check(version)?;
                 machine.apply(&std::mem::take(&mut commands), &mut replies);
                 machine.set_version(version);
             }
@@ -169,5 +162,5 @@ fn apply<M: RawStateMachine>(
         }
     }
     machine.apply(&commands, &mut replies);
-    Ok(Applied { blocks, replies, digests })
+    Applied { blocks, replies, digests }
 }

@@ -35,7 +35,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
     fn poll_with(&mut self, now: Instant, is_blocking: bool) -> Result<Effects<D, M>, Fatal> {
         self.process_ready();
-        self.versions.check_announced()?;
+        self.check_version()?;
         self.check_superseded()?;
         self.check_lost_entries()?;
         self.maybe_install(now)?;

@@ -119,6 +119,15 @@ fn a_member_stops_before_a_version_that_it_lacks() {
 }
 
 #[test]
+fn a_member_with_a_backlog_stops_when_such_a_version_is_committed() {
+    let mut member = Member::follower(with(OLD, None));
+    member.holds_apply_job = true;
+    member.commit("long");
+    member.raise();
+    assert!(matches!(member.fatal, Some(Fatal::Version(UNSUPPORTED))), "{:?}", member.fatal);
+}
+
+#[test]
 fn an_older_program_refuses_a_newer_snapshot_fork_or_cluster() {
     let is_refused = |result| matches!(result, Err(OpenError::Version(UNSUPPORTED)));
     let mut member = Member::follower(with(NEW, None));
