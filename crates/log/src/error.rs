@@ -108,8 +108,8 @@ pub enum FormatError {
     /// The format version is not supported.
     #[error("format version {0}")]
     Version(u32),
-    /// The record has an unknown kind, flag or group.
-    #[error("record of unknown kind")]
+    /// The record has an unknown kind, flag or group, or an entry of an unknown kind.
+    #[error("record or entry of unknown kind")]
     Kind,
 }
 

@@ -13,7 +13,7 @@ use std::io;
 use bytes::Bytes;
 use quorate_raft::{EntryId, HardState, Index, NUMBER_MAX, Term};
 
-use crate::block::{Block, EntryKind};
+use crate::block::{Block, EntryKind, Malformed};
 use crate::disk::{Disk, DiskFile};
 use crate::error::{FormatError, OpenError};
 use crate::format::{
@@ -228,6 +228,10 @@ impl Recovery {
         window: &mut Window<'_, D::File>,
     ) -> Result<EndReason, OpenError> {
         let name = segment_name(self.tail.segment());
+        let error_at = |offset, what| match (disk.path_of(&name), what == FormatError::Kind) {
+            (file, true) => OpenError::Incompatible { file, offset, what },
+            (file, false) => OpenError::Damaged { file, offset, what },
+        };
         loop {
             let offset = self.tail.offset();
             let header = {
@@ -237,13 +241,7 @@ impl Recovery {
             };
             let header = match header {
                 Ok(header) => header,
-                Err(what @ FormatError::Kind) => {
-                    return Err(OpenError::Incompatible {
-                        file: disk.path_of(&name),
-                        offset,
-                        what,
-                    });
-                }
+                Err(what @ FormatError::Kind) => return Err(error_at(offset, what)),
                 Err(what) => return Ok(EndReason::End(what)),
             };
             if self.is_stale(&header) {
@@ -255,11 +253,7 @@ impl Recovery {
             if record.len() < length || crc32c::crc32c(body) != header.body_crc {
                 return Ok(EndReason::End(FormatError::Checksum));
             }
-            self.apply_record(&header, body).map_err(|what| OpenError::Damaged {
-                file: disk.path_of(&name),
-                offset,
-                what,
-            })?;
+            self.apply_record(&header, body).map_err(|what| error_at(offset, what))?;
             self.synced = self.synced.max(header.synced);
             if header.kind == RecordKind::Marker {
                 return Ok(EndReason::Marker);
@@ -317,7 +311,10 @@ impl Recovery {
                 memberships.push((index, body));
             }
         });
-        walked.map_err(|_| FormatError::Entries)?;
+        if let Err(error) = walked {
+            let is_unknown = matches!(error, Malformed::UnknownKind { .. });
+            return Err(if is_unknown { FormatError::Kind } else { FormatError::Entries });
+        }
         let record = Record {
             first,
             term,

@@ -21,6 +21,7 @@ const LENGTH: usize = 36;
 const COUNT: usize = 44;
 const INDEX: usize = 48;
 const TERM: usize = 56;
+const ENTRY_KIND: usize = 68;
 
 fn block() -> Block {
     let mut block = BlockBuilder::new();
@@ -45,13 +46,24 @@ fn damage(disk: MemDisk) -> Option<FormatError> {
 
 /// Changes a field in the first record of a kind, and returns the damage that recovery reports.
 fn forge(kind: u8, field: usize, value: &[u8]) -> Option<FormatError> {
+    damage(forged(kind, field, value))
+}
+
+fn forged(kind: u8, field: usize, value: &[u8]) -> MemDisk {
     let disk = disk();
     let mut bytes = disk.content(SEGMENT).unwrap();
     let record = bytes.windows(9).position(|head| head.starts_with(b"qRe\xc1") && head[8] == kind);
     bytes[record.unwrap() + field..][..value.len()].copy_from_slice(value);
     repair::file(&mut bytes);
     disk.set_content(SEGMENT, bytes);
-    damage(disk)
+    disk
+}
+
+/// A member would move a damaged log aside, although the later release needs it.
+#[test]
+fn an_entry_of_a_later_release_is_not_reported_as_damage() {
+    let error = Log::open(forged(BLOCK, ENTRY_KIND, &[99]), IDENTITY, OPTIONS).unwrap_err();
+    assert!(matches!(error, OpenError::Incompatible { what: FormatError::Kind, .. }), "{error}");
 }
 
 #[test]
