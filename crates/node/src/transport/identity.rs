@@ -246,15 +246,24 @@ pub(super) fn admit(
         }
         return Err(other_cluster(text, local.history()));
     }
-    if to.value() != local.member.value() {
-        let (own, to) = (local.member.value(), to.value());
+    let own = local.member.value();
+    if to.value() != own && is_removed(to) {
+        let text = format!(
+            "member {:x} was removed, and member {own:x} now has its peer URL; the caller notices \
+             this once it has caught up",
+            to.value()
+        );
+        return Err(Status::failed_precondition(text));
+    }
+    if to.value() != own {
+        let to = to.value();
         let text = format!(
             "this is member {own:x}, not member {to:x}: a peer URL in --initial-cluster leads to \
              the wrong member"
         );
         return Err(flagged(OTHER_MEMBER, text));
     }
-    if from.value() == local.member.value() {
+    if from.value() == own {
         return Err(Status::failed_precondition(format!(
             "member {:x} calls itself: each member needs its own name and peer URL in \
              --initial-cluster",
@@ -375,6 +384,12 @@ mod tests {
             name_connection(&mut request, class);
             assert_eq!(connection_class(request.metadata()), class);
         }
+    }
+
+    #[test]
+    fn a_call_for_a_removed_member_does_not_make_scripts_delete_the_data() {
+        let is_mismatch = |to| reason_to_log(&call(0xc, 2, to).unwrap_err()).contains(ID_MISMATCH);
+        assert_eq!([3, 4].map(is_mismatch), [true, false]);
     }
 
     #[test]
