@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 
 use quorate_log::{Fault, OperationKind};
 use quorate_raft::{EntryId, Index, Message, Term};
-use quorate_replica::{Body, Fatal, Notice, Setup, SnapshotChunk, SnapshotPolicy};
+use quorate_replica::{
+    Body, Fatal, Members, Notice, Release, Setup, SnapshotChunk, SnapshotPolicy, UpgradePolicy,
+    Version,
+};
 
 use super::{Journal, Member, PEER_INCARNATION, commands, millis, three};
 
@@ -179,6 +182,25 @@ fn a_receiver_fetches_only_the_deltas_that_it_lacks() {
         assert_eq!(receiver.fetch(&mut sender), files);
         receiver.assert_installed(&sender);
     }
+}
+
+#[test]
+fn a_receiver_stops_before_it_restores_a_snapshot_of_a_later_version() {
+    let version = Version { release: Release::CURRENT.next(), machine: 0 };
+    let upgrades = UpgradePolicy { delay: None, release: version.release };
+    let bootstrap = Members { version, ..three().bootstrap };
+    let mut sender = Member::follower(Setup { upgrades, bootstrap, ..small_parts() });
+    sender.commit("a");
+    sender.checkpoint("b");
+    let mut receiver = with_checkpoints(0);
+    let applied = receiver.replica.applied();
+    receiver.fetch(&mut sender);
+    let fatal = &receiver.fatal;
+    assert!(matches!(fatal, Some(Fatal::Version(it)) if it.needed == version), "{fatal:?}");
+    assert_eq!((receiver.replica.applied(), receiver.journal()), (applied, &Journal::default()));
+
+    receiver.setup.upgrades = upgrades;
+    assert_eq!(receiver.restarted(Journal::default()).journal(), sender.journal());
 }
 
 #[test]
