@@ -55,7 +55,18 @@ impl Run<'_> {
         Ok(format!("{} leads", name(member)))
     }
 
+    /// Waits until the leader describes the upgrade with a text that satisfies `is_expected`.
+    async fn wait_for_state(&mut self, is_expected: impl Fn(&str) -> bool) -> Result<()> {
+        let reports = async |run: &mut Self| {
+            let leader = run.leader().await?;
+            Ok(run.load.status(leader).await.filter(|it| is_expected(&it.quorate_upgrade)))
+        };
+        self.wait_for("the leader to report the state of the upgrade", reports).await.map(drop)
+    }
+
     async fn finalize_early(&mut self) -> Result<String> {
+        let waits = format!("waits for {}.", name(self.load.members() - 1));
+        self.wait_for_state(|state| state.contains(&waits)).await?;
         let finalize = async |run: &mut Self| Ok(run.load.finalize_upgrade().await);
         match self.wait_for("an answer", finalize).await? {
             Err(status) if status.code() == Code::FailedPrecondition => {
@@ -72,6 +83,7 @@ impl Run<'_> {
     async fn finalize(&mut self) -> Result<String> {
         let status = async |run: &mut Self| Ok(run.load.status(0).await);
         let old = self.wait_for("the status of n1", status).await?.quorate_cluster_version;
+        self.wait_for_state(|state| state.contains("'quorate upgrade finalize'")).await?;
         // The leader rejects the request while a member seems to be down.
         let finalize =
             async |run: &mut Self| Ok(run.load.finalize_upgrade().await.and_then(Result::ok));
@@ -83,6 +95,7 @@ impl Run<'_> {
             };
             self.wait_for(&format!("{} to report {new}", name(member)), has_applied).await?;
         }
+        self.wait_for_state(str::is_empty).await?;
         Ok(format!("the cluster version rose from {old} to {new}"))
     }
 
