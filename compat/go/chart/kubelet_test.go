@@ -84,9 +84,12 @@ func startKubelet(c *cluster) *kubelet {
 	k := &kubelet{cluster: c, hosts: map[string]string{}, held: map[string]bool{}, starts: map[string]int{}}
 	c.write("etc/nsswitch.conf", []byte("hosts: files\n"))
 	c.write("etc/hosts", nil)
-	// The folder `image` has the only programs on the PATH of a container.
+	// The folder `image` has the only programs on the PATH of a container. As in the real image,
+	// they come from BusyBox if it is installed.
 	_, err := output(shell(c.Context(), `cd "$1"; mkdir image; ln -s "$2" image/quorate
-		for program in sleep mv rm; do ln -s "$(command -v $program)" image; done
+		for program in sh sleep mv rm; do
+			ln -s "$(command -v busybox || command -v $program)" image/$program
+		done
 		ip link add name pods type bridge; ip address add 198.51.100.1/24 dev pods; ip link set pods up
 		mount --bind etc /etc; mount -t tmpfs tmpfs /var/lib`, c.directory, c.quorate))
 	c.check(err)
@@ -211,7 +214,8 @@ func (k *kubelet) run(ctx context.Context, p pod, number int, mounts []string) e
 		}
 		enter := func(arguments []string) *exec.Cmd {
 			command := exec.CommandContext(k.Context(), "nsenter", "--target", pid, "--net", "--mount", "--")
-			for _, argument := range arguments {
+			command.Args = append(command.Args, strings.TrimPrefix(arguments[0], "/bin/"))
+			for _, argument := range arguments[1:] {
 				command.Args = append(command.Args, expand(argument, variables))
 			}
 			command.Env = []string{"PATH=" + k.path("image")}

@@ -3,6 +3,12 @@
 # The number of members: 1, 3 or 5. Change it with `helm upgrade`, never with `kubectl scale`.
 replicaCount: 3
 
+# A parent chart shares these values. The registry takes precedence over image.registry.
+global:
+  imageRegistry: ""
+  imagePullSecrets: []
+  defaultStorageClass: ""
+
 image:
   # The registry to which you have pushed the image.
   registry: ""

@@ -54,6 +54,7 @@ fn wrong_values_are_rejected() {
     for (value, reason) in [
         ("replicaCount=2", "replicaCount"),
         ("replicas=3", "replicas"),
+        ("persistence.enabled=false", "persistence"),
         ("auth.client.useAutoTLS=true", "useAutoTLS"),
         ("auth.client.enableAuthentication=true", "set auth.client.secureTransport"),
         ("auth.peer.existingSecret=own", "set auth.peer.secureTransport"),
@@ -63,6 +64,26 @@ fn wrong_values_are_rejected() {
     ] {
         let Some(outcome) = helm(&format!("template . --set {value}")) else { return };
         assert!(outcome.code == Some(1) && outcome.stderr.contains(reason), "{value}: {outcome:?}");
+    }
+}
+
+#[test]
+fn the_values_of_a_parent_chart_have_an_effect() {
+    let Some(objects) = render(
+        "--set enabled=true,persistence.enabled=true,auth.rbac.existingSecretPasswordKey= \
+         --set global.imageRegistry=mirror,global.defaultStorageClass=fast \
+         --set global.imagePullSecrets[0]=first,global.imagePullSecrets[1].name=second",
+    ) else {
+        return;
+    };
+    let (members, hook) = (spec(&objects, "StatefulSet"), spec(&objects, "Job"));
+    let claim = &members["volumeClaimTemplates"][0]["spec"];
+    assert_eq!(claim["storageClassName"].as_str(), Some("fast"));
+    for pod in [members, hook].map(|owner| &owner["template"]["spec"]) {
+        let secrets = [0, 1].map(|at| pod["imagePullSecrets"][at]["name"].as_str());
+        assert_eq!(secrets, [Some("first"), Some("second")]);
+        assert!(pod["containers"][0]["image"].as_str().unwrap().starts_with("mirror/quorate:"));
+        assert!(format!("{pod:?}").contains("root-password"));
     }
 }
 

@@ -60,7 +60,11 @@ labels:
 
 {{- define "quorate.passwordReference" -}}
 name: {{ include "quorate.secret" (list . "password") }}
-key: {{ .Values.auth.rbac.existingSecretPasswordKey }}
+key: {{ include "quorate.passwordKey" . }}
+{{- end }}
+
+{{- define "quorate.passwordKey" -}}
+{{ .Values.auth.rbac.existingSecretPasswordKey | default "root-password" }}
 {{- end }}
 
 {{/*
@@ -107,10 +111,10 @@ enableServiceLinks: false
 {{- if .Values.podSecurityContext.enabled }}
 securityContext: {{- omit .Values.podSecurityContext "enabled" | toYaml | nindent 2 }}
 {{- end }}
-{{- with .Values.image.pullSecrets }}
+{{- with concat (.Values.global.imagePullSecrets | default list) .Values.image.pullSecrets }}
 imagePullSecrets:
   {{- range . }}
-  - name: {{ . }}
+  - name: {{ if kindIs "map" . }}{{ .name }}{{ else }}{{ . }}{{ end }}
   {{- end }}
 {{- end }}
 {{- range $field := list "nodeSelector" "tolerations" "priorityClassName" }}
@@ -125,8 +129,9 @@ imagePullSecrets:
 {{- $root := first . }}
 {{- with $root.Values.image -}}
 {{- $tag := print ":" (.tag | default $root.Chart.AppVersion) }}
+{{- $registry := $root.Values.global.imageRegistry | default .registry }}
 {{- $version := ternary $tag (print "@" .digest) (empty .digest) -}}
-image: {{ print (list .registry .repository | compact | join "/") $version | quote }}
+image: {{ print (list $registry .repository | compact | join "/") $version | quote }}
 imagePullPolicy: {{ .pullPolicy }}
 {{- end }}
 {{- if $root.Values.containerSecurityContext.enabled }}

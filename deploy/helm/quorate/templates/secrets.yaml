@@ -20,7 +20,7 @@ data: {{- toYaml .data | nindent 2 }}
 {{- $namespace := .Release.Namespace }}
 {{- with .Values.auth.rbac }}
 {{- if and .create (not .existingSecret) }}
-{{- $key := .existingSecretPasswordKey }}
+{{- $key := include "quorate.passwordKey" $ }}
 {{- $password := .rootPassword | default (randAlphaNum 32) | b64enc }}
 {{- $data := (lookup "v1" "Secret" $namespace (print $prefix "password")).data }}
 {{- $data = $data | default (dict $key $password) }}

@@ -159,7 +159,8 @@ spec:
         {{- end }}
       spec:
         accessModes: {{ toJson .accessModes }}
-        {{- with .storageClass }}
+        {{- $global := $.Values.global }}
+        {{- with coalesce .storageClass $global.defaultStorageClass $global.storageClass }}
         storageClassName: {{ ternary "" . (eq . "-") | quote }}
         {{- end }}
         resources:
