@@ -113,6 +113,11 @@ impl ServerState {
         &self.sessions
     }
 
+    /// Returns the cluster version as of the last applied entry.
+    pub fn cluster_version(&self) -> Version {
+        self.version
+    }
+
     /// Returns the estimated memory of the store, the topics and the users.
     pub fn usage(&self) -> u64 {
         self.store().usage() + self.topics().usage() + self.auth().usage()

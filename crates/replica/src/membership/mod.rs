@@ -91,10 +91,12 @@ impl Members {
     }
 
     /// Marks these members as the founders of a cluster that begins with a restored state.
-    /// `state` must identify that state. Founders with different states or lists refuse each other.
+    /// `state` must identify that state. Founders with different states, lists or versions refuse
+    /// each other.
     #[must_use]
     pub fn restored(self, state: impl IntoIterator<Item = u64>) -> Self {
         let numbers = self.membership.members().map(NodeId::value).chain(state);
+        let numbers = numbers.chain([self.version.to_number()]);
         Self { backup: Some(derive_id(numbers)), ..self }
     }
 

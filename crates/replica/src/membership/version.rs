@@ -6,7 +6,7 @@
 //!
 //! **Invariants**
 //! - A new cluster begins with the highest version that all founders support. A restored cluster
-//!   begins with at most the version of its state.
+//!   begins with the version of its backup.
 //! - The leader raises the version only if every member responds and supports it. It never falls.
 //! - A member never applies an entry or a snapshot of a version that it does not support. It stops,
 //!   and leaves its data usable for a later release.

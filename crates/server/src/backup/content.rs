@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::sync::Arc;
 
 use quorate_node::Storage;
-use quorate_replica::Deltas;
+use quorate_replica::{Deltas, Version};
 use quorate_state::ServerState;
 use quorate_state::snapshot::Head;
 use quorate_store::Delta;
@@ -12,6 +12,8 @@ use quorate_store::Delta;
 /// A consistent snapshot of the store, the topics and the users.
 #[derive(Debug)]
 pub struct Content {
+    /// The cluster version, whose formats the backup has.
+    pub version: Version,
     /// The store.
     pub store: quorate_store::Snapshot,
     /// The topics.
@@ -26,7 +28,13 @@ impl Content {
     /// Captures the state without copying it.
     pub fn of(state: &ServerState) -> Self {
         let (store, topics) = (state.store().snapshot(), state.topics().snapshot());
-        Self { store, topics, auth: state.auth().view(), deltas: None }
+        Self {
+            version: state.cluster_version(),
+            store,
+            topics,
+            auth: state.auth().view(),
+            deltas: None,
+        }
     }
 
     /// Writes the users, the topics and the store, without flushing `out`. Copies the deltas if

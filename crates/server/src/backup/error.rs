@@ -4,6 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use quorate_log::SnapshotError;
+use quorate_replica::Version;
 use quorate_state::snapshot::ReadError;
 
 /// An error from reading a backup.
@@ -32,6 +33,8 @@ pub(crate) enum Problem {
     Unsupported(String),
     #[error("was written by another version (format {version}); use that version's quorate")]
     Incompatible { version: u32 },
+    #[error("is from a cluster with the version {0}; use quorate {0} or later")]
+    LaterRelease(Version),
     /// The file is truncated, or is a snapshot file from a data directory.
     #[error("is truncated: its {bytes} bytes do not end with a backup trailer; use another copy")]
     Truncated { bytes: u64 },

@@ -12,13 +12,14 @@ use prost::Message;
 use quorate_log::SnapshotSource;
 use quorate_proto::backup::Backup as Meta;
 use quorate_queue::Topics;
+use quorate_replica::Version;
 use quorate_state::snapshot;
 use quorate_state::tasks::Usage;
 use quorate_store::{Estimate, Store};
 
 use super::checksum::Hashing;
 use super::error::{BackupError, Problem};
-use super::{BackupInfo, LENGTH_BYTES, SECTOR_BYTES, SHA_BYTES, etcd, padding};
+use super::{BackupInfo, LENGTH_BYTES, SECTOR_BYTES, SHA_BYTES, SUPPORTED, etcd, padding};
 
 /// A fully loaded and verified backup.
 #[derive(Debug, Default)]
@@ -27,8 +28,10 @@ pub struct Backup {
     pub bytes: u64,
     /// The cluster that wrote the backup, unless that was etcd.
     pub source: Option<BackupInfo>,
-    /// The program that wrote the backup, such as `quorate 0.1.0`.
+    /// The program that wrote the backup, such as `quorate 0.2.0`.
     pub written_by: String,
+    /// The cluster version. For a file of etcd, it is the highest one that this program supports.
+    pub version: Version,
     /// The differences between the file and the loaded state, as one line each.
     pub warnings: Vec<String>,
     /// The store.
@@ -108,6 +111,10 @@ impl Backup {
         let mut source = source.map_err(Problem::of_snapshot)?;
         let meta = Meta::decode(source.meta())
             .map_err(|error| Problem::content(format!("invalid metadata: {error}")))?;
+        let version = Version::from_number(meta.cluster_version.max(Version::FIRST.to_number()));
+        if !SUPPORTED.covers(version) {
+            return Err(Problem::LaterRelease(version));
+        }
         let mut store = Store::new();
         let mut topics = Topics::new();
         let loaded = snapshot::read(&mut source, Vec::new(), super::load_store);
@@ -133,6 +140,7 @@ impl Backup {
             bytes,
             source,
             written_by,
+            version,
             warnings: Vec::new(),
             store,
             topics,

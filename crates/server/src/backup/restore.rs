@@ -126,13 +126,16 @@ pub(super) fn write_member(
     let mut auth = quorate_auth::Auth::new();
     auth.replace(backup.auth);
     // A member's snapshot includes the session table, which starts empty.
-    let machine = ServerState::new(store, backup.topics, auth, names(cluster));
+    let mut machine = ServerState::new(store, backup.topics, auth, names(cluster));
+    // A newer program restores like the backup's release, so that a restore finalizes no upgrade.
+    machine.set_version(backup.version);
     let state = [machine.digest(), status.revision.cast_unsigned()];
     let body = machine.snapshot();
     let identity =
         Identity { cluster: cluster.id, member: member.id, directory: new_directory_id() };
     let peer = |it: &InitialMember| Peer { id: NodeId::new(it.id), urls: it.peer_urls.clone() };
-    let members = Peer::voters(cluster.members.iter().map(peer)).restored(state);
+    let members = Peer::voters(cluster.members.iter().map(peer));
+    let members = Members { version: backup.version, ..members }.restored(state);
     let new: Vec<_> =
         data_dir::directories(data_dir).into_iter().filter(|path| !path.exists()).collect();
     let write = || {
@@ -174,9 +177,6 @@ pub(super) fn bootstrap(
     members: Members,
     body: WriteSnapshot,
 ) -> io::Result<()> {
-    // This release has encoded the state.
-    let version = quorate_node::Version { release: quorate_state::RELEASE, machine: 0 };
-    let members = Members { version, ..members };
     quorate_replica::bootstrap(disk, identity, Options::default(), members, POINT, body)
         .map_err(io::Error::other)
 }

@@ -5,12 +5,13 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use quorate_log::SnapshotSource;
 use quorate_proto::entry::RaiseAlarm;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, Member, PutRequest};
 use quorate_proto::v1::{AppendRequest, CreateTopicRequest};
 use quorate_queue::Topics;
 use quorate_raft::{EntryId, Index, Membership, NodeId, Term};
-use quorate_replica::{Command, RawStateMachine, WriteSnapshot};
+use quorate_replica::{Command, RawStateMachine, Release, Version, WriteSnapshot};
 use quorate_state::{Entry, ServerState, snapshot};
 use quorate_store::{ReplyMode, Store};
 use tempfile::TempDir;
@@ -49,6 +50,7 @@ fn bytes(store: &Store) -> Vec<u8> {
 
 pub(super) fn content(store: &Store, topics: &Topics) -> Content {
     Content {
+        version: Version { release: Release::CURRENT, machine: 0 },
         store: store.snapshot(),
         topics: topics.snapshot(),
         auth: Default::default(),
@@ -123,6 +125,42 @@ fn topics_round_trip_and_are_omitted_if_unused() {
     assert_eq!(without.store.state_hash(), store.state_hash());
 }
 
+/// To save a new release, run this test with `QUORATE_SAVE_RELEASE=1`.
+#[test]
+fn the_backup_of_each_release_is_read_and_reproduced() {
+    let (store, topics, mut auth) = (store(20), topics(), quorate_auth::Auth::new());
+    let password_hash = quorate_auth::PasswordHash::from_bcrypt(b"hash");
+    auth.apply(quorate_auth::Command::Bootstrap { password_hash }).unwrap();
+    let content = Content { auth: auth.view(), ..content(&store, &topics) };
+    let written = write(&content, info(), Vec::new()).unwrap();
+
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases");
+    let current = root.join(Version { release: Release::CURRENT, machine: 0 }.to_string());
+    if !current.exists() {
+        let text = "the current release is not saved; run this test with QUORATE_SAVE_RELEASE=1";
+        assert!(std::env::var_os("QUORATE_SAVE_RELEASE").is_some(), "{text}");
+        fs::create_dir_all(&root).unwrap();
+        fs::write(&current, &written).unwrap();
+    }
+    for file in fs::read_dir(root).unwrap() {
+        let (file, backup) = file.map(|it| (it.file_name(), load_valid(&it.path()))).unwrap();
+        assert_eq!(file.to_str(), Some(&*backup.version.to_string()));
+        assert_eq!(backup.store.state_hash(), store.state_hash());
+        assert_eq!(backup.topics.state_hash(), topics.state_hash());
+        assert_eq!(backup.auth.state_hash(), auth.view().state_hash());
+        assert_eq!(backup.source, Some(info()));
+    }
+    // The metadata names the program, so only the state must be equal.
+    let state = |backup: &[u8]| {
+        let length = backup[backup.len() - 40..][..8].try_into().map(u64::from_le_bytes).unwrap();
+        let (mut source, mut state) = (SnapshotSource::open(backup, "", length).unwrap(), vec![]);
+        io::copy(&mut source, &mut state).unwrap();
+        state
+    };
+    let advice = "see 'Change a format' in CONTRIBUTING.md";
+    assert_eq!(state(&written), state(&fs::read(current).unwrap()), "{advice}");
+}
+
 #[test]
 fn every_damaged_byte_is_noticed() {
     let valid = bytes_with(&store(3), &topics());
@@ -142,6 +180,7 @@ fn every_damaged_byte_is_noticed() {
             | Problem::NoChecksum
             | Problem::Unsupported(_)
             | Problem::Incompatible { .. }
+            | Problem::LaterRelease(_)
             | Problem::Content(_) => false,
         };
         assert!(is_right, "byte {at}: {error}");
@@ -186,6 +225,31 @@ fn a_newer_format_is_not_reported_as_damage() {
     bytes[8..12].copy_from_slice(&crc.to_le_bytes());
     let error = load(&bytes).unwrap_err();
     assert!(matches!(error.problem, Problem::Incompatible { version: 9, .. }), "{error}");
+}
+
+#[test]
+fn a_backup_of_an_unsupported_version_names_the_release_that_it_needs() {
+    let version = Version { release: quorate_state::RELEASE.next(), machine: 0 };
+    let content = Content { version, ..content(&store(3), &topics()) };
+    let error = load(&write(&content, info(), Vec::new()).unwrap()).unwrap_err().to_string();
+    assert!(error.ends_with(&format!("use quorate {version} or later")), "{error}");
+}
+
+#[test]
+fn a_restored_cluster_begins_with_the_version_of_its_backup() {
+    let founders = [Release::FIRST, Release::CURRENT.next()].map(|release| {
+        let (directory, path) = file(&bytes(&store(3)));
+        let (version, mut founders) = (Version { release, machine: 0 }, None);
+        let backup = Backup { version, ..load_valid(&path) };
+        write_member(backup, &options(&directory, "new"), true, |_, _, members, _| {
+            assert_eq!(members.version, version);
+            founders = members.backup;
+            Ok(())
+        })
+        .unwrap();
+        founders
+    });
+    assert_ne!(founders[0], founders[1], "founders with different versions refuse each other");
 }
 
 fn options(directory: &TempDir, token: &str) -> RestoreOptions {

@@ -41,6 +41,7 @@ pub fn write<W: Write>(content: &Content, info: BackupInfo, out: W) -> io::Resul
         members: info.members,
         topics: topics.topics,
         messages: topics.messages,
+        cluster_version: content.version.to_number(),
     };
     let out = Hashing::new(out);
     let mut sink =

@@ -46,6 +46,7 @@ pub(super) fn check(mut backup: Backup) {
 
 fn content(backup: &Backup) -> Content {
     Content {
+        version: backup.version,
         store: backup.store.snapshot(),
         topics: backup.topics.snapshot(),
         auth: backup.auth.clone().into(),

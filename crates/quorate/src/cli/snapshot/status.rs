@@ -49,6 +49,7 @@ pub(super) fn run(file: &BackupFile) -> Result<Outcome, Failure> {
         .field("totalKey", status.keys)
         .field("totalSize", backup.bytes)
         .field("version", &backup.written_by)
+        .field("clusterVersion", backup.version.to_string())
         .field("compacted", status.compacted)
         .field("topics", topics.topics)
         .field("messages", topics.messages)

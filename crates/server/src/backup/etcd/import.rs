@@ -49,7 +49,16 @@ pub(crate) fn read_with(
     let (store, topics) = (database.store(&meta, estimate)?, database.topics()?);
     database.check_unread()?;
     let warnings = database.warnings;
-    Ok(Backup { bytes, source, written_by, warnings, store, topics, auth })
+    Ok(Backup {
+        bytes,
+        source,
+        written_by,
+        version: crate::backup::SUPPORTED,
+        warnings,
+        store,
+        topics,
+        auth,
+    })
 }
 
 /// The buckets of a file. Each method reads some of them.
