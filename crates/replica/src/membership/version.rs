@@ -175,11 +175,14 @@ pub enum Upgrade {
 struct Support {
     version: Version,
     ready_at: Instant,
+    /// The last loss of a connection. Until the peer responds again, it may run another program.
+    lost_at: Option<Instant>,
 }
 
 impl Support {
     fn new(version: Version, delay: Option<Duration>, now: Instant) -> Self {
-        Self { version, ready_at: delay.map_or(Instant::NEVER, |delay| now.after(delay)) }
+        let ready_at = delay.map_or(Instant::NEVER, |delay| now.after(delay));
+        Self { version, ready_at, lost_at: None }
     }
 
     fn delay(self, now: Instant) -> Option<Duration> {
@@ -221,6 +224,12 @@ impl Versions {
     pub(crate) fn of_founders(&self, founders: &Membership) -> Version {
         let peers = founders.members().filter_map(|id| self.peers.get(&id));
         peers.map(|peer| peer.version).fold(self.own.version, Version::lowest)
+    }
+
+    pub(crate) fn on_disconnected(&mut self, now: Instant, peer: NodeId) {
+        if let Some(support) = self.peers.get_mut(&peer) {
+            support.lost_at = Some(now);
+        }
     }
 
     /// Records a cluster version that a peer has applied.
@@ -265,7 +274,9 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         }
         let mut silent = self.raft.peer_views();
         silent.retain(|peer| {
-            peer.match_index == Index::ZERO || self.election_timeout <= now.since(peer.heard_at)
+            peer.match_index == Index::ZERO
+                || self.election_timeout <= now.since(peer.heard_at)
+                || Some(peer.heard_at) <= peers.get(&peer.id).and_then(|support| support.lost_at)
         });
         let version_of = |id| match last_known(id) {
             Some(support) if silent.iter().all(|peer| peer.id != id) => support.version,

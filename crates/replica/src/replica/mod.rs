@@ -300,6 +300,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
     /// Handles the loss of the connection to `peer`.
     pub fn disconnected(&mut self, now: Instant, peer: NodeId) {
+        self.versions.on_disconnected(now, peer);
         self.raft.step(now, Input::Disconnected(peer));
         self.process_ready();
     }

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use quorate_log::{Fault, OperationKind};
+use quorate_log::{EntryKind, Fault, OperationKind};
 use quorate_raft::{EntryId, Index, Message, Term};
 use quorate_replica::{
     Body, Fatal, Members, Notice, Release, Setup, SnapshotChunk, SnapshotPolicy, UpgradePolicy,
     Version,
 };
 
-use super::{Journal, Member, PEER_INCARNATION, commands, millis, three};
+use super::{Journal, Member, PEER_INCARNATION, commands, internal, millis, three};
 
 /// The snapshot, the delta number and the offset of a part.
 type Part = (EntryId, u32, u64);
@@ -188,9 +188,9 @@ fn a_receiver_fetches_only_the_deltas_that_it_lacks() {
 fn a_receiver_stops_before_it_restores_a_snapshot_of_a_later_version() {
     let version = Version { release: Release::CURRENT.next(), machine: 0 };
     let upgrades = UpgradePolicy { delay: None, release: version.release };
-    let bootstrap = Members { version, ..three().bootstrap };
-    let mut sender = Member::follower(Setup { upgrades, bootstrap, ..small_parts() });
-    sender.commit("a");
+    let mut sender = Member::follower(Setup { upgrades, ..small_parts() });
+    let members = Members { version, ..sender.replica.members().clone() };
+    sender.append(&internal(EntryKind::Membership, &members.encode()));
     sender.checkpoint("b");
     let mut receiver = with_checkpoints(0);
     let applied = receiver.replica.applied();

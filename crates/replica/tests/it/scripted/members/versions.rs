@@ -60,6 +60,11 @@ fn the_version_rises_only_if_every_member_supports_it_and_responds() {
 
     member.responsive = vec![2, 3];
     member.wait(1);
+    member.replica.disconnected(member.now, node(3));
+    assert_eq!(member.replica.finalize_upgrade(member.now), rejected, "it may have just exited");
+
+    // The lost connection may be the peer's own, so no new greeting follows.
+    member.wait(50);
     assert!(member.replica.finalize_upgrade(member.now).unwrap().is_some());
     assert_eq!(member.replica.cluster_version(), OLD, "the entry is not committed");
     member.acknowledge(&[2]);
