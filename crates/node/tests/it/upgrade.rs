@@ -1,6 +1,9 @@
 //! Rolling upgrades of a typed state machine.
 
+use std::ffi::OsStr;
+use std::path::Path;
 use std::time::Duration;
+use std::{env, fs};
 
 use quorate_cluster::ports;
 use quorate_node::testing::Network;
@@ -107,6 +110,33 @@ async fn the_leader_finalizes_after_the_delay() {
     assert_eq!(count(&node).await, 2);
     sleep(delay * 2 / 10).await;
     assert_eq!((count(&node).await, node.upgrade()), (12, Upgrade::None));
+}
+
+/// To save a new release, run this test with `QUORATE_SAVE_RELEASE=1`.
+#[tokio::test]
+async fn the_backup_of_each_release_is_restored_with_its_sessions() {
+    let (root, address) = (tempfile::tempdir().unwrap(), ports::free_address());
+    let builder = |name: &_| NodeBuilder::new(1, root.path().join(name)).members([(1, &address)]);
+    let saved = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases");
+    let current = saved.join(version(0).to_string());
+    if !current.exists() {
+        let text = "the current release is not saved; run this test with QUORATE_SAVE_RELEASE=1";
+        assert!(env::var_os("QUORATE_SAVE_RELEASE").is_some(), "{text}");
+        let node = start::<1>(builder(OsStr::new("new"))).await;
+        assert_eq!(node.client().propose_with_key(7, Command::Count).await, Ok(10));
+        assert_eq!(count(&node).await, 20);
+        fs::create_dir_all(&saved).unwrap();
+        node.backup(&current).await.unwrap();
+        node.stop().await;
+    }
+    for file in fs::read_dir(saved).unwrap().map(|file| file.unwrap().path()) {
+        let name = file.file_name().unwrap();
+        builder(name).restore(&file).unwrap();
+        let node = start::<1>(builder(name)).await;
+        assert_eq!(node.client().propose_with_key(7, Command::Count).await, Ok(10));
+        assert_eq!(count(&node).await, 30);
+        node.stop().await;
+    }
 }
 
 #[tokio::test]

@@ -6,4 +6,5 @@ mod access;
 mod apply;
 mod fixture;
 mod format;
+mod schema;
 mod snapshot;
