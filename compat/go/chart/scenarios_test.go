@@ -84,3 +84,22 @@ func TestFailures(t *testing.T) {
 	i.verify("a later member lost its volume", 3)
 	i.update()
 }
+
+// TestOldVolumes grows a new cluster of one member onto the volumes of an earlier cluster.
+func TestOldVolumes(t *testing.T) {
+	i := install(t, "default", 3)
+	_, err := i.helm("uninstall", release, "--wait", "--cascade", "foreground")
+	i.check(err)
+	i.check(i.call("DELETE", core+"/persistentvolumeclaims/data-"+podName(0), "", nil))
+	i.locked(func() { i.size = 1 })
+	i.check(i.deploy(1, "--install"))
+	i.locked(func() { i.acknowledged, i.clusterID, i.ids = nil, 0, nil })
+	i.verify("installed without the first volume", 1)
+
+	i.awaitLog(podName(1), "could revive", func() {
+		i.awaitLog(podName(2), "could revive", func() { i.check(i.deploy(3, "--wait=hookOnly")) })
+	})
+	i.loseVolume(1)
+	i.loseVolume(2)
+	i.verify("the old volumes were deleted", 3)
+}

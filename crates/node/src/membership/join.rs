@@ -9,11 +9,12 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use quorate_log::{IDENTITY_FILE, QUARANTINE_FILE, RealDisk, identity, remove_blank};
 use quorate_raft::{Membership, NodeId};
-use quorate_replica::{Members, members_before_loss};
+use quorate_replica::{Members, Survivor, members_before_loss};
 use quorate_tls::Tls;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::urls;
 use crate::config::{NodeConfig, Timing};
@@ -24,6 +25,9 @@ use crate::transport::{Dialer, members};
 /// yet.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 const JOIN_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The time for which a member with data waits for the leader's answer. Its peers may be down.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The file with the peer URLs through which a vacant directory must rejoin its cluster.
 const REJOIN_FILE: &str = "rejoin";
@@ -58,6 +62,44 @@ impl StoredIdentity {
             return Ok(None);
         }
         Ok(found.map(|found| Self { cluster: found.cluster, member: NodeId::new(found.member) }))
+    }
+
+    /// Asks `peer_urls` whether another cluster has added a new member with one of the `own` URLs.
+    /// After a restore or a forced cluster, members that start with their old data could form a
+    /// second quorum behind the same URLs.
+    ///
+    /// # Errors
+    /// Fails with [`JoinError::OtherCluster`] if a leader says so. Silent peers are ignored.
+    pub async fn check_peers(
+        self,
+        peer_urls: &[String],
+        own: &[String],
+        timing: Timing,
+        tls: Option<&Tls>,
+        local_address: Option<IpAddr>,
+    ) -> Result<(), JoinError> {
+        let dialer = Dialer::new(tls, own, timing, local_address);
+        let ask = async |url: &String| match members::survey(&dialer, url).await {
+            Ok(peer) if self.is_replaced_at(&peer, own) => {
+                Err(JoinError::OtherCluster { url: url.clone() })
+            }
+            Ok(_) | Err(_) => Ok(()),
+        };
+        let answers = try_join_all(peer_urls.iter().filter(|url| !own.contains(url)).map(ask));
+        timeout(SURVEY_TIMEOUT, answers).await.map_or(Ok(()), |answers| answers.map(drop))
+    }
+
+    /// Returns whether `peer` leads another cluster, which waits for a new member at these URLs.
+    fn is_replaced_at(self, peer: &Survivor, own: &[String]) -> bool {
+        let Survivor { founded, members, .. } = peer;
+        let is_own = |id: &NodeId| id.value() == self.member.value();
+        let is_new = |id: NodeId| !is_own(&id) && members.membership.learners.contains(&id);
+        // A member that its own cluster has removed learns that from its peers.
+        let is_removed =
+            members.cluster(*founded) == self.cluster && members.removed.iter().any(is_own);
+        peer.leader.is_some_and(|leader| leader.value() == peer.member.value())
+            && find_own(members, own).is_some_and(is_new)
+            && !is_removed
     }
 }
 
@@ -122,6 +164,16 @@ pub enum JoinError {
     Unknown {
         /// Its URLs.
         urls: String,
+    },
+    /// The data directory is left from a member that another one has replaced.
+    #[error(
+        "the cluster at {url} has added a new member with this peer URL, but the data directory \
+         belongs to an earlier member. Starting it could revive its old cluster. Keep a copy of the \
+         directory, and start with an empty one"
+    )]
+    OtherCluster {
+        /// The peer URL of that cluster's leader.
+        url: String,
     },
 }
 
@@ -280,6 +332,31 @@ mod tests {
             assert_eq!(joined.members.contexts.len(), 1);
         }
         assert_eq!(find_own(&members(), &["http://h:3".to_owned()]), None);
+    }
+
+    #[test]
+    fn only_the_new_member_of_another_cluster_prevents_a_start() {
+        let (one, last) = (NodeId::new(1), quorate_raft::EntryId::ZERO);
+        let members = Members { removed: vec![NodeId::new(3)], ..members() };
+        let leader = Survivor {
+            founded: 7,
+            member: one,
+            last,
+            members,
+            is_forcing: false,
+            leader: Some(one),
+        };
+        let is_refused = |peer: &Survivor, cluster, member, url: &str| {
+            StoredIdentity { cluster, member: NodeId::new(member) }
+                .is_replaced_at(peer, &[url.into()])
+        };
+        assert!(is_refused(&leader, 8, 3, "http://h:2"), "it was founded with another list");
+        assert!(is_refused(&leader, 7, 4, "http://h:2"), "it was restored with the same list");
+        assert!(!is_refused(&leader, 7, 2, "http://h:2"), "this is the new member");
+        assert!(!is_refused(&leader, 7, 3, "http://h:2"), "it was removed as usual");
+        assert!(!is_refused(&leader, 8, 3, "http://h:1"), "voters are restored one at a time");
+        let follower = Survivor { leader: Some(NodeId::new(5)), ..leader };
+        assert!(!is_refused(&follower, 8, 3, "http://h:2"), "a follower may lag");
     }
 
     #[test]

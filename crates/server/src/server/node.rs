@@ -90,9 +90,16 @@ impl Identity {
     async fn find(config: &ServerConfig) -> Result<Self, ServerError> {
         let Cluster { id: cluster, members, .. } = &config.cluster;
         let initial = config.cluster.member(&config.name);
-        if let Some(StoredIdentity { cluster: owned, member }) =
+        let listed = || members.iter().flat_map(|other| other.peer_urls.clone());
+        let (own, tls) = (&config.advertise_peer_urls, config.peer_tls.as_ref());
+        if let Some(stored @ StoredIdentity { cluster: owned, member }) =
             StoredIdentity::load(&files(&config.data_dir), (!config.joins).then_some(*cluster))?
         {
+            if config.joins && !config.force_new_cluster {
+                let (urls, local) = (Vec::from_iter(listed()), config.peer_local_address);
+                let checked = stored.check_peers(&urls, own, config.timing, tls, local).await;
+                checked.map_err(StartError::Join)?;
+            }
             let owns_directory =
                 |initial: &InitialMember| owned == *cluster && initial.id == member.value();
             // If the directory belongs to another member of `--initial-cluster`, keep the
@@ -116,8 +123,7 @@ impl Identity {
                  instead, stop that cluster and empty the data directory"
             );
         }
-        urls.extend(members.iter().flat_map(|other| other.peer_urls.clone()));
-        let (own, tls) = (&config.advertise_peer_urls, config.peer_tls.as_ref());
+        urls.extend(listed());
         let joined = Joined::find(&urls, own, config.timing, tls, config.peer_local_address).await;
         let joined = joined.map_err(StartError::Join)?;
         let (cluster, member) = (joined.cluster, joined.member);

@@ -17,8 +17,9 @@ rm -rf "$QUORATE_DATA_DIR.removed"
 cluster='' pod=0
 while [ "$pod" -lt "$MEMBERS" ]; do
     cluster="$cluster${cluster:+,}$(peer "$pod")"
-    # If a member is ready, an empty one need not wait for that call.
-    if [ ! -e "$files/identity" ] && [ -z "${QUORATE_INITIAL_CLUSTER_STATE:-}" ] &&
+    # If a member is ready, an empty one need not wait for that call. One with data then checks
+    # that its volume is not left from an earlier cluster.
+    if [ -z "${QUORATE_INITIAL_CLUSTER_STATE:-}" ] &&
         quorate probe --timeout 1s "http://$NAME-$pod.$DOMAIN:2381" >/dev/null 2>&1; then
         export QUORATE_INITIAL_CLUSTER_STATE=existing
     fi

@@ -118,6 +118,29 @@ fn a_cluster_with_a_leader_is_not_split() {
 }
 
 #[test]
+fn a_new_member_of_a_forced_cluster_does_not_revive_the_old_one() {
+    let mut cluster = stopped_with_a_stale_member(Cluster::new_tls(3));
+    let [old, forced, _] = &mut cluster.members[..] else { unreachable!() };
+    start(forced, &[FORCE]);
+    forced.wait_until_ready();
+    let client = forced.client(Duration::from_mins(1));
+    runtime().block_on(client.member_add(&[old.peer_url()], false)).unwrap();
+
+    old.flags = vec!["--initial-cluster-state=existing".into()];
+    let refused = run_command(&mut old.command());
+    assert_eq!(refused.code, Some(1), "{refused:?}");
+    assert!(refused.stderr.contains("could revive its old cluster"), "{refused:?}");
+
+    std::fs::remove_dir_all(&old.data_dir).unwrap();
+    for _ in ["empty", "with its new data"] {
+        old.start();
+        old.wait_until_ready();
+        assert_eq!(keys(old), ["early", "late"]);
+        old.kill();
+    }
+}
+
+#[test]
 fn survivors_compare_their_logs_over_mutual_tls() {
     assert_older_log_is_refused(Cluster::new_tls(3));
 }
