@@ -103,7 +103,7 @@ impl Planned {
             tracing::info!(serves, %address, "listening");
         }
         let (id, cluster) = (format!("{:x}", server.id()), format!("{:x}", server.cluster()));
-        tracing::info!(name, id, cluster, "member started");
+        tracing::info!(name, id, cluster, version = env!("CARGO_PKG_VERSION"), "member started");
         let was_ready = Cell::new(false);
         let ready = async {
             if server.ready().await {

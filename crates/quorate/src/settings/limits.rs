@@ -158,8 +158,11 @@ pub(super) fn upgrade_delay(text: Option<&str>) -> Result<Option<Duration>> {
     match text {
         None => Ok(UpgradePolicy::default().delay),
         Some("never") => Ok(None),
+        Some("0" | "0s") => Ok(Some(Duration::ZERO)),
         Some(text) => crate::duration::parse_with_unit(text).map(Some).map_err(|_| {
-            anyhow::anyhow!("--upgrade-delay is '{text}'; use a duration such as 24h, or 'never'")
+            anyhow::anyhow!(
+                "--upgrade-delay is '{text}'; use 0, 'never', or a duration such as 168h"
+            )
         }),
     }
 }

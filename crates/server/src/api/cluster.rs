@@ -213,7 +213,9 @@ fn of_change(error: &ChangeError, is_removal: bool) -> Error {
             conflict("re-configuration failed due to not enough started members")
         }
         ChangeErrorKind::Invalid => Error::Invalid(BAD_URLS.into()),
-        ChangeErrorKind::NotUpgraded => Error::Conflict(format!("quorate: {error}")),
+        ChangeErrorKind::NotUpgraded => {
+            Error::Conflict(format!("quorate: {error}. 'quorate status' names all such members"))
+        }
         ChangeErrorKind::DiskFull => Error::DiskFull,
         ChangeErrorKind::InProgress | ChangeErrorKind::NotLeader | ChangeErrorKind::Unknown => {
             Error::TimedOut

@@ -46,6 +46,8 @@ pub(super) struct Status {
     pub(super) leases: Option<u64>,
     #[serde(default)]
     pub(super) problems: Vec<String>,
+    /// The description of a pending upgrade.
+    pub(super) upgrade: Option<String>,
 }
 
 /// A Raft role.

@@ -69,7 +69,7 @@ fn body(frame: &mut Frame<'_>, area: Rect, model: &Model, now: Duration) {
     panes::events(frame, events, model, now);
 }
 
-/// Returns the header lines: the title, the health, the problems and the latest event.
+/// Returns the header lines: the title, the health, the problems, an upgrade and the latest event.
 fn head(model: &Model, now: Duration, width: u16) -> Vec<Line<'static>> {
     let name = Span::from(" quorate ").bold().reversed();
     let facts = match model.cluster() {
@@ -103,7 +103,9 @@ fn head(model: &Model, now: Duration, width: u16) -> Vec<Line<'static>> {
         problems.push(format!("   {hidden} more problems; see 'quorate status --cluster'."));
     }
     let problems = problems.into_iter().map(|problem| Line::from(problem).fg(colour));
-    [title, health].into_iter().chain(problems).chain([change]).collect()
+    let upgrade = model.cluster().and_then(|(cluster, _)| cluster.leader()?.1.upgrade.as_ref());
+    let upgrade = upgrade.map(|text| Line::from(format!("   {text}")));
+    [title, health].into_iter().chain(problems).chain(upgrade).chain([change]).collect()
 }
 
 fn keys(model: &Model) -> Line<'static> {

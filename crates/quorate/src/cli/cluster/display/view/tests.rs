@@ -142,6 +142,17 @@ fn a_new_leader_in_the_single_member_view() {
 }
 
 #[test]
+fn the_leader_describes_a_pending_upgrade() {
+    let mut sample = cluster(HEALTHY, 7, 100);
+    for member in &mut sample.members {
+        member.status.as_mut().unwrap().upgrade =
+            Some(format!("It waits, says {}.", member.name()));
+    }
+    let screen = screen(&model(&[sample]), 80, 24);
+    assert!(screen.contains("\n   It waits, says n2.\n   5 s ago"), "{screen}");
+}
+
+#[test]
 fn problems_replace_the_word_healthy() {
     let mut sample = cluster(HEALTHY, 7, 100);
     for status in sample.members.iter_mut().filter_map(|member| member.status.as_mut()) {
