@@ -65,6 +65,20 @@ func (i *installation) deploy(size int, flags ...string) error {
 	return err
 }
 
+// uninstall returns once the pods are gone. Helm can return earlier, and a new installation would
+// then adopt a StatefulSet that is being deleted.
+func (i *installation) uninstall() {
+	_, err := i.helm("uninstall", release, "--wait", "--cascade", "foreground")
+	i.check(err)
+	path := "/apis/apps/v1/namespaces/" + namespace + "/statefulsets/" + release
+	i.await(func() error {
+		if err := i.call("GET", path, "", nil); !errors.Is(err, errNotFound) {
+			return fmt.Errorf("the StatefulSet still exists (%v)", err)
+		}
+		return nil
+	})
+}
+
 // command runs a client command against one pod.
 func (i *installation) command(ordinal int, arguments ...string) (string, error) {
 	command := exec.CommandContext(i.Context(), i.quorate, arguments...)

@@ -40,8 +40,7 @@ func TestScaling(t *testing.T) {
 	}
 
 	// The volumes and the secrets outlive the release.
-	_, err = i.helm("uninstall", release, "--wait", "--cascade", "foreground")
-	i.check(err)
+	i.uninstall()
 	i.check(i.deploy(3, "--install"))
 	i.verify("installed again", 3)
 }
@@ -88,8 +87,7 @@ func TestFailures(t *testing.T) {
 // TestOldVolumes grows a new cluster of one member onto the volumes of an earlier cluster.
 func TestOldVolumes(t *testing.T) {
 	i := install(t, "default", 3)
-	_, err := i.helm("uninstall", release, "--wait", "--cascade", "foreground")
-	i.check(err)
+	i.uninstall()
 	i.check(i.call("DELETE", core+"/persistentvolumeclaims/data-"+podName(0), "", nil))
 	i.locked(func() { i.size = 1 })
 	i.check(i.deploy(1, "--install"))
