@@ -426,7 +426,7 @@ pub enum EnqueueError {
     DiskFull,
 }
 
-/// The two ways out for a sole founder whose cluster exists elsewhere.
+/// The two ways out for a member whose real cluster exists elsewhere.
 const SUPERSEDED_ADVICE: &str = "To rejoin that cluster, start its members, move the data \
     directory away, and start this member again. \
     To keep this data as a separate cluster, start it with --force-new-cluster";
@@ -476,9 +476,9 @@ pub enum OpenError {
         /// The marker file, which contains the details.
         path: String,
     },
-    /// An earlier run found that this sole founder's cluster exists elsewhere.
+    /// An earlier run found that this member's real cluster exists elsewhere.
     #[error(
-        "{path} records that this member founded a cluster alone while its real cluster exists \
+        "{path} records that this member's data is superseded, because its real cluster exists \
          elsewhere. {SUPERSEDED_ADVICE}"
     )]
     Superseded {

@@ -24,8 +24,8 @@ use crate::replica::retry::Retry;
 use crate::startup::marker;
 use crate::state_machine::RawStateMachine;
 
-/// The marker file that prevents the restart of a sole founder whose cluster exists elsewhere.
-pub(crate) const SUPERSEDED: &str = "superseded";
+/// The marker file that prevents the restart of a member whose real cluster exists elsewhere.
+pub const SUPERSEDED: &str = "superseded";
 
 /// The number of election timeouts between two notices about other histories.
 const NOTICE_TIMEOUTS: u32 = 10;

@@ -128,7 +128,7 @@ mod state_machine;
 
 pub use consistency::{CheckOutcome, CheckPolicy};
 pub use effects::{Effects, EnqueueError, Fatal, Notice, OpenError, Setup};
-pub use history::{HistoryConflict, HistoryId};
+pub use history::{HistoryConflict, HistoryId, SUPERSEDED};
 pub use membership::history::{ChangeOutcome, ChangeRejected};
 pub use membership::version::{
     Greeting, Release, UnsupportedVersion, Upgrade, UpgradePolicy, Version,

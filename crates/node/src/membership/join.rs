@@ -66,27 +66,22 @@ impl StoredIdentity {
 
     /// Asks `peer_urls` whether another cluster has added a new member with one of the `own` URLs.
     /// After a restore or a forced cluster, members that start with their old data could form a
-    /// second quorum behind the same URLs.
-    ///
-    /// # Errors
-    /// Fails with [`JoinError::OtherCluster`] if a leader says so. Silent peers are ignored.
-    pub async fn check_peers(
+    /// second quorum behind the same URLs. Returns the URL of that cluster's leader, if it answers.
+    pub async fn find_other(
         self,
         peer_urls: &[String],
         own: &[String],
         timing: Timing,
         tls: Option<&Tls>,
         local_address: Option<IpAddr>,
-    ) -> Result<(), JoinError> {
+    ) -> Option<String> {
         let dialer = Dialer::new(tls, own, timing, local_address);
         let ask = async |url: &String| match members::survey(&dialer, url).await {
-            Ok(peer) if self.is_replaced_at(&peer, own) => {
-                Err(JoinError::OtherCluster { url: url.clone() })
-            }
+            Ok(peer) if self.is_replaced_at(&peer, own) => Err(url.clone()),
             Ok(_) | Err(_) => Ok(()),
         };
         let answers = try_join_all(peer_urls.iter().filter(|url| !own.contains(url)).map(ask));
-        timeout(SURVEY_TIMEOUT, answers).await.map_or(Ok(()), |answers| answers.map(drop))
+        timeout(SURVEY_TIMEOUT, answers).await.ok()?.err()
     }
 
     /// Returns whether `peer` leads another cluster, which waits for a new member at these URLs.
@@ -168,10 +163,10 @@ pub enum JoinError {
     /// The data directory is left from a member that another one has replaced.
     #[error(
         "the cluster at {url} has added a new member with this peer URL, but the data directory \
-         belongs to an earlier member. Starting it could revive its old cluster. Keep a copy of the \
-         directory, and start with an empty one"
+         belongs to an earlier member. Starting it could revive its old cluster. Keep a copy of \
+         the directory, and start with an empty one"
     )]
-    OtherCluster {
+    Superseded {
         /// The peer URL of that cluster's leader.
         url: String,
     },

@@ -1,10 +1,11 @@
 //! The settings of a server's node, including its data directory and the member's identity.
 
-use std::{io, mem};
+use std::{fs, io, mem};
 
 use quorate_node::{
-    Joined, Names, NodeConfig, NodeId, Peer, StartError, StoredIdentity, UpgradePolicy,
+    JoinError, Joined, Names, NodeConfig, NodeId, Peer, StartError, StoredIdentity, UpgradePolicy,
 };
+use quorate_replica::SUPERSEDED;
 use tokio::task::spawn_blocking;
 
 use super::{ServerConfig, ServerError};
@@ -90,15 +91,11 @@ impl Identity {
     async fn find(config: &ServerConfig) -> Result<Self, ServerError> {
         let Cluster { id: cluster, members, .. } = &config.cluster;
         let initial = config.cluster.member(&config.name);
-        let listed = || members.iter().flat_map(|other| other.peer_urls.clone());
-        let (own, tls) = (&config.advertise_peer_urls, config.peer_tls.as_ref());
         if let Some(stored @ StoredIdentity { cluster: owned, member }) =
             StoredIdentity::load(&files(&config.data_dir), (!config.joins).then_some(*cluster))?
         {
             if config.joins && !config.force_new_cluster {
-                let (urls, local) = (Vec::from_iter(listed()), config.peer_local_address);
-                let checked = stored.check_peers(&urls, own, config.timing, tls, local).await;
-                checked.map_err(StartError::Join)?;
+                check_not_superseded(config, stored).await.map_err(StartError::Join)?;
             }
             let owns_directory =
                 |initial: &InitialMember| owned == *cluster && initial.id == member.value();
@@ -123,10 +120,31 @@ impl Identity {
                  instead, stop that cluster and empty the data directory"
             );
         }
-        urls.extend(listed());
+        urls.extend(initial_urls(config));
+        let (own, tls) = (&config.advertise_peer_urls, config.peer_tls.as_ref());
         let joined = Joined::find(&urls, own, config.timing, tls, config.peer_local_address).await;
         let joined = joined.map_err(StartError::Join)?;
         let (cluster, member) = (joined.cluster, joined.member);
         Ok(Self { cluster, member, founds: false, joined: Some(joined) })
     }
+}
+
+fn initial_urls(config: &ServerConfig) -> Vec<String> {
+    config.cluster.members.iter().flat_map(|member| member.peer_urls.clone()).collect()
+}
+
+/// Fails if another cluster has added a new member with this member's URL. A marker file then
+/// prevents later starts, because that cluster may be down at that time.
+async fn check_not_superseded(
+    config: &ServerConfig,
+    stored: StoredIdentity,
+) -> Result<(), JoinError> {
+    let (own, tls) = (&config.advertise_peer_urls, config.peer_tls.as_ref());
+    let (urls, local) = (initial_urls(config), config.peer_local_address);
+    let Some(url) = stored.find_other(&urls, own, config.timing, tls, local).await else {
+        return Ok(());
+    };
+    let error = JoinError::Superseded { url };
+    fs::write(files(&config.data_dir).join(SUPERSEDED), format!("{error}\n")).ok();
+    Err(error)
 }

@@ -127,10 +127,16 @@ fn a_new_member_of_a_forced_cluster_does_not_revive_the_old_one() {
     runtime().block_on(client.member_add(&[old.peer_url()], false)).unwrap();
 
     old.flags = vec!["--initial-cluster-state=existing".into()];
-    let refused = run_command(&mut old.command());
-    assert_eq!(refused.code, Some(1), "{refused:?}");
-    assert!(refused.stderr.contains("could revive its old cluster"), "{refused:?}");
+    let is_refused = |reason| {
+        let refused = run_command(&mut old.command());
+        assert!(refused.code == Some(1) && refused.stderr.contains(reason), "{refused:?}");
+    };
+    is_refused("could revive its old cluster");
+    forced.kill();
+    is_refused("data is superseded");
 
+    start(forced, &[]);
+    forced.wait_until_ready();
     std::fs::remove_dir_all(&old.data_dir).unwrap();
     for _ in ["empty", "with its new data"] {
         old.start();
