@@ -6,7 +6,7 @@
 //! - [`json`] converts values and messages to and from JSON.
 //!
 //! Invariants:
-//! - A line has the same meaning over HTTP and in a terminal. `quorate put --json` and `PUT /kv`
+//! - A line has the same meaning over HTTP and in a terminal. `quorate put --pairs` and `PUT /kv`
 //!   store the same bytes.
 //! - Parsing any input returns either a command or an error that explains the correct syntax.
 //!

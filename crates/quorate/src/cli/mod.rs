@@ -237,7 +237,7 @@ mod tests {
             ("get a --prefix --from-key", ErrorKind::ArgumentConflict),
             ("del a b --from-key", ErrorKind::ArgumentConflict),
             ("put", ErrorKind::MissingRequiredArgument),
-            ("put k --json {}", ErrorKind::ArgumentConflict),
+            ("put k --pairs {}", ErrorKind::ArgumentConflict),
             ("get a --serializable --consistency l", ErrorKind::ArgumentConflict),
             ("put k v --ttl 5 --lease 1", ErrorKind::ArgumentConflict),
             ("lease revoke xyz", ErrorKind::ValueValidation),

@@ -1,4 +1,4 @@
-//! `put`: sets a key, or with `--json` several keys atomically.
+//! `put`: sets a key, or with `--pairs` several keys atomically.
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal, Read};
@@ -23,20 +23,20 @@ Examples:
   quorate put colour < file           store the exact contents of the file
   quorate put session abc --ttl 30s   delete the key after 30 seconds
   quorate put delta -- -x             use -- before an argument that begins with a dash
-  quorate put --json '{\"y\": 7, \"name\": \"Ada\"}'
+  quorate put --pairs '{\"y\": 7, \"name\": \"Ada\"}'
                                       set both keys atomically
 
-With --json, strings are stored without their quotes: name becomes Ada. All other values are
-stored as their JSON text: y becomes 7. `--json -` reads the object from standard input.";
+With --pairs, strings are stored without their quotes: name becomes Ada. All other values are
+stored as their JSON text: y becomes 7. `--pairs -` reads the object from standard input.";
 
 /// Set a key, or several keys atomically
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 #[command(override_usage = "quorate put [OPTIONS] <KEY> [VALUE]
-       quorate put [OPTIONS] --json <OBJECT>")]
+       quorate put [OPTIONS] --pairs <OBJECT>")]
 pub(crate) struct Put {
     /// The key
-    #[arg(required_unless_present = "json", allow_negative_numbers = true)]
+    #[arg(required_unless_present = "pairs", allow_negative_numbers = true)]
     key: Option<OsString>,
 
     /// The value; read from standard input if omitted
@@ -45,7 +45,7 @@ pub(crate) struct Put {
 
     /// Set all pairs of a JSON object atomically
     #[arg(long, value_name = "OBJECT", conflicts_with_all = ["key", "value", "prev_kv"])]
-    json: Option<String>,
+    pairs: Option<String>,
 
     /// Print the previous key-value pair
     #[arg(long)]
@@ -70,7 +70,7 @@ impl Put {
     }
 
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        if let Some(json) = &self.json {
+        if let Some(json) = &self.pairs {
             return self.put_all(session, json).await;
         }
         let key = kv::bytes(self.key.clone().unwrap_or_default());
@@ -123,7 +123,7 @@ pub(in crate::cli) fn stdin(what: &str) -> Result<Vec<u8>, Failure> {
 fn parse(json: &[u8]) -> Result<Vec<(String, String)>, Failure> {
     let fail = |cause: JsonError| {
         let hint = "use an object, such as '{\"y\": 7, \"name\": \"Ada\"}'";
-        Failure::new(format!("--json: {cause}; {hint}"))
+        Failure::new(format!("--pairs: {cause}; {hint}"))
     };
     let pairs = json::pairs(json).map_err(fail)?;
     pairs.into_iter().map(|(key, raw)| Ok((key, json::stored(&raw).map_err(fail)?))).collect()
@@ -145,7 +145,7 @@ impl Report for PutResponse {
     }
 }
 
-/// The result of `put --json`.
+/// The result of `put --pairs`.
 struct AllDone(TxnResponse);
 
 impl Report for AllDone {
@@ -168,6 +168,6 @@ mod tests {
         assert_eq!(pairs, [("n".to_owned(), "7".to_owned()), ("s".to_owned(), "a\nb".to_owned())]);
         let cause = |json: &str| parse(json.as_bytes()).unwrap_err().to_string();
         assert!(cause("{}").contains("has no pairs; use an object, such as"));
-        assert!(cause(r#"{"a": "\ud800"}"#).contains("--json: "));
+        assert!(cause(r#"{"a": "\ud800"}"#).contains("--pairs: "));
     }
 }

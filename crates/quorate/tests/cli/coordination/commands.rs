@@ -22,7 +22,7 @@ async fn watch_txn_and_lease_report_results_and_errors() {
     assert!(fixture.exits_with(1, "txn").stderr.contains("the transaction is empty"));
 
     let id = fixture.grant(600);
-    fixture.output(&format!("put --json '{{\"a\": 2, \"b\": 3}}' --lease {id}"));
+    fixture.output(&format!("put --pairs '{{\"a\": 2, \"b\": 3}}' --lease {id}"));
     assert_eq!(fixture.output("lease list"), format!("found 1 leases\n{id}\n"));
     assert!(fixture.output(&format!("lease ttl {id} --keys")).ends_with("keys([a b])\n"));
     assert_eq!(json(fixture.output(&format!("lease keep-alive --once {id} -w json")))["TTL"], 600);
