@@ -161,7 +161,9 @@ def archive(prefix):
 
     with gzip.GzipFile(OUTPUT / f"{prefix.name}.tar.gz", "wb", 6, mtime=0) as file:
         with tarfile.open(fileobj=file, mode="w") as tar:
-            tar.add(prefix, prefix.name, filter=normalise)
+            # Entries for directories would replace the links and modes of those in /usr/local.
+            for path in sorted(it for it in prefix.rglob("*") if not it.is_dir()):
+                tar.add(path, path.relative_to(prefix.parent), filter=normalise)
 
 
 def debian_package(prefix, architecture, work, is_optimised):
