@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_raft::{EntryId, Event as CoreEvent, Instant, MemberKind, Membership, NodeId};
-use quorate_replica::{ChangeOutcome, HistoryId, Members, Survivor, Version};
+use quorate_replica::{ChangeOutcome, HistoryId, Members, Survivor, Upgrade, Version};
 use tokio::task::JoinHandle;
 
 use super::inbox::{Event, MembersView};
@@ -190,7 +190,15 @@ impl<M: Machine> Driver<M> {
         if version != published || due <= now {
             self.membership.published = (version, now.after(self.heartbeat_interval));
             self.transport.local().publish_greeting(self.replica.greeting(now));
-            self.shared.status.publish_versions(version, self.replica.upgrade(now));
+            let upgrade = self.replica.upgrade(now);
+            if let Upgrade::Ready { target, delay } = upgrade
+                && self.replica.raft().is_leader()
+                && !matches!(self.shared.status.upgrade(), Upgrade::Ready { .. })
+            {
+                let delay = delay.map_or("never".to_owned(), |it| format!("{}s", it.as_secs()));
+                tracing::info!(%target, delay, "the upgrade can be finalized, which ends rollbacks");
+            }
+            self.shared.status.publish_versions(version, upgrade);
         }
     }
 

@@ -111,7 +111,7 @@ pub(crate) fn describe_upgrade(member: &LocalMember) -> Option<String> {
         Upgrade::Ready { target, delay: Some(delay) } => {
             let minutes = delay.as_secs().div_ceil(60);
             let time = format!("{}h{}m", minutes / 60, minutes % 60);
-            (target, format!("is finalized in {time}, or by 'quorate upgrade finalize'"))
+            (target, format!("will be finalized in {time}, or by 'quorate upgrade finalize'"))
         }
     };
     Some(format!("The upgrade to {target} {state}. A rollback is still possible."))

@@ -72,6 +72,11 @@ fn identity(page: &mut Page, member: &LocalMember) {
     add("quorate_build_info", "The quorate version", ("version", env!("CARGO_PKG_VERSION")));
     let cluster = member.node.status().cluster_version.to_string();
     add("quorate_cluster_version", "The cluster version", ("version", &cluster));
+    page.gauge(
+        "quorate_upgrade_pending",
+        "1 if a member supports a higher cluster version, otherwise 0.",
+        u64::from(member.node.upgrade() != quorate_node::Upgrade::None),
+    );
 }
 
 fn raft(page: &mut Page, member: &LocalMember) {
