@@ -54,6 +54,7 @@ fn wrong_values_are_rejected() {
     for (value, reason) in [
         ("replicaCount=2", "replicaCount"),
         ("replicas=3", "replicas"),
+        ("upgradeDelay=nevr", "upgradeDelay"),
         ("persistence.enabled=false", "persistence"),
         ("auth.client.useAutoTLS=true", "useAutoTLS"),
         ("auth.client.enableAuthentication=true", "set auth.client.secureTransport"),
