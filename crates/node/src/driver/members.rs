@@ -196,7 +196,7 @@ impl<M: Machine> Driver<M> {
                 && !matches!(self.shared.status.upgrade(), Upgrade::Ready { .. })
             {
                 let delay = delay.map_or("never".to_owned(), |it| format!("{}s", it.as_secs()));
-                tracing::info!(%target, delay, "the upgrade can be finalized, which ends rollbacks");
+                tracing::info!(%target, delay, "all members are ready to finalize the upgrade");
             }
             self.shared.status.publish_versions(version, upgrade);
         }
