@@ -1,5 +1,6 @@
 //! The key-value commands.
 
+pub(super) mod bulk;
 pub(super) mod compact;
 pub(super) mod delete;
 pub(super) mod get;

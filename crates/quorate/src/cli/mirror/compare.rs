@@ -5,18 +5,12 @@ use std::collections::VecDeque;
 use std::fmt;
 
 use bytes::Bytes;
-use quorate_client::RangeOptions;
 use quorate_client::message::KeyValue;
 
-use super::cursor::Cursor;
-use super::side::{Side, has_text, is_transient};
+use super::side::{Side, is_transient};
 use super::write::Change;
 use super::{OWNER_KEY, Revisions, Stop};
-
-/// The intended size of a page. The API limits only the number of keys, so that number adapts.
-const PAGE_BYTES: usize = 4 << 20;
-const PAGE_KEYS_MAX: i64 = 1024;
-const PAGE_KEYS_FIRST: i64 = 16;
+use crate::cli::kv::bulk::pager::Pager;
 
 /// The keys and fields that the mirror keeps equal.
 #[derive(Clone, Copy)]
@@ -95,46 +89,34 @@ pub(super) struct Pages<'a> {
     revision: i64,
     scope: Scope<'a>,
     page: VecDeque<KeyValue>,
-    /// The range of the next page, if there is one.
-    next: Option<Cursor>,
-    limit: i64,
+    pager: Pager,
 }
 
 impl<'a> Pages<'a> {
     pub(super) fn new(side: &'a Side, revision: i64, scope: Scope<'a>) -> Self {
-        let next = Some(Cursor::new(scope.prefix.as_bytes()));
-        Self { side, revision, scope, page: VecDeque::new(), next, limit: PAGE_KEYS_FIRST }
+        let pager = Pager::new(scope.prefix.as_bytes());
+        Self { side, revision, scope, page: VecDeque::new(), pager }
     }
 
     pub(super) async fn peek(&mut self) -> Result<Option<&KeyValue>, Stop> {
         while self.page.is_empty()
-            && let Some(cursor) = &self.next
+            && let Some((start, options)) = self.pager.request()
         {
-            let options =
-                RangeOptions::new().until(cursor.end()).revision(self.revision).limit(self.limit);
-            match self.side.client.get(cursor.start.clone(), options).await {
-                Ok(response) => self.on_page(response.kvs, response.more),
-                Err(error) if self.limit > 1 && has_text(&error, "read in pages") => self.limit = 1,
+            match self.side.client.get(start, options.revision(self.revision)).await {
+                Ok(response) => {
+                    self.pager.on_page(&response);
+                    self.page = response.kvs.into();
+                    self.page.retain(|kv| self.scope.contains(&kv.key));
+                }
+                Err(error) if self.pager.is_too_large(&error) => self.pager.shrink(),
                 Err(error) if is_transient(&error) => {
                     // The page may have been too large for the timeout.
-                    self.limit = 1;
+                    self.pager.shrink();
                     self.side.back_off(&error).await;
                 }
                 Err(error) => return Err(self.side.stop(error)),
             }
         }
         Ok(self.page.front())
-    }
-
-    fn on_page(&mut self, pairs: Vec<KeyValue>, has_more: bool) {
-        let bytes: usize = pairs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
-        if PAGE_BYTES <= bytes {
-            self.limit = (self.limit / 2).max(1);
-        } else if has_more {
-            self.limit = (self.limit * 2).min(PAGE_KEYS_MAX);
-        }
-        let last = pairs.last().filter(|_| has_more).map(|kv| &kv.key[..]);
-        self.next = self.next.take().and_then(|cursor| cursor.advance(last));
-        self.page = pairs.into_iter().filter(|kv| self.scope.contains(&kv.key)).collect();
     }
 }

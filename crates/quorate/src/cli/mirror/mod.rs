@@ -5,7 +5,6 @@
 //! and stops at the first revision that it did not intend.
 
 mod compare;
-mod cursor;
 mod leases;
 mod renewals;
 mod report;

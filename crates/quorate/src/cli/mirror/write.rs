@@ -8,6 +8,7 @@ use quorate_client::{
 
 use super::Stop;
 use super::side::Side;
+use crate::cli::kv::bulk::pager::key_after;
 
 /// The default limit of etcd and quorate on the operations or conditions of a transaction.
 pub(super) const OPERATIONS_MAX: usize = 128;
@@ -62,11 +63,6 @@ impl Change {
             Self::Delete(key) => Operation::delete(key, DeleteOptions::new()),
         }
     }
-}
-
-/// Returns the smallest key that is greater than `key`.
-pub(super) fn key_after(key: &[u8]) -> Bytes {
-    [key, b"\0"].concat().into()
 }
 
 /// Returns a transaction with the conditions for applying `changes` after the target's `revision`.

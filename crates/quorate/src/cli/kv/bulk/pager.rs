@@ -6,13 +6,61 @@
 //! **Invariant:** each range starts where the previous response has ended, so no key is skipped.
 
 use bytes::Bytes;
-use quorate_client::prefix_end;
+use quorate_client::message::RangeResponse;
+use quorate_client::{Error, RangeOptions, prefix_end};
 
-use super::write::key_after;
+/// The intended size of a page. The API limits only the number of keys, so that number adapts.
+const PAGE_BYTES: usize = 4 << 20;
+const PAGE_KEYS_MAX: i64 = 1024;
+const PAGE_KEYS_FIRST: i64 = 16;
+
+/// The requests of one pass over a prefix.
+pub(in crate::cli) struct Pager {
+    /// The range of the next page, if there is one.
+    next: Option<Cursor>,
+    limit: i64,
+}
+
+impl Pager {
+    pub(in crate::cli) fn new(prefix: &[u8]) -> Self {
+        Self { next: Some(Cursor::new(prefix)), limit: PAGE_KEYS_FIRST }
+    }
+
+    /// Returns the first key and the options of the next request, unless the pass is complete.
+    pub(in crate::cli) fn request(&self) -> Option<(Bytes, RangeOptions)> {
+        let cursor = self.next.as_ref()?;
+        Some((cursor.start.clone(), RangeOptions::new().until(cursor.end()).limit(self.limit)))
+    }
+
+    pub(in crate::cli) fn on_page(&mut self, RangeResponse { kvs, more, .. }: &RangeResponse) {
+        let bytes: usize = kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
+        if PAGE_BYTES <= bytes {
+            self.limit = (self.limit / 2).max(1);
+        } else if *more {
+            self.limit = (self.limit * 2).min(PAGE_KEYS_MAX);
+        }
+        let last = kvs.last().filter(|_| *more).map(|kv| &kv.key[..]);
+        self.next = self.next.take().and_then(|cursor| cursor.advance(last));
+    }
+
+    /// Returns whether a member has rejected a page that can become smaller.
+    pub(in crate::cli) fn is_too_large(&self, error: &Error) -> bool {
+        1 < self.limit && error.message().is_some_and(|text| text.contains("read in pages"))
+    }
+
+    pub(in crate::cli) fn shrink(&mut self) {
+        self.limit = 1;
+    }
+}
+
+/// Returns the smallest key that is greater than `key`.
+pub(in crate::cli) fn key_after(key: &[u8]) -> Bytes {
+    [key, b"\0"].concat().into()
+}
 
 /// The range of the next page.
-pub(super) struct Cursor {
-    pub(super) start: Bytes,
+struct Cursor {
+    start: Bytes,
     /// The prefix with whose keys the range ends.
     prefix: Vec<u8>,
     /// The length of the prefix that the whole pass reads.
@@ -22,17 +70,17 @@ pub(super) struct Cursor {
 }
 
 impl Cursor {
-    pub(super) fn new(prefix: &[u8]) -> Self {
+    fn new(prefix: &[u8]) -> Self {
         let start = if prefix.is_empty() { key_after(b"") } else { prefix.to_vec().into() };
         Self { start, prefix: prefix.to_vec(), prefix_bytes_min: prefix.len(), step: 1 }
     }
 
-    pub(super) fn end(&self) -> Bytes {
+    fn end(&self) -> Bytes {
         prefix_end(&self.prefix)
     }
 
     /// Returns the next range. If this range has more keys, `last` is the last key of its page.
-    pub(super) fn advance(mut self, last: Option<&[u8]>) -> Option<Self> {
+    fn advance(mut self, last: Option<&[u8]>) -> Option<Self> {
         if let Some(last) = last {
             let common = last.iter().zip(&self.start).take_while(|(a, b)| a == b).count();
             let prefix = last[..common].to_vec();
