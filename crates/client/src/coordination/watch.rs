@@ -12,7 +12,7 @@ use quorate_proto::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{
-    WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+    RangeRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 use tonic::{Response, Status, Streaming};
 
 use crate::auth::login::{Channel, cancel_status};
-use crate::client::{Client, RESPONSE_BYTES_MAX, count};
+use crate::client::{Client, RESPONSE_BYTES_MAX, count, kv};
 use crate::error::Error;
 use crate::message::Event;
 use crate::request::{Span, ZERO};
@@ -28,6 +28,9 @@ use crate::retry::{self, BACKOFF_MAX, BACKOFF_MIN};
 
 /// The maximum number of revisions that wait for [`Watch::next`].
 const BUFFERED_REVISIONS_MAX: usize = 16;
+
+/// The time between two questions whether a replay is complete.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Client {
     /// Watches `key`, or the range of keys that starts at `key` if `options` selects one. By
@@ -67,10 +70,70 @@ impl Client {
         Ok(Watch { changes, error: None, _task: task })
     }
 
+    /// Returns the retained versions and deletions of `key`, oldest first. The result includes all
+    /// writes that were acknowledged before the call.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::get`]. The request timeout applies to the whole history.
+    pub async fn history(&self, key: impl Into<Bytes>) -> Result<Vec<Event>, Error> {
+        let key = key.into();
+        let mut compacted = 0;
+        loop {
+            match self.pool.read(|channel| replay(channel, key.clone(), compacted)).await? {
+                Ok(events) => return Ok(events),
+                Err(revision) => compacted = revision,
+            }
+        }
+    }
+
     /// Returns the time between two probes of a member, which is also the timeout of a probe.
     fn probe_interval(&self) -> Duration {
         self.pool.options.request_timeout / 2
     }
+}
+
+/// Makes one attempt of [`Client::history`], which begins with the state at revision `compacted`.
+/// If a later revision is compacted, the inner error is that revision.
+async fn replay(
+    channel: Channel,
+    key: Bytes,
+    compacted: i64,
+) -> Result<Response<Result<Vec<Event>, i64>>, Status> {
+    let end = count(channel.clone(), key.clone()).await?.into_inner().header.unwrap_or_default();
+    let mut events = Vec::new();
+    if compacted < end.revision {
+        let (key, start_revision) = (key.clone(), compacted + 1);
+        let create = WatchCreateRequest { key, start_revision, ..WatchCreateRequest::default() };
+        // etcd ignores a progress request until the replay is complete, so it is repeated.
+        let progress = stream::repeat(()).then(|()| async {
+            sleep(PROGRESS_INTERVAL).await;
+            RequestUnion::ProgressRequest(WatchProgressRequest {})
+        });
+        let requests = stream::iter([RequestUnion::CreateRequest(create)]).chain(progress);
+        let requests = requests.map(|request| WatchRequest { request_union: Some(request) });
+        let client = WatchClient::new(channel.clone());
+        let responses = client.max_decoding_message_size(RESPONSE_BYTES_MAX).watch(requests).await;
+        let mut responses = responses?.into_inner();
+        loop {
+            let response = retry::first_message(&mut responses).await?;
+            let revision = response.header.unwrap_or_default().revision;
+            if 0 < response.compact_revision {
+                return Ok(Response::new(Err(response.compact_revision)));
+            } else if response.canceled {
+                return Err(cancel_status(&response.cancel_reason));
+            } else if !response.created && response.events.is_empty() && end.revision <= revision {
+                break;
+            }
+            events.extend(response.events);
+        }
+    }
+    if 0 < compacted {
+        let request = RangeRequest { key, revision: compacted, ..RangeRequest::default() };
+        let oldest = kv(channel).range(request).await?.into_inner().kvs.pop();
+        events.splice(..0, oldest.map(|kv| Event { kv: Some(kv), ..Event::default() }));
+    }
+    Ok(Response::new(Ok(events)))
 }
 
 /// Options for a watch.

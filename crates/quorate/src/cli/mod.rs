@@ -27,6 +27,7 @@ use cluster::{member, move_leader, probe, status, upgrade};
 pub(crate) use coordination::launcher::launch_if_requested;
 use coordination::{elect, lease, lock};
 use failure::Failure;
+use kv::bulk::{export, revert};
 use kv::{compact, delete, get, put};
 pub(crate) use options::ClientOptions;
 use options::{JsonOptions, WithOptions, WithSubcommand};
@@ -45,6 +46,14 @@ pub(crate) enum ClientCommand {
     Txn(WithOptions<kv::txn::Txn>),
     /// Print the changes of a key or a range of keys
     Watch(WithOptions<kv::watch::Watch>),
+    /// List the versions of a key, including its deletions
+    History(WithOptions<kv::history::History>),
+    /// Return keys to their state at an earlier revision, or in a backup
+    Revert(WithOptions<revert::Revert>),
+    /// Print keys and their values as readable JSON
+    Export(WithOptions<export::Export>),
+    /// Write the keys in a file of `export`
+    Import(WithOptions<export::Import>),
     /// Grant, renew and revoke leases, which make keys expire
     Lease(WithSubcommand<lease::Lease>),
     /// Hold a lock while a command runs
@@ -108,6 +117,10 @@ async fn try_run(before: ClientOptions, command: ClientCommand) -> Result<(), Fa
         ClientCommand::Del(it) => it.command.run(&connect(it.options)?).await,
         ClientCommand::Txn(it) => it.command.run(&connect(it.options)?).await,
         ClientCommand::Watch(it) => it.command.run(&connect(it.options)?).await,
+        ClientCommand::History(it) => it.command.run(&connect(it.options)?).await,
+        ClientCommand::Revert(it) => it.command.run(&connect(it.options)?).await,
+        ClientCommand::Export(it) => it.command.run(&connect(it.options)?).await,
+        ClientCommand::Import(it) => it.command.run(&connect(it.options)?).await,
         ClientCommand::Lease(it) => it.command.run(&connect(it.options)?).await,
         ClientCommand::Lock(it) => it.command.run(&connect(it.options)?).await,
         ClientCommand::Elect(it) => it.command.run(&connect(it.options)?).await,

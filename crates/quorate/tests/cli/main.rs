@@ -11,4 +11,5 @@ mod metrics;
 mod move_leader;
 mod reports;
 mod single_member;
+mod undo;
 mod watch;

@@ -3,13 +3,15 @@
 use std::ffi::OsString;
 
 use clap::Args;
-use quorate_client::DeleteOptions;
 use quorate_client::message::DeleteRangeResponse;
+use quorate_client::{DeleteOptions, RangeOptions};
 use serde::Serialize;
 
 use crate::cli::failure::Failure;
 use crate::cli::output::json::{self, Object};
-use crate::cli::output::{Report, Style, Table, pair, pairs_table, text};
+use crate::cli::output::{
+    Outcome, Report, Style, Table, cell, confirm, is_interactive, pair, pairs_table, text,
+};
 use crate::cli::{Session, kv};
 
 const EXAMPLES: &str = "\
@@ -18,7 +20,9 @@ Examples:
   quorate del --prefix fruit/       all keys that begin with fruit/
   quorate del a c                   all keys from a up to, but not including, c
   quorate del colour --prev-kv      also prints the deleted pair
+  quorate del --prefix a --dry-run  prints the number and the keys, but deletes nothing
 
+On a terminal, the command asks before it deletes all keys. 'quorate revert' undoes a deletion.
 Deleting a key that does not exist is not an error: the exit status is 0.";
 
 /// Delete a key or a range of keys
@@ -44,21 +48,43 @@ pub(crate) struct Delete {
     /// Print the deleted key-value pairs
     #[arg(long)]
     prev_kv: bool,
+
+    /// Print the number of keys and the keys, but delete nothing
+    #[arg(long, conflicts_with = "prev_kv")]
+    dry_run: bool,
+
+    /// Do not ask before all keys are deleted
+    #[arg(long, short)]
+    yes: bool,
 }
 
 impl Delete {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let mut options = DeleteOptions::new().until(kv::range_end(self.end));
+        let (key, end) = (kv::bytes(self.key), kv::range_end(self.end));
+        let is_everything = key.is_empty() && (self.prefix || self.from_key);
+        let (mut options, mut read) =
+            (DeleteOptions::new().until(end.clone()), RangeOptions::new().until(end));
         if self.prefix {
-            options = options.prefix();
+            (options, read) = (options.prefix(), read.prefix());
         }
         if self.from_key {
-            options = options.from_key();
+            (options, read) = (options.from_key(), read.from_key());
+        }
+        if self.dry_run {
+            let found = session.client.get(key, read.keys_only()).await?;
+            let names = found.kvs.iter().map(|kv| cell(&kv.key, session.printer.style));
+            let lines = Vec::from_iter([found.count.to_string()].into_iter().chain(names));
+            let outcome = Outcome::new(found.header, lines).field("count", found.count);
+            return session.print(&outcome.optional("kvs", json::pairs(&found.kvs)));
+        }
+        if is_everything && !self.yes && is_interactive() {
+            let count = session.client.get(key.clone(), read.count_only()).await?.count;
+            confirm(&format!("Delete everything, which is {}?", kv::bulk::keys(count)))?;
         }
         if self.prev_kv {
             options = options.prev_kv();
         }
-        session.print(&session.client.delete(kv::bytes(self.key), options).await?)
+        session.print(&session.client.delete(key, options).await?)
     }
 }
 

@@ -1,5 +1,7 @@
 //! JSON output, with the same field names and field order as etcdctl.
 
+use std::borrow::Cow;
+
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use quorate_client::message::{KeyValue, ResponseHeader};
@@ -14,7 +16,7 @@ const EMPTY: [&str; 5] = ["0", "false", "\"\"", "[]", "null"];
 
 /// A JSON object whose fields keep their order.
 #[derive(Clone, Debug, Default)]
-pub(in crate::cli) struct Object(Vec<(&'static str, Box<RawValue>)>);
+pub(in crate::cli) struct Object(Vec<(Cow<'static, str>, Box<RawValue>)>);
 
 impl Object {
     pub(in crate::cli) fn new() -> Self {
@@ -27,8 +29,13 @@ impl Object {
     }
 
     /// Adds a field.
-    pub(in crate::cli) fn field(mut self, name: &'static str, value: impl Serialize) -> Self {
-        self.0.push((name, to_raw_value(&value).expect("all keys in the output are strings")));
+    pub(in crate::cli) fn field(
+        mut self,
+        name: impl Into<Cow<'static, str>>,
+        value: impl Serialize,
+    ) -> Self {
+        let value = to_raw_value(&value).expect("all keys in the output are strings");
+        self.0.push((name.into(), value));
         self
     }
 
@@ -37,6 +44,14 @@ impl Object {
         let mut object = self.field(name, value);
         object.0.pop_if(|(_, value)| EMPTY.contains(&value.get()));
         object
+    }
+
+    /// Adds bytes as text. If they are not UTF-8, the field is `NAME_base64` instead.
+    pub(in crate::cli) fn bytes(self, name: &'static str, bytes: &[u8]) -> Self {
+        match str::from_utf8(bytes) {
+            Ok(text) => self.field(name, text),
+            Err(_) => self.field(format!("{name}_base64"), base64(bytes)),
+        }
     }
 
     /// Adds an id, unless it is zero.

@@ -5,7 +5,7 @@
 
 pub(super) mod json;
 
-use std::io::{self, IsTerminal};
+use std::io::{self, IsTerminal, Write};
 
 use clap::ValueEnum;
 use quorate_client::message::{KeyValue, ResponseHeader};
@@ -137,6 +137,27 @@ impl Printer {
 pub(super) fn write(bytes: impl AsRef<[u8]>) -> Result<bool, Failure> {
     crate::output::print(bytes)
         .map_err(|error| Failure::new(format!("cannot write the output: {error}")))
+}
+
+/// Returns whether a person can see a question and answer it.
+pub(super) fn is_interactive() -> bool {
+    io::stdin().is_terminal() && io::stderr().is_terminal()
+}
+
+/// Asks a question on the terminal. Fails unless the answer is yes.
+pub(super) fn confirm(question: &str) -> Result<(), Failure> {
+    if !is_interactive() {
+        return Err(Failure::new("there is no terminal to ask, so nothing was changed; add --yes"));
+    }
+    let mut answer = String::new();
+    // After an error, the answer is empty.
+    drop(
+        write!(io::stderr(), "{question} [y/N] ").and_then(|()| io::stdin().read_line(&mut answer)),
+    );
+    match answer.trim().to_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Failure::new("cancelled; nothing was changed")),
+    }
 }
 
 /// Writes a line of text, which `--hex` does not change.

@@ -4,7 +4,7 @@
 //! never holds a partial backup.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
@@ -24,6 +24,7 @@ Examples:
   quorate snapshot save backup.snap
   quorate snapshot save --force --endpoints 10.0.0.2:2379 /var/backups/quorate.snap
   quorate snapshot save --format etcd backup.db
+  quorate snapshot save - | gzip > backup.snap.gz
   quorate snapshot status backup.snap
 
 The backup comes from the first endpoint that a quorum confirms as current. It has all writes that
@@ -34,7 +35,7 @@ file is not encrypted, and only its owner can read it.";
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Save {
-    /// The file to write
+    /// The file to write, or - for standard output
     #[arg(value_name = "FILE")]
     file: PathBuf,
 
@@ -61,7 +62,27 @@ enum Format {
 
 impl Save {
     pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let file = self.file;
+        let format = match self.file_format {
+            Format::Native => SnapshotFormat::Native,
+            Format::Etcd => SnapshotFormat::Etcd,
+        };
+        let start = async || {
+            let endpoint = choose_endpoint(session, self.allow_stale).await?;
+            Ok::<_, Failure>(session.client.snapshot(&endpoint, format).await?)
+        };
+        let file = &self.file;
+        if file.as_os_str() == "-" {
+            if io::stdout().is_terminal() {
+                return Err(Failure::new(
+                    "a backup is binary; redirect the output, or name a file",
+                ));
+            }
+            let failed = |error| Failure::new(format!("cannot write the output: {error}"));
+            let saved = download(start().await?, format, &mut io::stdout(), failed, "-").await?;
+            // Standard output has only the backup.
+            note(String::from_utf8_lossy(&session.printer.render(&saved, false)).trim_end());
+            return Ok(());
+        }
         if !self.force && file.symlink_metadata().is_ok() {
             let file = file.display();
             return Err(Failure::new(format!(
@@ -73,13 +94,7 @@ impl Save {
         })?;
         name.push(".part");
         let part = file.with_file_name(name);
-        let format = match self.file_format {
-            Format::Native => SnapshotFormat::Native,
-            Format::Etcd => SnapshotFormat::Etcd,
-        };
-        let endpoint = choose_endpoint(session, self.allow_stale).await?;
-        let snapshot = session.client.snapshot(&endpoint, format).await?;
-        let saved = download(snapshot, format, &part, &file).await;
+        let saved = save(start().await?, format, &part, file).await;
         if saved.is_err() {
             // The partial file is useless. If the removal fails, the original error matters more.
             fs::remove_file(&part).ok();
@@ -127,8 +142,8 @@ async fn choose_endpoint(session: &Session, allow_stale: bool) -> Result<Endpoin
 }
 
 /// Downloads the snapshot to `part`, verifies it, and renames it to `file`.
-async fn download(
-    mut snapshot: SnapshotStream,
+async fn save(
+    snapshot: SnapshotStream,
     format: SnapshotFormat,
     part: &Path,
     file: &Path,
@@ -142,6 +157,22 @@ async fn download(
     let mut options = File::options();
     options.write(true).create_new(true).mode(0o600);
     let mut out = options.open(part).map_err(failed)?;
+    let saved = download(snapshot, format, &mut out, failed, &file.display().to_string()).await?;
+    out.sync_all().map_err(failed)?;
+    fs::rename(part, file).map_err(failed)?;
+    let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
+    File::open(folder.unwrap_or(Path::new("."))).and_then(|it| it.sync_all()).map_err(failed)?;
+    Ok(saved)
+}
+
+/// Writes the snapshot to `out`, and verifies it. `file` is only its name.
+async fn download(
+    mut snapshot: SnapshotStream,
+    format: SnapshotFormat,
+    out: &mut dyn Write,
+    failed: impl Fn(io::Error) -> Failure + Copy,
+    file: &str,
+) -> Result<Outcome, Failure> {
     let bar = progress_bar();
     let mut sum = Checksum::default();
     let mut revision = 0;
@@ -168,12 +199,8 @@ async fn download(
              bytes); retry the command"
         )));
     };
-    out.sync_all().map_err(failed)?;
-    fs::rename(part, file).map_err(failed)?;
-    let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
-    File::open(folder.unwrap_or(Path::new("."))).and_then(|it| it.sync_all()).map_err(failed)?;
-    let (file, endpoint) = (file.display().to_string(), snapshot.endpoint().as_given());
-    let size = size(bytes);
+    out.flush().map_err(failed)?;
+    let (endpoint, size) = (snapshot.endpoint().as_given(), size(bytes));
     let text = format!("Snapshot saved at {file}\n{size}, revision {revision}, from {endpoint}");
     Ok(Outcome::new(None, [text])
         .field("file", file)

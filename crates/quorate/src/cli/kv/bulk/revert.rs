@@ -1,0 +1,227 @@
+//! `revert`: returns keys to their state at an earlier revision, or in a backup.
+//!
+//! The command first compares both states, and keeps the differences in memory. A compaction
+//! therefore cannot interrupt the writes.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use clap::Args;
+use quorate_client::message::KeyValue;
+use quorate_client::{Client, RangeOptions, prefix_end};
+use quorate_proto::etcdserverpb::RangeRequest;
+use quorate_server::backup::{Backup, HashCheck};
+
+use super::write::{self, LISTED_MAX, Write};
+use super::{Pairs, keys, progress};
+use crate::cli::failure::Failure;
+use crate::cli::output::json::Object;
+use crate::cli::output::{Outcome, Style, cell, confirm};
+use crate::cli::{Session, kv};
+use crate::output::note;
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate history app/config                           find the revision of the mistake
+  quorate revert --prefix app/ --to 41 --dry-run       list what would change
+  quorate revert --prefix app/ --to 41                 list it, ask, and change it
+  quorate revert --prefix app/ --to 41 --only-deleted  keep all keys that exist now
+  quorate revert --prefix app/ --from backup.snap      use a backup instead of the history
+
+The old values are written at new revisions, in batches. If a key changes during the command, it
+is skipped. A key whose lease has ended is not restored.
+
+Exit status: 0 on success, 3 if keys were skipped because they changed, and 1 after an error.";
+
+/// Return keys to their state at an earlier revision, or in a backup
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Revert {
+    /// The key
+    #[arg(allow_negative_numbers = true)]
+    key: OsString,
+
+    /// Revert all keys that begin with KEY; an empty KEY matches every key
+    #[arg(long)]
+    prefix: bool,
+
+    /// The last revision before the mistake [default with --from: that of the backup]
+    #[arg(long, value_name = "REVISION", required_unless_present = "from",
+          value_parser = clap::value_parser!(i64).range(1..))]
+    to: Option<i64>,
+
+    /// Read the old state from a file of `snapshot save`
+    #[arg(long, value_name = "FILE")]
+    from: Option<PathBuf>,
+
+    /// Restore only the keys that are missing now
+    #[arg(long)]
+    only_deleted: bool,
+
+    /// List all changes, but write nothing
+    #[arg(long)]
+    dry_run: bool,
+
+    /// Do not ask; this is required without a terminal
+    #[arg(long, short, conflicts_with = "dry_run")]
+    yes: bool,
+}
+
+/// The writes that would recreate the old state.
+#[derive(Default)]
+struct Plan {
+    writes: Vec<Write>,
+    /// The number of keys that are left alone, because their old lease has ended.
+    expired: usize,
+}
+
+impl Revert {
+    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let plan = self.plan(&session.client).await?;
+        let count = |name| plan.writes.iter().filter(|write| action(write) == name).count();
+        let [restored, overwritten, deleted] = ["restore", "overwrite", "delete"].map(count);
+        let line =
+            |write: &Write| format!("{:<10} {}", action(write), cell(&write.key, Style::Plain));
+        let summary = format!(
+            "restore {}, overwrite {} with later changes, and delete {} created later",
+            keys(restored),
+            keys(overwritten),
+            keys(deleted)
+        );
+        if 0 < plan.expired {
+            note(&format!("Ignoring {} whose lease has ended.", keys(plan.expired)));
+        }
+        let outcome = |lines: Vec<String>| {
+            Outcome::new(None, lines)
+                .field("restore", restored)
+                .field("overwrite", overwritten)
+                .field("delete", deleted)
+                .field("expired", plan.expired)
+        };
+        if plan.writes.is_empty() {
+            return session.print(&outcome(vec!["Nothing to revert".to_owned()]));
+        }
+        if self.dry_run {
+            let lines = plan.writes.iter().map(line).chain([format!("Would {summary}")]);
+            let change =
+                |it: &Write| Object::new().field("action", action(it)).bytes("key", &it.key);
+            let changes = Vec::from_iter(plan.writes.iter().map(change));
+            return session.print(&outcome(lines.collect()).field("changes", changes));
+        }
+        plan.writes.iter().take(LISTED_MAX).for_each(|write| note(&line(write)));
+        if LISTED_MAX < plan.writes.len() {
+            note(&format!("and {} more, which --dry-run lists", plan.writes.len() - LISTED_MAX));
+        }
+        note(&format!("This will {summary}."));
+        if !self.yes {
+            confirm("Continue?")?;
+        }
+        let conflicts = write::apply(&session.client, &plan.writes).await?;
+        let done = format!("Reverted {}", keys(plan.writes.len() - conflicts.len()));
+        session.print(&outcome(vec![done]).field("skipped", conflicts.len()))?;
+        write::check(&conflicts, "which changed during the command; repeat it to compare again")
+    }
+
+    async fn plan(&self, client: &Client) -> Result<Plan, Failure> {
+        let (key, revision) = (kv::bytes(self.key.clone()), self.to.unwrap_or(0));
+        let mut old = match &self.from {
+            Some(file) => Pairs::loaded(client, self.read_backup(file, &key, revision)?),
+            None => self.read(client, &key, revision).await.map_err(|it| explain(it, revision))?,
+        };
+        let mut now = self.read(client, &key, 0).await?;
+        let (bar, mut plan, mut leases) = (progress("compared"), Plan::default(), BTreeMap::new());
+        loop {
+            let first = old.peek().await.map_err(|error| explain(error, revision))?;
+            let order = match (first, now.peek().await?) {
+                (None, None) => break,
+                (Some(_), None) => Ordering::Less,
+                (None, Some(_)) => Ordering::Greater,
+                (Some(old), Some(now)) => old.key.cmp(&now.key),
+            };
+            bar.inc(1);
+            let old = old.page.pop_front_if(|_| order.is_le());
+            let now = now.page.pop_front_if(|_| order.is_ge());
+            let Some(write) = difference(old, now).filter(|_| order.is_lt() || !self.only_deleted)
+            else {
+                continue;
+            };
+            if write.lease != 0 && !leases.contains_key(&write.lease) {
+                let ttl = client.lease_time_to_live(write.lease, false).await?.ttl;
+                leases.insert(write.lease, 0 <= ttl);
+            }
+            // Without its lease, a lock or a registration would never end.
+            match leases.get(&write.lease) {
+                Some(false) => plan.expired += 1,
+                Some(true) | None => plan.writes.push(write),
+            }
+        }
+        bar.finish_and_clear();
+        Ok(plan)
+    }
+
+    async fn read<'a>(
+        &self,
+        client: &'a Client,
+        key: &Bytes,
+        revision: i64,
+    ) -> Result<Pairs<'a>, quorate_client::Error> {
+        if self.prefix {
+            return Ok(Pairs::of_prefix(client, key, revision));
+        }
+        let response = client.get(key.clone(), RangeOptions::new().revision(revision)).await?;
+        Ok(Pairs::loaded(client, response.kvs))
+    }
+
+    fn read_backup(
+        &self,
+        file: &Path,
+        key: &Bytes,
+        revision: i64,
+    ) -> Result<Vec<KeyValue>, Failure> {
+        let backup = Backup::load(file, HashCheck::Verify).map_err(Failure::new)?;
+        let range_end = if self.prefix { prefix_end(key) } else { Bytes::new() };
+        let key = if self.prefix && key.is_empty() { "\0".into() } else { key.clone() };
+        let request = RangeRequest { key, range_end, revision, ..RangeRequest::default() };
+        let response = backup.store.reader().range(&request).map_err(|error| {
+            let (file, status) = (file.display(), backup.store.status());
+            let (first, last) = (status.compacted.max(1), status.revision);
+            Failure::new(format!("{file}: {error}; it has the revisions {first} to {last}"))
+        });
+        Ok(response?.kvs)
+    }
+}
+
+/// Returns the write that turns `now` into `old`, unless they are equal.
+fn difference(old: Option<KeyValue>, now: Option<KeyValue>) -> Option<Write> {
+    let [before, after] = [&old, &now].map(|kv| kv.as_ref().map(|kv| (&kv.value, kv.lease)));
+    let key = &old.as_ref().or(now.as_ref())?.key;
+    // The copies keep a write from holding its whole page in memory.
+    (before != after).then(|| Write {
+        key: Bytes::copy_from_slice(key),
+        value: before.map(|(value, _)| Bytes::copy_from_slice(value)),
+        lease: before.map_or(0, |(_, lease)| lease),
+        expected: Some(now.as_ref().map_or(0, |kv| kv.mod_revision)),
+    })
+}
+
+fn action(write: &Write) -> &'static str {
+    match (&write.value, write.expected) {
+        (None, _) => "delete",
+        (Some(_), Some(0)) => "restore",
+        (Some(_), _) => "overwrite",
+    }
+}
+
+/// Converts an error from a read of the history.
+fn explain(error: quorate_client::Error, revision: i64) -> Failure {
+    if error.message().is_some_and(|text| text.ends_with("has been compacted")) {
+        return Failure::new(format!(
+            "revision {revision} has been compacted, so nothing was changed; use a later one, or \
+             a backup with --from"
+        ));
+    }
+    error.into()
+}

@@ -1,0 +1,235 @@
+//! Seeing the history, undoing a mistake, and moving keys as JSON.
+
+use std::fs;
+
+use quorate_client::{Client, DeleteOptions, Operation, PutOptions, RangeOptions, Txn};
+use quorate_cluster::Cluster;
+use quorate_cluster::clients::screen::Screen;
+use quorate_cluster::process::{Outcome, WAIT_MAX, quorate, run};
+use serde_json::{Value, json};
+use tokio::runtime::Runtime;
+
+/// A single member, and a client for it.
+struct Store {
+    cluster: Cluster,
+    runtime: Runtime,
+    client: Client,
+}
+
+impl Store {
+    fn start(flags: &[&str]) -> Self {
+        let (mut cluster, runtime) = (Cluster::new(1), Runtime::new().unwrap());
+        cluster.members[0].flags = flags.iter().map(ToString::to_string).collect();
+        cluster.start_all();
+        let client = runtime.block_on(async { cluster.members[0].client(WAIT_MAX) });
+        Self { cluster, runtime, client }
+    }
+
+    fn line(&self, line: &str) -> String {
+        format!("--endpoints {} --command-timeout 1m {line}", self.cluster.members[0].client_url())
+    }
+
+    fn run(&self, line: &str) -> Outcome {
+        run(&Vec::from_iter(self.line(line).split(' ')))
+    }
+
+    fn succeeds(&self, line: &str) -> String {
+        let outcome = self.run(line);
+        assert_eq!(outcome.code, Some(0), "{line}: {outcome:?}");
+        outcome.stdout
+    }
+
+    fn fails(&self, line: &str, code: i32, reason: &str) {
+        let outcome = self.run(line);
+        assert!(outcome.code == Some(code) && outcome.stderr.contains(reason), "{outcome:?}");
+    }
+
+    /// Starts a command on a terminal, and waits for its question.
+    fn ask(&self, line: &str, question: &str) -> Option<Screen> {
+        if !Screen::is_available() {
+            println!("skipped: there is no terminal without util-linux's script; install bsdutils");
+            return None;
+        }
+        let screen = Screen::start(&[&self.line(line)], 120, 40);
+        screen.wait_for("the question", |text| text.contains(question));
+        Some(screen)
+    }
+
+    /// Sets all pairs at one revision, and returns it.
+    fn put<K: AsRef<[u8]>, V: AsRef<[u8]>>(&self, pairs: &[(K, V)], lease: i64) -> i64 {
+        let put = |(key, value): &(K, V)| {
+            let options = PutOptions::new().lease(lease);
+            Operation::put(key.as_ref().to_vec(), value.as_ref().to_vec(), options)
+        };
+        let txn = self.client.txn(Txn::new().and_then(pairs.iter().map(put)));
+        self.runtime.block_on(txn).unwrap().header.unwrap().revision
+    }
+
+    /// Returns each key with its value and its lease.
+    fn all(&self) -> Vec<(Vec<u8>, Vec<u8>, i64)> {
+        let found = self.runtime.block_on(self.client.get("", RangeOptions::new().prefix()));
+        found
+            .unwrap()
+            .kvs
+            .into_iter()
+            .map(|kv| (kv.key.into(), kv.value.into(), kv.lease))
+            .collect()
+    }
+
+    fn lease(&self) -> i64 {
+        self.runtime.block_on(self.client.lease_grant(600)).unwrap().id
+    }
+}
+
+#[test]
+fn the_history_has_deletions_and_survives_a_compaction() {
+    let store = Store::start(&[]);
+    assert_eq!(store.succeeds("history k"), "");
+    store.put(&[("k", "one\ntwo")], 0);
+    store.put(&[("k2", "other")], 0);
+    store.succeeds("del k");
+    store.put(&[("k", b"\xff")], 0);
+    store.succeeds("del k");
+    store.put(&[("k2", "later")], 0);
+    let all = "2 PUT one\\ntwo\n4 DELETE\n5 PUT \u{fffd}\n6 DELETE\n";
+    assert_eq!(store.succeeds("history k"), all);
+    let json: Value = serde_json::from_str(&store.succeeds("history k -w json")).unwrap();
+    assert_eq!(json[2], json!({"revision": 5, "type": "PUT", "value_base64": "/w=="}));
+    store.succeeds("compact 3");
+    assert_eq!(store.succeeds("history k"), all, "the version at revision 3 is retained");
+    store.succeeds("compact 7");
+    assert_eq!([store.succeeds("history k"), store.succeeds("history k2")], ["", "7 PUT later\n"]);
+}
+
+#[test]
+fn a_revert_shows_its_changes_and_makes_only_those() {
+    let store = Store::start(&[]);
+    let (alive, ended) = (store.lease(), store.lease());
+    store.put(&[("a/alive", "1")], alive);
+    store.put(&[("a/deleted", "1"), ("a/changed", "1"), ("a/same", "1"), ("b", "1")], 0);
+    let mut before = store.all();
+    let to = store.put(&[("a/ended", "1")], ended);
+    store.runtime.block_on(store.client.lease_revoke(ended)).unwrap();
+    store.succeeds("del a/alive");
+    store.succeeds("del a/deleted");
+    store.put(&[("a/changed", "2"), ("a/new", "2"), ("a/same", "1"), ("b", "2")], 0);
+    let (after, revert) = (store.all(), format!("revert --prefix a/ --to {to}"));
+
+    assert_eq!(
+        store.succeeds(&format!("{revert} --dry-run")),
+        "restore    a/alive\noverwrite  a/changed\nrestore    a/deleted\ndelete     a/new\nWould \
+         restore 2 keys, overwrite 1 key with later changes, and delete 1 key created later\n"
+    );
+    store.fails(&revert, 1, "add --yes");
+    store.fails("revert a/same --to 99 --yes", 1, "future revision");
+    assert_eq!(store.all(), after);
+
+    assert_eq!(store.succeeds(&format!("{revert} --yes --only-deleted")), "Reverted 2 keys\n");
+    let reverted = store.run(&format!("{revert} --yes"));
+    assert_eq!(reverted.stdout, "Reverted 2 keys\n");
+    assert!(reverted.stderr.contains("Ignoring 1 key whose lease has ended"), "{reverted:?}");
+    before.last_mut().unwrap().1 = "2".into();
+    assert_eq!(store.all(), before);
+    assert_eq!(store.succeeds(&format!("{revert} --yes")), "Nothing to revert\n");
+    assert_eq!(store.succeeds(&format!("revert b --to {to} --yes")), "Reverted 1 key\n");
+}
+
+#[test]
+fn a_revert_skips_what_changes_after_its_question() {
+    let store = Store::start(&[]);
+    let lease = store.lease();
+    store.put(&[("leased", "1")], lease);
+    let to = store.put(&[("changed", "1"), ("equal", "1"), ("free", "1"), ("recreated", "1")], 0);
+    store.succeeds("del --from-key a");
+    store.put(&[("changed", "2"), ("new", "2")], 0);
+    let Some(mut screen) = store.ask(&format!("revert --prefix '' --to {to}"), "Continue?") else {
+        return;
+    };
+    store.put(&[("changed", "3"), ("equal", "1"), ("new", "3"), ("recreated", "3")], 0);
+    store.runtime.block_on(store.client.lease_revoke(lease)).unwrap();
+    screen.press("y\n");
+    screen.wait_for("the conflicts", |text| text.contains("skipped 4 keys"));
+    assert_eq!(screen.end().code(), Some(3));
+    let values = Vec::from_iter(store.all().into_iter().flat_map(|(_, value, _)| value));
+    assert_eq!(values, b"31133");
+}
+
+#[test]
+fn many_keys_return_from_a_piped_backup_despite_low_limits() {
+    let store = Store::start(&["--max-txn-ops=40", "--max-request-bytes=200000"]);
+    for batch in 0..60 {
+        let pair =
+            |number: usize| (format!("a/{batch}/{number}"), vec![batch; 1 + number % 2 * 40]);
+        store.put(&Vec::from_iter((0..40).map(pair)), 0);
+    }
+    (0..4).for_each(|number| _ = store.put(&[(format!("a/{number}"), vec![7; 150_000])], 0));
+    let (before, directory) = (store.all(), tempfile::tempdir().unwrap());
+    let file = directory.path().join("backup");
+    let mut save = quorate(&Vec::from_iter(store.line("snapshot save -").split(' ')));
+    let saved = save.current_dir(&directory).output().unwrap();
+    assert!(saved.status.success() && fs::read_dir(&directory).unwrap().count() == 0, "{saved:?}");
+    fs::write(&file, saved.stdout).unwrap();
+
+    let deleted = store.client.delete("a/", DeleteOptions::new().prefix());
+    let revision = store.runtime.block_on(deleted).unwrap().header.unwrap().revision;
+    store.succeeds(&format!("compact {revision}"));
+    store.fails(&format!("revert --prefix a/ --to {} --yes", revision - 1), 1, "with --from");
+    let revert = format!("revert --prefix a/ --yes --from {}", file.display());
+    store.fails(&format!("{revert} --to {revision}"), 1, "it has the revisions 1 to 65");
+    assert_eq!(store.succeeds(&revert), "Reverted 2404 keys\n");
+    assert!(store.all() == before);
+}
+
+#[test]
+fn an_export_is_readable_and_an_import_overwrites_only_on_request() {
+    let (store, directory) = (Store::start(&[]), tempfile::tempdir().unwrap());
+    assert_eq!(store.succeeds("export"), "[\n]\n");
+    store.put(&[(&b"a/"[..], &b""[..]), (b"a/k", b"\"\xc3\xa4\"\n"), (b"a/\xff", b"\xfe")], 0);
+    store.put(&[("a/leased", "1")], store.lease());
+    let exported = store.run("export --prefix a/ --strip-prefix");
+    let expected = r#"[
+{"key":"","value":""},
+{"key":"k","value":"\"ä\"\n"},
+{"key_base64":"/w==","value_base64":"/g=="}
+]
+"#;
+    assert_eq!(exported.stdout, expected);
+    assert!(exported.stderr.contains("Omitted 1 key with a lease"), "{exported:?}");
+    assert!(store.succeeds("export --with-leased").contains("a/leased"));
+    assert!(!store.succeeds("export --with-leased --rev 2").contains("a/leased"));
+
+    let file = directory.path().join("keys.json");
+    let (import, before) = (format!("import {} --prefix b/", file.display()), store.all());
+    for (text, reason) in [
+        (&expected[..expected.len() - 2], "EOF while parsing"),
+        (r#"[{"key":"k","value":"1"},{"key":"l"}]"#, "pair 2 needs either value"),
+        (r#"[{"key":"k","value":"1","ttl":5}]"#, "unknown field `ttl`"),
+        (r#"[{"key_base64":"!","value":""}]"#, "invalid key_base64"),
+        (r#"[{"key":"k","value":""},{"key_base64":"aw==","value":""}]"#, "'b/k' appears twice"),
+    ] {
+        fs::write(&file, text).unwrap();
+        store.fails(&import, 1, reason);
+    }
+    fs::write(&file, expected).unwrap();
+    store.fails(&format!("import {}", file.display()), 1, "pair 1 has an empty key");
+    assert_eq!(store.all(), before);
+
+    store.put(&[("b/", ""), ("b/k", "other")], 0);
+    store.fails(&import, 3, "skipped  b/k\nError: skipped 1 key");
+    assert_eq!(store.succeeds("get b/k --print-value-only"), "other\n");
+    assert_eq!(store.succeeds(&format!("{import} --overwrite")), "Imported 3 keys\n");
+    assert_eq!(store.succeeds("export --prefix b/ --strip-prefix"), expected);
+}
+
+#[test]
+fn a_deletion_of_everything_needs_a_yes_on_a_terminal() {
+    let store = Store::start(&[]);
+    store.put(&[("a", "1"), ("b", "1"), ("c", "1")], 0);
+    assert_eq!(store.succeeds("del a c --dry-run"), "2\na\nb\n");
+    assert_eq!(store.succeeds("del b --from-key --dry-run"), "2\nb\nc\n");
+    for (answer, code, left) in [("\n", 1, 3), ("yes\n", 0, 0)] {
+        let Some(mut screen) = store.ask("del --prefix ''", "which is 3 keys?") else { return };
+        screen.press(answer);
+        assert_eq!((screen.end().code(), store.all().len()), (Some(code), left));
+    }
+}
