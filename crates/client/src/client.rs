@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Limited};
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::cluster_client::ClusterClient;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{
-    MemberAddRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
+    AlarmRequest, MemberAddRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
     MoveLeaderRequest, RangeRequest, SnapshotRequest, SnapshotResponse, StatusRequest,
 };
 use quorate_proto::v1::upgrade_client::UpgradeClient;
@@ -27,9 +28,9 @@ use crate::auth::login::{Channel, Credentials, INVALID_TOKEN};
 use crate::endpoint::Endpoint;
 use crate::error::Error;
 use crate::message::{
-    CompactionResponse, DeleteRangeResponse, MemberAddResponse, MemberListResponse,
-    MemberPromoteResponse, MemberRemoveResponse, MemberUpdateResponse, PutResponse, RangeResponse,
-    StatusResponse, TxnResponse,
+    AlarmMember, AlarmResponse, CompactionResponse, DeleteRangeResponse, MemberAddResponse,
+    MemberListResponse, MemberPromoteResponse, MemberRemoveResponse, MemberUpdateResponse,
+    PutResponse, RangeResponse, StatusResponse, TxnResponse,
 };
 use crate::pool::Pool;
 use crate::request::{
@@ -183,6 +184,29 @@ impl Client {
         let status =
             |channel| async { MaintenanceClient::new(channel).status(status_request()).await };
         self.pool.read_at(endpoint, status).await
+    }
+
+    /// Lists the active alarms.
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`].
+    pub async fn alarm_list(&self) -> Result<AlarmResponse, Error> {
+        let request = AlarmRequest::default();
+        let call = |channel| async move { MaintenanceClient::new(channel).alarm(request).await };
+        self.pool.read(call).await
+    }
+
+    /// Clears an alarm. The response lists it, unless it had already ended.
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`].
+    pub async fn alarm_disarm(&self, alarm: AlarmMember) -> Result<AlarmResponse, Error> {
+        let AlarmMember { member_id, alarm } = alarm;
+        let request = AlarmRequest { action: AlarmAction::Deactivate.into(), member_id, alarm };
+        let call = |channel| async move { MaintenanceClient::new(channel).alarm(request).await };
+        self.pool.write_once(call).await
     }
 
     /// Waits until one member has applied all writes that were acknowledged before the call. This

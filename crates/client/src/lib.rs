@@ -82,16 +82,16 @@ pub use txn::{Condition, Operand, Operation, Relation, Txn};
 pub mod message {
     pub use quorate_proto::authpb::Permission;
     pub use quorate_proto::etcdserverpb::{
-        AuthDisableResponse, AuthEnableResponse, AuthRoleAddResponse, AuthRoleDeleteResponse,
-        AuthRoleGetResponse, AuthRoleGrantPermissionResponse, AuthRoleListResponse,
-        AuthRoleRevokePermissionResponse, AuthStatusResponse, AuthUserAddResponse,
-        AuthUserChangePasswordResponse, AuthUserDeleteResponse, AuthUserGetResponse,
-        AuthUserGrantRoleResponse, AuthUserListResponse, AuthUserRevokeRoleResponse,
-        CompactionResponse, DeleteRangeResponse, LeaseGrantResponse, LeaseLeasesResponse,
-        LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveResponse, Member, MemberAddResponse,
-        MemberListResponse, MemberPromoteResponse, MemberRemoveResponse, MemberUpdateResponse,
-        PutResponse, RangeResponse, ResponseHeader, ResponseOp, SnapshotResponse, StatusResponse,
-        TxnResponse, response_op,
+        AlarmMember, AlarmResponse, AuthDisableResponse, AuthEnableResponse, AuthRoleAddResponse,
+        AuthRoleDeleteResponse, AuthRoleGetResponse, AuthRoleGrantPermissionResponse,
+        AuthRoleListResponse, AuthRoleRevokePermissionResponse, AuthStatusResponse,
+        AuthUserAddResponse, AuthUserChangePasswordResponse, AuthUserDeleteResponse,
+        AuthUserGetResponse, AuthUserGrantRoleResponse, AuthUserListResponse,
+        AuthUserRevokeRoleResponse, CompactionResponse, DeleteRangeResponse, LeaseGrantResponse,
+        LeaseLeasesResponse, LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveResponse, Member,
+        MemberAddResponse, MemberListResponse, MemberPromoteResponse, MemberRemoveResponse,
+        MemberUpdateResponse, PutResponse, RangeResponse, ResponseHeader, ResponseOp,
+        SnapshotResponse, StatusResponse, TxnResponse, response_op,
     };
     pub use quorate_proto::mvccpb::event::EventType;
     pub use quorate_proto::mvccpb::{Event, KeyValue};

@@ -23,7 +23,7 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use quorate_client::{Client, Options};
 
-use cluster::{member, move_leader, probe, status, upgrade};
+use cluster::{alarm, doctor, member, move_leader, probe, status, upgrade};
 pub(crate) use coordination::launcher::launch_if_requested;
 use coordination::{elect, lease, lock};
 use failure::Failure;
@@ -76,6 +76,10 @@ pub(crate) enum ClientCommand {
     Repl(WithOptions<kv::repl::Repl>),
     /// Show the status of each endpoint
     Status(WithOptions<status::Status>),
+    /// Check a cluster, and say what to do about each finding
+    Doctor(WithOptions<doctor::Doctor>),
+    /// List and clear alarms
+    Alarm(WithSubcommand<alarm::Alarm>),
     /// Check that the local member is ready, without credentials
     Probe(probe::Probe),
     /// List, add and remove members
@@ -132,6 +136,8 @@ async fn try_run(before: ClientOptions, command: ClientCommand) -> Result<(), Fa
         ClientCommand::Peek(it) => it.command.run(&connect(it.options)?).await,
         ClientCommand::Repl(it) => it.command.run(&connect(it.options)?).await,
         ClientCommand::Status(it) => it.command.run(&connect(it.options)?).await,
+        ClientCommand::Doctor(it) => it.command.run(&connect(it.options)?).await,
+        ClientCommand::Alarm(it) => it.command.run(&connect(it.options)?).await,
         ClientCommand::Member(it) => it.command.run(&connect(it.options)?).await,
         ClientCommand::MoveLeader(it) => it.command.run(&connect(it.options)?).await,
         ClientCommand::Mirror(mirror) => mirror.run(&connect(mirror.options())?).await,

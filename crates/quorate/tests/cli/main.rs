@@ -6,6 +6,7 @@ mod configuration;
 mod coordination;
 mod dev;
 mod disaster;
+mod doctor;
 mod membership;
 mod metrics;
 mod move_leader;

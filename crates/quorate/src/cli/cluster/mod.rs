@@ -1,6 +1,8 @@
 //! The commands that inspect or change the cluster.
 
+pub(super) mod alarm;
 mod display;
+pub(super) mod doctor;
 pub(super) mod member;
 pub(super) mod move_leader;
 pub(super) mod probe;

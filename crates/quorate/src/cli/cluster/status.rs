@@ -192,7 +192,7 @@ fn member_without_space(error: &str) -> Option<u64> {
 }
 
 /// Formats an error of a status. An alarm gets a hexadecimal id, as in the other columns.
-fn describe(error: &str) -> String {
+pub(super) fn describe(error: &str) -> String {
     match member_without_space(error) {
         Some(id) => format!("member {id:x} has alarm NOSPACE: writes are rejected"),
         None => error.to_owned(),
@@ -215,7 +215,7 @@ impl State {
     }
 
     /// Returns the reason why `other` cannot belong to the same cluster, if any.
-    fn conflict(&self, other: &Self) -> Option<String> {
+    pub(super) fn conflict(&self, other: &Self) -> Option<String> {
         let [own, others] =
             [self, other].map(|row| row.status.header.map_or(0, |it| it.cluster_id));
         let term = self.status.raft_term;

@@ -1,0 +1,316 @@
+//! `doctor`: checks a cluster, and says what to do about each finding.
+//!
+//! **Invariant:** a check is reported as passed only if its data was read.
+
+use clap::{Args, ValueEnum};
+use futures_util::future::join_all;
+use quorate_client::message::{Member, StatusResponse};
+use quorate_client::{Client, Endpoint, MemberListOptions};
+use serde::Serialize;
+
+use super::status::{State, cause, describe, size};
+use crate::cli::Session;
+use crate::cli::failure::{Failure, NO_SPACE_HINT};
+use crate::cli::output::Outcome;
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate doctor
+  quorate doctor --quiet --skip ports    for a cron job: print only the findings
+  quorate doctor -w json
+
+The command contacts each member at its advertised client URL.
+
+Exit status: 0 if all checks pass, 3 if there are only warnings, and 1 after a failure.";
+
+/// The number of entries by which a member may be behind.
+const LAG_MAX: u64 = 5000;
+/// The share of the quota that may be used, in percent. The default retention stays below it
+/// unless the live data is large.
+const QUOTA_PERCENT_MAX: u64 = 90;
+/// The histogram of the syncs, and its bucket that counts as fast.
+const SYNCS: &str = "etcd_disk_wal_fsync_duration_seconds";
+const FAST_BUCKET: &str = r#"_bucket{le="0.128"} "#;
+/// The number of slow syncs that never cause a finding.
+const SLOW_SYNCS_IGNORED: u64 = 10;
+
+/// Check a cluster, and say what to do about each finding
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Doctor {
+    /// Omit these checks, comma-separated
+    #[arg(long, value_name = "CHECK", value_enum, value_delimiter = ',')]
+    skip: Vec<Check>,
+
+    /// Omit the checks that pass
+    #[arg(long, short)]
+    quiet: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, ValueEnum)]
+#[serde(rename_all = "lowercase")]
+enum Check {
+    Quorum,
+    Members,
+    Lag,
+    Disk,
+    Quota,
+    Versions,
+    Certificates,
+    Ports,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Level {
+    Ok,
+    Warning,
+    Failure,
+}
+
+#[derive(Debug, Serialize)]
+struct Finding {
+    check: Check,
+    level: Level,
+    text: String,
+}
+
+/// A member, and its answers.
+struct Seen {
+    member: Member,
+    state: Result<State, String>,
+    /// The reason why a voter is not ready.
+    unready: Option<String>,
+    /// The numbers of fast syncs and of all syncs since its start.
+    syncs: Option<[u64; 2]>,
+}
+
+impl Doctor {
+    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let list = session.client.member_list(MemberListOptions::new().serializable()).await?;
+        let seen = join_all(list.members.into_iter().map(|it| ask(&session.client, it))).await;
+        let mut findings = examine(&seen);
+        findings
+            .retain(|it| !self.skip.contains(&it.check) && !(self.quiet && it.level == Level::Ok));
+        let line = |Finding { check, level, text }: &Finding| {
+            let [level, check] =
+                [format!("{level:?}"), format!("{check:?}")].map(|it| it.to_lowercase());
+            format!("{level:<8} {check:<13} {text}")
+        };
+        let lines = Vec::from_iter(findings.iter().map(line));
+        session.print(&Outcome::new(None, lines).field("findings", &findings))?;
+        match findings.iter().map(|finding| finding.level).max() {
+            None | Some(Level::Ok) => Ok(()),
+            Some(Level::Warning) => Err(Failure::silent(3)),
+            Some(Level::Failure) => Err(Failure::silent(1)),
+        }
+    }
+}
+
+async fn ask(client: &Client, mut member: Member) -> Seen {
+    if member.name.is_empty() {
+        member.name = format!("{:x}", member.id);
+    }
+    let mut state = Err("it has not started, or the endpoint has not caught up".to_owned());
+    for endpoint in member.client_ur_ls.iter().filter_map(|url| url.parse::<Endpoint>().ok()) {
+        let status = client.status(&endpoint).await.map_err(|error| cause(&error));
+        state = status.map(|status| State { endpoint, status });
+        if state.is_ok() {
+            break;
+        }
+    }
+    let (mut unready, mut syncs) = (None, None);
+    if let Ok(State { endpoint, status }) = &state {
+        if !status.is_learner {
+            unready = client.fetch(endpoint, "/readyz").await.err().map(|error| error.to_string());
+        }
+        let page = client.fetch(endpoint, "/metrics").await.unwrap_or_default();
+        let page = String::from_utf8_lossy(&page);
+        let value = |name: &str| {
+            let mut lines = page.lines().filter_map(|line| line.strip_prefix(SYNCS));
+            lines.find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok())
+        };
+        syncs = value(FAST_BUCKET).zip(value("_count ")).map(Into::into);
+    }
+    Seen { member, state, unready, syncs }
+}
+
+/// Returns the findings in the order of the checks. A check without a problem has one finding.
+fn examine(seen: &[Seen]) -> Vec<Finding> {
+    let states = Vec::from_iter(seen.iter().filter_map(|it| it.state.as_ref().ok()));
+    let commit = states.iter().map(|it| it.status.raft_index).max().unwrap_or(0);
+    let mut findings = vec![quorum(seen)];
+    let mut add = |check, level, text| findings.push(Finding { check, level, text });
+    for Seen { member: Member { name, .. }, state, unready, syncs } in seen {
+        let state = match state {
+            Ok(state) => state,
+            Err(cause) => {
+                let text = format!("{name} does not respond ({cause}). Start it, or replace it.");
+                add(Check::Members, Level::Warning, text);
+                continue;
+            }
+        };
+        if let Some(reason) = states[0].conflict(state) {
+            let text = format!(
+                "{name} is in a separate cluster, because {reason}. See docs/operating/backup.md."
+            );
+            add(Check::Members, Level::Failure, text);
+        }
+        let errors = state.status.errors.iter().filter(|it| !it.contains("alarm:"));
+        if let Some(reason) = errors.map(|it| describe(it)).next().or_else(|| unready.clone()) {
+            add(
+                Check::Members,
+                Level::Warning,
+                format!("{name} cannot serve ({reason}). Read its log."),
+            );
+        }
+        for (check, text) in examine_member(&state.status, *syncs, commit) {
+            add(check, Level::Warning, format!("{name} {text}"));
+        }
+    }
+    if let Some(alarm) =
+        states.iter().flat_map(|it| &it.status.errors).find(|it| it.contains("alarm:"))
+    {
+        add(Check::Quota, Level::Failure, format!("{}; {NO_SPACE_HINT}.", describe(alarm)));
+    }
+    let version =
+        |state: &State| [&state.status.quorate_version, &state.status.version].map(String::clone);
+    // Only the leader knows which members delay an upgrade.
+    let leader = states.iter().find(|it| it.is_leader()).map(|it| &it.status);
+    if let Some(status) = leader.filter(|it| !it.quorate_upgrade.is_empty()) {
+        add(Check::Versions, Level::Warning, status.quorate_upgrade.clone());
+    } else if states.iter().any(|it| version(it) != version(states[0])) {
+        let text = "The members run different releases. Complete the upgrade, or roll it back.";
+        add(Check::Versions, Level::Warning, text.to_owned());
+    }
+    for (check, text) in [
+        (Check::Members, "All members respond and serve."),
+        (Check::Lag, "No responding member is far behind."),
+        (Check::Disk, "99% of the syncs take at most 128 ms."),
+        (Check::Quota, "There is space for new data."),
+        (Check::Versions, "The responding members run the same release."),
+        (Check::Certificates, "No responding member reports an expiring certificate."),
+        (Check::Ports, "No responding member reports an unprotected port."),
+    ] {
+        if !states.is_empty() && findings.iter().all(|finding| finding.check != check) {
+            findings.push(Finding { check, level: Level::Ok, text: text.to_owned() });
+        }
+    }
+    findings.sort_by_key(|finding| finding.check);
+    findings
+}
+
+/// Returns the number of further failures that the voters tolerate.
+fn quorum(seen: &[Seen]) -> Finding {
+    let voters = || seen.iter().filter(|it| !it.member.is_learner);
+    // A new voter is listed before it has its vote. A missing one therefore counts as a failure.
+    let serves = |it: &&Seen| {
+        it.unready.is_none() && it.state.as_ref().is_ok_and(|state| !state.status.is_learner)
+    };
+    let (serving, all) = (voters().filter(serves).count(), voters().count());
+    let (level, advice) = match serving.checked_sub(all / 2 + 1) {
+        None => (Level::Failure, "That is no majority. Start or repair the others.".to_owned()),
+        Some(0) if serving == all => {
+            (Level::Warning, "One failure stops the cluster. Grow it to three voters.".to_owned())
+        }
+        Some(0) => {
+            (Level::Warning, "One more failure stops the cluster. Repair it now.".to_owned())
+        }
+        Some(spare) => (Level::Ok, format!("The cluster tolerates the failure of {spare}.")),
+    };
+    Finding {
+        check: Check::Quorum,
+        level,
+        text: format!("{serving} of {all} voters serve. {advice}"),
+    }
+}
+
+/// Returns the warnings about one member, each as the rest of a sentence after its name.
+fn examine_member(
+    status: &StatusResponse,
+    syncs: Option<[u64; 2]>,
+    commit: u64,
+) -> Vec<(Check, String)> {
+    let mut warnings = Vec::new();
+    let lag = commit.saturating_sub(status.raft_applied_index);
+    if LAG_MAX < lag {
+        warnings.push((
+            Check::Lag,
+            format!("is {lag} entries behind. Check its disk and its network."),
+        ));
+    }
+    match syncs.map(|[fast, all]| (all.saturating_sub(fast), all)) {
+        None => {
+            warnings.push((Check::Disk, "reports no sync times. Check its /metrics.".to_owned()))
+        }
+        Some((slow, all)) if SLOW_SYNCS_IGNORED.max(all / 100) < slow => {
+            let text =
+                format!("needed over 128 ms for {slow} of {all} syncs. Give it a dedicated SSD.");
+            warnings.push((Check::Disk, text));
+        }
+        Some(_) => {}
+    }
+    let [used, quota] = [status.db_size, status.db_size_quota].map(i64::unsigned_abs);
+    if 0 < quota && quota / 100 * QUOTA_PERCENT_MAX < used {
+        let [used, quota] = [used, quota].map(size);
+        let text = format!("uses {used} of its quota of {quota}. Delete data, or add memory.");
+        warnings.push((Check::Quota, text));
+    }
+    for warning in &status.quorate_warnings {
+        let is_port = warning.starts_with("the listener");
+        warnings.push((
+            if is_port { Check::Ports } else { Check::Certificates },
+            format!("reports that {warning}."),
+        ));
+    }
+    warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_client::message::ResponseHeader;
+
+    use super::*;
+
+    /// Returns the problems of three healthy members after a change to the last one.
+    fn problems(
+        change: impl FnOnce(&mut StatusResponse, &mut Option<[u64; 2]>),
+    ) -> Vec<(Check, Level)> {
+        let mut seen = [1, 2, 3].map(|id| {
+            let header =
+                Some(ResponseHeader { member_id: id, cluster_id: 7, ..Default::default() });
+            let (raft_index, raft_applied_index, db_size_quota) = (9000, 9000, 1000);
+            let status = StatusResponse {
+                header,
+                leader: 3,
+                raft_index,
+                raft_applied_index,
+                db_size_quota,
+                ..Default::default()
+            };
+            let state = Ok(State { endpoint: "h:1".parse().unwrap(), status });
+            Seen { member: Member::default(), state, unready: None, syncs: Some([1990, 2000]) }
+        });
+        let [.., Seen { state: Ok(state), syncs, .. }] = &mut seen else { unreachable!() };
+        change(&mut state.status, syncs);
+        let findings = examine(&seen).into_iter().map(|finding| (finding.check, finding.level));
+        findings.filter(|(_, level)| *level != Level::Ok).collect()
+    }
+
+    #[test]
+    fn each_check_finds_its_problem() {
+        let warning = |check| [(check, Level::Warning)];
+        assert_eq!(problems(|_, _| {}), []);
+        assert_eq!(problems(|it, _| it.raft_applied_index = 3999), warning(Check::Lag));
+        assert_eq!(problems(|_, syncs| *syncs = Some([1979, 2000])), warning(Check::Disk));
+        assert_eq!(problems(|_, syncs| *syncs = Some([2, 5])), []);
+        assert_eq!(problems(|_, syncs| *syncs = None), warning(Check::Disk));
+        assert_eq!(problems(|it, _| it.db_size = 901), warning(Check::Quota));
+        assert_eq!(problems(|it, _| it.quorate_version = "9".into()), warning(Check::Versions));
+        assert_eq!(problems(|it, _| it.quorate_upgrade = "waits".into()), warning(Check::Versions));
+        let expires = vec!["a.crt expires".to_owned()];
+        assert_eq!(problems(|it, _| it.quorate_warnings = expires), warning(Check::Certificates));
+        assert_eq!(problems(|it, _| it.is_learner = true), warning(Check::Quorum));
+        assert_eq!(problems(|it, _| it.header = None), [(Check::Members, Level::Failure)]);
+    }
+}

@@ -1,0 +1,46 @@
+//! `doctor` and `alarm`, while a cluster loses members and space.
+
+use quorate_cluster::Cluster;
+use quorate_cluster::process::run;
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType};
+use tokio::runtime::Runtime;
+
+#[test]
+fn the_exit_status_follows_the_worst_finding() {
+    let (runtime, mut cluster) = (Runtime::new().unwrap(), Cluster::start_slow(3));
+    let leader = runtime.block_on(cluster.leader());
+    let (url, name) = (cluster.members[leader].client_url(), cluster.members[leader].name.clone());
+    let expect = |line: &str, code, text: &str| {
+        let outcome = run(&Vec::from_iter(line.split(' ').chain(["--endpoints", &url])));
+        assert!(outcome.code == Some(code) && outcome.stdout.contains(text), "{outcome:?}");
+        outcome.stdout
+    };
+    // The disk of a busy machine may be slow, but its times must be found.
+    let doctor = "doctor --skip disk";
+    assert!(!run(&["doctor", "--endpoints", &url]).stdout.contains("no sync times"));
+    expect(doctor, 0, "3 of 3 voters serve. The cluster tolerates the failure of 1.");
+    assert_eq!(
+        [expect("doctor --skip disk --quiet", 0, ""), expect("alarm list", 0, "")],
+        ["", ""]
+    );
+
+    runtime.block_on(async {
+        let member = &cluster.members[leader];
+        let member_id = member.status().await.unwrap().header.unwrap().member_id;
+        let (action, alarm) = (AlarmAction::Activate.into(), AlarmType::Nospace.into());
+        let request = AlarmRequest { action, member_id, alarm };
+        MaintenanceClient::new(member.channel()).alarm(request).await.unwrap();
+    });
+    expect(doctor, 1, "has alarm NOSPACE");
+    let listed = expect("alarm list", 0, &format!("{name}, "));
+    assert_eq!(expect("alarm disarm", 0, "NOSPACE"), listed);
+    assert_eq!(expect("alarm list", 0, ""), "");
+
+    cluster.members[(leader + 1) % 3].kill();
+    expect(doctor, 3, "2 of 3 voters serve. One more failure stops the cluster.");
+    expect("doctor --skip disk -w json", 3, r#"{"check":"members","level":"warning""#);
+    cluster.members[(leader + 2) % 3].kill();
+    expect(doctor, 1, "That is no majority.");
+}
