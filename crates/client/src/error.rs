@@ -153,5 +153,9 @@ pub struct Attempt {
 }
 
 fn joined(attempts: &[Attempt]) -> String {
-    attempts.iter().map(Attempt::to_string).collect::<Vec<_>>().join(", ")
+    let describe = |same: &[Attempt]| {
+        let endpoints = Vec::from_iter(same.iter().map(|attempt| attempt.endpoint.to_string()));
+        format!("{}: {}", endpoints.join(" and "), same[0].cause)
+    };
+    Vec::from_iter(attempts.chunk_by(|a, b| a.cause == b.cause).map(describe)).join(", ")
 }

@@ -27,7 +27,8 @@ impl Verb {
         [Self::Set, Self::Get, Self::Del, Self::Create, Self::Append, Self::Pop, Self::Help];
 
     /// Returns the verb with this name, ignoring case.
-    pub(crate) fn named(name: &str) -> Option<Self> {
+    #[must_use]
+    pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|verb| verb.name().eq_ignore_ascii_case(name))
     }
 

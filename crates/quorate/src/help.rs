@@ -1,4 +1,4 @@
-//! The layout of the help texts: the commands in groups, and the shared options in one place.
+//! The layout of the help texts: the commands in groups, and the shared options on one page.
 //!
 //! Man pages and completions use the definitions without this layout, so they list every option.
 
@@ -12,10 +12,16 @@ use crate::cli::ClientOptions;
 
 const GROUPS: [(&str, &[&str]); 8] = [
     ("Run members", &["dev", "serve", "config"]),
-    ("Keys", &["put", "get", "del", "txn", "watch", "history", "revert", "export", "import", "repl"]),
+    (
+        "Keys",
+        &["put", "get", "del", "txn", "watch", "history", "revert", "export", "import", "repl"],
+    ),
     ("Coordination", &["lease", "lock", "elect"]),
     ("Topics", &["topic", "send", "take", "ack", "peek"]),
-    ("Cluster", &["status", "doctor", "probe", "alarm", "member", "move-leader", "upgrade", "compact"]),
+    (
+        "Cluster",
+        &["status", "doctor", "probe", "alarm", "member", "move-leader", "upgrade", "compact"],
+    ),
     ("Backup and migration", &["snapshot", "migrate", "mirror"]),
     ("Security", &["certs", "user", "role", "auth"]),
     ("Help", &["options", "completion", "man"]),
@@ -54,13 +60,15 @@ pub(crate) fn lay_out(program: Command) -> Command {
 
 /// Hides the options below these headings, in a command and in its subcommands.
 fn hide(command: Command, headings: &[&str], is_inherited: bool) -> Command {
-    let is_shared = |option: &Arg| option.get_help_heading().is_some_and(|it| headings.contains(&it));
+    let is_shared =
+        |option: &Arg| option.get_help_heading().is_some_and(|it| headings.contains(&it));
     let shared = || command.get_arguments().filter(|option| is_shared(option));
     let passes_them_on = is_inherited || shared().any(Arg::is_global_set);
     let examples = command.get_after_help().map(|text| format!("{text}\n\n")).unwrap_or_default();
     let has_them = is_inherited || shared().next().is_some();
     let command = if has_them { command.after_help(examples + POINTER) } else { command };
-    let command = command.mut_args(|option| if is_shared(&option) { option.hide(true) } else { option });
+    let command =
+        command.mut_args(|option| if is_shared(&option) { option.hide(true) } else { option });
     command.mut_subcommands(|command| hide(command, headings, passes_them_on))
 }
 
@@ -73,7 +81,9 @@ pub(crate) fn options() -> Command {
 /// Adds the equivalent of a command of etcdctl to the error for an unknown command.
 pub(crate) fn suggest(mut error: clap::Error) -> clap::Error {
     let unknown = error.get(ContextKind::InvalidSubcommand).map(ContextValue::to_string);
-    if let Some((_, advice)) = EQUIVALENTS.iter().find(|(name, _)| Some(*name) == unknown.as_deref()) {
+    if let Some((_, advice)) =
+        EQUIVALENTS.iter().find(|(name, _)| Some(*name) == unknown.as_deref())
+    {
         error.remove(ContextKind::SuggestedSubcommand);
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![(*advice).into()]));
     }

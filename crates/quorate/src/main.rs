@@ -4,6 +4,7 @@ mod allocator;
 mod cli;
 mod config;
 mod dev;
+mod help;
 mod output;
 mod serve;
 mod supervisor;
@@ -57,6 +58,8 @@ enum Command {
     Client(cli::ClientCommand),
     #[command(subcommand)]
     Config(config::Config),
+    /// List the options that all client commands share
+    Options,
     /// Print the completion script for a shell
     #[command(after_help = "Example:\n  source <(quorate completion bash)")]
     Completion {
@@ -98,7 +101,8 @@ fn run() -> Result<ExitCode> {
             return Ok(ExitCode::SUCCESS);
         }
     };
-    let matches = without_empty_variables(Arguments::command()).get_matches_from(line);
+    let program = help::lay_out(without_empty_variables(Arguments::command()));
+    let matches = program.try_get_matches_from(line).map_err(help::suggest)?;
     let Arguments { logging, client, command } = Arguments::from_arg_matches(&matches)
         .map_err(|error| error.format(&mut Arguments::command()))?;
     match command {
@@ -133,6 +137,10 @@ fn run() -> Result<ExitCode> {
             Ok(runtime.block_on(cli::run(client, command)))
         }
         Command::Config(config) => config.run().map(|()| ExitCode::SUCCESS),
+        Command::Options => {
+            output::print(help::options().render_long_help().to_string())?;
+            Ok(ExitCode::SUCCESS)
+        }
         Command::Completion { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Arguments::command(), "quorate", &mut script);

@@ -37,11 +37,15 @@ pub(crate) fn restart() -> io::Error {
     }
 }
 
-/// Waits for SIGINT or SIGTERM, and returns the name of the signal.
+/// Waits for SIGINT, SIGTERM or SIGHUP, and returns the name of the signal.
 pub(crate) async fn shutdown_signal() -> io::Result<&'static str> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
+    // `nohup` relies on the signal staying ignored.
+    let is_ignored = quorate_os::is_ignored(rustix::process::Signal::HUP);
+    let mut hangup = (!is_ignored).then(|| signal(SignalKind::hangup())).transpose()?;
     Ok(tokio::select! {
+        Some(()) = async { hangup.as_mut()?.recv().await } => "hangup",
         _ = interrupt.recv() => "interrupt",
         _ = terminate.recv() => "terminate",
     })

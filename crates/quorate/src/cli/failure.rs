@@ -23,6 +23,7 @@ const HINTS: &[(&str, &str)] = &[
     ("too many operations in txn request", "send fewer pairs per request"),
     ("request is too large", "split it into smaller requests"),
     ("database space exceeded", NO_SPACE_HINT),
+    ("create it first", "run 'quorate topic create NAME'"),
     ("the topic already exists", "use it, or choose another name"),
     (
         "requested lease not found",

@@ -30,7 +30,7 @@ use failure::Failure;
 use kv::bulk::{export, revert};
 use kv::{compact, delete, get, put};
 pub(crate) use options::ClientOptions;
-use options::{JsonOptions, WithOptions, WithSubcommand};
+use options::{WithOptions, WithSubcommand};
 use output::{Printer, Report};
 
 /// The commands that talk to running members.
@@ -76,7 +76,7 @@ pub(crate) enum ClientCommand {
     Repl(WithOptions<kv::repl::Repl>),
     /// Show the status of each endpoint
     Status(WithOptions<status::Status>),
-    /// Check a cluster, and say what to do about each finding
+    /// Check a cluster, and suggest a fix for each finding
     Doctor(WithOptions<doctor::Doctor>),
     /// List and clear alarms
     Alarm(WithSubcommand<alarm::Alarm>),
@@ -87,7 +87,7 @@ pub(crate) enum ClientCommand {
     /// Transfer leadership to another member
     MoveLeader(WithOptions<move_leader::MoveLeader>),
     /// Finalize a rolling upgrade
-    Upgrade(WithSubcommand<upgrade::Upgrade, JsonOptions>),
+    Upgrade(WithSubcommand<upgrade::Upgrade>),
     /// Back up and restore the cluster
     #[command(subcommand)]
     Snapshot(snapshot::Snapshot),
@@ -99,11 +99,11 @@ pub(crate) enum ClientCommand {
     /// Create, renew and revoke the certificates for mutual TLS
     Certs(security::certs::Certs),
     /// Add, list and delete users, and grant roles to them
-    User(WithSubcommand<security::user::User, JsonOptions>),
+    User(WithSubcommand<security::user::User>),
     /// Add, list and delete roles, and grant permissions to them
-    Role(WithSubcommand<security::role::Role, JsonOptions>),
+    Role(WithSubcommand<security::role::Role>),
     /// Enable or disable access control
-    Auth(WithSubcommand<security::auth::Auth, JsonOptions>),
+    Auth(WithSubcommand<security::auth::Auth>),
 }
 
 /// Runs a command, prints any error, and returns the exit code.
@@ -141,11 +141,11 @@ async fn try_run(before: ClientOptions, command: ClientCommand) -> Result<(), Fa
         ClientCommand::Member(it) => it.command.run(&connect(it.options)?).await,
         ClientCommand::MoveLeader(it) => it.command.run(&connect(it.options)?).await,
         ClientCommand::Mirror(mirror) => mirror.run(&connect(mirror.options())?).await,
-        ClientCommand::User(it) => it.command.run(&connect(it.options.client())?).await,
-        ClientCommand::Upgrade(it) => it.command.run(&connect(it.options.client())?).await,
-        ClientCommand::Role(it) => it.command.run(&connect(it.options.client())?).await,
+        ClientCommand::User(it) => it.command.run(&connect(it.options)?).await,
+        ClientCommand::Upgrade(it) => it.command.run(&connect(it.options)?).await,
+        ClientCommand::Role(it) => it.command.run(&connect(it.options)?).await,
         // These commands may work offline. They then need no password and no certificate.
-        ClientCommand::Auth(it) => it.command.run(it.options.client().or(before)).await,
+        ClientCommand::Auth(it) => it.command.run(it.options.or(before)).await,
         ClientCommand::Snapshot(snapshot) => snapshot.run(before).await,
         ClientCommand::Migrate(migrate) => migrate.run(before).await,
         ClientCommand::Certs(certs) => certs.run(before),

@@ -32,6 +32,10 @@ pub(crate) struct ClientOptions {
     #[arg(short = 'w', long = "write-out", value_name = "FORMAT", value_enum)]
     format: Option<Format>,
 
+    /// Print JSON, like --write-out json
+    #[arg(long)]
+    json: bool,
+
     /// Print keys and values as hexadecimal bytes; in JSON, write ids in hexadecimal
     #[arg(long)]
     hex: bool,
@@ -61,37 +65,21 @@ pub(crate) struct WithOptions<T: Args> {
 /// A subcommand, and the options that may precede or follow its name.
 #[derive(Args, Debug)]
 #[command(mut_args = |option| option.global(true))]
-pub(crate) struct WithSubcommand<T: Subcommand, O: Args = ClientOptions> {
+pub(crate) struct WithSubcommand<T: Subcommand> {
     #[command(subcommand)]
     pub(super) command: T,
 
     #[command(flatten)]
-    pub(super) options: O,
-}
-
-/// The flag `--json` of `user`, `role` and `auth`, followed by the client options.
-#[derive(Args, Debug)]
-pub(crate) struct JsonOptions {
-    /// Print JSON, like --write-out json
-    #[arg(long)]
-    json: bool,
-
-    #[command(flatten)]
-    options: ClientOptions,
-}
-
-impl JsonOptions {
-    pub(super) fn client(&self) -> ClientOptions {
-        self.options.clone().with_json(self.json)
-    }
+    pub(super) options: ClientOptions,
 }
 
 impl ClientOptions {
     /// Fills unset options from `other`.
     pub(crate) fn or(self, other: Self) -> Self {
         Self {
+            format: self.format().or(other.format()),
             endpoints: self.endpoints.or(other.endpoints),
-            format: self.format.or(other.format),
+            json: false,
             hex: self.hex || other.hex,
             dial_timeout: self.dial_timeout.or(other.dial_timeout),
             command_timeout: self.command_timeout.or(other.command_timeout),
@@ -105,7 +93,11 @@ impl ClientOptions {
 
     /// Applies a command's own flag `--json`.
     pub(super) fn with_json(self, is_json: bool) -> Self {
-        Self { format: is_json.then_some(Format::Json).or(self.format), ..self }
+        Self { json: self.json || is_json, ..self }
+    }
+
+    fn format(&self) -> Option<Format> {
+        self.json.then_some(Format::Json).or(self.format)
     }
 
     pub(super) fn with_endpoints(self, endpoints: &str) -> Self {
@@ -113,7 +105,7 @@ impl ClientOptions {
     }
 
     pub(super) fn printer(&self) -> Printer {
-        Printer { format: self.format, style: if self.hex { Style::Hex } else { Style::Plain } }
+        Printer { format: self.format(), style: if self.hex { Style::Hex } else { Style::Plain } }
     }
 
     /// Fills unset options from the environment and the defaults, and creates the client. This

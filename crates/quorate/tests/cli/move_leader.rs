@@ -21,8 +21,11 @@ fn from_transfers_only_if_the_member_is_the_leader() {
 
     let outcome = move_leader(&cluster.members[leader], &["--from", &cluster.members[leader].name]);
     assert_eq!(outcome.code, Some(0), "{outcome:?}");
-    assert!(outcome.stdout.starts_with("Leadership transferred from "), "{outcome:?}");
-    assert_ne!(runtime.block_on(cluster.leader()), leader);
+    let [old, new] =
+        [leader, runtime.block_on(cluster.leader())].map(|it| &cluster.members[it].name);
+    assert_ne!(old, new);
+    assert_eq!(outcome.stdout, format!("Leadership transferred from {old} to {new}\n"));
+    assert_eq!(move_leader(other, &[new]).stdout, format!("{new} is already the leader\n"));
 
     let outcome = move_leader(other, &["--from", "n7"]);
     assert_eq!(outcome.code, Some(1), "{outcome:?}");

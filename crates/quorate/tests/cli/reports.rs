@@ -109,11 +109,80 @@ fn a_terminal_gets_tables_and_hints() {
         }
         assert!(screen.end().success(), "{arguments:?}");
     };
-    shows(&["status"], &["| ENDPOINT ", "| QUORATE | ETCD API |", env!("CARGO_PKG_VERSION")]);
+    shows(&["status"], &["| n1 ", "| leader |", env!("CARGO_PKG_VERSION")]);
+    let address = format!("--endpoints={endpoint}");
+    quorate_cluster::process::run(&["put", "web1", "up", "--ttl", "600", &address]);
+    shows(&["lease", "list"], &["| 600s |", "| web1 |"]);
     shows(&["member", "list"], &["| PEER ADDRS ", "| n1 "]);
     shows(&["get", "nokey"], &["key not found"]);
     shows(&["get", "nokey", "--prefix"], &["no keys found"]);
     shows(&["status", "-w", "simple"], &[&format!("{endpoint}, ")]);
+}
+
+#[test]
+fn the_table_of_a_cluster_names_each_member_within_100_columns() {
+    let mut cluster = Cluster::start(3);
+    let endpoint = format!("--endpoints={}", cluster.members[0].client_url());
+    let run = |line: &str| {
+        quorate_cluster::process::run(&Vec::from_iter(line.split(' ').chain([&*endpoint])))
+    };
+    assert_eq!(run("member add n4 --learner --peer-urls http://127.0.0.1:1").code, Some(0));
+    cluster.members[2].kill();
+    let table = run("status --cluster -w table").stdout;
+    let has_row =
+        |cells: [&str; 2]| table.lines().any(|row| cells.iter().all(|it| row.contains(it)));
+    assert!(has_row(["| n2 ", "/"]) && has_row(["| n3 ", "| no answer"]), "{table}");
+    assert!(has_row(["| - ", "| unstarted"]), "{table}");
+    let given = run("status -w table").stdout;
+    assert!(given.contains("| n1 ") && given.lines().all(|row| row.len() <= 100), "{given}");
+}
+
+#[test]
+fn the_repl_completes_and_recalls_lines() {
+    if !Screen::is_available() {
+        println!("skipped: there is no terminal without util-linux's script; install bsdutils");
+        return;
+    }
+    let cluster = Cluster::start(1);
+    let mut screen =
+        Screen::start(&["repl", "--endpoints", &cluster.members[0].client_url()], 80, 24);
+    for (keys, expected) in [
+        ("", "quorate>"),
+        ("SET colour blue\r", "OK\nquorate>"),
+        ("ge\t", "quorate> get"),
+        (" c\t", "get colour"),
+        ("\r", "get colour\nblue\nquorate>"),
+        ("\x1b[A\r", "blue\nquorate> get colour\nblue\nquorate>"),
+    ] {
+        screen.press(keys);
+        screen.wait_for(expected, |text| text.contains(expected));
+    }
+    screen.press("\x04");
+    assert!(screen.end().success());
+}
+
+#[test]
+fn the_help_is_grouped_and_names_the_shared_options_once() {
+    let run = |line: &str| quorate_cluster::process::run(&Vec::from_iter(line.split(' ')));
+    assert!(run("--help").stdout.contains("Coordination:\n  lease "));
+    for line in ["--help", "get --help", "user add --help", "snapshot restore --help"] {
+        let help = run(line).stdout;
+        assert!(help.contains("Examples:") && help.contains("'quorate options'"), "{help}");
+        assert!(!help.contains("--dial-timeout"), "{help}");
+    }
+    assert!(run("options").stdout.contains("--dial-timeout"));
+    let unknown = run("endpoint status");
+    assert!(unknown.code == Some(2) && unknown.stderr.contains("'quorate status'"), "{unknown:?}");
+}
+
+#[test]
+fn a_hangup_stops_a_member_cleanly() {
+    let mut cluster = Cluster::start(1);
+    let process = cluster.members[0].process();
+    // A test that runs under `nohup` passes the ignored signal on to the member.
+    let is_ignored = quorate_os::is_ignored(Signal::HUP);
+    process.signal(if is_ignored { Signal::TERM } else { Signal::HUP });
+    assert!(process.wait(WAIT_MAX).success());
 }
 
 #[test]

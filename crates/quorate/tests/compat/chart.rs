@@ -92,8 +92,8 @@ fn the_values_of_a_parent_chart_have_an_effect() {
 #[test]
 fn the_program_knows_each_variable() {
     let Some(objects) = render("--values ci/custom-values.yaml") else { return };
-    for (kind, command) in [("StatefulSet", "serve"), ("Job", "member")] {
-        let help = run_command(&mut quorate(&[command, "--help"])).stdout;
+    for (kind, command) in [("StatefulSet", "serve --help"), ("Job", "options")] {
+        let help = run_command(&mut quorate(&Vec::from_iter(command.split(' ')))).stdout;
         let words: Vec<_> = help.split([' ', '\n', '=', ']']).collect();
         let variables = &spec(&objects, kind)["template"]["spec"]["containers"][0]["env"];
         let names = variables.as_vec().unwrap().iter().map(|entry| entry["name"].as_str().unwrap());

@@ -4,6 +4,7 @@ use clap::Subcommand;
 use quorate_client::MemberListOptions;
 use quorate_client::message::AlarmMember;
 
+use super::move_leader::name;
 use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::json::Object;
@@ -38,8 +39,7 @@ impl Alarm {
             }
         }
         let row = |alarm: &AlarmMember| {
-            let member = members.iter().find(|member| member.id == alarm.member_id);
-            let name = member.map_or("-", |member| &member.name).to_owned();
+            let name = name(&members, alarm.member_id);
             [name, format!("{:x}", alarm.member_id), alarm.alarm().as_str_name().to_owned()]
         };
         let json = |alarm: &AlarmMember| {

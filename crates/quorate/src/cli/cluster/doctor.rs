@@ -1,4 +1,4 @@
-//! `doctor`: checks a cluster, and says what to do about each finding.
+//! `doctor`: checks a cluster, and suggests a fix for each finding.
 //!
 //! **Invariant:** a check is reported as passed only if its data was read.
 
@@ -28,13 +28,13 @@ const LAG_MAX: u64 = 5000;
 /// The share of the quota that may be used, in percent. The default retention stays below it
 /// unless the live data is large.
 const QUOTA_PERCENT_MAX: u64 = 90;
-/// The histogram of the syncs, and its bucket that counts as fast.
+/// The histogram of the syncs, and its bucket of the fast ones.
 const SYNCS: &str = "etcd_disk_wal_fsync_duration_seconds";
 const FAST_BUCKET: &str = r#"_bucket{le="0.128"} "#;
 /// The number of slow syncs that never cause a finding.
 const SLOW_SYNCS_IGNORED: u64 = 10;
 
-/// Check a cluster, and say what to do about each finding
+/// Check a cluster, and suggest a fix for each finding
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Doctor {
@@ -203,7 +203,7 @@ fn examine(seen: &[Seen]) -> Vec<Finding> {
 /// Returns the number of further failures that the voters tolerate.
 fn quorum(seen: &[Seen]) -> Finding {
     let voters = || seen.iter().filter(|it| !it.member.is_learner);
-    // A new voter is listed before it has its vote. A missing one therefore counts as a failure.
+    // A new voter is listed before it has its vote. A missing one is therefore treated as failed.
     let serves = |it: &&Seen| {
         it.unready.is_none() && it.state.as_ref().is_ok_and(|state| !state.status.is_learner)
     };

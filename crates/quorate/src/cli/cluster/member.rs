@@ -5,7 +5,7 @@ use quorate_client::MemberListOptions;
 use quorate_client::message::{Member as ApiMember, MemberListResponse, ResponseHeader};
 use serde::Serialize;
 
-use super::move_leader::find;
+use super::move_leader::{self, find};
 use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::json::Object;
@@ -145,9 +145,7 @@ fn describe(id: u64, change: &str, header: Option<ResponseHeader>) -> String {
 fn start_with(name: &str, new: &ApiMember, members: &[ApiMember]) -> String {
     let mut cluster = Vec::new();
     for member in members.iter().filter(|member| member.id != new.id) {
-        // A member has no name before its first start, so use its id instead.
-        let known =
-            if member.name.is_empty() { format!("{:x}", member.id) } else { member.name.clone() };
+        let known = move_leader::name(members, member.id);
         cluster.extend(member.peer_ur_ls.iter().map(|url| format!("{known}={url}")));
     }
     cluster.extend(new.peer_ur_ls.iter().map(|url| format!("{name}={url}")));

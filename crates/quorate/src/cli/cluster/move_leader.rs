@@ -66,9 +66,19 @@ impl MoveLeader {
                 "no other voter is reachable; see `quorate status --cluster`",
             ));
         };
+        let [old, new] = [from, to].map(|id| name(&members, id));
+        if from == to {
+            return print(&format!("{new} is already the leader"));
+        }
         session.client.move_leader(&leader.endpoint, to).await?;
-        print(&format!("Leadership transferred from {from:x} to {to:x}"))
+        print(&format!("Leadership transferred from {old} to {new}"))
     }
+}
+
+/// Returns the name of a member, or else its id. A member has no name before its first start.
+pub(super) fn name(members: &[Member], id: u64) -> String {
+    let member = members.iter().find(|member| member.id == id && !member.name.is_empty());
+    member.map_or_else(|| format!("{id:x}"), |member| member.name.clone())
 }
 
 /// Returns the id of the member that matches `target` by name, peer URL or id, in that order. A

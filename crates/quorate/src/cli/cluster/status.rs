@@ -14,6 +14,7 @@ use quorate_client::{Endpoint, Error, MemberListOptions};
 use serde::Serialize;
 
 use super::display;
+use super::move_leader::name;
 use crate::cli::Session;
 use crate::cli::failure::{Failure, NO_SPACE_HINT, TLS_HINT};
 use crate::cli::output::json::Object;
@@ -27,7 +28,8 @@ Examples:
   quorate status --endpoints 127.0.0.1:2379,127.0.0.1:22379
   quorate status --watch
 
-On a terminal the output is a table. In a pipe or with -w simple, each line has these fields:
+On a terminal the output is a table. LAST ENTRY is the term and the index, and VERSION is the
+release and the cluster version. In a pipe or with -w simple, each line has these fields:
 endpoint, id, etcd API version, data size, is leader, is learner, term, last index, applied index,
 errors. If a member does not respond, the others are still shown and the exit status is 1.
 It is also 1 if the endpoints belong to separate clusters. The last index is that of the member's
@@ -69,12 +71,15 @@ impl Status {
             true => members(session).await?,
             false => session.client.endpoints().cloned().collect(),
         };
-        let (rows, failures) = fetch_statuses(session, endpoints).await;
+        let (rows, failures) = fetch_statuses(session, Vec::clone(&endpoints)).await;
         let all = rows.len() + failures.len();
         if !rows.is_empty() {
-            let rows = Rows(rows);
+            let mut rows = Rows { states: rows, ..Rows::default() };
+            if session.printer.shows_table() {
+                rows.complete(session, &endpoints, self.cluster).await;
+            }
             session.print(&rows)?;
-            rows.print_warnings();
+            rows.print_warnings(session.printer.shows_table());
             rows.check_one_cluster()?;
         }
         if failures.is_empty() {
@@ -146,14 +151,37 @@ pub(in crate::cli) async fn fetch_statuses(
     (states, errors)
 }
 
-/// The endpoints that responded.
-struct Rows(Vec<State>);
+/// The endpoints that responded. Only a table has the other fields.
+#[derive(Default)]
+struct Rows {
+    states: Vec<State>,
+    members: Vec<Member>,
+    /// The name, the endpoint and the state of each member without a status.
+    absent: Vec<[String; 3]>,
+}
 
 impl Rows {
+    /// Adds the names of the members, and the endpoints that have not responded.
+    async fn complete(&mut self, session: &Session, asked: &[Endpoint], is_cluster: bool) {
+        // Without the list, the table has ids.
+        let list = session.client.member_list(MemberListOptions::new().serializable()).await;
+        self.members = list.map(|list| list.members).unwrap_or_default();
+        for endpoint in asked.iter().filter(|it| self.states.iter().all(|row| row.endpoint != **it))
+        {
+            let has_it = |url: &String| url.parse::<Endpoint>().is_ok_and(|it| it == *endpoint);
+            let member = self.members.iter().find(|it| it.client_ur_ls.iter().any(has_it));
+            let name = member.map_or("-", |member| &member.name).to_owned();
+            self.absent.push([name, endpoint.to_string(), "no answer".to_owned()]);
+        }
+        for member in self.members.iter().filter(|it| is_cluster && it.name.is_empty()) {
+            self.absent.push([format!("{:x}", member.id), "-".to_owned(), "unstarted".to_owned()]);
+        }
+    }
+
     /// Fails if two endpoints cannot belong to one cluster.
     fn check_one_cluster(&self) -> Result<(), Failure> {
-        for (position, first) in self.0.iter().enumerate() {
-            for second in &self.0[position + 1..] {
+        for (position, first) in self.states.iter().enumerate() {
+            for second in &self.states[position + 1..] {
                 if let Some(reason) = first.conflict(second) {
                     let [first, second] = [first, second].map(|row| row.endpoint.as_given());
                     return Err(Failure::new(format!(
@@ -167,18 +195,20 @@ impl Rows {
     }
 
     /// Prints the members' warnings to stderr, so that scripts still find their fields in stdout.
-    fn print_warnings(&self) {
-        for State { endpoint, status } in &self.0 {
-            for warning in &status.quorate_warnings {
+    /// A table has no column for their errors.
+    fn print_warnings(&self, is_table: bool) {
+        for State { endpoint, status } in &self.states {
+            let errors = status.errors.iter().filter(|_| is_table).map(|error| describe(error));
+            for warning in errors.chain(status.quorate_warnings.iter().cloned()) {
                 note(&format!("Warning: {}: {warning}", endpoint.as_given()));
             }
         }
         // Only the leader knows which members respond.
-        let best = self.0.iter().max_by_key(|row| row.is_leader()).map(|row| &row.status);
+        let best = self.states.iter().max_by_key(|row| row.is_leader()).map(|row| &row.status);
         if let Some(status) = best.filter(|status| !status.quorate_upgrade.is_empty()) {
             note(&status.quorate_upgrade);
         }
-        let mut errors = self.0.iter().flat_map(|row| &row.status.errors);
+        let mut errors = self.states.iter().flat_map(|row| &row.status.errors);
         if errors.any(|error| member_without_space(error).is_some()) {
             note(&format!("Warning: alarm NOSPACE rejects writes; {NO_SPACE_HINT}"));
         }
@@ -276,23 +306,23 @@ impl State {
         Object::new().field("Endpoint", self.endpoint.as_given()).field("Status", status)
     }
 
-    /// Returns the cells of the table, which has three more columns than the plain lines.
-    fn table_cells(&self) -> [String; 13] {
-        let [endpoint, id, api, size, leads, learns, term, index, applied, errors] = self.cells();
+    fn table_cells(&self, members: &[Member]) -> [String; 8] {
+        let [_, _, api, size, _, _, term, index, applied, _] = self.cells();
         let status = &self.status;
-        let [version, cluster, last] = match status.quorate_version.as_str() {
-            // The endpoint is an etcd server.
-            "" => ["-"; 3].map(str::to_owned),
-            version => [
-                version.to_owned(),
-                status.quorate_cluster_version.clone(),
-                status.quorate_last_term.to_string(),
-            ],
+        let role = match (self.is_leader(), status.is_learner) {
+            (true, _) => "leader",
+            (false, true) => "learner",
+            (false, false) => "follower",
         };
-        [
-            endpoint, id, version, api, size, leads, learns, term, last, index, applied, cluster,
-            errors,
-        ]
+        let (version, last) = match status.quorate_version.as_str() {
+            "" => (format!("etcd {api}"), index),
+            release => (
+                format!("{release} ({})", status.quorate_cluster_version),
+                format!("{}/{index}", status.quorate_last_term),
+            ),
+        };
+        let (name, endpoint) = (name(members, self.id()), self.endpoint.to_string());
+        [name, endpoint, role.to_owned(), term, last, applied, size, version]
     }
 }
 
@@ -300,30 +330,21 @@ impl Report for Rows {
     const IS_TABLE_ON_TERMINAL: bool = true;
 
     fn simple(&self, _: Style, out: &mut Vec<u8>) {
-        self.0.iter().for_each(|row| text(out, row.cells().join(", ")));
+        self.states.iter().for_each(|row| text(out, row.cells().join(", ")));
     }
 
     fn json(&self, style: Style) -> impl Serialize {
-        Vec::from_iter(self.0.iter().map(|row| row.json(style)))
+        Vec::from_iter(self.states.iter().map(|row| row.json(style)))
     }
 
     fn table(&self, _: Style) -> Option<Table> {
-        let heading = [
-            "ENDPOINT",
-            "ID",
-            "QUORATE",
-            "ETCD API",
-            "DB SIZE",
-            "IS LEADER",
-            "IS LEARNER",
-            "RAFT TERM",
-            "LAST TERM",
-            "LAST INDEX",
-            "APPLIED INDEX",
-            "CLUSTER VERSION",
-            "ERRORS",
-        ];
-        Some(Table::new(heading, self.0.iter().map(State::table_cells)))
+        let heading =
+            ["MEMBER", "ENDPOINT", "ROLE", "TERM", "LAST ENTRY", "APPLIED", "SIZE", "VERSION"];
+        let absent = self.absent.iter().map(|cells| {
+            std::array::from_fn(|column| cells.get(column).map_or("-", String::as_str).to_owned())
+        });
+        let rows = self.states.iter().map(|row| row.table_cells(&self.members));
+        Some(Table::new(heading, rows.chain(absent)))
     }
 }
 
@@ -355,18 +376,18 @@ mod tests {
         let status = StatusResponse {
             version: "3.6.4".to_owned(),
             quorate_version: "0.1.0".to_owned(),
+            quorate_cluster_version: "0.1".to_owned(),
             ..StatusResponse::default()
         };
         let rows = vec![State { endpoint: "h:1".parse().unwrap(), status }];
-        let report = Rows(rows);
+        let report = Rows { states: rows, ..Rows::default() };
         let shown = |format, is_terminal| {
             let printer = Printer { format, style: Style::Plain };
             String::from_utf8(printer.render(&report, is_terminal)).unwrap()
         };
         assert_eq!(shown(None, false), "h:1, 0, 3.6.4, 0 B, false, false, 0, 0, 0, \n");
         let table = shown(None, true);
-        assert!(table.contains("| ENDPOINT | ID | QUORATE | ETCD API | DB SIZE |"), "{table}");
-        assert!(table.contains("| h:1      | 0  | 0.1.0   | 3.6.4    | 0 B     |"), "{table}");
+        assert!(table.contains("| 0/0        | 0       | 0 B  | 0.1.0 (0.1) |"), "{table}");
         assert_eq!(shown(Some(Format::Simple), true), shown(None, false));
     }
 

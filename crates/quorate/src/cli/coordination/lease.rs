@@ -1,13 +1,14 @@
 //! `lease`: grants, renews, inspects and revokes leases.
 
 use clap::{Args, Subcommand};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use quorate::duration;
 use quorate_client::message::{LeaseGrantResponse, LeaseTimeToLiveResponse};
 
 use crate::cli::Session;
 use crate::cli::failure::Failure;
 use crate::cli::output::json::{self, Object, base64};
-use crate::cli::output::{Outcome, Style, cell};
+use crate::cli::output::{Format, Outcome, Printer, Style, Table, cell};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -20,6 +21,9 @@ Examples:
 
 Ids are hexadecimal. In JSON they are numbers, unless --hex is set.
 keep-alive exits with status 1 once the lease has ended or may have expired.";
+
+/// The number of leases that `lease list` inspects at a time.
+const REQUESTS_MAX: usize = 32;
 
 /// Grant, renew and revoke leases, which make keys expire
 #[derive(Debug, Subcommand)]
@@ -95,6 +99,16 @@ impl Lease {
             }
             Self::List => {
                 let leases = client.lease_list().await?.leases;
+                if session.printer.shows_table() {
+                    let details = leases.iter().map(|it| client.lease_time_to_live(it.id, true));
+                    let rows = stream::iter(details).buffered(REQUESTS_MAX).map_ok(|it| row(&it));
+                    let table = Table::new(
+                        ["ID", "TTL", "REMAINING", "KEYS"],
+                        rows.try_collect::<Vec<_>>().await?,
+                    );
+                    let printer = Printer { format: Some(Format::Table), style };
+                    return printer.print(&Outcome::new(None, []).with_table(table));
+                }
                 let mut lines = vec![format!("found {} leases", leases.len())];
                 lines.extend(leases.iter().map(|lease| format_id(lease.id)));
                 let ids = leases.iter().map(|lease| json::id(lease.id.cast_unsigned(), style));
@@ -103,6 +117,17 @@ impl Lease {
             }
         })
     }
+}
+
+/// Returns the cells of a lease in the table of `lease list`.
+fn row(lease: &LeaseTimeToLiveResponse) -> [String; 4] {
+    let keys = match &lease.keys[..] {
+        [] => "-".to_owned(),
+        [key] => cell(key, Style::Plain),
+        [key, others @ ..] => format!("{} and {} more", cell(key, Style::Plain), others.len()),
+    };
+    let [ttl, remaining] = [lease.granted_ttl, lease.ttl].map(|it| format!("{}s", it.max(0)));
+    [format_id(lease.id), ttl, remaining, keys]
 }
 
 /// Returns the result of `lease ttl`.

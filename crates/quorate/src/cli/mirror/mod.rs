@@ -79,10 +79,6 @@ pub(crate) struct Mirror {
     #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = duration::parse)]
     quiet_period: Duration,
 
-    /// Print one JSON object per line, like --write-out json
-    #[arg(long)]
-    json: bool,
-
     #[command(flatten)]
     options: ClientOptions,
 
@@ -93,7 +89,7 @@ pub(crate) struct Mirror {
 impl Mirror {
     /// Returns the options of the source.
     pub(super) fn options(&self) -> ClientOptions {
-        self.options.clone().with_endpoints(&self.from).with_json(self.json)
+        self.options.clone().with_endpoints(&self.from)
     }
 
     pub(super) async fn run(&self, session: &Session) -> Result<(), Failure> {

@@ -14,6 +14,12 @@ use serde::Serialize;
 use super::failure::Failure;
 use json::Object;
 
+/// The width of a terminal that does not report its size.
+const COLUMNS_DEFAULT: usize = 100;
+
+/// The width below which a table does not wrap a cell. It keeps ids on one line.
+const CELL_COLUMNS_MIN: usize = 16;
+
 /// The values of `--write-out`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Format {
@@ -114,8 +120,15 @@ impl Printer {
         if is_open { Ok(()) } else { Err(Failure::silent(0)) }
     }
 
+    /// Returns whether a list is printed as a table.
+    pub(super) fn shows_table(self) -> bool {
+        self.format.map_or_else(|| io::stdout().is_terminal(), |format| format == Format::Table)
+    }
+
     pub(super) fn render<R: Report>(self, report: &R, is_terminal: bool) -> Vec<u8> {
         let is_table = R::IS_TABLE_ON_TERMINAL && is_terminal;
+        // Scripts expect one line for each row.
+        let columns = if is_terminal { terminal_columns() } else { usize::MAX };
         let mut out = Vec::new();
         match self.format.unwrap_or(if is_table { Format::Table } else { Format::Simple }) {
             Format::Simple => report.simple(self.style, &mut out),
@@ -125,12 +138,17 @@ impl Printer {
                 out.push(b'\n');
             }
             Format::Table => match report.table(self.style) {
-                Some(table) => out = table.render().into_bytes(),
+                Some(table) => out = table.render(columns).into_bytes(),
                 None => report.simple(self.style, &mut out),
             },
         }
         out
     }
+}
+
+fn terminal_columns() -> usize {
+    let columns = ratatui::crossterm::terminal::size().map_or(0, |(columns, _)| columns.into());
+    if columns == 0 { COLUMNS_DEFAULT } else { columns }
 }
 
 /// Writes to standard output, and returns false if the pipe is closed.
@@ -226,17 +244,33 @@ impl Table {
         Self::new([heading], [[value.to_string()]])
     }
 
-    fn render(&self) -> String {
+    /// Draws the table. If it exceeds `columns`, its widest cells wrap.
+    fn render(&self, columns: usize) -> String {
         let lines = || std::iter::once(&self.heading).chain(&self.rows);
         let width =
             |column: usize| lines().map(|cells| cells[column].chars().count()).max().unwrap_or(0);
-        let widths: Vec<usize> = (0..self.heading.len()).map(width).collect();
+        let mut widths: Vec<usize> = (0..self.heading.len()).map(width).collect();
+        widths.iter_mut().for_each(|width| *width = columns.min(*width));
+        while columns <= widths.iter().map(|width| width + 3).sum()
+            && let Some(widest) = widths.iter_mut().max().filter(|it| CELL_COLUMNS_MIN < **it)
+        {
+            *widest -= 1;
+        }
         let rule: String =
             widths.iter().map(|width| format!("+{}", "-".repeat(width + 2))).collect();
         let rule = rule + "+\n";
         let line = |cells: &Vec<String>| {
-            let cells = cells.iter().zip(&widths).map(|(cell, width)| format!("| {cell:<width$} "));
-            cells.collect::<String>() + "|\n"
+            let (mut cells, mut text) =
+                (Vec::from_iter(cells.iter().map(|it| it.chars())), String::new());
+            while text.is_empty() || cells.iter().any(|rest| !rest.as_str().is_empty()) {
+                for (rest, &width) in cells.iter_mut().zip(&widths) {
+                    let part = String::from_iter(rest.take(width));
+                    // The width in a format string is limited to 16 bits.
+                    text += &format!("| {part}{} ", " ".repeat(width - part.chars().count()));
+                }
+                text += "|\n";
+            }
+            text
         };
         let rows: String = self.rows.iter().map(line).collect();
         let end = if rows.is_empty() { "" } else { &rule };
@@ -257,8 +291,17 @@ mod tests {
             +-----+------+\n\
             | ä   | long |\n\
             +-----+------+\n";
-        assert_eq!(table.render(), expected);
-        assert_eq!(Table::new(["A"], []).render(), "+---+\n| A |\n+---+\n");
+        assert_eq!(table.render(100), expected);
+        assert_eq!(Table::new(["A"], []).render(100), "+---+\n| A |\n+---+\n");
+    }
+
+    #[test]
+    fn the_widest_cells_wrap_to_fit_the_terminal() {
+        let table = Table::new(["KEY", "V"], [["k".to_owned(), "ä".repeat(70_001)]]);
+        let wrapped = table.render(30);
+        assert!(wrapped.lines().all(|line| line.chars().count() == 30));
+        assert_eq!(wrapped.matches('ä').count(), 70_001);
+        assert_eq!(table.render(usize::MAX).lines().count(), 5);
     }
 
     #[test]

@@ -21,6 +21,7 @@ Examples:
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
+#[command(mut_subcommands = |it| it.after_help(EXAMPLES))]
 pub(crate) enum Auth {
     /// Require a user for all requests; the user root must exist, and receives the role root
     Enable,

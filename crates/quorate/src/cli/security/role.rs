@@ -27,6 +27,7 @@ A lock or an election needs readwrite on the prefix NAME/.";
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
+#[command(mut_subcommands = |it| it.after_help(EXAMPLES))]
 pub(crate) enum Role {
     /// Add a role without permissions
     Add { role: String },
@@ -37,7 +38,6 @@ pub(crate) enum Role {
     /// List all roles
     List,
     /// Grant access to a key, a range of keys or a topic
-    #[command(after_help = EXAMPLES)]
     GrantPermission {
         role: String,
 

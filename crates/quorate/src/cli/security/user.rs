@@ -25,6 +25,7 @@ While access control is enabled, changes need the role root: add --user root or 
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = format!("{EXAMPLES}\n\n{EXIT_CODES}"))]
+#[command(mut_subcommands = |it| it.after_help(EXAMPLES))]
 pub(crate) enum User {
     /// Add a user
     Add(Add),

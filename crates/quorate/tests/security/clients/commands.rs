@@ -127,7 +127,7 @@ fn commands_take_credentials_from_flags_and_variables() {
     ] {
         fail(&cluster, line, code, text);
     }
-    let help = succeed(&cluster, "QUORATE_USER=a:secret QUORATE_PASSWORD=secret get --help").stdout;
+    let help = succeed(&cluster, "QUORATE_USER=a:secret QUORATE_PASSWORD=secret options").stdout;
     assert!(help.contains("QUORATE_PASSWORD") && !help.contains("secret"), "{help}");
 }
 

@@ -19,7 +19,7 @@ use crate::output::note;
 const BATCH_KEYS_MAX: usize = 100;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// The number of keys that a command lists before it only counts them.
+/// The maximum number of keys that a command lists on stderr.
 pub(super) const LISTED_MAX: usize = 20;
 
 /// A change to one key.
