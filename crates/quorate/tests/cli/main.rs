@@ -12,5 +12,4 @@ mod metrics;
 mod move_leader;
 mod reports;
 mod single_member;
-mod undo;
 mod watch;

@@ -162,11 +162,12 @@ struct Rows {
 
 impl Rows {
     /// Adds the names of the members, and the endpoints that have not responded.
-    async fn complete(&mut self, session: &Session, asked: &[Endpoint], is_cluster: bool) {
+    async fn complete(&mut self, session: &Session, requested: &[Endpoint], is_cluster: bool) {
         // Without the list, the table has ids.
         let list = session.client.member_list(MemberListOptions::new().serializable()).await;
         self.members = list.map(|list| list.members).unwrap_or_default();
-        for endpoint in asked.iter().filter(|it| self.states.iter().all(|row| row.endpoint != **it))
+        for endpoint in
+            requested.iter().filter(|it| self.states.iter().all(|row| row.endpoint != **it))
         {
             let has_it = |url: &String| url.parse::<Endpoint>().is_ok_and(|it| it == *endpoint);
             let member = self.members.iter().find(|it| it.client_ur_ls.iter().any(has_it));

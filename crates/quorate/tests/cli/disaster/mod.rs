@@ -4,6 +4,7 @@ mod availability;
 mod histories;
 mod restore;
 mod survivors;
+mod undo;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -81,7 +81,9 @@ pub(super) async fn apply(client: &Client, writes: &[Write]) -> Result<Vec<Bytes
                 keys_max = BATCH_KEYS_MAX.min(keys_max + 1);
                 bar.inc(batch.len().try_into().unwrap_or(0));
             }
-            Err(error) if 1 < batch.len() && may_pass_alone(&error) => keys_max = batch.len() / 2,
+            Err(error) if 1 < batch.len() && needs_smaller_batch(&error) => {
+                keys_max = batch.len() / 2
+            }
             Err(error) if has_lease_ended(&error) => {
                 conflicts.push(batch[0].key.clone());
                 rest = later;
@@ -107,7 +109,7 @@ fn has_lease_ended(error: &Error) -> bool {
 }
 
 /// Returns whether a smaller batch may succeed. The members may have lower limits than the default.
-fn may_pass_alone(error: &Error) -> bool {
+fn needs_smaller_batch(error: &Error) -> bool {
     let is_limit = |text: &str| {
         ["too many operations", "too large", "larger than"].map(|it| text.contains(it))
     };
