@@ -1,7 +1,7 @@
 //! `doctor` and `alarm`, while a cluster loses members and space.
 
-use quorate_cluster::Cluster;
 use quorate_cluster::process::run;
+use quorate_cluster::{Cluster, ports};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType};
@@ -19,7 +19,7 @@ fn the_exit_status_follows_the_worst_finding() {
     };
     // The disk of a busy machine may be slow, but its times must be found.
     let doctor = "doctor --skip disk";
-    assert!(!run(&["doctor", "--endpoints", &url]).stdout.contains("no sync times"));
+    assert!(!run(&["doctor", "--endpoints", &url]).stdout.contains("no /metrics"));
     expect(doctor, 0, "3 of 3 voters serve. The cluster tolerates the failure of 1.");
     assert_eq!(
         [expect("doctor --skip disk --quiet", 0, ""), expect("alarm list", 0, "")],
@@ -42,5 +42,21 @@ fn the_exit_status_follows_the_worst_finding() {
     expect(doctor, 3, "2 of 3 voters serve. One more failure stops the cluster.");
     expect("doctor --skip disk -w json", 3, r#"{"check":"members","level":"warning""#);
     cluster.members[(leader + 2) % 3].kill();
-    expect(doctor, 1, "That is no majority.");
+    expect("doctor --skip quorum", 1, "That is no majority.");
+}
+
+#[test]
+fn a_member_is_neither_mistaken_for_another_nor_for_its_http_port() {
+    let mut cluster = Cluster::new(3);
+    let url = cluster.members[0].client_url();
+    cluster.members[0].flags =
+        vec![format!("--listen-client-http-urls=http://{}", ports::free_address())];
+    cluster.members[2].flags = vec![format!("--advertise-client-urls={url}")];
+    cluster.start_all();
+    let outcome = run(&["doctor", "--endpoints", &url]);
+    for text in
+        ["2 of 3 voters serve", "n3 does not respond (its URL reaches", "n1 has no /metrics"]
+    {
+        assert!(outcome.code == Some(3) && outcome.stdout.contains(text), "{outcome:?}");
+    }
 }

@@ -38,11 +38,11 @@ const SLOW_SYNCS_IGNORED: u64 = 10;
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Doctor {
-    /// Omit these checks, comma-separated
+    /// Omit the warnings of these checks, comma-separated
     #[arg(long, value_name = "CHECK", value_enum, value_delimiter = ',')]
     skip: Vec<Check>,
 
-    /// Omit the checks that pass
+    /// Print only warnings and failures
     #[arg(long, short)]
     quiet: bool,
 }
@@ -64,6 +64,8 @@ enum Check {
 #[serde(rename_all = "lowercase")]
 enum Level {
     Ok,
+    /// The data of the check is unavailable.
+    Unknown,
     Warning,
     Failure,
 }
@@ -79,7 +81,7 @@ struct Finding {
 struct Seen {
     member: Member,
     state: Result<State, String>,
-    /// The reason why a voter is not ready.
+    /// The reason why it cannot serve.
     unready: Option<String>,
     /// The numbers of fast syncs and of all syncs since its start.
     syncs: Option<[u64; 2]>,
@@ -90,8 +92,8 @@ impl Doctor {
         let list = session.client.member_list(MemberListOptions::new().serializable()).await?;
         let seen = join_all(list.members.into_iter().map(|it| ask(&session.client, it))).await;
         let mut findings = examine(&seen);
-        findings
-            .retain(|it| !self.skip.contains(&it.check) && !(self.quiet && it.level == Level::Ok));
+        findings.retain(|it| it.level == Level::Failure || !self.skip.contains(&it.check));
+        findings.retain(|it| !self.quiet || Level::Warning <= it.level);
         let line = |Finding { check, level, text }: &Finding| {
             let [level, check] =
                 [format!("{level:?}"), format!("{check:?}")].map(|it| it.to_lowercase());
@@ -100,7 +102,7 @@ impl Doctor {
         let lines = Vec::from_iter(findings.iter().map(line));
         session.print(&Outcome::new(None, lines).field("findings", &findings))?;
         match findings.iter().map(|finding| finding.level).max() {
-            None | Some(Level::Ok) => Ok(()),
+            None | Some(Level::Ok | Level::Unknown) => Ok(()),
             Some(Level::Warning) => Err(Failure::silent(3)),
             Some(Level::Failure) => Err(Failure::silent(1)),
         }
@@ -114,15 +116,22 @@ async fn ask(client: &Client, mut member: Member) -> Seen {
     let mut state = Err("it has not started, or the endpoint has not caught up".to_owned());
     for endpoint in member.client_ur_ls.iter().filter_map(|url| url.parse::<Endpoint>().ok()) {
         let status = client.status(&endpoint).await.map_err(|error| cause(&error));
-        state = status.map(|status| State { endpoint, status });
+        state =
+            status.map(|status| State { endpoint, status }).and_then(|state| match state.id() {
+                id if id == member.id => Ok(state),
+                id => Err(format!("its URL reaches member {id:x}; check --advertise-client-urls")),
+            });
         if state.is_ok() {
             break;
         }
     }
     let (mut unready, mut syncs) = (None, None);
     if let Ok(State { endpoint, status }) = &state {
-        if !status.is_learner {
-            unready = client.fetch(endpoint, "/readyz").await.err().map(|error| error.to_string());
+        unready = status.errors.iter().find(|error| !error.contains("alarm:")).cloned();
+        if unready.is_none() && !status.is_learner {
+            // A member checks the permission only after the quorum has confirmed the read.
+            let error = client.linearize(endpoint).await.err();
+            unready = error.filter(|it| !it.is_access_denied()).map(|it| it.to_string());
         }
         let page = client.fetch(endpoint, "/metrics").await.unwrap_or_default();
         let page = String::from_utf8_lossy(&page);
@@ -156,8 +165,10 @@ fn examine(seen: &[Seen]) -> Vec<Finding> {
             );
             add(Check::Members, Level::Failure, text);
         }
-        let errors = state.status.errors.iter().filter(|it| !it.contains("alarm:"));
-        if let Some(reason) = errors.map(|it| describe(it)).next().or_else(|| unready.clone()) {
+        if syncs.is_none() {
+            add(Check::Disk, Level::Unknown, format!("{name} has no /metrics at its client URL."));
+        }
+        if let Some(reason) = unready {
             add(
                 Check::Members,
                 Level::Warning,
@@ -171,7 +182,8 @@ fn examine(seen: &[Seen]) -> Vec<Finding> {
     if let Some(alarm) =
         states.iter().flat_map(|it| &it.status.errors).find(|it| it.contains("alarm:"))
     {
-        add(Check::Quota, Level::Failure, format!("{}; {NO_SPACE_HINT}.", describe(alarm)));
+        let hint = if alarm.contains("NOSPACE") { NO_SPACE_HINT } else { "read that member's log" };
+        add(Check::Quota, Level::Failure, format!("{}; {hint}.", describe(alarm)));
     }
     let version =
         |state: &State| [&state.status.quorate_version, &state.status.version].map(String::clone);
@@ -239,16 +251,11 @@ fn examine_member(
             format!("is {lag} entries behind. Check its disk and its network."),
         ));
     }
-    match syncs.map(|[fast, all]| (all.saturating_sub(fast), all)) {
-        None => {
-            warnings.push((Check::Disk, "reports no sync times. Check its /metrics.".to_owned()))
-        }
-        Some((slow, all)) if SLOW_SYNCS_IGNORED.max(all / 100) < slow => {
-            let text =
-                format!("needed over 128 ms for {slow} of {all} syncs. Give it a dedicated SSD.");
-            warnings.push((Check::Disk, text));
-        }
-        Some(_) => {}
+    let [fast, all] = syncs.unwrap_or_default();
+    let slow = all.saturating_sub(fast);
+    if SLOW_SYNCS_IGNORED.max(all / 100) < slow {
+        let text = format!("needed over 128 ms for {slow} of {all} syncs. Give it its own SSD.");
+        warnings.push((Check::Disk, text));
     }
     let [used, quota] = [status.db_size, status.db_size_quota].map(i64::unsigned_abs);
     if 0 < quota && quota / 100 * QUOTA_PERCENT_MAX < used {
@@ -304,7 +311,7 @@ mod tests {
         assert_eq!(problems(|it, _| it.raft_applied_index = 3999), warning(Check::Lag));
         assert_eq!(problems(|_, syncs| *syncs = Some([1979, 2000])), warning(Check::Disk));
         assert_eq!(problems(|_, syncs| *syncs = Some([2, 5])), []);
-        assert_eq!(problems(|_, syncs| *syncs = None), warning(Check::Disk));
+        assert_eq!(problems(|_, syncs| *syncs = None), [(Check::Disk, Level::Unknown)]);
         assert_eq!(problems(|it, _| it.db_size = 901), warning(Check::Quota));
         assert_eq!(problems(|it, _| it.quorate_version = "9".into()), warning(Check::Versions));
         assert_eq!(problems(|it, _| it.quorate_upgrade = "waits".into()), warning(Check::Versions));
