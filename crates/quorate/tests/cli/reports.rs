@@ -148,7 +148,7 @@ fn the_repl_completes_and_recalls_lines() {
         Screen::start(&["repl", "--endpoints", &cluster.members[0].client_url()], 80, 24);
     for (keys, expected) in [
         ("", "quorate>"),
-        ("SET colour blue\r", "OK\nquorate>"),
+        ("SET pasted 1\rSET colour blue\r", "blue\nOK\nquorate>"),
         ("ge\t", "quorate> get"),
         (" c\t", "get colour"),
         ("\r", "get colour\nblue\nquorate>"),

@@ -18,7 +18,7 @@ use tokio::task::spawn_blocking;
 
 use crate::cli::Session;
 use crate::cli::failure::Failure;
-use crate::cli::output::write;
+use crate::cli::output::{Style, cell, write};
 use crate::output::note;
 
 const EXAMPLES: &str = "\
@@ -44,7 +44,9 @@ pub(crate) struct Repl {}
 impl Repl {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         let is_terminal = io::stdin().is_terminal();
-        let editor = is_terminal.then(|| new_editor(&session.client)).transpose();
+        let editor = (is_terminal && io::stdout().is_terminal())
+            .then(|| new_editor(&session.client))
+            .transpose();
         let mut editor =
             editor.map_err(|error| Failure::new(format!("cannot use the terminal: {error}")))?;
         let (mut number, mut failed) = (0, 0);
@@ -82,8 +84,9 @@ type LineEditor = Editor<Names, DefaultHistory>;
 
 /// Returns an editor whose history stays in memory, because commands may contain secrets.
 fn new_editor(client: &Client) -> Result<LineEditor, ReadlineError> {
+    // Each pasted line must be a command of its own.
     let config = Config::builder().auto_add_history(true).completion_type(CompletionType::List);
-    let mut editor = Editor::with_config(config.build())?;
+    let mut editor = Editor::with_config(config.bracketed_paste(false).build())?;
     editor.set_helper(Some(Names { client: client.clone(), runtime: Handle::current() }));
     Ok(editor)
 }
@@ -179,6 +182,11 @@ async fn run_line(line: &str, session: &Session) -> Result<(), Failure> {
     let command: Command = line.parse().map_err(Failure::new)?;
     match execute(&command, session).await? {
         Outcome::Done => write("OK\n").map(drop),
+        // A stored value must not control the terminal.
+        Outcome::Text(text) if io::stdout().is_terminal() => {
+            let lines = text.split('\n').map(|line| cell(line.as_bytes(), Style::Plain) + "\n");
+            write(String::from_iter(lines)).map(drop)
+        }
         Outcome::Text(text) => write(text + "\n").map(drop),
         Outcome::Failed(failure) => Err(Failure::new(failure)),
     }

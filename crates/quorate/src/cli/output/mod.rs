@@ -17,8 +17,8 @@ use json::Object;
 /// The width of a terminal that does not report its size.
 const COLUMNS_DEFAULT: usize = 100;
 
-/// The width below which a table does not wrap a cell. It keeps ids on one line.
-const CELL_COLUMNS_MIN: usize = 16;
+/// The width below which a table does not wrap a cell.
+const CELL_COLUMNS_MIN: usize = 7;
 
 /// The values of `--write-out`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
