@@ -17,7 +17,7 @@ use quorate_proto::etcdserverpb::{
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use tonic::{Response, Status, Streaming};
+use tonic::{Code, Response, Status, Streaming};
 
 use crate::auth::login::{Channel, cancel_status};
 use crate::client::{Client, RESPONSE_BYTES_MAX, count, kv};
@@ -71,17 +71,19 @@ impl Client {
     }
 
     /// Returns the retained versions and deletions of `key`, oldest first. The result includes all
-    /// writes that were acknowledged before the call.
+    /// writes that were acknowledged before the call. The number is the compacted revision, or 0.
+    ///
+    /// Before 3.5.13, etcd reports progress too early. It can then omit a deleted key's versions.
     ///
     /// # Errors
     ///
     /// As for [`Self::get`]. The request timeout applies to the whole history.
-    pub async fn history(&self, key: impl Into<Bytes>) -> Result<Vec<Event>, Error> {
+    pub async fn history(&self, key: impl Into<Bytes>) -> Result<(Vec<Event>, i64), Error> {
         let key = key.into();
         let mut compacted = 0;
         loop {
             match self.pool.read(|channel| replay(channel, key.clone(), compacted)).await? {
-                Ok(events) => return Ok(events),
+                Ok(events) => return Ok((events, compacted)),
                 Err(revision) => compacted = revision,
             }
         }
@@ -100,8 +102,21 @@ async fn replay(
     key: Bytes,
     compacted: i64,
 ) -> Result<Response<Result<Vec<Event>, i64>>, Status> {
-    let end = count(channel.clone(), key.clone()).await?.into_inner().header.unwrap_or_default();
-    let mut events = Vec::new();
+    let read = async |revision| {
+        let request = RangeRequest { key: key.clone(), revision, ..RangeRequest::default() };
+        kv(channel.clone()).range(request).await.map(Response::into_inner)
+    };
+    let now = read(0).await?;
+    let (end, newest) = (now.header.unwrap_or_default(), now.kvs.first().map(|kv| kv.mod_revision));
+    let oldest = match compacted {
+        0 => None,
+        _ => match read(compacted).await {
+            // A further compaction has happened, whose revision the next attempt finds.
+            Err(status) if status.code() == Code::OutOfRange => return Ok(Response::new(Err(0))),
+            response => response?.kvs.pop(),
+        },
+    };
+    let mut events = Vec::from_iter(oldest.map(|kv| Event { kv: Some(kv), ..Event::default() }));
     if compacted < end.revision {
         let (key, start_revision) = (key.clone(), compacted + 1);
         let create = WatchCreateRequest { key, start_revision, ..WatchCreateRequest::default() };
@@ -122,16 +137,14 @@ async fn replay(
                 return Ok(Response::new(Err(response.compact_revision)));
             } else if response.canceled {
                 return Err(cancel_status(&response.cancel_reason));
-            } else if !response.created && response.events.is_empty() && end.revision <= revision {
-                break;
+            }
+            let last = events.last().and_then(|event| event.kv.as_ref()).map(|kv| kv.mod_revision);
+            let is_progress = !response.created && response.events.is_empty();
+            if is_progress && end.revision <= revision && newest <= last {
+                return Ok(Response::new(Ok(events)));
             }
             events.extend(response.events);
         }
-    }
-    if 0 < compacted {
-        let request = RangeRequest { key, revision: compacted, ..RangeRequest::default() };
-        let oldest = kv(channel).range(request).await?.into_inner().kvs.pop();
-        events.splice(..0, oldest.map(|kv| Event { kv: Some(kv), ..Event::default() }));
     }
     Ok(Response::new(Ok(events)))
 }

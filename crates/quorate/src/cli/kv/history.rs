@@ -39,9 +39,12 @@ impl History {
         if self.key.is_empty() {
             return Err(Failure::new("the key is empty; use a key of at least one byte"));
         }
-        let events = session.client.history(kv::bytes(self.key)).await?;
+        let (events, compacted) = session.client.history(kv::bytes(self.key)).await?;
+        if 0 < compacted {
+            note(&format!("The history before revision {compacted} is compacted."));
+        }
         if events.is_empty() && io::stderr().is_terminal() {
-            note("the key has no retained version; a backup may have one");
+            note("The key has no retained version.");
         }
         session.print(&Versions(events))
     }
@@ -82,6 +85,7 @@ impl Report for Versions {
             }
             [kv.mod_revision.to_string(), kind.as_str_name().to_owned(), value]
         };
-        Some(Table::new(["REVISION", "TYPE", "VALUE"], self.iter().map(row)))
+        (!self.0.is_empty())
+            .then(|| Table::new(["REVISION", "TYPE", "VALUE"], self.iter().map(row)))
     }
 }

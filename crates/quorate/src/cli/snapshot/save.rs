@@ -78,7 +78,8 @@ impl Save {
                 ));
             }
             let failed = |error| Failure::new(format!("cannot write the output: {error}"));
-            let saved = download(start().await?, format, &mut io::stdout(), failed, "-").await?;
+            let saved =
+                download(start().await?, format, &mut io::stdout(), failed, "stdout").await?;
             // Standard output has only the backup.
             note(String::from_utf8_lossy(&session.printer.render(&saved, false)).trim_end());
             return Ok(());

@@ -98,6 +98,7 @@ fn the_history_has_deletions_and_survives_a_compaction() {
     store.succeeds("compact 3");
     assert_eq!(store.succeeds("history k"), all, "the version at revision 3 is retained");
     store.succeeds("compact 7");
+    store.fails("history k", 0, "before revision 7 is compacted");
     assert_eq!([store.succeeds("history k"), store.succeeds("history k2")], ["", "7 PUT later\n"]);
 }
 
@@ -114,11 +115,13 @@ fn a_revert_shows_its_changes_and_makes_only_those() {
     store.succeeds("del a/deleted");
     store.put(&[("a/changed", "2"), ("a/new", "2"), ("a/same", "1"), ("b", "2")], 0);
     let (after, revert) = (store.all(), format!("revert --prefix a/ --to {to}"));
+    store.fails(&format!("{revert} --dry-run"), 0, "ignore     a/alive\nignore     a/ended\n");
+    let revert = format!("{revert} --with-leased");
 
     assert_eq!(
         store.succeeds(&format!("{revert} --dry-run")),
         "restore    a/alive\noverwrite  a/changed\nrestore    a/deleted\ndelete     a/new\nWould \
-         restore 2 keys, overwrite 1 key with later changes, and delete 1 key created later\n"
+         restore 2 keys, overwrite 1 key that changed later, delete 1 key created later\n"
     );
     store.fails(&revert, 1, "add --yes");
     store.fails("revert a/same --to 99 --yes", 1, "future revision");
@@ -127,7 +130,7 @@ fn a_revert_shows_its_changes_and_makes_only_those() {
     assert_eq!(store.succeeds(&format!("{revert} --yes --only-deleted")), "Reverted 2 keys\n");
     let reverted = store.run(&format!("{revert} --yes"));
     assert_eq!(reverted.stdout, "Reverted 2 keys\n");
-    assert!(reverted.stderr.contains("Ignoring 1 key whose lease has ended"), "{reverted:?}");
+    assert!(reverted.stderr.contains("Ignoring 1 key whose old lease has ended"), "{reverted:?}");
     before.last_mut().unwrap().1 = "2".into();
     assert_eq!(store.all(), before);
     assert_eq!(store.succeeds(&format!("{revert} --yes")), "Nothing to revert\n");
@@ -142,7 +145,9 @@ fn a_revert_skips_what_changes_after_its_question() {
     let to = store.put(&[("changed", "1"), ("equal", "1"), ("free", "1"), ("recreated", "1")], 0);
     store.succeeds("del --from-key a");
     store.put(&[("changed", "2"), ("new", "2")], 0);
-    let Some(mut screen) = store.ask(&format!("revert --prefix '' --to {to}"), "Continue?") else {
+    let Some(mut screen) =
+        store.ask(&format!("revert --prefix '' --with-leased --to {to}"), "Continue?")
+    else {
         return;
     };
     store.put(&[("changed", "3"), ("equal", "1"), ("new", "3"), ("recreated", "3")], 0);
@@ -219,6 +224,28 @@ fn an_export_is_readable_and_an_import_overwrites_only_on_request() {
     assert_eq!(store.succeeds("get b/k --print-value-only"), "other\n");
     assert_eq!(store.succeeds(&format!("{import} --overwrite")), "Imported 3 keys\n");
     assert_eq!(store.succeeds("export --prefix b/ --strip-prefix"), expected);
+}
+
+#[test]
+fn a_denied_import_names_the_forbidden_key() {
+    let (store, directory) = (Store::start(&[]), tempfile::tempdir().unwrap());
+    for line in [
+        "user add root:secret",
+        "user add app:secret",
+        "role add app",
+        "role grant-permission app readwrite app/ --prefix",
+        "user grant-role app app",
+        "auth enable",
+    ] {
+        store.succeeds(line);
+    }
+    let file = directory.path().join("keys.json");
+    fs::write(&file, r#"[{"key":"app/a","value":"1"},{"key":"other","value":"1"}]"#).unwrap();
+    store.fails(
+        &format!("import {} --user app:secret", file.display()),
+        1,
+        "'other', after 1 of 2",
+    );
 }
 
 #[test]

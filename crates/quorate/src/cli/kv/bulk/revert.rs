@@ -32,7 +32,7 @@ Examples:
   quorate revert --prefix app/ --from backup.snap      use a backup instead of the history
 
 The old values are written at new revisions, in batches. If a key changes during the command, it
-is skipped. A key whose lease has ended is not restored.
+is skipped. Keys with a lease are ignored by default, because they may be locks.
 
 Exit status: 0 on success, 3 if keys were skipped because they changed, and 1 after an error.";
 
@@ -53,13 +53,17 @@ pub(crate) struct Revert {
           value_parser = clap::value_parser!(i64).range(1..))]
     to: Option<i64>,
 
-    /// Read the old state from a file of `snapshot save`
+    /// Read the old state from an uncompressed file of `snapshot save`
     #[arg(long, value_name = "FILE")]
     from: Option<PathBuf>,
 
     /// Restore only the keys that are missing now
     #[arg(long)]
     only_deleted: bool,
+
+    /// Also revert the keys that had or have a lease, unless the old lease has ended
+    #[arg(long)]
+    with_leased: bool,
 
     /// List all changes, but write nothing
     #[arg(long)]
@@ -74,8 +78,8 @@ pub(crate) struct Revert {
 #[derive(Default)]
 struct Plan {
     writes: Vec<Write>,
-    /// The number of keys that are left alone, because their old lease has ended.
-    expired: usize,
+    /// The keys that differ, but stay unchanged because of a lease.
+    ignored: Vec<Bytes>,
 }
 
 impl Revert {
@@ -85,23 +89,26 @@ impl Revert {
         let [restored, overwritten, deleted] = ["restore", "overwrite", "delete"].map(count);
         let line =
             |write: &Write| format!("{:<10} {}", action(write), cell(&write.key, Style::Plain));
-        let summary = format!(
-            "restore {}, overwrite {} with later changes, and delete {} created later",
-            keys(restored),
-            keys(overwritten),
-            keys(deleted)
-        );
-        if 0 < plan.expired {
-            note(&format!("Ignoring {} whose lease has ended.", keys(plan.expired)));
-        }
+        let parts = [
+            ("restore", restored, ""),
+            ("overwrite", overwritten, " that changed later"),
+            ("delete", deleted, " created later"),
+        ];
+        let parts = parts.into_iter().filter(|(_, count, _)| 0 < *count);
+        let parts = parts.map(|(verb, count, which)| format!("{verb} {}{which}", keys(count)));
+        let summary = Vec::from_iter(parts).join(", ");
+        self.list_ignored(&plan.ignored);
         let outcome = |lines: Vec<String>| {
             Outcome::new(None, lines)
                 .field("restore", restored)
                 .field("overwrite", overwritten)
                 .field("delete", deleted)
-                .field("expired", plan.expired)
+                .field("ignored", plan.ignored.len())
         };
         if plan.writes.is_empty() {
+            if !self.prefix && plan.ignored.is_empty() {
+                note("Without --prefix, only this one key is compared.");
+            }
             return session.print(&outcome(vec!["Nothing to revert".to_owned()]));
         }
         if self.dry_run {
@@ -125,6 +132,19 @@ impl Revert {
         write::check(&conflicts, "which changed during the command; repeat it to compare again")
     }
 
+    fn list_ignored(&self, ignored: &[Bytes]) {
+        for key in ignored.iter().take(if self.dry_run { usize::MAX } else { LISTED_MAX }) {
+            note(&format!("{:<10} {}", "ignore", cell(key, Style::Plain)));
+        }
+        let reason = match self.with_leased {
+            true => "whose old lease has ended",
+            false => "with a lease; see --with-leased",
+        };
+        if !ignored.is_empty() {
+            note(&format!("Ignoring {} {reason}.", keys(ignored.len())));
+        }
+    }
+
     async fn plan(&self, client: &Client) -> Result<Plan, Failure> {
         let (key, revision) = (kv::bytes(self.key.clone()), self.to.unwrap_or(0));
         let mut old = match &self.from {
@@ -144,18 +164,19 @@ impl Revert {
             bar.inc(1);
             let old = old.page.pop_front_if(|_| order.is_le());
             let now = now.page.pop_front_if(|_| order.is_ge());
+            let has_lease = old.iter().chain(&now).any(|kv| kv.lease != 0);
             let Some(write) = difference(old, now).filter(|_| order.is_lt() || !self.only_deleted)
             else {
                 continue;
             };
-            if write.lease != 0 && !leases.contains_key(&write.lease) {
+            if self.with_leased && write.lease != 0 && !leases.contains_key(&write.lease) {
                 let ttl = client.lease_time_to_live(write.lease, false).await?.ttl;
                 leases.insert(write.lease, 0 <= ttl);
             }
             // Without its lease, a lock or a registration would never end.
-            match leases.get(&write.lease) {
-                Some(false) => plan.expired += 1,
-                Some(true) | None => plan.writes.push(write),
+            match has_lease && !self.with_leased || leases.get(&write.lease) == Some(&false) {
+                true => plan.ignored.push(write.key),
+                false => plan.writes.push(write),
             }
         }
         bar.finish_and_clear();

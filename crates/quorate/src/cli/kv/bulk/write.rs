@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_client::message::response_op::Response;
 use quorate_client::message::{KeyValue, ResponseOp};
 use quorate_client::{
-    Client, Condition, DeleteOptions, Error, Operation, PutOptions, RangeOptions, Txn,
+    Client, Code, Condition, DeleteOptions, Error, Operation, PutOptions, RangeOptions, Txn,
 };
 
 use super::{keys, progress};
@@ -92,8 +92,8 @@ pub(super) async fn apply(client: &Client, writes: &[Write]) -> Result<Vec<Bytes
                 bar.finish_and_clear();
                 let (done, key) = (writes.len() - rest.len(), cell(&batch[0].key, Style::Plain));
                 return Err(Failure::new(format!(
-                    "stopped at the key '{key}', after {done} of {}: {}. Repeat the command to \
-                     continue",
+                    "stopped at the key '{key}', after {done} of {}: {}. Once that is fixed, \
+                     repeat the command",
                     keys(writes.len()),
                     Failure::from(error)
                 )));
@@ -104,16 +104,22 @@ pub(super) async fn apply(client: &Client, writes: &[Write]) -> Result<Vec<Bytes
     Ok(conflicts)
 }
 
+fn is_denied(error: &Error) -> bool {
+    error.code() == Some(Code::PermissionDenied)
+}
+
 fn has_lease_ended(error: &Error) -> bool {
     error.message().is_some_and(|text| text.ends_with("requested lease not found"))
 }
 
-/// Returns whether a smaller batch may succeed. The members may have lower limits than the default.
+/// Returns whether one key may be the cause, or a member has lower limits than the default.
 fn needs_smaller_batch(error: &Error) -> bool {
     let is_limit = |text: &str| {
         ["too many operations", "too large", "larger than"].map(|it| text.contains(it))
     };
-    has_lease_ended(error) || error.message().is_some_and(|text| is_limit(text).contains(&true))
+    is_denied(error)
+        || has_lease_ended(error)
+        || error.message().is_some_and(|text| is_limit(text).contains(&true))
 }
 
 /// Lists the conflicts on stderr, and fails with the exit status 3 if there are any.
