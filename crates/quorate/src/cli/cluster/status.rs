@@ -382,9 +382,9 @@ mod tests {
         };
         let rows = vec![State { endpoint: "h:1".parse().unwrap(), status }];
         let report = Rows { states: rows, ..Rows::default() };
-        let shown = |format, is_terminal| {
+        let shown = |format, is_terminal: bool| {
             let printer = Printer { format, style: Style::Plain };
-            String::from_utf8(printer.render(&report, is_terminal)).unwrap()
+            String::from_utf8(printer.render(&report, is_terminal.then_some(100))).unwrap()
         };
         assert_eq!(shown(None, false), "h:1, 0, 3.6.4, 0 B, false, false, 0, 0, 0, \n");
         let table = shown(None, true);

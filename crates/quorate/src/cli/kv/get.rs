@@ -262,7 +262,7 @@ mod tests {
 
     fn rendered(show: Show, format: Format, style: Style) -> String {
         let printer = Printer { format: Some(format), style };
-        String::from_utf8(printer.render(&found(show), false)).unwrap()
+        String::from_utf8(printer.render(&found(show), None)).unwrap()
     }
 
     #[test]

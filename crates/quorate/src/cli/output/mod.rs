@@ -111,12 +111,12 @@ pub(super) struct Printer {
 impl Printer {
     /// Prints a report. A closed pipe, as with `| head`, is not an error.
     pub(super) fn print(self, report: &impl Report) -> Result<(), Failure> {
-        write(self.render(report, io::stdout().is_terminal())).map(drop)
+        write(self.render(report, terminal_columns())).map(drop)
     }
 
     /// Prints one report of an endless sequence. If the pipe is closed, the command ends.
     pub(super) fn print_or_exit(self, report: &impl Report) -> Result<(), Failure> {
-        let is_open = write(self.render(report, io::stdout().is_terminal()))?;
+        let is_open = write(self.render(report, terminal_columns()))?;
         if is_open { Ok(()) } else { Err(Failure::silent(0)) }
     }
 
@@ -125,10 +125,11 @@ impl Printer {
         self.format.map_or_else(|| io::stdout().is_terminal(), |format| format == Format::Table)
     }
 
-    pub(super) fn render<R: Report>(self, report: &R, is_terminal: bool) -> Vec<u8> {
-        let is_table = R::IS_TABLE_ON_TERMINAL && is_terminal;
+    /// Renders a report for a terminal with this number of columns, or else for a pipe.
+    pub(super) fn render<R: Report>(self, report: &R, columns: Option<usize>) -> Vec<u8> {
+        let is_table = R::IS_TABLE_ON_TERMINAL && columns.is_some();
         // Scripts expect one line for each row.
-        let columns = if is_terminal { terminal_columns() } else { usize::MAX };
+        let columns = columns.unwrap_or(usize::MAX);
         let mut out = Vec::new();
         match self.format.unwrap_or(if is_table { Format::Table } else { Format::Simple }) {
             Format::Simple => report.simple(self.style, &mut out),
@@ -146,9 +147,10 @@ impl Printer {
     }
 }
 
-fn terminal_columns() -> usize {
-    let columns = ratatui::crossterm::terminal::size().map_or(0, |(columns, _)| columns.into());
-    if columns == 0 { COLUMNS_DEFAULT } else { columns }
+/// Returns the width of standard output, if it is a terminal.
+fn terminal_columns() -> Option<usize> {
+    let size = io::stdout().is_terminal().then(ratatui::crossterm::terminal::size)?;
+    Some(size.ok().filter(|size| 0 < size.0).map_or(COLUMNS_DEFAULT, |size| size.0.into()))
 }
 
 /// Writes to standard output, and returns false if the pipe is closed.

@@ -81,7 +81,7 @@ impl Save {
             let saved =
                 download(start().await?, format, &mut io::stdout(), failed, "stdout").await?;
             // Standard output has only the backup.
-            note(String::from_utf8_lossy(&session.printer.render(&saved, false)).trim_end());
+            note(String::from_utf8_lossy(&session.printer.render(&saved, None)).trim_end());
             return Ok(());
         }
         if !self.force && file.symlink_metadata().is_ok() {
