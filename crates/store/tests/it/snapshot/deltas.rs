@@ -73,7 +73,11 @@ proptest! {
             }
             let mut own = deltas.clone();
             prop_assert_eq!(&load(own.clone(), &head).unwrap(), &expected);
-            let mut mixed = members[1 - at].1.clone();
+            // A receiver reuses no delta that was written after the sender's checkpoint. Such a
+            // delta can be a base, which has early revisions but a later compaction.
+            let is_earlier = |bytes: &[u8]| Delta::open(bytes).unwrap().compacted() <= compacted;
+            let others = members[1 - at].1.iter().take_while(|(_, bytes)| is_earlier(bytes));
+            let mut mixed = Vec::from_iter(others.cloned());
             mixed.retain(|(revision, _)| *revision < end(&own));
             if own[0].0 <= end(&mixed) {
                 own.retain(|(revision, _)| end(&mixed) < *revision);
