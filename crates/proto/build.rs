@@ -23,6 +23,7 @@ fn main() -> anyhow::Result<()> {
         "quorate/backup.proto",
         "quorate/entry.proto",
         PEER,
+        "quorate/inspect.proto",
         "quorate/queue.proto",
         "quorate/upgrade.proto",
     ];

@@ -5,10 +5,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 
-use crate::ranges::End;
+use crate::ranges::{End, Ranges};
 use crate::{Error, User, View};
 
 /// The prefix of the key whose permissions apply to a topic.
@@ -87,6 +88,15 @@ impl View {
         }
         let rights = Rights { view: self, name, user, lease_key: &lease_key };
         if user.is_admin() || rights.has(access) { Ok(()) } else { Err(Error::PermissionDenied) }
+    }
+
+    /// Returns the sorted and disjoint ranges that a user's roles may read, each as a key and a
+    /// range end. It ignores that `root` may read everything. [`Self::check`] still decides.
+    #[must_use]
+    pub fn readable(&self, user: &str) -> Vec<(Bytes, Bytes)> {
+        let roles = self.user(user).into_iter().flat_map(|user| &user.roles);
+        let permissions = roles.flat_map(|role| self.permissions(role).unwrap_or_default());
+        Ranges::of(&Vec::from_iter(permissions), Type::Read).into_requests()
     }
 }
 

@@ -32,6 +32,15 @@ impl Ranges {
         Self(intervals)
     }
 
+    /// Returns each interval as a key and a range end, as in a range request.
+    pub(crate) fn into_requests(self) -> Vec<(Bytes, Bytes)> {
+        let request = |(begin, end)| match end {
+            End::Before(end) => (begin, end),
+            End::Open => (begin, Bytes::from_static(&[0])),
+        };
+        self.0.into_iter().map(request).collect()
+    }
+
     /// Returns the end of the interval that contains `key`.
     pub(crate) fn end_after(&self, key: &[u8]) -> Option<End<&[u8]>> {
         let position = self.0.partition_point(|(begin, _)| begin.as_ref() <= key).checked_sub(1)?;

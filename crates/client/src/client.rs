@@ -33,10 +33,10 @@ use crate::message::{
     PutResponse, RangeResponse, StatusResponse, TxnResponse,
 };
 use crate::pool::Pool;
+use crate::request::txn::{Txn, is_read_only};
 use crate::request::{
     CompactOptions, DeleteOptions, MAX_STALENESS, MemberListOptions, PutOptions, RangeOptions, ZERO,
 };
-use crate::txn::{Txn, is_read_only};
 
 /// The maximum size of a response, as in etcd's own client. The client does not otherwise limit the
 /// size of a range read.

@@ -56,12 +56,12 @@ mod client;
 mod coordination;
 mod endpoint;
 mod error;
+mod inspect;
 mod pool;
 mod queue;
 mod request;
 mod retry;
 mod session;
-mod txn;
 
 pub use auth::Keys;
 pub use client::{Choice, Client, Options, SnapshotFormat, SnapshotStream};
@@ -71,12 +71,12 @@ pub use endpoint::{Endpoint, EndpointError};
 pub use error::{Attempt, Error, Loss};
 pub use quorate_proto::authpb::permission::Type as PermissionType;
 pub use quorate_tls::{Tls, TlsConfig};
+pub use request::txn::{Condition, Operand, Operation, Relation, Txn};
 pub use request::{
     CompactOptions, DeleteOptions, MemberListOptions, PutOptions, RangeOptions, SortBy, SortOrder,
     prefix_end,
 };
 pub use tonic::Code;
-pub use txn::{Condition, Operand, Operation, Relation, Txn};
 
 /// The response messages.
 pub mod message {
@@ -95,5 +95,8 @@ pub mod message {
     };
     pub use quorate_proto::mvccpb::event::EventType;
     pub use quorate_proto::mvccpb::{Event, KeyValue};
-    pub use quorate_proto::v1::{FinalizeResponse, Message, Topic};
+    pub use quorate_proto::v1::{
+        Claim, FinalizeResponse, Load, Lock as LockStatus, LocksResponse, Message, PrefixUsage,
+        SlowWatcher, TimesResponse, TopResponse, Topic, UsageResponse,
+    };
 }

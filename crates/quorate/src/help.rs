@@ -10,18 +10,16 @@ use clap::{Arg, Args, Command};
 
 use crate::cli::ClientOptions;
 
-const GROUPS: [(&str, &[&str]); 8] = [
+const GROUPS: [(&str, &[&str]); 9] = [
     ("Run members", &["dev", "serve", "config"]),
     (
         "Keys",
         &["put", "get", "del", "txn", "watch", "history", "revert", "export", "import", "repl"],
     ),
-    ("Coordination", &["lease", "lock", "elect"]),
+    ("Coordination", &["lease", "lock", "locks", "elect"]),
     ("Topics", &["topic", "send", "take", "ack", "peek"]),
-    (
-        "Cluster",
-        &["status", "doctor", "probe", "alarm", "member", "move-leader", "upgrade", "compact"],
-    ),
+    ("Inspection", &["status", "doctor", "du", "top", "probe"]),
+    ("Cluster", &["alarm", "member", "move-leader", "upgrade", "compact"]),
     ("Backup and migration", &["snapshot", "migrate", "mirror"]),
     ("Security", &["certs", "user", "role", "auth"]),
     ("Help", &["options", "completion", "man"]),
@@ -105,5 +103,22 @@ mod tests {
         grouped.sort_unstable();
         assert_eq!(names, grouped);
         lay_out(program).debug_assert();
+    }
+}
+
+/// Warns of each `QUORATE_…` variable that resembles a known one. Others are no mistake, because
+/// Kubernetes sets several for a service named quorate.
+pub(crate) fn warn_of_misspelled_variables(program: &Command) {
+    let commands = || program.get_subcommands().chain([program]);
+    let known = commands().flat_map(Command::get_arguments).filter_map(|it| it.get_env()?.to_str());
+    let known = Vec::from_iter(known);
+    for name in std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
+        let Some(setting) = name.strip_prefix("QUORATE_") else { continue };
+        let nearest = known.iter().map(|it| (strsim::damerau_levenshtein(it, &name), it)).min();
+        if let Some((distance @ 1..=2, meant)) = nearest
+            && distance <= setting.len() / 4
+        {
+            tracing::warn!("{name} is ignored, because it is no setting; did you mean {meant}?");
+        }
     }
 }

@@ -114,6 +114,7 @@ fn run() -> Result<ExitCode> {
         Command::Serve(member) => {
             let outputs = member.sources.log_outputs.clone();
             logging.start("info", &outputs)?;
+            help::warn_of_misspelled_variables(&Arguments::command());
             let flags = matches.subcommand_matches("serve").expect("the command is serve");
             let (error, is_fatal) = match member.plan(flags, compatibility) {
                 Ok(planned) => match serve(planned.run()) {

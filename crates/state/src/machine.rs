@@ -17,9 +17,9 @@ use quorate_replica::{
 use quorate_store::Store;
 
 use crate::authorize::{Decision, authorize};
-use crate::reply::Saved;
+use crate::entry::reply::Saved;
 use crate::snapshot::{self, Head, LoadStore};
-use crate::{Alarms, Entry, Error, Operation, Reply, Response, entry};
+use crate::{Alarms, Entry, Error, Operation, RELEASE_WITH_TIMES, Reply, Response, Times, entry};
 
 /// The response to an operation that returns no data.
 const DONE: Response = Response::Done(Empty {});
@@ -37,6 +37,7 @@ pub type Attributes = Arc<RwLock<BTreeMap<u64, Publish>>>;
 pub struct ServerState {
     data: Data,
     sessions: SessionTable,
+    times: Times,
     load_store: LoadStore,
     /// The cluster version, on which every new behaviour and format must depend.
     version: Version,
@@ -75,6 +76,7 @@ impl ServerState {
         Self {
             data: Data { store, topics, auth, alarms, attributes, changes },
             sessions: SessionTable::new(Limits::STANDARD),
+            times: Times::default(),
             load_store: snapshot::load_store,
             version: Version::FIRST,
             #[cfg(feature = "next-release")]
@@ -113,6 +115,11 @@ impl ServerState {
         &self.sessions
     }
 
+    /// Returns the times of the revisions.
+    pub fn times(&self) -> &Times {
+        &self.times
+    }
+
     /// Returns the cluster version as of the last applied entry.
     pub fn cluster_version(&self) -> Version {
         self.version
@@ -121,6 +128,12 @@ impl ServerState {
     /// Returns the estimated memory of the store, the topics and the users.
     pub fn usage(&self) -> u64 {
         self.store().usage() + self.topics().usage() + self.auth().usage()
+    }
+
+    /// Returns the parts that a backup contains.
+    #[must_use]
+    pub fn into_data(self) -> (Store, Topics, quorate_auth::View) {
+        (self.data.store, self.data.topics, Arc::unwrap_or_clone(self.data.auth.view()))
     }
 
     /// Returns the changes since the last call.
@@ -146,6 +159,22 @@ impl ServerState {
             ),
             Err(error) => return is_wanted.then_some(Err(error)),
         };
+        let has_times = RELEASE_WITH_TIMES <= self.version.release;
+        let Some(time) = entry.time.filter(|time| has_times && self.times.is_new(*time)) else {
+            return self.run_entry(command, entry);
+        };
+        let before = self.store().status().revision;
+        let reply = self.run_entry(command, entry);
+        let after = self.store().status();
+        if before < after.revision {
+            self.times.record(before + 1, time, after.compacted);
+        }
+        reply
+    }
+
+    /// Checks the access, the session and the alarms, and executes the operation.
+    fn run_entry(&mut self, command: &Command, entry: Entry) -> Option<Reply> {
+        let is_wanted = command.reply_mode == ReplyMode::Reply;
         let Self { data, sessions, .. } = self;
         let Decision { denial, session } = authorize(&entry, &data.auth, &data.store, sessions);
         // No caller is denied a trim, and `execute` cannot reach the sessions.
@@ -182,14 +211,15 @@ impl ServerState {
     /// Captures everything except the store, which `keys` writes.
     fn capture(&self, keys: WriteSnapshot) -> WriteSnapshot {
         let members = self.data.attributes.read().unwrap_or_else(PoisonError::into_inner).clone();
-        let (alarms, auth, topics) =
-            (self.alarms().clone(), self.auth().view(), self.topics().snapshot());
+        let (alarms, times) = (self.alarms().clone(), self.times.clone());
+        let (auth, topics) = (self.auth().view(), self.topics().snapshot());
         #[cfg(feature = "next-release")]
         let proposers = self.proposers.section(self.version);
         self.sessions.followed_by(Box::new(move |out| {
             Head {
                 members,
                 alarms,
+                times,
                 auth: &auth,
                 topics: &topics,
                 #[cfg(feature = "next-release")]
@@ -344,7 +374,7 @@ impl RawStateMachine for ServerState {
         data.alarms = loaded.alarms;
         *data.attributes.write().unwrap_or_else(PoisonError::into_inner) = loaded.members;
         data.changes = Changes { auth: true, alarms: true, pause: false };
-        self.sessions = sessions;
+        (self.sessions, self.times) = (sessions, loaded.times);
         #[cfg(feature = "next-release")]
         {
             self.proposers = loaded.proposers;
@@ -361,7 +391,7 @@ impl RawStateMachine for ServerState {
     }
 
     fn digest(&self) -> u64 {
-        let data = self.store().state_hash() ^ self.topics().state_hash();
+        let data = self.store().state_hash() ^ self.topics().state_hash() ^ self.times.digest();
         #[cfg(feature = "next-release")]
         let data = data ^ self.proposers.digest();
         self.sessions.digest(data ^ self.alarms().digest() ^ self.auth().view().state_hash())

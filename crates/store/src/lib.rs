@@ -53,6 +53,7 @@ pub use mvcc::usage::Usage;
 pub use ops::cost::Cost;
 pub use ops::cursor::RangeCursor;
 pub use ops::range::has_filter;
+pub use ops::summary::KeySummary;
 pub use ops::txn::{is_read_only, is_short_txn};
 pub use quorate_codec::ReplyMode;
 pub use snapshot::{
@@ -61,6 +62,6 @@ pub use snapshot::{
 pub use store::{AdvanceError, Store};
 pub use view::{Reader, View};
 pub use watch::{
-    Dispatched, Event, Events, Notification, WatchError, WatchLimits, WatchStatus, WatchStep,
+    Dispatched, Event, Events, Lag, Notification, WatchError, WatchLimits, WatchStatus, WatchStep,
     WatchStream,
 };

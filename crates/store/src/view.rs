@@ -122,6 +122,11 @@ impl Reader {
         self.shared.watches().status()
     }
 
+    /// Returns the lag of each stream that has one. This visits every watcher.
+    pub fn watch_lags(&self) -> Vec<watch::Lag> {
+        self.shared.watches().lags()
+    }
+
     /// Returns the ids of all leases, in ascending order.
     pub fn leases(&self) -> Vec<i64> {
         let mut ids = Vec::new();

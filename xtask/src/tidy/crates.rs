@@ -14,7 +14,7 @@ const ARROWS: [(&str, &[&str]); 22] = [
     ("store", &["proto", "codec"]),
     ("queue", &["proto", "codec"]),
     ("auth", &["proto", "codec"]),
-    ("state", &["raft", "replica", "store", "queue", "auth", "proto"]),
+    ("state", &["codec", "raft", "replica", "store", "queue", "auth", "proto"]),
     ("tls", &[]),
     ("proto", &[]),
     ("wire", &["raft", "log", "replica"]),

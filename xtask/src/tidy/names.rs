@@ -107,7 +107,8 @@ pub(super) fn paths(tree: &Tree) -> Vec<Finding> {
 }
 
 fn check_name(path: &str, line: usize, name: &str) -> Option<Finding> {
-    let words = name.to_snake_case();
+    // Libraries use this standard term for an operation without a copy.
+    let words = name.to_snake_case().replace("_in_place", "");
     let matches = |old: &&str| match old.strip_prefix('=') {
         Some(exact) => name == exact,
         None => words.contains(old) && has_words(&words, old),

@@ -1,5 +1,7 @@
 //! Request options: small builders that produce etcd's messages.
 
+pub(crate) mod txn;
+
 use std::time::Duration;
 
 use bytes::Bytes;

@@ -1,11 +1,12 @@
 //! The driver's event queue, which it processes in batches.
 
 use std::any::Any;
+use std::ops::Range;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_log::{ReadJob, SyncFailure, Synced};
+use quorate_log::{ReadError, ReadJob, SyncFailure, Synced};
 use quorate_raft::{EntryId, Index, NodeId};
 use quorate_replica::{
     AppendRead, ApplyDone, Deltas, Greeting, HistoryId, Impairment, Members, PeerMessage,
@@ -79,6 +80,8 @@ pub(crate) enum Event<M: RawStateMachine> {
     Deltas(oneshot::Sender<Deltas<Storage>>),
     /// The application requests the state for a backup.
     Backup(oneshot::Sender<(EntryId, Version, WriteSnapshot)>),
+    /// The application requests a read of the applied entries in this range.
+    ReadLog(Range<Index>, oneshot::Sender<Result<ReadJob<Storage>, ReadError>>),
     /// The application requests a snapshot.
     TakeSnapshot,
     /// The application reports that this member cannot serve.

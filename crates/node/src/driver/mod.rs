@@ -282,6 +282,7 @@ impl<M: Machine> Driver<M> {
             Event::Backup(waiter) => {
                 self.replica.backup(|last, version, it| drop(waiter.send((last, version, it))));
             }
+            Event::ReadLog(range, waiter) => drop(waiter.send(self.replica.read_applied(range))),
             Event::TakeSnapshot => self.replica.take_snapshot(),
             Event::Impair(impairment) => self.replica.impair(impairment),
             Event::Stop => {

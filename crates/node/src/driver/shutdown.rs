@@ -42,6 +42,7 @@ impl<M: Machine> Driver<M> {
                 | Event::Members(_)
                 | Event::Deltas(_)
                 | Event::Backup(_)
+                | Event::ReadLog(..)
                 | Event::TakeSnapshot
                 | Event::Detail(..)
                 | Event::Change(..)

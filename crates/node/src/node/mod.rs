@@ -6,6 +6,7 @@ pub(crate) mod typed;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::ops::Range;
 use std::panic::resume_unwind;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,10 +14,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
-use quorate_raft::{Membership, NodeId};
+use quorate_log::{Block, ReadError};
+use quorate_raft::{EntryId, Index, Membership, NodeId};
 use quorate_replica::{
     Availability, ConnectionClass, Deltas, HistoryId, Impairment, Members, RawStateMachine,
-    Upgrade, Version,
+    Upgrade, Version, WriteSnapshot,
 };
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -574,14 +576,32 @@ where
     pub async fn backup(&self, path: impl Into<PathBuf>) -> Result<(), BackupError> {
         let path = path.into();
         self.linearize().await?;
-        let (last, version, state) =
-            self.inner.inbox.ask(Event::Backup).await.map_err(|_| Error::Stopped)?;
+        let (last, version, state) = self.capture().await?;
         let written =
             tokio::task::spawn_blocking(move || backup::write(&path, last, version, state)).await;
         written.map_err(|error| match error.try_into_panic() {
             Ok(panic) => resume_unwind(panic),
             Err(_) => Error::Stopped,
         })?
+    }
+
+    /// Captures the local state. Returns its last entry, its cluster version, and its writer.
+    ///
+    /// # Errors
+    /// Fails if the node stops.
+    pub async fn capture(&self) -> Result<(EntryId, Version, WriteSnapshot), Error> {
+        self.inner.inbox.ask(Event::Backup).await.map_err(|_| Error::Stopped)
+    }
+
+    /// Reads the first applied entries in a range from the log, about four megabytes at most.
+    /// Together with [`Self::capture`], they reproduce every later state.
+    ///
+    /// # Errors
+    /// Fails if the first entry is compacted, if the log is unreadable, or if the node stops.
+    pub async fn read_log(&self, range: Range<Index>) -> Result<Vec<Block>, ReadError> {
+        let read = self.inner.inbox.ask(|waiter| Event::ReadLog(range, waiter));
+        let read = read.await.map_err(|_| ReadError::Stopped)??;
+        tokio::task::spawn_blocking(|| read.run()).await.map_err(|_| ReadError::Stopped)?
     }
 
     /// Returns the deltas of the newest checkpoint, for example to copy them into a backup.

@@ -23,9 +23,9 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use quorate_client::{Client, Options};
 
-use cluster::{alarm, doctor, member, move_leader, probe, status, upgrade};
+use cluster::{alarm, doctor, member, move_leader, probe, status, upgrade, usage};
 pub(crate) use coordination::launcher::launch_if_requested;
-use coordination::{elect, lease, lock};
+use coordination::{elect, lease, lock, locks};
 use failure::Failure;
 use kv::bulk::{export, revert};
 use kv::{compact, delete, get, put};
@@ -58,6 +58,8 @@ pub(crate) enum ClientCommand {
     Lease(WithSubcommand<lease::Lease>),
     /// Hold a lock while a command runs
     Lock(WithOptions<lock::Lock>),
+    /// List the locks and elections with their holders
+    Locks(WithOptions<locks::Locks>),
     /// Campaign in an election, or print its leaders
     Elect(WithOptions<elect::Elect>),
     /// Discard history before a revision
@@ -78,6 +80,10 @@ pub(crate) enum ClientCommand {
     Status(WithOptions<status::Status>),
     /// Check a cluster, and suggest a fix for each finding
     Doctor(WithOptions<doctor::Doctor>),
+    /// Show the keys and bytes of the largest prefixes
+    Du(WithOptions<usage::Du>),
+    /// Show the busiest prefixes, clients and users, and the slowest watchers
+    Top(WithOptions<usage::Top>),
     /// List and clear alarms
     Alarm(WithSubcommand<alarm::Alarm>),
     /// Check that the local member is ready, without credentials
@@ -137,6 +143,9 @@ async fn try_run(before: ClientOptions, command: ClientCommand) -> Result<(), Fa
         ClientCommand::Repl(it) => it.command.run(&connect(it.options)?).await,
         ClientCommand::Status(it) => it.command.run(&connect(it.options)?).await,
         ClientCommand::Doctor(it) => it.command.run(&connect(it.options)?).await,
+        ClientCommand::Locks(it) => it.command.run(&connect(it.options)?).await,
+        ClientCommand::Du(it) => it.command.run(&connect(it.options)?).await,
+        ClientCommand::Top(it) => it.command.run(&connect(it.options)?).await,
         ClientCommand::Alarm(it) => it.command.run(&connect(it.options)?).await,
         ClientCommand::Member(it) => it.command.run(&connect(it.options)?).await,
         ClientCommand::MoveLeader(it) => it.command.run(&connect(it.options)?).await,

@@ -12,6 +12,7 @@ use crate::duration;
 
 /// The headings in the help.
 const TLS: &str = "TLS (docs/operating/tls.md)";
+const BACKUP: &str = "Continuous backup (docs/operating/continuous-backup.md)";
 const USERS: &str = "Users (docs/operating/users.md)";
 
 /// The values of `--initial-cluster-state`.
@@ -332,6 +333,19 @@ pub struct Settings {
     /// File to which the user, address, keys and result of each call are appended
     #[arg(long, value_name = "FILE", env = "QUORATE_AUDIT_LOG", help_heading = USERS)]
     pub audit_log: Option<PathBuf>,
+
+    /// Directory, or s3://BUCKET/PATH, to which the leader uploads each change. Use the same one on
+    /// all members. The AWS_… variables configure S3
+    #[arg(long, value_name = "URL", env = "QUORATE_BACKUP_URL", help_heading = BACKUP)]
+    pub backup_url: Option<String>,
+
+    /// File with at least 32 random bytes, with which the backup is encrypted
+    #[arg(long, value_name = "FILE", env = "QUORATE_BACKUP_KEY_FILE", help_heading = BACKUP)]
+    pub backup_key_file: Option<PathBuf>,
+
+    /// Period within which every point stays restorable, such as 36h [default: 7d]
+    #[arg(long, value_name = "DURATION", env = "QUORATE_BACKUP_RETENTION", help_heading = BACKUP)]
+    pub backup_retention: Option<String>,
 
     /// File with root's first password; enables users in a cluster that never had any.
     /// QUORATE_ROOT_PASSWORD may hold the password instead

@@ -1,13 +1,15 @@
-//! The settings for automatic compaction and for the progress notifications of watches.
+//! The settings for automatic compaction, the continuous backup and the progress of watches.
 
 use std::str::FromStr;
 use std::time::Duration;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::ValueEnum;
+use quorate_server::backup::archive::{ArchiveConfig, Key, Location};
 use quorate_server::{AutoCompaction, ServerConfig};
 use serde::Deserialize;
 
+use super::Settings;
 use crate::duration;
 
 /// The minimum of `--watch-progress-notify-interval`. A smaller value is raised, as in etcd.
@@ -77,6 +79,28 @@ pub(super) fn auto_compaction(
              --auto-compaction-retention to a number such as 10000"
         ),
     })
+}
+
+/// Returns the continuous backup, if it is enabled. Its key is loaded with the other secrets.
+pub(super) fn backup(settings: &Settings) -> Result<Option<ArchiveConfig>> {
+    let Settings { backup_url, backup_key_file, backup_retention, .. } = settings;
+    let Some(url) = backup_url else {
+        ensure!(
+            backup_key_file.is_none() && backup_retention.is_none(),
+            "--backup-key-file and --backup-retention have no effect; set --backup-url too"
+        );
+        return Ok(None);
+    };
+    let text = backup_retention.as_deref().unwrap_or("7d");
+    let retention = humantime::parse_duration(text).ok().filter(|it| 0 < it.as_secs());
+    let invalid =
+        || format!("--backup-retention '{text}' is invalid; use a period such as 36h or 7d");
+    let location = Location::parse(url).context("--backup-url")?;
+    Ok(Some(ArchiveConfig {
+        location,
+        key: Key::default(),
+        retention: retention.with_context(invalid)?,
+    }))
 }
 
 /// Returns the time between progress notifications. Zero selects the default, as in etcd.

@@ -154,6 +154,7 @@ impl Settings {
             enable_gateway: self.enable_grpc_gateway.unwrap_or(true),
             peer_skip_client_san_verification: self.peer_skip_client_san_verification == Some(true),
             audit_log: self.audit_log.clone(),
+            backup: history::backup(self)?,
             members_in_process: 1,
             // `Plan::bind` and `Plan::load` set the remaining fields.
             client_listeners: Vec::new(),

@@ -245,6 +245,7 @@ fn every_metric_is_documented() {
     runtime().block_on(async {
         let leader = cluster.leader().await;
         Request::new("GET", "/livez").send(cluster.members[leader].client_port).unwrap();
+        cluster.members[leader].client(WAIT_MAX).create_topic("jobs").await.unwrap();
         let page = Page::of(&cluster.members[leader]);
         let mut expected = documented();
         // This metric has a series for each TLS file, and this cluster has none.

@@ -37,7 +37,7 @@ impl Release {
     pub const FIRST: Self = Self { major: 0, minor: 2 };
 
     /// The newest release that this build supports.
-    pub const CURRENT: Self = Self { major: 0, minor: 2 };
+    pub const CURRENT: Self = Self { major: 0, minor: 3 };
 
     /// Returns the next minor release.
     #[must_use]

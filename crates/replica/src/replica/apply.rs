@@ -3,10 +3,11 @@
 //! **Invariant.** The replica records entries as applied only when their job has finished. Whenever
 //! the replica has the state machine, the state therefore reflects exactly `applied`.
 
+use std::ops::Range;
 use std::vec;
 
-use quorate_log::{Block, Disk, EntryKind};
-use quorate_raft::{EntryId, Instant};
+use quorate_log::{Block, Disk, EntryKind, ReadError, ReadJob};
+use quorate_raft::{EntryId, Index, Instant};
 
 use crate::effects::{Fatal, Notice};
 use crate::membership::Members;
@@ -41,6 +42,15 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         receive: impl FnOnce(EntryId, Version, WriteSnapshot) + Send + 'static,
     ) {
         self.backups.push_back(BackupRequest(Box::new(receive)));
+    }
+
+    /// Prepares a read of the first applied entries in a range, for a continuous backup. It covers
+    /// about four megabytes.
+    ///
+    /// # Errors
+    /// Fails if the first entry is compacted, or if the range begins after the next one to apply.
+    pub fn read_applied(&self, range: Range<Index>) -> Result<ReadJob<D>, ReadError> {
+        self.log.begin_read(range.start, range.end.min(self.applied.index.next()), 4 << 20)
     }
 
     /// Returns whether the state machine is idle although it has work.

@@ -11,7 +11,6 @@ pub(crate) mod leases;
 pub(crate) mod locks;
 pub(crate) mod maintenance;
 pub(crate) mod queue;
-pub(crate) mod snapshot;
 pub(crate) mod users;
 pub(crate) mod watch;
 

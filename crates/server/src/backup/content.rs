@@ -47,11 +47,12 @@ impl Content {
         let stored = deltas.map_or(0, Deltas::revision).cast_signed();
         let copies = deltas.map(Deltas::readers).unwrap_or_default();
         let keys = |out: &mut dyn Write| self.store.write_after(stored, out);
-        // The members and the alarms belong to the old cluster.
-        let (members, alarms) = Default::default();
+        // The members, the alarms and the times belong to the old cluster.
+        let (members, alarms, times) = Default::default();
         Head {
             members,
             alarms,
+            times,
             auth: &self.auth,
             topics: &self.topics,
             #[cfg(feature = "next-release")]

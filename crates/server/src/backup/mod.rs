@@ -9,6 +9,7 @@
 //! - The whole file is verified before its content is used or restored.
 //! - A restored store never reuses a revision that the old cluster may have assigned to other data.
 
+pub mod archive;
 mod checksum;
 mod content;
 mod error;

@@ -1,6 +1,11 @@
-//! Durations in etcd's settings.
+//! Durations in etcd's settings, and the wall clock.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
+
+/// Returns the number of seconds since 1970.
+pub(crate) fn unix_seconds() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}
 
 /// Parses a duration in Go's syntax, such as `1m30s`.
 #[must_use]

@@ -88,6 +88,13 @@ const TABLE: &[(&str, &[Columns])] = &[
     ("quorate.v1.Upgrade", &[
         ("Finalize", Admin, Kib(1), Plain, &[]),
     ]),
+    ("quorate.v1.Inspect", &[
+        ("List",  User, Data,     Plain, &["inspect/list"]),
+        ("Usage", User, Data,     Plain, &["inspect/usage"]),
+        ("Top",   User, Kib(1),   Plain, &["inspect/top"]),
+        ("Locks", User, Data,     Plain, &["inspect/locks"]),
+        ("Times", User, Kib(128), Plain, &["inspect/times"]),
+    ]),
     ("quorate.v1.Queue", &[
         ("CreateTopic", User, Data, Plain,   &[]),
         ("ListTopics",  User, Data, Plain,   &[]),

@@ -13,6 +13,7 @@ pub(crate) mod session;
 
 use std::convert::Infallible;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tonic::body::Body;
 
@@ -20,3 +21,16 @@ pub(crate) use self::error::Error;
 
 /// The pending response to a request. A failure is a response too.
 pub(crate) type ResponseFuture = BoxFuture<'static, Result<http::Response<Body>, Infallible>>;
+
+/// Returns the start and end of the key range with this prefix.
+pub(crate) fn prefix_range(prefix: &[u8]) -> (Bytes, Bytes) {
+    let all = || Bytes::from_static(b"\0");
+    let key = if prefix.is_empty() { all() } else { Bytes::copy_from_slice(prefix) };
+    // Increment the last byte that is below 0xff, and drop the bytes after it.
+    let end = prefix.iter().rposition(|byte| *byte < u8::MAX).map(|at| {
+        let mut end = prefix[..=at].to_vec();
+        end[at] += 1;
+        Bytes::from(end)
+    });
+    (key, end.unwrap_or_else(all))
+}

@@ -15,7 +15,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Response};
 
 use crate::CLUSTER_VERSION;
-use crate::api::snapshot::{self, Format};
+use crate::api::maintenance::snapshot::{self, Format};
 use crate::api::{Responses, elections, kv, maintenance};
 use crate::backup::etcd::STORAGE_VERSION;
 use crate::common::{Error, session};

@@ -17,6 +17,7 @@ use tonic::{Code, Status};
 
 use self::call::Call;
 use self::requests::Requests;
+use crate::api::maintenance::inspect;
 use crate::api::{cluster, elections, keep_alive, kv, leases, maintenance, queue, users};
 use crate::common::{Error, ResponseFuture};
 use crate::limits::account::Account;
@@ -67,6 +68,11 @@ const ADAPTERS: &[(&str, Adapter)] = &[
     ("/etcdserverpb.Maintenance/Alarm", |call| call.unary(maintenance::alarm)),
     ("/etcdserverpb.Maintenance/MoveLeader", |call| call.unary(maintenance::move_leader)),
     ("/etcdserverpb.Maintenance/Downgrade", |call| call.unary(maintenance::downgrade)),
+    ("/quorate.v1.Inspect/List", |call| call.unary(inspect::list)),
+    ("/quorate.v1.Inspect/Usage", |call| call.unary(inspect::usage)),
+    ("/quorate.v1.Inspect/Top", |call| call.unary(inspect::top)),
+    ("/quorate.v1.Inspect/Locks", |call| call.unary(inspect::locks)),
+    ("/quorate.v1.Inspect/Times", |call| call.unary(inspect::times)),
     ("/quorate.v1.Upgrade/Finalize", |call| call.unary(cluster::finalize_upgrade)),
     ("/etcdserverpb.Maintenance/Defragment", |call| call.unary(maintenance::defragment)),
     ("/etcdserverpb.Maintenance/Hash", |call| call.unary(maintenance::hash)),

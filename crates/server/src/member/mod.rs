@@ -19,18 +19,21 @@ use std::time::Duration;
 use futures_util::TryFutureExt;
 use quorate_node::{Availability, Error as NodeError, MemberInfo, Names, RawNode};
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, Member as MemberRecord, ResponseHeader};
+use quorate_proto::v1::Load;
 use quorate_replica::EnqueueError;
 use quorate_state::Attributes;
 use quorate_store::Reader;
 use tokio::sync::{SetOnce, watch};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::backup::archive::progress::Uploads;
 use crate::common::Error;
 use crate::common::security::Security;
 use crate::limits::budget::{Budgets, Charge, Owner};
 use crate::limits::delivery::Deliveries;
 use crate::limits::reads::{LongReads, Scans};
 use crate::member::admission::Admission;
+use crate::member::auth::Caller;
 use crate::member::auth::audit::AuditLog;
 use crate::member::auth::passwords::Passwords;
 use crate::member::auth::tokens::Tokens;
@@ -41,8 +44,9 @@ use crate::member::timers::{LeaseTimers, RETRY_PAUSE};
 use crate::member::waiters::Waiters;
 use crate::metrics::ServerMetrics;
 use crate::metrics::calls::Calls;
+use crate::metrics::load::{LoadMeter, prefix_of};
 use crate::metrics::probes::Probes;
-use crate::metrics::slow::SlowLog;
+use crate::metrics::slow::{self, SlowLog};
 
 /// The local member, shared by all request handlers. It has further methods in `propose.rs`,
 /// `read.rs`, `availability.rs`, `auth/mod.rs` and `auth/barrier.rs`.
@@ -105,6 +109,9 @@ pub(crate) struct LocalMember {
     /// True if users were enabled before this start, or if this start enables them.
     pub(crate) expects_users: bool,
     pub(crate) slow_log: Arc<SlowLog>,
+    pub(crate) load: LoadMeter,
+    /// The continuous backup, if it is enabled.
+    pub(crate) uploads: Option<Uploads>,
 }
 
 impl LocalMember {
@@ -158,6 +165,19 @@ impl LocalMember {
             sleep(Duration::from_millis(1)).await;
         }
         self.metrics.defragmentations.record(started.elapsed());
+    }
+
+    /// Adds the current request to the load, unless it is no client's or has no key.
+    fn record_load(&self, is_write: bool, bytes: usize) {
+        let Some(weight) = self.load.sample(bytes) else { return };
+        slow::with_key(|key| {
+            let (caller, writes) = (Caller::current(), if is_write { weight } else { 0 });
+            let (client, user) = (caller.host(), caller.user().unwrap_or_default());
+            let bytes = weight * bytes as u64;
+            let load = Load { reads: weight - writes, writes, bytes, ..Load::default() };
+            let names = [prefix_of(key), client.as_bytes(), user.as_bytes()];
+            self.load.record(Instant::now().into_std(), names, &load);
+        });
     }
 
     /// Repeats a call while the node rejects it as overloaded. The caller sets the timeout.

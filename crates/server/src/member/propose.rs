@@ -7,6 +7,7 @@ use quorate_state::{Entry, Error as Rejection, Operation, Principal, Reply, Requ
 use super::auth::Caller;
 use super::{LocalMember, admission, quota};
 use crate::common::Error;
+use crate::common::duration::unix_seconds;
 use crate::metrics::slow;
 
 impl LocalMember {
@@ -17,10 +18,12 @@ impl LocalMember {
         session: Option<RequestHeader>,
         request: R,
     ) -> Result<R::Response, Error> {
-        if self.request_bytes_max < request.size() {
+        let bytes = request.size();
+        if self.request_bytes_max < bytes {
             return Err(Error::TooLarge);
         }
         let reply = self.propose_for_caller(Entry { session, ..Entry::new(request) }).await?;
+        self.record_load(true, bytes);
         reply.and_then(R::response).map_err(|rejection| Error::of_apply(rejection, session))
     }
 
@@ -30,8 +33,8 @@ impl LocalMember {
         &self,
         request: R,
     ) -> Result<R::Response, Error> {
-        let entry = Entry { principal: Principal::System, ..Entry::new(request) };
-        let reply = self.in_time(self.submit(&entry)).await??;
+        let mut entry = Entry { principal: Principal::System, ..Entry::new(request) };
+        let reply = self.in_time(self.submit(&mut entry)).await??;
         reply.and_then(R::response).map_err(|rejection| Error::of_apply(rejection, None))
     }
 
@@ -64,7 +67,9 @@ impl LocalMember {
         quota::in_time(self, proposed).await?
     }
 
-    async fn submit(&self, entry: &Entry) -> Result<Reply, Error> {
+    async fn submit(&self, entry: &mut Entry) -> Result<Reply, Error> {
+        entry.time = self.has_times().then(unix_seconds);
+        let entry = &*entry;
         let propose = || {
             let body = entry.encode();
             #[cfg(feature = "next-release")]
@@ -77,12 +82,16 @@ impl LocalMember {
         };
         Ok(Self::until_accepted(propose).await?)
     }
+
+    fn has_times(&self) -> bool {
+        quorate_state::RELEASE_WITH_TIMES <= self.node.status().cluster_version.release
+    }
 }
 
 /// Records the keys or the topic for the log of slow requests.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the log names only keys and topics")]
 fn record_keys(operation: &Operation) {
-    let record_topic = |topic: &str| slow::record_key(topic.as_bytes(), &[]);
+    let record_topic = slow::record_topic;
     match operation {
         Operation::Put(put) => slow::record_key(&put.key, &[]),
         Operation::DeleteRange(range) => slow::record_key(&range.key, &range.range_end),

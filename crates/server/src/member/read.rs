@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use prost::Message;
 use quorate_auth::Access;
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use quorate_store::{Cost, Reader};
@@ -22,6 +23,11 @@ use crate::limits::budget::Owner;
 use crate::limits::delivery::{Delivery, PREPAID_BYTES, Retained, bytes_of_pairs};
 use crate::metrics::ServerMetrics;
 use crate::metrics::slow::{self, Part, Span};
+
+/// Returns the size of the keys and values in a response.
+fn bytes_of(response: &RangeResponse) -> usize {
+    response.kvs.iter().map(|pair| pair.key.len() + pair.value.len()).sum()
+}
 
 impl LocalMember {
     /// Waits until the local state satisfies the requested consistency: bounded staleness,
@@ -103,6 +109,7 @@ impl LocalMember {
         if response.is_ok() { ranges } else { failed_ranges }.record(span.elapsed());
         // The data may be newer than the permissions of the first check.
         self.authorize_read(Access::Read(&request.key, &request.range_end)).await?;
+        self.record_load(false, response.as_ref().map_or(0, bytes_of));
         Ok(response?)
     }
 
@@ -121,6 +128,7 @@ impl LocalMember {
             self.run_long(move || (reader.txn(&request), request)).await?
         };
         self.authorize_read(Access::Txn(&request)).await?;
+        self.record_load(false, response.as_ref().map_or(0, Message::encoded_len));
         Ok(response)
     }
 

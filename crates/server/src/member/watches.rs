@@ -75,9 +75,10 @@ pub(crate) type Revoked = (i64, Denial);
 impl Watch {
     /// Opens a stream for the current caller.
     pub(crate) fn new(member: &Arc<LocalMember>) -> Self {
+        let caller = Caller::current();
         Self {
-            stream: member.reader.watch(),
-            caller: Caller::current(),
+            stream: member.reader.watch().with_client(&caller.host()),
+            caller,
             member: member.clone(),
             checked: None,
             revoked: Vec::new(),

@@ -16,6 +16,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::BodyExt;
 use hyper::body::Body;
+use quorate_auth::TOPIC_PREFIX;
 use quorate_node::Stages;
 use quorate_proto::etcdserverpb::{TxnRequest, request_op};
 use quorate_tls::RemoteAddress;
@@ -59,6 +60,7 @@ impl SlowLog {
             path: Prefix::of(request.uri().path().as_bytes()),
             client,
             first_key: None,
+            is_topic: false,
             keys: 0,
             parts: [Duration::ZERO; 3],
             parts_ended: None,
@@ -94,6 +96,8 @@ pub(crate) struct Trace {
     client: Option<RemoteAddress>,
     /// The first key and the end of its range.
     first_key: Option<(Prefix, Prefix)>,
+    /// True if that key is the name of a topic.
+    is_topic: bool,
     keys: usize,
     parts: [Duration; 3],
     parts_ended: Option<Instant>,
@@ -217,7 +221,7 @@ pub(crate) fn exempt() {
     TRACE.try_with(RefCell::take).ok();
 }
 
-/// Records a key, a range or a topic, unless an earlier step of the request has recorded one.
+/// Records a key or a range, unless an earlier step of the request has recorded one.
 pub(crate) fn record_key(key: &[u8], range_end: &[u8]) {
     update(|trace| {
         if trace.keys == 0 {
@@ -226,11 +230,32 @@ pub(crate) fn record_key(key: &[u8], range_end: &[u8]) {
     });
 }
 
+/// Records a topic, like [`record_key`].
+pub(crate) fn record_topic(topic: &str) {
+    record_key(topic.as_bytes(), &[]);
+    update(|trace| trace.is_topic = true);
+}
+
 /// Records the keys of a transaction, like [`record_key`].
 pub(crate) fn record_txn(txn: &TxnRequest) {
     update(|trace| {
         if trace.keys == 0 {
             trace.add_txn(txn);
+        }
+    });
+}
+
+/// Passes the start of the current request's first key to `read`, if the request has one. A topic
+/// has the key of its permissions.
+pub(crate) fn with_key(read: impl FnOnce(&[u8])) {
+    update(|trace| {
+        if let Some((key, _)) = &trace.first_key {
+            let key = &key.bytes[..key.length.min(PREFIX_BYTES)];
+            if trace.is_topic {
+                read(&[TOPIC_PREFIX.as_bytes(), key, b"/"].concat())
+            } else {
+                read(key)
+            }
         }
     });
 }

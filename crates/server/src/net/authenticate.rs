@@ -38,7 +38,7 @@ impl Authentication {
             Some(_) | None => Owner::Anonymous,
         };
         if !needs_caller || rule == Rule::Public {
-            return Self { caller: Caller::unchecked(owner), rule: Rule::Public };
+            return Self { caller: Caller::unchecked(owner, &source), rule: Rule::Public };
         }
         let audit = member.audit_log.clone().map(|log| Audit::new(log, name, source.address));
         let headers = if rule == Rule::Login { &HeaderMap::new() } else { headers };

@@ -30,6 +30,8 @@ use tokio::time::timeout;
 use self::first_start::{FirstStart, FirstStartError};
 use self::node::{node_config, prepare_data_dir};
 use crate::backup::ImportError;
+use crate::backup::archive::ArchiveConfig;
+use crate::backup::archive::progress::Uploads;
 use crate::common::data_dir::files;
 use crate::common::initial_cluster::{Cluster, ClusterError, InitialMember};
 use crate::common::security::Security;
@@ -48,6 +50,7 @@ use crate::member::timers::LeaseTimers;
 use crate::member::waiters::Waiters;
 use crate::member::watches;
 use crate::metrics::calls::Calls;
+use crate::metrics::load::LoadMeter;
 use crate::metrics::probes::Probes;
 use crate::metrics::slow::SlowLog;
 use crate::net::cors::WebAccess;
@@ -134,6 +137,8 @@ pub struct ServerConfig {
     pub auth: AuthConfig,
     /// The file to which the audit log is appended, if it is enabled.
     pub audit_log: Option<PathBuf>,
+    /// The continuous backup, if it is enabled.
+    pub backup: Option<ArchiveConfig>,
 }
 
 impl ServerConfig {
@@ -184,6 +189,9 @@ pub enum ServerError {
     /// The audit log cannot be opened.
     #[error("--audit-log: cannot open {0}: {1}; choose a file that this user may write")]
     AuditLog(PathBuf, io::Error),
+    /// The thread of the continuous backup cannot start.
+    #[error("the thread for --backup-url cannot start ({0}); raise the limit on threads")]
+    Backup(io::Error),
     /// The root password is empty or too long.
     #[error("the root password has an invalid length; use 1 to 72 bytes")]
     RootPassword,
@@ -303,6 +311,8 @@ impl Server {
             audit_log,
             expects_users,
             slow_log: SlowLog::new(config.slow_request_threshold),
+            load: LoadMeter::new(),
+            uploads: config.backup.take().map(Uploads::new),
         });
         tasks.spawn(member.clone().supervise_responses());
         tasks.spawn(crate::tasks::memory::run(member.clone(), memory, config.members_in_process));
@@ -337,6 +347,8 @@ impl Server {
         tasks.spawn(crate::tasks::runner::run_all(member.clone(), config.auto_compaction));
         tasks.spawn(crate::tasks::quota::run(member.clone()));
         tasks.spawn(crate::tasks::root_reset::run(member.clone(), files(&config.data_dir)));
+        crate::tasks::backup::start(&member, files(&config.data_dir))
+            .map_err(ServerError::Backup)?;
         let (reporter, _) = tonic_health::server::health_reporter();
         let (node, published) = (member.node.clone(), member.availability.clone());
         tasks.spawn(availability::track(node, published, member.election_timeout));
@@ -394,6 +406,10 @@ impl Server {
     pub async fn prepare_stop(&self) {
         let node = &self.member.node;
         self.member.begin_stop();
+        // The other members may be stopping too, so the last writes cannot wait for a successor.
+        if let Some(uploads) = &self.member.uploads {
+            timeout(self.stop_step_timeout, uploads.flush(node.status().applied_index)).await.ok();
+        }
         if self.is_leader() {
             match timeout(self.stop_step_timeout, node.transfer_leadership(None)).await {
                 Ok(Ok(to)) => {
@@ -503,10 +519,10 @@ async fn publish_attributes(
     };
     while !known && let Err(error) = member.node.propose(Entry::new(record.clone()).encode()).await
     {
-        tracing::warn!(%error, "failed to publish this member's client URLs");
         if error == NodeError::Stopped {
             return;
         }
+        tracing::warn!(%error, "failed to publish this member's client URLs");
         tokio::time::sleep(PUBLISH_RETRY_INTERVAL).await;
     }
     tracing::info!("{}", quorate_node::log_texts::PUBLISHED);

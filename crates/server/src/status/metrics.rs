@@ -4,6 +4,7 @@
 //! **Invariant:** a scrape neither waits for the node nor delays it. It reads only atomics, store
 //! statistics and the system, so it also works without a leader and after the member has stopped.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
@@ -14,15 +15,20 @@ use http::header::CONTENT_TYPE;
 use quorate_node::metrics::Sample;
 use quorate_node::{MemberKind, RoleName};
 use quorate_proto::etcdserverpb::AlarmType;
+use quorate_proto::v1::Topic;
 use quorate_tls::Tls;
 
 use super::scrapes::Scrapes;
 use crate::API_VERSION;
+use crate::backup::archive::progress::Uploads;
 use crate::common::initial_cluster::hex_id;
 use crate::common::security::Security;
 use crate::member::LocalMember;
 use crate::metrics::page::{self, Page, counter, gauge};
 use crate::metrics::process;
+
+/// The number of topics that have metrics of their own.
+const TOPICS_MAX: usize = 100;
 
 /// Returns the metrics page.
 pub(super) async fn answer(member: &Arc<LocalMember>, scrapes: &Scrapes) -> Response {
@@ -49,7 +55,9 @@ fn page(member: &LocalMember) -> Page {
     // A restarted member has an old state until it has caught up.
     if member.caught_up.initialized() {
         store(&mut page, member);
+        topics(&mut page, member);
     }
+    backup(&mut page, member);
     activity(&mut page, member);
     watches(&mut page, member);
     leases(&mut page, member);
@@ -197,6 +205,45 @@ fn store(page: &mut Page, member: &LocalMember) {
         "quorate_store_versions",
         "The number of retained key versions, including those of deleted keys.",
         count(store.versions),
+    );
+}
+
+fn topics(page: &mut Page, member: &LocalMember) {
+    let mut topics = member.topics.topics();
+    let sum = |part: fn(&Topic) -> u64| topics.iter().map(part).sum();
+    let [messages, bytes, in_flight] =
+        [sum(|it| it.length), sum(|it| it.bytes), sum(|it| it.in_flight)];
+    page.gauge("quorate_queue_topics", "The number of topics.", topics.len() as u64);
+    page.gauge("quorate_queue_messages", "The number of waiting messages.", messages);
+    page.gauge("quorate_queue_bytes", "The size of the waiting messages.", bytes);
+    page.gauge("quorate_queue_in_flight", "The number of unacknowledged messages.", in_flight);
+    // This page needs no credentials, but the names of topics need a permission.
+    if member.auth.is_enabled() {
+        return;
+    }
+    topics.sort_by_key(|topic| Reverse(topic.length));
+    for Topic { name, length, .. } in topics.iter().take(TOPICS_MAX) {
+        let help = "The number of waiting messages in one of the longest topics.";
+        page.add("quorate_topic_messages", help, &[("topic", name)], gauge(*length));
+    }
+}
+
+/// Adds the metrics of the continuous backup. Only the uploader has values other than 0.
+fn backup(page: &mut Page, member: &LocalMember) {
+    let status = member.uploads.as_ref().map(Uploads::status);
+    let status = status.as_ref();
+    let seconds = |millis: Option<u64>| Sample::Gauge(millis.unwrap_or(0) as f64 / 1e3);
+    let mut add = |name, help, sample| page.add(name, help, &[], sample);
+    add("quorate_backup_enabled", "1 if this member has a --backup-url.", gauge(status.is_some()));
+    let is_failing = gauge(status.is_some_and(|it| it.error.is_some()));
+    add("quorate_backup_failing", "1 if this member's uploads fail or are late.", is_failing);
+    let help = "The time since the archive last had all applied entries. Leader only.";
+    add("quorate_backup_age_seconds", help, seconds(status.and_then(|it| it.age_ms)));
+    let age = seconds(status.and_then(|it| it.checkpoint_age_ms));
+    add(
+        "quorate_backup_checkpoint_age_seconds",
+        "The age of the newest checkpoint. Leader only.",
+        age,
     );
 }
 

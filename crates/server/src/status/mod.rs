@@ -29,6 +29,7 @@ use tokio::time::timeout;
 use self::log_entries::Entry;
 use self::scrapes::Scrapes;
 use crate::API_VERSION;
+use crate::backup::archive::progress::{UploadStatus, Uploads};
 use crate::common::Error;
 use crate::common::initial_cluster::hex_id;
 use crate::member::LocalMember;
@@ -109,6 +110,8 @@ pub(crate) struct Body {
     upgrade: Option<String>,
     etcd_version: &'static str,
     availability: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    backup: Option<UploadStatus>,
     problems: Vec<String>,
     warnings: Vec<String>,
 }
@@ -206,6 +209,7 @@ pub(crate) async fn body(member: &LocalMember) -> Result<Body, ApiError> {
             Availability::Impaired(_) => "impaired",
             Availability::Draining(_) => "draining",
         },
+        backup: member.uploads.as_ref().map(Uploads::status),
         problems: problems(member),
         warnings: member.security.warnings(),
     })
@@ -230,6 +234,9 @@ fn problems(member: &LocalMember) -> Vec<String> {
         }));
     }
     problems.extend(member.security.expiry_warnings().iter().map(|it| format!("{name}: {it}.")));
+    if member.uploads.as_ref().is_some_and(|uploads| uploads.status().error.is_some()) {
+        problems.push(format!("The backup is failing; read the log of {name}."));
+    }
     problems
 }
 

@@ -1,5 +1,6 @@
 //! The background tasks of a member.
 
+pub(crate) mod backup;
 pub(crate) mod memory;
 pub(crate) mod quota;
 pub(crate) mod root_reset;

@@ -1,7 +1,10 @@
 //! The log entry, and its encoding as the message `Entry` of `entry.proto`.
 //!
-//! The caller and the session precede the operation. A session fingerprints only the operation, so
-//! a retry after a new login is still the same request.
+//! The caller, the session and the time precede the operation. A session fingerprints only the
+//! operation, so a retry after a new login is still the same request.
+
+pub(crate) mod reply;
+pub(crate) mod request;
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -21,6 +24,9 @@ use crate::{Error, Operation, Request};
 /// session have lower bytes, and the other operations have higher ones.
 const PUT_KEY: u8 = 4 << 3 | 2;
 
+/// The first byte of an encoded time: field 15, which is a varint.
+const TIME_KEY: u8 = 15 << 3;
+
 /// One change to the state. The estimates of its memory are in `growth.rs`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Entry {
@@ -31,6 +37,8 @@ pub struct Entry {
     /// True if the proposer's quota has no room for a request in a session. Apply then rejects the
     /// request as during an alarm, so a retry still receives its saved reply.
     pub is_over_quota: bool,
+    /// The proposer's clock in seconds since 1970, if the cluster version has times.
+    pub time: Option<u64>,
     /// The change itself.
     pub operation: Operation,
 }
@@ -56,7 +64,8 @@ impl Principal {
 
 impl From<Operation> for Entry {
     fn from(operation: Operation) -> Self {
-        Self { principal: Principal::Anonymous, session: None, is_over_quota: false, operation }
+        let principal = Principal::Anonymous;
+        Self { principal, session: None, is_over_quota: false, time: None, operation }
     }
 }
 
@@ -80,7 +89,7 @@ impl Entry {
         // Appending the operation gives the same bytes as setting the field, without a clone.
         let is_over_quota = self.is_over_quota.then_some(true);
         let session = self.session.map(|header| Session { is_over_quota, ..session(header) });
-        let header = proto::Entry { caller, session, operation: None };
+        let header = proto::Entry { caller, session, time: self.time, operation: None };
         let mut bytes = Vec::with_capacity(header.encoded_len() + self.operation.encoded_len());
         header.encode(&mut bytes).expect("the buffer grows as needed");
         self.operation.encode(&mut bytes);
@@ -114,7 +123,13 @@ impl Entry {
             return Err(Error::Malformed);
         }
         let operation = entry.operation.ok_or(Error::Malformed)?;
-        Ok(Self { principal, session, is_over_quota, operation })
+        Ok(Self { principal, session, is_over_quota, time: entry.time, operation })
+    }
+
+    /// Returns the time of an encoded entry, without decoding its operation.
+    #[must_use]
+    pub fn time_of(bytes: &[u8]) -> Option<u64> {
+        split(bytes).0
     }
 
     /// Returns the rights that the caller needs. An operation that no client can request is public.
@@ -152,7 +167,7 @@ impl Entry {
     /// Returns the part of the entry's encoding that is equal in all attempts of a request.
     pub(crate) fn repeated_part<'a>(&self, bytes: &'a [u8]) -> &'a [u8] {
         let has_random = matches!(self.operation, Operation::NewLease(_) | Operation::LeasedTxn(_));
-        let operation = operation_bytes(bytes);
+        let (_, operation) = split(bytes);
         match operation.split_last_chunk::<{ size_of::<u64>() }>() {
             Some((repeated, _random)) if has_random => repeated,
             Some(_) | None => operation,
@@ -163,7 +178,7 @@ impl Entry {
 /// Returns whether an encoded entry is certain to access only a few keys. A put is not decoded.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the apply thread is right for any operation")]
 pub(crate) fn is_short(bytes: &Bytes) -> bool {
-    let operation = operation_bytes(bytes);
+    let (_, operation) = split(bytes);
     if operation.first() == Some(&PUT_KEY) {
         return true;
     }
@@ -178,15 +193,16 @@ pub(crate) fn is_short(bytes: &Bytes) -> bool {
     })
 }
 
-/// Skips the caller and the session of an encoded entry.
-fn operation_bytes(mut bytes: &[u8]) -> &[u8] {
+/// Returns the time of an encoded entry, and the bytes of its operation.
+fn split(mut bytes: &[u8]) -> (Option<u64>, &[u8]) {
     while let Some((..PUT_KEY, mut field)) = bytes.split_first().map(|(key, rest)| (*key, rest))
         && let Ok(length) = prost::decode_length_delimiter(&mut field)
         && let Some(rest) = field.get(length..)
     {
         bytes = rest;
     }
-    bytes
+    let Some((&TIME_KEY, mut rest)) = bytes.split_first() else { return (None, bytes) };
+    (quorate_codec::take_varint(&mut rest), rest)
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "each cast selects one half")]

@@ -11,13 +11,15 @@ use quorate_replica::DeltaReader;
 use quorate_store::Delta;
 
 use self::sections::{Label, Section, array, expect_end};
-use crate::Alarms;
 #[cfg(feature = "next-release")]
 use crate::next_release::Proposers;
+use crate::{Alarms, Times};
 
 /// The published attributes of the members.
 const MEMBERS: Label<'_> = ("members", 2);
 const ALARMS: Label<'_> = ("alarms", 2);
+/// The times of the revisions. Only cluster versions from 0.3 on have any.
+const TIMES: Label<'_> = ("times", 1);
 const AUTH: Label<'_> = ("auth", 1);
 const TOPICS: Label<'_> = ("topics", 1);
 #[cfg(feature = "next-release")]
@@ -44,6 +46,8 @@ pub struct Head<'a> {
     pub members: BTreeMap<u64, Publish>,
     /// The active alarms.
     pub alarms: Alarms,
+    /// The times of the revisions.
+    pub times: Times,
     /// The users and roles.
     pub auth: &'a quorate_auth::View,
     /// The topics.
@@ -65,7 +69,7 @@ impl Head<'_> {
         deltas: Vec<DeltaReader>,
         keys: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> io::Result<()> {
-        let Self { members, alarms, auth, topics, .. } = self;
+        let Self { members, alarms, times, auth, topics, .. } = self;
         out.write_all(&sections::MAGIC)?;
         if !alarms.is_empty() {
             sections::write(out, ALARMS, |out| out.write_all(&alarms.encode()))?;
@@ -75,6 +79,9 @@ impl Head<'_> {
         }
         if !members.is_empty() {
             sections::write(out, MEMBERS, |out| out.write_all(&encode_members(members)))?;
+        }
+        if !times.is_empty() {
+            sections::write(out, TIMES, |out| times.write(out))?;
         }
         if !topics.is_untouched() {
             sections::write(out, TOPICS, |out| topics.write_to(out))?;
@@ -131,6 +138,8 @@ pub struct Loaded {
     pub members: BTreeMap<u64, Publish>,
     /// The active alarms.
     pub alarms: Alarms,
+    /// The times of the revisions.
+    pub times: Times,
     /// The users and roles.
     pub auth: quorate_auth::View,
     /// The topics.
@@ -154,7 +163,7 @@ pub fn read(
     if array(from)? != sections::MAGIC {
         return Err(invalid("the state has no sections; use the version that wrote it").into());
     }
-    let (mut members, mut alarms, mut auth, mut topics) = Default::default();
+    let (mut members, mut alarms, mut times, mut auth, mut topics) = Default::default();
     let mut store = None;
     #[cfg(feature = "next-release")]
     let mut proposers = Proposers::default();
@@ -166,6 +175,7 @@ pub fn read(
             }
             AUTH => auth = quorate_auth::View::decode(&bytes(&mut section)?).map_err(invalid)?,
             MEMBERS => members = decode_members(&bytes(&mut section)?).map_err(invalid)?,
+            TIMES => times = Times::read(&mut section)?,
             TOPICS => {
                 if array(&mut section)? != quorate_queue::MAGIC {
                     return Err(invalid("the section of the topics is invalid").into());
@@ -189,6 +199,7 @@ pub fn read(
     Ok(Loaded {
         members,
         alarms,
+        times,
         auth,
         topics,
         store,

@@ -308,6 +308,24 @@ fn a_retry_receives_its_reply_from_a_member_over_its_quota() {
 }
 
 #[test]
+fn times_follow_the_cluster_version_and_are_no_part_of_a_request() {
+    let at = |time, key| {
+        let session = Some(RequestHeader::of_key(ClientId::new(key)));
+        Entry { session, time, ..Entry::new(put("k", 0)) }.encode()
+    };
+    let mut state = ServerState::default();
+    let first = apply(&mut state, &[at(Some(100), 1)]);
+    let release = quorate_state::RELEASE_WITH_TIMES;
+    state.set_version(quorate_replica::Version { release, machine: 0 });
+    let replies = apply(&mut state, &[at(Some(200), 1), at(None, 1), at(Some(300), 2)]);
+    assert_eq!(replies[..2], [first[0].clone(), first[0].clone()]);
+    assert!(state.is_short(&at(Some(1), 1)) && Entry::time_of(&at(Some(300), 1)) == Some(300));
+    let copy = restored(&state);
+    assert_eq!([2, 3].map(|revision| copy.times().time_of(revision)), [None, Some(300)]);
+    assert_eq!(copy.digest(), state.digest());
+}
+
+#[test]
 fn the_estimate_of_a_take_covers_any_of_its_messages() {
     let state = with_messages(vec!["a".into(), vec![7; 100].into(), "b".into()]);
     let estimates = [0, 2, 9].map(|max| state.topics().reader().take_size_max("t", max));

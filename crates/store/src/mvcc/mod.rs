@@ -349,6 +349,11 @@ impl Walk {
         let next = (revisions.after < revisions.through).then(WalkCursor::default);
         Self { revisions, next, excerpt: None }
     }
+
+    /// Skips the keys before `key`.
+    pub(crate) fn starting_at(self, key: &[u8]) -> Self {
+        Self { next: self.next.map(|_| WalkCursor { key: key.into(), visited: 0 }), ..self }
+    }
 }
 
 /// The message for a poisoned lock. In production a panic ends the process, so only a test that has

@@ -4,5 +4,6 @@ mod compare;
 pub(crate) mod cost;
 pub(crate) mod cursor;
 pub(crate) mod range;
+pub(crate) mod summary;
 pub(crate) mod txn;
 pub(crate) mod write;

@@ -134,6 +134,21 @@ pub struct Dispatched {
     pub has_more: bool,
 }
 
+/// The slowest watcher of a stream that has not received all of its events.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Lag {
+    /// The name from [`WatchStream::with_client`].
+    pub client: Arc<str>,
+    /// The first bytes of the watcher's key.
+    pub key: Vec<u8>,
+    /// The number of revisions by which the watcher is behind the store.
+    pub revisions: u64,
+}
+
+impl Lag {
+    const KEY_BYTES_MAX: usize = 128;
+}
+
 /// The load of a member's watches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WatchStatus {
@@ -170,6 +185,15 @@ impl WatchStream {
         watches.streams.insert(number, Stream::new(number));
         drop(watches);
         Self { shared, number }
+    }
+
+    /// Sets the name by which a [`Lag`] identifies this stream's client.
+    #[must_use]
+    pub fn with_client(self, client: &str) -> Self {
+        if let Some(stream) = self.shared.watches().streams.get_mut(&self.number) {
+            stream.client = client.into();
+        }
+        self
     }
 
     /// Adds a watcher. Returns its id and the current revision. If the request has no start
@@ -296,6 +320,10 @@ impl Watches {
         let mut status = WatchStatus { events_sent: self.hub.events_sent, ..Default::default() };
         self.streams.values().for_each(|stream| stream.count(&self.hub, &mut status));
         status
+    }
+
+    pub(crate) fn lags(&self) -> Vec<Lag> {
+        self.streams.values().filter_map(|stream| stream.lag(&self.hub)).collect()
     }
 }
 

@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 
 use super::index::Entry;
 use super::read::{Read, Scope};
-use super::{Events, Hub, Notification, WatchError, WatchStatus, WatchStep};
+use super::{Events, Hub, Lag, Notification, WatchError, WatchStatus, WatchStep};
 use crate::mvcc::history::{Missing, Position, Update};
 use crate::mvcc::span::{End, Span};
 use crate::mvcc::version::Version;
@@ -43,6 +43,8 @@ pub(super) struct Stream {
     /// The revision of the queued [`Turn::Progress`]. Earlier turns stop at this revision.
     barrier: Option<i64>,
     pub(super) waker: Option<Waker>,
+    /// The name of the client, for reports.
+    pub(super) client: Arc<str>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -356,6 +358,15 @@ impl Stream {
         } else {
             self.turns.push_back(Turn::Watcher(id));
         }
+    }
+
+    /// Returns the lag of the slowest watcher, unless all are synced.
+    pub(super) fn lag(&self, hub: &Hub) -> Option<Lag> {
+        let unsynced = self.watchers.values().filter(|watcher| !watcher.is_synced());
+        let slowest = unsynced.min_by_key(|watcher| watcher.next)?;
+        let revisions = u64::try_from(hub.head + 1 - slowest.next).ok().filter(|it| 0 < *it)?;
+        let key = slowest.filter.key.iter().take(Lag::KEY_BYTES_MAX).copied().collect();
+        Some(Lag { client: self.client.clone(), key, revisions })
     }
 
     /// Adds this stream to `status`.

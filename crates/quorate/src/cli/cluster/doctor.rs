@@ -58,6 +58,7 @@ enum Check {
     Versions,
     Certificates,
     Ports,
+    Backup,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -85,6 +86,8 @@ struct Seen {
     unready: Option<String>,
     /// The numbers of fast syncs and of all syncs since its start.
     syncs: Option<[u64; 2]>,
+    /// The gauges `enabled` and `failing` of its continuous backup.
+    backup: Option<[bool; 2]>,
 }
 
 impl Doctor {
@@ -125,7 +128,7 @@ async fn ask(client: &Client, mut member: Member) -> Seen {
             break;
         }
     }
-    let (mut unready, mut syncs) = (None, None);
+    let (mut unready, mut syncs, mut backup) = (None, None, None);
     if let Ok(State { endpoint, status }) = &state {
         unready = status.errors.iter().find(|error| !error.contains("alarm:")).cloned();
         if unready.is_none() && !status.is_learner {
@@ -135,22 +138,24 @@ async fn ask(client: &Client, mut member: Member) -> Seen {
         }
         let page = client.fetch(endpoint, "/metrics").await.unwrap_or_default();
         let page = String::from_utf8_lossy(&page);
-        let value = |name: &str| {
-            let mut lines = page.lines().filter_map(|line| line.strip_prefix(SYNCS));
+        let value = |family: &str, name: &str| {
+            let mut lines = page.lines().filter_map(|line| line.strip_prefix(family));
             lines.find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok())
         };
-        syncs = value(FAST_BUCKET).zip(value("_count ")).map(Into::into);
+        syncs = value(SYNCS, FAST_BUCKET).zip(value(SYNCS, "_count ")).map(Into::into);
+        let is_set = |name| value("quorate_backup_", name).map(|value| value == 1);
+        backup = is_set("enabled ").zip(is_set("failing ")).map(Into::into);
     }
-    Seen { member, state, unready, syncs }
+    Seen { member, state, unready, syncs, backup }
 }
 
 /// Returns the findings in the order of the checks. A check without a problem has one finding.
 fn examine(seen: &[Seen]) -> Vec<Finding> {
     let states = Vec::from_iter(seen.iter().filter_map(|it| it.state.as_ref().ok()));
     let commit = states.iter().map(|it| it.status.raft_index).max().unwrap_or(0);
-    let mut findings = vec![quorum(seen)];
+    let mut findings = vec![quorum(seen), backup(seen)];
     let mut add = |check, level, text| findings.push(Finding { check, level, text });
-    for Seen { member: Member { name, .. }, state, unready, syncs } in seen {
+    for Seen { member: Member { name, .. }, state, unready, syncs, .. } in seen {
         let state = match state {
             Ok(state) => state,
             Err(cause) => {
@@ -237,6 +242,27 @@ fn quorum(seen: &[Seen]) -> Finding {
     }
 }
 
+/// Checks that the leader uploads, and that each other member would.
+fn backup(seen: &[Seen]) -> Finding {
+    let with = |state| seen.iter().find(|it| it.backup == Some(state)).map(|it| &it.member.name);
+    let leader = seen.iter().find(|it| it.state.as_ref().is_ok_and(State::is_leader));
+    let (level, text) = match (with([true, true]), with([true, false]), with([false, false])) {
+        (Some(name), ..) => (Level::Failure, format!("The uploads fail. Read the log of {name}.")),
+        (None, Some(_), Some(name)) => {
+            (Level::Warning, format!("{name} uploads nothing as the leader. Set its --backup-url."))
+        }
+        (None, None, Some(_)) => (
+            Level::Unknown,
+            "There is no --backup-url. Set it, or check your own backups.".to_owned(),
+        ),
+        _ if leader.is_some_and(|it| it.backup.is_some()) => {
+            (Level::Ok, "The leader uploads each change.".to_owned())
+        }
+        _ => (Level::Unknown, "No leader reports the state of the backup.".to_owned()),
+    };
+    Finding { check: Check::Backup, level, text }
+}
+
 /// Returns the warnings about one member, each as the rest of a sentence after its name.
 fn examine_member(
     status: &StatusResponse,
@@ -296,7 +322,13 @@ mod tests {
                 ..Default::default()
             };
             let state = Ok(State { endpoint: "h:1".parse().unwrap(), status });
-            Seen { member: Member::default(), state, unready: None, syncs: Some([1990, 2000]) }
+            Seen {
+                backup: Some([true, false]),
+                member: Member::default(),
+                state,
+                unready: None,
+                syncs: Some([1990, 2000]),
+            }
         });
         let [.., Seen { state: Ok(state), syncs, .. }] = &mut seen else { unreachable!() };
         change(&mut state.status, syncs);

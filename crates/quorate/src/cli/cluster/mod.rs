@@ -8,3 +8,4 @@ pub(super) mod move_leader;
 pub(super) mod probe;
 pub(super) mod status;
 pub(super) mod upgrade;
+pub(super) mod usage;

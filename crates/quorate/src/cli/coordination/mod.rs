@@ -4,6 +4,7 @@ pub(super) mod elect;
 pub(super) mod launcher;
 pub(super) mod lease;
 pub(super) mod lock;
+pub(super) mod locks;
 mod process;
 mod signals;
 

@@ -10,6 +10,7 @@ use quorate_client::message::RangeResponse;
 use quorate_client::{RangeOptions, SortBy, SortOrder};
 use serde::Serialize;
 
+use super::moment::Moment;
 use crate::cli::failure::Failure;
 use crate::cli::output::json::{self, Object};
 use crate::cli::output::{Report, Style, Table, line, pair, pairs_table, text};
@@ -23,12 +24,14 @@ Examples:
   quorate get a c                         all keys from a up to, but not including, c
   quorate get --prefix '' --keys-only     list all keys
   quorate get colour --rev 7              the value at revision 7
+  quorate get colour --at '10m ago'       the value at that time
   quorate get colour --print-value-only   for scripts
   quorate get colour --max-staleness 1s   read locally if the member is at most 1s behind
 
 A missing key is not an error: as with etcdctl, the output is empty and the exit status is 0. On a
 terminal, 'key not found' is printed to standard error.
-To distinguish a missing key from an empty value, use -w json or --count-only.";
+To distinguish a missing key from an empty value, use -w json or --count-only.
+As in etcdctl, JSON has base64; 'quorate export' prints readable JSON.";
 
 /// Read a key or a range of keys
 #[derive(Args, Debug)]
@@ -53,6 +56,10 @@ pub(crate) struct Get {
     /// Read at this revision; 0 means the latest
     #[arg(long, value_name = "N", default_value_t = 0)]
     rev: i64,
+
+    /// Read at a time, such as '10m ago' or 2027-01-15T08:00:00Z, or at a revision
+    #[arg(long, value_name = "TIME|REVISION", conflicts_with = "rev")]
+    at: Option<Moment>,
 
     /// Maximum number of keys to return; 0 means no limit
     #[arg(long, value_name = "N", default_value_t = 0)]
@@ -129,7 +136,10 @@ enum Consistency {
 }
 
 impl Get {
-    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+    pub(in crate::cli) async fn run(mut self, session: &Session) -> Result<(), Failure> {
+        if let Some(moment) = self.at {
+            self.rev = moment.revision(&session.client).await?;
+        }
         let options = self.range_options();
         let is_range = self.end.is_some() || self.prefix || self.from_key;
         let response = session.client.get(kv::bytes(self.key), options).await?;

@@ -1,5 +1,6 @@
 //! `snapshot`: backup and restore.
 
+pub(super) mod archive;
 mod restore;
 mod save;
 mod status;
@@ -21,6 +22,8 @@ pub(crate) enum Snapshot {
     /// Verify a backup file and summarize its contents
     #[command(after_help = status::EXAMPLES)]
     Status(WithOptions<BackupFile>),
+    /// Replay a continuous backup, and list the periods that it can restore
+    Verify(WithOptions<archive::Verify>),
     /// Restore a backup into a data directory for a new cluster
     Restore(Box<WithOptions<restore::Restore>>),
 }
@@ -28,8 +31,8 @@ pub(crate) enum Snapshot {
 #[derive(Args, Debug)]
 pub(crate) struct BackupFile {
     /// A file written by `snapshot save` of quorate or etcdctl
-    #[arg(value_name = "FILE")]
-    file: PathBuf,
+    #[arg(value_name = "FILE", required = true)]
+    file: Option<PathBuf>,
 
     /// Accept a file of etcd without a valid SHA-256, such as member/snap/db
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
@@ -41,7 +44,7 @@ impl BackupFile {
     fn load(&self) -> Result<Backup, Failure> {
         let is_skipped = self.skip_hash_check == Some(true);
         let check = if is_skipped { HashCheck::Skip } else { HashCheck::Verify };
-        Backup::load(&self.file, check).map_err(Failure::new)
+        Backup::load(&self.file.clone().unwrap_or_default(), check).map_err(Failure::new)
     }
 }
 
@@ -50,7 +53,8 @@ impl Snapshot {
         match self {
             Self::Save(it) => it.command.run(&it.options.or(before).connect()?).await,
             Self::Status(it) => it.options.or(before).printer().print(&status::run(&it.command)?),
-            Self::Restore(it) => it.options.or(before).printer().print(&it.command.run()?),
+            Self::Restore(it) => it.options.or(before).printer().print(&it.command.run().await?),
+            Self::Verify(it) => it.command.run(it.options.or(before).printer()).await,
         }
     }
 }

@@ -7,7 +7,9 @@ use quorate_server::Cluster;
 use quorate_server::backup::{self, Backup, RestoreOptions};
 
 use super::BackupFile;
+use super::archive::{self, KeyFile};
 use crate::cli::failure::Failure;
+use crate::cli::kv::moment::Moment;
 use crate::cli::output::Outcome;
 
 const EXAMPLES: &str = "\
@@ -19,6 +21,10 @@ Examples:
   The first of three members; run the same with n2 and n3, each with the same file:
     quorate snapshot restore backup.snap --name n1 --data-dir /var/lib/quorate \\
       --initial-cluster n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380
+
+  From a continuous backup: its end, or the state before a mistake:
+    quorate snapshot restore --from s3://backups/quorate --key-file backup.key --data-dir new
+    quorate snapshot restore --from /mnt/backups --at 2027-01-15T08:00:00Z --data-dir new
 
   A migration from a stopped etcd, which keeps the revisions and the history:
     quorate snapshot restore etcd.db --data-dir new --bump-revision 0
@@ -34,9 +40,22 @@ If the members will use TLS, --initial-cluster must already have their https URL
 /// Restore a backup into a data directory for a new cluster
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
+#[command(mut_arg("file", |file| file.required(false).required_unless_present("from")))]
 pub(crate) struct Restore {
     #[command(flatten)]
     file: BackupFile,
+
+    /// Restore a continuous backup: the members' --backup-url, or an archive in it
+    #[arg(long, value_name = "URL", conflicts_with_all = ["file", "skip_hash_check"])]
+    from: Option<String>,
+
+    /// With --from: a revision, or a time such as 2027-01-15T08:00:00Z; use the same on all
+    /// members [default: the end]
+    #[arg(long, value_name = "TIME|REVISION", conflicts_with = "file")]
+    at: Option<Moment>,
+
+    #[command(flatten)]
+    key: KeyFile,
 
     /// Name of this member, as listed in --initial-cluster
     #[arg(long, default_value = "default")]
@@ -77,7 +96,7 @@ pub(crate) struct Restore {
 }
 
 impl Restore {
-    pub(super) fn run(self) -> Result<Outcome, Failure> {
+    pub(super) async fn run(self) -> Result<Outcome, Failure> {
         if self.mark_compacted == Some(true) && self.bump_revision == 0 {
             let text = "--mark-compacted requires a --bump-revision above 0; remove one of them";
             return Err(Failure::new(text));
@@ -85,7 +104,12 @@ impl Restore {
         let cluster = Cluster::parse(&self.initial_cluster, &self.initial_cluster_token)
             .map_err(Failure::new)?;
         self.check_peer_urls(&cluster)?;
-        let backup = self.file.load()?;
+        let (backup, point) = match &self.from {
+            Some(url) => {
+                self.key.restore(url, self.at).await.map(|it| (it.backup, Some(it.point)))?
+            }
+            None => (self.file.load()?, None),
+        };
         let warnings = self.warnings(&backup);
         let data_dir =
             self.data_dir.unwrap_or_else(|| PathBuf::from(format!("{}.quorate", self.name)));
@@ -104,12 +128,14 @@ impl Restore {
             format!("Snapshot restored to {data_dir}"),
             format!("{keys} {noun}, revision {revision}, new cluster {cluster}"),
         ];
+        lines.extend(point.map(|point| format!("The state is that of {point} in the archive")));
         lines.extend(warnings.iter().map(|warning| format!("Warning: {warning}")));
         Ok(Outcome::new(None, lines)
             .field("dataDir", data_dir)
             .field("cluster", cluster)
             .field("revision", revision)
             .field("totalKey", keys)
+            .optional("point", point.as_ref().map(archive::json))
             .field("warnings", warnings))
     }
 
@@ -130,7 +156,8 @@ impl Restore {
 
     fn warnings(&self, backup: &Backup) -> Vec<String> {
         let mut warnings = backup.warnings.clone();
-        if backup.source.is_none() && self.bump_revision != 0 && self.mark_compacted != Some(true) {
+        let is_etcd = backup.source.is_none() && self.from.is_none();
+        if is_etcd && self.bump_revision != 0 && self.mark_compacted != Some(true) {
             let text = "the revision was increased and the history compacted; if etcd accepted no \
                         write after this snapshot, --bump-revision 0 keeps both";
             warnings.push(text.into());

@@ -91,15 +91,42 @@ fn the_history_has_deletions_and_survives_a_compaction() {
     store.put(&[("k", b"\xff")], 0);
     store.succeeds("del k");
     store.put(&[("k2", "later")], 0);
-    let all = "2 PUT one\\ntwo\n4 DELETE\n5 PUT \u{fffd}\n6 DELETE\n";
-    assert_eq!(store.succeeds("history k"), all);
-    let json: Value = serde_json::from_str(&store.succeeds("history k -w json")).unwrap();
+    let all = "2 T PUT one\\ntwo\n4 T DELETE\n5 T PUT \u{fffd}\n6 T DELETE\n";
+    let history = |key: &str| {
+        let without_time =
+            |line: &str| line.replacen(line.split(' ').nth(1).unwrap(), "T", 1) + "\n";
+        String::from_iter(store.succeeds(&format!("history {key}")).lines().map(without_time))
+    };
+    assert_eq!(history("k"), all);
+    let mut json: Value = serde_json::from_str(&store.succeeds("history k -w json")).unwrap();
+    assert!(json[2].as_object_mut().unwrap().remove("time").is_some());
     assert_eq!(json[2], json!({"revision": 5, "type": "PUT", "value_base64": "/w=="}));
     store.succeeds("compact 3");
-    assert_eq!(store.succeeds("history k"), all, "the version at revision 3 is retained");
+    assert_eq!(history("k"), all, "the version at revision 3 is retained");
     store.succeeds("compact 7");
     store.fails("history k", 0, "before revision 7 is compacted");
-    assert_eq!([store.succeeds("history k"), store.succeeds("history k2")], ["", "7 PUT later\n"]);
+    assert_eq!([history("k"), history("k2")], ["", "7 T PUT later\n"]);
+}
+
+#[test]
+fn the_time_of_a_mistake_selects_the_state_before_it_even_after_a_restart() {
+    let mut store = Store::start(&[]);
+    let second = || std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
+    store.put(&[("k", "good")], 0);
+    let written = second();
+    let next = async || (written < second()).then_some(());
+    store.runtime.block_on(quorate_cluster::wait_for("the next second", next));
+    store.put(&[("k", "bad")], 0);
+    let history = store.succeeds("history k");
+    let time = history.lines().last().unwrap().split(' ').nth(1).unwrap();
+    store.cluster.members[0].stop();
+    store.cluster.start_all();
+    assert_eq!(store.succeeds(&format!("get k --at {time}")), "k\ngood\n");
+    assert_eq!(store.succeeds("get k --at 2020-01-01T00:00:00Z"), "");
+    store.succeeds(&format!("revert k --to {time} --yes"));
+    assert_eq!(store.succeeds("get k"), "k\ngood\n");
+    store.succeeds("compact 4");
+    store.fails(&format!("get k --at {time}"), 1, "the history does not reach back to");
 }
 
 #[test]

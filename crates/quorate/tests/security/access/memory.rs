@@ -83,6 +83,11 @@ Snapshot {}
 MoveLeader! {"targetID":1}
 Downgrade {"action":2}
 Finalize {}
+List {"prefix":"small/"}
+Usage {"prefix":"small/","limit":1000}
+Top {}
+Locks {}
+Times {}
 Authenticate {"name":"root","password":"PASSWORD"}
 AuthStatus {}
 UserGet {"name":"large"}

@@ -3,6 +3,7 @@
 mod advisories;
 mod audit;
 mod certificates;
+mod inspect;
 mod memory;
 mod outage;
 mod revocation;

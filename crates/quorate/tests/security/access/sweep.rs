@@ -44,6 +44,11 @@ owner Leader election/leader {"name":"$"}
 owner Observe election/observe {"name":"$"}
 owner Resign election/resign {"leader":{"key":"$/k"}}
 owner LeaseRevoke lease/revoke {"ID":@}
+user List inspect/list {}
+user Usage inspect/usage {"depth":9}
+user Top inspect/top {}
+user Locks inspect/locks {}
+user Times inspect/times {}
 user ListTopics - {}
 owner Append - {"topic":"$","messages":["m"]}
 owner Peek - {"topic":"$"}

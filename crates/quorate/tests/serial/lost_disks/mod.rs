@@ -7,6 +7,8 @@
 //! `QUORATE_FAULT_ROUNDS=400 cargo test -p quorate --test serial lost_disks -- --nocapture` runs
 //! twenty clusters instead of one.
 
+mod backup;
+
 use std::thread::sleep;
 use std::time::Duration;
 

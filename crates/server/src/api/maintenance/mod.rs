@@ -1,5 +1,8 @@
 //! The operations that inspect and maintain the local member.
 
+pub(crate) mod inspect;
+pub(crate) mod snapshot;
+
 use quorate_auth::Access;
 use quorate_node::{Impairment, LeadershipTransferError};
 use quorate_proto::entry::{ActivateAlarm, DeactivateAlarm};
@@ -68,7 +71,7 @@ pub(crate) async fn status(
         quorate_is_stale: is_stale,
         quorate_history: member.node.history_id().unwrap_or(0),
         quorate_cluster_version: node.cluster_version.to_string(),
-        quorate_upgrade: super::cluster::describe_upgrade(member).unwrap_or_default(),
+        quorate_upgrade: crate::api::cluster::describe_upgrade(member).unwrap_or_default(),
     })
 }
 

@@ -3,6 +3,7 @@
 //! Credentials are verified once, when they are first needed. A member that is behind may learn
 //! only during a call that users are enabled. The identity then lasts as long as the call.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use http::header::AUTHORIZATION;
@@ -56,6 +57,7 @@ pub(crate) struct Caller {
     context: Option<Arc<Context>>,
     /// The owner of the call's charges, unless the caller is a user.
     owner: Owner,
+    host: Option<IpAddr>,
 }
 
 impl Owner {
@@ -96,14 +98,25 @@ impl Caller {
         let credentials: HeaderMap = CREDENTIALS.iter().filter_map(copy).collect();
         let verified = OnceCell::new_with(credentials.is_empty().then_some(Ok(None)));
         Self {
+            host: source.address.map(RemoteAddress::ip),
             context: Some(Arc::new(Context { call, source, credentials, verified, audit })),
             owner,
         }
     }
 
     /// Creates a caller whose credentials are not needed.
-    pub(crate) fn unchecked(owner: Owner) -> Self {
-        Self { context: None, owner }
+    pub(crate) fn unchecked(owner: Owner, source: &Source) -> Self {
+        Self { context: None, owner, host: source.address.map(RemoteAddress::ip) }
+    }
+
+    /// Returns the client's IP address, or an empty text for the member itself.
+    pub(crate) fn host(&self) -> String {
+        self.host.map(|host| host.to_canonical().to_string()).unwrap_or_default()
+    }
+
+    /// Returns the name of the user, if the caller is identified.
+    pub(crate) fn user(&self) -> Option<Arc<str>> {
+        Some(self.identity().ok()??.user)
     }
 
     /// Returns the owner of the call's charges. It can change when the caller is identified.

@@ -16,7 +16,7 @@ use super::etag::with_etag;
 use super::fence::FencingToken;
 use super::watch;
 use crate::api::kv;
-use crate::common::Error;
+use crate::common::{Error, prefix_range};
 use crate::rest::error::ApiError;
 use crate::rest::json::{Form, Json, Value};
 use crate::rest::lease::LeaseId;
@@ -133,19 +133,6 @@ fn range(params: &Params, page: Option<&Cursor>) -> Result<RangeRequest, ApiErro
         count_only: params.count_only,
         ..RangeRequest::default()
     })
-}
-
-/// Returns the start and end of the key range with this prefix.
-pub(crate) fn prefix_range(prefix: &[u8]) -> (Bytes, Bytes) {
-    let all = || Bytes::from_static(b"\0");
-    let key = if prefix.is_empty() { all() } else { Bytes::copy_from_slice(prefix) };
-    // Increment the last byte that is below 0xff, and drop the bytes after it.
-    let end = prefix.iter().rposition(|byte| *byte < u8::MAX).map(|at| {
-        let mut end = prefix[..=at].to_vec();
-        end[at] += 1;
-        Bytes::from(end)
-    });
-    (key, end.unwrap_or_else(all))
 }
 
 /// The position at which a listing resumes: after `key`, at `revision`.

@@ -36,9 +36,10 @@ use serde::{Deserialize, Serialize};
 use tokio::task::coop::consume_budget;
 use tokio::time::sleep;
 
-use super::listing::{prefix_range, write_pair};
+use super::listing::write_pair;
 use crate::api::watch;
 use crate::common::Error;
+use crate::common::prefix_range;
 use crate::limits::delivery::{Delivery, FLIGHT_BYTES, PIECE_BYTES, PREPAID_BYTES};
 use crate::member::LocalMember;
 use crate::member::watches::Watch;

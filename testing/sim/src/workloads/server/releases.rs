@@ -148,6 +148,9 @@ fn generate(number: u64, release: Release) -> String {
         let response = match &request {
             Request::Command(command) => {
                 let mut entry = Entry::decode(&command.clone().into()).unwrap();
+                // The clocks of the proposers differ by a few seconds.
+                let time = 1_800_000_000 + operation / 4 + operation % 3;
+                entry.time = (quorate_state::RELEASE_WITH_TIMES <= release).then_some(time);
                 let key = RequestHeader::of_key(ClientId::new(operation.into()));
                 let next = RequestHeader { client: ClientId::new(0), sequence: operation, ..key };
                 entry.session = [Some(key), Some(next), None, None][random.index(4)];

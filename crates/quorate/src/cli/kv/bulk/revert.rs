@@ -6,20 +6,23 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use bytes::Bytes;
 use clap::Args;
 use quorate_client::message::KeyValue;
 use quorate_client::{Client, RangeOptions, prefix_end};
 use quorate_proto::etcdserverpb::RangeRequest;
+use quorate_server::backup::archive::Restored;
 use quorate_server::backup::{Backup, HashCheck};
 
 use super::write::{self, LISTED_MAX, Write};
 use super::{Pairs, keys, progress};
 use crate::cli::failure::Failure;
+use crate::cli::kv::moment::Moment;
 use crate::cli::output::json::Object;
 use crate::cli::output::{Outcome, Style, cell, confirm};
+use crate::cli::snapshot::archive::KeyFile;
 use crate::cli::{Session, kv};
 use crate::output::note;
 
@@ -28,8 +31,10 @@ Examples:
   quorate history app/config                           find the revision of the mistake
   quorate revert --prefix app/ --to 41 --dry-run       list what would change
   quorate revert --prefix app/ --to 41                 list it, ask, and change it
+  quorate revert --prefix app/ --to '10m ago'          use a time instead
   quorate revert --prefix app/ --to 41 --only-deleted  keep all keys that exist now
   quorate revert --prefix app/ --from backup.snap      use a backup instead of the history
+  quorate revert --prefix app/ --to '2d ago' --from s3://backups/quorate
 
 The old values are written at new revisions, in batches. If a key changes during the command, it
 is skipped. Keys with a lease are ignored by default, because they may be locks.
@@ -48,14 +53,17 @@ pub(crate) struct Revert {
     #[arg(long)]
     prefix: bool,
 
-    /// The last revision before the mistake [default with --from: that of the backup]
-    #[arg(long, value_name = "REVISION", required_unless_present = "from",
-          value_parser = clap::value_parser!(i64).range(1..))]
-    to: Option<i64>,
+    /// The last revision before the mistake, or a time such as '10m ago' or 2027-01-15T08:00:00Z
+    /// [default with --from: the end of the backup]
+    #[arg(long, value_name = "TIME|REVISION", required_unless_present = "from")]
+    to: Option<Moment>,
 
-    /// Read the old state from an uncompressed file of `snapshot save`
-    #[arg(long, value_name = "FILE")]
-    from: Option<PathBuf>,
+    /// Read the old state from a continuous backup, or from a file of `snapshot save`
+    #[arg(long, value_name = "URL|FILE")]
+    from: Option<String>,
+
+    #[command(flatten)]
+    key_file: KeyFile,
 
     /// Restore only the keys that are missing now
     #[arg(long)]
@@ -146,9 +154,16 @@ impl Revert {
     }
 
     async fn plan(&self, client: &Client) -> Result<Plan, Failure> {
-        let (key, revision) = (kv::bytes(self.key.clone()), self.to.unwrap_or(0));
+        let key = kv::bytes(self.key.clone());
+        let revision = match self.to.filter(|_| self.from.is_none()) {
+            Some(moment) => moment.revision(client).await?,
+            None => 0,
+        };
+        if 0 < revision && matches!(self.to, Some(Moment::Time(_))) {
+            note(&format!("That time has revision {revision}."));
+        }
         let mut old = match &self.from {
-            Some(file) => Pairs::loaded(client, self.read_backup(file, &key, revision)?),
+            Some(from) => Pairs::loaded(client, self.read_backup(from, &key).await?),
             None => self.read(client, &key, revision).await.map_err(|it| explain(it, revision))?,
         };
         let mut now = self.read(client, &key, 0).await?;
@@ -196,20 +211,30 @@ impl Revert {
         Ok(Pairs::loaded(client, response.kvs))
     }
 
-    fn read_backup(
-        &self,
-        file: &Path,
-        key: &Bytes,
-        revision: i64,
-    ) -> Result<Vec<KeyValue>, Failure> {
-        let backup = Backup::load(file, HashCheck::Verify).map_err(Failure::new)?;
+    async fn read_backup(&self, from: &str, key: &Bytes) -> Result<Vec<KeyValue>, Failure> {
+        let load = || Backup::load(Path::new(from), HashCheck::Verify).map_err(Failure::new);
+        let (backup, revision) = match self.to {
+            _ if from.contains("://") || Path::new(from).is_dir() => {
+                let Restored { backup, point } = self.key_file.restore(from, self.to).await?;
+                backup.warnings.iter().for_each(|warning| note(&format!("Warning: {warning}.")));
+                note(&format!("Comparing with {point} in the archive."));
+                (backup, 0)
+            }
+            None => (load()?, 0),
+            Some(Moment::Revision(revision)) => (load()?, revision),
+            Some(Moment::Time(_)) => {
+                return Err(Failure::new(
+                    "a backup file has no times; use a revision, or omit --to",
+                ));
+            }
+        };
         let range_end = if self.prefix { prefix_end(key) } else { Bytes::new() };
         let key = if self.prefix && key.is_empty() { "\0".into() } else { key.clone() };
         let request = RangeRequest { key, range_end, revision, ..RangeRequest::default() };
         let response = backup.store.reader().range(&request).map_err(|error| {
-            let (file, status) = (file.display(), backup.store.status());
+            let status = backup.store.status();
             let (first, last) = (status.compacted.max(1), status.revision);
-            Failure::new(format!("{file}: {error}; it has the revisions {first} to {last}"))
+            Failure::new(format!("{from}: {error}; it has the revisions {first} to {last}"))
         });
         Ok(response?.kvs)
     }

@@ -13,7 +13,7 @@ use super::super::journal::Journal;
 use super::super::{Member, internal, millis, node, three};
 
 const OLD: Version = Version::FIRST;
-const NEW: Version = Version { release: Release::CURRENT.next(), machine: 0 };
+const NEW: Version = Version { release: Release::FIRST.next(), machine: 0 };
 const UNSUPPORTED: UnsupportedVersion = UnsupportedVersion { needed: NEW, supported: OLD };
 
 fn with(version: Version, delay: Option<Duration>) -> Setup {

@@ -19,7 +19,7 @@ use quorate_raft::{EntryId, Index, Term};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use super::Responses;
+use crate::api::Responses;
 use crate::backup::etcd::Export;
 use crate::backup::{self, BackupInfo, Content};
 use crate::common::Error;

@@ -1,0 +1,57 @@
+//! The reads that show what a cluster stores and who uses it. etcd does not offer them.
+
+use bytes::Bytes;
+use quorate_proto::v1::inspect_client::InspectClient;
+use quorate_proto::v1::{LocksRequest, TimesRequest, TopRequest, UsageRequest};
+
+use crate::message::{LocksResponse, TimesResponse, TopResponse, UsageResponse};
+use crate::{Client, Endpoint, Error};
+
+impl Client {
+    /// Returns the `limit` largest prefixes that are `depth` levels below `prefix`. Each `/` ends a
+    /// level. The sums cover only the keys that the user may read.
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`].
+    pub async fn usage(
+        &self,
+        prefix: impl Into<Bytes>,
+        depth: u32,
+        limit: u32,
+    ) -> Result<UsageResponse, Error> {
+        let request = &UsageRequest { prefix: prefix.into(), depth, limit };
+        self.pool.read(|it| async { InspectClient::new(it).usage(request.clone()).await }).await
+    }
+
+    /// Returns the recent load on one member.
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`].
+    pub async fn top(&self, endpoint: &Endpoint) -> Result<TopResponse, Error> {
+        let call = |channel| async { InspectClient::new(channel).top(TopRequest {}).await };
+        self.pool.read_at(endpoint, call).await
+    }
+
+    /// Returns the first 1,000 locks and elections whose names begin with `prefix`.
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`].
+    pub async fn locks(&self, prefix: impl Into<Bytes>) -> Result<LocksResponse, Error> {
+        let request = &LocksRequest { prefix: prefix.into() };
+        self.pool.read(|it| async { InspectClient::new(it).locks(request.clone()).await }).await
+    }
+
+    /// Returns the times of up to 10,000 revisions, and the revision at `unix_ms` unless that is 0.
+    /// Times are in milliseconds since 1970, and exact to the second.
+    ///
+    /// # Errors
+    ///
+    /// See [`Error`].
+    pub async fn times(&self, revisions: Vec<i64>, unix_ms: u64) -> Result<TimesResponse, Error> {
+        let request = &TimesRequest { revisions, unix_ms };
+        self.pool.read(|it| async { InspectClient::new(it).times(request.clone()).await }).await
+    }
+}

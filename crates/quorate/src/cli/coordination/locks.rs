@@ -1,0 +1,73 @@
+//! `locks`: lists the locks and the elections.
+
+use std::ffi::OsString;
+
+use clap::Args;
+use quorate_client::message::{Claim, LockStatus, LocksResponse};
+use serde::Serialize;
+
+use crate::cli::failure::Failure;
+use crate::cli::output::json::Object;
+use crate::cli::output::{Report, Style, Table, cell, text};
+use crate::cli::{Session, kv};
+use crate::output::note;
+
+const EXAMPLES: &str = "\
+Examples:
+  quorate locks
+  quorate locks jobs/           only the names that begin with jobs/
+  quorate lease revoke LEASE    take a lock from its holder
+
+In a pipe, a line has the holder's lease, its fencing token, the number of waiters and the name.";
+
+/// List the locks and elections with their holders
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Locks {
+    /// The common start of the names [default: all locks]
+    prefix: Option<OsString>,
+}
+
+impl Locks {
+    pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
+        let found = session.client.locks(kv::bytes(self.prefix.unwrap_or_default())).await?;
+        if found.more {
+            note("There are more locks; use a longer prefix.");
+        }
+        session.print(&found)
+    }
+}
+
+fn cells(LockStatus { name, claims, waiters }: &LockStatus, style: Style) -> [String; 5] {
+    let Claim { lease, token, value } = claims.first().cloned().unwrap_or_default();
+    let lease = format!("{lease:016x}");
+    [cell(name, style), lease, token.to_string(), waiters.to_string(), cell(&value, style)]
+}
+
+impl Report for LocksResponse {
+    const IS_TABLE_ON_TERMINAL: bool = true;
+
+    fn simple(&self, style: Style, out: &mut Vec<u8>) {
+        for [name, lease, token, waiters, _] in self.locks.iter().map(|lock| cells(lock, style)) {
+            text(out, format!("{lease} {token} {waiters} {name}"));
+        }
+    }
+
+    fn json(&self, _: Style) -> impl Serialize {
+        let claim = |it: &Claim| {
+            Object::new()
+                .field("lease", it.lease)
+                .field("token", it.token)
+                .bytes("value", &it.value)
+        };
+        Vec::from_iter(self.locks.iter().map(|LockStatus { name, claims, waiters }| {
+            let claims = Vec::from_iter(claims.iter().map(claim));
+            Object::new().bytes("name", name).field("claims", claims).field("waiters", waiters)
+        }))
+    }
+
+    fn table(&self, style: Style) -> Option<Table> {
+        let rows = self.locks.iter().map(|lock| cells(lock, style));
+        Some(Table::new(["NAME", "HOLDER'S LEASE", "TOKEN", "WAITERS", "VALUE"], rows))
+    }
+}

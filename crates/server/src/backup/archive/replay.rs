@@ -1,0 +1,433 @@
+//! Reading an archive: a checkpoint is loaded, and the later entries are applied to it.
+//!
+//! The functions block, so call them outside of an asynchronous task.
+
+use std::io::{self, Read};
+use std::{fmt, mem};
+
+use bytes::{Buf, Bytes};
+use futures_util::{StreamExt, stream};
+use object_store::ObjectStoreExt;
+use quorate_log::{Block, EntryKind};
+use quorate_raft::{Index, Term};
+use quorate_replica::{Command, Members, RawStateMachine, ReplyMode, Version};
+use quorate_state::{Entry, RELEASE_WITH_TIMES, ServerState};
+use tokio::runtime::{Builder, Runtime};
+
+use super::seal::Opener;
+use super::{Archive, ArchiveError, Key, Listing, Location, Object, PART_BYTES, format_time};
+use crate::backup::{Backup, SUPPORTED, load_store};
+
+/// The number of objects that are downloaded at once.
+const DOWNLOADS_MAX: usize = 16;
+
+/// The point at which a restore ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target {
+    /// The last entry in the archive.
+    Latest,
+    /// The entry that created this revision.
+    Revision(i64),
+    /// The last entry before this time, in seconds since 1970.
+    Time(u64),
+}
+
+/// A point that can be restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Point {
+    /// The revision.
+    pub revision: i64,
+    /// The time of the last entry or of its upload, in seconds since 1970.
+    pub time: u64,
+}
+
+impl fmt::Display for Point {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "revision {} ({})", self.revision, format_time(self.time))
+    }
+}
+
+/// The result of [`restore`].
+#[derive(Debug)]
+pub struct Restored {
+    /// The state.
+    pub backup: Backup,
+    /// The point of that state.
+    pub point: Point,
+}
+
+/// The result of [`verify`].
+#[derive(Debug, Default)]
+pub struct Verified {
+    /// The URL of the archive's folder.
+    pub url: String,
+    /// The first and the last point of each period that can be restored.
+    pub periods: Vec<[Point; 2]>,
+    /// The number of digests that matched.
+    pub digests: u64,
+    /// The faults of the archive. It is intact only if there is none.
+    pub errors: Vec<String>,
+    /// The gaps that the cluster itself left, and the objects that it did not write.
+    pub warnings: Vec<String>,
+}
+
+/// A function that receives the bytes that have been read, and the most that will be.
+type Progress<'a> = &'a dyn Fn(u64, u64);
+
+/// Reproduces the state at `target`. `location` is an archive's folder, or holds exactly one.
+///
+/// # Errors
+/// Fails if the archive cannot reproduce that state. The error names the nearest point that it can.
+pub fn restore(
+    location: &Location,
+    key: Key,
+    target: Target,
+    progress: Progress<'_>,
+) -> Result<Restored, ArchiveError> {
+    let mut reader = Reader::open(location, key, progress)?;
+    let (mut replay, mut warnings) = reader.load_before(target)?;
+    let newest = *reader.listing.newest().expect("an archive has a checkpoint");
+    let url = reader.archive.url().to_owned();
+    let failed = |problem: &str, last: Point| {
+        ArchiveError(format!("{url}: {problem}; the last point that can be restored is {last}"))
+    };
+    reader.advance(&mut replay, newest.last, target).map_err(|(text, last)| failed(&text, last))?;
+    let point = replay.point();
+    match target {
+        Target::Revision(revision) if point.revision < revision => {
+            return Err(failed(&format!("the archive ends before revision {revision}"), point));
+        }
+        Target::Time(time) if !replay.has_arrived && newest.time < time => warnings.push(format!(
+            "the archive ends before {}; if the cluster had later writes, they are missing",
+            format_time(time)
+        )),
+        Target::Latest | Target::Revision(_) | Target::Time(_) => {}
+    }
+    let version = replay.state.cluster_version();
+    let (store, topics, auth) = replay.state.into_data();
+    let backup = Backup { version, warnings, store, topics, auth, ..Backup::default() };
+    Ok(Restored { backup, point })
+}
+
+/// Reads every object of an archive, replays the log, and compares the digests.
+///
+/// # Errors
+/// Fails if the archive cannot be found or listed. Its faults are part of the result.
+pub fn verify(
+    location: &Location,
+    key: Key,
+    progress: Progress<'_>,
+) -> Result<Verified, ArchiveError> {
+    let mut reader = Reader::open(location, key, progress)?;
+    let Listing { checkpoints, logs, unknown } = &reader.listing;
+    reader.total = checkpoints.iter().chain(logs).map(|object| object.bytes).sum();
+    let mut result = Verified { url: reader.archive.url().to_owned(), ..Verified::default() };
+    result.warnings.extend(unknown.iter().map(|name| format!("{name} is unknown, and ignored")));
+    let end = reader.listing.newest().map_or(0, |newest| newest.last);
+    let mut current: Option<(Point, Replay)> = None;
+    for next in checkpoints.clone().into_iter().map(Some).chain([None]) {
+        if let Some((first, mut replay)) = current.take() {
+            match reader.advance(&mut replay, next.map_or(end, |it| it.last), Target::Latest) {
+                Ok(()) => current = Some((first, replay)),
+                Err((problem, last)) => {
+                    let is_known = next.is_some_and(|it| it.first <= replay.index + 1);
+                    let is_known = is_known && problem.starts_with(GAP);
+                    let list = if is_known { &mut result.warnings } else { &mut result.errors };
+                    list.push(format!("{problem}; the last point before that is {last}"));
+                    result.periods.push([first, last]);
+                }
+            }
+        }
+        match next.map(|object| (object, reader.load(object))) {
+            None => result.periods.extend(current.take().map(|(first, it)| [first, it.point()])),
+            Some((_, Err(problem))) => result.errors.push(problem),
+            Some((object, Ok(loaded))) => {
+                let (first, replayed) = current.take().unzip();
+                match replayed.map(|it| it.state.digest() == loaded.state.digest()) {
+                    Some(false) => result.errors.push(format!("{object} differs from the log")),
+                    is_equal => reader.digests += u64::from(is_equal.is_some()),
+                }
+                current = Some((first.unwrap_or(loaded.point()), loaded));
+            }
+        }
+    }
+    result.errors.append(&mut reader.bypassed);
+    Ok(Verified { digests: reader.digests, ..result })
+}
+
+/// The start of the text for missing entries.
+const GAP: &str = "the log has a gap";
+
+/// An archive, and the progress of reading it.
+struct Reader<'a> {
+    runtime: Runtime,
+    archive: Archive,
+    listing: Listing,
+    progress: Progress<'a>,
+    done: u64,
+    total: u64,
+    digests: u64,
+    /// The faults of log objects whose entries other objects also have.
+    bypassed: Vec<String>,
+}
+
+impl<'a> Reader<'a> {
+    fn open(location: &Location, key: Key, progress: Progress<'a>) -> Result<Self, ArchiveError> {
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let (archive, listing) = runtime.block_on(find(location, key))?;
+        let (done, total, digests, bypassed) = Default::default();
+        Ok(Self { runtime, archive, listing, progress, done, total, digests, bypassed })
+    }
+
+    /// Loads the newest intact checkpoint that precedes `target`. Also returns the faults of those
+    /// that it skipped.
+    fn load_before(&mut self, target: Target) -> Result<(Replay, Vec<String>), ArchiveError> {
+        let precedes = |object: &Object| match target {
+            Target::Latest => true,
+            Target::Revision(revision) => object.revision <= revision.unsigned_abs(),
+            Target::Time(time) => object.time < time,
+        };
+        let (before, after): (Vec<_>, Vec<_>) =
+            self.listing.checkpoints.iter().copied().partition(precedes);
+        let mut problems = Vec::new();
+        for object in before.into_iter().rev() {
+            let logs = self.listing.logs.iter().filter(|log| object.last < log.last);
+            let needed = logs.take_while(|log| precedes(log)).map(|log| log.bytes).sum::<u64>();
+            (self.done, self.total) = (0, object.bytes + needed);
+            match self.load(object) {
+                Ok(replay) => return Ok((replay, problems)),
+                Err(problem) => problems.push(problem),
+            }
+        }
+        problems.push(match after.first() {
+            None => "no point can be restored".to_owned(),
+            Some(Object { revision, time, .. }) => format!(
+                "no checkpoint precedes that point; the first one that can be restored is revision \
+                 {revision}, or {}",
+                format_time(time.saturating_add(1))
+            ),
+        });
+        Err(ArchiveError(format!("{}: {}", self.archive.url(), problems.join("; "))))
+    }
+
+    fn load(&mut self, object: Object) -> Result<Replay, String> {
+        let (key, label) = (self.archive.key.clone(), self.archive.label(object));
+        let mut load = || -> io::Result<_> {
+            let parts = Parts { reader: self, object, offset: 0, part: Bytes::new() };
+            let (mut from, mut version) = (Opener::new(&key, &label, parts)?, [0; 8]);
+            from.read_exact(&mut version)?;
+            let mut state = ServerState::default().with_loader(load_store);
+            let version = supported(Version::from_number(u64::from_le_bytes(version)))?;
+            state.restore(&mut from)?;
+            state.set_version(version);
+            Ok(state)
+        };
+        let state = load().map_err(|error| format!("{object} is unusable: {error}"))?;
+        let verified = Point { revision: state.store().status().revision, time: object.time };
+        Ok(Replay { state, index: object.last, time: object.time, verified, has_arrived: false })
+    }
+
+    /// Applies the log up to the index `end`, or until `target` is reached. An error has the
+    /// problem and the last good point.
+    fn advance(
+        &mut self,
+        replay: &mut Replay,
+        end: u64,
+        target: Target,
+    ) -> Result<(), (String, Point)> {
+        replay.has_arrived = target == Target::Revision(replay.point().revision);
+        let (archive, start) = (self.archive.clone(), replay.index);
+        let logs = self.listing.logs.iter().filter(|log| start < log.last && log.first <= end);
+        let download = async |object: Object| {
+            let bytes =
+                async { archive.location.store.get(&archive.path(object)).await?.bytes().await };
+            (object, bytes.await)
+        };
+        let logs = stream::iter(Vec::from_iter(logs.copied()));
+        let mut downloads = Box::pin(logs.map(download).buffered(DOWNLOADS_MAX));
+        let mut problems = Vec::new();
+        while !replay.has_arrived
+            && let Some((object, bytes)) = self.runtime.block_on(downloads.next())
+            && object.first <= replay.index + 1
+        {
+            self.on_read(object.bytes);
+            let bytes = bytes.map_err(|error| io::Error::other(ArchiveError::from(error)));
+            match bytes.and_then(|bytes| decode(&archive, object, &bytes)) {
+                Ok(log) => self.digests += u64::from(replay.apply(&log, end, target)?),
+                Err(error) => {
+                    problems.push((object.last, format!("{object} is unusable: {error}")))
+                }
+            }
+        }
+        let (bypassed, blocking): (Vec<_>, Vec<_>) =
+            problems.into_iter().partition(|(last, _)| *last <= replay.index);
+        self.bypassed.extend(bypassed.into_iter().map(|(_, problem)| problem));
+        if replay.has_arrived || end <= replay.index {
+            return Ok(());
+        }
+        let gap = || format!("{GAP} after entry {}", replay.index);
+        Err((blocking.into_iter().next().map_or_else(gap, |(_, problem)| problem), replay.point()))
+    }
+
+    fn on_read(&mut self, bytes: u64) {
+        self.done += bytes;
+        (self.progress)(self.done, self.total.max(self.done));
+    }
+}
+
+/// Finds the one archive at a location, and checks that `key` is its key.
+async fn find(location: &Location, key: Key) -> Result<(Archive, Listing), ArchiveError> {
+    let key_of = |location: &Location| {
+        let (history, id) = location.path.filename()?.split_once('-')?;
+        let is_hex =
+            |text: &str, digits| text.len() == digits && u64::from_str_radix(text, 16).is_ok();
+        (is_hex(history, 16) && (id == Key::PLAIN || is_hex(id, 8))).then(|| id.to_owned())
+    };
+    let mut folders = vec![location.clone()];
+    if key_of(location).is_none() {
+        let listed = location.store.list_with_delimiter(Some(&location.path)).await?;
+        let names = listed.common_prefixes.iter().filter_map(|path| path.filename());
+        folders = names.map(|name| location.join(name)).filter(|it| key_of(it).is_some()).collect();
+    }
+    let mut found = Vec::new();
+    for location in folders {
+        let archive = Archive { location, key: key.clone() };
+        let mut listing = archive.list(true, u64::MAX).await?;
+        // A listing can miss an object that is added meanwhile, and yet include a later one.
+        if let Some(last) =
+            listing.newest().map(|it| it.last).filter(|it| listing.end() < Some(*it))
+        {
+            listing = archive.list(true, last).await?;
+        }
+        found.extend(listing.newest().copied().map(|newest| (newest, archive, listing)));
+    }
+    found.sort_by_key(|(newest, ..)| newest.time);
+    let url = location.url();
+    if 1 < found.len() {
+        let line = |(Object { revision, time, .. }, archive, _): &(Object, Archive, _)| {
+            format!("\n  {}  ends at revision {revision} ({})", archive.url(), format_time(*time))
+        };
+        let lines = String::from_iter(found.iter().map(line));
+        return Err(ArchiveError(format!("{url} has several archives; use one of these:{lines}")));
+    }
+    let none = || ArchiveError(format!("{url} has no archive; use the members' --backup-url"));
+    let (_, archive, listing) = found.pop().ok_or_else(none)?;
+    let problem = match key_of(&archive.location).unwrap_or_default() {
+        id if id == key.id() && listing.checkpoints.is_empty() => {
+            "has no checkpoint, so no point can be restored"
+        }
+        id if id == key.id() => return Ok((archive, listing)),
+        id if id == Key::PLAIN => "is not encrypted; if you expect that, omit --key-file",
+        _ if key.is_secret() => "has another key; use the members' --backup-key-file",
+        _ => "is encrypted; pass the members' --backup-key-file as --key-file",
+    };
+    Err(ArchiveError(format!("{} {problem}", archive.url())))
+}
+
+/// The bytes of a checkpoint, which are downloaded part by part.
+struct Parts<'r, 'a> {
+    reader: &'r mut Reader<'a>,
+    object: Object,
+    offset: u64,
+    part: Bytes,
+}
+
+impl Read for Parts<'_, '_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.part.is_empty() && self.offset < self.object.bytes {
+            let Reader { runtime, archive, .. } = &*self.reader;
+            let (path, end) = (archive.path(self.object), self.offset + PART_BYTES);
+            let range = mem::replace(&mut self.offset, end)..end.min(self.object.bytes);
+            let part = runtime.block_on(archive.location.store.get_range(&path, range));
+            self.part = part.map_err(|error| io::Error::other(ArchiveError::from(error)))?;
+            self.reader.on_read(self.part.len() as u64);
+        }
+        (&mut self.part).reader().read(buffer)
+    }
+}
+
+/// The content of a log object.
+struct Log {
+    object: Object,
+    /// The index of a command, and the digest of the leader's state after it.
+    digest: (u64, u64),
+    blocks: Vec<Block>,
+}
+
+fn decode(archive: &Archive, object: Object, sealed: &[u8]) -> io::Result<Log> {
+    let mut bytes = Vec::with_capacity(sealed.len());
+    Opener::new(&archive.key, &archive.label(object), sealed)?.read_to_end(&mut bytes)?;
+    let (mut bytes, mut blocks, mut next) = (Bytes::from(bytes), Vec::new(), object.first);
+    let digest = (bytes.try_get_u64_le()?, bytes.try_get_u64_le()?);
+    while !bytes.is_empty() {
+        let (term, count) = (Term::new(bytes.try_get_u64_le()?), bytes.try_get_u32_le()?);
+        let length = usize::try_from(bytes.try_get_u64_le()?).map_err(io::Error::other)?;
+        let body = bytes.split_to(length.min(bytes.len()));
+        blocks.push(Block::parse(Index::new(next), term, count, body).map_err(io::Error::other)?);
+        next += u64::from(count);
+    }
+    Ok(Log { object, digest, blocks })
+}
+
+fn supported(version: Version) -> io::Result<Version> {
+    let later = || format!("it needs quorate {version} or later, which is newer than this program");
+    SUPPORTED.covers(version).then_some(version).ok_or_else(|| io::Error::other(later()))
+}
+
+/// A state, and its position in the log.
+struct Replay {
+    state: ServerState,
+    index: u64,
+    time: u64,
+    /// The last point at which the digest matched.
+    verified: Point,
+    /// True once the state is that of the target.
+    has_arrived: bool,
+}
+
+impl Replay {
+    fn point(&self) -> Point {
+        Point { revision: self.state.store().status().revision, time: self.time }
+    }
+
+    /// Applies the new entries of `log` up to `end` or `target`. Returns whether a digest matched.
+    fn apply(&mut self, log: &Log, end: u64, target: Target) -> Result<bool, (String, Point)> {
+        let (wanted, mut has_matched) = (self.index + 1..=end, false);
+        let entries = log.blocks.iter().flat_map(Block::entries);
+        for entry in entries.filter(|entry| wanted.contains(&entry.id.index.value())) {
+            let (index, term) = (entry.id.index, entry.id.term);
+            if entry.kind == EntryKind::Command {
+                // The time of the upload is an upper bound for an entry of an earlier release.
+                let lacks_times = self.state.cluster_version().release < RELEASE_WITH_TIMES;
+                let time = Entry::time_of(&entry.body).or(lacks_times.then_some(log.object.time));
+                if matches!(target, Target::Time(limit) if Some(limit) <= time) {
+                    self.has_arrived = true;
+                    break;
+                }
+                let command =
+                    Command { index, term, body: entry.body, reply_mode: ReplyMode::NoReply };
+                self.state.apply(&[command], &mut Vec::new());
+                self.time = time.unwrap_or(self.time);
+            } else if entry.kind == EntryKind::Membership {
+                let members = Members::decode(&entry.body).ok_or(io::ErrorKind::InvalidData.into());
+                let version = members.and_then(|members| supported(members.version));
+                let failed = |error| (format!("{} is unusable: {error}", log.object), self.point());
+                self.state.set_version(version.map_err(failed)?);
+            }
+            self.index = index.value();
+            if self.index == log.digest.0 {
+                if self.state.digest() != log.digest.1 {
+                    let problem = format!("the replay differs from the digest in {}", log.object);
+                    return Err((problem, self.verified));
+                }
+                (self.verified, has_matched) = (self.point(), true);
+            }
+            if matches!(target, Target::Revision(revision) if revision <= self.point().revision) {
+                self.has_arrived = true;
+                break;
+            }
+        }
+        while self.state.maintain() {}
+        Ok(has_matched)
+    }
+}

@@ -1,0 +1,237 @@
+//! Tests of an archive in a directory, with each kind of damage.
+
+use std::fs;
+
+use quorate_log::{BlockBuilder, EntryKind};
+use quorate_proto::etcdserverpb::PutRequest;
+use quorate_raft::{Index, Term};
+use quorate_replica::{Command, RawStateMachine, ReplyMode};
+use quorate_state::{Entry, ServerState};
+use tempfile::TempDir;
+use tokio::runtime::{Builder, Runtime};
+
+use super::seal::{CHUNK_BYTES, Opener};
+use super::*;
+use crate::backup::SUPPORTED;
+
+/// The time of the first entry. Entry `n` has the time `START + n`, and creates revision `n + 1`.
+const START: u64 = 1_800_000_000;
+
+fn key(byte: u8) -> Key {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, [byte; 32]).unwrap();
+    Key::load(Some(file.path())).unwrap()
+}
+
+/// A leader that uploads on request.
+struct Source {
+    directory: TempDir,
+    runtime: Runtime,
+    archive: Archive,
+    state: ServerState,
+    blocks: Vec<Block>,
+    /// The digest after each entry.
+    digests: Vec<u64>,
+}
+
+impl Source {
+    /// Returns an archive with checkpoints at 0 and 20, and four log objects of ten entries each.
+    fn filled(history: u64, key: Key) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let location = Location::parse(directory.path().to_str().unwrap()).unwrap();
+        let runtime = Builder::new_current_thread().build().unwrap();
+        let (archive, (state, blocks, digests)) =
+            (Archive::new(&location, history, key), Default::default());
+        let mut source = Self { directory, runtime, archive, state, blocks, digests };
+        source.state.set_version(SUPPORTED);
+        for first in [1, 11, 21, 31] {
+            if first % 20 == 1 {
+                source.checkpoint(first);
+            }
+            (first..first + 10).for_each(|index| source.put(index));
+            source.upload(first, first + 9, 0);
+        }
+        source
+    }
+
+    fn put(&mut self, index: u64) {
+        let put = PutRequest {
+            key: format!("k{}", index % 7).into(),
+            value: "secret".into(),
+            ..Default::default()
+        };
+        let body = Entry { time: Some(START + index), ..Entry::new(put) }.encode();
+        let (index, term, mut block) = (Index::new(index), Term::new(1), BlockBuilder::new());
+        block.push(EntryKind::Command, 1, index.value(), &body);
+        self.blocks.push(block.finish(index, term));
+        self.state.apply(
+            &[Command { index, term, body, reply_mode: ReplyMode::NoReply }],
+            &mut Vec::new(),
+        );
+        self.digests.push(self.state.digest());
+    }
+
+    fn checkpoint(&self, first: u64) {
+        let object = object(Kind::Checkpoint, first, self.blocks.len() as u64);
+        let bytes =
+            self.archive.write_checkpoint(object, (SUPPORTED, self.state.snapshot()), Vec::new());
+        self.runtime.block_on(self.archive.put_checkpoint(object, &bytes.unwrap()[..])).unwrap();
+    }
+
+    /// Uploads some entries, with a digest that is wrong by `error`.
+    fn upload(&self, first: u64, last: u64, error: u64) {
+        let [start, end] = [first - 1, last].map(|it| usize::try_from(it).unwrap());
+        let (blocks, digest) = (&self.blocks[start..end], (last, self.digests[end - 1] ^ error));
+        self.runtime
+            .block_on(self.archive.put_log(object(Kind::Log, first, last), blocks, digest))
+            .unwrap();
+    }
+
+    fn file(&self, kind: Kind, first: u64, last: u64) -> PathBuf {
+        self.archive
+            .location
+            .directory
+            .as_ref()
+            .unwrap()
+            .join(object(kind, first, last).to_string())
+    }
+
+    fn location(&self) -> Location {
+        Location::parse(self.directory.path().to_str().unwrap()).unwrap()
+    }
+
+    fn restore(&self, target: Target) -> Result<i64, String> {
+        let restored = restore(&self.location(), self.archive.key.clone(), target, &|_, _| ());
+        let Restored { backup, point } = restored.map_err(|error| error.to_string())?;
+        let hash =
+            |store: &quorate_store::Store| store.reader().view().content_hash(point.revision);
+        assert_eq!(hash(&backup.store), hash(self.state.store()));
+        Ok(backup.store.status().revision)
+    }
+
+    fn verify(&self) -> Verified {
+        verify(&self.location(), self.archive.key.clone(), &|_, _| ()).unwrap()
+    }
+}
+
+fn object(kind: Kind, first: u64, last: u64) -> Object {
+    Object { kind, first, last, revision: last + 1, time: START + last, bytes: 0 }
+}
+
+#[test]
+fn each_revision_and_each_second_can_be_restored() {
+    let source = Source::filled(1, key(1));
+    // Another leader has uploaded some entries again.
+    source.upload(15, 33, 0);
+    for index in 0..=40_u64 {
+        let revision = Ok(index.cast_signed() + 1);
+        assert_eq!(source.restore(Target::Revision(index.cast_signed() + 1)), revision);
+        assert_eq!(source.restore(Target::Time(START + index + 1)), revision);
+    }
+    assert_eq!(source.restore(Target::Latest), Ok(41));
+    assert!(source.restore(Target::Revision(42)).unwrap_err().contains("restored is revision 41 "));
+    assert!(source.restore(Target::Time(START)).unwrap_err().contains("the first one that can be"));
+    let Verified { periods, digests, errors, warnings, .. } = source.verify();
+    assert_eq!((periods[0].map(|it| it.revision), periods.len()), ([1, 41], 1));
+    assert!(5 <= digests && errors.is_empty() && warnings.is_empty(), "{errors:?}");
+    let content = fs::read(source.file(Kind::Log, 1, 10)).unwrap();
+    assert!(!content.windows(6).any(|part| part == b"secret"));
+}
+
+#[test]
+fn each_fault_of_an_object_names_the_last_good_point() {
+    type Fault = fn(&Source, PathBuf);
+    fn replace(history: u64, key: Key, file: PathBuf) {
+        fs::copy(Source::filled(history, key).file(Kind::Log, 31, 40), file).unwrap();
+    }
+    let faults: [Fault; 8] = [
+        |_, file| fs::remove_file(file).unwrap(),
+        |_, file| fs::write(file, "").unwrap(),
+        |_, file| fs::write(&file, &fs::read(&file).unwrap()[..100]).unwrap(),
+        |_, file| fs::write(&file, [fs::read(&file).unwrap(), vec![0]].concat()).unwrap(),
+        |source, file| fs::copy(source.file(Kind::Log, 21, 30), file).map(drop).unwrap(),
+        |_, file| replace(2, key(1), file),
+        |_, file| replace(1, Key::default(), file),
+        |source, _| source.upload(31, 40, 1),
+    ];
+    for (number, fault) in faults.into_iter().enumerate() {
+        let mut source = Source::filled(1, key(1));
+        source.put(41);
+        source.upload(41, 41, 0);
+        fault(&source, source.file(Kind::Log, 31, 40));
+        for target in [Target::Latest, Target::Revision(42), Target::Time(START + 99)] {
+            let error = source.restore(target).unwrap_err();
+            assert!(error.contains("can be restored is revision 31 ("), "{number}: {error}");
+        }
+        assert_eq!(source.restore(Target::Revision(31)), Ok(31));
+        let errors = source.verify().errors;
+        assert!(errors.len() == 1 && errors[0].contains("revision 31 ("), "{number}: {errors:?}");
+    }
+}
+
+#[test]
+fn a_damaged_checkpoint_is_bypassed_and_reported() {
+    let source = Source::filled(1, Key::default());
+    fs::write(source.file(Kind::Checkpoint, 21, 20), "damaged").unwrap();
+    assert_eq!(source.restore(Target::Latest), Ok(41));
+    assert_eq!(source.verify().errors.len(), 1);
+    fs::write(source.file(Kind::Checkpoint, 1, 0), "damaged").unwrap();
+    assert!(source.restore(Target::Latest).unwrap_err().ends_with("no point can be restored"));
+}
+
+#[test]
+fn a_gap_that_the_cluster_left_is_only_a_warning() {
+    let mut source = Source::filled(1, Key::default());
+    (41..=50).for_each(|index| source.put(index));
+    source.checkpoint(41);
+    let Verified { periods, errors, warnings, .. } = source.verify();
+    let periods = Vec::from_iter(periods.iter().map(|period| period.map(|it| it.revision)));
+    assert_eq!((periods, errors.len(), warnings.len()), (vec![[1, 41], [51, 51]], 0, 1));
+    assert!(source.restore(Target::Revision(45)).unwrap_err().contains("is revision 41 ("));
+    assert_eq!(source.restore(Target::Latest), Ok(51));
+}
+
+#[test]
+fn the_key_and_the_archive_must_be_unambiguous() {
+    let error = |source: &Source, key| {
+        restore(&source.location(), key, Target::Latest, &|_, _| ()).unwrap_err().to_string()
+    };
+    let mut source = Source::filled(1, key(1));
+    assert!(error(&source, key(2)).contains("has another key"));
+    assert!(error(&source, Key::default()).contains("is encrypted"));
+    assert!(error(&Source::filled(1, Key::default()), key(1)).contains("is not encrypted"));
+    let first = source.archive.location.clone();
+    source.archive = Archive::new(&source.location(), 2, key(1));
+    source.checkpoint(1);
+    assert!(error(&source, key(1)).contains(first.url()));
+    assert_eq!(restore(&first, key(1), Target::Revision(5), &|_, _| ()).unwrap().point.revision, 5);
+}
+
+#[test]
+fn the_retention_keeps_the_checkpoint_before_its_start() {
+    let source = Source::filled(1, Key::default());
+    let list = |index_max| source.runtime.block_on(source.archive.list(true, index_max)).unwrap();
+    let (listing, retention) = (list(u64::MAX), Duration::from_secs(100));
+    assert_eq!([listing.end(), list(35).end()], [Some(40), Some(30)]);
+    assert_eq!([44, 45].map(|now| listing.needs_checkpoint(START + now, retention)), [false, true]);
+    assert_eq!(listing.expired(START + 120, retention), []);
+    let expired = listing.expired(u64::MAX, retention);
+    assert_eq!(Vec::from_iter(expired.iter().map(|it| it.last)), [0, 10, 20]);
+    source.runtime.block_on(source.archive.delete(&expired)).unwrap();
+    assert_eq!([21, 41].map(|it| source.restore(Target::Revision(it))), [Ok(21), Ok(41)]);
+    assert_eq!(source.verify().errors, [""; 0]);
+}
+
+#[test]
+fn an_object_cannot_end_at_the_boundary_of_a_chunk() {
+    for length in [0, CHUNK_BYTES - 1, CHUNK_BYTES, 2 * CHUNK_BYTES + 1] {
+        let mut sealer = Sealer::new(&Key::default(), "name", Vec::new()).unwrap();
+        sealer.write_all(&vec![7; length]).unwrap();
+        let sealed = sealer.finish().unwrap();
+        let open = |bytes: &[u8]| {
+            io::copy(&mut Opener::new(&Key::default(), "name", bytes)?, &mut io::sink())
+        };
+        assert_eq!(open(&sealed).unwrap(), length as u64);
+        assert!(open(&sealed[..sealed.len() - length % CHUNK_BYTES - 16]).is_err());
+    }
+}

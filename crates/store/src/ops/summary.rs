@@ -1,0 +1,91 @@
+//! The reads behind reports: the first key of a range, and each key with its history.
+
+use std::ops::ControlFlow;
+
+use quorate_proto::mvccpb::KeyValue;
+
+use crate::View;
+use crate::mvcc::Walk;
+use crate::mvcc::leaf::{HistoryVisitor, Revisions, Visitor};
+use crate::mvcc::span::Span;
+use crate::mvcc::version::Version;
+
+/// One key with all its readable versions. The key may be deleted.
+#[derive(Clone, Copy, Debug)]
+pub struct KeySummary<'a> {
+    /// The key.
+    pub key: &'a [u8],
+    /// The current value, or `None` if the key is deleted.
+    pub value: Option<&'a [u8]>,
+    /// The id of the current lease, or 0.
+    pub lease: i64,
+    /// The revision that last created the key.
+    pub create_revision: i64,
+    /// The bytes of the keys and values of all versions that are not current.
+    pub history_bytes: usize,
+}
+
+impl View {
+    /// Returns the first key of a range. Unlike a range request, it does not count the others.
+    pub fn first(&self, key: &[u8], range_end: &[u8]) -> Option<KeyValue> {
+        let mut first = First(None);
+        self.context().scan(&Span::new(key, range_end), self.revision(), &mut first);
+        first.0
+    }
+
+    /// Visits the keys of a range in ascending order. `visit` may run under the store's lock, so it
+    /// must be quick.
+    pub fn summarize(&self, key: &[u8], range_end: &[u8], visit: impl FnMut(KeySummary<'_>)) {
+        let (status, context) = (self.status(), self.context());
+        let all = Revisions { after: 0, through: status.revision, compacted: status.compacted };
+        let span = Span::new(key, range_end);
+        let mut visitor = Summarizer { span, visit, is_done: false, left: 0, history_bytes: 0 };
+        let mut walk = Walk::new(all).starting_at(key);
+        while !visitor.is_done && context.walk(&mut walk, &mut visitor) {}
+    }
+}
+
+struct First(Option<KeyValue>);
+
+impl Visitor for First {
+    fn visit(&mut self, version: &Version) -> ControlFlow<()> {
+        self.0 = Some(version.key_value(&version.metadata()));
+        ControlFlow::Break(())
+    }
+}
+
+struct Summarizer<'a, F> {
+    span: Span<'a>,
+    visit: F,
+    is_done: bool,
+    /// The number of the current key's versions that have not been visited.
+    left: usize,
+    history_bytes: usize,
+}
+
+impl<F: FnMut(KeySummary<'_>)> HistoryVisitor for Summarizer<'_, F> {
+    fn key(&mut self, key: &[u8], versions: usize) {
+        (self.is_done, self.left, self.history_bytes) = (!self.span.reaches(key), versions, 0);
+    }
+
+    fn version(&mut self, version: &Version) -> ControlFlow<()> {
+        if self.is_done {
+            return ControlFlow::Break(());
+        }
+        let metadata = version.metadata();
+        let (key, value) = (version.key_in(&metadata), version.value(&metadata));
+        self.left -= 1;
+        let is_current = self.left == 0 && !version.is_tombstone();
+        self.history_bytes += if is_current { 0 } else { key.len() + value.len() };
+        if self.left == 0 {
+            (self.visit)(KeySummary {
+                key,
+                value: is_current.then_some(value),
+                lease: metadata.lease,
+                create_revision: metadata.create_revision,
+                history_bytes: self.history_bytes,
+            });
+        }
+        ControlFlow::Continue(())
+    }
+}
