@@ -46,4 +46,6 @@ COPY . .
 RUN cargo build --release --locked -p quorate && cp target/release/quorate /quorate
 
 FROM member
+# A continuous backup verifies its S3 server with these CAs. The pattern allows a base without them.
+COPY --from=build /etc/ssl/certs/ca-certificates.cr[t] /etc/ssl/certs/
 COPY --from=build /quorate /usr/local/bin/quorate

@@ -192,7 +192,7 @@ def debian_package(prefix, architecture, work, is_optimised):
 
 
 def image_base(prefix, architecture, work):
-    """Returns a root directory with Debian's static BusyBox and the licences."""
+    """Returns a root directory with Debian's static BusyBox, its CAs and the licences."""
     root, apt = work / f"image-{architecture}", work / f"apt-{architecture}"
     (apt / "lists/partial").mkdir(parents=True)
     write(apt / "list", f"deb [signed-by={DEBIAN_KEYRING}] {DEBIAN_MIRROR} {DEBIAN_SUITE} main\n")
@@ -219,6 +219,14 @@ def image_base(prefix, architecture, work):
     install(f"/{licence}", root / licence)
     # This file names the exact sources of BusyBox, and scanners for vulnerabilities read it.
     write(root / "var/lib/dpkg/status.d/busybox-static", run("dpkg-deb", "--field", package))
+    # A continuous backup verifies its S3 server with these CAs.
+    run("apt-get", "-qq", *options, "download", "ca-certificates", cwd=apt)
+    run("dpkg-deb", "--extract", *apt.glob("ca-certificates*.deb"), apt / "files")
+    authorities = sorted(apt.glob("files/usr/share/ca-certificates/mozilla/*.crt"))
+    bundle = "".join(file.read_text() for file in authorities)
+    write(root / "etc/ssl/certs/ca-certificates.crt", bundle)
+    notice = "usr/share/doc/ca-certificates/copyright"
+    install(apt / "files" / notice, root / notice)
     shutil.copytree(prefix / "share/doc", root / "usr/local/share/doc")
     (root / "tmp").mkdir()
     (root / "tmp").chmod(0o1777)

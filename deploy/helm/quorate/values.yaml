@@ -64,6 +64,16 @@ extraEnvVars: []
 extraVolumes: []
 extraVolumeMounts: []
 
+backup:
+  # The target of the continuous backup: s3://BUCKET/PATH, or a volume that all members share.
+  url: ""
+  # The period within which every point stays restorable. The default is 7d.
+  retention: ""
+  # A Secret whose entries become variables, such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL.
+  existingSecret: ""
+  # A Secret whose entry `key` encrypts the backup. Keep a copy outside of this cluster.
+  existingKeySecret: ""
+
 # The quota of the store is about half of the memory limit.
 resources:
   requests:

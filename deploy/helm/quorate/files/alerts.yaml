@@ -53,6 +53,16 @@ groups:
         expr: increase(quorate_snapshots_failed_total{job="quorate"}[1h]) > 0
         labels: {severity: warning}
         annotations: {summary: "A snapshot could not be written."}
+      - alert: QuorateBackupFails
+        expr: max by (job) (quorate_backup_age_seconds{job="quorate"}) > 60 or max by (job) (quorate_backup_failing{job="quorate"}) == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations: {summary: "The continuous backup lacks recent writes."}
+      - alert: QuorateBackupNotSet
+        expr: quorate_backup_enabled{job="quorate"} == 0 and on (job) quorate_backup_enabled{job="quorate"} == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations: {summary: "The member has no --backup-url, so nothing is uploaded while it leads."}
       - alert: QuorateCertificateExpires
         expr: quorate_tls_expiry_timestamp_seconds{job="quorate"} - time() < 30 * 86400
         labels: {severity: warning}

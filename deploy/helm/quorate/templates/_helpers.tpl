@@ -54,7 +54,8 @@ labels:
 {{- define "quorate.secret" -}}
 {{- $auth := (first .).Values.auth }}
 {{- $own := dict "server" $auth.client.existingSecret "root" $auth.client.existingRootSecret
-  "peer" $auth.peer.existingSecret "password" $auth.rbac.existingSecret }}
+  "peer" $auth.peer.existingSecret "password" $auth.rbac.existingSecret
+  "backup" (dig "backup" "existingKeySecret" "" (first .).Values.AsMap) }}
 {{- get $own (last .) | default (print (include "quorate.fullname" (first .)) "-" (last .)) }}
 {{- end }}
 

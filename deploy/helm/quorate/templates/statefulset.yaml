@@ -3,6 +3,7 @@
 {{- $selector := dict "matchLabels" (include "quorate.memberLabels" . | fromYaml) }}
 {{- $client := include "quorate.scheme" $auth.client }}
 {{- $secrets := list }}
+{{- $backup := .Values.backup | default dict }}
 {{- $settings := dict
   "DATA_DIR" "/var/lib/quorate/data"
   "LISTEN_CLIENT_URLS" (print $client "://0.0.0.0:2379")
@@ -12,7 +13,13 @@
   "LOG_LEVEL" .Values.logLevel
   "AUTO_COMPACTION_MODE" .Values.autoCompactionMode
   "AUTO_COMPACTION_RETENTION" (.Values.autoCompactionRetention | toJson | trimAll "\"")
-  "UPGRADE_DELAY" .Values.upgradeDelay }}
+  "UPGRADE_DELAY" .Values.upgradeDelay
+  "BACKUP_URL" $backup.url
+  "BACKUP_RETENTION" $backup.retention }}
+{{- if $backup.existingKeySecret }}
+{{- $secrets = append $secrets "backup" }}
+{{- $settings = merge $settings (dict "BACKUP_KEY_FILE" "/etc/quorate/backup/key") }}
+{{- end }}
 {{- if $auth.client.secureTransport }}
 {{- $secrets = append $secrets "server" }}
 {{- $settings = merge $settings (dict
@@ -103,6 +110,10 @@ spec:
             {{- with .Values.extraEnvVars }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
+          {{- with $backup.existingSecret }}
+          envFrom:
+            - secretRef: {name: {{ quote . }}}
+          {{- end }}
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
