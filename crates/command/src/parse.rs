@@ -227,6 +227,7 @@ mod tests {
         assert_eq!("pop jobs".parse(), Ok(Command::Pop { topic: "jobs".into() }));
         let append = Command::Append { topic: "jobs".into(), message: "first one".into() };
         assert_eq!("APPEND jobs 'first one'".parse(), Ok(append));
+        assert_eq!("put x 1".parse(), set("x", "1"));
         assert_eq!("help".parse(), Ok(Command::Help { about: None }));
         assert_eq!("HELP set".parse(), Ok(Command::Help { about: Some(Verb::Set) }));
     }

@@ -26,10 +26,13 @@ impl Verb {
     pub const ALL: [Self; 7] =
         [Self::Set, Self::Get, Self::Del, Self::Create, Self::Append, Self::Pop, Self::Help];
 
-    /// Returns the verb with this name, ignoring case.
+    /// Returns the verb with this name, ignoring case. The names `put`, `send` and `take` of the
+    /// command line are also accepted.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|verb| verb.name().eq_ignore_ascii_case(name))
+        let aliases = [("put", Self::Set), ("send", Self::Append), ("take", Self::Pop)];
+        let mut names = Self::ALL.map(|verb| (verb.name(), verb)).into_iter().chain(aliases);
+        names.find_map(|(known, verb)| known.eq_ignore_ascii_case(name).then_some(verb))
     }
 
     /// Returns the name in upper case.
