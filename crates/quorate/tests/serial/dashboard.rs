@@ -229,14 +229,22 @@ async fn watch_and_grant_leases(member: &Member) -> TcpStream {
 /// Asserts that the keyboard reaches every control in a logical order, with a visible focus.
 fn is_usable_by_keyboard(browser: &mut Browser) {
     let mut path = Vec::new();
-    for _ in 0..9 {
+    for _ in 0..17 {
         browser.press("Tab");
         let focused = "document.activeElement.id || document.activeElement.textContent";
         path.push(browser.text(focused));
     }
     let expected = [
-        "Skip to the members",
+        "Skip to the content",
         "pause",
+        "Overview",
+        "Keys",
+        "Leases",
+        "Locks",
+        "Topics",
+        "Users",
+        "Usage",
+        "Alarms and backups",
         "n1",
         "n2",
         "n3",

@@ -5,6 +5,7 @@
 
 #![cfg(test)]
 
+mod console;
 mod containers;
 mod coordination;
 mod dashboard;

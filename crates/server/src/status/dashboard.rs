@@ -1,5 +1,5 @@
-//! The dashboard at `/`, which polls `GET /cluster` (docs/operating/status.md). All of its files
-//! are embedded in the binary.
+//! The dashboard at `/`, which polls `GET /cluster` (docs/operating/status.md), and its console
+//! (docs/operating/console.md). All of their files are embedded in the binary.
 
 use axum::http::{HeaderName, HeaderValue, header};
 use axum::response::{IntoResponse, Response};
@@ -8,21 +8,27 @@ use axum::routing::{MethodRouter, get};
 const JAVASCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// The path, the type and the content of each file.
-const ASSETS: [(&str, &str, &str); 7] = [
+const ASSETS: [(&str, &str, &str); 12] = [
     ("/", "text/html; charset=utf-8", include_str!("assets/index.html")),
     ("/dashboard/app.js", JAVASCRIPT, include_str!("assets/app.js")),
     ("/dashboard/login.js", JAVASCRIPT, include_str!("assets/login.js")),
     ("/dashboard/model.js", JAVASCRIPT, include_str!("assets/model.js")),
     ("/dashboard/charts.js", JAVASCRIPT, include_str!("assets/charts.js")),
+    ("/dashboard/api.js", JAVASCRIPT, include_str!("assets/api.js")),
+    ("/dashboard/view.js", JAVASCRIPT, include_str!("assets/view.js")),
+    ("/dashboard/console.js", JAVASCRIPT, include_str!("assets/console.js")),
+    ("/dashboard/keys.js", JAVASCRIPT, include_str!("assets/keys.js")),
+    ("/dashboard/editor.js", JAVASCRIPT, include_str!("assets/editor.js")),
     ("/dashboard/style.css", "text/css; charset=utf-8", include_str!("assets/style.css")),
     ("/dashboard/icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
 ];
 
 /// The content security policy. The page may load only its own assets, and may not be framed. It
 /// may connect to any HTTP address, because the membership can change while it is open.
+/// The last directive makes the browser reject any conversion of a string to markup or script.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
                       connect-src 'self' http: https:; base-uri 'none'; form-action 'none'; \
-                      frame-ancestors 'none'";
+                      frame-ancestors 'none'; require-trusted-types-for 'script'";
 
 /// Returns the dashboard's routes, which are not part of the OpenAPI document.
 pub(crate) fn routes() -> [(&'static str, MethodRouter); ASSETS.len()] {
@@ -82,9 +88,19 @@ mod tests {
         assert_eq!(text("/").matches("<script").count(), 1);
     }
 
+    /// Keys and values are untrusted, and some browsers lack trusted types.
+    #[test]
+    fn no_text_becomes_markup() {
+        for (path, _, text) in ASSETS {
+            for bad in ["innerHTML", "outerHTML", "insertAdjacentHTML", "document.write"] {
+                assert!(!text.contains(bad), "{bad} is in {path}");
+            }
+        }
+    }
+
     #[test]
     fn the_page_is_small() {
         let bytes: usize = ASSETS.iter().map(|(.., text)| text.len()).sum();
-        assert!(bytes < 60_000, "{bytes} bytes");
+        assert!(bytes < 110_000, "{bytes} bytes");
     }
 }

@@ -181,6 +181,7 @@ impl Browser {
             "Tab" => 9,
             "Enter" => 13,
             "ArrowUp" => 38,
+            "ArrowRight" => 39,
             "ArrowDown" => 40,
             other => panic!("{other} has no code here"),
         };

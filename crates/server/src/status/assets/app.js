@@ -1,8 +1,11 @@
 // Polls one member for the cluster status and renders it. Switches members if that one fails.
 
+import { page } from "./api.js";
 import { LineChart, drawLanes, short } from "./charts.js";
+import { clearConsole, drawConsole } from "./console.js";
 import { Login } from "./login.js";
 import { Model, roleOf, seconds } from "./model.js";
+import { $, element, number } from "./view.js";
 
 /** The polling intervals in milliseconds, with and without a leader. */
 const POLL_INTERVAL = 500;
@@ -13,7 +16,6 @@ const POLL_TIMEOUT = 3_000;
 const READ_TIMEOUT = 15_000;
 
 const model = new Model();
-const $ = (id) => document.getElementById(id);
 const charts = {
   throughput: new LineChart($("throughput"), "/s"),
   latency: new LineChart($("latency"), " ms"),
@@ -21,7 +23,6 @@ const charts = {
 const rows = new Map();
 /** The member whose log is shown; null selects the polled member. */
 let selected = null;
-let isPaused = false;
 /** The URL of the polled member; empty for the member that served the page. */
 let base = "";
 /** The start time of the active latency probe. */
@@ -30,10 +31,12 @@ let readBegan = null;
 const sleep = (millis) => new Promise((wake) => setTimeout(wake, millis));
 const path = (name) => (base ? `${base}/${name}` : name);
 const login = new Login(path, () => poll().then(show), () => {
-  // These tables show names of keys and topics, which the next user must not see.
+  // The log and the console show keys and topics, which the next user must not see.
   model.last.clear();
-  for (const id of ["log-table", "queue-table"]) $(id).tBodies[0].replaceChildren();
+  $("log-table").tBodies[0].replaceChildren();
+  clearConsole();
 });
+Object.assign(page, { login, model, draw: drawConsole });
 
 // Polling
 
@@ -63,19 +66,19 @@ async function poll() {
 
 async function watch() {
   for (;;) {
-    if (!isPaused && !login.isRequired) {
+    if (!page.isPaused && !login.isRequired) {
       await poll();
       show();
     }
     const hasLeader = model.answered && model.view && Model.leaderOf(model.view);
-    await sleep(hasLeader || isPaused ? POLL_INTERVAL : POLL_INTERVAL_FAST);
+    await sleep(hasLeader || page.isPaused ? POLL_INTERVAL : POLL_INTERVAL_FAST);
   }
 }
 
 /** Repeatedly measures the latency of a linearizable read. */
 async function measure() {
   for (;;) {
-    if (!isPaused && !login.isRequired) {
+    if (!page.isPaused && !login.isRequired) {
       const begun = performance.now();
       readBegan = begun;
       let isAnswered = false;
@@ -105,31 +108,26 @@ function setText(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
-function element(tag, properties, ...children) {
-  const made = Object.assign(document.createElement(tag), properties);
-  made.append(...children);
-  return made;
-}
-
-const number = (value) => value?.toLocaleString("en") ?? "–";
 const clockOf = (time) => time.toLocaleTimeString([], { hourCycle: "h23" });
 const nameOf = (id) => model.view.members.find((member) => member.id === id)?.name ?? id;
 
 function show() {
   if (login.isRequired) return;
+  drawConsole();
   const { health, word, why } = model.health();
   $("health").dataset.health = health;
   setText($("health-word"), word);
   setText($("health-why"), why);
   setText($("problems"), model.problems().join("\n"));
+  setText($("backup"), model.backup()?.words ?? "");
   setText($("upgrade"), model.upgrade());
   document.title = `${word} · quorate`;
   if (!model.view) return;
   showFacts();
+  if ($("overview").hidden) return;
   showMembers();
   showWatchers();
   showLog();
-  showQueues();
   showEvents();
   showCharts();
 }
@@ -177,9 +175,16 @@ function makeRow(member) {
   const line = element("tr", {},
     element("th", { scope: "row" }, button, id),
     ...Object.values(cells), element("td", {}, lag.whole), element("td", {}, timer.whole));
+  labelCells($("member-table"), line);
   const row = { line, button, cells, lag, timer };
   rows.set(member.id, row);
   return row;
+}
+
+/** Copies the headings to the cells of a row, which show them on a narrow screen. */
+function labelCells(table, line) {
+  const headings = table.tHead.rows[0].cells;
+  for (const cell of line.cells) cell.dataset.label = headings[cell.cellIndex].textContent;
 }
 
 function fillRow({ line, button, cells, lag, timer }, member) {
@@ -217,6 +222,7 @@ function showWatchers() {
     const cell = (field) => element("td", { className: "number" }, number(status?.[field]));
     return element("tr", {}, element("th", { scope: "row" }, member.name), ...fields.map(cell));
   });
+  for (const line of lines) labelCells($("watcher-table"), line);
   $("watcher-table").tBodies[0].replaceChildren(...lines);
 }
 
@@ -245,16 +251,6 @@ function showLog() {
   setText($("log-hint"), isOld && known
     ? `${member.name} does not answer: last updated ${age} ago.`
     : "Newest first; a star marks committed entries.");
-}
-
-function showQueues() {
-  const known = model.last.get(shownId());
-  const topics = known?.status.topics ?? [];
-  $("queues").hidden = !topics.length;
-  const lines = topics.map((topic) => element("tr", {},
-    element("td", { textContent: topic.topic }),
-    element("td", { className: "number", textContent: number(topic.length) })));
-  $("queue-table").tBodies[0].replaceChildren(...lines);
 }
 
 function showEvents() {
@@ -298,14 +294,14 @@ function choose(id) {
 }
 
 function pause() {
-  isPaused = !isPaused;
-  $("pause").ariaPressed = String(isPaused);
-  setText($("pause"), isPaused ? "Resume" : "Pause");
+  page.isPaused = !page.isPaused;
+  $("pause").ariaPressed = String(page.isPaused);
+  setText($("pause"), page.isPaused ? "Resume" : "Pause");
 }
 
 $("pause").addEventListener("click", pause);
 document.addEventListener("keydown", (event) => {
-  if (login.isRequired) return;
+  if (login.isRequired || event.target.closest("input, dialog")) return;
   if (event.key === "p" && !event.ctrlKey && !event.metaKey && !event.altKey) pause();
 });
 $("member-table").addEventListener("keydown", (event) => {
@@ -318,8 +314,18 @@ $("member-table").addEventListener("keydown", (event) => {
   next.querySelector("button").focus();
   next.querySelector("button").click();
 });
+document.querySelector(".skip").addEventListener("click", (event) => {
+  // The address names the view, so it must not change.
+  event.preventDefault();
+  $($("overview").hidden ? "console" : "members").focus();
+});
+addEventListener("hashchange", () => {
+  $("console").ariaBusy = "true";
+  show();
+});
 addEventListener("resize", () => model.view && showCharts());
 
+drawConsole();
 await poll();
 show();
 watch();

@@ -1,9 +1,9 @@
 // The login form. The token stays in this tab's storage, so the browser never sends it by itself.
 
+import { $ } from "./view.js";
+
 const TOKEN = "quorate-token";
 const TIMEOUT = 15_000;
-
-const $ = (id) => document.getElementById(id);
 
 export class Login {
   /** True while the form replaces the dashboard. */
@@ -32,10 +32,15 @@ export class Login {
     location.assign(URL.createObjectURL(new Blob([text], { type: "application/json" })));
   }
 
+  /** Returns the headers that identify the user. */
+  headers() {
+    const token = sessionStorage.getItem(TOKEN);
+    return token ? { authorization: `Bearer ${token}` } : {};
+  }
+
   /** Sends a request with the token. */
   send(name, timeout, options = {}) {
-    const token = sessionStorage.getItem(TOKEN);
-    const headers = token ? { authorization: `Bearer ${token}` } : {};
+    const headers = this.headers();
     const signal = AbortSignal.timeout(timeout);
     return fetch(this.path(name), { cache: "no-store", headers, signal, ...options });
   }

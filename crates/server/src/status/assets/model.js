@@ -103,6 +103,19 @@ export class Model {
     return [...new Set(members.flatMap((member) => member.status?.problems ?? []))];
   }
 
+  /** Describes the backup, if a member has one: `{ words, leader, isStopped }`. */
+  backup() {
+    if (!this.answered || !this.view.members.some((member) => member.status?.backup)) return null;
+    const leader = Model.leaderOf(this.view);
+    const backup = leader?.status.backup;
+    if (!backup) {
+      const cause = leader ? `the leader ${leader.name} lacks --backup-url` : "there is no leader";
+      return { words: `The backup has stopped, because ${cause}.`, isStopped: true };
+    }
+    const age = `The backup was last up to date ${duration(backup.age_ms)} ago.`;
+    return { words: backup.revision === null ? "No upload is complete yet." : age, leader };
+  }
+
   /** Returns the leader's description of a pending upgrade, or an empty text. */
   upgrade() {
     return (this.answered && Model.leaderOf(this.view)?.status.upgrade) || "";
@@ -129,7 +142,7 @@ export class Model {
       return { health: "lost", word: "No leader", why };
     }
     const leads = `${leader.name} leads in term ${leader.status.term}.`;
-    if (silent.length || this.problems().length) {
+    if (silent.length || this.problems().length || this.backup()?.isStopped) {
       return { health: "degraded", word: "Degraded", why: silent.length ? `${leads} ${missing}` : leads };
     }
     const all = members.length === 1 ? "The only member" : `All ${members.length} members`;
@@ -223,6 +236,15 @@ class Lane {
     if (isNear && last.role === role && last.term === term) return;
     this.segments.push({ from: at, to: at, role, term });
   }
+}
+
+/** Formats a duration with its two largest units. */
+export function duration(millis) {
+  const total = Math.round(millis / 1000);
+  const parts = [[total / 86_400, "d"], [total / 3600 % 24, "h"], [total / 60 % 60, "min"]];
+  const all = [...parts, [total % 60, "s"]].map(([value, unit]) => [Math.floor(value), unit]);
+  const first = all.findIndex(([value]) => value);
+  return all.slice(first, first + 2).filter(([value]) => value).flat().join(" ") || "0 s";
 }
 
 /** Formats a duration in seconds. */

@@ -1,0 +1,422 @@
+//! The dashboard's console in a real browser, as root and as a user with one role.
+//!
+//! `QUORATE_TEST_CONSOLE_KEYS` sets the number of keys in the store. The default is 3,000.
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use quorate_cluster::clients::browser::Browser;
+use quorate_cluster::clients::http::Request;
+use quorate_cluster::{Cluster, exclusive};
+use serde_json::{Value, json};
+
+const PASSWORD: &str = "first secret";
+const KEYS_PER_TRANSACTION: usize = 1_000;
+/// Markup that would report an error if it ran.
+const HOSTILE: &str = "<img src=x onerror=console.error(1)><script>console.error(2)<script>";
+const VIEWS: [&str; 8] =
+    ["", "keys?key=app/db/host", "leases", "locks", "topics", "users", "usage", "alarms"];
+
+/// The leases of a lock's holder, of its waiter, and of a key that only root may read.
+const HOLDER: u64 = 0x11;
+const WAITER: u64 = 0x12;
+const SECRET: u64 = 0x13;
+
+#[test]
+fn root_and_a_user_with_one_role_do_every_task() {
+    let _guard = exclusive();
+    let Some(mut console) = Console::start(&[]) else { return };
+    let setting = std::env::var("QUORATE_TEST_CONSOLE_KEYS").ok();
+    let keys = setting.map_or(3_000, |text| text.parse().expect("a number of keys"));
+    console.fill(keys);
+    for user in ["root", "ann"] {
+        console.log_in(user);
+        browse(&mut console, keys);
+        search(&mut console, keys);
+        edit(&mut console, &format!("app/edited/{user}"));
+        revert(&mut console, &format!("app/edited/{user}"));
+        preserve_values(&mut console, user);
+        list_leases_and_locks(&mut console);
+        list_the_rest(&mut console);
+        if user == "root" {
+            see_everything(&mut console)
+        } else {
+            see_one_role(&mut console)
+        }
+        fit_the_screen(&mut console);
+        console.activate("header", "Log out");
+        console.browser.wait_for("!document.body.textContent.includes('app/')");
+    }
+    assert_eq!(console.browser.errors(), [""; 0]);
+}
+
+#[test]
+fn the_history_has_times() {
+    let _guard = exclusive();
+    let Some(mut console) = Console::start(&[]) else { return };
+    console.log_in("root");
+    console.browser.wait_for(&format!("!{}.includes('version 0.2')", text_of("#cluster")));
+    console.put("key", "value", 0);
+    console.go("keys?key=key");
+    console.see("#history time", ":");
+}
+
+#[test]
+fn alarms_and_a_failing_backup_are_shown() {
+    let _guard = exclusive();
+    let folder = tempfile::tempdir().unwrap();
+    let target = folder.path().join("archive");
+    let flag = format!("--backup-url={}", target.display());
+    let Some(mut console) = Console::start(&[flag]) else { return };
+    console.log_in("root");
+    console.see("#backup", "The backup was last up to date");
+    console.see("#health-word", "Healthy");
+    console.go("alarms");
+    console.see("#backups", "archive");
+    console.see("#alarms", "No alarm is active.");
+
+    // A file in place of the directory makes every upload fail.
+    std::fs::rename(&target, folder.path().join("moved")).unwrap();
+    std::fs::write(&target, "").unwrap();
+    console.put("key", "value", 0);
+    console.see("#backups", "The backup is failing");
+    console.see("#health-word", "Degraded");
+
+    let id = console.call("maintenance/status", &json!({}))["header"]["member_id"].take();
+    let alarm = json!({ "action": "ACTIVATE", "memberID": id, "alarm": "NOSPACE" });
+    console.call("maintenance/alarm", &alarm);
+    console.see("#alarms", "n1 NOSPACE");
+    assert_eq!(console.browser.errors(), [""; 0]);
+}
+
+/// Walks the tree with the keyboard, turns a page, and follows the changes of another client.
+fn browse(console: &mut Console, keys: usize) {
+    console.go("keys");
+    console.browser.value("document.querySelector('.tree').focus()");
+    console.press(&["ArrowDown", "ArrowRight"]);
+    console.see(".tree", HOSTILE);
+    console.press(&["ArrowDown", "ArrowDown", "ArrowRight"]);
+    console.see(".tree", "host");
+    console.press(&["ArrowDown", "Enter"]);
+    console.see("#key", "db1.example.com");
+
+    console.activate(".tree", "many/");
+    console.see(".tree", "0000049");
+    let shown = console.browser.text("document.querySelector('.tree').textContent");
+    assert!(shown.replace(',', "").contains(&format!("many/{keys} keys")), "{shown}");
+    console.activate(".tree", "Next page");
+    console.see(".tree", "0000099");
+    console.browser.wait_for("document.querySelectorAll('.tree a').length < 70");
+
+    // The address alone reproduces the view.
+    let address = console.browser.text("location.href");
+    console.browser.open("about:blank");
+    console.browser.open(&address);
+    console.see(".tree", "0000099");
+    console.see("#key", "db1.example.com");
+
+    console.put("app/many/0000050-new", "", 0);
+    console.see(".tree", "0000050-new");
+    console.call("kv/deleterange", &json!({ "key": base64("app/many/0000050-new") }));
+    console.browser.wait_for(&format!("!{}.includes('0000050-new')", text_of(".tree")));
+}
+
+fn search(console: &mut Console, keys: usize) {
+    let last = format!("app/many/{:07}", keys - 1);
+    console.go("keys");
+    console.type_into("[name=prefix]", &last);
+    console.press(&["Enter"]);
+    console.see(".tree", &format!("{:07} 1 B", keys - 1));
+    console.go("keys");
+    console.type_into("[name=find]", "DB/HO");
+    console.press(&["Enter"]);
+    console.see(".tree", "app/db/host");
+}
+
+/// Creates and edits a key. The second edit conflicts with the write of another client.
+fn edit(console: &mut Console, key: &str) {
+    console.go("keys");
+    console.activate("#keys", "New key");
+    console.type_into("#change-key", key);
+    console.save("first");
+    console.see("#key", "first");
+    console.activate("#key", "Edit");
+    console.save("second");
+    console.see("#key", "second");
+
+    console.activate("#key", "Edit");
+    console.put(key, "theirs", 0);
+    console.see("#key", "theirs");
+    console.save("mine");
+    console.see("#change-error", "Someone else has changed this key");
+    console.see("#change-details ins", "theirs");
+    assert_eq!(console.browser.text("document.querySelector('textarea').value"), "mine");
+    assert_eq!(console.get(key)["value"], base64("theirs"));
+    console.activate("dialog", "Overwrite");
+    console.see("#key", "mine");
+}
+
+/// Reverts the key that [`edit`] has written, then deletes and restores it.
+fn revert(console: &mut Console, key: &str) {
+    console.see("#history li del", "theirs");
+    console.see("#history li ins", "mine");
+    console.activate("#history li:nth-child(4)", "Revert");
+    console.activate("dialog", "Revert");
+    console.see("#key", "first");
+
+    console.activate("#key", "Delete");
+    console.activate("dialog", "Delete");
+    console.see("#history li", "deleted");
+    assert_eq!(console.get(key), Value::Null);
+    console.go(&format!("keys?prefix={key}"));
+    console.activate("#keys", "History of the key");
+    console.activate("#history li:nth-child(2)", "Revert");
+    console.activate("dialog", "Revert");
+    console.see("#key", "first");
+    console.see("#history li:nth-child(2)", "deleted");
+}
+
+/// Types one letter into each value. All other bytes and the lease must stay.
+fn preserve_values(console: &mut Console, user: &str) {
+    let values = [
+        HOSTILE.into(),
+        b"\r\none\r\ntwo\r\n".to_vec(),
+        b"one\r\ntwo\nthree\r\\x41".to_vec(),
+        "\u{feff}{\"n\": 12345678901234567890123, \"s\": \"\u{a0}\u{202e}\\x41\"}".into(),
+        Vec::from_iter(0..=u8::MAX),
+        "a line of a large value\n".repeat(5_000).into(),
+    ];
+    for (index, value) in values.iter().enumerate() {
+        // A URL's path cannot name this key.
+        let key = [format!("app/edited/../{user}{index}").as_bytes(), b"\xff"].concat();
+        console.put(&key, value, HOLDER);
+        console.go(&format!("keys?key=app/edited/../{user}{index}%5Cxff"));
+        console.activate("#key", "Edit");
+        console.browser.call("Input.insertText", json!({ "text": "Z" }));
+        console.activate("dialog", "Save");
+        console.see("#history mark", "Z");
+        let stored = console.get(&key);
+        assert!(stored["value"] == base64([b"Z", &value[..]].concat()), "value {index} differs");
+        assert_eq!(stored["lease"], HOLDER.to_string());
+    }
+}
+
+fn list_leases_and_locks(console: &mut Console) {
+    console.go("locks");
+    console.see("#locks td:nth-child(2)", "worker-17 lease 11");
+    console.see("#locks td:nth-child(4)", "worker-18 lease 12");
+    console.activate("#locks", "12");
+    console.see("#lease", "app/lock/12");
+
+    console.go("leases");
+    console.see("#leases", "app/lock/12");
+    let left = "document.querySelector('#leases progress').value";
+    let before = console.browser.value(left);
+    console.browser.wait_for(&format!("{left} < {before} - 1000"));
+}
+
+fn list_the_rest(console: &mut Console) {
+    console.go("topics");
+    console.see("#topics", "jobs 1");
+    console.go("users");
+    console.see("#users", "ann app");
+    console.see("#roles", "read and write: app/…");
+    console.go("usage");
+    console.activate("#usage", "app/");
+    console.see("#usage td", "app/");
+    console.see("#usage", "app/many/");
+    console.see("#load", "The requests to this member");
+    console.go("alarms");
+    console.see("#alarms", "No alarm is active.");
+    console.see("#backups", "--backup-url");
+}
+
+fn see_everything(console: &mut Console) {
+    for view in ["keys", "leases", "topics", "usage"] {
+        console.go(view);
+        console.see("#console", "secret");
+    }
+    console.go("leases");
+    console.activate("#leases", "Next page");
+    console.see("#leases", "51 to 63 of 63");
+}
+
+fn see_one_role(console: &mut Console) {
+    for view in VIEWS.into_iter().skip(1).chain(["keys?find=e"]) {
+        console.go(view);
+        let text = console.browser.text(&text_of("#console"));
+        assert!(!text.contains("secret"), "{view}: {text}");
+        assert_eq!(console.browser.text(&text_of("#console .error")), "", "{view}");
+    }
+    console.go("keys?key=motd");
+    console.see("#key", "You may read this key, but not change it.");
+    console.go("keys?key=secret/key");
+    console.see("#key", "Your roles do not allow");
+}
+
+/// Asserts that no view is wider than the screen, and that no table is wider than its section.
+fn fit_the_screen(console: &mut Console) {
+    let wide = "[...document.querySelectorAll('html, section')] \
+                .filter((part) => part.clientWidth < part.scrollWidth).length";
+    for view in VIEWS {
+        console.go(view);
+        for (width, colours) in [(390, "dark"), (1_100, "light")] {
+            console.browser.size(width, 800);
+            console.browser.colours(colours);
+            console.browser.wait_for(&format!("innerWidth === {width} && {wide} === 0"));
+        }
+    }
+}
+
+fn base64(bytes: impl AsRef<[u8]>) -> String {
+    BASE64_STANDARD.encode(bytes)
+}
+
+/// Returns a JavaScript expression for the visible text of an element, with single spaces.
+fn text_of(selector: &str) -> String {
+    format!("(document.querySelector({selector:?})?.innerText ?? '').replace(/\\s+/g, ' ')")
+}
+
+/// A browser with the page of a member that has users.
+struct Console {
+    browser: Browser,
+    cluster: Cluster,
+    /// The token of root, for the requests of another client.
+    token: String,
+}
+
+impl Console {
+    /// Returns `None` if Chromium is not installed.
+    fn start(flags: &[String]) -> Option<Self> {
+        let Some(mut browser) = Browser::start() else {
+            println!("skipped: there is no Chromium; install it, or set QUORATE_TEST_CHROMIUM");
+            return None;
+        };
+        let mut cluster = Cluster::new(1);
+        let member = &mut cluster.members[0];
+        let file = member.data_dir.with_extension("password");
+        std::fs::write(&file, PASSWORD).unwrap();
+        member.flags.extend_from_slice(flags);
+        member.flags.extend([
+            format!("--root-password-file={}", file.display()),
+            format!("--max-txn-ops={KEYS_PER_TRANSACTION}"),
+            "--bcrypt-cost=4".to_owned(),
+            "--auth-token-ttl=3600".to_owned(),
+        ]);
+        cluster.start_all();
+        let member = &cluster.members[0];
+        let login = json!({ "name": "root", "password": PASSWORD }).to_string();
+        let answer = Request::new("POST", "/login").body(login).send(member.client_port).unwrap();
+        let token = format!("Bearer {}", answer.json()["token"].as_str().unwrap());
+        browser.size(1_100, 800);
+        browser.open(&member.client_url());
+        Some(Self { browser, cluster, token })
+    }
+
+    /// Creates the user `ann`, whose role covers `app/`, and the data of all views.
+    fn fill(&self, keys: usize) {
+        self.call("auth/role/add", &json!({ "name": "app" }));
+        for perm in [
+            json!({ "permType": "READWRITE", "key": base64("app/"), "range_end": base64("app0") }),
+            json!({ "key": base64("motd") }),
+            json!({ "key": base64("/quorate/topics/jobs") }),
+        ] {
+            self.call("auth/role/grant", &json!({ "name": "app", "perm": perm }));
+        }
+        self.call("auth/user/add", &json!({ "name": "ann", "password": PASSWORD }));
+        self.call("auth/user/grant", &json!({ "user": "ann", "role": "app" }));
+        for id in [HOLDER, WAITER, SECRET].into_iter().chain(900..960) {
+            self.call("lease/grant", &json!({ "ID": id, "TTL": 7_200 }));
+        }
+        for lease in [HOLDER, WAITER] {
+            self.put(format!("app/lock/{lease:x}"), format!("worker-{lease}"), lease);
+        }
+        self.put("secret/key", "", SECRET);
+        self.put("motd", "hello", 0);
+        self.put("app/db/host", "db1.example.com", 0);
+        self.put(format!("app/{HOSTILE}"), HOSTILE, 0);
+        for topic in ["jobs", "secret"] {
+            self.send("PUT", "/topic", &json!({ "topic": topic }));
+            self.send("PUT", "/message", &json!({ "topic": topic, "message": 1 }));
+        }
+        for first in (0..keys).step_by(KEYS_PER_TRANSACTION) {
+            let indexes = first..keys.min(first + KEYS_PER_TRANSACTION);
+            let pairs = indexes.map(|index| (format!("app/many/{index:07}"), json!(1)));
+            self.send("PUT", "/kv", &Value::Object(pairs.collect()));
+        }
+    }
+
+    fn send(&self, method: &str, path: &str, body: &Value) -> Value {
+        let request = Request::new(method, path).header("authorization", &self.token);
+        let answer = request.body(body.to_string()).send(self.cluster.members[0].client_port);
+        let answer = answer.unwrap();
+        assert_eq!(answer.status, 200, "{path}: {answer:?}");
+        answer.json()
+    }
+
+    fn call(&self, path: &str, body: &Value) -> Value {
+        self.send("POST", &format!("/v3/{path}"), body)
+    }
+
+    fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, lease: u64) {
+        self.call("kv/put", &json!({ "key": base64(key), "value": base64(value), "lease": lease }));
+    }
+
+    fn get(&self, key: impl AsRef<[u8]>) -> Value {
+        self.call("kv/range", &json!({ "key": base64(key) }))["kvs"][0].clone()
+    }
+
+    fn log_in(&mut self, user: &str) {
+        self.browser.wait_for("document.querySelector('#login-submit:enabled')?.checkVisibility()");
+        self.type_into("#login-name", user);
+        self.type_into("#login-password", PASSWORD);
+        self.press(&["Enter"]);
+        self.see("#user", user);
+    }
+
+    /// Opens a view, and waits until it is drawn.
+    fn go(&mut self, view: &str) {
+        self.browser.value(&format!(
+            "new Promise((done) => {{
+                const address = new URL('#{view}', location).href;
+                if (address === location.href) return done();
+                onhashchange = (event) => event.newURL === address && done();
+                location.assign(address);
+            }})"
+        ));
+        self.browser.wait_for("!document.querySelector('[aria-busy]')");
+    }
+
+    /// Waits until the first element that matches `selector` contains a text.
+    fn see(&mut self, selector: &str, text: &str) {
+        self.browser.wait_for(&format!("{}.includes({text:?})", text_of(selector)));
+    }
+
+    fn press(&mut self, keys: &[&str]) {
+        for key in keys {
+            self.browser.press(key);
+        }
+    }
+
+    /// Presses Enter on the first link or button within `scope` whose text begins with `label`.
+    fn activate(&mut self, scope: &str, label: &str) {
+        let control = format!(
+            "[...document.querySelectorAll('{scope} :is(a, button)')] \
+             .find((one) => one.checkVisibility() && one.textContent.startsWith({label:?}))"
+        );
+        self.browser.wait_for(&format!("!document.querySelector('[aria-busy]') && {control}"));
+        self.browser.value(&format!("{control}.focus()"));
+        self.press(&["Enter"]);
+    }
+
+    /// Replaces the text of a field.
+    fn type_into(&mut self, selector: &str, text: &str) {
+        let field = format!("document.querySelector({selector:?})");
+        self.browser.value(&format!("{field}.focus(), {field}.select()"));
+        self.browser.call("Input.insertText", json!({ "text": text }));
+    }
+
+    /// Replaces the value in the editor, and submits it.
+    fn save(&mut self, value: &str) {
+        self.type_into("#change-value", value);
+        self.activate("dialog", "Save");
+    }
+}
