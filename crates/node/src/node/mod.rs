@@ -442,6 +442,7 @@ where
             self.linearize().await?;
         }
         let current = self.status().cluster_version;
+        let needed = needed.highest(current);
         current.covers(needed).then_some(()).ok_or(Error::NeedsUpgrade { needed, current })
     }
 

@@ -189,7 +189,7 @@ fn a_hangup_stops_a_member_cleanly() {
 fn a_misspelled_variable_causes_a_warning() {
     let mut command = quorate(&["serve", "--heartbeat-interval=0"]);
     let variables =
-        [("QUORATE_DATADIR", "x"), ("QUORATE_PORT", "tcp://a:1"), ("QUORATE_CERT", "c")];
+        [("QUORATE_DATADIR", "x"), ("QUORATE_PORT", "tcp://a:1"), ("QUORATE_HOST", "c")];
     let log = quorate_cluster::process::run_command(command.envs(variables)).stderr;
     assert!(log.contains("QUORATE_DATA_DIR?") && log.matches("did you mean").count() == 1, "{log}");
 }

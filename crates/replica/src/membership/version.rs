@@ -89,7 +89,9 @@ impl Version {
         Self { release: self.release.min(other.release), machine: self.machine.min(other.machine) }
     }
 
-    fn highest(self, other: Self) -> Self {
+    /// Returns the lowest version that covers both.
+    #[must_use]
+    pub fn highest(self, other: Self) -> Self {
         Self { release: self.release.max(other.release), machine: self.machine.max(other.machine) }
     }
 }

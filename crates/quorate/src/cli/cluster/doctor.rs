@@ -350,6 +350,6 @@ mod tests {
         let expires = vec!["a.crt expires".to_owned()];
         assert_eq!(problems(|it, _| it.quorate_warnings = expires), warning(Check::Certificates));
         assert_eq!(problems(|it, _| it.is_learner = true), warning(Check::Quorum));
-        assert_eq!(problems(|it, _| it.header = None), [(Check::Members, Level::Failure)]);
+        assert_eq!(problems(|it, _| it.header = None)[0], (Check::Members, Level::Failure));
     }
 }

@@ -26,6 +26,12 @@ use crate::rounds;
 /// The age from which a write must be in the archive.
 const LOSS_MAX: Duration = Duration::from_secs(5);
 
+/// The users of the S3 server. The test creates the bucket without a signature.
+const USERS: &str = r#"{"identities": [
+    {"name": "anonymous", "actions": ["Admin"]},
+    {"name": "member", "actions": ["Read", "Write", "List"],
+     "credentials": [{"accessKey": "member", "secretKey": "secret"}]}]}"#;
+
 /// A SeaweedFS server with the bucket `backups`.
 struct S3 {
     command: Command,
@@ -38,11 +44,16 @@ impl S3 {
     fn start(weed: &Path, directory: &Path) -> Self {
         let (port, key_file) = (ports::free(), directory.join("key"));
         fs::write(&key_file, [7; 32]).unwrap();
+        fs::write(directory.join("users.json"), USERS).unwrap();
         let mut command = Command::new(weed);
         command.args(["server", "-ip=127.0.0.1", "-dir=.", "-s3", "-s3.port.iceberg=0"]);
         command.args(["-master.volumeSizeLimitMB=64", "-volume.max=32", "-volume.minFreeSpace=0"]);
         command.args(["-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock"]);
-        command.args(["-master.telemetry=false", &format!("-s3.port={port}")]);
+        command.args([
+            "-s3.config=users.json",
+            "-master.telemetry=false",
+            &format!("-s3.port={port}"),
+        ]);
         for name in ["master.port", "volume.port", "filer.port"] {
             command.arg(format!("-{name}={}", ports::free()));
         }
@@ -53,10 +64,11 @@ impl S3 {
         Self { process: Process::spawn(&mut command), command, port, key_file }
     }
 
-    fn variables(&self) -> [String; 4] {
+    fn variables(&self) -> [String; 5] {
         [
             format!("AWS_ENDPOINT_URL=http://127.0.0.1:{}", self.port),
-            "AWS_SKIP_SIGNATURE=true".to_owned(),
+            "AWS_ACCESS_KEY_ID=member".to_owned(),
+            "AWS_SECRET_ACCESS_KEY=secret".to_owned(),
             "NO_PROXY=127.0.0.1".to_owned(),
             format!("QUORATE_BACKUP_KEY_FILE={}", self.key_file.display()),
         ]
