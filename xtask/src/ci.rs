@@ -81,6 +81,8 @@ const STEPS: [Step; 7] = [
                 "quorate-fuzz",
                 "--exclude",
                 "quorate-explore",
+                "--exclude",
+                "quorate-playground",
                 "--no-verify",
                 "--allow-dirty",
                 "--quiet",

@@ -7,6 +7,7 @@ mod faults;
 mod features;
 mod fuzz;
 mod mutants;
+mod playground;
 mod sweep;
 mod tidy;
 
@@ -47,6 +48,7 @@ fn main() -> ExitCode {
         ["fuzz", ref rest @ ..] => fuzz::run(&root(), rest),
         ["mutants", "help" | "--help" | "-h"] => print(mutants::USAGE),
         ["mutants", ref rest @ ..] => mutants::run(&root(), rest),
+        ["playground", ref rest @ ..] => playground::run(&root(), rest),
         ["sweep", "help" | "--help" | "-h"] => print(sweep::USAGE),
         ["sweep", ref rest @ ..] => sweep::run(&root(), rest),
         ["help" | "--help" | "-h"] => print(USAGE),

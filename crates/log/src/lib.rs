@@ -45,6 +45,7 @@ pub use disk::memory::{
     crash::Choices,
     fault::{Fault, Operation, OperationKind},
 };
+#[cfg(unix)]
 pub use disk::real::{RealDisk, RealFile, RealLock};
 pub use disk::{Disk, DiskFile};
 pub use error::{CloseError, FormatError, OpenError, ReadError, SyncFailure, is_full};

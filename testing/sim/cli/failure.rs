@@ -26,6 +26,9 @@ pub(crate) struct Report {
     event: Option<u64>,
     /// The command that reruns the seed with a trace.
     replay: String,
+    /// The command that opens the seed in the playground.
+    #[serde(skip)]
+    watch: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     shrunk: Option<Saved>,
 }
@@ -62,7 +65,9 @@ impl Report {
             }
         };
         let replay = replay(batch, seed);
-        Self { seed, checker, message, at_us, event, replay, shrunk: None }
+        let run = replay.split(" --trace").next().unwrap_or_default();
+        let watch = run.replace("sim run", "playground");
+        Self { seed, checker, message, at_us, event, replay, watch, shrunk: None }
     }
 
     /// Shrinks the schedule in at most `budget` runs, and saves it in `directory`.
@@ -109,6 +114,7 @@ impl Report {
         text += "\n";
         text += &indented(&self.message);
         text += &format!("  to run it again: {}\n", self.replay);
+        text += &format!("  to watch it:     {}\n", self.watch);
         if let Some(Saved { play, description, .. }) = &self.shrunk {
             text += &format!("  {description}\n  to replay that:  {play}\n");
         }

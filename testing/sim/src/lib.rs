@@ -22,6 +22,8 @@ pub use checkers::{Checker, history};
 pub use faults::membership::ChangeKind;
 pub use runner::batch::{Batch, Finished, SeedFailure, Summary};
 pub use runner::marks::{Mark, Marks};
+#[doc(hidden)]
+pub use runner::playground::{Playground, Rule, broken_rules, describe_panic};
 pub use runner::shrink::{Progress, SHRINK_BUDGET, Shrunk, shrink};
 pub use runner::{Failure, Outcome, divergence, record, run, run_traced, run_workload};
 pub use schedule::fault::{Action, Fault, Kind};

@@ -18,7 +18,8 @@ pub(crate) fn run(root: &Path) -> Result<()> {
     let new = root.join("target/pictures");
     clear(&new)?;
     let status = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
-        .args(["test", "--workspace", "--test=serial", "--test=cli", "follows_the_death"])
+        .args(["test", "--workspace", "--test=serial", "--test=cli", "--test=page"])
+        .args(["--", "follows_the_death"])
         .env("QUORATE_TEST_PICTURES", &new)
         .current_dir(root)
         .status()

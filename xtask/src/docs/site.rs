@@ -18,6 +18,9 @@ use crate::tidy::{self, Tree};
 /// The suffixes of the files that a browser shows. It would download a source file instead.
 const SHOWN: [&str; 3] = [".png", ".svg", ".json"];
 
+/// The comment that becomes the link to the playground, which exists only in the site.
+const PLAYGROUND_MARK: &str = "<!-- the link to the playground -->";
+
 /// The origin of a file in mdBook's source folder.
 #[derive(Debug, PartialEq)]
 enum Content {
@@ -51,6 +54,15 @@ pub(crate) fn run(root: &Path) -> Result<()> {
     if !output.status.success() || !output.stderr.is_empty() {
         bail!("mdbook reports problems:\n{}", String::from_utf8_lossy(&output.stderr).trim_end());
     }
+    if crate::playground::has_target() {
+        crate::playground::run(root, &["site", &book.join("html/playground").to_string_lossy()])?;
+    } else {
+        let text = "<!doctype html><title>Playground</title>This copy of the site was built \
+                    without WebAssembly. In a clone of the sources, run <code>cargo playground</code>.";
+        fs::create_dir_all(book.join("html/playground"))?;
+        fs::write(book.join("html/playground/index.html"), text)?;
+        print("site: no playground; run 'rustup target add wasm32-unknown-unknown'\n")?;
+    }
     print(&format!("site: open {}\n", book.join("html/index.html").display()))
 }
 
@@ -73,6 +85,8 @@ fn sources(tree: &Tree) -> BTreeMap<String, Content> {
                 files.insert(name, content);
             }
         }
+        let text =
+            text.replace(PLAYGROUND_MARK, "**[Open the playground](../playground/index.html)**");
         files.insert(page.to_owned(), Content::Text(text));
     }
     files

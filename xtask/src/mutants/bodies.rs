@@ -10,7 +10,7 @@ use super::patch::Mutant;
 use super::switches::{Change, crate_root};
 
 /// Returns the changed bodies. Returns `None` if the patch changes anything else or does not apply.
-pub(super) fn changes(copy: &SourceCopy, mutant: &Mutant, switch: usize) -> Option<Vec<Change>> {
+pub(crate) fn changes(copy: &SourceCopy, mutant: &Mutant, switch: usize) -> Option<Vec<Change>> {
     let read = || -> Option<Vec<String>> {
         mutant.files.iter().map(|file| fs::read_to_string(copy.root().join(file)).ok()).collect()
     };

@@ -28,13 +28,22 @@ pub(crate) struct Patched {
 impl SourceCopy {
     /// Makes the copy equal to the sources in `root`.
     pub(crate) fn make(root: &Path) -> anyhow::Result<Self> {
-        std::fs::create_dir_all(root.join("target/mutants"))?;
-        let lock = File::create(root.join("target/mutants/lock"))?;
-        lock.try_lock().context("another command uses target/mutants; wait until it ends")?;
-        let copy = Self { root: root.join("target/mutants/tree"), _lock: Some(lock) };
+        Self::make_in(root, "target/mutants/tree", &BTreeMap::new())
+    }
+
+    /// Makes a copy in `folder`, in which the files in `replaced` have other texts.
+    pub(crate) fn make_in(
+        root: &Path,
+        folder: &str,
+        replaced: &BTreeMap<String, String>,
+    ) -> anyhow::Result<Self> {
+        std::fs::create_dir_all(root.join(folder))?;
+        let lock = File::create(root.join(folder).with_extension("lock"))?;
+        lock.try_lock().with_context(|| format!("another command uses {folder}; wait for it"))?;
+        let copy = Self { root: root.join(folder), _lock: Some(lock) };
         let files = sources(root)?;
         for file in &files {
-            copy.update(root, file)?;
+            copy.update(root, file, file.to_str().and_then(|name| replaced.get(name)))?;
         }
         for file in walk(&copy.root, &[])? {
             if !files.contains(&file) {
@@ -48,8 +57,9 @@ impl SourceCopy {
         &self.root
     }
 
-    fn update(&self, root: &Path, file: &Path) -> anyhow::Result<()> {
-        let Ok(bytes) = std::fs::read(root.join(file)) else {
+    fn update(&self, root: &Path, file: &Path, text: Option<&String>) -> anyhow::Result<()> {
+        let replaced = text.map(|text| Ok(text.clone().into_bytes()));
+        let Ok(bytes) = replaced.unwrap_or_else(|| std::fs::read(root.join(file))) else {
             // The file was deleted but is still tracked, or it is a link to a folder.
             return Ok(());
         };

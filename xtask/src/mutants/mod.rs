@@ -7,7 +7,7 @@
 //! tests. Each other patch has its own build.
 
 mod arguments;
-mod bodies;
+pub(crate) mod bodies;
 pub(crate) mod copy;
 mod hunt;
 pub(crate) mod patch;

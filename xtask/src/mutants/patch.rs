@@ -11,9 +11,10 @@ const ANY_CHECKER: &str = "any";
 const EARLY_CHECKERS: [&str; 2] = ["promise", "steady state"];
 
 /// The simulator's checkers, which a header may name.
-const CHECKERS: [&str; 23] = [
+const CHECKERS: [&str; 24] = [
     ANY_CHECKER,
     "election safety",
+    "leader append-only",
     "log matching",
     "leader completeness",
     "state machine safety",

@@ -110,6 +110,15 @@ pub(crate) enum Blame {
 impl Switches {
     /// Inserts the changes into the sources below `root`. All mutant numbers are less than `count`.
     pub(crate) fn new(root: &Path, count: usize, changes: &[Change]) -> Result<Self> {
+        let runtime = RUNTIME
+            .replace("$COUNT", &count.to_string())
+            .replace("$ACTIVE", ACTIVE_VARIABLE)
+            .replace("$REACHED", REACHED_VARIABLE);
+        Self::with_runtime(root, &runtime, changes)
+    }
+
+    /// Inserts the changes, and appends the module `runtime` to each changed crate.
+    pub(crate) fn with_runtime(root: &Path, runtime: &str, changes: &[Change]) -> Result<Self> {
         let mut files = BTreeMap::<&str, BTreeMap<usize, Vec<_>>>::new();
         for change in changes {
             files
@@ -133,13 +142,9 @@ impl Switches {
             }
             switches.files.insert(file.to_owned(), text + &source[copied..]);
         }
-        let runtime = RUNTIME
-            .replace("$COUNT", &count.to_string())
-            .replace("$ACTIVE", ACTIVE_VARIABLE)
-            .replace("$REACHED", REACHED_VARIABLE);
         for file in &crates {
             let original = prefix(file).to_owned() + &fs::read_to_string(root.join(file))?;
-            *switches.files.entry(file.clone()).or_insert(original) += &runtime;
+            *switches.files.entry(file.clone()).or_insert(original) += runtime;
         }
         Ok(switches)
     }
@@ -191,7 +196,7 @@ impl Switches {
 }
 
 /// Returns the root of the library that contains `file`.
-pub(super) fn crate_root(file: &str) -> Option<String> {
+pub(crate) fn crate_root(file: &str) -> Option<String> {
     file.split_once("/src/").map(|(package, _)| format!("{package}/src/lib.rs"))
 }
 

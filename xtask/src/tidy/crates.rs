@@ -5,7 +5,7 @@ use super::manifest::{Dependency, Role, dependencies, entries};
 use super::tree::Tree;
 
 /// The workspace crates that each crate may depend on; `*` allows all. Tests may use more.
-const ARROWS: [(&str, &[&str]); 22] = [
+const ARROWS: [(&str, &[&str]); 23] = [
     ("codec", &[]),
     ("raft", &[]),
     ("explore", &["raft"]),
@@ -33,12 +33,13 @@ const ARROWS: [(&str, &[&str]); 22] = [
     ("quorate", &["*"]),
     ("fuzz", &["*"]),
     ("cluster", &["client", "proto", "tls"]),
+    ("playground", &["sim"]),
     ("faults", &["sim", "proto", "cluster"]),
 ];
 
 /// The crates that may depend on an asynchronous runtime.
-const ASYNCHRONOUS: [&str; 8] =
-    ["tls", "node", "server", "client", "quorate", "fuzz", "faults", "cluster"];
+const ASYNCHRONOUS: [&str; 9] =
+    ["tls", "node", "server", "client", "quorate", "fuzz", "faults", "cluster", "playground"];
 /// The asynchronous libraries. An entry also matches as a prefix, as in `hyper-util`.
 const RUNTIMES: [&str; 5] = ["tokio", "tonic", "hyper", "axum", "tower"];
 /// The path of this file, for messages.

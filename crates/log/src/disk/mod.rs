@@ -10,6 +10,7 @@
 
 #[cfg(feature = "memory-disk")]
 pub(crate) mod memory;
+#[cfg(unix)]
 pub(crate) mod real;
 
 use std::fmt::Debug;

@@ -26,7 +26,7 @@ pub struct KeySummary<'a> {
 }
 
 impl View {
-    /// Returns the first key of a range. Unlike a range request, it does not count the others.
+    /// Returns the first key of a range. Unlike a range request, it visits no other key.
     pub fn first(&self, key: &[u8], range_end: &[u8]) -> Option<KeyValue> {
         let mut first = First(None);
         self.context().scan(&Span::new(key, range_end), self.revision(), &mut first);

@@ -12,6 +12,7 @@ pub(crate) mod safety;
 pub(crate) mod sessions;
 pub(crate) mod steady;
 
+use std::cell::RefCell;
 use std::fmt;
 
 use crate::runner::named;
@@ -32,6 +33,8 @@ named! {
     pub enum Checker {
         /// at most one leader is elected in a term, and by a quorum of the voters (§5.2)
         ElectionSafety = "election safety",
+        /// a leader never removes or replaces an entry of its own log (§5.3)
+        LeaderAppendOnly = "leader append-only",
         /// entries of the same index and term have the same entries before them (§5.3)
         LogMatching = "log matching",
         /// a leader has all committed entries (§5.4)
@@ -97,11 +100,43 @@ pub(crate) fn violated(checker: Checker, message: String) -> ! {
     std::panic::panic_any(Violation { checker, message })
 }
 
+thread_local! {
+    /// The violations that were reported while [`collect`] runs on this thread.
+    static COLLECTED: RefCell<Option<Vec<Violation>>> = const { RefCell::new(None) };
+}
+
+/// Runs `work`, and returns its violations. Most checkers then let the run continue, so that it
+/// can show the consequences of a violation.
+pub(crate) fn collect(work: impl FnOnce()) -> Vec<Violation> {
+    /// A guard that ends the collection, even after a panic.
+    struct End;
+
+    impl Drop for End {
+        fn drop(&mut self) {
+            COLLECTED.set(None);
+        }
+    }
+
+    let _end = End;
+    COLLECTED.set(Some(Vec::new()));
+    work();
+    COLLECTED.take().unwrap_or_default()
+}
+
+/// Fails the run, unless [`collect`] receives the violation.
+#[cold]
+pub(crate) fn report(checker: Checker, message: String) {
+    COLLECTED.with_borrow_mut(|collected| match collected {
+        Some(collected) => collected.push(Violation { checker, message }),
+        None => violated(checker, message),
+    });
+}
+
 /// Fails the run unless a condition holds.
 macro_rules! ensure {
     ($condition:expr, $checker:ident, $($message:tt)+) => {
         if !$condition {
-            $crate::checkers::violated($crate::checkers::Checker::$checker, format!($($message)+))
+            $crate::checkers::report($crate::checkers::Checker::$checker, format!($($message)+))
         }
     };
 }

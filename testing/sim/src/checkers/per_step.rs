@@ -9,6 +9,7 @@ use quorate_replica::Notice;
 
 use crate::checkers::{Checker, Party, Promises, Timers, ensure, violated};
 use crate::runner::Mark;
+use crate::runner::playground::Observation;
 use crate::schedule::{Action, Fault, Rates, Schedule};
 use crate::workload::Workload;
 use crate::world::{Event, Health, INSPECT_INTERVAL, World, setup};
@@ -101,6 +102,7 @@ impl<W: Workload> World<W> {
     }
 
     fn on_core_event(&mut self, member: usize, event: &CoreEvent) {
+        self.observe(|| Observation::Core(event.clone()));
         if self.trace.is_enabled() {
             self.trace.append(format_args!(" {event:?}"));
         }

@@ -150,10 +150,19 @@ impl ClientSessions {
             let session = self.current;
             return Some(Ticket { session, sequence, since, key: None, is_reuse: true });
         }
-        session.last += 1 + u64::from(random.below(8) == 0);
+        session.last += u64::from(random.below(8) == 0);
+        Some(self.next_ticket(since))
+    }
+
+    /// Returns the ticket with the next sequence number of the current session.
+    pub(crate) fn next_ticket(&mut self, since: Option<u64>) -> Ticket {
+        if self.sessions.is_empty() {
+            self.open_session();
+        }
+        let session = &mut self.sessions[self.current];
+        session.last += 1;
         session.open.insert(session.last);
-        let (session, sequence) = (self.current, session.last);
-        Some(Ticket { session, sequence, since, key: None, is_reuse: false })
+        Ticket { session: self.current, sequence: session.last, since, key: None, is_reuse: false }
     }
 
     /// Returns a ticket with an idempotency key for some requests.
@@ -183,7 +192,7 @@ impl ClientSessions {
         scattered(1 << 64 | self.keys << 32 | client)
     }
 
-    fn open_session(&mut self) {
+    pub(crate) fn open_session(&mut self) {
         let (client, number) = (self.client, self.sessions.len());
         // Scatter the ids, so that the table cannot rely on their order matching the order of
         // creation.

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::checkers::{ChangeRequest, ensure, has_number};
 use crate::runner::Mark;
+use crate::runner::playground::Observation;
 use crate::schedule::{Action, Random};
 use crate::workload::Workload;
 use crate::world::{Crash, Event, Health, Time, World, id, slot_of};
@@ -475,7 +476,7 @@ impl<W: Workload> World<W> {
     }
 
     /// Submits a request and returns whether it was accepted.
-    fn submit(&mut self, request: &ChangeRequest) -> bool {
+    pub(crate) fn submit(&mut self, request: &ChangeRequest) -> bool {
         let now = self.local(request.member);
         let Some(replica) = &mut self.members[request.member].replica else { return false };
         let state = (replica.raft().last(), replica.raft().membership_index());
@@ -496,6 +497,7 @@ impl<W: Workload> World<W> {
                     request.member + 1
                 );
                 self.trace.append(format_args!(" rejects {:?}: {rejected}", request.target));
+                self.observe(|| Observation::ChangeRejected(rejected.to_string()));
                 self.on_change_rejected(request, rejected);
                 false
             }

@@ -2,6 +2,7 @@
 
 pub(crate) mod batch;
 pub(crate) mod marks;
+pub(crate) mod playground;
 pub(crate) mod shrink;
 pub(crate) mod trace;
 

@@ -22,7 +22,7 @@ use std::rc::Rc;
 
 use quorate_log::DiskSpace;
 use quorate_raft::{Message, NodeId};
-use quorate_replica::{Body, PeerMessage, RawStateMachine, Replica};
+use quorate_replica::{Body, CheckPolicy, PeerMessage, RawStateMachine, Replica};
 
 use crate::checkers::{
     Accepted, AppliedLog, Checker, Promises, Rehearsals, SafetyChecker, Steady, Timers, ensure,
@@ -31,6 +31,7 @@ use crate::checkers::{
 use crate::clients::{Clients, limits};
 use crate::coordination::Coordination;
 use crate::faults::{Losses, OldCopies, Operator, Triggers, Upgrades, founders};
+use crate::runner::playground::Observation;
 use crate::runner::{EventSummary, Mark, Marks, MemberSummary, Trace};
 use crate::schedule::{Random, Schedule};
 use crate::workload::{Reply, Workload};
@@ -84,6 +85,10 @@ pub(crate) struct World<W: Workload> {
     pub(crate) applied_log: Rc<RefCell<AppliedLog<Reply<W>>>>,
     pub(crate) marks: Marks,
     pub(crate) trace: Trace,
+    /// The observations of the current event, if the playground runs this world.
+    pub(crate) observations: Option<Vec<Observation>>,
+    /// The frequency of the members' consistency checks.
+    pub(crate) checks: CheckPolicy,
     /// The random stream for all purposes that have no stream of their own.
     pub(crate) random: Random,
     /// The random stream for the durations of background jobs.
@@ -188,6 +193,8 @@ impl<W: Workload> World<W> {
             applied_log: Rc::new(RefCell::new(AppliedLog::new(limits(settings)))),
             marks: Marks::default(),
             trace: Trace::new(lines, every),
+            observations: None,
+            checks: CHECKS,
             random: Random::new(seed, 4),
             job_random: Random::new(seed, 41),
             has_slow_jobs: true,
@@ -283,7 +290,14 @@ impl<W: Workload> World<W> {
         }
     }
 
-    fn process_event(&mut self, event: Event) {
+    /// Records an observation, if the playground runs this world.
+    pub(crate) fn observe(&mut self, observation: impl FnOnce() -> Observation) {
+        if let Some(observations) = &mut self.observations {
+            observations.push(observation());
+        }
+    }
+
+    pub(crate) fn process_event(&mut self, event: Event) {
         let Some(event) = self.postpone(event) else { return };
         if let Event::Inspect { member } = event {
             // An inspection changes nothing, so it is not part of the trace.

@@ -93,7 +93,7 @@ impl<W: Workload> World<W> {
     pub(crate) fn setup_of(&self, member: usize, id: NodeId, program: usize) -> Setup {
         let here = &self.members[member];
         let mut setup = setup(&self.schedule.settings, self.schedule.seed, id, here.incarnation);
-        setup.upgrades = self.upgrade_policy(program);
+        (setup.upgrades, setup.checks) = (self.upgrade_policy(program), self.checks);
         if let Some(joined) = &here.joined {
             setup.founders = Members::default();
             setup.bootstrap = joined.clone();
@@ -297,6 +297,14 @@ impl<W: Workload> World<W> {
         if here.health == Health::Healthy {
             here.disk.recover();
         }
+        self.after_death(member, down);
+    }
+
+    /// Cuts the power of a host, which loses all unsynced writes.
+    pub(crate) fn cut_power(&mut self, member: usize, down: Time) {
+        let here = &mut self.members[member];
+        here.forget();
+        here.disk = here.disk.crash(&mut Choices::first());
         self.after_death(member, down);
     }
 

@@ -10,6 +10,7 @@ use quorate_replica::{Fetched, Notice, SnapshotDone, SnapshotJob, StoredCheckpoi
 
 use crate::checkers::{Checker, Moment, ensure, violated};
 use crate::runner::Mark;
+use crate::runner::playground::Observation;
 use crate::workload::Workload;
 use crate::world::{Event, Health, PendingSnapshotJob, Time, World, setup};
 
@@ -189,6 +190,7 @@ impl<W: Workload> World<W> {
 
     /// Checks a member's notice and records its coverage mark.
     pub(crate) fn on_note(&mut self, member: usize, note: &Notice) {
+        self.observe(|| Observation::of_notice(note));
         if self.trace.is_enabled() {
             self.trace.append(format_args!(" ({note})"));
         }

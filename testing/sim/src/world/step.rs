@@ -12,6 +12,7 @@ use crate::checkers::promises::needs_term;
 use crate::checkers::{Checker, Durable, Moment, ensure, violated};
 use crate::clients::Answer;
 use crate::runner::Mark;
+use crate::runner::playground::Observation;
 use crate::workload::{Response, Workload};
 use crate::world::{
     CommandResponse, Event, Health, Job, RESTART, RETRY, ReplySource, SendResult, World, slot_of,
@@ -135,6 +136,7 @@ impl<W: Workload> World<W> {
 
     pub(crate) fn send(&mut self, member: usize, message: PeerMessage) {
         self.observe_message(member, &message);
+        self.observe(|| Observation::Sent(message.clone()));
         let to = slot_of(message.to.value());
         let now = self.now;
         let incarnation = self.members[to].incarnation;
@@ -355,6 +357,9 @@ impl<W: Workload> World<W> {
             member + 1
         );
         self.mark_retry(member, operation, response.source);
+        if response.source != ReplySource::New {
+            self.observe(|| Observation::Repeated);
+        }
         let answer = match response.result {
             Ok(_) => {
                 let reply = self.applied_log.borrow().reply_to(operation).cloned();
@@ -403,6 +408,7 @@ impl<W: Workload> World<W> {
                 self.marks.hit(mark);
             }
         }
+        self.observe(|| Observation::Answered { attempt });
         self.clients.on_answer_sent(attempt, answer, index);
         let at = self.now + self.network.latency();
         self.queue.push(at, Event::Answer { attempt });

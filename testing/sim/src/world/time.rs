@@ -62,6 +62,34 @@ impl<E> Queue<E> {
         });
     }
 
+    /// Returns the number of events that were ever scheduled. It is the next event's number.
+    pub(crate) const fn pushed(&self) -> u64 {
+        self.pushed
+    }
+
+    /// Returns the time of the next event.
+    pub(crate) fn next_time(&self) -> Option<Time> {
+        self.order.peek().map(|Reverse((time, ..))| *time)
+    }
+
+    /// Returns the time and the number of each waiting event, in the order of their processing.
+    pub(crate) fn list(&self) -> Vec<(Time, u64, &E)> {
+        let event = |Reverse((time, number, slot)): &Reverse<(Time, u64, usize)>| {
+            Some((*time, *number, self.events[*slot].as_ref()?))
+        };
+        let mut events = Vec::from_iter(self.order.iter().filter_map(event));
+        events.sort_unstable_by_key(|(time, number, _)| (*time, *number));
+        events
+    }
+
+    /// Removes and returns the event with this number.
+    pub(crate) fn take(&mut self, number: u64) -> Option<E> {
+        let Reverse((.., slot)) = *self.order.iter().find(|it| it.0.1 == number)?;
+        self.order.retain(|it| it.0.1 != number);
+        self.free.push(slot);
+        self.events[slot].take()
+    }
+
     /// Removes and returns the next event.
     pub(crate) fn pop(&mut self) -> Option<(Time, E)> {
         let Reverse((time, _, slot)) = self.order.pop()?;

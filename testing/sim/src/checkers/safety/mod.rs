@@ -263,7 +263,7 @@ impl SafetyChecker {
         ensure!(
             !(seen.is_leader && is_leader && seen.term == term)
                 || raft.term_at(before.index) == Some(before.term),
-            LogMatching,
+            LeaderAppendOnly,
             "the leader of term {term}, member {name}, removed or replaced its own entry {before}"
         );
         seen.term = term;
@@ -287,7 +287,7 @@ impl SafetyChecker {
             let is_known = commit <= self.commit() && installed.is_some_and(|p| p.index == commit);
             ensure!(
                 !is_leader || is_known || raft.term_at(commit) == Some(term),
-                LeaderCompleteness,
+                Durability,
                 "the leader of term {term}, member {name}, commits up to {commit} by counting \
                  replicas of an entry of term {:?} (§5.4.2)",
                 raft.term_at(commit)
@@ -332,8 +332,9 @@ impl SafetyChecker {
             ensure!(
                 held == Some(*committed),
                 LeaderCompleteness,
-                "member {name} leads term {term} with an entry of term {held:?} at {at}; one of \
-                 term {committed} is committed there"
+                "member {name} leads term {term} with an entry of term {} at index {at}; one of \
+                 term {committed} is committed there",
+                held.unwrap_or_default()
             );
         }
     }

@@ -1,0 +1,354 @@
+//! The page in Chromium.
+//!
+//! `cargo playground test` adds the planted bugs, and WebAssembly if the toolchain has that target.
+
+use std::io::Cursor;
+use std::process::Command;
+use std::time::Instant;
+use std::{env, fs};
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use quorate_cluster::clients::browser::{Browser, Screenshots};
+use quorate_cluster::process::Process;
+use serde_json::{Value, json};
+
+/// The variables with the paths of the program with planted bugs, and of its WebAssembly module.
+const PROGRAM: &str = "QUORATE_TEST_PLAYGROUND";
+const MODULE: &str = "QUORATE_TEST_WASM";
+
+const IDLE: &str = "document.getElementById('main').ariaBusy === 'false'";
+
+struct Page {
+    browser: Browser,
+    url: String,
+    _server: Process,
+}
+
+impl Page {
+    /// Opens the page with reduced motion, so that each click has its whole effect at once.
+    fn start(module: Option<&str>) -> Option<Self> {
+        let Some(browser) = Browser::start() else {
+            println!("skipped: there is no browser; install Chromium");
+            return None;
+        };
+        let own = env!("CARGO_BIN_EXE_quorate-playground");
+        let mut command = Command::new(env::var(PROGRAM).unwrap_or(own.to_owned()));
+        command.args(["--port=0", concat!("--sources=", env!("CARGO_MANIFEST_DIR"), "/../..")]);
+        let server = Process::spawn(command.args(module.map(|path| format!("--wasm={path}"))));
+        let url = server.stdout.wait_for("in a browser").split(' ').nth(1).unwrap().to_owned();
+        let mut page = Self { browser, url, _server: server };
+        page.browser.size(1280, 860);
+        page.prefer("light", "reduce");
+        page.open("");
+        Some(page)
+    }
+
+    /// Returns a page for each engine.
+    fn all() -> impl Iterator<Item = Self> {
+        let modules = [None].into_iter().chain(env::var(MODULE).ok().map(Some));
+        modules.filter_map(|module| Self::start(module.as_deref()))
+    }
+
+    fn prefer(&mut self, colours: &str, motion: &str) {
+        let features = json!([
+            { "name": "prefers-color-scheme", "value": colours },
+            { "name": "prefers-reduced-motion", "value": motion },
+        ]);
+        self.browser.call("Emulation.setEmulatedMedia", json!({ "features": features }));
+    }
+
+    fn open(&mut self, link: &str) {
+        self.browser.open("about:blank");
+        self.browser.open(&format!("{}#{link}", self.url));
+        self.browser.wait_for(IDLE);
+    }
+
+    /// Runs a script on an element, and waits for the result. `it` is the element.
+    fn with(&mut self, selector: &str, script: &str) {
+        self.browser
+            .value(&format!("{{ const it = document.querySelector('{selector}'); {script} }}"));
+        self.browser.wait_for(IDLE);
+    }
+
+    fn click(&mut self, selector: &str) {
+        self.with(selector, "if (!it.checkVisibility()) throw 'hidden'; it.click()");
+    }
+
+    fn text(&mut self, selector: &str) -> String {
+        let texts =
+            format!("[...document.querySelectorAll('{selector}')].map((it) => it.textContent)");
+        self.browser.text(&format!("{texts}.join('\\n')"))
+    }
+
+    /// Clicks on an element, and then continues until a step has the expected text.
+    #[track_caller]
+    fn causes(&mut self, selector: &str, expected: &str) {
+        let before = self.text("#steps li");
+        self.click(selector);
+        for _ in 0..200 {
+            if self
+                .text("#steps li")
+                .lines()
+                .any(|it| it.contains(expected) && !before.contains(it))
+            {
+                return;
+            }
+            self.click("#skip");
+        }
+        panic!("{selector} does not cause {expected:?}:\n{}", self.text("#steps li"));
+    }
+
+    #[track_caller]
+    fn ask(&mut self, request: &str, expected: &str) {
+        self.with("#request", &format!("it.value = '{request}'"));
+        self.causes("#ask button", expected);
+    }
+
+    fn seek(&mut self, at: u64) {
+        self.with("#timeline", &format!("it.value = {at}; it.dispatchEvent(new Event('input'))"));
+    }
+
+    /// Passes a request to the engine, as the page does.
+    fn call(&mut self, request: &str) -> Value {
+        self.browser.value(&format!("import('./engine.js').then((it) => it.call('{request}'))"))
+    }
+
+    /// Plays the open lesson to its end, and returns the violated properties.
+    fn finish(&mut self, name: &str) -> String {
+        for stage in 1.. {
+            Screenshots::open().keep(&mut self.browser, &format!("{name}-{stage}"));
+            assert_eq!(self.text("#error, #steps .refused"), "", "{name}");
+            if self.text("#next") != "Next" {
+                break;
+            }
+            assert_eq!(self.text("#properties .violated"), "", "{name}");
+            self.click("#next");
+        }
+        self.text("#properties .violated")
+    }
+}
+
+#[test]
+fn each_lesson_and_each_broken_rule_plays_to_its_end() {
+    for mut page in Page::all() {
+        for lesson in page.call("contents").as_array().unwrap() {
+            let (name, violates) = (lesson["name"].as_str().unwrap(), lesson["violates"].as_str());
+            page.click(if violates.is_some() { "#open-rules" } else { "#open-lessons" });
+            page.click(&format!("#lesson-{name}"));
+            if violates.is_some() && env::var_os(PROGRAM).is_none() {
+                assert!(page.text("#error").contains("cargo playground"));
+                println!("skipped {name}: it needs planted bugs; run 'cargo playground test'");
+                continue;
+            }
+            if let Some(property) = violates {
+                assert_eq!(page.finish(name), format!("✗ {property} is violated"));
+                page.click("#show-patch");
+                assert_ne!(page.text("pre .removed"), "");
+                page.click("#close");
+                page.click("#toggle-rule");
+            }
+            assert_eq!(page.finish(&format!("{name}-safe")), "", "{name}");
+            assert_eq!(page.text("#steps .warning"), "", "{name}");
+        }
+        assert_eq!(page.browser.errors(), [""; 0]);
+    }
+}
+
+#[test]
+fn each_control_has_its_effect() {
+    for mut page in Page::all() {
+        page.click("#open-new");
+        page.click("#new-7");
+        assert_eq!(page.text(".member .name").lines().count(), 7);
+        page.click("#open-lessons");
+        page.click("#lesson-replication");
+        for (button, stage) in [("#next", "2 of"), ("#again", "2 of"), ("#back", "1 of")] {
+            page.click(button);
+            assert!(page.text("#lesson-position").starts_with(stage));
+        }
+        page.click("#leave");
+        page.with(".member:nth-child(3)", "it.focus()");
+        page.browser.press("Enter");
+        page.ask("create q", "n3 answers “create q”");
+        page.ask("send q hi", "n3 forwards");
+        page.ask("take q", "receives the answer to “take q”");
+        page.ask("get x", "receives the answer to “get x”");
+        assert!(page.text("#requests").contains("take q → hi Client: get x → 1"));
+        for (verb, effect) in [
+            ("timeout", "n3 asks for pre-votes"),
+            ("snapshot", "n3 has saved its state"),
+            ("pause", "n3 freezes"),
+            ("resume", "n3 resumes"),
+            ("power", "n3 loses power"),
+            ("start", "n3 starts as a follower"),
+            ("wipe", "n3 loses its disk"),
+            ("start", "appends a joint membership"),
+            ("stop", "n3 syncs its disk and stops"),
+        ] {
+            page.causes(&format!("[data-verb={verb}]"), effect);
+        }
+        page.ask("del x", "n3 never receives “del x”");
+        page.click("#chooser button");
+        page.causes("#requests button", "n1 answers “del x”");
+        network_and_membership(&mut page);
+        time_and_links(&mut page);
+        assert_eq!(page.browser.errors(), [""; 0]);
+    }
+}
+
+fn network_and_membership(page: &mut Page) {
+    page.open("lesson=replication");
+    for (button, effect) in [(".delay", "is delayed"), (".drop", "is lost")] {
+        page.click("#open-messages");
+        page.causes(button, effect);
+    }
+    page.causes("[data-action=add]", "n4 appends entry 4");
+    page.click("#chooser :nth-child(4)");
+    (0..30).for_each(|_| page.click("#skip"));
+    page.causes("[data-verb=promote]", "in which the voters are n1 n2 n3 n4");
+    (0..30).for_each(|_| page.click("#skip"));
+    page.causes("[data-verb=remove]", "in which the voters are n1 n2 n3.");
+    page.click("#chooser button");
+    page.causes("[data-verb=isolate]", "n1 steps down");
+    page.causes("[data-action=heal]", "All links work");
+    page.click("#open-links");
+    page.causes("#link-1-2", "The link from n1 to n2 loses");
+    assert_eq!(page.browser.value("document.querySelectorAll('.one-way').length"), 1);
+    page.click("#side-2");
+    page.causes("#split", "separates n1 n2");
+    page.causes("#random", "The client sends");
+}
+
+fn time_and_links(page: &mut Page) {
+    let before = [page.text("#clock"), page.text("#hash")];
+    page.click("#share");
+    let link = page.browser.text("document.getElementById('link').value.split('#')[1]");
+    page.click("#close");
+    page.click("#step");
+    assert_ne!(page.text("#clock, #hash"), before.join("\n"));
+    page.seek(0);
+    assert_eq!(page.text("#clock"), "0.000 s");
+    page.with("#speed", "it.value = '10'");
+    page.browser.value("document.getElementById('play').click()");
+    page.browser.wait_for("2 < parseFloat(document.getElementById('clock').textContent)");
+    page.click("#play");
+    page.click("#steps button");
+    assert!(page.text("pre").contains("fn "));
+    page.open(&link);
+    assert_eq!([page.text("#clock"), page.text("#hash")], before);
+    page.with("#request", "it.value = 'put <b> ~&'");
+    page.click("#ask button");
+    assert!(page.text("#error").contains("put KEY VALUE"));
+}
+
+#[test]
+fn a_damaged_link_has_a_message_and_a_phone_has_the_whole_page() {
+    for mut page in Page::all() {
+        for link in [
+            "seed=1&members=3&do=5.sto",
+            "seed=x&at=1",
+            "lesson=none",
+            "%",
+            "seed=1&members=3&break=x&at=0",
+        ] {
+            page.open(link);
+            assert!(page.text("#error").ends_with("new cluster instead."), "{link}");
+            assert_eq!(page.text(".member .name"), "n1\nn2\nn3\nn4\nn5");
+        }
+        page.open("seed=1&profile=lease-drift&seconds=5&at=violation");
+        assert_eq!(page.text("#error, #lesson-title"), "\nSeed 1 of the simulator");
+        Screenshots::open().keep(&mut page.browser, "seed");
+        page.browser.size(390, 800);
+        page.prefer("dark", "reduce");
+        page.open("seed=3&members=7&do=0.random.on&at=20000000");
+        assert_eq!(page.browser.value("document.documentElement.scrollWidth"), 390);
+        Screenshots::open().keep(&mut page.browser, "phone");
+        assert_eq!(page.browser.errors(), [""; 0]);
+    }
+}
+
+#[test]
+fn webassembly_is_small_and_has_the_native_traces() {
+    let Ok(module) = env::var(MODULE) else {
+        println!("skipped: add the target wasm32-unknown-unknown, and run 'cargo playground test'");
+        return;
+    };
+    let mut pages = Vec::from_iter(Page::all());
+    let [native, wasm] = &mut pages[..] else { return };
+    let bugs = Vec::from_iter(quorate_sim::broken_rules());
+    for seed in 0..100 {
+        let bug = bugs.get(seed % 20).map(|name| format!("&break={name}")).unwrap_or_default();
+        let members = 1 + seed % 7;
+        let request = match seed % 10 {
+            9 => format!("view seed={seed}&profile=standard&seconds=4&at=4000000"),
+            _ => format!("view seed={seed}&members={members}{bug}&do=0.random.on&at=30000000"),
+        };
+        let [one, other] = [&mut *native, &mut *wasm].map(|page| page.call(&request));
+        assert!(one["hash"].is_string() || one["panic"].is_object(), "{request}: {one}");
+        assert_eq!([&one["hash"], &one["panic"]], [&other["hash"], &other["panic"]], "{request}");
+    }
+    for (name, page) in [("native", native), ("WebAssembly", wasm)] {
+        let began = Instant::now();
+        let view = page.call("view seed=1&members=7&do=0.random.on&at=600000000");
+        assert_eq!(view["now"], 600_000_000);
+        println!(
+            "{name}: ten minutes replay {:.0} times as fast",
+            600.0 / began.elapsed().as_secs_f64()
+        );
+    }
+    let site = std::path::Path::new(&module).parent().unwrap();
+    let files = fs::read_dir(site).unwrap().map(|entry| entry.unwrap().path());
+    let bytes = Command::new("gzip").arg("--stdout").args(files).output().unwrap().stdout.len();
+    println!("the static page has {bytes} compressed bytes");
+    assert!((100_000..=2_000_000).contains(&bytes));
+}
+
+#[test]
+fn the_animation_follows_the_death_of_a_leader() {
+    let Some(mut page) = Page::start(None) else { return };
+    page.prefer("light", "no-preference");
+    page.open("lesson=crash");
+    assert_eq!(page.text("#requests b"), "OK", "the first stage has played");
+    let Some(folder) = Screenshots::open().folder() else { return };
+    let lesson = page.call("lesson crash");
+    let [start, end] =
+        [&lesson["start"], &lesson["stages"][3]["end"]].map(|it| it.as_u64().unwrap());
+    let clip = json!({ "x": 0, "y": 44, "width": 1280, "height": 676, "scale": 0.7 });
+    let frames = (start..end).step_by(8000).chain([end]).map(|at| {
+        page.seek(at);
+        let shot = page.browser.call("Page.captureScreenshot", json!({ "clip": clip }));
+        BASE64_STANDARD.decode(shot["data"].as_str().unwrap()).unwrap()
+    });
+    fs::write(folder.join("playground.png"), animation(&Vec::from_iter(frames))).unwrap();
+}
+
+/// Joins PNG files to an animated one. A frame has only the pixels that have changed.
+fn animation(frames: &[Vec<u8>]) -> Vec<u8> {
+    let decoder = |frame| png::Decoder::new(Cursor::new(frame)).read_info().unwrap();
+    let ((width, height), mut file) = (decoder(&frames[0]).info().size(), Vec::new());
+    let mut encoder = png::Encoder::new(&mut file, width, height);
+    encoder.set_color(png::ColorType::Rgba);
+    encoder.set_compression(png::Compression::High);
+    encoder.set_filter(png::Filter::NoFilter);
+    encoder.set_animated(u32::try_from(frames.len()).unwrap(), 0).unwrap();
+    encoder.set_blend_op(png::BlendOp::Over).unwrap();
+    let (mut writer, mut previous) = (encoder.write_header().unwrap(), Vec::new());
+    for (left, frame) in (0..frames.len()).rev().zip(frames) {
+        let mut reader = decoder(frame);
+        let mut bytes = vec![0; reader.output_buffer_size().unwrap()];
+        let samples = reader.next_frame(&mut bytes).unwrap().color_type.samples();
+        // Fewer shades compress better.
+        let pixels =
+            Vec::from_iter(bytes.chunks(samples).map(|it| [it[0] | 7, it[1] | 7, it[2] | 7, 255]));
+        let changed = |(at, pixel): (usize, &[u8; 4])| {
+            if previous.get(at) == Some(pixel) { [0; 4] } else { *pixel }
+        };
+        writer.set_frame_delay(if left == 0 { 30 } else { 1 }, 10).unwrap();
+        writer
+            .write_image_data(&Vec::from_iter(pixels.iter().enumerate().flat_map(changed)))
+            .unwrap();
+        previous = pixels;
+    }
+    writer.finish().unwrap();
+    file
+}

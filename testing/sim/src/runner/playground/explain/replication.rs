@@ -1,0 +1,225 @@
+//! The sentences about entries, replies and commits.
+
+use quorate_raft::{
+    EntryId, Event as Core, IgnoreReason, Index, Membership, Message, RoleName, VoteResult,
+};
+use quorate_replica::Append;
+
+use super::{Level, Narrator, Rule, list, range};
+
+impl Narrator<'_> {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "`on_election` explains other events")]
+    pub(super) fn on_log_event(&mut self, event: &Core) {
+        match *event {
+            Core::Truncated { first, last } => {
+                step!(
+                    self,
+                    Key,
+                    Append,
+                    "deletes {}, because the leader's log differs there",
+                    range(first.previous(), last.index)
+                );
+            }
+            Core::AppendRejected { previous: EntryId { term, index }, .. } => {
+                step!(
+                    self,
+                    Normal,
+                    Append,
+                    "rejects the entries, because its log has no entry {index} of term {term} \
+                     before them"
+                );
+            }
+            Core::SnapshotWanted { from, .. } => {
+                step!(
+                    self,
+                    Normal,
+                    Snapshot,
+                    "needs a snapshot, because n{} has deleted entries that it lacks",
+                    from.value()
+                );
+            }
+            Core::SnapshotInstalled { last_included, .. } => {
+                step!(
+                    self,
+                    Key,
+                    Snapshot,
+                    "replaces its log and its state with a snapshot up to entry {}",
+                    last_included.index
+                );
+            }
+            Core::MembershipChanged { index } if self.raft.is_leader() && Index::new(1) < index => {
+                let Membership { incoming, outgoing, .. } = self.raft.membership();
+                let [new, old] = [incoming, outgoing].map(|voters| list(voters.iter().copied()));
+                if outgoing.is_empty() {
+                    step!(
+                        self,
+                        Key,
+                        Joint,
+                        "appends a membership as entry {index}, in which the voters are {new}"
+                    );
+                } else {
+                    step!(
+                        self,
+                        Key,
+                        Joint,
+                        "appends a joint membership as entry {index}, which needs majorities of \
+                         both {old}, and {new}"
+                    );
+                }
+            }
+            Core::MessageIgnored { from, reason: IgnoreReason::LowerTerm { term } } => {
+                step!(
+                    self,
+                    Normal,
+                    LowerTerm,
+                    "rejects a message from n{}, because term {term} is over",
+                    from.value()
+                );
+            }
+            Core::MessageIgnored { from, .. } => {
+                step!(
+                    self,
+                    Routine,
+                    LowerTerm,
+                    "ignores a message from n{}, because it no longer applies",
+                    from.value()
+                );
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn on_append(&mut self, leader: u64, Append { previous, blocks, .. }: &Append) {
+        let Some(last) = blocks.last().map(|block| block.last()) else { return };
+        if self.raft.last() != last || self.before.last == last {
+            return;
+        }
+        let entries = range(previous.index, last.index);
+        let durable = self.raft.durable_index();
+        let acknowledgement = Message::AppendAccepted { match_index: last.index };
+        let is_early = |it: &Message| durable < last.index && *it == acknowledgement;
+        if self.raft.term_at(previous.index).is_some_and(|term| term != previous.term) {
+            step!(
+                self,
+                Warning,
+                Append,
+                "appends {entries}, although the entry before it differs from the leader's"
+            );
+        } else if self.sent().any(is_early) {
+            step!(self, Warning, Persist, "acknowledges {entries}, although it is not synced");
+        } else {
+            step!(
+                self,
+                Normal,
+                Append,
+                "appends {entries} from n{leader}, because both logs match up to there"
+            );
+        }
+    }
+
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "other messages cause events or are routine"
+    )]
+    pub(super) fn on_message(&mut self, sender: u64, message: &Message) {
+        let (raft, is_unchanged) = (self.raft, self.before.role == self.raft.role());
+        match *message {
+            Message::VoteReply { granted: VoteResult::Granted }
+                if is_unchanged && !raft.is_leader() =>
+            {
+                step!(self, Normal, Majority, "receives the vote of n{sender}, but needs more");
+            }
+            Message::PreVoteReply { granted: VoteResult::Granted, .. }
+                if is_unchanged && self.before.role == RoleName::PreCandidate =>
+            {
+                step!(self, Normal, PreVote, "receives the pre-vote of n{sender}, but needs more");
+            }
+            Message::AppendAccepted { match_index: index }
+                if raft.is_leader() && self.before.commit_index < index =>
+            {
+                let has = |id| raft.match_index(id).unwrap_or(raft.durable_index()) >= index;
+                let term = raft.term_at(index).unwrap_or_default();
+                if raft.commit_index() < index
+                    && term < raft.term()
+                    && raft.membership().is_quorum(has)
+                {
+                    step!(
+                        self,
+                        Key,
+                        OwnTerm,
+                        "does not commit entry {index}, although a majority has it, because it is \
+                         from the earlier term {term}"
+                    );
+                } else {
+                    step!(
+                        self,
+                        Normal,
+                        Match,
+                        "learns that n{sender} has synced the log up to entry {index}"
+                    );
+                }
+            }
+            Message::AppendRejected { .. } if raft.is_leader() => {
+                step!(
+                    self,
+                    Normal,
+                    Backtrack,
+                    "tries earlier entries, because the log of n{sender} does not match"
+                );
+            }
+            _ => {}
+        }
+    }
+
+    /// Explains a rise of the commit index or the applied index.
+    pub(super) fn on_progress(&mut self, applied_before: Index, applied: Index) {
+        let (before, commit) = (self.before.commit_index, self.raft.commit_index());
+        let term = self.raft.term_at(commit).unwrap_or_default();
+        if self.before.base < self.raft.base() && applied_before < self.raft.base().index {
+            return;
+        }
+        if before < commit {
+            let entries = range(before, commit);
+            if !self.raft.is_leader() {
+                step!(
+                    self,
+                    Normal,
+                    Commit,
+                    "learns from the leader that the cluster has committed {entries}"
+                );
+            } else if term < self.raft.term() {
+                step!(
+                    self,
+                    Warning,
+                    OwnTerm,
+                    "commits {entries} by counting copies, although it is from the earlier term \
+                     {term}"
+                );
+            } else {
+                step!(
+                    self,
+                    Key,
+                    Commit,
+                    "commits {entries}, because a majority has synced entry {commit} of its own \
+                     term"
+                );
+            }
+        }
+        let entries = range(applied_before, applied);
+        if applied_before < applied && commit < applied {
+            step!(self, Warning, Apply, "applies {entries}, although it is not committed");
+        } else if applied_before < applied && before == commit {
+            step!(
+                self,
+                Normal,
+                Apply,
+                "applies {entries} to its state machine, because the cluster has committed up to \
+                 there"
+            );
+        } else if let Some((_, text, _)) =
+            self.steps.last_mut().filter(|_| applied_before < applied)
+        {
+            text.insert_str(text.len() - 1, ", and applies up to there");
+        }
+    }
+}

@@ -1,0 +1,277 @@
+//! The runs that break one rule each, with a planted bug from `testing/mutants`.
+
+use super::Move::{self, Do, Until, Wait};
+use super::{Script, Stage, View, stage};
+use crate::checkers::Checker::{self, *};
+
+const fn broken(
+    name: &'static str,
+    title: &'static str,
+    members: usize,
+    violates: Checker,
+    stages: &'static [Stage],
+) -> Script {
+    Script { name, title, members, violates: Some(violates), stages }
+}
+
+pub(super) const SCRIPTS: &[Script] = &[
+    broken(
+        "old-term-commit",
+        "Commit an old entry by counting (Figure 8)",
+        5,
+        LeaderCompleteness,
+        OLD_TERM,
+    ),
+    broken("ack-before-sync", "Acknowledge before the sync", 3, LeaderCompleteness, EARLY_ACK),
+    broken("vote-not-durable", "Vote before the sync", 3, ElectionSafety, EARLY_VOTE),
+    broken("second-vote-granted", "Vote twice in a term", 3, ElectionSafety, SECOND_VOTE),
+    broken("no-up-to-date-check", "Vote for an older log", 3, LeaderCompleteness, OLDER_LOG),
+    broken("previous-term-unchecked", "Append without comparing terms", 3, LogMatching, UNCHECKED),
+    broken(
+        "applied-before-committed",
+        "Apply before the commit",
+        3,
+        StateMachineSafety,
+        EARLY_APPLY,
+    ),
+    broken("read-without-quorum", "Read without a majority", 3, Linearizability, STALE_READ),
+];
+
+const VIOLATION: Move = Until(|it| it.is_over);
+
+const OLD_TERM: &[Stage] = &[
+    stage(
+        "An entry is committed once a majority has stored it, but only if it is from the leader's \
+         own term. This run shows why. n1 leads term 1, and can reach only n2. Those two store \
+         x=1 as entry 3. Two of five are no majority.",
+        &[
+            Do("partition.1.2 cut.3.4 cut.4.3 ask.1.put.x.1"),
+            Until(|it| it.n(2).durable == 3 && it.is_calm()),
+        ],
+    ),
+    stage(
+        "n3 and n4 elect n5 for term 2. Each new leader appends an empty entry, so n5 gets a \
+         different entry 3, from term 2. It stops before it can send that entry. Remember it: it \
+         stays on the disk of n5.",
+        &[
+            Until(|it| it.n(5).is_leader() && it.n(5).term == 2),
+            Do("stop.5 isolate.5"),
+            Until(|it| !it.n(1).is_leader()),
+        ],
+    ),
+    stage(
+        "n1 gets its links back, and is elected for term 3. It appends its own empty entry 4, and \
+         begins to send the others what they lack.",
+        &[Do("reconnect.1"), Until(|it| it.n(1).is_leader() && it.n(1).term == 3)],
+    ),
+    stage(
+        "x=1 reaches a third member, so a majority has it. With the rule broken, n1 commits it, \
+         and the client receives OK. But x=1 is still from term 1, and most members lack the \
+         entry of term 3.",
+        &[Until(|it| it.n(1).commit == 3), Do("partition.1.2"), Until(View::is_answered)],
+    )
+    .or_kept(
+        "x=1 reaches a third member, so a majority has it. But it is from term 1, so n1 does not \
+         commit it, and the client gets no answer. n1 waits until a majority also has entry 4, \
+         from its own term 3.",
+    ),
+    stage(
+        "The network has split again, and n5 returns. A member votes for a candidate whose last \
+         entry has a later term than its own last entry. The log of n5 ends in term 2. The logs \
+         of n3 and n4 end in term 1, even with x=1.",
+        &[Do("reconnect.5 partition.1.2 start.5"), Until(|it| it.n(5).role == "candidate")],
+    ),
+    stage(
+        "So n5 wins without x=1, and will overwrite it everywhere. The client was promised a \
+         write that is now lost. Copies of an old entry stop no candidate with a later term. Had \
+         a majority stored entry 4 of term 3, it would have refused n5.",
+        &[VIOLATION],
+    )
+    .or_kept(
+        "So n5 wins, and overwrites x=1. That breaks no promise, because the client never \
+         received OK. Had a majority stored entry 4 of term 3, it would have refused n5. Only \
+         then would x=1 be safe, and only then does n1 commit it.",
+    ),
+];
+
+const EARLY_ACK: &[Stage] = &[
+    stage(
+        "A follower must sync an entry to its disk before it acknowledges it. Here, n3 is cut \
+         off, and the client sends x=1. n2 acknowledges the entry while it is only in memory.",
+        &[Do("isolate.3 ask.1.put.x.1"), Until(|it| it.n(2).last == 3 && it.n(2).durable == 2)],
+    )
+    .or_kept(
+        "A follower must sync an entry to its disk before it acknowledges it. Here, n3 is cut \
+         off, and the client sends x=1. n2 has the entry only in memory, so it stays silent.",
+    ),
+    stage(
+        "n2 loses power, and the entry with it. Its acknowledgement still arrives. n1 believes \
+         that a majority has x=1, commits it, and answers OK.",
+        &[Do("power.2"), Until(View::is_answered)],
+    )
+    .or_kept(
+        "n2 loses power, and the entry with it. n1 receives no acknowledgement, so it commits \
+         nothing.",
+    ),
+    stage(
+        "n1 stops, and the other two elect a leader. Neither has x=1. The client was promised a \
+         write that is now lost.",
+        &[Do("stop.1 heal start.2"), VIOLATION],
+    )
+    .or_kept(
+        "n1 stops, and the other two elect a leader. Neither has x=1. That breaks no promise, \
+         because the client never received OK.",
+    ),
+];
+
+/// The stage after which n2 and n3 are both candidates, and only n1 can decide between them.
+const RIVALS: Stage = stage(
+    "The leader n1 restarts as a follower, and n2 and n3 cannot reach each other. Their timers \
+     run out together, so both become candidates for term 2. The vote of n1 decides.",
+    &[
+        Do("cut.2.3 cut.3.2 stop.1 start.1 timeout.2 timeout.3"),
+        Until(|it| it.n(2).role == "candidate" && it.n(3).role == "candidate" && it.n(1).term == 1),
+    ],
+);
+
+const EARLY_VOTE: &[Stage] = &[
+    RIVALS,
+    stage(
+        "A member must sync its vote to its disk before it sends it. With the rule broken, n1 \
+         sends its vote to n2 at once.",
+        &[Until(|it| it.n(1).term == 2 && it.n(1).vote == Some(2) && it.n(3).role == "candidate")],
+    )
+    .or_kept("n1 votes for n2. It holds its answer back until its disk has synced that vote."),
+    stage(
+        "n1 loses power, forgets its vote, and restarts. The vote still reaches n2, which becomes \
+         the leader. n3 asks again, and n1 votes for it too. Term 2 has two leaders, which can \
+         commit different entries.",
+        &[Do("power.1 cut.2.1 start.1"), VIOLATION],
+    )
+    .or_kept(
+        "n1 loses power, forgets its vote, and restarts. That is harmless, because nobody has \
+         seen the vote. n1 now votes for n3, which becomes the only leader of term 2.",
+    ),
+];
+
+const SECOND_VOTE: &[Stage] = &[
+    RIVALS,
+    stage(
+        "A member has one vote in each term. n1 gives it to n2.",
+        &[
+            Until(|it| it.n(1).term == 2 && it.n(1).vote == Some(2) && it.has_no_warning()),
+            Do("cut.3.1"),
+            Until(|it| it.n(2).is_leader()),
+            Do("cut.2.1"),
+        ],
+    ),
+    stage(
+        "n1 restarts, and the request of n3 reaches it. With the rule broken, n1 votes again. \
+         Both candidates have two of three votes, so term 2 has two leaders. They can commit \
+         different entries.",
+        &[Do("restore.3.1 stop.1 start.1"), VIOLATION],
+    )
+    .or_kept(
+        "n1 restarts, and the request of n3 reaches it. It finds its vote on its disk, and \
+         refuses. n3 cannot win term 2.",
+    ),
+];
+
+const OLDER_LOG: &[Stage] = &[
+    stage(
+        "n3 is cut off. n1 and n2 commit x=1, and the client receives OK.",
+        &[Do("isolate.3 ask.1.put.x.1"), Until(|it| it.is_answered() && it.n(2).applied == 3)],
+    ),
+    stage(
+        "n1 stops, and n3 asks n2 for support. A member must refuse a candidate whose log is \
+         older than its own. With the rule broken, n2 agrees.",
+        &[
+            Do("stop.1 heal"),
+            Until(|it| {
+                it.n(3).role == "candidate" && it.n(3).term == 2 && it.n(2).role == "follower"
+            }),
+        ],
+    )
+    .or_kept("n1 stops, and n3 asks n2 for support. n2 refuses, because its own log is longer."),
+    stage(
+        "n3 leads without x=1, and will overwrite it. The client was promised a write that is now \
+         lost.",
+        &[VIOLATION],
+    )
+    .or_kept("Only n2 can win. It sends x=1 to n3, so the committed entry survives."),
+];
+
+/// The condition that n2 has replaced the isolated n1.
+const REPLACED: Move = Until(|it| it.n(2).is_leader() && it.n(2).term == 2 && it.n(2).commit == 3);
+
+const UNCHECKED: &[Stage] = &[
+    stage(
+        "The leader n1 is cut off, and stores x=1 as entry 3. The others elect n2, whose entry 3 \
+         is a different one, from term 2.",
+        &[Do("isolate.1 ask.1.put.x.1"), REPLACED, Do("stop.1")],
+    ),
+    stage(
+        "n2 restarts, and n3 is elected for term 3. It appends entry 4.",
+        &[
+            Do("stop.2 start.2 timeout.3"),
+            Until(|it| it.n(3).is_leader() && it.n(3).term == 3 && it.n(3).commit == 4),
+        ],
+    ),
+    stage(
+        "n1 returns, and receives entry 4. It must check that its entry 3 has the same term as \
+         the leader's. With the rule broken, it does not. Both logs now end with the same entry, \
+         but differ before it.",
+        &[Do("heal start.1"), VIOLATION],
+    )
+    .or_kept(
+        "n1 returns, and receives entry 4. Its entry 3 has another term than the leader's, so it \
+         rejects the message. The leader goes back, and replaces entry 3 first.",
+    ),
+];
+
+const EARLY_APPLY: &[Stage] = &[
+    stage(
+        "A member may apply only committed entries. The leader n1 is cut off, and receives x=1 \
+         and y=1. With the rule broken, it applies both, and answers OK.",
+        &[Do("isolate.1 ask.1.put.x.1 ask.1.put.y.1"), Until(View::is_answered), Wait(10)],
+    )
+    .or_kept(
+        "A member may apply only committed entries. The leader n1 is cut off, and receives x=1 \
+         and y=1. It stores both, but cannot commit them, so it does not answer.",
+    ),
+    stage("The other two elect n2, which knows nothing of those entries.", &[REPLACED]),
+    stage(
+        "n2 applies y=2 as entry 4, but n1 has applied y=1 there. Their data differs, and an \
+         applied command cannot be undone.",
+        &[Do("ask.2.put.y.2"), VIOLATION],
+    )
+    .or_kept(
+        "n2 applies y=2 as entry 4. n1 has applied nothing there, so it can still replace its \
+         entry.",
+    ),
+];
+
+const STALE_READ: &[Stage] = &[
+    stage(
+        "The cluster commits x=1. Then the leader n1 freezes, and loses its links.",
+        &[
+            Do("ask.1.put.x.1"),
+            Until(|it| it.all(|n| n.applied == 3) && it.is_calm()),
+            Do("pause.1 isolate.1"),
+        ],
+    ),
+    stage(
+        "The others elect n2, and commit x=2. The client receives OK. n1 notices nothing.",
+        &[Until(|it| it.n(2).is_leader()), Do("ask.2.put.x.2"), Until(View::is_answered)],
+    ),
+    stage(
+        "n1 resumes, and still believes that it leads. The client asks it for x. Before a read, a \
+         majority must confirm the leader. With the rule broken, n1 answers at once with 1, \
+         although x is 2.",
+        &[Do("resume.1 ask.1.get.x"), VIOLATION],
+    )
+    .or_kept(
+        "n1 resumes, and still believes that it leads. The client asks it for x. No majority \
+         confirms n1, so it never returns the old value.",
+    ),
+];

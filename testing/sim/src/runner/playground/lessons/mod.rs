@@ -1,0 +1,211 @@
+//! The lessons, and the runs that break a rule.
+//!
+//! A script names actions and conditions, but no times. [`record`] plays it with the first seed for
+//! which all conditions come true. A script therefore survives most changes of the code under test.
+
+mod basics;
+mod broken;
+
+use serde::Serialize;
+
+use super::explain::Level;
+use super::link::{Cluster, Setup};
+use super::view::{Member, View};
+use super::{Run, select};
+use crate::checkers::Checker;
+use crate::world::{SECOND, Time};
+use Move::{Do, Until, Wait};
+
+/// The number of seeds that a script may try.
+const SEEDS_MAX: u64 = 200;
+
+/// The time within which a condition must come true.
+const WAIT_MAX: Time = 3 * SECOND;
+
+/// The time for which a run continues past its violation, if its rule is in force.
+const EPILOGUE: Time = SECOND / 2;
+
+struct Script {
+    /// The name in links. For a broken rule, it is also the name of the planted bug.
+    name: &'static str,
+    title: &'static str,
+    members: usize,
+    /// The property that the broken rule violates.
+    violates: Option<Checker>,
+    stages: &'static [Stage],
+}
+
+/// One page of a lesson, and the moves that it describes.
+struct Stage {
+    text: &'static str,
+    /// The text while the rule is in force, unless it is the same.
+    kept: Option<&'static str>,
+    moves: &'static [Move],
+}
+
+enum Move {
+    /// Performs actions, with spaces between them.
+    Do(&'static str),
+    Until(fn(&View) -> bool),
+    /// Waits for this number of milliseconds.
+    Wait(u64),
+}
+
+const fn stage(text: &'static str, moves: &'static [Move]) -> Stage {
+    Stage { text, kept: None, moves }
+}
+
+impl Stage {
+    const fn or_kept(self, text: &'static str) -> Self {
+        Self { kept: Some(text), ..self }
+    }
+}
+
+/// The moves before each script. They make n1 the leader of term 1, with two entries everywhere.
+const PRELUDE: &[Move] = &[
+    Wait(21),
+    Do("timeout.1"),
+    Until(|it| it.members.iter().any(Member::is_leader)),
+    Until(|it| it.n(1).is_leader() && it.n(1).term == 1 && it.all(|n| n.applied == 2)),
+    Until(View::is_calm),
+];
+
+impl View {
+    fn n(&self, number: usize) -> &Member {
+        self.members.iter().find(|it| it.number == number).expect("a script names its members")
+    }
+
+    /// Returns whether a condition holds for all running members.
+    fn all(&self, holds: fn(&Member) -> bool) -> bool {
+        self.members.iter().filter(|it| it.role != "down").all(holds)
+    }
+
+    fn is_calm(&self) -> bool {
+        self.messages.is_empty()
+    }
+
+    fn has_no_warning(&self) -> bool {
+        self.steps.iter().all(|step| step.level != Level::Warning)
+    }
+
+    fn is_answered(&self) -> bool {
+        self.requests.last().is_some_and(|it| it.answer.is_some())
+    }
+}
+
+impl Member {
+    fn is_leader(&self) -> bool {
+        self.role == "leader"
+    }
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct Heading {
+    pub(super) name: &'static str,
+    title: &'static str,
+    violates: Option<&'static str>,
+}
+
+/// A script, with the times of its actions.
+#[derive(Debug, Serialize)]
+pub(super) struct Recorded {
+    #[serde(flatten)]
+    heading: Heading,
+    /// The link, without its planted bug and its time.
+    pub(super) link: String,
+    start: Time,
+    pub(super) stages: Vec<RecordedStage>,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct RecordedStage {
+    text: &'static str,
+    kept: &'static str,
+    pub(super) end: Time,
+}
+
+fn scripts() -> impl Iterator<Item = &'static Script> {
+    basics::SCRIPTS.iter().chain(broken::SCRIPTS)
+}
+
+/// Returns the names of the planted bugs that the playground offers.
+pub fn broken_rules() -> impl Iterator<Item = &'static str> {
+    broken::SCRIPTS.iter().map(|script| script.name)
+}
+
+pub(super) fn contents() -> Vec<Heading> {
+    scripts().map(Script::heading).collect()
+}
+
+pub(super) fn record(name: &str) -> Result<Recorded, String> {
+    let script = scripts().find(|script| script.name == name);
+    let script = script.ok_or_else(|| format!("There is no lesson “{name:.40}”."))?;
+    select(script.violates.map(|_| script.name))?;
+    let mut furthest = (0, 0);
+    for seed in 1..=SEEDS_MAX {
+        match script.play(seed) {
+            Ok(recorded) => return Ok(recorded),
+            Err(position) => furthest = furthest.max(position),
+        }
+    }
+    Err(format!("No seed plays {name} past move {} of stage {}.", furthest.1, furthest.0))
+}
+
+impl Script {
+    fn heading(&self) -> Heading {
+        Heading { name: self.name, title: self.title, violates: self.violates.map(Checker::name) }
+    }
+
+    /// Plays the script. The error has the numbers of the stage and the move that failed.
+    fn play(&self, seed: u64) -> Result<Recorded, (usize, usize)> {
+        let (members, bug) = (self.members, self.violates.map(|_| self.name.to_owned()));
+        let mut run = Run::new(Setup { seed, cluster: Cluster::Interactive { members }, bug });
+        let mut actions = Vec::new();
+        run.play(PRELUDE, &mut actions).map_err(|position| (0, position))?;
+        let (start, mut stages) = (run.world.now, Vec::new());
+        for (number, Stage { text, kept, moves }) in (1..).zip(self.stages) {
+            // The view at the end of a stage must not include the actions of the next one.
+            run.advance(run.world.now + 1);
+            run.play(moves, &mut actions).map_err(|position| (number, position))?;
+            let epilogue = if run.is_over() { EPILOGUE } else { 0 };
+            stages.push(RecordedStage {
+                text,
+                kept: kept.unwrap_or(text),
+                end: run.world.now + epilogue,
+            });
+        }
+        if run.violation.map(|violation| violation.checker) != self.violates {
+            return Err((self.stages.len() + 1, 0));
+        }
+        let link = format!("seed={seed}&members={members}&do={}", actions.join("~"));
+        Ok(Recorded { heading: self.heading(), link, start, stages })
+    }
+}
+
+impl Run {
+    /// Makes the moves, and appends their actions. The error is the position of the failed move.
+    fn play(&mut self, moves: &[Move], actions: &mut Vec<String>) -> Result<(), usize> {
+        for (position, next) in moves.iter().enumerate() {
+            let end = self.world.now + WAIT_MAX;
+            match *next {
+                _ if self.is_over() => return Err(position),
+                Do(texts) => {
+                    for text in texts.split(' ') {
+                        actions.push(format!("{}.{text}", self.world.now));
+                        self.act(text.parse().expect("a script has valid actions"));
+                    }
+                }
+                Wait(millis) => self.advance(self.world.now + 1000 * millis),
+                Until(holds) => {
+                    while !holds(&self.view()) {
+                        if self.is_over() || end < self.next_time() {
+                            return Err(position);
+                        }
+                        self.advance(self.next_time());
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+}

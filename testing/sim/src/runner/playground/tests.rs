@@ -1,0 +1,110 @@
+//! Tests of the engine. The broken rules need planted bugs, so the tests of the page cover them.
+
+use super::*;
+use crate::schedule::{Profile, Schedule};
+
+fn view(playground: &mut Playground, link: &str) -> view::View {
+    match playground.show(link, None) {
+        Ok(Response::View(view)) => *view,
+        Ok(_) => unreachable!("a link has a view"),
+        Err(error) => panic!("{link}: {error}"),
+    }
+}
+
+/// Returns a link with random actions, among them impossible ones and changes of the membership.
+fn random_link(seed: u64, count: usize) -> (String, Time) {
+    let mut random = Random::new(seed, 1);
+    let (members, mut now, mut actions) = (1 + random.index(7), 0, Vec::new());
+    for _ in 0..count {
+        now += random.below(2) * random.magnitude(1, SECOND / 2);
+        let known = Vec::from_iter(1..=members + 2);
+        let member = known[random.index(known.len())];
+        let action = match random.below(24) {
+            0 => "add".to_owned(),
+            1 | 2 => format!("promote.{member}"),
+            3 => format!("remove.{member}"),
+            4 => format!("retry.{member}.{}", random.below(20)),
+            5 => format!("random.{}", ["on", "off"][random.index(2)]),
+            _ => action::draw(&mut random, &known),
+        };
+        actions.push(format!("{now}.{action}"));
+    }
+    (format!("seed={seed}&members={members}&do={}", actions.join("~")), now)
+}
+
+#[test]
+fn random_actions_cause_no_panic_and_no_objection() {
+    for seed in 0..50 {
+        let (mut playground, (link, end)) = (Playground::default(), random_link(seed, 200));
+        for part in 1..=20 {
+            view(&mut playground, &format!("{link}&at={}", end * part / 20));
+        }
+        let run = playground.0.unwrap();
+        let objections = Vec::from_iter(run.steps.iter().filter(|it| it.level == Level::Warning));
+        assert!(run.violation.is_none(), "seed {seed}: {:?}", run.violation);
+        assert!(
+            run.warned.is_empty() && objections.is_empty(),
+            "seed {seed}: {:?} {objections:?}",
+            run.warned
+        );
+        assert_eq!(run.actions.len(), 200);
+    }
+}
+
+#[test]
+fn a_view_depends_only_on_its_link() {
+    let (mut playground, (link, end)) = (Playground::default(), random_link(2, 60));
+    let mut random = Random::new(0, 0);
+    for _ in 0..30 {
+        let at = random.below(end);
+        playground.show(&format!("{link}&at={}", at / 2), Some(Level::Routine)).ok().unwrap();
+        let link = format!("{link}&at={at}");
+        let [kept, new] = [&mut playground, &mut Playground::default()].map(|it| view(it, &link));
+        assert_eq!(format!("{kept:?}"), format!("{new:?}"));
+    }
+}
+
+#[test]
+fn a_damaged_link_has_an_error() {
+    let link = "seed=1&members=3&do=5.stop.1~7.ask.2.put.x.1&at=9";
+    view(&mut Playground::default(), link);
+    let changes =
+        [("7.", "4."), ("stop", "stomp"), ("=3", "=8"), ("x", "<b>"), ("p.1", "p.0"), ("do", "to")];
+    let changed = changes.map(|(old, new)| link.replace(old, new));
+    for link in (0..link.len()).map(|end| &link[..end]).chain(changed.iter().map(String::as_str)) {
+        let error = Playground::default().show(link, None).err();
+        assert!(error.is_some_and(|it| it.starts_with("This link is damaged")), "{link}");
+    }
+}
+
+#[test]
+fn a_failing_seed_opens_before_its_violation() {
+    let outcome = |seed| {
+        (seed, crate::run(&Schedule::generate(&Profile::LeaseDrift, seed, Some(10 * SECOND))))
+    };
+    let (seed, outcome) = (0..100).map(outcome).find(|(_, it)| it.failure.is_some()).unwrap();
+    let (failure, mut playground) = (outcome.failure.unwrap(), Playground::default());
+    let link = format!("seed={seed}&profile=lease-drift&seconds=10");
+    let near = view(&mut playground, &format!("{link}&at=violation"));
+    assert_eq!((near.violated_at, near.now), (Some(failure.at), failure.at - LEAD_TIME));
+    assert!(!near.is_over && view(&mut playground, &format!("{link}&at={}", failure.at)).is_over);
+    assert_eq!(playground.0.unwrap().violation.unwrap().message, failure.message);
+}
+
+#[test]
+fn a_generated_run_has_the_trace_of_the_simulator() {
+    let outcome = crate::run(&Schedule::generate(&Profile::Standard, 3, Some(3 * SECOND)));
+    let link = format!("seed=3&profile=standard&seconds=3&at={TIME_MAX}");
+    assert_eq!(view(&mut Playground::default(), &link).hash, format!("{:016x}", outcome.hash));
+}
+
+#[test]
+fn each_lesson_plays_to_its_end() {
+    let names = lessons::contents().into_iter().map(|heading| heading.name);
+    for name in names.filter(|name| broken_rules().all(|rule| rule != *name)) {
+        let (recorded, mut playground) = (lessons::record(name).unwrap(), Playground::default());
+        let link = format!("{}&at={}", recorded.link, recorded.stages.last().unwrap().end);
+        assert!(!view(&mut playground, &link).is_over, "{name}");
+        assert_eq!(playground.0.unwrap().warned, BTreeSet::new(), "{name}");
+    }
+}
