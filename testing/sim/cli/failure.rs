@@ -292,11 +292,13 @@ seed 3 failed: determinism
   two runs of this seed are identical up to event 256 and then diverge; they end after 10 and 12 \
 events, with hashes 000000000000000b and 000000000000000d
   to run it again: cargo sim run --seed 3 --profile standard --seconds 7 --trace seed-3.trace
+  to watch it:     cargo playground --seed 3 --profile standard --seconds 7
 
 seed 9 failed: liveness, after 1.500000 s, at event 77
   two
   lines
   to run it again: cargo sim run --seed 9 --profile standard --seconds 7 --trace seed-9.trace
+  to watch it:     cargo playground --seed 9 --profile standard --seconds 7
 
 "
         );
