@@ -276,7 +276,8 @@ fn webassembly_is_small_and_has_the_native_traces() {
     let mut pages = Vec::from_iter(Page::all());
     let [native, wasm] = &mut pages[..] else { return };
     let bugs = Vec::from_iter(quorate_sim::broken_rules());
-    for seed in 0..100 {
+    let mut compared = 0;
+    for seed in 0..110 {
         let bug = bugs.get(seed % 20).map(|name| format!("&break={name}")).unwrap_or_default();
         let members = 1 + seed % 7;
         let request = match seed % 10 {
@@ -284,9 +285,14 @@ fn webassembly_is_small_and_has_the_native_traces() {
             _ => format!("view seed={seed}&members={members}{bug}&do=0.random.on&at=30000000"),
         };
         let [one, other] = [&mut *native, &mut *wasm].map(|page| page.call(&request));
+        if other["error"].as_str().is_some_and(|it| it.contains("has watchers")) {
+            continue;
+        }
+        compared += 1;
         assert!(one["hash"].is_string() || one["panic"].is_object(), "{request}: {one}");
         assert_eq!([&one["hash"], &one["panic"]], [&other["hash"], &other["panic"]], "{request}");
     }
+    assert!(100 <= compared, "{compared}");
     for (name, page) in [("native", native), ("WebAssembly", wasm)] {
         let began = Instant::now();
         let view = page.call("view seed=1&members=7&do=0.random.on&at=600000000");

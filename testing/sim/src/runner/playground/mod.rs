@@ -117,6 +117,10 @@ impl Playground {
     fn show(&mut self, text: &str, level: Option<Level>) -> Result<Response, String> {
         let link: Link = text.parse().map_err(|error| format!("This link is damaged: {error}."))?;
         select(link.setup.bug.as_deref())?;
+        if usize::BITS != 64 && link.setup.schedule().settings.coordination {
+            // The store measures the memory of its watchers, which depends on the size of pointers.
+            return Err("This seed has watchers, so open it with 'cargo playground'.".to_owned());
+        }
         let mut violated_at = None;
         let at = match link.at {
             Position::Time(at) => at,
