@@ -73,7 +73,7 @@ fn alarms_and_a_failing_backup_are_shown() {
     console.see("#backups", "archive");
     console.see("#alarms", "No alarm is active.");
 
-    // A file in place of the directory makes every upload fail.
+    // A file instead of the directory makes every upload fail.
     std::fs::rename(&target, folder.path().join("moved")).unwrap();
     std::fs::write(&target, "").unwrap();
     console.put("key", "value", 0);

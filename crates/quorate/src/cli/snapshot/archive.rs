@@ -56,11 +56,10 @@ impl KeyFile {
     }
 
     /// Runs a function that reads an archive, and shows its progress.
-    async fn read<T: Send + 'static>(
-        &self,
-        url: &str,
-        read: impl FnOnce(&Location, Key, &dyn Fn(u64, u64)) -> Result<T, ArchiveError> + Send + 'static,
-    ) -> Result<T, Failure> {
+    async fn read<T: Send + 'static, F>(&self, url: &str, read: F) -> Result<T, Failure>
+    where
+        F: FnOnce(&Location, Key, &dyn Fn(u64, u64)) -> Result<T, ArchiveError> + Send + 'static,
+    {
         let location = Location::parse(url).map_err(Failure::new)?;
         let key = Key::load(self.key_file.as_deref()).map_err(Failure::new)?;
         let run = move || {

@@ -65,7 +65,7 @@ pub struct Verified {
     pub periods: Vec<[Point; 2]>,
     /// The number of digests that matched.
     pub digests: u64,
-    /// The faults of the archive. It is intact only if there is none.
+    /// The faults of the archive. An intact archive has no fault.
     pub errors: Vec<String>,
     /// The gaps that the cluster itself left, and the objects that it did not write.
     pub warnings: Vec<String>,
