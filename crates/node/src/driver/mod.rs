@@ -241,6 +241,7 @@ impl<M: Machine> Driver<M> {
                 self.propose(now);
                 self.pending.flush(waiter);
             }
+            Event::Message(_) if self.transport.is_isolated() => {}
             Event::Message(message) => {
                 self.record_round_trip(now, &message);
                 self.replica.receive(now, message);

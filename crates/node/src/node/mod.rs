@@ -446,6 +446,11 @@ where
         current.covers(needed).then_some(()).ok_or(Error::NeedsUpgrade { needed, current })
     }
 
+    /// Drops all Raft messages from and to this member, or stops doing so. Use it for experiments.
+    pub fn set_isolated(&self, is_isolated: bool) {
+        self.inner.peers.is_isolated.store(is_isolated, std::sync::atomic::Ordering::Relaxed);
+    }
+
     /// Waits until all earlier proposals at this member are answered, or the node has stopped. The
     /// call keeps waiting while there is no leader.
     pub async fn flush(&self) {

@@ -273,6 +273,8 @@ pub(crate) struct Peers {
     removed: RwLock<Removed>,
     /// The application's queue of calls, if it accepts them.
     calls: Mutex<Option<mpsc::Sender<calls::PeerCall>>>,
+    /// True while all Raft messages from and to the peers are dropped.
+    pub(crate) is_isolated: AtomicBool,
     names: Names,
 }
 
@@ -503,8 +505,15 @@ impl<M: Machine> Transport<M> {
         *self.states.removed.write().unwrap_or_else(PoisonError::into_inner) = removed;
     }
 
+    pub(crate) fn is_isolated(&self) -> bool {
+        self.states.is_isolated.load(Ordering::Relaxed)
+    }
+
     /// Sends a message, or drops it.
     pub(crate) fn send(&self, message: PeerMessage) {
+        if self.is_isolated() {
+            return;
+        }
         #[cfg(feature = "testing")]
         if let Some(port) = &self.port {
             return port.send(message);

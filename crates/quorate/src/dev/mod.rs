@@ -1,5 +1,7 @@
 //! `quorate dev`: a durable cluster in one process, for experiments and development.
 
+mod controls;
+
 use std::future::pending;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -14,7 +16,9 @@ use quorate::settings::{BindError, CompactionMode, Plan, Retention, Settings, ad
 use quorate_node::{Halted, StoredIdentity};
 use quorate_server::{Cluster, Server, ServerConfig};
 use quorate_tls::pki::{Directory, LIFETIME, ROOT};
+use tokio::sync::mpsc::Receiver;
 
+use self::controls::{Request, State};
 use crate::{output, supervisor};
 
 /// The token of the cluster, from which its ids are derived.
@@ -29,10 +33,12 @@ const UNOPTIMISED: &str =
 #[command(after_help = "\
 The members listen for clients on 127.0.0.1:2379, :22379, :32379, … Each peer port is one higher.
 The data is kept across restarts. If you remove a member, the others keep running.
+The dashboard can stop, start and isolate each member.
 
 Examples:
   quorate dev
   quorate dev --members 1 --data-dir /tmp/scratch
+  quorate dev --election-timeout 5s --heartbeat-interval 1s
   quorate dev --certs dev-certs --data-dir quorate-dev-tls
 
 Exit status: 0 after Ctrl-C, 1 if a member fails, 2 for a usage error.")]
@@ -49,6 +55,21 @@ pub(crate) struct Dev {
     /// Client ports, one per member; each member's peer port is its client port plus one
     #[arg(long, value_name = "PORTS", value_delimiter = ',')]
     client_ports: Vec<u16>,
+
+    /// Time between the leader's heartbeats [default: 100ms]
+    #[arg(long, value_name = "DURATION", env = "QUORATE_HEARTBEAT_INTERVAL",
+          value_parser = duration::parse_millis)]
+    heartbeat_interval: Option<u64>,
+
+    /// Minimum time without a leader before a member starts an election [default: 1s]
+    #[arg(long, value_name = "DURATION", env = "QUORATE_ELECTION_TIMEOUT",
+          value_parser = duration::parse_millis)]
+    election_timeout: Option<u64>,
+
+    /// Maximum election timeout [default: twice --election-timeout]
+    #[arg(long, value_name = "DURATION", env = "QUORATE_ELECTION_TIMEOUT_MAX",
+          value_parser = duration::parse_millis)]
+    election_timeout_max: Option<u64>,
 
     /// Unit of --auto-compaction-retention [default: periodic]
     #[arg(long, value_enum, value_name = "MODE", env = "QUORATE_AUTO_COMPACTION_MODE")]
@@ -79,6 +100,9 @@ pub(crate) struct Dev {
     /// missing
     #[arg(long, value_name = "DIR")]
     certs: Option<PathBuf>,
+
+    #[arg(skip)]
+    controls_url: Option<String>,
 }
 
 /// The name and addresses of one member.
@@ -89,26 +113,23 @@ struct Member {
     port: u16,
     client_url: String,
     peer_url: String,
+    state: State,
 }
 
 impl Dev {
     /// Runs the cluster until a shutdown signal arrives.
-    pub(crate) async fn run(self) -> Result<()> {
+    pub(crate) async fn run(mut self) -> Result<()> {
         let begun = Instant::now();
         let all = self.members()?;
         let mut members = all.clone();
         members.retain(|member| !self.removed_dir(member).exists());
         self.ensure_any(&members)?;
         self.check_peer_urls(&members[0], &all)?;
-        let mut servers = Vec::new();
-        for config in self.configs(&members, &all)? {
-            let directory = config.data_dir.display().to_string();
-            let server = Server::start(config).await;
-            servers
-                .push(server.with_context(|| format!("cannot start the member in {directory}"))?);
-        }
+        let (url, requests) = controls::listen().await?;
+        self.controls_url = Some(url);
+        let mut servers = self.start(&members, &all).await?;
         output::print(self.banner(&members, &servers))?;
-        let signal = self.serve(&mut members, &mut servers, begun).await?;
+        let signal = self.serve(&mut members, &mut servers, requests, begun).await?;
         tracing::info!(signal, "stopping");
         supervisor::notify("STOPPING=1");
         stop(servers).await?;
@@ -117,11 +138,24 @@ impl Dev {
         Ok(())
     }
 
-    /// Serves until a signal arrives, and returns the name of the signal.
+    async fn start(&self, members: &[Member], all: &[Member]) -> Result<Vec<Server>> {
+        let mut servers = Vec::new();
+        for config in self.configs(members, all)? {
+            let directory = config.data_dir.display().to_string();
+            let server = Server::start(config).await;
+            servers
+                .push(server.with_context(|| format!("cannot start the member in {directory}"))?);
+        }
+        Ok(servers)
+    }
+
+    /// Serves until a signal arrives, and returns the name of the signal. The members with a server
+    /// come first, in the order of `servers`.
     async fn serve(
         &self,
         members: &mut Vec<Member>,
         servers: &mut Vec<Server>,
+        mut requests: Receiver<Request>,
         begun: Instant,
     ) -> Result<&'static str> {
         let (mut signal, mut is_ready) = (pin!(supervisor::shutdown_signal()), false);
@@ -139,9 +173,41 @@ impl Dev {
                     servers.remove(position).stop().await;
                     self.on_removed(&members.remove(position), members)?;
                 }
+                Some(Request { change, reply }) = requests.recv(), if is_ready => {
+                    reply.send(self.control(members, servers, change).await).ok();
+                }
                 signal = &mut signal => return Ok(signal?),
             }
         }
+    }
+
+    /// Changes the state of a member for the dashboard, and returns the states of all members.
+    async fn control(
+        &self,
+        members: &mut Vec<Member>,
+        servers: &mut Vec<Server>,
+        change: Option<(String, State)>,
+    ) -> Result<Vec<(String, State)>> {
+        if let Some((name, state)) = change {
+            let position = members.iter().position(|member| member.name == name);
+            let mut position = position.with_context(|| format!("there is no member {name}"))?;
+            if state != State::Stopped && servers.len() <= position {
+                let started = self.start(&members[position..=position], &self.members()?).await?;
+                members.swap(position, servers.len());
+                position = servers.len();
+                servers.extend(started);
+            }
+            members[position].state = state;
+            if state != State::Stopped {
+                servers[position].set_isolated(state == State::Isolated);
+            } else if position < servers.len() {
+                members[position..].rotate_left(1);
+                stop(vec![servers.remove(position)]).await?;
+            }
+        }
+        let mut states = Vec::from_iter(members.iter().map(|it| (it.name.clone(), it.state)));
+        states.sort_by(|one, other| one.0.cmp(&other.0));
+        Ok(states)
     }
 
     /// Renames the directory of a removed member, so that later runs omit that member. If the
@@ -234,6 +300,7 @@ impl Dev {
                 port,
                 client_url: format!("{scheme}://127.0.0.1:{port}"),
                 peer_url: format!("{scheme}://127.0.0.1:{peer}"),
+                state: State::Running,
             })
         };
         ports.into_iter().enumerate().map(member).collect()
@@ -246,6 +313,7 @@ impl Dev {
         for member in members {
             let mut plan = self.settings(member, all).plan()?;
             plan.config.members_in_process = all.len();
+            plan.config.controls_url.clone_from(&self.controls_url);
             plan.bind().map_err(|error| explain(&error, all))?;
             plans.push(plan);
         }
@@ -264,6 +332,9 @@ impl Dev {
             listen_peer_urls: Some(member.peer_url.clone()),
             initial_cluster: Some(initial_cluster(all, self.schemes()[0])),
             initial_cluster_token: Some(TOKEN.to_owned()),
+            heartbeat_interval: self.heartbeat_interval,
+            election_timeout: self.election_timeout,
+            election_timeout_max: self.election_timeout_max,
             auto_compaction_mode: self.auto_compaction_mode,
             auto_compaction_retention: self.auto_compaction_retention,
             watch_progress_notify_interval: self.watch_progress_notify_interval,
@@ -340,6 +411,9 @@ fn advice(members: &[Member], servers: &[Server], took: Duration, certs: Option<
 
 /// Waits until any member stops, and returns its position and the reason.
 async fn first_to_stop(servers: &[Server]) -> (usize, Halted) {
+    if servers.is_empty() {
+        return pending().await;
+    }
     let (halted, position, _) = select_all(servers.iter().map(|it| Box::pin(it.stopped()))).await;
     (position, halted)
 }

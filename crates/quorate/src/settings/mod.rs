@@ -156,6 +156,7 @@ impl Settings {
             audit_log: self.audit_log.clone(),
             backup: history::backup(self)?,
             members_in_process: 1,
+            controls_url: None,
             // `Plan::bind` and `Plan::load` set the remaining fields.
             client_listeners: Vec::new(),
             peer_listeners: Vec::new(),

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use quorate_cluster::clients::browser::{Browser, Screenshots};
 use quorate_cluster::clients::http::Request;
 use quorate_cluster::clients::writer::Writer;
-use quorate_cluster::process::WAIT_MAX;
-use quorate_cluster::{Cluster, Member, exclusive};
+use quorate_cluster::process::{Process, WAIT_MAX, quorate};
+use quorate_cluster::{Cluster, Member, exclusive, ports};
 use quorate_proto::etcdserverpb::LeaseGrantRequest;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use rustix::process::Signal;
@@ -282,4 +282,39 @@ fn pictures(screenshots: &Screenshots, browser: &mut Browser, moment: &str) {
         screenshots.keep(browser, &format!("dashboard-{moment}-{colours}"));
     }
     browser.colours("light");
+}
+
+#[test]
+fn the_dashboard_of_dev_stops_starts_and_isolates_members() {
+    let _guard = exclusive();
+    let status = Request::new("GET", "/status").send(Cluster::start(1).members[0].client_port);
+    assert_eq!(status.unwrap().json().get("controls_url"), None, "serve has no controls");
+    let Some(mut browser) = Browser::start() else {
+        println!("skipped: there is no browser; install Chromium");
+        return;
+    };
+    let (directory, ports) = (tempfile::tempdir().unwrap(), [(); 3].map(|()| ports::free_pair()));
+    let list = ports.map(|port| port.to_string()).join(",");
+    let mut command = quorate(&["dev", "--election-timeout=2s", "--client-ports", &list]);
+    let dev = Process::spawn(command.arg("--data-dir").arg(directory.path()));
+    dev.stdout.wait_for("ready after");
+    browser.open(&format!("http://127.0.0.1:{}/", ports[0]));
+    let set = |browser: &mut Browser, name: &str, state: &str| {
+        let button = format!("document.getElementById('{name}-{state}')");
+        browser.wait_for(&button);
+        browser.value(&format!("{button}.click()"));
+        browser.wait_for(&format!("{button}.ariaPressed === 'true'"));
+    };
+    let leader = "document.querySelector('tr[data-role=leader] button')?.textContent";
+    let health = |state| format!("document.getElementById('health').dataset.health === '{state}'");
+    browser.wait_for(&health("well"));
+    let first = browser.text(leader);
+    set(&mut browser, &first, "isolated");
+    browser.wait_for(&format!("![undefined, '{first}'].includes({leader})"));
+    ["dev2", "dev1", "dev3"].into_iter().for_each(|name| set(&mut browser, name, "stopped"));
+    assert!(ports.iter().all(|port| TcpStream::connect(("127.0.0.1", *port)).is_err()));
+    browser.wait_for(&health("lost"));
+    ["dev1", "dev2", "dev3"].into_iter().for_each(|name| set(&mut browser, name, "running"));
+    browser.wait_for(&health("well"));
+    assert_eq!(browser.errors(), [""; 0]);
 }

@@ -112,6 +112,8 @@ pub(crate) struct LocalMember {
     pub(crate) load: LoadMeter,
     /// The continuous backup, if it is enabled.
     pub(crate) uploads: Option<Uploads>,
+    /// See [`crate::ServerConfig::controls_url`].
+    pub(crate) controls_url: Option<String>,
 }
 
 impl LocalMember {

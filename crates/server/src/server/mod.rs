@@ -121,6 +121,8 @@ pub struct ServerConfig {
     pub quota_bytes: Option<u64>,
     /// The number of members that share the memory limit of this process.
     pub members_in_process: usize,
+    /// The URL at which the dashboard controls the members of `quorate dev`.
+    pub controls_url: Option<String>,
     /// The duration above which a unary request is logged as slow.
     pub slow_request_threshold: Duration,
     /// True to replicate the remaining time of long leases, so that an election does not reset it.
@@ -312,6 +314,7 @@ impl Server {
             expects_users,
             slow_log: SlowLog::new(config.slow_request_threshold),
             load: LoadMeter::new(),
+            controls_url: config.controls_url.take(),
             uploads: config.backup.take().map(Uploads::new),
         });
         tasks.spawn(member.clone().supervise_responses());
@@ -427,6 +430,11 @@ impl Server {
         if calls.await.is_err() || timeout(self.stop_step_timeout, node.flush()).await.is_err() {
             tracing::warn!("stopping with pending requests; their outcome is unknown");
         }
+    }
+
+    /// See [`quorate_node::RawNode::set_isolated`].
+    pub fn set_isolated(&self, is_isolated: bool) {
+        self.member.node.set_isolated(is_isolated);
     }
 
     /// Shuts down cleanly.

@@ -112,6 +112,8 @@ pub(crate) struct Body {
     availability: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     backup: Option<UploadStatus>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    controls_url: Option<String>,
     problems: Vec<String>,
     warnings: Vec<String>,
 }
@@ -210,6 +212,7 @@ pub(crate) async fn body(member: &LocalMember) -> Result<Body, ApiError> {
             Availability::Draining(_) => "draining",
         },
         backup: member.uploads.as_ref().map(Uploads::status),
+        controls_url: member.controls_url.clone(),
         problems: problems(member),
         warnings: member.security.warnings(),
     })

@@ -5,7 +5,7 @@ import { LineChart, drawLanes, short } from "./charts.js";
 import { clearConsole, drawConsole } from "./console.js";
 import { Login } from "./login.js";
 import { Model, roleOf, seconds } from "./model.js";
-import { $, element, number } from "./view.js";
+import { $, element, number, patch } from "./view.js";
 
 /** The polling intervals in milliseconds, with and without a leader. */
 const POLL_INTERVAL = 500;
@@ -27,6 +27,8 @@ let selected = null;
 let base = "";
 /** The start time of the active latency probe. */
 let readBegan = null;
+/** The URL that changes the members of `quorate dev`. It outlives them. */
+let controlsUrl = null;
 
 const sleep = (millis) => new Promise((wake) => setTimeout(wake, millis));
 const path = (name) => (base ? `${base}/${name}` : name);
@@ -126,6 +128,7 @@ function show() {
   showFacts();
   if ($("overview").hidden) return;
   showMembers();
+  showFaults();
   showWatchers();
   showLog();
   showEvents();
@@ -153,6 +156,28 @@ function showMembers() {
     if (body.rows[index] !== row.line) body.insertBefore(row.line, body.rows[index] ?? null);
     fillRow(row, model.answered ? member : { ...member, status: null });
   });
+}
+
+/** Shows the controls of `quorate dev`, after an optional change of a member's state. */
+async function showFaults(change = "") {
+  const reported = model.view.members.map((member) => member.status?.controls_url).find(Boolean);
+  controlsUrl = reported ?? controlsUrl;
+  if (!controlsUrl) return;
+  try {
+    const response = await fetch(controlsUrl + change, { method: change ? "POST" : "GET" });
+    if (!response.ok) throw new Error(await response.text());
+    const choice = (name, current, state) => element("button", {
+      type: "button", id: `${name}-${state}`, ariaPressed: String(state === current),
+      onclick: () => showFaults(`/${name}/${state}`),
+    }, state);
+    patch($("fault-controls"), (await response.json()).map(([name, current]) =>
+      element("p.bar", { role: "group", ariaLabel: name }, element("strong", {}, name),
+        ["running", "isolated", "stopped"].map((state) => choice(name, current, state)))));
+    $("faults").hidden = false;
+    if (change) setText($("fault-error"), "");
+  } catch (error) {
+    if (change) setText($("fault-error"), `The member did not change: ${error.message}`);
+  }
 }
 
 function makeRow(member) {
