@@ -60,7 +60,8 @@ impl Election {
         value: impl Into<Bytes>,
         stop: impl Future<Output = ()>,
     ) -> Result<Option<Leadership>, Error> {
-        Ok(self.lock.contend(value.into(), stop).await?.map(|guard| Leadership { guard }))
+        let guard = self.lock.clone().value(value).acquire_until(stop).await?;
+        Ok(guard.map(|guard| Leadership { guard }))
     }
 
     /// Returns the key-value pair of the leader, if there is one.

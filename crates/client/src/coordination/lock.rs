@@ -43,6 +43,7 @@ pub struct Lock {
     pub(super) client: Client,
     pub(super) prefix: Bytes,
     ttl: i64,
+    value: Bytes,
 }
 
 impl Lock {
@@ -52,13 +53,20 @@ impl Lock {
     /// Returns the lock that consists of all keys below `name/`.
     pub fn new(client: &Client, name: impl AsRef<[u8]>) -> Self {
         let prefix = [name.as_ref(), b"/"].concat().into();
-        Self { client: client.clone(), prefix, ttl: Self::TTL_DEFAULT }
+        Self { client: client.clone(), prefix, ttl: Self::TTL_DEFAULT, value: Bytes::new() }
     }
 
     /// Sets the time after which an unreachable holder loses the lock.
     #[must_use]
     pub fn ttl(mut self, seconds: i64) -> Self {
         self.ttl = seconds;
+        self
+    }
+
+    /// Sets the value of the contender's key, which shows others who it is. The default is empty.
+    #[must_use]
+    pub fn value(mut self, value: impl Into<Bytes>) -> Self {
+        self.value = value.into();
         self
     }
 
@@ -99,7 +107,14 @@ impl Lock {
         &self,
         stop: impl Future<Output = ()>,
     ) -> Result<Option<LockGuard>, Error> {
-        self.contend(Bytes::new(), stop).await
+        let (guard, predecessor) = self.enqueue().await?;
+        let is_held = tokio::select! {
+            biased;
+            loss = guard.lost() => return Err(loss.into()),
+            result = self.wait(&guard, predecessor) => result.map(|()| true)?,
+            () = stop => false,
+        };
+        if is_held { Ok(Some(guard)) } else { guard.release().await.map(|()| None) }
     }
 
     /// Returns the key-value pair of the holder, if there is one.
@@ -112,23 +127,8 @@ impl Lock {
         Ok(self.client.get(self.prefix.clone(), oldest).await?.kvs.pop())
     }
 
-    pub(super) async fn contend(
-        &self,
-        value: Bytes,
-        stop: impl Future<Output = ()>,
-    ) -> Result<Option<LockGuard>, Error> {
-        let (guard, predecessor) = self.enqueue(value).await?;
-        let is_held = tokio::select! {
-            biased;
-            loss = guard.lost() => return Err(loss.into()),
-            result = self.wait(&guard, predecessor) => result.map(|()| true)?,
-            () = stop => false,
-        };
-        if is_held { Ok(Some(guard)) } else { guard.release().await.map(|()| None) }
-    }
-
     /// Creates a key. Returns its guard, which may not hold the lock yet, and its predecessor.
-    async fn enqueue(&self, value: Bytes) -> Result<(LockGuard, Option<KeyValue>), Error> {
+    async fn enqueue(&self) -> Result<(LockGuard, Option<KeyValue>), Error> {
         let client = &self.client;
         let id = client.lease_grant(self.ttl).await?.id;
         let revoker = Revoker { client: client.clone(), id, is_done: false };
@@ -137,7 +137,7 @@ impl Lock {
         let newest = first_by_creation(SortOrder::Descending).keys_only();
         let txn = Txn::new().and_then([
             Operation::get(self.prefix.clone(), newest),
-            Operation::put(key.clone(), value, PutOptions::new().lease(id)),
+            Operation::put(key.clone(), self.value.clone(), PutOptions::new().lease(id)),
         ]);
         let response = client.txn(txn).await?;
         let token = response.header.unwrap_or_default().revision;

@@ -102,6 +102,9 @@ impl Lock {
             }
         };
         let lock = quorate_client::Lock::new(&session.client, &self.name).ttl(self.ttl);
+        let system = rustix::system::uname();
+        let host = system.nodename().to_string_lossy();
+        let lock = lock.value(format!("process {} on {host}", std::process::id()));
         lock.acquire_until(stop).await?.ok_or(failure)
     }
 

@@ -48,6 +48,8 @@ async fn lock_leaves_no_key_and_no_process_behind() {
     let fixture = Fixture::start(1).await;
     let mut holder = fixture.spawn("lock l");
     holder.stdout.wait_for("l/");
+    let value = format!("\nprocess {} on ", holder.id());
+    assert!(fixture.output("get l/ --prefix").contains(&value));
     assert_eq!(fixture.exits_with(124, "lock l --no-wait -- echo ran").stdout, "");
     assert_eq!(fixture.exits_with(124, "lock l --timeout 50ms -- echo ran").stdout, "");
     assert_eq!(fixture.count("l/").await, 1);
