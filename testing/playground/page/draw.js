@@ -169,7 +169,7 @@ function drawLogs({ members, voters }) {
     ...members.map(row)]);
   if (isChanged && isAtEnd) frame.scrollLeft = frame.scrollWidth;
   const [next, old] = voters.map((group) => group.map(nameOf).join(" "));
-  setText($("voters"), old ? `joint consensus: a majority of ${old}, and one of ${next}` : next && `voters: ${next}`);
+  setText($("voters"), old ? `joint consensus: a majority of ${old}, and a majority of ${next}` : next && `voters: ${next}`);
 }
 
 function drawSteps({ steps }, rules, on) {

@@ -2,6 +2,8 @@
 //!
 //! `cargo playground test` adds the planted bugs, and WebAssembly if the toolchain has that target.
 
+#![cfg(test)]
+
 use std::io::Cursor;
 use std::process::Command;
 use std::time::Instant;

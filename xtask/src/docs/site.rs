@@ -58,7 +58,8 @@ pub(crate) fn run(root: &Path) -> Result<()> {
         crate::playground::run(root, &["site", &book.join("html/playground").to_string_lossy()])?;
     } else {
         let text = "<!doctype html><title>Playground</title>This copy of the site was built \
-                    without WebAssembly. In a clone of the sources, run <code>cargo playground</code>.";
+                    without WebAssembly. In a clone of the sources, run \
+                    <code>cargo playground</code>.";
         fs::create_dir_all(book.join("html/playground"))?;
         fs::write(book.join("html/playground/index.html"), text)?;
         print("site: no playground; run 'rustup target add wasm32-unknown-unknown'\n")?;

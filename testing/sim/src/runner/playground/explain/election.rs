@@ -69,28 +69,7 @@ impl Narrator<'_> {
                     from.value()
                 );
             }
-            Core::SteppedDown { cause, .. } => match cause {
-                StepDownCause::HigherTerm { from } => {
-                    step!(
-                        self,
-                        Key,
-                        HigherTerm,
-                        "steps down, because n{} has a higher term",
-                        from.value()
-                    );
-                }
-                StepDownCause::QuorumLost => {
-                    step!(
-                        self,
-                        Key,
-                        CheckQuorum,
-                        "steps down, because it no longer hears from a majority"
-                    );
-                }
-                StepDownCause::NotAVoter => {
-                    step!(self, Key, Joint, "steps down, because it is no longer a voter")
-                }
-            },
+            Core::SteppedDown { cause, .. } => self.on_step_down(cause),
             Core::TransferBegan { to } => {
                 step!(self, Key, Joint, "asks n{} to become the next leader", to.value())
             }
@@ -120,6 +99,31 @@ impl Narrator<'_> {
             }
             Core::VoteRefused { candidate, reason } => self.on_refusal("vote", candidate, reason),
             _ => {}
+        }
+    }
+
+    fn on_step_down(&mut self, cause: StepDownCause) {
+        match cause {
+            StepDownCause::HigherTerm { from } => {
+                step!(
+                    self,
+                    Key,
+                    HigherTerm,
+                    "steps down, because n{} has a higher term",
+                    from.value()
+                );
+            }
+            StepDownCause::QuorumLost => {
+                step!(
+                    self,
+                    Key,
+                    CheckQuorum,
+                    "steps down, because it no longer hears from a majority"
+                );
+            }
+            StepDownCause::NotAVoter => {
+                step!(self, Key, Joint, "steps down, because it is no longer a voter")
+            }
         }
     }
 

@@ -41,9 +41,10 @@ const VIOLATION: Move = Until(|it| it.is_over);
 
 const OLD_TERM: &[Stage] = &[
     stage(
-        "An entry is committed once a majority has stored it, but only if it is from the leader's \
-         own term. This run shows why. n1 leads term 1, and can reach only n2. Those two store \
-         x=1 as entry 3. Two of five are no majority.",
+        "A leader commits an entry once a majority has stored it, but only if it is from the \
+         leader's own term. That also commits all earlier entries. This run shows why old \
+         entries must wait. n1 leads term 1, and can reach only n2. Those two store x=1 as \
+         entry 3. Two of five are no majority.",
         &[
             Do("partition.1.2 cut.3.4 cut.4.3 ask.1.put.x.1"),
             Until(|it| it.n(2).durable == 3 && it.is_calm()),
@@ -65,32 +66,32 @@ const OLD_TERM: &[Stage] = &[
         &[Do("reconnect.1"), Until(|it| it.n(1).is_leader() && it.n(1).term == 3)],
     ),
     stage(
-        "x=1 reaches a third member, so a majority has it. With the rule broken, n1 commits it, \
-         and the client receives OK. But x=1 is still from term 1, and most members lack the \
-         entry of term 3.",
+        "n3 and n4 store x=1, but the network splits before entry 4 reaches them. A majority \
+         has x=1. With the rule broken, n1 commits it, and the client receives OK. But x=1 is \
+         still from term 1.",
         &[Until(|it| it.n(1).commit == 3), Do("partition.1.2"), Until(View::is_answered)],
     )
     .or_kept(
-        "x=1 reaches a third member, so a majority has it. But it is from term 1, so n1 does not \
-         commit it, and the client gets no answer. n1 waits until a majority also has entry 4, \
-         from its own term 3.",
+        "n3 and n4 store x=1, but the network splits before entry 4 reaches them. A majority \
+         has x=1. But it is from term 1, so n1 does not commit it, and the client gets no \
+         answer. n1 waits until a majority also has entry 4, from its own term 3.",
     ),
     stage(
-        "The network has split again, and n5 returns. A member votes for a candidate whose last \
-         entry has a later term than its own last entry. The log of n5 ends in term 2. The logs \
-         of n3 and n4 end in term 1, even with x=1.",
+        "n5 returns. To protect committed entries, a member refuses a candidate with an older \
+         log. It compares only the last entries: first their terms, then their numbers. The log \
+         of n5 ends in term 2. The logs of n3 and n4 end in term 1, even with x=1.",
         &[Do("reconnect.5 partition.1.2 start.5"), Until(|it| it.n(5).role == "candidate")],
     ),
     stage(
-        "So n5 wins without x=1, and will overwrite it everywhere. The client was promised a \
-         write that is now lost. Copies of an old entry stop no candidate with a later term. Had \
-         a majority stored entry 4 of term 3, it would have refused n5.",
+        "So n5 wins without x=1. Followers replace entries that differ from the leader's, so \
+         the promised write will be lost. The last entry of n5, from term 2, beats any number \
+         of copies from term 1. It would have lost to entry 4, from term 3.",
         &[VIOLATION],
     )
     .or_kept(
-        "So n5 wins, and overwrites x=1. That breaks no promise, because the client never \
-         received OK. Had a majority stored entry 4 of term 3, it would have refused n5. Only \
-         then would x=1 be safe, and only then does n1 commit it.",
+        "So n5 wins, and its entry 3 replaces x=1. That breaks no promise, because the client \
+         never received OK. Had a majority stored entry 4 of term 3, it would have refused n5. \
+         Only then would x=1 be safe, and only then does n1 commit it.",
     ),
 ];
 
