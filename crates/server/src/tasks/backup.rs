@@ -83,12 +83,23 @@ async fn lead(member: &LocalMember, uploads: &Uploads, scratch: &Path) {
     };
     let archive = Archive::new(&uploads.config.location, history, uploads.config.key.clone());
     let (uploaded, restorable, inspect) = Default::default();
-    let uploader = Uploader { member, uploads, scratch, archive, uploaded, restorable, inspect };
+    let mut uploader =
+        Uploader { member, uploads, scratch, archive, uploaded, restorable, inspect };
+    let inherited = member.node.status().last_index;
+    while let Err(error) = uploader.select_archive(history, inherited).await {
+        uploader.report(|it| &mut it.log_error, Err(error));
+        sleep(UPLOAD_INTERVAL).await;
+    }
     tracing::info!(url = uploader.archive.url(), "uploading the backup");
     let log = async {
+        let mut was_ok = true;
         loop {
             let pause = sleep(UPLOAD_INTERVAL);
-            uploader.report(|it| &mut it.log_error, uploader.upload_log().await);
+            let is_ok = uploader.report(|it| &mut it.log_error, uploader.upload_log().await);
+            if !std::mem::replace(&mut was_ok, is_ok) && is_ok {
+                // A checkpoint that closes a gap must not wait for its next retry.
+                uploader.inspect.notify_one();
+            }
             tokio::select! { () = pause => {}, () = uploads.wake.notified() => {} }
         }
     };
@@ -122,6 +133,32 @@ struct Uploader<'a> {
 }
 
 impl Uploader<'_> {
+    /// Selects the newest archive of a history. If the data directories were replaced by older
+    /// copies, that archive is ahead of the log. The folder with the next number then replaces it.
+    /// `inherited` is the end of the log after the election.
+    async fn select_archive(&mut self, history: u64, inherited: u64) -> Outcome {
+        let (node, config) = (&self.member.node, &self.uploads.config);
+        let term = node.leadership().borrow().leader_term();
+        let archive =
+            |n| Archive::new(&config.location, history.wrapping_add(n), config.key.clone());
+        self.archive.create()?;
+        let (mut number, mut end) = (0, archive(0).list(false, u64::MAX).await?.newest().copied());
+        while let Some(next) = archive(number + 1).list(false, u64::MAX).await?.newest() {
+            (number, end) = (number + 1, Some(*next));
+        }
+        if end.is_some_and(|it| inherited < it.last) {
+            // A later leader may have uploaded those entries.
+            node.linearize().await?;
+            if term.is_none() || term != node.leadership().borrow().leader_term() {
+                return Err("this member is no longer the leader".into());
+            }
+            tracing::warn!("the archive is ahead of the log, so the backup begins a new archive");
+            number += 1;
+        }
+        self.archive = archive(number);
+        Ok(())
+    }
+
     /// Uploads all entries that are applied now.
     async fn upload_log(&self) -> Outcome {
         let (node, begun) = (&self.member.node, Instant::now());
@@ -151,6 +188,7 @@ impl Uploader<'_> {
                 return Ok(());
             };
             let object = self.object(Kind::Log, last + 1, newest);
+            self.archive.create()?;
             self.archive.put_log(object, &blocks, (command, digest)).await?;
             self.uploaded.set(Some((start, newest)));
         }

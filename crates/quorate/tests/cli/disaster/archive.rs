@@ -126,6 +126,37 @@ fn a_broken_target_is_reported_stops_no_write_and_is_filled_again() {
 }
 
 #[test]
+fn an_older_copy_of_the_directory_begins_a_new_archive() {
+    let mut site = Site::start("");
+    let (directory, copy) = (site.cluster.members[0].data_dir.clone(), site.path("copy"));
+    site.cluster.members[0].stop();
+    let status = std::process::Command::new("cp").arg("-a").args([&directory, &copy]).status();
+    assert!(status.unwrap().success());
+    site.cluster.start_all();
+    for _ in 0..8 {
+        site.expect("put k old", 0, "OK");
+    }
+    site.wait_for_upload();
+    site.cluster.members[0].stop();
+    fs::remove_dir_all(&directory).unwrap();
+    fs::rename(&copy, &directory).unwrap();
+    // The second start is ahead of both archives, and must continue the new one.
+    for _ in 0..2 {
+        site.cluster.start_all();
+        site.wait_for_upload();
+        for _ in 0..12 {
+            site.expect("put k new", 0, "OK");
+        }
+        site.wait_for_upload();
+        site.cluster.members[0].stop();
+    }
+    let archives = fs::read_dir(site.path("backups")).unwrap().map(|it| it.unwrap().path());
+    let verify = |path: PathBuf| site.expect(&format!("snapshot verify {}", path.display()), 0, "");
+    let reports = String::from_iter(archives.map(verify));
+    assert!(reports.contains("to revision 9 ") && reports.contains("to revision 25 "), "{reports}");
+}
+
+#[test]
 fn the_retention_deletes_old_objects() {
     let site = Site::start("--backup-retention 1s");
     runtime().block_on(wait_for("the expiry", async || {

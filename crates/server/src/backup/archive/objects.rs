@@ -99,7 +99,7 @@ impl Listing {
     }
 
     /// Returns the object with the latest entry.
-    pub(super) fn newest(&self) -> Option<&Object> {
+    pub(crate) fn newest(&self) -> Option<&Object> {
         self.checkpoints.iter().chain(&self.logs).max_by_key(|object| object.last)
     }
 

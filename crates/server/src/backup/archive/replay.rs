@@ -85,13 +85,31 @@ pub fn restore(
     progress: Progress<'_>,
 ) -> Result<Restored, ArchiveError> {
     let mut reader = Reader::open(location, key, progress)?;
-    let (mut replay, mut warnings) = reader.load_before(target)?;
     let newest = *reader.listing.newest().expect("an archive has a checkpoint");
     let url = reader.archive.url().to_owned();
     let failed = |problem: &str, last: Point| {
         ArchiveError(format!("{url}: {problem}; the last point that can be restored is {last}"))
     };
-    reader.advance(&mut replay, newest.last, target).map_err(|(text, last)| failed(&text, last))?;
+    let mut replay_from = |start| {
+        let (mut replay, mut warnings) = reader.load_before(start)?;
+        if let Target::Revision(revision @ 2..) = target
+            && replay.point().revision == revision
+        {
+            warnings.push(format!(
+                "only a checkpoint has revision {revision}, so topics, leases and users may be \
+                 newer than that write"
+            ));
+        }
+        let advanced = reader.advance(&mut replay, newest.last, target);
+        advanced.map(|()| (replay, warnings)).map_err(|(text, last)| failed(&text, last))
+    };
+    let (replay, mut warnings) = match target {
+        // Topics and users change without a revision, so a checkpoint with it can be too late.
+        Target::Revision(revision) => {
+            replay_from(Target::Revision((revision - 1).max(0))).or_else(|_| replay_from(target))?
+        }
+        Target::Latest | Target::Time(_) => replay_from(target)?,
+    };
     let point = replay.point();
     match target {
         Target::Revision(revision) if point.revision < revision => {

@@ -139,6 +139,23 @@ fn each_revision_and_each_second_can_be_restored() {
 }
 
 #[test]
+fn a_checkpoint_with_the_wanted_revision_is_the_last_resort() {
+    let source = Source::filled(1, key(1));
+    let warnings = || {
+        let restored = restore(&source.location(), key(1), Target::Revision(21), &|_, _| ());
+        restored.unwrap().backup.warnings.concat()
+    };
+    let checkpoint = source.file(Kind::Checkpoint, 21, 20);
+    let content = fs::read(&checkpoint).unwrap();
+    // A restore that reads this checkpoint reports its damage.
+    fs::write(&checkpoint, "").unwrap();
+    assert_eq!(warnings(), "");
+    fs::write(&checkpoint, content).unwrap();
+    fs::remove_file(source.file(Kind::Log, 11, 20)).unwrap();
+    assert!(warnings().contains("only a checkpoint has revision 21"));
+}
+
+#[test]
 fn each_fault_of_an_object_names_the_last_good_point() {
     type Fault = fn(&Source, PathBuf);
     fn replace(history: u64, key: Key, file: PathBuf) {
