@@ -88,6 +88,23 @@ pub(crate) fn suggest(mut error: clap::Error) -> clap::Error {
     error
 }
 
+/// Warns of each `QUORATE_…` variable that resembles a known one. Others are no mistake, because
+/// Kubernetes sets several for a service named quorate.
+pub(crate) fn warn_of_misspelled_variables(program: &Command) {
+    let commands = || program.get_subcommands().chain([program]);
+    let known = commands().flat_map(Command::get_arguments).filter_map(|it| it.get_env()?.to_str());
+    let known = Vec::from_iter(known);
+    for name in std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
+        let Some(setting) = name.strip_prefix("QUORATE_") else { continue };
+        let nearest = known.iter().map(|it| (strsim::damerau_levenshtein(it, &name), it)).min();
+        if let Some((distance @ 1..=2, meant)) = nearest
+            && distance <= setting.len() / 4
+        {
+            tracing::warn!("{name} is ignored, because it is no setting; did you mean {meant}?");
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory;
@@ -103,22 +120,5 @@ mod tests {
         grouped.sort_unstable();
         assert_eq!(names, grouped);
         lay_out(program).debug_assert();
-    }
-}
-
-/// Warns of each `QUORATE_…` variable that resembles a known one. Others are no mistake, because
-/// Kubernetes sets several for a service named quorate.
-pub(crate) fn warn_of_misspelled_variables(program: &Command) {
-    let commands = || program.get_subcommands().chain([program]);
-    let known = commands().flat_map(Command::get_arguments).filter_map(|it| it.get_env()?.to_str());
-    let known = Vec::from_iter(known);
-    for name in std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
-        let Some(setting) = name.strip_prefix("QUORATE_") else { continue };
-        let nearest = known.iter().map(|it| (strsim::damerau_levenshtein(it, &name), it)).min();
-        if let Some((distance @ 1..=2, meant)) = nearest
-            && distance <= setting.len() / 4
-        {
-            tracing::warn!("{name} is ignored, because it is no setting; did you mean {meant}?");
-        }
     }
 }

@@ -184,7 +184,7 @@ impl Dev {
     /// Changes the state of a member for the dashboard, and returns the states of all members.
     async fn control(
         &self,
-        members: &mut Vec<Member>,
+        members: &mut [Member],
         servers: &mut Vec<Server>,
         change: Option<(String, State)>,
     ) -> Result<Vec<(String, State)>> {
