@@ -7,6 +7,7 @@
 //! - The target affects only this module's thread. A checkpoint is first written to the local disk,
 //!   so a slow target retains no memory of the store.
 //! - The archive is reported as complete only while a checkpoint and the log reach the state.
+//! - A leader adds entries to an archive only if that has its own last command, or its checkpoint.
 
 use std::cell::Cell;
 use std::error::Error;
@@ -16,7 +17,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use quorate_log::ReadError;
+use quorate_log::{Block, EntryKind, ReadError};
 use quorate_raft::Index;
 use quorate_replica::RawStateMachine;
 use tokio::runtime::Builder;
@@ -25,7 +26,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use crate::backup::archive::progress::{Progress, Uploads};
-use crate::backup::archive::{Archive, Kind, Object};
+use crate::backup::archive::{Archive, Kind, Listing, Object};
 use crate::common::duration::unix_seconds;
 use crate::member::LocalMember;
 
@@ -81,40 +82,46 @@ async fn lead(member: &LocalMember, uploads: &Uploads, scratch: &Path) {
             _ => sleep(UPLOAD_INTERVAL).await,
         }
     };
-    let archive = Archive::new(&uploads.config.location, history, uploads.config.key.clone());
-    let (uploaded, restorable, inspect) = Default::default();
-    let mut uploader =
-        Uploader { member, uploads, scratch, archive, uploaded, restorable, inspect };
-    let inherited = member.node.status().last_index;
-    while let Err(error) = uploader.select_archive(history, inherited).await {
-        uploader.report(|it| &mut it.log_error, Err(error));
+    let mut uploader = Uploader {
+        member,
+        uploads,
+        scratch,
+        history,
+        archive: uploads.archive(history),
+        inherited: Some(member.node.status().last_index),
+        uploaded: Cell::default(),
+        restorable: Cell::default(),
+        marker: Cell::default(),
+        inspect: Notify::new(),
+    };
+    loop {
+        let error = match uploader.open().await {
+            Ok(()) => tokio::select! {
+                lost = uploader.keep_log() => lost.to_string(),
+                lost = uploader.keep_checkpoints() => lost.to_string(),
+            },
+            Err(error) => error.to_string(),
+        };
+        uploader.report(|it| &mut it.log_error, Err(error.clone().into()));
+        uploader.report(|it| &mut it.checkpoint_error, Err(error.into()));
         sleep(UPLOAD_INTERVAL).await;
     }
-    tracing::info!(url = uploader.archive.url(), "uploading the backup");
-    let log = async {
-        let mut was_ok = true;
-        loop {
-            let pause = sleep(UPLOAD_INTERVAL);
-            let is_ok = uploader.report(|it| &mut it.log_error, uploader.upload_log().await);
-            if !std::mem::replace(&mut was_ok, is_ok) && is_ok {
-                // A checkpoint that closes a gap must not wait for its next retry.
-                uploader.inspect.notify_one();
-            }
-            tokio::select! { () = pause => {}, () = uploads.wake.notified() => {} }
-        }
-    };
-    let checkpoints = async {
-        let interval =
-            (uploads.config.retention / 8).clamp(UPLOAD_INTERVAL, INSPECTION_INTERVAL_MAX);
-        let mut retry = UPLOAD_INTERVAL;
-        uploader.inspect.notified().await;
-        loop {
-            let is_ok = uploader.report(|it| &mut it.checkpoint_error, uploader.maintain().await);
-            timeout(if is_ok { interval } else { retry }, uploader.inspect.notified()).await.ok();
-            retry = if is_ok { UPLOAD_INTERVAL } else { interval.min(2 * retry) };
-        }
-    };
-    tokio::join!(log, checkpoints);
+}
+
+/// The error after which the archive is opened again.
+#[derive(Debug, thiserror::Error)]
+#[error("objects have disappeared from the archive; check who deletes them, or the mount")]
+struct Lost;
+
+/// The relation between the end of an archive and the local log.
+#[derive(Clone, Copy, PartialEq)]
+enum Ancestry {
+    /// The log continues the archive.
+    Same,
+    /// The data directories were replaced by older copies, so the logs differ.
+    Diverged,
+    /// The entries cannot be compared, because they are compacted or damaged.
+    Unknown,
 }
 
 struct Uploader<'a> {
@@ -122,41 +129,120 @@ struct Uploader<'a> {
     uploads: &'a Uploads,
     /// The directory for the local copy of a checkpoint.
     scratch: &'a Path,
+    /// The id in the archive's name: that of the history, plus 1 for each divergence.
+    history: u64,
     archive: Archive,
+    /// The end of the log after the election, until the archive has been compared with it.
+    inherited: Option<u64>,
     /// The entries that this leader has uploaded without a gap: those after the first index, up to
     /// the second.
-    uploaded: Cell<Option<(u64, u64)>>,
+    uploaded: Cell<(u64, u64)>,
     /// An index that the newest checkpoint and the log were found to reach.
     restorable: Cell<Option<u64>>,
+    /// A recent object. If it disappears, the target was emptied or replaced.
+    marker: Cell<Option<Object>>,
     /// The signal to inspect the archive now.
     inspect: Notify,
 }
 
 impl Uploader<'_> {
-    /// Selects the newest archive of a history. If the data directories were replaced by older
-    /// copies, that archive is ahead of the log. The folder with the next number then replaces it.
-    /// `inherited` is the end of the log after the election.
-    async fn select_archive(&mut self, history: u64, inherited: u64) -> Outcome {
-        let (node, config) = (&self.member.node, &self.uploads.config);
-        let term = node.leadership().borrow().leader_term();
-        let archive =
-            |n| Archive::new(&config.location, history.wrapping_add(n), config.key.clone());
+    /// Selects the archive that this log continues, and the entry after which the uploads resume.
+    async fn open(&mut self) -> Outcome {
         self.archive.create()?;
-        let (mut number, mut end) = (0, archive(0).list(false, u64::MAX).await?.newest().copied());
-        while let Some(next) = archive(number + 1).list(false, u64::MAX).await?.newest() {
-            (number, end) = (number + 1, Some(*next));
+        let mut listing = self.archive.list(false, u64::MAX).await?;
+        loop {
+            let history = self.history.wrapping_add(1);
+            let archive = self.uploads.archive(history);
+            let later = archive.list(false, u64::MAX).await?;
+            let is_used = later.newest().is_some();
+            let ancestry =
+                if is_used { Ancestry::Diverged } else { self.compare(&listing).await? };
+            if ancestry == Ancestry::Diverged {
+                if !is_used {
+                    tracing::warn!("the archive has another log, so the backup begins a new one");
+                }
+                (self.history, self.archive, listing) = (history, archive, later);
+                continue;
+            }
+            let start = listing.end().unwrap_or(self.member.node.status().applied_index);
+            (self.inherited, self.uploaded) = (None, Cell::new((start, start)));
+            (self.restorable, self.marker) =
+                (Cell::new(None), Cell::new(listing.newest().copied()));
+            if ancestry == Ancestry::Unknown && listing.end().is_some() {
+                // The next leader trusts this leader's entries, so they must follow its own state.
+                self.upload_checkpoint(Some(start)).await?;
+            }
+            tracing::info!(url = self.archive.url(), "uploading the backup");
+            return Ok(());
         }
-        if end.is_some_and(|it| inherited < it.last) {
+    }
+
+    /// Compares the last command of the archive with the local log. Unlike its index and term, its
+    /// proposer's incarnation is random, and so differs between two copies of a cluster.
+    async fn compare(&self, listing: &Listing) -> Result<Ancestry, Box<dyn Error>> {
+        let node = &self.member.node;
+        let term = node.leadership().borrow().leader_term();
+        let end = self.inherited.unwrap_or(node.status().last_index);
+        if listing.newest().is_some_and(|newest| end < newest.last) {
             // A later leader may have uploaded those entries.
             node.linearize().await?;
             if term.is_none() || term != node.leadership().borrow().leader_term() {
                 return Err("this member is no longer the leader".into());
             }
-            tracing::warn!("the archive is ahead of the log, so the backup begins a new archive");
-            number += 1;
+            return Ok(Ancestry::Diverged);
         }
-        self.archive = archive(number);
-        Ok(())
+        let digest = node.stale_read(|it| (it.last_command.value(), it.digest())).await?;
+        for object in listing.logs.iter().rev() {
+            let Ok(log) = self.archive.decode(*object, &self.archive.get(*object).await?) else {
+                break;
+            };
+            if log.digest == digest {
+                return Ok(Ancestry::Same);
+            }
+            let entries = log.blocks.iter().flat_map(Block::entries);
+            let Some(last) = entries.filter(|it| it.kind == EntryKind::Command).last() else {
+                continue;
+            };
+            let index = last.id.index;
+            let own = node.read_log(index..index.next()).await.unwrap_or_default();
+            return Ok(match own.iter().flat_map(Block::entries).find(|it| it.id.index == index) {
+                Some(own) if own == last => Ancestry::Same,
+                Some(_) => Ancestry::Diverged,
+                None => Ancestry::Unknown,
+            });
+        }
+        Ok(Ancestry::Unknown)
+    }
+
+    async fn keep_log(&self) -> Lost {
+        let mut was_ok = true;
+        loop {
+            let (pause, outcome) = (sleep(UPLOAD_INTERVAL), self.upload_log().await);
+            if outcome.as_ref().is_err_and(|error| error.is::<Lost>()) {
+                return Lost;
+            }
+            let is_ok = self.report(|it| &mut it.log_error, outcome);
+            if !std::mem::replace(&mut was_ok, is_ok) && is_ok {
+                // A checkpoint that closes a gap must not wait for its next retry.
+                self.inspect.notify_one();
+            }
+            tokio::select! { () = pause => {}, () = self.uploads.wake.notified() => {} }
+        }
+    }
+
+    async fn keep_checkpoints(&self) -> Lost {
+        let interval =
+            (self.uploads.config.retention / 8).clamp(UPLOAD_INTERVAL, INSPECTION_INTERVAL_MAX);
+        let mut retry = UPLOAD_INTERVAL;
+        loop {
+            let outcome = self.maintain().await;
+            if outcome.as_ref().is_err_and(|error| error.is::<Lost>()) {
+                return Lost;
+            }
+            let is_ok = self.report(|it| &mut it.checkpoint_error, outcome);
+            timeout(if is_ok { interval } else { retry }, self.inspect.notified()).await.ok();
+            retry = if is_ok { UPLOAD_INTERVAL } else { interval.min(2 * retry) };
+        }
     }
 
     /// Uploads all entries that are applied now.
@@ -166,12 +252,10 @@ impl Uploader<'_> {
             (it.last_command.value(), it.digest(), it.state.store().status().revision)
         });
         let (command, digest, revision) = state.await?;
-        let end = command.max(node.status().applied_index);
-        if self.uploaded.get().is_none() {
-            self.archive.create()?;
-            self.resume_after(self.archive.list(false, end).await?.end().unwrap_or(end));
-        }
-        while let Some((start, last)) = self.uploaded.get().filter(|(_, last)| *last < end) {
+        let (end, mut newest) = (command.max(node.status().applied_index), None);
+        while let (start, last) = self.uploaded.get()
+            && last < end
+        {
             let blocks = match node.read_log(Index::new(last + 1)..Index::new(end + 1)).await {
                 Err(ReadError::Compacted { .. }) => {
                     tracing::warn!("the backup has a gap, because the log was compacted meanwhile");
@@ -184,41 +268,50 @@ impl Uploader<'_> {
                 }
                 read => read?,
             };
-            let Some(newest) = blocks.last().map(|it| it.last().index.value()) else {
-                return Ok(());
-            };
-            let object = self.object(Kind::Log, last + 1, newest);
+            let Some(block) = blocks.last() else { return Ok(()) };
+            let object = self.object(Kind::Log, last + 1, block.last().index.value());
             self.archive.create()?;
             self.archive.put_log(object, &blocks, (command, digest)).await?;
-            self.uploaded.set(Some((start, newest)));
+            self.uploaded.set((start, object.last));
+            newest = Some(object);
         }
-        if self.uploaded.get().map(|(start, _)| start) <= self.restorable.get() {
+        if let Some(marker) = self.marker.get()
+            && !self.archive.contains(marker).await?
+            && self.marker.get() == Some(marker)
+        {
+            return Err(Lost.into());
+        }
+        self.marker.set(newest.or(self.marker.get()));
+        if Some(self.uploaded.get().0) <= self.restorable.get() {
             self.update(|it| (it.complete_at, it.complete) = (begun, Some((end, revision))));
         }
         Ok(())
     }
 
     fn resume_after(&self, index: u64) {
-        self.uploaded.set(Some((index, index)));
+        self.uploaded.set((index, index));
         self.inspect.notify_one();
     }
 
     /// Adds a checkpoint if the archive lacks entries or its log is long. Deletes what has expired.
     async fn maintain(&self) -> Outcome {
-        let (retention, uploaded) = (self.uploads.config.retention, self.uploaded.get());
-        let applied = self.member.node.status().applied_index;
-        let applied = applied.max(uploaded.map_or(0, |(_, last)| last));
+        let (retention, (start, last)) = (self.uploads.config.retention, self.uploaded.get());
+        let applied = last.max(self.member.node.status().applied_index);
         let listing = self.archive.list(false, applied).await?;
         let end = listing.end();
-        let is_whole = uploaded.map(|(_, last)| last) <= end;
+        let is_whole = Some(last) <= end;
+        if !is_whole && Some(start) <= end.max(self.restorable.get()) {
+            return Err(Lost.into());
+        }
         self.on_restorable(end.filter(|_| is_whole), listing.checkpoints.last());
         if !is_whole || listing.needs_checkpoint(unix_seconds(), retention) {
             self.upload_checkpoint((!is_whole).then_some(end.unwrap_or(0))).await?;
         }
         if listing.expired(unix_seconds(), retention).iter().any(|it| it.kind == Kind::Checkpoint) {
-            let expired =
-                self.archive.list(true, applied).await?.expired(unix_seconds(), retention);
-            self.archive.delete(&expired).await?;
+            let whole = self.archive.list(true, applied).await?;
+            // The newest checkpoint never expires.
+            self.marker.set(whole.checkpoints.last().copied());
+            self.archive.delete(&whole.expired(unix_seconds(), retention)).await?;
         }
         Ok(())
     }
@@ -233,7 +326,7 @@ impl Uploader<'_> {
                 format!("a checkpoint needs {} free bytes in the data directory", 2 * needed);
             return Err(text.into());
         }
-        let start = self.uploaded.get().map(|(start, _)| start);
+        let (start, _) = self.uploaded.get();
         let (last, version, state) = self.member.node.capture().await?;
         let last = last.index.value();
         let object = self.object(Kind::Checkpoint, gap.unwrap_or(last) + 1, last);
@@ -242,10 +335,10 @@ impl Uploader<'_> {
         let mut file = spawn_blocking(write).await??;
         file.rewind()?;
         // The next leader continues after the newest checkpoint, so the log must reach it first.
-        while gap.is_none() && self.uploaded.get().is_some_and(|(_, uploaded)| uploaded < last) {
+        while gap.is_none() && self.uploaded.get().1 < last {
             sleep(UPLOAD_INTERVAL / 10).await;
         }
-        if start != self.uploaded.get().map(|(start, _)| start) {
+        if start != self.uploaded.get().0 {
             // The log has a new gap, and the next inspection is already due.
             return Ok(());
         }
@@ -266,6 +359,7 @@ impl Uploader<'_> {
         if self.restorable.replace(index).is_none() {
             self.uploads.wake.notify_one();
         }
+        self.marker.set(self.marker.get().or(checkpoint.copied()));
         self.update(|it| it.checkpoint_time = checkpoint.map(|object| object.time));
     }
 
@@ -277,12 +371,13 @@ impl Uploader<'_> {
             return is_ok;
         }
         self.update(|progress| {
-            match (&*field(progress), &error) {
-                (None, Some(error)) => tracing::warn!(url, error, "the backup failed; retrying"),
-                (Some(_), None) => tracing::info!(url, "the backup has resumed"),
-                (None, None) | (Some(_), Some(_)) => {}
-            }
+            let was_failing = progress.error().is_some();
             *field(progress) = error;
+            match (was_failing, progress.error()) {
+                (false, Some(error)) => tracing::warn!(url, error, "the backup failed; retrying"),
+                (true, None) => tracing::info!(url, "the backup has resumed"),
+                (false, None) | (true, Some(_)) => {}
+            }
         });
         is_ok
     }

@@ -28,6 +28,45 @@ impl Site {
         site
     }
 
+    /// Returns a stopped member whose directory lacks the eight writes in its archive.
+    fn returned_to_copy() -> Self {
+        let mut site = Self::start("");
+        let (directory, copy) = (site.cluster.members[0].data_dir.clone(), site.path("copy"));
+        site.cluster.members[0].stop();
+        let status = std::process::Command::new("cp").arg("-a").args([&directory, &copy]).status();
+        assert!(status.unwrap().success());
+        site.cluster.start_all();
+        site.put(8, "old");
+        site.wait_for_upload();
+        site.cluster.members[0].stop();
+        fs::remove_dir_all(&directory).unwrap();
+        fs::rename(&copy, &directory).unwrap();
+        site
+    }
+
+    /// Renames the target to `name`, and creates its replacement.
+    fn replace_target(&self, name: &str, create: impl Fn(&Self) -> std::io::Result<()>) {
+        fs::rename(self.path("backups"), self.path(name)).unwrap();
+        // The uploader may create the directory again first.
+        while create(self).is_err() {
+            fs::remove_dir_all(self.path("backups")).ok();
+        }
+    }
+
+    fn put(&self, times: usize, value: &str) {
+        for _ in 0..times {
+            self.expect(&format!("put k {value}"), 0, "OK");
+        }
+    }
+
+    /// Returns the reports on all archives, which must be intact.
+    fn verify_each(&self) -> String {
+        let archives = fs::read_dir(self.path("backups")).unwrap().map(|it| it.unwrap().path());
+        archives
+            .map(|it| self.expect(&format!("snapshot verify {}", it.display()), 0, ""))
+            .collect()
+    }
+
     fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }
@@ -110,11 +149,7 @@ fn a_deletion_is_undone_from_the_archive_and_a_restored_cluster_keeps_its_source
 #[test]
 fn a_broken_target_is_reported_stops_no_write_and_is_filled_again() {
     let site = Site::start("--backup-retention 8s");
-    fs::rename(site.path("backups"), site.path("lost")).unwrap();
-    // The uploader may create the directory again first.
-    while fs::write(site.path("backups"), "").is_err() {
-        fs::remove_dir_all(site.path("backups")).ok();
-    }
+    site.replace_target("lost", |site| fs::write(site.path("backups"), ""));
     site.expect("put a 1", 0, "OK");
     site.wait_for("the problem", |status| {
         status["problems"].to_string().contains("The backup is failing")
@@ -126,33 +161,61 @@ fn a_broken_target_is_reported_stops_no_write_and_is_filled_again() {
 }
 
 #[test]
-fn an_older_copy_of_the_directory_begins_a_new_archive() {
+fn a_replaced_target_is_noticed_and_its_gap_is_filled_from_the_log() {
     let mut site = Site::start("");
-    let (directory, copy) = (site.cluster.members[0].data_dir.clone(), site.path("copy"));
-    site.cluster.members[0].stop();
-    let status = std::process::Command::new("cp").arg("-a").args([&directory, &copy]).status();
-    assert!(status.unwrap().success());
-    site.cluster.start_all();
-    for _ in 0..8 {
-        site.expect("put k old", 0, "OK");
-    }
+    fs::rename(site.path("backups"), site.path("hidden")).unwrap();
+    site.cluster.members[0].process().stderr.wait_for("objects have disappeared");
+    site.put(3, "away");
     site.wait_for_upload();
+    site.expect("snapshot verify @/backups", 0, "to revision 4 ");
+    site.replace_target("emptied", |site| fs::rename(site.path("hidden"), site.path("backups")));
+    site.put(1, "back");
+    site.wait_for_upload();
+    let report = site.expect("snapshot verify @/backups", 0, "Restorable from revision 1 ");
+    assert!(report.contains("to revision 5 ") && !report.contains("Warning"), "{report}");
+}
+
+#[test]
+fn an_older_copy_that_has_overtaken_the_archive_begins_a_new_one() {
+    let mut site = Site::returned_to_copy();
+    site.replace_target("hidden", |site| fs::write(site.path("backups"), ""));
+    site.cluster.start_all();
+    site.put(12, "new");
     site.cluster.members[0].stop();
-    fs::remove_dir_all(&directory).unwrap();
-    fs::rename(&copy, &directory).unwrap();
+    fs::remove_file(site.path("backups")).unwrap();
+    fs::rename(site.path("hidden"), site.path("backups")).unwrap();
+    site.cluster.start_all();
+    site.wait_for_upload();
+    let reports = site.verify_each();
+    assert!(reports.contains("to revision 9 ") && reports.contains("to revision 13 "), "{reports}");
+}
+
+#[test]
+fn a_new_leader_replaces_a_damaged_end_of_the_archive_with_a_checkpoint() {
+    let mut site = Site::start("");
+    site.put(2, "old");
+    site.cluster.members[0].stop();
+    let archive = fs::read_dir(site.path("backups")).unwrap().next().unwrap().unwrap().path();
+    let logs = fs::read_dir(archive.join("log")).unwrap().map(|it| it.unwrap().path());
+    fs::write(logs.max().unwrap(), "damaged").unwrap();
+    site.cluster.start_all();
+    site.put(1, "new");
+    site.wait_for_upload();
+    site.expect("snapshot restore --from @/backups --data-dir @/new", 0, "that of revision 4 ");
+}
+
+#[test]
+fn an_older_copy_of_the_directory_begins_a_new_archive() {
+    let mut site = Site::returned_to_copy();
     // The second start is ahead of both archives, and must continue the new one.
     for _ in 0..2 {
         site.cluster.start_all();
         site.wait_for_upload();
-        for _ in 0..12 {
-            site.expect("put k new", 0, "OK");
-        }
+        site.put(12, "new");
         site.wait_for_upload();
         site.cluster.members[0].stop();
     }
-    let archives = fs::read_dir(site.path("backups")).unwrap().map(|it| it.unwrap().path());
-    let verify = |path: PathBuf| site.expect(&format!("snapshot verify {}", path.display()), 0, "");
-    let reports = String::from_iter(archives.map(verify));
+    let reports = site.verify_each();
     assert!(reports.contains("to revision 9 ") && reports.contains("to revision 25 "), "{reports}");
 }
 

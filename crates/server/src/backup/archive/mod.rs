@@ -22,18 +22,20 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use bytes::{Buf, Bytes};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{BackoffConfig, ClientConfigKey, ObjectStore, ObjectStoreExt, RetryConfig};
 use quorate_log::Block;
+use quorate_raft::{Index, Term};
 use quorate_replica::{Version, WriteSnapshot};
 
 pub(crate) use self::objects::{Kind, Listing, Object};
 pub use self::replay::{Point, Restored, Target, Verified, restore, verify};
 pub use self::seal::Key;
-use self::seal::Sealer;
+use self::seal::{Opener, Sealer};
 
 /// The size of the parts in which a checkpoint is transferred. It is the minimum of S3.
 const PART_BYTES: u64 = 5 << 20;
@@ -45,12 +47,17 @@ pub struct ArchiveError(String);
 
 impl From<object_store::Error> for ArchiveError {
     fn from(error: object_store::Error) -> Self {
+        if let object_store::Error::InvalidPath { source } = &error {
+            // Such a name ends a listing, so the file cannot be ignored.
+            let text = source.to_string().replace('"', "");
+            return Self(format!("{}; delete that file, which is no object", text.escape_debug()));
+        }
         // Only the innermost cause names a refused connection or an unknown certificate.
         let causes =
             std::iter::successors(Some(&error as &dyn std::error::Error), |it| it.source());
         let (text, cause) = (error.to_string(), causes.last().map(ToString::to_string));
         let cause = cause.filter(|cause| !text.contains(cause)).map(|it| format!(" ({it})"));
-        Self(text.replace('\n', " ") + &cause.unwrap_or_default())
+        Self(text.replace(char::is_control, " ") + &cause.unwrap_or_default())
     }
 }
 
@@ -152,6 +159,14 @@ fn s3(bucket: &str) -> object_store::Result<AmazonS3> {
     builder.clone().build().or_else(|_| builder.with_config(no_certificates, "true").build())
 }
 
+/// The content of a log object.
+pub(crate) struct Log {
+    object: Object,
+    /// The index of a command, and the digest of the leader's state after it.
+    pub(crate) digest: (u64, u64),
+    pub(crate) blocks: Vec<Block>,
+}
+
 /// The folder of one history and one key.
 #[derive(Clone, Debug)]
 pub(crate) struct Archive {
@@ -211,6 +226,35 @@ impl Archive {
         }
         self.location.store.put(&self.path(object), out.finish()?.into()).await?;
         Ok(())
+    }
+
+    /// Authenticates and parses the output of [`Self::put_log`].
+    pub(crate) fn decode(&self, object: Object, sealed: &[u8]) -> io::Result<Log> {
+        let mut bytes = Vec::with_capacity(sealed.len());
+        Opener::new(&self.key, &self.label(object), sealed)?.read_to_end(&mut bytes)?;
+        let (mut bytes, mut blocks, mut next) = (Bytes::from(bytes), Vec::new(), object.first);
+        let digest = (bytes.try_get_u64_le()?, bytes.try_get_u64_le()?);
+        while !bytes.is_empty() {
+            let (term, count) = (Term::new(bytes.try_get_u64_le()?), bytes.try_get_u32_le()?);
+            let length = usize::try_from(bytes.try_get_u64_le()?).map_err(io::Error::other)?;
+            let body = bytes.split_to(length.min(bytes.len()));
+            let block = Block::parse(Index::new(next), term, count, body);
+            blocks.push(block.map_err(io::Error::other)?);
+            next += u64::from(count);
+        }
+        Ok(Log { object, digest, blocks })
+    }
+
+    /// Downloads an object.
+    pub(crate) async fn get(&self, object: Object) -> Result<Bytes, ArchiveError> {
+        Ok(self.location.store.get(&self.path(object)).await?.bytes().await?)
+    }
+
+    pub(crate) async fn contains(&self, object: Object) -> Result<bool, ArchiveError> {
+        match self.location.store.head(&self.path(object)).await {
+            Err(object_store::Error::NotFound { .. }) => Ok(false),
+            found => Ok(found.map(|_| true)?),
+        }
     }
 
     /// Writes the content of a checkpoint to `out`.

@@ -79,7 +79,7 @@ pub(crate) struct Listing {
 impl Listing {
     pub(super) fn add(&mut self, kind: Kind, name: &str, bytes: u64, index_max: u64) {
         match (Object::parse(kind, name, bytes), kind) {
-            (None, _) => self.unknown.push(format!("{}/{name}", kind.folder())),
+            (None, _) => self.unknown.push(format!("{}/{}", kind.folder(), name.escape_debug())),
             (Some(object), _) if index_max < object.last => {}
             (Some(object), Kind::Checkpoint) => self.checkpoints.push(object),
             (Some(object), Kind::Log) => self.logs.push(object),

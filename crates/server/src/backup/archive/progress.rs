@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use tokio::sync::{Notify, watch};
 
-use super::ArchiveConfig;
+use super::{Archive, ArchiveConfig};
 use crate::common::duration::unix_seconds;
 
 /// The age above which the archive is a problem, even without an error.
@@ -41,6 +41,10 @@ impl Progress {
         let (complete, checkpoint_time, log_error, checkpoint_error) = Default::default();
         Self { complete_at: Instant::now(), complete, checkpoint_time, log_error, checkpoint_error }
     }
+
+    pub(crate) fn error(&self) -> Option<&str> {
+        self.log_error.as_deref().or(self.checkpoint_error.as_deref())
+    }
 }
 
 /// The field `backup` of `GET /status`. Only the uploader has the optional fields.
@@ -60,11 +64,21 @@ impl Uploads {
         Self { config, progress: watch::Sender::default(), wake: Notify::new() }
     }
 
+    /// Returns the archive of a history.
+    pub(crate) fn archive(&self, history: u64) -> Archive {
+        Archive::new(&self.config.location, history, self.config.key.clone())
+    }
+
+    /// Returns a number that is equal on members with the same URL and key, but reveals neither.
+    pub(crate) fn target_hash(&self) -> u32 {
+        self.config.key.hash(&format!("the target {}", self.config.location.url()))
+    }
+
     pub(crate) fn status(&self) -> UploadStatus {
         let progress = self.progress.borrow();
         let progress = progress.as_ref();
         let age = progress.map(|it| it.complete_at.elapsed());
-        let error = progress.and_then(|it| it.log_error.as_ref().or(it.checkpoint_error.as_ref()));
+        let error = progress.and_then(Progress::error);
         let late =
             age.filter(|age| AGE_MAX < *age).map(|_| "the upload is over a minute late".into());
         let checkpoint_age =

@@ -9,13 +9,12 @@ use bytes::{Buf, Bytes};
 use futures_util::{StreamExt, stream};
 use object_store::ObjectStoreExt;
 use quorate_log::{Block, EntryKind};
-use quorate_raft::{Index, Term};
 use quorate_replica::{Command, Members, RawStateMachine, ReplyMode, Version};
 use quorate_state::{Entry, RELEASE_WITH_TIMES, ServerState};
 use tokio::runtime::{Builder, Runtime};
 
 use super::seal::Opener;
-use super::{Archive, ArchiveError, Key, Listing, Location, Object, PART_BYTES, format_time};
+use super::{Archive, ArchiveError, Key, Listing, Location, Log, Object, PART_BYTES, format_time};
 use crate::backup::{Backup, SUPPORTED, load_store};
 
 /// The number of objects that are downloaded at once.
@@ -90,6 +89,8 @@ pub fn restore(
     let failed = |problem: &str, last: Point| {
         ArchiveError(format!("{url}: {problem}; the last point that can be restored is {last}"))
     };
+    let has_checkpoint = |it: &Object| Target::Revision(it.revision.cast_signed()) == target;
+    let has_checkpoint = reader.listing.checkpoints.iter().any(has_checkpoint);
     let mut replay_from = |start| {
         let (mut replay, mut warnings) = reader.load_before(start)?;
         if let Target::Revision(revision @ 2..) = target
@@ -103,12 +104,12 @@ pub fn restore(
         let advanced = reader.advance(&mut replay, newest.last, target);
         advanced.map(|()| (replay, warnings)).map_err(|(text, last)| failed(&text, last))
     };
-    let (replay, mut warnings) = match target {
+    let (mut replay, mut warnings) = match target {
         // Topics and users change without a revision, so a checkpoint with it can be too late.
-        Target::Revision(revision) => {
+        Target::Revision(revision) if has_checkpoint => {
             replay_from(Target::Revision((revision - 1).max(0))).or_else(|_| replay_from(target))?
         }
-        Target::Latest | Target::Time(_) => replay_from(target)?,
+        Target::Latest | Target::Revision(_) | Target::Time(_) => replay_from(target)?,
     };
     let point = replay.point();
     match target {
@@ -119,9 +120,28 @@ pub fn restore(
             "the archive ends before {}; if the cluster had later writes, they are missing",
             format_time(time)
         )),
+        Target::Time(_) if replay.lacks_times() => warnings.push(
+            "cluster version 0.2 has no times, so this is the last upload before that time; if the \
+             uploads were late, later writes are missing"
+                .to_owned(),
+        ),
         Target::Latest | Target::Revision(_) | Target::Time(_) => {}
     }
     let version = replay.state.cluster_version();
+    if let Some(Digest { index, .. }) = replay.expected {
+        // Only a later state has a digest. The wanted one is saved while the replay continues.
+        let mut saved = Vec::new();
+        replay.state.snapshot()(&mut saved)?;
+        match reader.advance(&mut replay, index, Target::Latest) {
+            Err((problem, last)) if problem.starts_with(DIFFERS) => {
+                return Err(failed(&problem, last));
+            }
+            Err((problem, _)) => warnings.push(format!("no digest confirms this state: {problem}")),
+            Ok(()) => {}
+        }
+        replay.state = ServerState::default();
+        replay.state = load_state(version, &mut &saved[..])?;
+    }
     let (store, topics, auth) = replay.state.into_data();
     let backup = Backup { version, warnings, store, topics, auth, ..Backup::default() };
     Ok(Restored { backup, point })
@@ -175,6 +195,9 @@ pub fn verify(
 
 /// The start of the text for missing entries.
 const GAP: &str = "the log has a gap";
+
+/// The start of the text for a state that the leader did not have.
+const DIFFERS: &str = "the replay differs from the digest";
 
 /// An archive, and the progress of reading it.
 struct Reader<'a> {
@@ -234,15 +257,12 @@ impl<'a> Reader<'a> {
             let parts = Parts { reader: self, object, offset: 0, part: Bytes::new() };
             let (mut from, mut version) = (Opener::new(&key, &label, parts)?, [0; 8]);
             from.read_exact(&mut version)?;
-            let mut state = ServerState::default().with_loader(load_store);
-            let version = supported(Version::from_number(u64::from_le_bytes(version)))?;
-            state.restore(&mut from)?;
-            state.set_version(version);
-            Ok(state)
+            load_state(supported(Version::from_number(u64::from_le_bytes(version)))?, &mut from)
         };
         let state = load().map_err(|error| format!("{object} is unusable: {error}"))?;
         let verified = Point { revision: state.store().status().revision, time: object.time };
-        Ok(Replay { state, index: object.last, time: object.time, verified, has_arrived: false })
+        let Object { last: index, time, .. } = object;
+        Ok(Replay { state, index, time, verified, expected: None, has_arrived: false })
     }
 
     /// Applies the log up to the index `end`, or until `target` is reached. An error has the
@@ -256,11 +276,7 @@ impl<'a> Reader<'a> {
         replay.has_arrived = target == Target::Revision(replay.point().revision);
         let (archive, start) = (self.archive.clone(), replay.index);
         let logs = self.listing.logs.iter().filter(|log| start < log.last && log.first <= end);
-        let download = async |object: Object| {
-            let bytes =
-                async { archive.location.store.get(&archive.path(object)).await?.bytes().await };
-            (object, bytes.await)
-        };
+        let download = async |object: Object| (object, archive.get(object).await);
         let logs = stream::iter(Vec::from_iter(logs.copied()));
         let mut downloads = Box::pin(logs.map(download).buffered(DOWNLOADS_MAX));
         let mut problems = Vec::new();
@@ -269,8 +285,7 @@ impl<'a> Reader<'a> {
             && object.first <= replay.index + 1
         {
             self.on_read(object.bytes);
-            let bytes = bytes.map_err(|error| io::Error::other(ArchiveError::from(error)));
-            match bytes.and_then(|bytes| decode(&archive, object, &bytes)) {
+            match bytes.map_err(io::Error::other).and_then(|bytes| archive.decode(object, &bytes)) {
                 Ok(log) => self.digests += u64::from(replay.apply(&log, end, target)?),
                 Err(error) => {
                     problems.push((object.last, format!("{object} is unusable: {error}")))
@@ -323,10 +338,10 @@ async fn find(location: &Location, key: Key) -> Result<(Archive, Listing), Archi
     let url = location.url();
     if 1 < found.len() {
         let line = |(Object { revision, time, .. }, archive, _): &(Object, Archive, _)| {
-            format!("\n  {}  ends at revision {revision} ({})", archive.url(), format_time(*time))
+            format!("{} (to revision {revision}, {})", archive.url(), format_time(*time))
         };
-        let lines = String::from_iter(found.iter().map(line));
-        return Err(ArchiveError(format!("{url} has several archives; use one of these:{lines}")));
+        let lines = Vec::from_iter(found.iter().map(line)).join(" or ");
+        return Err(ArchiveError(format!("{url} has several archives; use {lines}")));
     }
     let none = || ArchiveError(format!("{url} has no archive; use the members' --backup-url"));
     let (_, archive, listing) = found.pop().ok_or_else(none)?;
@@ -364,32 +379,24 @@ impl Read for Parts<'_, '_> {
     }
 }
 
-/// The content of a log object.
-struct Log {
-    object: Object,
-    /// The index of a command, and the digest of the leader's state after it.
-    digest: (u64, u64),
-    blocks: Vec<Block>,
-}
-
-fn decode(archive: &Archive, object: Object, sealed: &[u8]) -> io::Result<Log> {
-    let mut bytes = Vec::with_capacity(sealed.len());
-    Opener::new(&archive.key, &archive.label(object), sealed)?.read_to_end(&mut bytes)?;
-    let (mut bytes, mut blocks, mut next) = (Bytes::from(bytes), Vec::new(), object.first);
-    let digest = (bytes.try_get_u64_le()?, bytes.try_get_u64_le()?);
-    while !bytes.is_empty() {
-        let (term, count) = (Term::new(bytes.try_get_u64_le()?), bytes.try_get_u32_le()?);
-        let length = usize::try_from(bytes.try_get_u64_le()?).map_err(io::Error::other)?;
-        let body = bytes.split_to(length.min(bytes.len()));
-        blocks.push(Block::parse(Index::new(next), term, count, body).map_err(io::Error::other)?);
-        next += u64::from(count);
-    }
-    Ok(Log { object, digest, blocks })
+fn load_state(version: Version, from: &mut dyn Read) -> io::Result<ServerState> {
+    let mut state = ServerState::default().with_loader(load_store);
+    state.restore(from)?;
+    state.set_version(version);
+    Ok(state)
 }
 
 fn supported(version: Version) -> io::Result<Version> {
     let later = || format!("it needs quorate {version} or later, which is newer than this program");
     SUPPORTED.covers(version).then_some(version).ok_or_else(|| io::Error::other(later()))
+}
+
+/// The digest of the leader's state after the command at an index, and the object that has it.
+#[derive(Clone, Copy)]
+struct Digest {
+    index: u64,
+    value: u64,
+    object: Object,
 }
 
 /// A state, and its position in the log.
@@ -399,6 +406,8 @@ struct Replay {
     time: u64,
     /// The last point at which the digest matched.
     verified: Point,
+    /// The next digest, if commands were applied after that point.
+    expected: Option<Digest>,
     /// True once the state is that of the target.
     has_arrived: bool,
 }
@@ -406,6 +415,10 @@ struct Replay {
 impl Replay {
     fn point(&self) -> Point {
         Point { revision: self.state.store().status().revision, time: self.time }
+    }
+
+    fn lacks_times(&self) -> bool {
+        self.state.cluster_version().release < RELEASE_WITH_TIMES
     }
 
     /// Applies the new entries of `log` up to `end` or `target`. Returns whether a digest matched.
@@ -416,8 +429,8 @@ impl Replay {
             let (index, term) = (entry.id.index, entry.id.term);
             if entry.kind == EntryKind::Command {
                 // The time of the upload is an upper bound for an entry of an earlier release.
-                let lacks_times = self.state.cluster_version().release < RELEASE_WITH_TIMES;
-                let time = Entry::time_of(&entry.body).or(lacks_times.then_some(log.object.time));
+                let upload = self.lacks_times().then_some(log.object.time);
+                let time = Entry::time_of(&entry.body).or(upload);
                 if matches!(target, Target::Time(limit) if Some(limit) <= time) {
                     self.has_arrived = true;
                     break;
@@ -426,6 +439,8 @@ impl Replay {
                     Command { index, term, body: entry.body, reply_mode: ReplyMode::NoReply };
                 self.state.apply(&[command], &mut Vec::new());
                 self.time = time.unwrap_or(self.time);
+                let own = Digest { index: log.digest.0, value: log.digest.1, object: log.object };
+                self.expected = self.expected.filter(|it| it.index < own.index).or(Some(own));
             } else if entry.kind == EntryKind::Membership {
                 let members = Members::decode(&entry.body).ok_or(io::ErrorKind::InvalidData.into());
                 let version = members.and_then(|members| supported(members.version));
@@ -433,10 +448,9 @@ impl Replay {
                 self.state.set_version(version.map_err(failed)?);
             }
             self.index = index.value();
-            if self.index == log.digest.0 {
-                if self.state.digest() != log.digest.1 {
-                    let problem = format!("the replay differs from the digest in {}", log.object);
-                    return Err((problem, self.verified));
+            if let Some(digest) = self.expected.take_if(|it| it.index == self.index) {
+                if self.state.digest() != digest.value {
+                    return Err((format!("{DIFFERS} in {}", digest.object), self.verified));
                 }
                 (self.verified, has_matched) = (self.point(), true);
             }

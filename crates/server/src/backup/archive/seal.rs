@@ -52,8 +52,13 @@ impl Key {
         if !self.is_secret() {
             return Self::PLAIN.to_owned();
         }
-        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0), b"the id of an archive");
-        tag.as_ref().iter().take(4).map(|byte| format!("{byte:02x}")).collect()
+        format!("{:08x}", self.hash("the id of an archive"))
+    }
+
+    /// Returns the first four bytes of the HMAC of `text`.
+    pub(super) fn hash(&self, text: &str) -> u32 {
+        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.0), text.as_bytes());
+        bytes::Buf::get_u32(&mut tag.as_ref())
     }
 
     fn cipher(&self, salt: &[u8], label: &str) -> io::Result<Cipher> {

@@ -10,7 +10,7 @@ use quorate_state::{Entry, ServerState};
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 
-use super::seal::{CHUNK_BYTES, Opener};
+use super::seal::CHUNK_BYTES;
 use super::*;
 use crate::backup::SUPPORTED;
 
@@ -176,7 +176,7 @@ fn each_fault_of_an_object_names_the_last_good_point() {
         source.put(41);
         source.upload(41, 41, 0);
         fault(&source, source.file(Kind::Log, 31, 40));
-        for target in [Target::Latest, Target::Revision(42), Target::Time(START + 99)] {
+        for target in [Target::Latest, Target::Revision(35), Target::Time(START + 35)] {
             let error = source.restore(target).unwrap_err();
             assert!(error.contains("can be restored is revision 31 ("), "{number}: {error}");
         }
@@ -194,6 +194,14 @@ fn a_damaged_checkpoint_is_bypassed_and_reported() {
     assert_eq!(source.verify().errors.len(), 1);
     fs::write(source.file(Kind::Checkpoint, 1, 0), "damaged").unwrap();
     assert!(source.restore(Target::Latest).unwrap_err().ends_with("no point can be restored"));
+}
+
+#[test]
+fn a_file_name_with_a_control_character_is_reported_and_never_shortens_the_archive() {
+    let source = Source::filled(1, Key::default());
+    fs::write(source.file(Kind::Log, 1, 10).with_file_name("\x1b[2J"), "").unwrap();
+    let error = source.restore(Target::Latest).unwrap_err();
+    assert!(error.contains("log/\\u{1b}[2J") && error.contains("delete that file"), "{error}");
 }
 
 #[test]
