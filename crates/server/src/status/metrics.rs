@@ -228,13 +228,15 @@ fn topics(page: &mut Page, member: &LocalMember) {
     }
 }
 
-/// Adds the metrics of the continuous backup. Only the uploader has values other than 0.
+/// Adds the metrics of the continuous backup. Only the uploader has ages other than 0.
 fn backup(page: &mut Page, member: &LocalMember) {
     let status = member.uploads.as_ref().map(Uploads::status);
     let status = status.as_ref();
     let seconds = |millis: Option<u64>| Sample::Gauge(millis.unwrap_or(0) as f64 / 1e3);
     let mut add = |name, help, sample| page.add(name, help, &[], sample);
     add("quorate_backup_enabled", "1 if this member has a --backup-url.", gauge(status.is_some()));
+    let hash = Sample::Gauge(member.uploads.as_ref().map_or(0, Uploads::target_hash).into());
+    add("quorate_backup_target_hash", "A hash of this member's backup URL and key.", hash);
     let is_failing = gauge(status.is_some_and(|it| it.error.is_some()));
     add("quorate_backup_failing", "1 if this member's uploads fail or are late.", is_failing);
     let help = "The time since the archive last had all applied entries. Leader only.";

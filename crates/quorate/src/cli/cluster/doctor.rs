@@ -86,8 +86,15 @@ struct Seen {
     unready: Option<String>,
     /// The numbers of fast syncs and of all syncs since its start.
     syncs: Option<[u64; 2]>,
-    /// The gauges `enabled` and `failing` of its continuous backup.
-    backup: Option<[bool; 2]>,
+    backup: Option<Backup>,
+}
+
+/// The metrics of a member's continuous backup.
+#[derive(Clone, Copy)]
+struct Backup {
+    /// A hash of the URL and the key, or 0 without a backup.
+    target: u64,
+    is_failing: bool,
 }
 
 impl Doctor {
@@ -143,8 +150,8 @@ async fn ask(client: &Client, mut member: Member) -> Seen {
             lines.find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok())
         };
         syncs = value(SYNCS, FAST_BUCKET).zip(value(SYNCS, "_count ")).map(Into::into);
-        let is_set = |name| value("quorate_backup_", name).map(|value| value == 1);
-        backup = is_set("enabled ").zip(is_set("failing ")).map(Into::into);
+        let [target, failing] = ["target_hash ", "failing "].map(|it| value("quorate_backup_", it));
+        backup = target.map(|target| Backup { target, is_failing: failing != Some(0) });
     }
     Seen { member, state, unready, syncs, backup }
 }
@@ -244,14 +251,23 @@ fn quorum(seen: &[Seen]) -> Finding {
 
 /// Checks that the leader uploads, and that each other member would.
 fn backup(seen: &[Seen]) -> Finding {
-    let with = |state| seen.iter().find(|it| it.backup == Some(state)).map(|it| &it.member.name);
+    let backups = || seen.iter().filter_map(|it| Some((&it.member.name, it.backup?)));
+    let failing = backups().find(|(_, it)| it.is_failing);
+    let (set, unset) = backups().partition::<Vec<_>, _>(|(_, it)| it.target != 0);
+    let other = set.iter().find(|(_, it)| it.target != set[0].1.target);
     let leader = seen.iter().find(|it| it.state.as_ref().is_ok_and(State::is_leader));
-    let (level, text) = match (with([true, true]), with([true, false]), with([false, false])) {
-        (Some(name), ..) => (Level::Failure, format!("The uploads fail. Read the log of {name}.")),
-        (None, Some(_), Some(name)) => {
+    let (level, text) = match (failing, set.first(), unset.first(), other) {
+        (Some((name, _)), ..) => {
+            (Level::Failure, format!("The uploads fail. Read the log of {name}."))
+        }
+        (None, Some((one, _)), _, Some((other, _))) => (
+            Level::Warning,
+            format!("{one} and {other} differ in --backup-url or in the key. Make them equal."),
+        ),
+        (None, Some(_), Some((name, _)), None) => {
             (Level::Warning, format!("{name} uploads nothing as the leader. Set its --backup-url."))
         }
-        (None, None, Some(_)) => (
+        (None, None, Some(_), _) => (
             Level::Unknown,
             "There is no --backup-url. Set it, or check your own backups.".to_owned(),
         ),
@@ -305,11 +321,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns the problems of three healthy members after a change to the last one.
-    fn problems(
-        change: impl FnOnce(&mut StatusResponse, &mut Option<[u64; 2]>),
-    ) -> Vec<(Check, Level)> {
-        let mut seen = [1, 2, 3].map(|id| {
+    fn healthy() -> [Seen; 3] {
+        [1, 2, 3].map(|id| {
             let header =
                 Some(ResponseHeader { member_id: id, cluster_id: 7, ..Default::default() });
             let (raft_index, raft_applied_index, db_size_quota) = (9000, 9000, 1000);
@@ -323,17 +336,38 @@ mod tests {
             };
             let state = Ok(State { endpoint: "h:1".parse().unwrap(), status });
             Seen {
-                backup: Some([true, false]),
+                backup: Some(Backup { target: 7, is_failing: false }),
                 member: Member::default(),
                 state,
                 unready: None,
                 syncs: Some([1990, 2000]),
             }
-        });
+        })
+    }
+
+    /// Returns the problems of three healthy members after a change to the last one.
+    fn problems(
+        change: impl FnOnce(&mut StatusResponse, &mut Option<[u64; 2]>),
+    ) -> Vec<(Check, Level)> {
+        let mut seen = healthy();
         let [.., Seen { state: Ok(state), syncs, .. }] = &mut seen else { unreachable!() };
         change(&mut state.status, syncs);
         let findings = examine(&seen).into_iter().map(|finding| (finding.check, finding.level));
         findings.filter(|(_, level)| *level != Level::Ok).collect()
+    }
+
+    #[test]
+    fn all_members_need_the_same_backup() {
+        for (target, is_failing, text) in [
+            (7, false, "uploads each change"),
+            (7, true, "The uploads fail"),
+            (8, false, "differ in --backup-url or in the key"),
+            (0, false, "uploads nothing as the leader"),
+        ] {
+            let mut seen = healthy();
+            seen[1].backup = Some(Backup { target, is_failing });
+            assert!(backup(&seen).text.contains(text), "{text}");
+        }
     }
 
     #[test]
