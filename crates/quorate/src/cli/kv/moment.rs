@@ -62,6 +62,11 @@ impl Moment {
                  version 0.3; use a later time, a revision, or a backup ('revert --from')",
                 format_time(time)
             ))),
+            1 => Err(Failure::new(format!(
+                "the cluster had no write before {}; use a later time, or revision 1 for the empty \
+                 store",
+                format_time(time)
+            ))),
             revision => Ok(revision),
         }
     }

@@ -198,12 +198,17 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect()
 }
 
+/// Returns whether a character controls a terminal, or changes the direction of its text.
+pub(super) fn is_control(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
 /// Formats bytes for a table cell. Control characters are escaped.
 pub(super) fn cell(bytes: &[u8], style: Style) -> String {
     match style {
         Style::Plain => String::from_utf8_lossy(bytes)
             .chars()
-            .flat_map(|c| if c.is_control() { c.escape_default().collect() } else { vec![c] })
+            .flat_map(|c| if is_control(c) { c.escape_default().collect() } else { vec![c] })
             .collect(),
         Style::Hex => hex(bytes),
     }

@@ -122,7 +122,8 @@ fn the_time_of_a_mistake_selects_the_state_before_it_even_after_a_restart() {
     store.cluster.members[0].stop();
     store.cluster.start_all();
     assert_eq!(store.succeeds(&format!("get k --at {time}")), "k\ngood\n");
-    assert_eq!(store.succeeds("get k --at 2020-01-01T00:00:00Z"), "");
+    store.fails("get k --at 2020-01-01T00:00:00Z", 1, "the cluster had no write before");
+    store.fails("revert k --at 2020-01-01T00:00:00Z --yes", 1, "the cluster had no write before");
     store.succeeds(&format!("revert k --to {time} --yes"));
     assert_eq!(store.succeeds("get k"), "k\ngood\n");
     store.succeeds("compact 4");
@@ -229,6 +230,8 @@ fn an_export_is_readable_and_an_import_overwrites_only_on_request() {
     assert!(exported.stderr.contains("Omitted 1 key with a lease"), "{exported:?}");
     assert!(store.succeeds("export --with-leased").contains("a/leased"));
     assert!(!store.succeeds("export --with-leased --rev 2").contains("a/leased"));
+    store.put(&[("c", "\u{9b}\u{202e}.")], 0);
+    assert!(store.succeeds("export --prefix c").contains(r#""\u009b\u202e.""#));
 
     let file = directory.path().join("keys.json");
     let (import, before) = (format!("import {} --prefix b/", file.display()), store.all());

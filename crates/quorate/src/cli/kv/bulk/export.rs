@@ -15,6 +15,7 @@ use serde::Deserialize;
 use super::write::{self, Write};
 use super::{Pairs, keys, progress};
 use crate::cli::failure::Failure;
+use crate::cli::output::is_control;
 use crate::cli::output::json::Object;
 use crate::cli::output::{self, Outcome, Style, cell};
 use crate::cli::{Session, kv};
@@ -78,7 +79,14 @@ impl Export {
             out.extend_from_slice(if bar.position() == 0 { b"\n" } else { b",\n" });
             let key = kv.key.get(stripped..).unwrap_or_default();
             let pair = Object::new().bytes("key", key).bytes("value", &kv.value);
-            serde_json::to_writer(&mut out, &pair).expect("all keys in the output are strings");
+            let json = serde_json::to_string(&pair).expect("all keys in the output are strings");
+            // JSON must escape only the control characters of ASCII, but a terminal obeys more.
+            for part in json.split_inclusive(is_control) {
+                out.extend_from_slice(part.trim_end_matches(is_control).as_bytes());
+                if let Some(last) = part.chars().next_back().filter(|it| is_control(*it)) {
+                    out.extend_from_slice(format!("\\u{:04x}", u32::from(last)).as_bytes());
+                }
+            }
             bar.inc(1);
             if BUFFER_BYTES <= out.len()
                 && !bar.suspend(|| output::write(std::mem::take(&mut out)))?

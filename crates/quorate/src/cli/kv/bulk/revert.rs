@@ -55,7 +55,7 @@ pub(crate) struct Revert {
 
     /// The last revision before the mistake, or a time such as '10m ago' or 2027-01-15T08:00:00Z
     /// [default with --from: the end of the backup]
-    #[arg(long, value_name = "TIME|REVISION", required_unless_present = "from")]
+    #[arg(long, alias = "at", value_name = "TIME|REVISION", required_unless_present = "from")]
     to: Option<Moment>,
 
     /// Read the old state from a continuous backup, or from a file of `snapshot save`
