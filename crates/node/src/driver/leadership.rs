@@ -131,7 +131,8 @@ impl<M: Machine> Driver<M> {
             ),
             Some(Report::Missing(missing)) => {
                 let own = self.replica.raft().id();
-                let is_reachable = |id| id == own || self.transport.is_connected(id);
+                let is_linked = !self.transport.is_isolated();
+                let is_reachable = |id| id == own || is_linked && self.transport.is_connected(id);
                 let reach = Reach::of(self.replica.raft().membership(), is_reachable);
                 let missing = HumanDuration(missing);
                 tracing::warn!(

@@ -86,6 +86,10 @@ pub(crate) struct Dev {
           value_parser = duration::parse_millis)]
     watch_progress_notify_interval: Option<u64>,
 
+    /// Directory or s3://BUCKET/PATH that receives a continuous backup
+    #[arg(long, value_name = "URL")]
+    backup_url: Option<String>,
+
     /// Host names allowed in HTTP requests, comma-separated; * allows all. IP addresses and private
     /// names are always allowed
     #[arg(long, value_name = "HOSTS", env = "QUORATE_HOST_WHITELIST")]
@@ -325,6 +329,8 @@ impl Dev {
 
     /// Returns the settings with which `quorate serve` would run a member.
     fn settings(&self, member: &Member, all: &[Member]) -> Settings {
+        // Without a leader, a restarted member has not yet learned the origins of the dashboards.
+        let origins = all.iter().map(|it| it.client_url.as_str()).chain(self.cors.as_deref());
         Settings {
             name: Some(member.name.clone()),
             data_dir: Some(self.data_dir.join(&member.name)),
@@ -338,8 +344,9 @@ impl Dev {
             auto_compaction_mode: self.auto_compaction_mode,
             auto_compaction_retention: self.auto_compaction_retention,
             watch_progress_notify_interval: self.watch_progress_notify_interval,
+            backup_url: self.backup_url.clone(),
             host_whitelist: self.host_whitelist.clone(),
-            cors: self.cors.clone(),
+            cors: Some(Vec::from_iter(origins).join(",")),
             certs: self.certs.as_ref().map(|certs| certs.join(&member.name)),
             ..Settings::default()
         }

@@ -311,10 +311,14 @@ fn the_dashboard_of_dev_stops_starts_and_isolates_members() {
     let first = browser.text(leader);
     set(&mut browser, &first, "isolated");
     browser.wait_for(&format!("![undefined, '{first}'].includes({leader})"));
+    browser.wait_for(&format!("{}.includes('{first} does not follow it')", text_of("health-why")));
     ["dev2", "dev1", "dev3"].into_iter().for_each(|name| set(&mut browser, name, "stopped"));
     assert!(ports.iter().all(|port| TcpStream::connect(("127.0.0.1", *port)).is_err()));
     browser.wait_for(&health("lost"));
-    ["dev1", "dev2", "dev3"].into_iter().for_each(|name| set(&mut browser, name, "running"));
+    // This member did not serve the page, and cannot apply its log, which has the names.
+    set(&mut browser, "dev2", "running");
+    browser.wait_for(&format!("/dev\\d, dev\\d do not answer/.test({})", text_of("health-why")));
+    ["dev1", "dev3"].into_iter().for_each(|name| set(&mut browser, name, "running"));
     browser.wait_for(&health("well"));
     assert_eq!(browser.errors(), [""; 0]);
 }

@@ -50,6 +50,7 @@ const ADVICE = {
   "permission denied": "Your roles do not allow this. Ask an administrator for the permission.",
   "requested lease not found": "The lease of this version has ended. Create the key again instead.",
   "user name is empty": "The console cannot use a client certificate. Log in with a password.",
+  "server stopped": "This member has stopped. Start it, or open the page of another member.",
 };
 
 /** Calls the member that served the page, because other members reject requests from its origin. */

@@ -29,6 +29,8 @@ let base = "";
 let readBegan = null;
 /** The URL that changes the members of `quorate dev`. It outlives them. */
 let controlsUrl = null;
+/** The last known client URLs of each member, by id. */
+let clientUrls = new Map();
 
 const sleep = (millis) => new Promise((wake) => setTimeout(wake, millis));
 const path = (name) => (base ? `${base}/${name}` : name);
@@ -42,9 +44,13 @@ Object.assign(page, { login, model, draw: drawConsole });
 
 // Polling
 
-/** Uses the id as the name of members that have not published a name yet. */
+/** Adds the names that a member lacks until it has applied its log. The last resort is the id. */
 function named(view) {
-  for (const member of view.members) member.name ||= member.id;
+  for (const member of view.members) {
+    member.name ||= member.status?.name || model.last.get(member.id)?.status.name || member.id;
+  }
+  clientUrls = new Map(view.members.map(({ id, client_urls: urls }) =>
+    [id, urls.length ? urls : clientUrls.get(id) ?? []]));
   return view;
 }
 
@@ -57,9 +63,8 @@ async function poll() {
     announce(model.record(named(await response.json()), performance.now()));
     await login.accept(POLL_TIMEOUT);
   } catch {
-    const urls = (model.view?.members ?? []).flatMap((member) => member.client_urls);
     // A page that was loaded with TLS never sends its token in clear text.
-    const all = ["", ...urls.filter((url) => url.startsWith(location.protocol))];
+    const all = ["", ...[...clientUrls.values()].flat().filter((url) => url.startsWith(location.protocol))];
     const tried = all.indexOf(base) + 1;
     base = all[tried % all.length].replace(/\/$/, "");
     if (all.length <= tried) announce(model.recordFailure(performance.now()));

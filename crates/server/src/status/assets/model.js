@@ -142,8 +142,11 @@ export class Model {
       return { health: "lost", word: "No leader", why };
     }
     const leads = `${leader.name} leads in term ${leader.status.term}.`;
-    if (silent.length || this.problems().length || this.backup()?.isStopped) {
-      return { health: "degraded", word: "Degraded", why: silent.length ? `${leads} ${missing}` : leads };
+    const apart = members.filter((member) => member.status && member.status.leader !== leader.id);
+    if (silent.length || apart.length || this.problems().length || this.backup()?.isStopped) {
+      const faults = apart.map((member) => `${member.name} does not follow it.`);
+      const why = [leads, ...faults, ...(silent.length ? [missing] : [])].join(" ");
+      return { health: "degraded", word: "Degraded", why };
     }
     const all = members.length === 1 ? "The only member" : `All ${members.length} members`;
     return { health: "well", word: "Healthy", why: `${leads} ${all} answer${members.length === 1 ? "s" : ""}.` };

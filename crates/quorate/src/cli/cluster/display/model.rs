@@ -251,8 +251,13 @@ impl Model {
             return (Health::Lost, format!("No leader.{missing} {what}"));
         };
         let leads = format!("{} leads in term {}.", leader.name(), status.term);
-        match (silent.is_empty() && self.problems().is_empty(), cluster.members.len()) {
-            (false, _) => (Health::Degraded, format!("Degraded: {leads}{missing}")),
+        let is_apart =
+            |it: &&Member| it.status().is_some_and(|it| it.leader.as_ref() != Some(&leader.id));
+        let apart = cluster.members.iter().filter(is_apart);
+        let apart = apart.map(|member| format!(" {} does not follow it.", member.name()));
+        let faults = String::from_iter(apart) + &missing;
+        match (faults.is_empty() && self.problems().is_empty(), cluster.members.len()) {
+            (false, _) => (Health::Degraded, format!("Degraded: {leads}{faults}")),
             (true, 1) => (Health::Healthy, format!("Healthy: {leads}")),
             (true, all) => (Health::Healthy, format!("Healthy: {leads} All {all} members answer.")),
         }
@@ -283,6 +288,14 @@ pub(super) enum Direction {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
+
+    #[test]
+    fn a_member_that_answers_but_has_no_leader_degrades_the_cluster() {
+        let mut sample = cluster([Some("Leader"), Some("Follower"), Some("Candidate")], 2, 100);
+        sample.members[2].status.as_mut().unwrap().leader = None;
+        let text = Model { cluster: Some(sample), ..Model::default() }.health().1;
+        assert_eq!(text, "Degraded: n1 leads in term 2. n3 does not follow it.");
+    }
 
     /// Returns a sample of three members. A member without a role does not respond.
     pub(in super::super) fn cluster(roles: [Option<&str>; 3], term: u64, commit: u64) -> Cluster {
