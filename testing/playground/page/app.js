@@ -23,6 +23,8 @@ const page = {
   /** The lesson in progress, with the number of its current stage. */
   lesson: null,
   isPlaying: false,
+  /** True while the simulator searches for the seed of a lesson. */
+  isPreparing: false,
   selected: 1,
   rules: null,
   contents: [],
@@ -140,7 +142,9 @@ async function act(...texts) {
 // Lessons
 
 async function begin(name, isBroken = true) {
-  const lesson = await request(`lesson ${name}`);
+  page.isPreparing = true;
+  setText($("lesson-text"), "Preparing the run…");
+  const lesson = await request(`lesson ${name}`).finally(() => { page.isPreparing = false; });
   adopt(lesson.violates && isBroken ? `break=${name}&${lesson.link}` : lesson.link);
   page.lesson = { ...lesson, isBroken };
   page.horizon = lesson.stages.at(-1).end;
@@ -207,6 +211,7 @@ function drawLesson() {
   $("toggle-rule").hidden = $("show-patch").hidden = !bug;
   $("toggle-rule").classList.toggle("primary", Boolean(isLast && lesson.isBroken));
   $("next").classList.toggle("primary", !(isLast && bug && lesson.isBroken));
+  $("lesson").classList.toggle("guided", Boolean(lesson));
   $("lesson").classList.toggle("broken", fields.has("break"));
   setText($("toggle-rule"), fields.has("break") ? "Same run with the rule" : "Same run without the rule");
   setText($("next"), !lesson ? "Start the first lesson" : isLast ? "Another lesson" : "Next");
@@ -228,6 +233,7 @@ function drawControls() {
   if (!view) return;
   drawLesson();
   setText($("play"), page.isPlaying ? "Pause" : "Play");
+  for (const id of ["play", "step", "skip"]) $(id).ariaDisabled = String(view.is_over);
   $("timeline").max = Math.max(page.horizon, 1e6);
   $("timeline").value = view.now;
   $("timeline").ariaValueText = $("clock").textContent;
@@ -342,6 +348,7 @@ const clicks = {
   random: () => act(`random.${page.view.has_random_faults ? "off" : "on"}`),
   "open-lessons": () => chooseLesson(false),
   "open-rules": () => chooseLesson(true),
+  "open-words": () => openDialog("Symbols and words", $("words").content.cloneNode(true)),
   "open-links": showLinks,
   "open-messages": showMessages,
   "open-new"() {
@@ -362,7 +369,10 @@ const clicks = {
   },
 };
 
-for (const [id, task] of Object.entries(clicks)) $(id).addEventListener("click", () => enqueue(task));
+for (const [id, task] of Object.entries(clicks)) {
+  // A click during the preparation was meant for the previous run.
+  $(id).addEventListener("click", () => page.isPreparing || enqueue(task));
+}
 for (const node of document.querySelectorAll("[data-verb], [data-action]")) {
   node.addEventListener("click", () => enqueue(() => act(node.dataset.action ?? `${node.dataset.verb}.${page.selected}`)));
 }

@@ -148,18 +148,22 @@ function drawLogs({ members, voters }) {
   const last = Math.max(4, ...members.map((member) => member.last));
   const first = Math.max(1, last - COLUMNS + 1);
   const indexes = Array.from({ length: last - first + 1 }, (_, at) => first + at);
+  const [leader] = members.filter((member) => member.role === "leader").sort((one, other) => other.term - one.term);
+  const differs = ({ index, term }) => term < leader?.term
+    && (leader.last < index || leader.entries.some((it) => it.index === index && it.term !== term));
   const row = (member) => {
     const covered = Math.min(member.base, last) - first + 1;
     const cells = indexes.filter((index) => member.base < index).map((index) => {
       const entry = member.entries.find((it) => it.index === index);
       if (!entry) return element("td", {}, index === first && member.last ? `ends at ${member.last}` : "");
-      const state = stateOf(member, index);
+      const state = stateOf(member, index) + (differs(entry) ? " differs" : "");
       return element("td", {}, element("span", { className: `entry ${state} term${entry.term % 6}`, title: state },
         element("small", {}, `t${entry.term}`), entry.text, element("span", { className: "unseen" }, `, ${state}`)));
     });
     const snapshot = element("td", { colSpan: covered }, element("span", { className: "entry snapshot" }, "snapshot"));
     return element("tr", { className: member.role }, element("th", { scope: "row" }, `n${member.number}`),
-      ...(0 < covered ? [snapshot] : []), ...cells, element("td", { className: "data" }, member.data.join(" ")));
+      ...(0 < covered ? [snapshot] : []), ...cells, element("td", { className: "data" },
+        member.role === "down" ? element("small", {}, "down") : member.data.join(" ")));
   };
   const heading = (text, className = "") => element("th", { scope: "col", className }, String(text));
   const frame = $("logs-frame");
@@ -168,8 +172,8 @@ function drawLogs({ members, voters }) {
     element("tr", {}, heading("entry"), ...indexes.map((index) => heading(index)), heading("data", "data")),
     ...members.map(row)]);
   if (isChanged && isAtEnd) frame.scrollLeft = frame.scrollWidth;
-  const [next, old] = voters.map((group) => group.map(nameOf).join(" "));
-  setText($("voters"), old ? `joint consensus: a majority of ${old}, and a majority of ${next}` : next && `voters: ${next}`);
+  const [next, old] = voters.map((group) => group.join(", "));
+  setText($("voters"), old ? `joint consensus: a majority of ${old}; and a majority of ${next}` : next && `voters: ${next}`);
 }
 
 function drawSteps({ steps }, rules, on) {

@@ -144,6 +144,9 @@ fn each_lesson_and_each_broken_rule_plays_to_its_end() {
             }
             if let Some(property) = violates {
                 assert_eq!(page.finish(name), format!("✗ {property} is violated"));
+                if name == "old-term-commit" {
+                    assert_eq!(page.text("#logs .differs").matches("x=1").count(), 4);
+                }
                 page.click("#show-patch");
                 assert_ne!(page.text("pre .removed"), "");
                 page.click("#close");
@@ -159,6 +162,8 @@ fn each_lesson_and_each_broken_rule_plays_to_its_end() {
 #[test]
 fn each_control_has_its_effect() {
     for mut page in Page::all() {
+        page.click("#open-words");
+        assert!(page.text("dialog dt").contains("Pre-candidate"));
         page.click("#open-new");
         page.click("#new-7");
         assert_eq!(page.text(".member .name").lines().count(), 7);

@@ -29,7 +29,7 @@ pub(super) struct Link {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Position {
     Time(Time),
-    /// Shortly before the violation, or at the start if there is none.
+    /// Shortly before the violation, or at the start of a run without one.
     Violation,
 }
 

@@ -166,7 +166,7 @@ fn select(bug: Option<&str>) -> Result<(), String> {
 struct Run {
     setup: Setup,
     world: World<ServerWorkload>,
-    /// The visitor's actions so far.
+    /// The visitor's past actions.
     actions: Vec<(Time, Action)>,
     random: Random,
     /// The time of the next random action.

@@ -1,7 +1,5 @@
 //! The state of a run, as the page draws it. Members have their numbers, which begin at 1.
 
-use std::collections::BTreeSet;
-
 use quorate_log::{EntryKind, Log, MemDisk};
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_raft::{Index, MemberKind, Message, NodeId, RoleName, VoteResult};
@@ -33,8 +31,8 @@ pub(super) struct View {
     /// The time of the violation, if the link asks for it.
     pub(super) violated_at: Option<Time>,
     pub(super) members: Vec<Member>,
-    /// The voters, and the old voters during a change, as the newest log has them.
-    pub(super) voters: [BTreeSet<u64>; 2],
+    /// The names of the voters, and of the old voters during a change, as the newest log has them.
+    pub(super) voters: [Vec<String>; 2],
     /// The cut links, each with its sender and its receiver.
     pub(super) cuts: Vec<[usize; 2]>,
     pub(super) messages: Vec<Flight>,
@@ -118,6 +116,10 @@ impl Run {
         let rafts = world.members.iter().filter_map(|it| Some(it.replica.as_ref()?.raft()));
         let newest = rafts.max_by_key(|raft| raft.last()).map(|raft| raft.membership().clone());
         let newest = newest.unwrap_or_default();
+        let name = |id: &NodeId| match world.keeps_disk(*id) {
+            true => format!("n{}", id.value()),
+            false => format!("the lost n{}", id.value()),
+        };
         let links = present.iter().flat_map(|from| present.iter().map(|to| (*from, *to)));
         let violated = self.violation.as_ref().map(|violation| violation.checker);
         let other = violated.filter(|checker| !PROPERTIES.contains(checker));
@@ -135,8 +137,7 @@ impl Run {
             has_random_faults: self.random_at < NEVER,
             violated_at: None,
             members,
-            voters: [newest.incoming, newest.outgoing]
-                .map(|it| it.iter().map(|id| id.value()).collect()),
+            voters: [newest.incoming, newest.outgoing].map(|it| it.iter().map(name).collect()),
             cuts: links
                 .filter(|it| !world.network.is_open(it.0, it.1))
                 .map(|it| [it.0 + 1, it.1 + 1])

@@ -1,6 +1,7 @@
 //! The lessons in which all rules are in force.
 
 use super::Move::{Do, Until, Wait};
+use super::broken::{LEADER_RETURNS, MINORITY_STORES, RIVAL_STORES};
 use super::{Member, Script, Stage, View, stage};
 
 const fn lesson(
@@ -21,6 +22,7 @@ pub(super) const SCRIPTS: &[Script] = &[
     lesson("retry", "A retried request", 3, RETRY),
     lesson("snapshots", "Snapshots", 3, SNAPSHOTS),
     lesson("membership", "Membership", 3, MEMBERSHIP),
+    lesson("old-entry", "Committing an old entry (Figure 8)", 5, OLD_ENTRY),
 ];
 
 const ELECTION: &[Stage] = &[
@@ -111,7 +113,8 @@ const CRASH: &[Stage] = &[
     ),
     stage(
         "n4 and n5 return without x=1. Nobody supports a candidate whose log is older than their \
-         own. Each majority includes n2 or n3, so only one of those can win.",
+         own. An older log ends in an earlier term or, as here, in the same term but sooner. Each \
+         majority includes n2 or n3, so only one of those can win.",
         &[Do("start.4 start.5"), Until(|it| it.members.iter().any(Member::is_leader))],
     ),
     stage(
@@ -174,11 +177,12 @@ const RECOVERY: &[Stage] = &[
     ),
     stage(
         "Now n3 loses its whole disk. It has forgotten its vote and its acknowledgements, so it \
-         must not vote. The leader treats it as a new member, which first receives the log.",
+         must not vote. The leader treats it as a new member without a vote, a learner. The \
+         lost n3 is still listed as a voter, which never answers.",
         &[Do("wipe.3 start.3"), Until(|it| it.n(3).role == "learner" && 5 <= it.n(3).applied)],
     ),
     stage(
-        "Once n3 has caught up, further membership entries give it its vote back.",
+        "Once n3 has caught up, further membership entries make it a voter instead of the lost n3.",
         &[Until(|it| {
             it.n(3).role == "follower" && it.voters[1].is_empty() && it.n(3).applied == it.n(1).last
         })],
@@ -288,5 +292,35 @@ const MEMBERSHIP: &[Stage] = &[
                     .any(|n| n.number != 1 && Member::is_leader(n) && n.commit == n.last)
             }),
         ],
+    ),
+];
+
+const OLD_ENTRY: &[Stage] = &[
+    MINORITY_STORES,
+    RIVAL_STORES,
+    LEADER_RETURNS,
+    stage(
+        "A majority now has x=1, but n1 does not commit it. If n1 stopped now, n5 could still win \
+         and replace it. Voters compare the terms of the last entries, and n5 ends in term 2, but \
+         n3 and n4 in term 1.",
+        &[Until(|it| it.n(3).durable == 3 && it.n(4).durable == 3 && it.n(1).commit == 2)],
+    ),
+    stage(
+        "A majority also stores entry 4, from the leader's own term 3. n1 commits it, and x=1 \
+         with it. Only now does the client receive OK.",
+        &[Until(|it| it.is_answered() && it.all(|n| n.applied == 4))],
+    ),
+    stage(
+        "n1 stops, and n5 returns and asks for support. Its log ends in term 2, but each majority \
+         includes a log that ends in term 3. So n5 is refused, and can never win without x=1.",
+        &[
+            Do("stop.1 heal start.5"),
+            Until(|it| it.steps.iter().any(|step| step.text.contains("ends in term 3, not 2"))),
+        ],
+    ),
+    stage(
+        "Another member wins, and replaces entry 3 of n5. To see x=1 get lost without this rule, \
+         choose “Break a rule”.",
+        &[Until(|it| it.all(|n| n.applied == 5))],
     ),
 ];

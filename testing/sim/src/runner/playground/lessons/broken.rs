@@ -39,32 +39,40 @@ pub(super) const SCRIPTS: &[Script] = &[
 
 const VIOLATION: Move = Until(|it| it.is_over);
 
+/// The first stages of Figure 8, which a lesson continues in the safe way.
+pub(super) const MINORITY_STORES: Stage = stage(
+    "A leader commits an entry once a majority has stored it, but only if it is from the leader's \
+     own term. That also commits all earlier entries. This run shows why old entries must wait. \
+     n1 leads term 1, and can reach only n2. Those two store x=1 as entry 3. Two of five are no \
+     majority.",
+    &[
+        Do("partition.1.2 cut.3.4 cut.4.3 ask.1.put.x.1"),
+        Until(|it| it.n(2).durable == 3 && it.is_calm()),
+    ],
+);
+
+pub(super) const RIVAL_STORES: Stage = stage(
+    "n1 hears from no majority, so it steps down. n3 and n4 elect n5 for term 2. Each new leader \
+     appends an empty entry, so n5 gets a different entry 3, from term 2. It stops before it can \
+     send that entry. Remember it: it stays on the disk of n5.",
+    &[
+        Until(|it| it.n(5).is_leader() && it.n(5).term == 2),
+        Do("stop.5 isolate.5"),
+        Until(|it| !it.n(1).is_leader()),
+    ],
+);
+
+pub(super) const LEADER_RETURNS: Stage = stage(
+    "n1 gets its links back, and is elected for term 3. It appends its own empty entry 4, and \
+     begins to send the others what they lack. A struck-out entry differs from the leader's log. \
+     If the leader reaches that member, it replaces the entry.",
+    &[Do("reconnect.1"), Until(|it| it.n(1).is_leader() && it.n(1).term == 3)],
+);
+
 const OLD_TERM: &[Stage] = &[
-    stage(
-        "A leader commits an entry once a majority has stored it, but only if it is from the \
-         leader's own term. That also commits all earlier entries. This run shows why old \
-         entries must wait. n1 leads term 1, and can reach only n2. Those two store x=1 as \
-         entry 3. Two of five are no majority.",
-        &[
-            Do("partition.1.2 cut.3.4 cut.4.3 ask.1.put.x.1"),
-            Until(|it| it.n(2).durable == 3 && it.is_calm()),
-        ],
-    ),
-    stage(
-        "n3 and n4 elect n5 for term 2. Each new leader appends an empty entry, so n5 gets a \
-         different entry 3, from term 2. It stops before it can send that entry. Remember it: it \
-         stays on the disk of n5.",
-        &[
-            Until(|it| it.n(5).is_leader() && it.n(5).term == 2),
-            Do("stop.5 isolate.5"),
-            Until(|it| !it.n(1).is_leader()),
-        ],
-    ),
-    stage(
-        "n1 gets its links back, and is elected for term 3. It appends its own empty entry 4, and \
-         begins to send the others what they lack.",
-        &[Do("reconnect.1"), Until(|it| it.n(1).is_leader() && it.n(1).term == 3)],
-    ),
+    MINORITY_STORES,
+    RIVAL_STORES,
+    LEADER_RETURNS,
     stage(
         "n3 and n4 store x=1, but the network splits before entry 4 reaches them. A majority \
          has x=1. With the rule broken, n1 commits it, and the client receives OK. But x=1 is \
@@ -83,15 +91,15 @@ const OLD_TERM: &[Stage] = &[
         &[Do("reconnect.5 partition.1.2 start.5"), Until(|it| it.n(5).role == "candidate")],
     ),
     stage(
-        "So n5 wins without x=1. Followers replace entries that differ from the leader's, so \
-         the promised write will be lost. The last entry of n5, from term 2, beats any number \
-         of copies from term 1. It would have lost to entry 4, from term 3.",
+        "So n5 wins without x=1, and will replace the struck-out entries. The promised write is \
+         lost, so the run ends here. The last entry of n5, from term 2, beats any number of \
+         copies from term 1. It would have lost to entry 4, from term 3.",
         &[VIOLATION],
     )
     .or_kept(
         "So n5 wins, and its entry 3 replaces x=1. That breaks no promise, because the client \
          never received OK. Had a majority stored entry 4 of term 3, it would have refused n5. \
-         Only then would x=1 be safe, and only then does n1 commit it.",
+         Only then does n1 commit x=1. The lesson “Committing an old entry” shows that.",
     ),
 ];
 
@@ -185,7 +193,8 @@ const OLDER_LOG: &[Stage] = &[
     ),
     stage(
         "n1 stops, and n3 asks n2 for support. A member must refuse a candidate whose log is \
-         older than its own. With the rule broken, n2 agrees.",
+         older than its own. An older log ends in an earlier term or, as here, in the same term \
+         but sooner. With the rule broken, n2 agrees.",
         &[
             Do("stop.1 heal"),
             Until(|it| {
@@ -267,8 +276,8 @@ const STALE_READ: &[Stage] = &[
     ),
     stage(
         "n1 resumes, and still believes that it leads. The client asks it for x. Before a read, a \
-         majority must confirm the leader. With the rule broken, n1 answers at once with 1, \
-         although x is 2.",
+         majority must confirm the leader. With the rule broken, n1 reads its own data at \
+         once. It finds 1, although x is 2. The run ends before that answer reaches the client.",
         &[Do("resume.1 ask.1.get.x"), VIOLATION],
     )
     .or_kept(
