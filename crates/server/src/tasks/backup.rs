@@ -91,7 +91,8 @@ async fn lead(member: &LocalMember, uploads: &Uploads, scratch: &Path) {
         inherited: Some(member.node.status().last_index),
         uploaded: Cell::default(),
         restorable: Cell::default(),
-        marker: Cell::default(),
+        last_log: Cell::default(),
+        last_checkpoint: Cell::default(),
         inspect: Notify::new(),
     };
     loop {
@@ -102,6 +103,8 @@ async fn lead(member: &LocalMember, uploads: &Uploads, scratch: &Path) {
             },
             Err(error) => error.to_string(),
         };
+        // A later leader may have deleted the objects. Its election ends this future.
+        member.node.linearize().await.ok();
         uploader.report(|it| &mut it.log_error, Err(error.clone().into()));
         uploader.report(|it| &mut it.checkpoint_error, Err(error.into()));
         sleep(UPLOAD_INTERVAL).await;
@@ -139,8 +142,9 @@ struct Uploader<'a> {
     uploaded: Cell<(u64, u64)>,
     /// An index that the newest checkpoint and the log were found to reach.
     restorable: Cell<Option<u64>>,
-    /// A recent object. If it disappears, the target was emptied or replaced.
-    marker: Cell<Option<Object>>,
+    /// The newest objects. If one disappears, the target was emptied or replaced.
+    last_log: Cell<Option<Object>>,
+    last_checkpoint: Cell<Option<Object>>,
     /// The signal to inspect the archive now.
     inspect: Notify,
 }
@@ -148,37 +152,32 @@ struct Uploader<'a> {
 impl Uploader<'_> {
     /// Selects the archive that this log continues, and the entry after which the uploads resume.
     async fn open(&mut self) -> Outcome {
+        let config = &self.uploads.config;
+        self.history = config.location.last_history(self.history, &config.key).await?;
+        self.archive = self.uploads.archive(self.history);
         self.archive.create()?;
         let mut listing = self.archive.list(false, u64::MAX).await?;
-        loop {
-            let history = self.history.wrapping_add(1);
-            let archive = self.uploads.archive(history);
-            let later = archive.list(false, u64::MAX).await?;
-            let is_used = later.newest().is_some();
-            let ancestry =
-                if is_used { Ancestry::Diverged } else { self.compare(&listing).await? };
-            if ancestry == Ancestry::Diverged {
-                if !is_used {
-                    tracing::warn!("the archive has another log, so the backup begins a new one");
-                }
-                (self.history, self.archive, listing) = (history, archive, later);
-                continue;
-            }
-            let start = listing.end().unwrap_or(self.member.node.status().applied_index);
-            (self.inherited, self.uploaded) = (None, Cell::new((start, start)));
-            (self.restorable, self.marker) =
-                (Cell::new(None), Cell::new(listing.newest().copied()));
-            if ancestry == Ancestry::Unknown && listing.end().is_some() {
-                // The next leader trusts this leader's entries, so they must follow its own state.
-                self.upload_checkpoint(Some(start)).await?;
-            }
-            tracing::info!(url = self.archive.url(), "uploading the backup");
-            return Ok(());
+        let ancestry = self.compare(&listing).await?;
+        if ancestry == Ancestry::Diverged {
+            tracing::warn!("the archive has another log, so the backup begins a new archive");
+            self.history = self.history.wrapping_add(1);
+            (self.archive, listing) = (self.uploads.archive(self.history), Listing::default());
         }
+        let start = listing.end().unwrap_or(self.member.node.status().applied_index);
+        (self.inherited, self.uploaded) = (None, Cell::new((start, start)));
+        self.restorable.set(None);
+        self.last_log.set(listing.logs.last().copied());
+        self.last_checkpoint.set(listing.checkpoints.last().copied());
+        if ancestry == Ancestry::Unknown && listing.end().is_some() {
+            // The next leader trusts this leader's entries, so they must follow its own state.
+            self.upload_checkpoint(Some(start)).await?;
+        }
+        tracing::info!(url = self.archive.url(), "uploading the backup");
+        Ok(())
     }
 
-    /// Compares the last command of the archive with the local log. Unlike its index and term, its
-    /// proposer's incarnation is random, and so differs between two copies of a cluster.
+    /// Compares the archive's entries from its last command on with the local log. Two copies of a
+    /// cluster can reach equal indexes and terms, but a command has a random incarnation.
     async fn compare(&self, listing: &Listing) -> Result<Ancestry, Box<dyn Error>> {
         let node = &self.member.node;
         let term = node.leadership().borrow().leader_term();
@@ -192,24 +191,26 @@ impl Uploader<'_> {
             return Ok(Ancestry::Diverged);
         }
         let digest = node.stale_read(|it| (it.last_command.value(), it.digest())).await?;
-        for object in listing.logs.iter().rev() {
-            let Ok(log) = self.archive.decode(*object, &self.archive.get(*object).await?) else {
+        let mut logs = listing.logs.clone();
+        logs.sort_by_key(|object| object.last);
+        for object in logs.into_iter().rev() {
+            let Ok(log) = self.archive.decode(object, &self.archive.get(object).await?) else {
                 break;
             };
-            if log.digest == digest {
+            let entries = Vec::from_iter(log.blocks.iter().flat_map(Block::entries));
+            let command = entries.iter().rposition(|entry| entry.kind == EntryKind::Command);
+            let tail @ [first, ..] = &entries[command.unwrap_or(0)..] else { break };
+            let range = first.id.index..Index::new(object.last + 1);
+            let own = node.read_log(range.clone()).await.unwrap_or_default();
+            let own = own.iter().flat_map(Block::entries).filter(|it| range.contains(&it.id.index));
+            let own = Vec::from_iter(own);
+            if !tail.starts_with(&own) {
+                return Ok(Ancestry::Diverged);
+            } else if log.digest == digest || own == tail && command.is_some() {
                 return Ok(Ancestry::Same);
+            } else if own != tail {
+                break;
             }
-            let entries = log.blocks.iter().flat_map(Block::entries);
-            let Some(last) = entries.filter(|it| it.kind == EntryKind::Command).last() else {
-                continue;
-            };
-            let index = last.id.index;
-            let own = node.read_log(index..index.next()).await.unwrap_or_default();
-            return Ok(match own.iter().flat_map(Block::entries).find(|it| it.id.index == index) {
-                Some(own) if own == last => Ancestry::Same,
-                Some(_) => Ancestry::Diverged,
-                None => Ancestry::Unknown,
-            });
         }
         Ok(Ancestry::Unknown)
     }
@@ -248,11 +249,13 @@ impl Uploader<'_> {
     /// Uploads all entries that are applied now.
     async fn upload_log(&self) -> Outcome {
         let (node, begun) = (&self.member.node, Instant::now());
+        // This index is read first, so that the digest covers each command up to it.
+        let applied = node.status().applied_index;
         let state = node.stale_read(|it| {
             (it.last_command.value(), it.digest(), it.state.store().status().revision)
         });
         let (command, digest, revision) = state.await?;
-        let (end, mut newest) = (command.max(node.status().applied_index), None);
+        let (end, mut newest) = (command.max(applied), None);
         while let (start, last) = self.uploaded.get()
             && last < end
         {
@@ -275,13 +278,15 @@ impl Uploader<'_> {
             self.uploaded.set((start, object.last));
             newest = Some(object);
         }
-        if let Some(marker) = self.marker.get()
-            && !self.archive.contains(marker).await?
-            && self.marker.get() == Some(marker)
-        {
-            return Err(Lost.into());
+        for recent in [&self.last_log, &self.last_checkpoint] {
+            if let Some(object) = recent.get()
+                && !self.archive.contains(object).await?
+                && recent.get() == Some(object)
+            {
+                return Err(Lost.into());
+            }
         }
-        self.marker.set(newest.or(self.marker.get()));
+        self.last_log.set(newest.or(self.last_log.get()));
         if Some(self.uploaded.get().0) <= self.restorable.get() {
             self.update(|it| (it.complete_at, it.complete) = (begun, Some((end, revision))));
         }
@@ -309,8 +314,8 @@ impl Uploader<'_> {
         }
         if listing.expired(unix_seconds(), retention).iter().any(|it| it.kind == Kind::Checkpoint) {
             let whole = self.archive.list(true, applied).await?;
-            // The newest checkpoint never expires.
-            self.marker.set(whole.checkpoints.last().copied());
+            // In an idle cluster, even the newest log object expires.
+            self.last_log.set(None);
             self.archive.delete(&whole.expired(unix_seconds(), retention)).await?;
         }
         Ok(())
@@ -359,7 +364,7 @@ impl Uploader<'_> {
         if self.restorable.replace(index).is_none() {
             self.uploads.wake.notify_one();
         }
-        self.marker.set(self.marker.get().or(checkpoint.copied()));
+        self.last_checkpoint.set(checkpoint.copied());
         self.update(|it| it.checkpoint_time = checkpoint.map(|object| object.time));
     }
 

@@ -28,17 +28,19 @@ impl Site {
         site
     }
 
-    /// Returns a stopped member whose directory lacks the eight writes in its archive.
-    fn returned_to_copy() -> Self {
+    /// Returns a stopped member whose directory lacks the last two terms, and `lost` writes.
+    fn returned_to_copy(lost: usize) -> Self {
         let mut site = Self::start("");
         let (directory, copy) = (site.cluster.members[0].data_dir.clone(), site.path("copy"));
         site.cluster.members[0].stop();
         let status = std::process::Command::new("cp").arg("-a").args([&directory, &copy]).status();
         assert!(status.unwrap().success());
-        site.cluster.start_all();
-        site.put(8, "old");
-        site.wait_for_upload();
-        site.cluster.members[0].stop();
+        for writes in [lost, 0] {
+            site.cluster.start_all();
+            site.put(writes, "old");
+            site.wait_for_upload();
+            site.cluster.members[0].stop();
+        }
         fs::remove_dir_all(&directory).unwrap();
         fs::rename(&copy, &directory).unwrap();
         site
@@ -177,17 +179,34 @@ fn a_replaced_target_is_noticed_and_its_gap_is_filled_from_the_log() {
 
 #[test]
 fn an_older_copy_that_has_overtaken_the_archive_begins_a_new_one() {
-    let mut site = Site::returned_to_copy();
-    site.replace_target("hidden", |site| fs::write(site.path("backups"), ""));
-    site.cluster.start_all();
-    site.put(12, "new");
-    site.cluster.members[0].stop();
-    fs::remove_file(site.path("backups")).unwrap();
-    fs::rename(site.path("hidden"), site.path("backups")).unwrap();
-    site.cluster.start_all();
+    for lost in [8, 0] {
+        let mut site = Site::returned_to_copy(lost);
+        site.replace_target("hidden", |site| fs::write(site.path("backups"), ""));
+        site.cluster.start_all();
+        site.put(12, "new");
+        site.cluster.members[0].stop();
+        fs::remove_file(site.path("backups")).unwrap();
+        fs::rename(site.path("hidden"), site.path("backups")).unwrap();
+        site.cluster.start_all();
+        site.wait_for_upload();
+        let reports = site.verify_each();
+        for end in [lost + 1, 13] {
+            assert!(reports.contains(&format!("to revision {end} ")), "{reports}");
+        }
+    }
+}
+
+#[test]
+fn a_deleted_checkpoint_is_noticed_and_replaced() {
+    let mut site = Site::start("");
+    site.put(1, "old");
     site.wait_for_upload();
-    let reports = site.verify_each();
-    assert!(reports.contains("to revision 9 ") && reports.contains("to revision 13 "), "{reports}");
+    let archive = fs::read_dir(site.path("backups")).unwrap().next().unwrap().unwrap().path();
+    fs::remove_dir_all(archive.join("checkpoints")).unwrap();
+    site.cluster.members[0].process().stderr.wait_for("objects have disappeared");
+    site.put(1, "new");
+    site.wait_for_upload();
+    site.expect("snapshot restore --from @/backups --data-dir @/new", 0, "that of revision 3 ");
 }
 
 #[test]
@@ -206,7 +225,7 @@ fn a_new_leader_replaces_a_damaged_end_of_the_archive_with_a_checkpoint() {
 
 #[test]
 fn an_older_copy_of_the_directory_begins_a_new_archive() {
-    let mut site = Site::returned_to_copy();
+    let mut site = Site::returned_to_copy(8);
     // The second start is ahead of both archives, and must continue the new one.
     for _ in 0..2 {
         site.cluster.start_all();

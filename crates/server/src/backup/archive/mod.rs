@@ -133,6 +133,17 @@ impl Location {
         &self.url
     }
 
+    /// Returns the id of the last archive that `history` has begun with this key, or else `history`.
+    pub(crate) async fn last_history(&self, history: u64, key: &Key) -> Result<u64, ArchiveError> {
+        let (listed, suffix) = (self.store.list_with_delimiter(Some(&self.path)).await?, key.id());
+        let distances = listed.common_prefixes.iter().filter_map(|path| {
+            let (id, _) = path.filename()?.split_once('-').filter(|(_, key)| *key == suffix)?;
+            // The ids of other histories are random, and therefore far away.
+            u16::try_from(u64::from_str_radix(id, 16).ok()?.wrapping_sub(history)).ok()
+        });
+        Ok(history.wrapping_add(distances.max().unwrap_or(0).into()))
+    }
+
     fn join(&self, name: &str) -> Self {
         Self {
             url: format!("{}/{name}", self.url),

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use tokio::sync::{Notify, watch};
 
-use super::{Archive, ArchiveConfig};
+use super::{Archive, ArchiveConfig, Location};
 use crate::common::duration::unix_seconds;
 
 /// The age above which the archive is a problem, even without an error.
@@ -71,7 +71,9 @@ impl Uploads {
 
     /// Returns a number that is equal on members with the same URL and key, but reveals neither.
     pub(crate) fn target_hash(&self) -> u32 {
-        self.config.key.hash(&format!("the target {}", self.config.location.url()))
+        let Location { url, path, directory, .. } = &self.config.location;
+        let target = if directory.is_some() { path.as_ref() } else { url.as_str() };
+        self.config.key.hash(&format!("the target {target}"))
     }
 
     pub(crate) fn status(&self) -> UploadStatus {

@@ -440,7 +440,9 @@ impl Replay {
                 self.state.apply(&[command], &mut Vec::new());
                 self.time = time.unwrap_or(self.time);
                 let own = Digest { index: log.digest.0, value: log.digest.1, object: log.object };
-                self.expected = self.expected.filter(|it| it.index < own.index).or(Some(own));
+                let ahead = [Some(own), self.expected].into_iter().flatten();
+                let ahead = ahead.filter(|digest| index.value() <= digest.index);
+                self.expected = ahead.min_by_key(|digest| digest.index);
             } else if entry.kind == EntryKind::Membership {
                 let members = Members::decode(&entry.body).ok_or(io::ErrorKind::InvalidData.into());
                 let version = members.and_then(|members| supported(members.version));

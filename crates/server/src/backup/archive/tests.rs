@@ -187,6 +187,26 @@ fn each_fault_of_an_object_names_the_last_good_point() {
 }
 
 #[test]
+fn an_outdated_digest_does_not_end_the_checks() {
+    let mut source = Source::filled(1, Key::default());
+    (41..=44).for_each(|index| source.put(index));
+    let (blocks, digest) = (&source.blocks[40..42], (41, source.digests[40]));
+    let upload = source.archive.put_log(object(Kind::Log, 41, 42), blocks, digest);
+    source.runtime.block_on(upload).unwrap();
+    source.upload(43, 44, 1);
+    assert!(source.restore(Target::Latest).unwrap_err().contains("differs from the digest"));
+}
+
+#[test]
+fn the_last_archive_of_a_history_is_found_without_the_earlier_ones() {
+    let source = Source::filled(1, key(1));
+    let last =
+        |history, key| source.runtime.block_on(source.location().last_history(history, &key));
+    let found = [last(u64::MAX, key(1)), last(u64::MAX, key(2)), last(1 << 40, key(1))];
+    assert_eq!(found.map(Result::unwrap), [1, u64::MAX, 1 << 40]);
+}
+
+#[test]
 fn a_damaged_checkpoint_is_bypassed_and_reported() {
     let source = Source::filled(1, Key::default());
     fs::write(source.file(Kind::Checkpoint, 21, 20), "damaged").unwrap();
