@@ -96,6 +96,8 @@ async function show(at, verb = "view") {
     view.steps.push({ at: view.now, level: "violation", text, rule: "Checkers" });
     view.is_over = true;
   }
+  // A planted bug can already cause a warning while the cluster is founded.
+  view.steps = view.steps.filter((step) => step.level !== "warning" || (page.lesson?.start ?? 0) <= step.at);
   if (!page.isPlaying && view.steps.length) setText($("news"), view.steps.at(-1).text);
   page.view = view;
   page.horizon = Math.max(page.horizon, view.violated_at ?? view.now);

@@ -158,7 +158,8 @@ function drawLogs({ members, voters }) {
       if (!entry) return element("td", {}, index === first && member.last ? `ends at ${member.last}` : "");
       const state = stateOf(member, index) + (differs(entry) ? " differs" : "");
       return element("td", {}, element("span", { className: `entry ${state} term${entry.term % 6}`, title: state },
-        element("small", {}, `t${entry.term}`), entry.text, element("span", { className: "unseen" }, `, ${state}`)));
+        element("small", {}, `t${entry.term}`), element("span", { className: "value" }, entry.text),
+        element("span", { className: "unseen" }, `, ${state}`)));
     });
     const snapshot = element("td", { colSpan: covered }, element("span", { className: "entry snapshot" }, "snapshot"));
     return element("tr", { className: member.role }, element("th", { scope: "row" }, `n${member.number}`),

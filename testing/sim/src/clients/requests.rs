@@ -244,7 +244,7 @@ impl<W: Workload> World<W> {
             ensure!(
                 reader.committed <= applied,
                 Linearizability,
-                "member {} serves a read at {applied}, but {} was committed when it arrived",
+                "member {} reads its state at entry {applied}, but entry {} was committed before",
                 member + 1,
                 reader.committed
             );

@@ -298,7 +298,8 @@ impl Run {
                     self.violation = Some(violation);
                 }
             } else if self.violation.is_none() && self.warned.insert(*checker) {
-                let text = format!("The simulator's checker “{checker}” objects to this step.");
+                let text =
+                    format!("No property has failed yet, but the checker “{checker}” sees a risk.");
                 self.note(Level::Warning, None, text, Rule::Checkers);
             }
         }

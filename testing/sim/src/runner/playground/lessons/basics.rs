@@ -177,12 +177,13 @@ const RECOVERY: &[Stage] = &[
     ),
     stage(
         "Now n3 loses its whole disk. It has forgotten its vote and its acknowledgements, so it \
-         must not vote. The leader treats it as a new member without a vote, a learner. The \
-         lost n3 is still listed as a voter, which never answers.",
+         must not vote. It rejoins as a learner, and the leader sends it the whole log again. The \
+         list of voters still names the lost n3.",
         &[Do("wipe.3 start.3"), Until(|it| it.n(3).role == "learner" && 5 <= it.n(3).applied)],
     ),
     stage(
-        "Once n3 has caught up, further membership entries make it a voter instead of the lost n3.",
+        "Once n3 has caught up, it replaces the lost n3 as a voter. The entry “joint” lists the \
+         old and the new voters, and the last “config” only the new ones.",
         &[Until(|it| {
             it.n(3).role == "follower" && it.voters[1].is_empty() && it.n(3).applied == it.n(1).last
         })],
@@ -300,10 +301,14 @@ const OLD_ENTRY: &[Stage] = &[
     RIVAL_STORES,
     LEADER_RETURNS,
     stage(
-        "A majority now has x=1, but n1 does not commit it. If n1 stopped now, n5 could still win \
-         and replace it. Voters compare the terms of the last entries, and n5 ends in term 2, but \
-         n3 and n4 in term 1.",
-        &[Until(|it| it.n(3).durable == 3 && it.n(4).durable == 3 && it.n(1).commit == 2)],
+        "A majority has x=1, but it is from term 1, so n1 does not commit it. A member votes only \
+         for a log whose last entry is at least as new as its own. n5 ends in term 2, but n3 and \
+         n4 in term 1. So n5 could still win, and replace x=1.",
+        &[
+            Until(|it| it.n(3).durable == 3 && it.n(4).durable == 3),
+            Until(|it| it.steps.iter().any(|step| step.text.contains("does not commit entry 3"))),
+            Until(|it| it.n(3).last == 3 && it.n(4).last == 3),
+        ],
     ),
     stage(
         "A majority also stores entry 4, from the leader's own term 3. n1 commits it, and x=1 \
@@ -311,16 +316,17 @@ const OLD_ENTRY: &[Stage] = &[
         &[Until(|it| it.is_answered() && it.all(|n| n.applied == 4))],
     ),
     stage(
-        "n1 stops, and n5 returns and asks for support. Its log ends in term 2, but each majority \
-         includes a log that ends in term 3. So n5 is refused, and can never win without x=1.",
+        "n1 stops, and n5 returns and asks for support. Any two majorities share a member, so n5 \
+         needs the vote of a log that ends in term 3. Its own ends in term 2. So n5 is refused, \
+         and can never win without x=1.",
         &[
             Do("stop.1 heal start.5"),
             Until(|it| it.steps.iter().any(|step| step.text.contains("ends in term 3, not 2"))),
         ],
     ),
     stage(
-        "Another member wins, and replaces entry 3 of n5. To see x=1 get lost without this rule, \
-         choose “Break a rule”.",
+        "Another member wins, and replaces entry 3 of n5 with x=1. To see a committed write get \
+         lost, choose “Break a rule”.",
         &[Until(|it| it.all(|n| n.applied == 5))],
     ),
 ];

@@ -41,10 +41,9 @@ const VIOLATION: Move = Until(|it| it.is_over);
 
 /// The first stages of Figure 8, which a lesson continues in the safe way.
 pub(super) const MINORITY_STORES: Stage = stage(
-    "A leader commits an entry once a majority has stored it, but only if it is from the leader's \
-     own term. That also commits all earlier entries. This run shows why old entries must wait. \
-     n1 leads term 1, and can reach only n2. Those two store x=1 as entry 3. Two of five are no \
-     majority.",
+    "To commit an entry is to promise that it is never lost. The rule: a leader may count copies \
+     only for an entry of its own term. A majority commits such an entry, and all before it. Here, \
+     n1 leads term 1, and reaches only n2. Both store x=1 as entry 3. Two of five are no majority.",
     &[
         Do("partition.1.2 cut.3.4 cut.4.3 ask.1.put.x.1"),
         Until(|it| it.n(2).durable == 3 && it.is_calm()),
@@ -52,9 +51,9 @@ pub(super) const MINORITY_STORES: Stage = stage(
 );
 
 pub(super) const RIVAL_STORES: Stage = stage(
-    "n1 hears from no majority, so it steps down. n3 and n4 elect n5 for term 2. Each new leader \
-     appends an empty entry, so n5 gets a different entry 3, from term 2. It stops before it can \
-     send that entry. Remember it: it stays on the disk of n5.",
+    "n1 hears from no majority, so it steps down. n5 wins term 2 with the votes of n3, n4 and \
+     itself. Each new leader appends an empty entry, so n5 gets a different entry 3. n5 stops \
+     before it sends that entry, but keeps it on its disk.",
     &[
         Until(|it| it.n(5).is_leader() && it.n(5).term == 2),
         Do("stop.5 isolate.5"),
@@ -63,9 +62,9 @@ pub(super) const RIVAL_STORES: Stage = stage(
 );
 
 pub(super) const LEADER_RETURNS: Stage = stage(
-    "n1 gets its links back, and is elected for term 3. It appends its own empty entry 4, and \
-     begins to send the others what they lack. A struck-out entry differs from the leader's log. \
-     If the leader reaches that member, it replaces the entry.",
+    "n1 gets its links back, wins term 3, and sends its empty entry 4. n3 and n4 will reject it, \
+     because they need entry 3 first. Entry 3 of n5 is struck out, because it differs from the \
+     leader's. But n5 is down, so that entry stays.",
     &[Do("reconnect.1"), Until(|it| it.n(1).is_leader() && it.n(1).term == 3)],
 );
 
@@ -74,32 +73,33 @@ const OLD_TERM: &[Stage] = &[
     RIVAL_STORES,
     LEADER_RETURNS,
     stage(
-        "n3 and n4 store x=1, but the network splits before entry 4 reaches them. A majority \
-         has x=1. With the rule broken, n1 commits it, and the client receives OK. But x=1 is \
-         still from term 1.",
+        "n1 sends entry 3 to n3 and n4. The copies keep term 1. Four of five have x=1. With the \
+         rule broken, n1 commits it, and the client receives OK. The network splits before n3 and \
+         n4 get entry 4.",
         &[Until(|it| it.n(1).commit == 3), Do("partition.1.2"), Until(View::is_answered)],
     )
     .or_kept(
-        "n3 and n4 store x=1, but the network splits before entry 4 reaches them. A majority \
-         has x=1. But it is from term 1, so n1 does not commit it, and the client gets no \
-         answer. n1 waits until a majority also has entry 4, from its own term 3.",
+        "n1 sends entry 3 to n3 and n4. Four of five have x=1. But the copies keep term 1, so n1 \
+         does not commit it, and the client gets no answer. The network splits before n3 and n4 \
+         get entry 4.",
     ),
     stage(
-        "n5 returns. To protect committed entries, a member refuses a candidate with an older \
-         log. It compares only the last entries: first their terms, then their numbers. The log \
-         of n5 ends in term 2. The logs of n3 and n4 end in term 1, even with x=1.",
+        "n5 returns, and asks for votes. To protect committed entries, a member refuses a \
+         candidate with an older log. It compares the last entries: first their terms, then their \
+         positions. n5 ends in term 2, but n3 and n4 in term 1. So they cannot refuse n5, although \
+         it lacks x=1.",
         &[Do("reconnect.5 partition.1.2 start.5"), Until(|it| it.n(5).role == "candidate")],
     ),
     stage(
-        "So n5 wins without x=1, and will replace the struck-out entries. The promised write is \
-         lost, so the run ends here. The last entry of n5, from term 2, beats any number of \
-         copies from term 1. It would have lost to entry 4, from term 3.",
+        "n5 wins without x=1, and will replace the struck-out entries. The client received OK, but \
+         its write will be lost. Copies from term 1 cannot stop a log that ends in term 2. Entry \
+         4, from term 3, would have stopped n5 if a majority had stored it.",
         &[VIOLATION],
     )
     .or_kept(
-        "So n5 wins, and its entry 3 replaces x=1. That breaks no promise, because the client \
-         never received OK. Had a majority stored entry 4 of term 3, it would have refused n5. \
-         Only then does n1 commit x=1. The lesson “Committing an old entry” shows that.",
+        "n5 wins, and replaces x=1 on n3 and n4. That breaks no promise, because the client never \
+         received OK. n1 may commit x=1 only once a majority has entry 4. That majority would \
+         refuse n5, as the lesson “Committing an old entry” shows.",
     ),
 ];
 
