@@ -133,7 +133,7 @@ impl Location {
         &self.url
     }
 
-    /// Returns the id of the last archive that `history` has begun with this key, or else `history`.
+    /// Returns the id of the last archive that `history` has begun with this key, or `history`.
     pub(crate) async fn last_history(&self, history: u64, key: &Key) -> Result<u64, ArchiveError> {
         let (listed, suffix) = (self.store.list_with_delimiter(Some(&self.path)).await?, key.id());
         let distances = listed.common_prefixes.iter().filter_map(|path| {
