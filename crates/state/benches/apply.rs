@@ -285,7 +285,7 @@ fn filled(keys: u64) -> ServerState {
 fn apply_all(state: &mut ServerState, commands: &[Bytes], reply_mode: ReplyMode) {
     let (index, term, mut replies) = (Index::new(1), Term::new(1), Vec::new());
     for body in commands.iter().cloned() {
-        state.apply(&[Command { index, term, body, reply_mode }], &mut replies);
+        state.apply(&[Command { index, term, incarnation: 1, body, reply_mode }], &mut replies);
         black_box(replies.pop());
     }
 }

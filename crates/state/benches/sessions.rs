@@ -71,7 +71,7 @@ fn commands(
         let key = format!("/keys/{:010}", number.wrapping_mul(0x9e37_79b9_7f4a_7c15) % KEYS);
         let put = PutRequest { key: key.into(), value: value.clone(), ..Default::default() };
         let body = Entry { session: header(number), ..Entry::new(put) }.encode();
-        Command { index: Index::new(number), term: Term::new(1), body, reply_mode }
+        Command { index: Index::new(number), term: Term::new(1), incarnation: 1, body, reply_mode }
     };
     (first..first + KEYS).map(command).collect()
 }

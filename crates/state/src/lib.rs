@@ -24,6 +24,7 @@ mod alarms;
 mod authorize;
 mod entry;
 mod growth;
+mod lineage;
 pub mod locks;
 mod machine;
 #[cfg(feature = "next-release")]
@@ -37,6 +38,7 @@ pub use entry::reply::{Error, Reply, Saved};
 pub use entry::request::{Request, TakeWait};
 pub use entry::{Entry, Principal};
 pub use growth::{REQUEST_BYTES_MAX, can_copy, can_grant, is_too_slow};
+pub use lineage::{Lineage, RELEASE_WITH_LINEAGE};
 pub use machine::{Attributes, Changes, ServerState};
 pub use quorate_proto::entry::entry::Operation;
 pub use quorate_proto::entry::reply::Response;

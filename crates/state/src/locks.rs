@@ -238,7 +238,8 @@ mod tests {
         fn apply(&mut self, operation: Operation) -> Response {
             let (index, term, mut replies) = (Index::new(1), Term::new(1), Vec::new());
             let body = Entry::from(operation).encode();
-            let command = Command { index, term, body, reply_mode: ReplyMode::Reply };
+            let command =
+                Command { index, term, incarnation: 1, body, reply_mode: ReplyMode::Reply };
             self.0.apply(&[command], &mut replies);
             replies.pop().unwrap().unwrap()
         }

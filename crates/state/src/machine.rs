@@ -19,7 +19,10 @@ use quorate_store::Store;
 use crate::authorize::{Decision, authorize};
 use crate::entry::reply::Saved;
 use crate::snapshot::{self, Head, LoadStore};
-use crate::{Alarms, Entry, Error, Operation, RELEASE_WITH_TIMES, Reply, Response, Times, entry};
+use crate::{
+    Alarms, Entry, Error, Lineage, Operation, RELEASE_WITH_LINEAGE, RELEASE_WITH_TIMES, Reply,
+    Response, Times, entry,
+};
 
 /// The response to an operation that returns no data.
 const DONE: Response = Response::Done(Empty {});
@@ -38,6 +41,7 @@ pub struct ServerState {
     data: Data,
     sessions: SessionTable,
     times: Times,
+    lineage: Lineage,
     load_store: LoadStore,
     /// The cluster version, on which every new behaviour and format must depend.
     version: Version,
@@ -77,6 +81,7 @@ impl ServerState {
             data: Data { store, topics, auth, alarms, attributes, changes },
             sessions: SessionTable::new(Limits::STANDARD),
             times: Times::default(),
+            lineage: Lineage::default(),
             load_store: snapshot::load_store,
             version: Version::FIRST,
             #[cfg(feature = "next-release")]
@@ -118,6 +123,11 @@ impl ServerState {
     /// Returns the times of the revisions.
     pub fn times(&self) -> &Times {
         &self.times
+    }
+
+    /// Returns the summary of the applied log.
+    pub fn lineage(&self) -> &Lineage {
+        &self.lineage
     }
 
     /// Returns the cluster version as of the last applied entry.
@@ -213,6 +223,7 @@ impl ServerState {
         let members = self.data.attributes.read().unwrap_or_else(PoisonError::into_inner).clone();
         let (alarms, times) = (self.alarms().clone(), self.times.clone());
         let (auth, topics) = (self.auth().view(), self.topics().snapshot());
+        let lineage = self.lineage.clone();
         #[cfg(feature = "next-release")]
         let proposers = self.proposers.section(self.version);
         self.sessions.followed_by(Box::new(move |out| {
@@ -220,6 +231,7 @@ impl ServerState {
                 members,
                 alarms,
                 times,
+                lineage,
                 auth: &auth,
                 topics: &topics,
                 #[cfg(feature = "next-release")]
@@ -316,6 +328,9 @@ impl RawStateMachine for ServerState {
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Reply>) {
         assert!(!self.store().status().is_discarded, "a discarded state applies nothing");
         for command in commands {
+            if RELEASE_WITH_LINEAGE <= self.version.release {
+                self.lineage.record(command);
+            }
             replies.extend(self.apply_entry(command));
             self.data.store.free_step();
         }
@@ -374,7 +389,7 @@ impl RawStateMachine for ServerState {
         data.alarms = loaded.alarms;
         *data.attributes.write().unwrap_or_else(PoisonError::into_inner) = loaded.members;
         data.changes = Changes { auth: true, alarms: true, pause: false };
-        (self.sessions, self.times) = (sessions, loaded.times);
+        (self.sessions, self.times, self.lineage) = (sessions, loaded.times, loaded.lineage);
         #[cfg(feature = "next-release")]
         {
             self.proposers = loaded.proposers;

@@ -172,7 +172,13 @@ pub(crate) fn all_keys() -> RangeRequest {
 /// Returns the commands as the first entries of a log.
 pub(crate) fn entries(bodies: &[Bytes], reply_mode: ReplyMode) -> Vec<Command> {
     let term = Term::new(1);
-    let entry = |(index, body)| Command { index: Index::new(index), term, body, reply_mode };
+    let entry = |(index, body)| Command {
+        index: Index::new(index),
+        term,
+        incarnation: 1,
+        body,
+        reply_mode,
+    };
     (1..).zip(bodies.iter().cloned()).map(entry).collect()
 }
 

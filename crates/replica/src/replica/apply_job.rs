@@ -144,8 +144,8 @@ fn apply<M: RawStateMachine>(
             EntryKind::Command => {
                 let is_awaited = awaited.contains(entry.incarnation, entry.sequence);
                 let reply_mode = if is_awaited { ReplyMode::Reply } else { ReplyMode::NoReply };
-                let (index, term) = (entry.id.index, entry.id.term);
-                commands.push(Command { index, term, body: entry.body, reply_mode });
+                let (index, term, incarnation) = (entry.id.index, entry.id.term, entry.incarnation);
+                commands.push(Command { index, term, incarnation, body: entry.body, reply_mode });
             }
             EntryKind::Check if CheckEntry::decode(&entry.body) == Some(CheckEntry::Request) => {
                 // The digest must cover exactly the entries before this one.

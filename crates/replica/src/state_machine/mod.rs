@@ -202,6 +202,8 @@ pub struct Command {
     /// The term of its log entry. If a leader's decision is valid only during its leadership, put
     /// the leader's term into the command and compare both.
     pub term: Term,
+    /// The incarnation of the proposing member: a random number that is new after each restart.
+    pub incarnation: u64,
     /// The proposed bytes. They share memory with the log cache, so copy any bytes that you keep
     /// instead of cloning the handle.
     pub body: Bytes,

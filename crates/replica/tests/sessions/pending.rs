@@ -85,7 +85,13 @@ impl Rig {
         let (index, body) = (Index::new(self.at), header.encode(body.as_bytes()));
         let mut replies = Vec::new();
         self.machine.apply(
-            &[Command { index, term: Term::new(1), body, reply_mode: ReplyMode::Reply }],
+            &[Command {
+                index,
+                term: Term::new(1),
+                incarnation: 1,
+                body,
+                reply_mode: ReplyMode::Reply,
+            }],
             &mut replies,
         );
         replies.pop().expect("a reply is wanted")

@@ -90,6 +90,7 @@ impl Rig {
         let command = Command {
             index: Index::new(self.at),
             term: Term::new(1),
+            incarnation: 1,
             body,
             reply_mode: ReplyMode::Reply,
         };

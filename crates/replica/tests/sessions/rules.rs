@@ -67,7 +67,7 @@ fn a_reply_is_cached_without_a_waiting_client() {
     let mut machine = Sessions::new(Ledger::default());
     let command = |index, reply_mode| {
         let body = header(1, 1, 0).encode(b"a");
-        Command { index: Index::new(index), term: Term::new(1), body, reply_mode }
+        Command { index: Index::new(index), term: Term::new(1), incarnation: 1, body, reply_mode }
     };
     let mut replies = Vec::new();
     machine.apply(&[command(1, ReplyMode::NoReply)], &mut replies);
@@ -92,6 +92,7 @@ fn commands_without_a_session_pass_through() {
         .map(|(index, body)| Command {
             index: Index::new(index),
             term: Term::new(1),
+            incarnation: 1,
             body,
             reply_mode: ReplyMode::Reply,
         })

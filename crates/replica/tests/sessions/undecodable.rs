@@ -66,7 +66,13 @@ fn send(
     let (index, body) = (Index::new(at), header.encode(b"count"));
     let mut replies = Vec::new();
     machine.apply(
-        &[Command { index, term: Term::new(1), body, reply_mode: ReplyMode::Reply }],
+        &[Command {
+            index,
+            term: Term::new(1),
+            incarnation: 1,
+            body,
+            reply_mode: ReplyMode::Reply,
+        }],
         &mut replies,
     );
     replies.pop().expect("a reply is wanted")

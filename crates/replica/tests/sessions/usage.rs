@@ -97,7 +97,8 @@ fn a_table_saves_the_first_reply_of_each_request() {
             at += 1;
             let (index, term) = (Index::new(at), Term::new(1));
             // Only the request must be repeated, not the rest of the command.
-            let command = Command { index, term, body: at.to_string().into(), reply_mode };
+            let command =
+                Command { index, term, incarnation: 1, body: at.to_string().into(), reply_mode };
             table.apply_once(&command, &header, b"request", || reply)
         };
         assert_eq!(apply(first, 1, ReplyMode::Reply), Some(Ok(1)));

@@ -47,12 +47,13 @@ impl Content {
         let stored = deltas.map_or(0, Deltas::revision).cast_signed();
         let copies = deltas.map(Deltas::readers).unwrap_or_default();
         let keys = |out: &mut dyn Write| self.store.write_after(stored, out);
-        // The members, the alarms and the times belong to the old cluster.
-        let (members, alarms, times) = Default::default();
+        // The members, the alarms, the times and the lineage belong to the old cluster.
+        let (members, alarms, times, lineage) = Default::default();
         Head {
             members,
             alarms,
             times,
+            lineage,
             auth: &self.auth,
             topics: &self.topics,
             #[cfg(feature = "next-release")]

@@ -384,7 +384,7 @@ fn a_backup_has_no_alarms() {
     let (mut state, mut bytes) = (ServerState::default(), Vec::new());
     let body = Entry::new(RaiseAlarm { member: 1, quota: 1 }).encode();
     let (index, term, reply_mode) = (Index::new(1), Term::new(1), ReplyMode::NoReply);
-    state.apply(&[Command { index, term, body, reply_mode }], &mut Vec::new());
+    state.apply(&[Command { index, term, incarnation: 1, body, reply_mode }], &mut Vec::new());
     Content::of(&state).write_to(&mut bytes).unwrap();
     let loaded = snapshot::read(&mut &bytes[..], Vec::new(), super::load_store).unwrap();
     assert!(loaded.alarms.is_empty() && !state.alarms().is_empty());

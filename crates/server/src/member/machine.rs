@@ -7,7 +7,6 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_raft::Index;
 use quorate_replica::{Checkpoint, Command, DeltaReader, RawStateMachine, Version, WriteSnapshot};
 use quorate_state::tasks::Usage;
 use quorate_state::{Changes, Reply, ServerState};
@@ -32,23 +31,13 @@ pub(crate) struct MeasuredState {
     /// True while compacted versions are being freed.
     pub(crate) is_freeing: watch::Sender<bool>,
     pub(crate) compaction: CompactionTimer,
-    /// The index of the last applied command, or 0 if none has followed the last restore.
-    pub(crate) last_command: Index,
 }
 
 impl MeasuredState {
     pub(crate) fn new(state: ServerState, quota_bytes: u64) -> Self {
         let (auth_changes, applied, is_freeing, compaction) = Default::default();
         let quota = Arc::new(Quota::new(quota_bytes));
-        Self {
-            state,
-            quota,
-            auth_changes,
-            applied,
-            is_freeing,
-            compaction,
-            last_command: Index::ZERO,
-        }
+        Self { state, quota, auth_changes, applied, is_freeing, compaction }
     }
 
     fn signal_changes(&mut self) {
@@ -71,7 +60,6 @@ impl RawStateMachine for MeasuredState {
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Reply>) {
         let begun = Instant::now();
         self.state.apply(commands, replies);
-        self.last_command = commands.last().map_or(self.last_command, |last| last.index);
         self.compaction.metrics.applies.record(begun.elapsed());
         self.signal_changes();
     }
@@ -120,7 +108,6 @@ impl RawStateMachine for MeasuredState {
         head: &mut dyn Read,
     ) -> io::Result<()> {
         self.state.restore_checkpoint(deltas, head)?;
-        self.last_command = Index::ZERO;
         self.compaction.compacted = self.state.store().status().compacted;
         self.signal_changes();
         self.quota.record(&self.state);

@@ -7,9 +7,10 @@
 //! - The target affects only this module's thread. A checkpoint is first written to the local disk,
 //!   so a slow target retains no memory of the store.
 //! - The archive is reported as complete only while a checkpoint and the log reach the state.
-//! - A leader adds entries to an archive only if that has its own last command, or its checkpoint.
+//! - A leader adds entries to an archive only if its lineage proves that the archive has its log.
 
 use std::cell::Cell;
+use std::convert::Infallible;
 use std::error::Error;
 use std::io::{self, Seek};
 use std::path::{Path, PathBuf};
@@ -17,9 +18,11 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use quorate_log::{Block, EntryKind, ReadError};
+use quorate_log::ReadError;
+use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_raft::Index;
 use quorate_replica::RawStateMachine;
+use quorate_state::{Lineage, RELEASE_WITH_LINEAGE};
 use tokio::runtime::Builder;
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
@@ -29,6 +32,7 @@ use crate::backup::archive::progress::{Progress, Uploads};
 use crate::backup::archive::{Archive, Kind, Listing, Object};
 use crate::common::duration::unix_seconds;
 use crate::member::LocalMember;
+use crate::member::machine::MeasuredState;
 
 /// The time between two uploads of the log.
 const UPLOAD_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,7 +40,10 @@ const UPLOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest time between two inspections of the archive.
 const INSPECTION_INTERVAL_MAX: Duration = Duration::from_mins(1);
 
-type Outcome = Result<(), Box<dyn Error>>;
+type Outcome<T = ()> = Result<T, Box<dyn Error>>;
+
+/// The part of the progress that has the error of one loop.
+type ErrorField = fn(&mut Progress) -> &mut Option<String>;
 
 /// Starts the thread of the uploads, if the member has a continuous backup. It ends with the node.
 pub(crate) fn start(member: &Arc<LocalMember>, scratch: PathBuf) -> io::Result<()> {
@@ -76,7 +83,7 @@ async fn run(member: &LocalMember, scratch: &Path) {
 /// Uploads until the future is dropped.
 async fn lead(member: &LocalMember, uploads: &Uploads, scratch: &Path) {
     let history = loop {
-        // The state must include every entry that an earlier leader has uploaded.
+        // A new cluster has no id before its first commit.
         match (member.node.linearize().await, member.node.history_id()) {
             (Ok(()), Some(history)) => break history,
             _ => sleep(UPLOAD_INTERVAL).await,
@@ -88,7 +95,6 @@ async fn lead(member: &LocalMember, uploads: &Uploads, scratch: &Path) {
         scratch,
         history,
         archive: uploads.archive(history),
-        inherited: Some(member.node.status().last_index),
         uploaded: Cell::default(),
         restorable: Cell::default(),
         last_log: Cell::default(),
@@ -98,8 +104,8 @@ async fn lead(member: &LocalMember, uploads: &Uploads, scratch: &Path) {
     loop {
         let error = match uploader.open().await {
             Ok(()) => tokio::select! {
-                lost = uploader.keep_log() => lost.to_string(),
-                lost = uploader.keep_checkpoints() => lost.to_string(),
+                Err(changed) = uploader.keep_log() => changed.to_string(),
+                Err(changed) = uploader.keep_checkpoints() => changed.to_string(),
             },
             Err(error) => error.to_string(),
         };
@@ -111,20 +117,13 @@ async fn lead(member: &LocalMember, uploads: &Uploads, scratch: &Path) {
     }
 }
 
-/// The error after which the archive is opened again.
-#[derive(Debug, thiserror::Error)]
-#[error("objects have disappeared from the archive; check who deletes them, or the mount")]
-struct Lost;
-
-/// The relation between the end of an archive and the local log.
-#[derive(Clone, Copy, PartialEq)]
-enum Ancestry {
-    /// The log continues the archive.
-    Same,
-    /// The data directories were replaced by older copies, so the logs differ.
-    Diverged,
-    /// The entries cannot be compared, because they are compacted or damaged.
-    Unknown,
+/// An error after which the archive is opened again.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+enum Changed {
+    #[error("objects have disappeared from the archive; check who deletes them, or the mount")]
+    Lost,
+    #[error("the archive has objects of another log; give each copy of a cluster its own URL")]
+    Foreign,
 }
 
 struct Uploader<'a> {
@@ -135,8 +134,6 @@ struct Uploader<'a> {
     /// The id in the archive's name: that of the history, plus 1 for each divergence.
     history: u64,
     archive: Archive,
-    /// The end of the log after the election, until the archive has been compared with it.
-    inherited: Option<u64>,
     /// The entries that this leader has uploaded without a gap: those after the first index, up to
     /// the second.
     uploaded: Cell<(u64, u64)>,
@@ -152,77 +149,56 @@ struct Uploader<'a> {
 impl Uploader<'_> {
     /// Selects the archive that this log continues, and the entry after which the uploads resume.
     async fn open(&mut self) -> Outcome {
+        if self.member.node.status().cluster_version.release < RELEASE_WITH_LINEAGE {
+            return Err("it needs cluster version 0.3; run 'quorate upgrade finalize'".into());
+        }
+        if self.lineage().await?.last_command() == Index::ZERO {
+            // An object needs the id of a term, which only a command provides.
+            self.member.propose_as_system(TxnRequest::default()).await?;
+        }
         let config = &self.uploads.config;
         self.history = config.location.last_history(self.history, &config.key).await?;
         self.archive = self.uploads.archive(self.history);
         self.archive.create()?;
-        let mut listing = self.archive.list(false, u64::MAX).await?;
-        let ancestry = self.compare(&listing).await?;
-        if ancestry == Ancestry::Diverged {
+        let listing = self.list().await?.unwrap_or_else(|| {
             tracing::warn!("the archive has another log, so the backup begins a new archive");
             self.history = self.history.wrapping_add(1);
-            (self.archive, listing) = (self.uploads.archive(self.history), Listing::default());
-        }
-        let start = listing.end().unwrap_or(self.member.node.status().applied_index);
-        (self.inherited, self.uploaded) = (None, Cell::new((start, start)));
+            self.archive = self.uploads.archive(self.history);
+            Listing::default()
+        });
+        let start = listing.end().unwrap_or(self.lineage().await?.last_command().value());
+        self.uploaded.set((start, start));
         self.restorable.set(None);
         self.last_log.set(listing.logs.last().copied());
         self.last_checkpoint.set(listing.checkpoints.last().copied());
-        if ancestry == Ancestry::Unknown && listing.end().is_some() {
-            // The next leader trusts this leader's entries, so they must follow its own state.
+        if let Some(object) = self.last_log.get()
+            && self.last_checkpoint.get().is_some_and(|it| it.last < object.last)
+            && let Err(error) = self.archive.decode(object, &self.archive.get(object).await?)
+        {
+            tracing::warn!(%object, %error, "the archive's end is damaged; adding a checkpoint");
             self.upload_checkpoint(Some(start)).await?;
         }
         tracing::info!(url = self.archive.url(), "uploading the backup");
         Ok(())
     }
 
-    /// Compares the archive's entries from its last command on with the local log. Two copies of a
-    /// cluster can reach equal indexes and terms, but a command has a random incarnation.
-    async fn compare(&self, listing: &Listing) -> Result<Ancestry, Box<dyn Error>> {
-        let node = &self.member.node;
-        let term = node.leadership().borrow().leader_term();
-        let end = self.inherited.unwrap_or(node.status().last_index);
-        if listing.newest().is_some_and(|newest| end < newest.last) {
-            // A later leader may have uploaded those entries.
-            node.linearize().await?;
-            if term.is_none() || term != node.leadership().borrow().leader_term() {
-                return Err("this member is no longer the leader".into());
-            }
-            return Ok(Ancestry::Diverged);
-        }
-        let digest = node.stale_read(|it| (it.last_command.value(), it.digest())).await?;
-        let mut logs = listing.logs.clone();
-        logs.sort_by_key(|object| object.last);
-        for object in logs.into_iter().rev() {
-            let Ok(log) = self.archive.decode(object, &self.archive.get(object).await?) else {
-                break;
-            };
-            let entries = Vec::from_iter(log.blocks.iter().flat_map(Block::entries));
-            let command = entries.iter().rposition(|entry| entry.kind == EntryKind::Command);
-            let tail @ [first, ..] = &entries[command.unwrap_or(0)..] else { break };
-            let range = first.id.index..Index::new(object.last + 1);
-            let own = node.read_log(range.clone()).await.unwrap_or_default();
-            let own = own.iter().flat_map(Block::entries).filter(|it| range.contains(&it.id.index));
-            let own = Vec::from_iter(own);
-            if !tail.starts_with(&own) {
-                return Ok(Ancestry::Diverged);
-            } else if log.digest == digest || own == tail && command.is_some() {
-                return Ok(Ancestry::Same);
-            } else if own != tail {
-                break;
-            }
-        }
-        Ok(Ancestry::Unknown)
+    /// Lists the checkpoints and the later log. Returns `None` if another log has written to them.
+    async fn list(&self) -> Outcome<Option<Listing>> {
+        let listing = self.archive.list(false, u64::MAX).await?;
+        // The lineage must include each entry that any leader of this cluster has uploaded.
+        self.member.node.linearize().await?;
+        Ok(listing.belongs_to(&self.lineage().await?).then_some(listing))
     }
 
-    async fn keep_log(&self) -> Lost {
+    async fn lineage(&self) -> Outcome<Lineage> {
+        Ok(self.member.node.stale_read(|it| it.state.lineage().clone()).await?)
+    }
+
+    async fn keep_log(&self) -> Result<Infallible, Changed> {
         let mut was_ok = true;
         loop {
             let (pause, outcome) = (sleep(UPLOAD_INTERVAL), self.upload_log().await);
-            if outcome.as_ref().is_err_and(|error| error.is::<Lost>()) {
-                return Lost;
-            }
-            let is_ok = self.report(|it| &mut it.log_error, outcome);
+            let is_ok = self.on_round(|it| &mut it.log_error, outcome)?;
             if !std::mem::replace(&mut was_ok, is_ok) && is_ok {
                 // A checkpoint that closes a gap must not wait for its next retry.
                 self.inspect.notify_one();
@@ -231,31 +207,36 @@ impl Uploader<'_> {
         }
     }
 
-    async fn keep_checkpoints(&self) -> Lost {
+    async fn keep_checkpoints(&self) -> Result<Infallible, Changed> {
         let interval =
             (self.uploads.config.retention / 8).clamp(UPLOAD_INTERVAL, INSPECTION_INTERVAL_MAX);
         let mut retry = UPLOAD_INTERVAL;
         loop {
-            let outcome = self.maintain().await;
-            if outcome.as_ref().is_err_and(|error| error.is::<Lost>()) {
-                return Lost;
-            }
-            let is_ok = self.report(|it| &mut it.checkpoint_error, outcome);
+            let is_ok = self.on_round(|it| &mut it.checkpoint_error, self.maintain().await)?;
             timeout(if is_ok { interval } else { retry }, self.inspect.notified()).await.ok();
             retry = if is_ok { UPLOAD_INTERVAL } else { interval.min(2 * retry) };
         }
     }
 
-    /// Uploads all entries that are applied now.
+    /// Uploads the log up to the last applied command.
     async fn upload_log(&self) -> Outcome {
+        // This check comes first, because a replaced target may hold the archive of another log.
+        for recent in [&self.last_log, &self.last_checkpoint] {
+            if let Some(object) = recent.get()
+                && !self.archive.contains(object).await?
+                && recent.get() == Some(object)
+            {
+                return Err(Changed::Lost.into());
+            }
+        }
         let (node, begun) = (&self.member.node, Instant::now());
-        // This index is read first, so that the digest covers each command up to it.
+        // This index is read first, so that the upload includes each command up to it.
         let applied = node.status().applied_index;
-        let state = node.stale_read(|it| {
-            (it.last_command.value(), it.digest(), it.state.store().status().revision)
+        let state = node.stale_read(|MeasuredState { state, .. }| {
+            (state.lineage().clone(), state.digest(), state.store().status().revision)
         });
-        let (command, digest, revision) = state.await?;
-        let (end, mut newest) = (command.max(applied), None);
+        let (lineage, digest, revision) = state.await?;
+        let end = lineage.last_command().value();
         while let (start, last) = self.uploaded.get()
             && last < end
         {
@@ -272,23 +253,15 @@ impl Uploader<'_> {
                 read => read?,
             };
             let Some(block) = blocks.last() else { return Ok(()) };
-            let object = self.object(Kind::Log, last + 1, block.last().index.value());
+            let object = self.object(Kind::Log, last + 1, block.last().index, &lineage)?;
             self.archive.create()?;
-            self.archive.put_log(object, &blocks, (command, digest)).await?;
+            self.archive.put_log(object, &blocks, (end, digest)).await?;
             self.uploaded.set((start, object.last));
-            newest = Some(object);
+            self.last_log.set(Some(object));
         }
-        for recent in [&self.last_log, &self.last_checkpoint] {
-            if let Some(object) = recent.get()
-                && !self.archive.contains(object).await?
-                && recent.get() == Some(object)
-            {
-                return Err(Lost.into());
-            }
-        }
-        self.last_log.set(newest.or(self.last_log.get()));
         if Some(self.uploaded.get().0) <= self.restorable.get() {
-            self.update(|it| (it.complete_at, it.complete) = (begun, Some((end, revision))));
+            let complete = Some((applied.max(end), revision));
+            self.update(|it| (it.complete_at, it.complete) = (begun, complete));
         }
         Ok(())
     }
@@ -301,19 +274,18 @@ impl Uploader<'_> {
     /// Adds a checkpoint if the archive lacks entries or its log is long. Deletes what has expired.
     async fn maintain(&self) -> Outcome {
         let (retention, (start, last)) = (self.uploads.config.retention, self.uploaded.get());
-        let applied = last.max(self.member.node.status().applied_index);
-        let listing = self.archive.list(false, applied).await?;
+        let listing = self.list().await?.ok_or(Changed::Foreign)?;
         let end = listing.end();
         let is_whole = Some(last) <= end;
         if !is_whole && Some(start) <= end.max(self.restorable.get()) {
-            return Err(Lost.into());
+            return Err(Changed::Lost.into());
         }
         self.on_restorable(end.filter(|_| is_whole), listing.checkpoints.last());
         if !is_whole || listing.needs_checkpoint(unix_seconds(), retention) {
             self.upload_checkpoint((!is_whole).then_some(end.unwrap_or(0))).await?;
         }
         if listing.expired(unix_seconds(), retention).iter().any(|it| it.kind == Kind::Checkpoint) {
-            let whole = self.archive.list(true, applied).await?;
+            let whole = self.archive.list(true, last).await?;
             // In an idle cluster, even the newest log object expires.
             self.last_log.set(None);
             self.archive.delete(&whole.expired(unix_seconds(), retention)).await?;
@@ -332,9 +304,12 @@ impl Uploader<'_> {
             return Err(text.into());
         }
         let (start, _) = self.uploaded.get();
-        let (last, version, state) = self.member.node.capture().await?;
-        let last = last.index.value();
-        let object = self.object(Kind::Checkpoint, gap.unwrap_or(last) + 1, last);
+        let (captured, version, state) = self.member.node.capture().await?;
+        let lineage = self.lineage().await?;
+        // Entries after the last command have no id yet, and do not change the state.
+        let last = captured.index.min(lineage.last_command()).value();
+        let first = gap.unwrap_or(last) + 1;
+        let object = self.object(Kind::Checkpoint, first, Index::new(last), &lineage)?;
         let (archive, file) = (self.archive.clone(), tempfile::tempfile_in(self.scratch)?);
         let write = move || archive.write_checkpoint(object, (version, state), file);
         let mut file = spawn_blocking(write).await??;
@@ -355,9 +330,10 @@ impl Uploader<'_> {
     }
 
     /// Describes an object whose entries have been applied.
-    fn object(&self, kind: Kind, first: u64, last: u64) -> Object {
+    fn object(&self, kind: Kind, first: u64, last: Index, lineage: &Lineage) -> Outcome<Object> {
+        let id = lineage.id_at(last).ok_or("the state is being replaced")?;
         let revision = self.member.reader.revision().unsigned_abs();
-        Object { kind, first, last, revision, time: unix_seconds(), bytes: 0 }
+        Ok(Object { kind, first, last: last.value(), revision, time: unix_seconds(), id, bytes: 0 })
     }
 
     fn on_restorable(&self, index: Option<u64>, checkpoint: Option<&Object>) {
@@ -368,8 +344,16 @@ impl Uploader<'_> {
         self.update(|it| it.checkpoint_time = checkpoint.map(|object| object.time));
     }
 
-    /// Records the outcome of a loop's round, and logs a change. Returns whether it succeeded.
-    fn report(&self, field: fn(&mut Progress) -> &mut Option<String>, outcome: Outcome) -> bool {
+    /// Reports the outcome of a loop's round, unless it ends the loop.
+    fn on_round(&self, field: ErrorField, outcome: Outcome) -> Result<bool, Changed> {
+        match outcome.as_ref().err().and_then(|error| error.downcast_ref()) {
+            Some(changed) => Err(*changed),
+            None => Ok(self.report(field, outcome)),
+        }
+    }
+
+    /// Records an outcome, and logs a change. Returns whether it is a success.
+    fn report(&self, field: ErrorField, outcome: Outcome) -> bool {
         let (url, error) = (self.archive.url(), outcome.err().map(|error| error.to_string()));
         let is_ok = error.is_none();
         if self.member.node.halted().is_some() {

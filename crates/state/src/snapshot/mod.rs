@@ -13,13 +13,15 @@ use quorate_store::Delta;
 use self::sections::{Label, Section, array, expect_end};
 #[cfg(feature = "next-release")]
 use crate::next_release::Proposers;
-use crate::{Alarms, Times};
+use crate::{Alarms, Lineage, Times};
 
 /// The published attributes of the members.
 const MEMBERS: Label<'_> = ("members", 2);
 const ALARMS: Label<'_> = ("alarms", 2);
 /// The times of the revisions. Only cluster versions from 0.3 on have any.
 const TIMES: Label<'_> = ("times", 1);
+/// The summary of the log. Only cluster versions from 0.3 on have one.
+const LINEAGE: Label<'_> = ("lineage", 1);
 const AUTH: Label<'_> = ("auth", 1);
 const TOPICS: Label<'_> = ("topics", 1);
 #[cfg(feature = "next-release")]
@@ -48,6 +50,8 @@ pub struct Head<'a> {
     pub alarms: Alarms,
     /// The times of the revisions.
     pub times: Times,
+    /// The summary of the applied log.
+    pub lineage: Lineage,
     /// The users and roles.
     pub auth: &'a quorate_auth::View,
     /// The topics.
@@ -69,13 +73,16 @@ impl Head<'_> {
         deltas: Vec<DeltaReader>,
         keys: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> io::Result<()> {
-        let Self { members, alarms, times, auth, topics, .. } = self;
+        let Self { members, alarms, times, lineage, auth, topics, .. } = self;
         out.write_all(&sections::MAGIC)?;
         if !alarms.is_empty() {
             sections::write(out, ALARMS, |out| out.write_all(&alarms.encode()))?;
         }
         if !auth.is_untouched() {
             sections::write(out, AUTH, |out| out.write_all(&auth.encode()))?;
+        }
+        if !lineage.is_empty() {
+            sections::write(out, LINEAGE, |out| lineage.write(out))?;
         }
         if !members.is_empty() {
             sections::write(out, MEMBERS, |out| out.write_all(&encode_members(members)))?;
@@ -140,6 +147,8 @@ pub struct Loaded {
     pub alarms: Alarms,
     /// The times of the revisions.
     pub times: Times,
+    /// The summary of the applied log.
+    pub lineage: Lineage,
     /// The users and roles.
     pub auth: quorate_auth::View,
     /// The topics.
@@ -164,7 +173,7 @@ pub fn read(
         return Err(invalid("the state has no sections; use the version that wrote it").into());
     }
     let (mut members, mut alarms, mut times, mut auth, mut topics) = Default::default();
-    let mut store = None;
+    let (mut lineage, mut store) = (Lineage::default(), None);
     #[cfg(feature = "next-release")]
     let mut proposers = Proposers::default();
     while let Some(mut section) = Section::next(from)? {
@@ -174,6 +183,11 @@ pub fn read(
                 alarms = decoded.ok_or_else(|| invalid("the section of the alarms is invalid"))?;
             }
             AUTH => auth = quorate_auth::View::decode(&bytes(&mut section)?).map_err(invalid)?,
+            LINEAGE => {
+                let decoded = Lineage::decode(&bytes(&mut section)?);
+                lineage =
+                    decoded.ok_or_else(|| invalid("the section of the lineage is invalid"))?;
+            }
             MEMBERS => members = decode_members(&bytes(&mut section)?).map_err(invalid)?,
             TIMES => times = Times::read(&mut section)?,
             TOPICS => {
@@ -200,6 +214,7 @@ pub fn read(
         members,
         alarms,
         times,
+        lineage,
         auth,
         topics,
         store,

@@ -143,7 +143,8 @@ mod fixture {
         pub(super) fn apply(&mut self, operation: Operation) {
             let (index, term) = (Index::new(1), Term::new(self.leader_term.unwrap_or(1)));
             let body = Entry::from(operation).encode();
-            let command = Command { index, term, body, reply_mode: ReplyMode::NoReply };
+            let command =
+                Command { index, term, incarnation: 1, body, reply_mode: ReplyMode::NoReply };
             self.state.apply(&[command], &mut Vec::new());
         }
     }

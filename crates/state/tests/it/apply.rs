@@ -326,6 +326,18 @@ fn times_follow_the_cluster_version_and_are_no_part_of_a_request() {
 }
 
 #[test]
+fn the_lineage_follows_the_cluster_version_and_outlives_a_snapshot() {
+    let (mut state, bodies) = (ServerState::default(), [plain(put("k", 0)), Bytes::new()]);
+    apply(&mut state, &bodies);
+    assert_eq!(state.lineage(), &quorate_state::Lineage::default());
+    let release = quorate_state::RELEASE_WITH_LINEAGE;
+    state.set_version(quorate_replica::Version { release, machine: 0 });
+    apply(&mut state, &bodies);
+    assert_eq!(state.lineage().last_command().value(), 2);
+    assert_eq!(restored(&state).lineage(), state.lineage());
+}
+
+#[test]
 fn the_estimate_of_a_take_covers_any_of_its_messages() {
     let state = with_messages(vec!["a".into(), vec![7; 100].into(), "b".into()]);
     let estimates = [0, 2, 9].map(|max| state.topics().reader().take_size_max("t", max));

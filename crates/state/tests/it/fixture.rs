@@ -38,7 +38,13 @@ pub(crate) fn put(key: &'static str, lease: i64) -> PutRequest {
 /// Returns the commands of a log that consists of `bodies`.
 pub(crate) fn commands(bodies: &[Bytes], reply_mode: ReplyMode) -> Vec<Command> {
     let term = Term::new(1);
-    let command = |(body, index)| Command { index: Index::new(index), term, body, reply_mode };
+    let command = |(body, index)| Command {
+        index: Index::new(index),
+        term,
+        incarnation: 1,
+        body,
+        reply_mode,
+    };
     bodies.iter().cloned().zip(1..).map(command).collect()
 }
 

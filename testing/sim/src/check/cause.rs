@@ -82,7 +82,10 @@ fn apply<M: RawStateMachine>(
 ) -> Vec<M::Reply> {
     let (index, term, mut replies) = (Index::new(operation as u64 + 1), Term::new(1), Vec::new());
     let body = command.clone().into();
-    machine.apply(&[Command { index, term, body, reply_mode: ReplyMode::Reply }], &mut replies);
+    machine.apply(
+        &[Command { index, term, incarnation: 1, body, reply_mode: ReplyMode::Reply }],
+        &mut replies,
+    );
     replies
 }
 

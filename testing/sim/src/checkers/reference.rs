@@ -323,6 +323,7 @@ fn command((index, applied): &(u64, Applied)) -> Command {
     Command {
         index: Index::new(*index),
         term: applied.term,
+        incarnation: 1,
         body: applied.body.clone(),
         reply_mode: ReplyMode::Reply,
     }

@@ -46,6 +46,31 @@ impl Site {
         site
     }
 
+    /// Runs the stopped member for one term, in which it cannot reach its target.
+    fn run_without_target(&mut self, work: impl Fn(&Self)) {
+        self.replace_target("hidden", |site| fs::write(site.path("backups"), ""));
+        self.cluster.start_all();
+        work(self);
+        self.cluster.members[0].stop();
+        fs::remove_file(self.path("backups")).unwrap();
+        fs::rename(self.path("hidden"), self.path("backups")).unwrap();
+    }
+
+    /// Writes until the log has lost its first entries.
+    fn compact_log(&self) {
+        let directory = &self.cluster.members[0].data_dir;
+        let first = || {
+            let names = fs::read_dir(directory).unwrap().map(|it| it.unwrap().file_name());
+            names.filter(|name| name.as_encoded_bytes().starts_with(b"log-")).min()
+        };
+        let (before, value) = (first(), format!(r#"{{"value":"{}"}}"#, "x".repeat(1 << 20)));
+        runtime().block_on(wait_for("the compaction", async || {
+            let put = Request::new("PUT", "/kv/large").body(value.clone());
+            assert_eq!(put.send(self.cluster.members[0].client_port).unwrap().parts().0 / 100, 2);
+            (first() != before).then_some(())
+        }));
+    }
+
     /// Renames the target to `name`, and creates its replacement.
     fn replace_target(&self, name: &str, create: impl Fn(&Self) -> std::io::Result<()>) {
         fs::rename(self.path("backups"), self.path(name)).unwrap();
@@ -53,6 +78,20 @@ impl Site {
         while create(self).is_err() {
             fs::remove_dir_all(self.path("backups")).ok();
         }
+    }
+
+    /// Creates the member's data directory from a backup.
+    fn restore(&self, source: &str) -> String {
+        let member = &self.cluster.members[0];
+        let line = self.fill(&format!(
+            "snapshot restore {source} --name {} --data-dir {} --initial-cluster {} \
+             --initial-cluster-token {}",
+            member.name,
+            member.data_dir.display(),
+            member.initial_cluster,
+            member.token
+        ));
+        succeeds(&Vec::from_iter(line.split(' ')))
     }
 
     fn put(&self, times: usize, value: &str) {
@@ -128,17 +167,8 @@ fn a_deletion_is_undone_from_the_archive_and_a_restored_cluster_keeps_its_source
     let source = fs::read_dir(site.path("backups")).unwrap().next().unwrap().unwrap().path();
     let before = quorate_cluster::directory::content(&source);
 
-    let member = &site.cluster.members[0];
-    fs::remove_dir_all(&member.data_dir).unwrap();
-    let restore = site.fill(&format!(
-        "snapshot restore --from @/backups --key-file @/key --name {} --data-dir {} \
-         --initial-cluster {} --initial-cluster-token {}",
-        member.name,
-        member.data_dir.display(),
-        member.initial_cluster,
-        member.token
-    ));
-    assert!(succeeds(&Vec::from_iter(restore.split(' '))).contains("that of revision 5 "));
+    fs::remove_dir_all(&site.cluster.members[0].data_dir).unwrap();
+    assert!(site.restore("--from @/backups --key-file @/key").contains("that of revision 5 "));
     site.cluster.start_all();
     site.expect("get a/2", 0, "two");
     site.expect("take t", 0, "last");
@@ -179,21 +209,60 @@ fn a_replaced_target_is_noticed_and_its_gap_is_filled_from_the_log() {
 
 #[test]
 fn an_older_copy_that_has_overtaken_the_archive_begins_a_new_one() {
-    for lost in [8, 0] {
+    // Elections alone leave no trace in an archive, so the copy can continue it.
+    for (lost, ends) in [(8, &[9, 13][..]), (0, &[13])] {
         let mut site = Site::returned_to_copy(lost);
-        site.replace_target("hidden", |site| fs::write(site.path("backups"), ""));
-        site.cluster.start_all();
-        site.put(12, "new");
-        site.cluster.members[0].stop();
-        fs::remove_file(site.path("backups")).unwrap();
-        fs::rename(site.path("hidden"), site.path("backups")).unwrap();
+        site.run_without_target(|site| site.put(12, "new"));
         site.cluster.start_all();
         site.wait_for_upload();
         let reports = site.verify_each();
-        for end in [lost + 1, 13] {
+        assert_eq!(reports.matches("Restorable").count(), ends.len(), "{reports}");
+        for end in ends {
             assert!(reports.contains(&format!("to revision {end} ")), "{reports}");
         }
     }
+}
+
+#[test]
+fn after_a_compaction_only_the_same_log_continues_the_archive() {
+    for (lost, code, text) in [(8, 1, "has several archives"), (0, 0, "the log has a gap")] {
+        let mut site = Site::returned_to_copy(lost);
+        let flags = ["--snapshot-log-bytes=65536", "--snapshot-trailing-bytes=1024"];
+        site.cluster.members[0].flags.extend(flags.map(str::to_owned));
+        site.run_without_target(Site::compact_log);
+        site.cluster.start_all();
+        site.wait_for_upload();
+        site.expect("snapshot verify @/backups", code, text);
+    }
+}
+
+#[test]
+fn objects_of_another_log_make_a_running_leader_begin_a_new_archive() {
+    let mut site = Site::start("--backup-retention 80s");
+    let archive = fs::read_dir(site.path("backups")).unwrap().next().unwrap().unwrap().path();
+    fs::create_dir_all(archive.join("log")).unwrap();
+    fs::write(archive.join(format!("log/{:020}-90-90-1800000000-7", 99)), "").unwrap();
+    site.cluster.members[0].process().stderr.wait_for("objects of another log");
+    site.put(1, "new");
+    site.wait_for_upload();
+    site.expect("snapshot verify @/backups", 1, "has several archives");
+}
+
+#[test]
+fn the_backup_of_an_idle_cluster_begins_once_its_upgrade_is_finalized() {
+    let mut site = Site::start("");
+    site.cluster.members[0].stop();
+    for directory in [&site.cluster.members[0].data_dir, &site.path("backups")] {
+        fs::remove_dir_all(directory).unwrap();
+    }
+    site.restore(concat!(env!("CARGO_MANIFEST_DIR"), "/../server/tests/releases/0.2"));
+    site.cluster.start_all();
+    site.cluster.members[0].process().stderr.wait_for("run 'quorate upgrade finalize'");
+    site.cluster.members[0].stop();
+    site.cluster.members[0].flags.push("--upgrade-delay=0".into());
+    site.cluster.start_all();
+    site.cluster.members[0].process().stderr.wait_for("uploaded a checkpoint");
+    site.expect("snapshot verify @/backups", 0, "Restorable");
 }
 
 #[test]

@@ -136,8 +136,10 @@ fn sessions_pass_the_optional_methods_to_their_state_machine() {
         assert_eq!(sessions.is_short(&header.encode(body.as_bytes())), is_short);
     }
     let (index, term, body) = (Index::new(1), Term::new(1), header.encode(b"defer"));
-    sessions
-        .apply(&[Command { index, term, body, reply_mode: ReplyMode::NoReply }], &mut Vec::new());
+    sessions.apply(
+        &[Command { index, term, incarnation: 1, body, reply_mode: ReplyMode::NoReply }],
+        &mut Vec::new(),
+    );
     assert_eq!([(); 3].map(|()| sessions.maintain()), [true, true, false]);
 
     let (checkpoint, mut head) = (sessions.checkpoint(0), Vec::new());

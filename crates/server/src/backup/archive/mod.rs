@@ -174,8 +174,8 @@ fn s3(bucket: &str) -> object_store::Result<AmazonS3> {
 pub(crate) struct Log {
     object: Object,
     /// The index of a command, and the digest of the leader's state after it.
-    pub(crate) digest: (u64, u64),
-    pub(crate) blocks: Vec<Block>,
+    digest: (u64, u64),
+    blocks: Vec<Block>,
 }
 
 /// The folder of one history and one key.

@@ -3,6 +3,9 @@
 use std::fmt;
 use std::time::Duration;
 
+use quorate_raft::Index;
+use quorate_state::Lineage;
+
 /// The size of the log that never needs a checkpoint, however small the state is.
 const LOG_BYTES_MIN: u64 = 64 << 20;
 
@@ -36,6 +39,8 @@ pub(crate) struct Object {
     pub(crate) revision: u64,
     /// The start of the upload, in seconds since 1970.
     pub(crate) time: u64,
+    /// The id that the uploader's lineage has for the last entry.
+    pub(crate) id: u64,
     /// The size, or 0 before the upload.
     pub(crate) bytes: u64,
 }
@@ -43,7 +48,7 @@ pub(crate) struct Object {
 impl Object {
     /// Returns the file name. Names are ordered like the last indexes.
     pub(super) fn name(self) -> String {
-        format!("{}-{}-{}-{}", self.offset(), self.first, self.revision, self.time)
+        format!("{}-{}-{}-{}-{}", self.offset(), self.first, self.revision, self.time, self.id)
     }
 
     /// Returns a name that precedes those of all objects with later entries.
@@ -53,8 +58,8 @@ impl Object {
 
     fn parse(kind: Kind, name: &str, bytes: u64) -> Option<Self> {
         let numbers: Option<Vec<u64>> = name.split('-').map(|part| part.parse().ok()).collect();
-        let [last, first, revision, time] = numbers?.try_into().ok()?;
-        let object = Self { kind, first, last, revision, time, bytes };
+        let [last, first, revision, time, id] = numbers?.try_into().ok()?;
+        let object = Self { kind, first, last, revision, time, id, bytes };
         (object.name() == name && last < u64::MAX).then_some(object)
     }
 }
@@ -101,6 +106,12 @@ impl Listing {
     /// Returns the object with the latest entry.
     pub(crate) fn newest(&self) -> Option<&Object> {
         self.checkpoints.iter().chain(&self.logs).max_by_key(|object| object.last)
+    }
+
+    /// Returns whether the newest checkpoint and the listed log belong to the log of `lineage`.
+    pub(crate) fn belongs_to(&self, lineage: &Lineage) -> bool {
+        let mut objects = self.checkpoints.last().into_iter().chain(&self.logs);
+        objects.all(|object| lineage.id_at(Index::new(object.last)) == Some(object.id))
     }
 
     /// Returns whether the log after the newest checkpoint is too long or too old.

@@ -10,7 +10,7 @@ use futures_util::{StreamExt, stream};
 use object_store::ObjectStoreExt;
 use quorate_log::{Block, EntryKind};
 use quorate_replica::{Command, Members, RawStateMachine, ReplyMode, Version};
-use quorate_state::{Entry, RELEASE_WITH_TIMES, ServerState};
+use quorate_state::{Entry, ServerState};
 use tokio::runtime::{Builder, Runtime};
 
 use super::seal::Opener;
@@ -86,7 +86,7 @@ pub fn restore(
     let mut reader = Reader::open(location, key, progress)?;
     let newest = *reader.listing.newest().expect("an archive has a checkpoint");
     let url = reader.archive.url().to_owned();
-    let failed = |problem: &str, last: Point| {
+    let failed = |problem: &dyn fmt::Display, last: Point| {
         ArchiveError(format!("{url}: {problem}; the last point that can be restored is {last}"))
     };
     let has_checkpoint = |it: &Object| Target::Revision(it.revision.cast_signed()) == target;
@@ -102,7 +102,7 @@ pub fn restore(
             ));
         }
         let advanced = reader.advance(&mut replay, newest.last, target);
-        advanced.map(|()| (replay, warnings)).map_err(|(text, last)| failed(&text, last))
+        advanced.map(|()| (replay, warnings)).map_err(|(fault, last)| failed(&fault, last))
     };
     let (mut replay, mut warnings) = match target {
         // Topics and users change without a revision, so a checkpoint with it can be too late.
@@ -120,11 +120,6 @@ pub fn restore(
             "the archive ends before {}; if the cluster had later writes, they are missing",
             format_time(time)
         )),
-        Target::Time(_) if replay.lacks_times() => warnings.push(
-            "cluster version 0.2 has no times, so this is the last upload before that time; if the \
-             uploads were late, later writes are missing"
-                .to_owned(),
-        ),
         Target::Latest | Target::Revision(_) | Target::Time(_) => {}
     }
     let version = replay.state.cluster_version();
@@ -133,10 +128,8 @@ pub fn restore(
         let mut saved = Vec::new();
         replay.state.snapshot()(&mut saved)?;
         match reader.advance(&mut replay, index, Target::Latest) {
-            Err((problem, last)) if problem.starts_with(DIFFERS) => {
-                return Err(failed(&problem, last));
-            }
-            Err((problem, _)) => warnings.push(format!("no digest confirms this state: {problem}")),
+            Err((fault @ Fault::Differs(_), last)) => return Err(failed(&fault, last)),
+            Err((fault, _)) => warnings.push(format!("no digest confirms this state: {fault}")),
             Ok(()) => {}
         }
         replay.state = ServerState::default();
@@ -167,11 +160,11 @@ pub fn verify(
         if let Some((first, mut replay)) = current.take() {
             match reader.advance(&mut replay, next.map_or(end, |it| it.last), Target::Latest) {
                 Ok(()) => current = Some((first, replay)),
-                Err((problem, last)) => {
+                Err((fault, last)) => {
                     let is_known = next.is_some_and(|it| it.first <= replay.index + 1);
-                    let is_known = is_known && problem.starts_with(GAP);
+                    let is_known = is_known && matches!(fault, Fault::Gap(_));
                     let list = if is_known { &mut result.warnings } else { &mut result.errors };
-                    list.push(format!("{problem}; the last point before that is {last}"));
+                    list.push(format!("{fault}; the last point before that is {last}"));
                     result.periods.push([first, last]);
                 }
             }
@@ -193,11 +186,16 @@ pub fn verify(
     Ok(Verified { digests: reader.digests, ..result })
 }
 
-/// The start of the text for missing entries.
-const GAP: &str = "the log has a gap";
-
-/// The start of the text for a state that the leader did not have.
-const DIFFERS: &str = "the replay differs from the digest";
+/// A reason why a replay cannot continue.
+#[derive(Debug, thiserror::Error)]
+enum Fault {
+    #[error("the log has a gap after entry {0}")]
+    Gap(u64),
+    #[error("the replay differs from the digest in {0}")]
+    Differs(Object),
+    #[error("{0} is unusable: {1}")]
+    Unusable(Object, io::Error),
+}
 
 /// An archive, and the progress of reading it.
 struct Reader<'a> {
@@ -259,27 +257,27 @@ impl<'a> Reader<'a> {
             from.read_exact(&mut version)?;
             load_state(supported(Version::from_number(u64::from_le_bytes(version)))?, &mut from)
         };
-        let state = load().map_err(|error| format!("{object} is unusable: {error}"))?;
+        let state = load().map_err(|error| Fault::Unusable(object, error).to_string())?;
         let verified = Point { revision: state.store().status().revision, time: object.time };
         let Object { last: index, time, .. } = object;
         Ok(Replay { state, index, time, verified, expected: None, has_arrived: false })
     }
 
     /// Applies the log up to the index `end`, or until `target` is reached. An error has the
-    /// problem and the last good point.
+    /// fault and the last good point.
     fn advance(
         &mut self,
         replay: &mut Replay,
         end: u64,
         target: Target,
-    ) -> Result<(), (String, Point)> {
+    ) -> Result<(), (Fault, Point)> {
         replay.has_arrived = target == Target::Revision(replay.point().revision);
         let (archive, start) = (self.archive.clone(), replay.index);
         let logs = self.listing.logs.iter().filter(|log| start < log.last && log.first <= end);
         let download = async |object: Object| (object, archive.get(object).await);
         let logs = stream::iter(Vec::from_iter(logs.copied()));
         let mut downloads = Box::pin(logs.map(download).buffered(DOWNLOADS_MAX));
-        let mut problems = Vec::new();
+        let mut faults = Vec::new();
         while !replay.has_arrived
             && let Some((object, bytes)) = self.runtime.block_on(downloads.next())
             && object.first <= replay.index + 1
@@ -287,19 +285,17 @@ impl<'a> Reader<'a> {
             self.on_read(object.bytes);
             match bytes.map_err(io::Error::other).and_then(|bytes| archive.decode(object, &bytes)) {
                 Ok(log) => self.digests += u64::from(replay.apply(&log, end, target)?),
-                Err(error) => {
-                    problems.push((object.last, format!("{object} is unusable: {error}")))
-                }
+                Err(error) => faults.push((object.last, Fault::Unusable(object, error))),
             }
         }
         let (bypassed, blocking): (Vec<_>, Vec<_>) =
-            problems.into_iter().partition(|(last, _)| *last <= replay.index);
-        self.bypassed.extend(bypassed.into_iter().map(|(_, problem)| problem));
+            faults.into_iter().partition(|(last, _)| *last <= replay.index);
+        self.bypassed.extend(bypassed.iter().map(|(_, fault)| fault.to_string()));
         if replay.has_arrived || end <= replay.index {
             return Ok(());
         }
-        let gap = || format!("{GAP} after entry {}", replay.index);
-        Err((blocking.into_iter().next().map_or_else(gap, |(_, problem)| problem), replay.point()))
+        let fault = blocking.into_iter().next().map(|(_, fault)| fault);
+        Err((fault.unwrap_or(Fault::Gap(replay.index)), replay.point()))
     }
 
     fn on_read(&mut self, bytes: u64) {
@@ -417,26 +413,20 @@ impl Replay {
         Point { revision: self.state.store().status().revision, time: self.time }
     }
 
-    fn lacks_times(&self) -> bool {
-        self.state.cluster_version().release < RELEASE_WITH_TIMES
-    }
-
     /// Applies the new entries of `log` up to `end` or `target`. Returns whether a digest matched.
-    fn apply(&mut self, log: &Log, end: u64, target: Target) -> Result<bool, (String, Point)> {
+    fn apply(&mut self, log: &Log, end: u64, target: Target) -> Result<bool, (Fault, Point)> {
         let (wanted, mut has_matched) = (self.index + 1..=end, false);
         let entries = log.blocks.iter().flat_map(Block::entries);
         for entry in entries.filter(|entry| wanted.contains(&entry.id.index.value())) {
             let (index, term) = (entry.id.index, entry.id.term);
             if entry.kind == EntryKind::Command {
-                // The time of the upload is an upper bound for an entry of an earlier release.
-                let upload = self.lacks_times().then_some(log.object.time);
-                let time = Entry::time_of(&entry.body).or(upload);
+                let time = Entry::time_of(&entry.body);
                 if matches!(target, Target::Time(limit) if Some(limit) <= time) {
                     self.has_arrived = true;
                     break;
                 }
-                let command =
-                    Command { index, term, body: entry.body, reply_mode: ReplyMode::NoReply };
+                let (incarnation, reply_mode) = (entry.incarnation, ReplyMode::NoReply);
+                let command = Command { index, term, incarnation, body: entry.body, reply_mode };
                 self.state.apply(&[command], &mut Vec::new());
                 self.time = time.unwrap_or(self.time);
                 let own = Digest { index: log.digest.0, value: log.digest.1, object: log.object };
@@ -446,13 +436,13 @@ impl Replay {
             } else if entry.kind == EntryKind::Membership {
                 let members = Members::decode(&entry.body).ok_or(io::ErrorKind::InvalidData.into());
                 let version = members.and_then(|members| supported(members.version));
-                let failed = |error| (format!("{} is unusable: {error}", log.object), self.point());
+                let failed = |error| (Fault::Unusable(log.object, error), self.point());
                 self.state.set_version(version.map_err(failed)?);
             }
             self.index = index.value();
             if let Some(digest) = self.expected.take_if(|it| it.index == self.index) {
                 if self.state.digest() != digest.value {
-                    return Err((format!("{DIFFERS} in {}", digest.object), self.verified));
+                    return Err((Fault::Differs(digest.object), self.verified));
                 }
                 (self.verified, has_matched) = (self.point(), true);
             }

@@ -65,7 +65,7 @@ impl Source {
         block.push(EntryKind::Command, 1, index.value(), &body);
         self.blocks.push(block.finish(index, term));
         self.state.apply(
-            &[Command { index, term, body, reply_mode: ReplyMode::NoReply }],
+            &[Command { index, term, incarnation: 1, body, reply_mode: ReplyMode::NoReply }],
             &mut Vec::new(),
         );
         self.digests.push(self.state.digest());
@@ -115,7 +115,7 @@ impl Source {
 }
 
 fn object(kind: Kind, first: u64, last: u64) -> Object {
-    Object { kind, first, last, revision: last + 1, time: START + last, bytes: 0 }
+    Object { kind, first, last, revision: last + 1, time: START + last, id: 0, bytes: 0 }
 }
 
 #[test]

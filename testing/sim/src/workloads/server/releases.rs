@@ -107,7 +107,13 @@ impl Run {
         self.index += 1;
         let mut line = body.iter().fold(String::new(), |line, byte| format!("{line}{byte:02x}"));
         let (index, term, mut replies) = (Index::new(self.index), Term::new(1), Vec::new());
-        let command = quorate_replica::Command { index, term, body, reply_mode: ReplyMode::Reply };
+        let command = quorate_replica::Command {
+            index,
+            term,
+            incarnation: 1,
+            body,
+            reply_mode: ReplyMode::Reply,
+        };
         self.state.apply(&[command], &mut replies);
         let (reply, mut saved) = (replies.remove(0), Vec::new());
         if !matches!(reply, Err(Error::Session(_))) {

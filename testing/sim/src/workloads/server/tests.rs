@@ -19,7 +19,13 @@ fn check(entries: &[Entry], forge: impl Fn(&mut Reply)) -> Result<(), String> {
     let (mut state, mut replies) = (ServerState::default(), Vec::new());
     for (index, entry) in (1..).zip(entries) {
         let (index, term, body) = (Index::new(index), Term::new(1), entry.encode());
-        let command = quorate_replica::Command { index, term, body, reply_mode: ReplyMode::Reply };
+        let command = quorate_replica::Command {
+            index,
+            term,
+            incarnation: 1,
+            body,
+            reply_mode: ReplyMode::Reply,
+        };
         state.apply(&[command], &mut replies);
     }
     forge(replies.last_mut().unwrap());

@@ -1,0 +1,149 @@
+//! The lineage: a summary of the log that outlives its compaction.
+//!
+//! If a cluster returns to older copies of its data directories, it uses indexes and terms again.
+//! Those therefore cannot show whether an archive has the same log (`docs/internals/archive.md`).
+//! The lineage gives each term an id, from the random incarnation of its first command.
+//!
+//! **Invariant:** if two lineages have the same id for an index, their logs are equal up to it.
+//! Both have that term from the same leader, so the Log Matching Property applies (§5.3).
+
+use std::io::{self, Write};
+
+use quorate_raft::{Index, Term};
+use quorate_replica::{Command, Release};
+
+/// The first release whose state has a lineage.
+pub const RELEASE_WITH_LINEAGE: Release = Release { major: 0, minor: 3 };
+
+/// The maximum number of terms. Above it, the oldest one is dropped.
+const TERMS_MAX: usize = 1 << 12;
+
+/// The latest terms that have commands, oldest first. No result of an operation depends on them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Lineage(Vec<Span>);
+
+/// The commands of one term.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Span {
+    term: Term,
+    id: u64,
+    last: Index,
+}
+
+impl Lineage {
+    /// Returns the index of the last command, or zero if the lineage is empty.
+    #[must_use]
+    pub fn last_command(&self) -> Index {
+        self.0.last().map_or(Index::ZERO, |span| span.last)
+    }
+
+    /// Returns the id of the first term that has a command at or after `index`.
+    #[must_use]
+    pub fn id_at(&self, index: Index) -> Option<u64> {
+        Some(self.0.get(self.0.partition_point(|span| span.last < index))?.id)
+    }
+
+    pub(crate) fn record(&mut self, &Command { index, term, incarnation, .. }: &Command) {
+        if let Some(span) = self.0.last_mut().filter(|span| span.term == term) {
+            span.last = index;
+            return;
+        }
+        if self.0.len() == TERMS_MAX {
+            self.0.remove(0);
+        }
+        self.0.push(Span { term, id: incarnation ^ term.value(), last: index });
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Writes three numbers for each term: the term, its id, and the index of its last command.
+    pub(crate) fn write(&self, out: &mut dyn Write) -> io::Result<()> {
+        self.0.iter().try_for_each(|Span { term, id, last }| {
+            out.write_all([term.value(), *id, last.value()].map(u64::to_le_bytes).as_flattened())
+        })
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (numbers, []) = bytes.as_chunks() else { return None };
+        let (spans, []) = numbers.as_chunks::<3>() else { return None };
+        let spans = spans.iter().map(|span| {
+            let [term, id, last] = span.map(u64::from_le_bytes);
+            Span { term: Term::new(term), id, last: Index::new(last) }
+        });
+        (spans.len() <= TERMS_MAX).then(|| Self(spans.collect()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use quorate_replica::ReplyMode;
+
+    use super::*;
+
+    /// An entry: its term, and the incarnation if it is a command.
+    type Entry = (u64, Option<u64>);
+
+    fn lineage(log: &[Entry]) -> Lineage {
+        let mut lineage = Lineage::default();
+        for (index, &(term, incarnation)) in (1..).zip(log) {
+            let Some(incarnation) = incarnation else { continue };
+            let (index, term, body) = (Index::new(index), Term::new(term), Bytes::new());
+            let reply_mode = ReplyMode::NoReply;
+            lineage.record(&Command { index, term, incarnation, body, reply_mode });
+        }
+        lineage
+    }
+
+    /// Returns `log` with each sequence of up to `steps` elections, commands and other entries.
+    fn continuations(log: &[Entry], incarnation: u64, steps: usize) -> Vec<Vec<Entry>> {
+        let mut all = vec![log.to_vec()];
+        let term = log[log.len() - 1].0;
+        for entry in [(term + 1, None), (term, Some(incarnation)), (term, None)] {
+            if 0 < steps {
+                all.extend(continuations(&[log, &[entry]].concat(), incarnation, steps - 1));
+            }
+        }
+        all
+    }
+
+    #[test]
+    fn an_id_matches_exactly_if_the_log_up_to_its_command_is_shared() {
+        for archived in continuations(&[(1, None)], 1 << 32, 5) {
+            let (end, theirs) = (archived.len(), lineage(&archived));
+            for copied in 1..=end {
+                // A copy begins with an election, and its members have new incarnations.
+                let copy = [&archived[..copied], &[(archived[copied - 1].0 + 1, None)]].concat();
+                for own in continuations(&copy, 2 << 32, 3) {
+                    let ours = lineage(&own);
+                    for index in 1..=end {
+                        let Some(command) = (index..=end).find(|at| archived[at - 1].1.is_some())
+                        else {
+                            break;
+                        };
+                        let at = Index::new(index as u64);
+                        let is_equal = ours.id_at(at) == theirs.id_at(at);
+                        let is_shared = |end| own.get(..end) == archived.get(..end);
+                        assert!(!is_equal || is_shared(index), "{index}: {archived:?} {own:?}");
+                        assert!(is_equal || !is_shared(command), "{index}: {archived:?} {own:?}");
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn the_oldest_terms_are_dropped_and_then_match_no_longer() {
+        let log = Vec::from_iter((1..=TERMS_MAX as u64 + 1).map(|term| (term, Some(7))));
+        let (old, new) = (lineage(&log[..2]), lineage(&log));
+        assert_eq!([1, 2].map(Index::new).map(|it| old.id_at(it) == new.id_at(it)), [false, true]);
+        let mut bytes = Vec::new();
+        new.write(&mut bytes).unwrap();
+        assert_eq!(Lineage::decode(&bytes), Some(new));
+        for invalid in [&bytes[1..], &bytes[8..], &bytes.repeat(2)] {
+            assert_eq!(Lineage::decode(invalid), None);
+        }
+    }
+}
