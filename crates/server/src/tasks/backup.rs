@@ -324,6 +324,11 @@ impl Uploader<'_> {
         }
         self.archive.create()?;
         self.archive.put_checkpoint(object, file).await?;
+        if self.list().await?.is_none() {
+            // The target was replaced meanwhile, and this checkpoint must not stay in its archive.
+            self.archive.delete(&[object]).await?;
+            return Err(Changed::Foreign.into());
+        }
         tracing::info!(revision = object.revision, "uploaded a checkpoint");
         self.on_restorable(Some(last), Some(&object));
         Ok(())

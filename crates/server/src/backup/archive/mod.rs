@@ -194,7 +194,7 @@ impl Archive {
         &self.location.url
     }
 
-    /// Lists the checkpoints. Also lists the log, either whole or after the newest checkpoint.
+    /// Lists the checkpoints. Also lists the log, either whole or the part that a leader inspects.
     /// Objects with entries after `index_max` are omitted.
     pub(crate) async fn list(
         &self,
@@ -204,9 +204,9 @@ impl Archive {
         let (Location { store, path, .. }, mut listing) = (&self.location, Listing::default());
         for kind in [Kind::Checkpoint, Kind::Log] {
             let folder = path.clone().join(kind.folder());
-            let mut objects = match listing.checkpoints.last().filter(|_| !is_whole) {
-                Some(newest) => {
-                    store.list_with_offset(Some(&folder), &folder.clone().join(newest.offset()))
+            let mut objects = match listing.inspected_from().filter(|_| !is_whole) {
+                Some(start) => {
+                    store.list_with_offset(Some(&folder), &folder.clone().join(start.offset()))
                 }
                 None => store.list(Some(&folder)),
             };

@@ -108,9 +108,18 @@ impl Listing {
         self.checkpoints.iter().chain(&self.logs).max_by_key(|object| object.last)
     }
 
-    /// Returns whether the newest checkpoint and the listed log belong to the log of `lineage`.
+    /// Returns the checkpoint from which a leader inspects the archive. If the newest one follows a
+    /// gap, it could hide another log, so the inspection begins at the one before it.
+    pub(super) fn inspected_from(&self) -> Option<&Object> {
+        let (newest, earlier) = self.checkpoints.split_last()?;
+        if newest.last < newest.first { Some(newest) } else { earlier.last() }
+    }
+
+    /// Returns whether the inspected objects belong to the log of `lineage`.
     pub(crate) fn belongs_to(&self, lineage: &Lineage) -> bool {
-        let mut objects = self.checkpoints.last().into_iter().chain(&self.logs);
+        let start = self.inspected_from().map_or(0, |object| object.last);
+        let all = self.checkpoints.iter().chain(&self.logs);
+        let mut objects = all.filter(|object| start <= object.last);
         objects.all(|object| lineage.id_at(Index::new(object.last)) == Some(object.id))
     }
 

@@ -195,6 +195,41 @@ enum Fault {
     Differs(Object),
     #[error("{0} is unusable: {1}")]
     Unusable(Object, io::Error),
+    #[error("two copies of the cluster wrote {0} and {1}; move away the objects of one copy")]
+    Mixed(Object, Object),
+}
+
+/// The first entry that differs between two objects.
+#[derive(Clone, Copy)]
+struct Fork {
+    index: u64,
+    objects: [Object; 2],
+}
+
+/// Compares the log objects that overlap, unless their ids prove that they agree.
+async fn find_fork(archive: &Archive, logs: &[Object]) -> Result<Option<Fork>, ArchiveError> {
+    let (mut earlier, mut forks) = (Vec::<Object>::new(), Vec::new());
+    for &object in logs {
+        earlier.retain(|other| object.first <= other.last);
+        for &other in earlier.iter().filter(|other| other.id != object.id) {
+            let [one, two] =
+                [(other, archive.get(other).await?), (object, archive.get(object).await?)]
+                    .map(|(object, bytes)| archive.decode(object, &bytes));
+            // A replay uses no damaged object.
+            let (Ok(one), Ok(two)) = (one, two) else { continue };
+            let one = one.blocks.iter().flat_map(Block::entries);
+            let one = one.skip_while(|entry| entry.id.index.value() < object.first);
+            let mut pairs = one.zip(two.blocks.iter().flat_map(Block::entries));
+            if let Some((entry, _)) = pairs.find(|(one, two)| one != two) {
+                forks.push(Fork { index: entry.id.index.value(), objects: [other, object] });
+            }
+        }
+        if !forks.is_empty() {
+            break;
+        }
+        earlier.push(object);
+    }
+    Ok(forks.into_iter().min_by_key(|fork| fork.index))
 }
 
 /// An archive, and the progress of reading it.
@@ -202,6 +237,8 @@ struct Reader<'a> {
     runtime: Runtime,
     archive: Archive,
     listing: Listing,
+    /// The point from which the archive has two logs. Nothing after it is restored.
+    fork: Option<Fork>,
     progress: Progress<'a>,
     done: u64,
     total: u64,
@@ -213,9 +250,11 @@ struct Reader<'a> {
 impl<'a> Reader<'a> {
     fn open(location: &Location, key: Key, progress: Progress<'a>) -> Result<Self, ArchiveError> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
-        let (archive, listing) = runtime.block_on(find(location, key))?;
+        let (archive, mut listing) = runtime.block_on(find(location, key))?;
+        let fork = runtime.block_on(find_fork(&archive, &listing.logs))?;
+        listing.checkpoints.retain(|object| fork.is_none_or(|fork| object.last < fork.index));
         let (done, total, digests, bypassed) = Default::default();
-        Ok(Self { runtime, archive, listing, progress, done, total, digests, bypassed })
+        Ok(Self { runtime, archive, listing, fork, progress, done, total, digests, bypassed })
     }
 
     /// Loads the newest intact checkpoint that precedes `target`. Also returns the faults of those
@@ -273,7 +312,8 @@ impl<'a> Reader<'a> {
     ) -> Result<(), (Fault, Point)> {
         replay.has_arrived = target == Target::Revision(replay.point().revision);
         let (archive, start) = (self.archive.clone(), replay.index);
-        let logs = self.listing.logs.iter().filter(|log| start < log.last && log.first <= end);
+        let limit = self.fork.map_or(end, |fork| end.min(fork.index - 1));
+        let logs = self.listing.logs.iter().filter(|log| start < log.last && log.first <= limit);
         let download = async |object: Object| (object, archive.get(object).await);
         let logs = stream::iter(Vec::from_iter(logs.copied()));
         let mut downloads = Box::pin(logs.map(download).buffered(DOWNLOADS_MAX));
@@ -284,7 +324,7 @@ impl<'a> Reader<'a> {
         {
             self.on_read(object.bytes);
             match bytes.map_err(io::Error::other).and_then(|bytes| archive.decode(object, &bytes)) {
-                Ok(log) => self.digests += u64::from(replay.apply(&log, end, target)?),
+                Ok(log) => self.digests += u64::from(replay.apply(&log, limit, target)?),
                 Err(error) => faults.push((object.last, Fault::Unusable(object, error))),
             }
         }
@@ -295,6 +335,8 @@ impl<'a> Reader<'a> {
             return Ok(());
         }
         let fault = blocking.into_iter().next().map(|(_, fault)| fault);
+        let fork = self.fork.filter(|_| limit <= replay.index);
+        let fault = fork.map(|Fork { objects: [one, two], .. }| Fault::Mixed(one, two)).or(fault);
         Err((fault.unwrap_or(Fault::Gap(replay.index)), replay.point()))
     }
 

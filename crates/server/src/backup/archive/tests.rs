@@ -198,6 +198,38 @@ fn an_outdated_digest_does_not_end_the_checks() {
 }
 
 #[test]
+fn a_restore_ends_where_two_copies_of_a_cluster_differ() {
+    for last in [35, 40] {
+        let (source, mut other) = (Source::filled(1, Key::default()), BlockBuilder::new());
+        (34..=last).for_each(|index| other.push(EntryKind::Command, 2, index, b""));
+        let blocks = [source.blocks[32].clone(), other.finish(Index::new(34), Term::new(1))];
+        let foreign = Object { id: 7, ..object(Kind::Log, 33, last) };
+        source.runtime.block_on(source.archive.put_log(foreign, &blocks, (last, 0))).unwrap();
+        for target in [Target::Latest, Target::Revision(35), Target::Time(START + 35)] {
+            let error = source.restore(target).unwrap_err();
+            assert!(error.contains("two copies") && error.contains("is revision 34 ("), "{error}");
+        }
+        assert_eq!(source.restore(Target::Revision(34)), Ok(34));
+        assert!(source.verify().errors.concat().contains("two copies"));
+    }
+}
+
+#[test]
+fn a_checkpoint_after_a_gap_hides_no_other_log() {
+    let mut source = Source::filled(1, Key::default());
+    (41..=50).for_each(|index| source.put(index));
+    source.checkpoint(1);
+    let belongs = || {
+        let listing = source.runtime.block_on(source.archive.list(false, u64::MAX));
+        listing.unwrap().belongs_to(source.state.lineage())
+    };
+    assert!(belongs());
+    let foreign = Object { id: 7, ..object(Kind::Log, 41, 45) };
+    source.runtime.block_on(source.archive.put_log(foreign, &[], (45, 0))).unwrap();
+    assert!(!belongs());
+}
+
+#[test]
 fn the_last_archive_of_a_history_is_found_without_the_earlier_ones() {
     let source = Source::filled(1, key(1));
     let last =
