@@ -58,16 +58,17 @@ impl Site {
 
     /// Writes until the log has lost its first entries.
     fn compact_log(&self) {
-        let directory = &self.cluster.members[0].data_dir;
+        let directory = &self.cluster.members[0].data_dir.join("member/snap/db");
         let first = || {
             let names = fs::read_dir(directory).unwrap().map(|it| it.unwrap().file_name());
             names.filter(|name| name.as_encoded_bytes().starts_with(b"log-")).min()
         };
-        let (before, value) = (first(), format!(r#"{{"value":"{}"}}"#, "x".repeat(1 << 20)));
+        let (before, value) =
+            (first().unwrap(), format!(r#"{{"value":"{}"}}"#, "x".repeat(1 << 20)));
         runtime().block_on(wait_for("the compaction", async || {
             let put = Request::new("PUT", "/kv/large").body(value.clone());
             assert_eq!(put.send(self.cluster.members[0].client_port).unwrap().parts().0 / 100, 2);
-            (first() != before).then_some(())
+            (first()? != before).then_some(())
         }));
     }
 
