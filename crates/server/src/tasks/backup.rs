@@ -122,7 +122,7 @@ async fn lead(member: &LocalMember, uploads: &Uploads, scratch: &Path) {
 enum Changed {
     #[error("objects have disappeared from the archive; check who deletes them, or the mount")]
     Lost,
-    #[error("the archive has objects of another log; give each copy of a cluster its own URL")]
+    #[error("the archive has objects of another log; check the mount, and who else uses the URL")]
     Foreign,
 }
 

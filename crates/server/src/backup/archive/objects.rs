@@ -12,6 +12,10 @@ const LOG_BYTES_MIN: u64 = 64 << 20;
 /// The age above which a checkpoint is renewed. It bounds the number of objects in a restore.
 const CHECKPOINT_AGE_MAX: Duration = Duration::from_hours(6);
 
+/// The period before the newest checkpoint that a leader inspects at least. Another copy of the
+/// cluster stops writing at its own next inspection, which is due much sooner.
+const INSPECTED_AGE_MIN: Duration = Duration::from_mins(10);
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Checkpoint,
@@ -108,11 +112,11 @@ impl Listing {
         self.checkpoints.iter().chain(&self.logs).max_by_key(|object| object.last)
     }
 
-    /// Returns the checkpoint from which a leader inspects the archive. If the newest one follows a
-    /// gap, it could hide another log, so the inspection begins at the one before it.
+    /// Returns the checkpoint from which a leader inspects the archive. It precedes the newest
+    /// one, behind which another copy of the cluster may have written.
     pub(super) fn inspected_from(&self) -> Option<&Object> {
         let (newest, earlier) = self.checkpoints.split_last()?;
-        if newest.last < newest.first { Some(newest) } else { earlier.last() }
+        earlier.iter().rfind(|it| INSPECTED_AGE_MIN.as_secs() < newest.time.saturating_sub(it.time))
     }
 
     /// Returns whether the inspected objects belong to the log of `lineage`.

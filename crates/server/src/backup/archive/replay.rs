@@ -9,6 +9,7 @@ use bytes::{Buf, Bytes};
 use futures_util::{StreamExt, stream};
 use object_store::ObjectStoreExt;
 use quorate_log::{Block, EntryKind};
+use quorate_raft::Index;
 use quorate_replica::{Command, Members, RawStateMachine, ReplyMode, Version};
 use quorate_state::{Entry, ServerState};
 use tokio::runtime::{Builder, Runtime};
@@ -84,7 +85,7 @@ pub fn restore(
     progress: Progress<'_>,
 ) -> Result<Restored, ArchiveError> {
     let mut reader = Reader::open(location, key, progress)?;
-    let newest = *reader.listing.newest().expect("an archive has a checkpoint");
+    let newest = reader.newest;
     let url = reader.archive.url().to_owned();
     let failed = |problem: &dyn fmt::Display, last: Point| {
         ArchiveError(format!("{url}: {problem}; the last point that can be restored is {last}"))
@@ -154,7 +155,7 @@ pub fn verify(
     reader.total = checkpoints.iter().chain(logs).map(|object| object.bytes).sum();
     let mut result = Verified { url: reader.archive.url().to_owned(), ..Verified::default() };
     result.warnings.extend(unknown.iter().map(|name| format!("{name} is unknown, and ignored")));
-    let end = reader.listing.newest().map_or(0, |newest| newest.last);
+    let end = reader.newest.last;
     let mut current: Option<(Point, Replay)> = None;
     for next in checkpoints.clone().into_iter().map(Some).chain([None]) {
         if let Some((first, mut replay)) = current.take() {
@@ -183,8 +184,13 @@ pub fn verify(
         }
     }
     result.errors.append(&mut reader.bypassed);
+    if let Some(fork) = reader.fork.filter(|_| result.errors.is_empty()) {
+        result.errors.push(Fault::Mixed(fork.objects.into()).to_string());
+    }
     Ok(Verified { digests: reader.digests, ..result })
 }
+
+const MIXED_ADVICE: &str = "see 'Mixed archives' in docs/operating/continuous-backup.md";
 
 /// A reason why a replay cannot continue.
 #[derive(Debug, thiserror::Error)]
@@ -195,8 +201,8 @@ enum Fault {
     Differs(Object),
     #[error("{0} is unusable: {1}")]
     Unusable(Object, io::Error),
-    #[error("two copies of the cluster wrote {0} and {1}; move away the objects of one copy")]
-    Mixed(Object, Object),
+    #[error("two copies of the cluster wrote {} and {}; {MIXED_ADVICE}", .0[0], .0[1])]
+    Mixed(Box<[Object; 2]>),
 }
 
 /// The first entry that differs between two objects.
@@ -237,6 +243,8 @@ struct Reader<'a> {
     runtime: Runtime,
     archive: Archive,
     listing: Listing,
+    /// The object with the latest entry, even if it follows the fork.
+    newest: Object,
     /// The point from which the archive has two logs. Nothing after it is restored.
     fork: Option<Fork>,
     progress: Progress<'a>,
@@ -250,11 +258,42 @@ struct Reader<'a> {
 impl<'a> Reader<'a> {
     fn open(location: &Location, key: Key, progress: Progress<'a>) -> Result<Self, ArchiveError> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
-        let (archive, mut listing) = runtime.block_on(find(location, key))?;
+        let (archive, listing) = runtime.block_on(find(location, key))?;
         let fork = runtime.block_on(find_fork(&archive, &listing.logs))?;
-        listing.checkpoints.retain(|object| fork.is_none_or(|fork| object.last < fork.index));
         let (done, total, digests, bypassed) = Default::default();
-        Ok(Self { runtime, archive, listing, fork, progress, done, total, digests, bypassed })
+        let newest = *listing.newest().expect("an archive has a checkpoint");
+        let mut reader = Self {
+            runtime,
+            archive,
+            listing,
+            newest,
+            fork,
+            progress,
+            done,
+            total,
+            digests,
+            bypassed,
+        };
+        let checkpoints = reader.listing.checkpoints.clone();
+        let forks = checkpoints.into_iter().filter_map(|it| reader.find_fork_in_gap(it));
+        let fork = forks.chain(fork).min_by_key(|fork| fork.index);
+        reader.listing.checkpoints.retain(|it| fork.is_none_or(|fork| it.last < fork.index));
+        Ok(Self { fork, done: 0, ..reader })
+    }
+
+    /// Compares the objects that a checkpoint's writer has not seen with that checkpoint's lineage.
+    fn find_fork_in_gap(&mut self, checkpoint: Object) -> Option<Fork> {
+        let gap = checkpoint.first..=checkpoint.last;
+        let all = self.listing.logs.iter().chain(&self.listing.checkpoints).copied();
+        let others =
+            Vec::from_iter(all.filter(|it| gap.contains(&it.last) && it.id != checkpoint.id));
+        if others.is_empty() {
+            return None;
+        }
+        let state = self.load(checkpoint).ok()?.state;
+        let differs = |it: &Object| state.lineage().id_at(Index::new(it.last)) != Some(it.id);
+        let other = others.into_iter().filter(differs).min_by_key(|it| it.first)?;
+        Some(Fork { index: other.first.clamp(1, other.last.max(1)), objects: [other, checkpoint] })
     }
 
     /// Loads the newest intact checkpoint that precedes `target`. Also returns the faults of those
@@ -336,7 +375,7 @@ impl<'a> Reader<'a> {
         }
         let fault = blocking.into_iter().next().map(|(_, fault)| fault);
         let fork = self.fork.filter(|_| limit <= replay.index);
-        let fault = fork.map(|Fork { objects: [one, two], .. }| Fault::Mixed(one, two)).or(fault);
+        let fault = fork.map(|fork| Fault::Mixed(fork.objects.into())).or(fault);
         Err((fault.unwrap_or(Fault::Gap(replay.index)), replay.point()))
     }
 

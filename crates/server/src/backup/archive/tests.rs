@@ -215,18 +215,24 @@ fn a_restore_ends_where_two_copies_of_a_cluster_differ() {
 }
 
 #[test]
-fn a_checkpoint_after_a_gap_hides_no_other_log() {
+fn a_checkpoint_hides_no_other_log() {
     let mut source = Source::filled(1, Key::default());
     (41..=50).for_each(|index| source.put(index));
     source.checkpoint(1);
-    let belongs = || {
+    let belongs = |source: &Source| {
         let listing = source.runtime.block_on(source.archive.list(false, u64::MAX));
         listing.unwrap().belongs_to(source.state.lineage())
     };
-    assert!(belongs());
+    assert!(belongs(&source));
     let foreign = Object { id: 7, ..object(Kind::Log, 41, 45) };
     source.runtime.block_on(source.archive.put_log(foreign, &[], (45, 0))).unwrap();
-    assert!(!belongs());
+    assert!(!belongs(&source));
+    let error = source.restore(Target::Latest).unwrap_err();
+    assert!(error.contains("two copies") && error.contains("is revision 41 ("), "{error}");
+    assert!(source.verify().errors.concat().contains("two copies"));
+    source.put(51);
+    source.checkpoint(52);
+    assert!(!belongs(&source));
 }
 
 #[test]
