@@ -245,7 +245,9 @@ proptest! {
                 None => naive.plain(&body),
             };
             let (index, term) = (Index::new(at), Term::new(1));
-            let command = |reply_mode| Command { index, term, incarnation: 1, body: body.clone(), reply_mode };
+            let command = |reply_mode| {
+                Command { index, term, incarnation: 1, body: body.clone(), reply_mode }
+            };
             one.batch.push(command(ReplyMode::Reply));
             prop_assert_eq!(one.flush(), [expected.clone()]);
             // The other member builds larger batches and has no waiting clients.
