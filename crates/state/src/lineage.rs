@@ -7,8 +7,6 @@
 //! **Invariant:** if two lineages have the same id for an index, their logs are equal up to it.
 //! Both have that term from the same leader, so the Log Matching Property applies (§5.3).
 
-use std::io::{self, Write};
-
 use quorate_raft::{Index, Term};
 use quorate_replica::{Command, Release};
 
@@ -40,7 +38,17 @@ impl Lineage {
     /// Returns the id of the first term that has a command at or after `index`.
     #[must_use]
     pub fn id_at(&self, index: Index) -> Option<u64> {
-        Some(self.0.get(self.0.partition_point(|span| span.last < index))?.id)
+        Some(self.terms_since(index).first()?.id)
+    }
+
+    /// Returns the part that has the ids for `index` and all later indexes.
+    #[must_use]
+    pub fn since(&self, index: Index) -> Self {
+        Self(self.terms_since(index).to_vec())
+    }
+
+    fn terms_since(&self, index: Index) -> &[Span] {
+        &self.0[self.0.partition_point(|span| span.last < index)..]
     }
 
     pub(crate) fn record(&mut self, &Command { index, term, incarnation, .. }: &Command) {
@@ -58,14 +66,16 @@ impl Lineage {
         self.0.is_empty()
     }
 
-    /// Writes three numbers for each term: the term, its id, and the index of its last command.
-    pub(crate) fn write(&self, out: &mut dyn Write) -> io::Result<()> {
-        self.0.iter().try_for_each(|Span { term, id, last }| {
-            out.write_all([term.value(), *id, last.value()].map(u64::to_le_bytes).as_flattened())
-        })
+    /// Returns three numbers for each term: the term, its id, and the index of its last command.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let numbers = self.0.iter().flat_map(|it| [it.term.value(), it.id, it.last.value()]);
+        numbers.flat_map(u64::to_le_bytes).collect()
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+    /// Parses the output of [`Self::encode`]. Returns `None` if it is invalid.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (numbers, []) = bytes.as_chunks() else { return None };
         let (spans, []) = numbers.as_chunks::<3>() else { return None };
         let spans = spans.iter().map(|span| {
@@ -139,8 +149,7 @@ mod tests {
         let log = Vec::from_iter((1..=TERMS_MAX as u64 + 1).map(|term| (term, Some(7))));
         let (old, new) = (lineage(&log[..2]), lineage(&log));
         assert_eq!([1, 2].map(Index::new).map(|it| old.id_at(it) == new.id_at(it)), [false, true]);
-        let mut bytes = Vec::new();
-        new.write(&mut bytes).unwrap();
+        let bytes = new.encode();
         assert_eq!(Lineage::decode(&bytes), Some(new));
         for invalid in [&bytes[1..], &bytes[8..], &bytes.repeat(2)] {
             assert_eq!(Lineage::decode(invalid), None);

@@ -82,7 +82,7 @@ impl Head<'_> {
             sections::write(out, AUTH, |out| out.write_all(&auth.encode()))?;
         }
         if !lineage.is_empty() {
-            sections::write(out, LINEAGE, |out| lineage.write(out))?;
+            sections::write(out, LINEAGE, |out| out.write_all(&lineage.encode()))?;
         }
         if !members.is_empty() {
             sections::write(out, MEMBERS, |out| out.write_all(&encode_members(members)))?;
