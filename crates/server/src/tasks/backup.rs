@@ -8,6 +8,7 @@
 //!   so a slow target retains no memory of the store.
 //! - The archive is reported as complete only while a checkpoint and the log reach the state.
 //! - A leader adds entries to an archive only if its lineage proves that the archive has its log.
+//! - A leader claims an archive before it uploads. If it has lost its claim, it inspects it again.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -32,6 +33,7 @@ use crate::backup::archive::progress::{Progress, Uploads};
 use crate::backup::archive::{Archive, Kind, Listing, Object};
 use crate::common::duration::unix_seconds;
 use crate::member::LocalMember;
+use crate::member::auth::tokens::random;
 use crate::member::machine::MeasuredState;
 
 /// The time between two uploads of the log.
@@ -93,6 +95,7 @@ async fn lead(member: &LocalMember, uploads: &Uploads, scratch: &Path) {
         member,
         uploads,
         scratch,
+        token: random(),
         history,
         archive: uploads.archive(history),
         uploaded: Cell::default(),
@@ -101,18 +104,20 @@ async fn lead(member: &LocalMember, uploads: &Uploads, scratch: &Path) {
         last_checkpoint: Cell::default(),
         inspect: Notify::new(),
     };
+    let mut is_foreign = false;
     loop {
-        let error = match uploader.open().await {
+        let error = match uploader.open(is_foreign).await {
             Ok(()) => tokio::select! {
-                Err(changed) = uploader.keep_log() => changed.to_string(),
-                Err(changed) = uploader.keep_checkpoints() => changed.to_string(),
+                Err(changed) = uploader.keep_log() => changed.into(),
+                Err(changed) = uploader.keep_checkpoints() => changed.into(),
             },
-            Err(error) => error.to_string(),
+            Err(error) => error,
         };
+        is_foreign = matches!(error.downcast_ref(), Some(Changed::Foreign));
         // A later leader may have deleted the objects. Its election ends this future.
         member.node.linearize().await.ok();
-        uploader.report(|it| &mut it.log_error, Err(error.clone().into()));
-        uploader.report(|it| &mut it.checkpoint_error, Err(error.into()));
+        uploader.report(|it| &mut it.log_error, Some(&*error));
+        uploader.report(|it| &mut it.checkpoint_error, Some(&*error));
         sleep(UPLOAD_INTERVAL).await;
     }
 }
@@ -131,7 +136,9 @@ struct Uploader<'a> {
     uploads: &'a Uploads,
     /// The directory for the local copy of a checkpoint.
     scratch: &'a Path,
-    /// The id in the archive's name: that of the history, plus 1 for each divergence.
+    /// The content of this leader's claim.
+    token: [u8; 8],
+    /// The id in the archive's name: that of the history, plus a step for each divergence.
     history: u64,
     archive: Archive,
     /// The entries that this leader has uploaded without a gap: those after the first index, up to
@@ -148,7 +155,8 @@ struct Uploader<'a> {
 
 impl Uploader<'_> {
     /// Selects the archive that this log continues, and the entry after which the uploads resume.
-    async fn open(&mut self) -> Outcome {
+    /// If the last archive was foreign, it begins a new one.
+    async fn open(&mut self, is_foreign: bool) -> Outcome {
         if self.member.node.status().cluster_version.release < RELEASE_WITH_LINEAGE {
             return Err("it needs cluster version 0.3; run 'quorate upgrade finalize'".into());
         }
@@ -160,12 +168,15 @@ impl Uploader<'_> {
         self.history = config.location.last_history(self.history, &config.key).await?;
         self.archive = self.uploads.archive(self.history);
         self.archive.create()?;
-        let listing = self.list().await?.unwrap_or_else(|| {
+        let listing = if is_foreign { None } else { self.list().await? };
+        let listing = listing.unwrap_or_else(|| {
             tracing::warn!("the archive has another log, so the backup begins a new archive");
-            self.history = self.history.wrapping_add(1);
+            // If two copies leave an archive at once, a random step separates them.
+            self.history = self.history.wrapping_add(1 + u64::from(u16::from_le_bytes(random())));
             self.archive = self.uploads.archive(self.history);
             Listing::default()
         });
+        self.archive.claim(self.token).await?;
         let start = listing.end().unwrap_or(self.lineage().await?.last_command().value());
         self.uploaded.set((start, start));
         self.restorable.set(None);
@@ -210,17 +221,22 @@ impl Uploader<'_> {
     async fn keep_checkpoints(&self) -> Result<Infallible, Changed> {
         let interval =
             (self.uploads.config.retention / 8).clamp(UPLOAD_INTERVAL, INSPECTION_INTERVAL_MAX);
-        let mut retry = UPLOAD_INTERVAL;
+        // After each event, the pauses begin short. An upload of another leader may be under way.
+        let (mut pause, mut was_ok) = (UPLOAD_INTERVAL, true);
         loop {
             let is_ok = self.on_round(|it| &mut it.checkpoint_error, self.maintain().await)?;
-            timeout(if is_ok { interval } else { retry }, self.inspect.notified()).await.ok();
-            retry = if is_ok { UPLOAD_INTERVAL } else { interval.min(2 * retry) };
+            if std::mem::replace(&mut was_ok, is_ok) && !is_ok {
+                pause = UPLOAD_INTERVAL;
+            }
+            pause = match timeout(pause, self.inspect.notified()).await {
+                Ok(()) => UPLOAD_INTERVAL,
+                Err(_) => interval.min(2 * pause),
+            };
         }
     }
 
-    /// Uploads the log up to the last applied command.
-    async fn upload_log(&self) -> Outcome {
-        // This check comes first, because a replaced target may hold the archive of another log.
+    /// Checks that the target still has this leader's archive, and that nobody else writes to it.
+    async fn check_target(&self) -> Outcome {
         for recent in [&self.last_log, &self.last_checkpoint] {
             if let Some(object) = recent.get()
                 && !self.archive.contains(object).await?
@@ -229,13 +245,25 @@ impl Uploader<'_> {
                 return Err(Changed::Lost.into());
             }
         }
+        if !self.archive.is_claimed_by(self.token).await? {
+            self.list().await?.ok_or(Changed::Foreign)?;
+            self.archive.claim(self.token).await?;
+            self.inspect.notify_one();
+        }
+        Ok(())
+    }
+
+    /// Uploads the log up to the last applied command.
+    async fn upload_log(&self) -> Outcome {
         let (node, begun) = (&self.member.node, Instant::now());
         // This index is read first, so that the upload includes each command up to it.
         let applied = node.status().applied_index;
-        let state = node.stale_read(|MeasuredState { state, .. }| {
-            (state.lineage().clone(), state.digest(), state.store().status().revision)
+        let previous = Index::new(self.uploaded.get().1);
+        let state = node.stale_read(move |MeasuredState { state, .. }| {
+            (state.lineage().since(previous), state.digest(), state.store().status().revision)
         });
         let (lineage, digest, revision) = state.await?;
+        self.check_target().await?;
         let end = lineage.last_command().value();
         while let (start, last) = self.uploaded.get()
             && last < end
@@ -255,7 +283,7 @@ impl Uploader<'_> {
             let Some(block) = blocks.last() else { return Ok(()) };
             let object = self.object(Kind::Log, last + 1, block.last().index, &lineage)?;
             self.archive.create()?;
-            self.archive.put_log(object, &blocks, (end, digest)).await?;
+            self.archive.put_log(object, &lineage, &blocks, (end, digest)).await?;
             self.uploaded.set((start, object.last));
             self.last_log.set(Some(object));
         }
@@ -311,7 +339,7 @@ impl Uploader<'_> {
         let first = gap.unwrap_or(last) + 1;
         let object = self.object(Kind::Checkpoint, first, Index::new(last), &lineage)?;
         let (archive, file) = (self.archive.clone(), tempfile::tempfile_in(self.scratch)?);
-        let write = move || archive.write_checkpoint(object, (version, state), file);
+        let write = move || archive.write_checkpoint(object, &lineage, (version, state), file);
         let mut file = spawn_blocking(write).await??;
         file.rewind()?;
         // The next leader continues after the newest checkpoint, so the log must reach it first.
@@ -351,19 +379,23 @@ impl Uploader<'_> {
 
     /// Reports the outcome of a loop's round, unless it ends the loop.
     fn on_round(&self, field: ErrorField, outcome: Outcome) -> Result<bool, Changed> {
-        match outcome.as_ref().err().and_then(|error| error.downcast_ref()) {
-            Some(changed) => Err(*changed),
-            None => Ok(self.report(field, outcome)),
+        let error = outcome.err();
+        if let Some(changed) = error.as_ref().and_then(|error| error.downcast_ref()) {
+            return Err(*changed);
         }
+        self.report(field, error.as_deref());
+        Ok(error.is_none())
     }
 
-    /// Records an outcome, and logs a change. Returns whether it is a success.
-    fn report(&self, field: ErrorField, outcome: Outcome) -> bool {
-        let (url, error) = (self.archive.url(), outcome.err().map(|error| error.to_string()));
-        let is_ok = error.is_none();
-        if self.member.node.halted().is_some() {
-            return is_ok;
+    /// Records an error or a success, and logs a change.
+    fn report(&self, field: ErrorField, error: Option<&(dyn Error + 'static)>) {
+        // A node that stops fails its requests before it has halted.
+        let is_stopped =
+            matches!(error.and_then(|it| it.downcast_ref()), Some(quorate_node::Error::Stopped));
+        if is_stopped || self.member.node.halted().is_some() {
+            return;
         }
+        let (url, error) = (self.archive.url(), error.map(ToString::to_string));
         self.update(|progress| {
             let was_failing = progress.error().is_some();
             *field(progress) = error;
@@ -373,7 +405,6 @@ impl Uploader<'_> {
                 (false, None) | (true, Some(_)) => {}
             }
         });
-        is_ok
     }
 
     fn update(&self, change: impl FnOnce(&mut Progress)) {

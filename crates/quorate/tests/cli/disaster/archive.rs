@@ -1,7 +1,8 @@
 //! A continuous backup in a directory. `serial/lost_disks/backup.rs` uses S3.
 
 use std::fs;
-use std::path::PathBuf;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
 
 use quorate_cluster::clients::http::Request;
 use quorate_cluster::process::{Outcome, run};
@@ -33,8 +34,7 @@ impl Site {
         let mut site = Self::start("");
         let (directory, copy) = (site.cluster.members[0].data_dir.clone(), site.path("copy"));
         site.cluster.members[0].stop();
-        let status = std::process::Command::new("cp").arg("-a").args([&directory, &copy]).status();
-        assert!(status.unwrap().success());
+        copy_directory(&directory, &copy);
         for writes in [lost, 0] {
             site.cluster.start_all();
             site.put(writes, "old");
@@ -147,6 +147,11 @@ impl Site {
     }
 }
 
+fn copy_directory(from: &Path, to: &Path) {
+    let status = std::process::Command::new("cp").arg("-a").args([from, to]).status();
+    assert!(status.unwrap().success());
+}
+
 #[test]
 fn a_deletion_is_undone_from_the_archive_and_a_restored_cluster_keeps_its_source() {
     let mut site = Site::start("--backup-key-file @/key");
@@ -238,15 +243,49 @@ fn after_a_compaction_only_the_same_log_continues_the_archive() {
 }
 
 #[test]
-fn objects_of_another_log_make_a_running_leader_begin_a_new_archive() {
-    let mut site = Site::start("--backup-retention 80s");
+fn objects_of_another_log_make_an_idle_leader_begin_a_new_archive() {
+    let mut site = Site::start("");
     let archive = fs::read_dir(site.path("backups")).unwrap().next().unwrap().unwrap().path();
+    // A claim alone changes nothing, because it may be a late one of the previous leader.
+    let token = fs::read(archive.join("claim")).unwrap();
+    fs::write(archive.join("claim"), "previous").unwrap();
+    let has_claim = || fs::read(archive.join("claim")).unwrap() == token;
+    runtime().block_on(wait_for("the claim", async || has_claim().then_some(())));
+    assert_eq!(fs::read_dir(site.path("backups")).unwrap().count(), 1);
+
     fs::create_dir_all(archive.join("log")).unwrap();
     fs::write(archive.join(format!("log/{:020}-90-90-1800000000-7", 99)), "").unwrap();
     site.cluster.members[0].process().stderr.wait_for("objects of another log");
     site.put(1, "new");
     site.wait_for_upload();
     site.expect("snapshot verify @/backups", 1, "has several archives");
+}
+
+#[test]
+fn a_leader_adds_nothing_to_a_target_that_returns_with_another_log() {
+    let mut site = Site::start("");
+    site.put(1, "shared");
+    let (directory, copy) = (site.cluster.members[0].data_dir.clone(), site.path("copy"));
+    site.cluster.members[0].stop();
+    copy_directory(&directory, &copy);
+    copy_directory(&site.path("backups"), &site.path("earlier"));
+    site.cluster.start_all();
+    site.put(3, "other");
+    site.cluster.members[0].stop();
+    fs::remove_dir_all(&directory).unwrap();
+    fs::rename(&copy, &directory).unwrap();
+    fs::rename(site.path("backups"), site.path("later")).unwrap();
+    symlink("earlier", site.path("backups")).unwrap();
+    site.cluster.start_all();
+    site.wait_for_upload();
+
+    // No object disappears, not even for a moment.
+    symlink("later", site.path("link")).unwrap();
+    fs::rename(site.path("link"), site.path("backups")).unwrap();
+    site.put(1, "own");
+    site.wait_for_upload();
+    let reports = site.verify_each();
+    assert!(reports.contains("to revision 3 ") && reports.contains("to revision 5 "), "{reports}");
 }
 
 #[test]

@@ -31,14 +31,18 @@ use object_store::{BackoffConfig, ClientConfigKey, ObjectStore, ObjectStoreExt, 
 use quorate_log::Block;
 use quorate_raft::{Index, Term};
 use quorate_replica::{Version, WriteSnapshot};
+use quorate_state::Lineage;
 
 pub(crate) use self::objects::{Kind, Listing, Object};
 pub use self::replay::{Point, Restored, Target, Verified, restore, verify};
 pub use self::seal::Key;
-use self::seal::{Opener, Sealer};
+use self::seal::{FIRST_CHUNK_END, Opener, Sealer};
 
 /// The size of the parts in which a checkpoint is transferred. It is the minimum of S3.
 const PART_BYTES: u64 = 5 << 20;
+
+/// The name of the file with which a leader announces its uploads.
+const CLAIM: &str = "claim";
 
 /// An error from using an archive.
 #[derive(Debug, thiserror::Error)]
@@ -139,7 +143,7 @@ impl Location {
         let distances = listed.common_prefixes.iter().filter_map(|path| {
             let (id, _) = path.filename()?.split_once('-').filter(|(_, key)| *key == suffix)?;
             // The ids of other histories are random, and therefore far away.
-            u16::try_from(u64::from_str_radix(id, 16).ok()?.wrapping_sub(history)).ok()
+            u32::try_from(u64::from_str_radix(id, 16).ok()?.wrapping_sub(history)).ok()
         });
         Ok(history.wrapping_add(distances.max().unwrap_or(0).into()))
     }
@@ -223,11 +227,12 @@ impl Archive {
     pub(crate) async fn put_log(
         &self,
         object: Object,
+        lineage: &Lineage,
         blocks: &[Block],
         (index, digest): (u64, u64),
     ) -> Result<(), ArchiveError> {
         let bytes: usize = blocks.iter().map(|block| block.bytes().len() + 20).sum();
-        let mut out = self.sealer(object, Vec::with_capacity(bytes + 1024))?;
+        let mut out = self.sealer(object, lineage, Vec::with_capacity(bytes + 1024))?;
         out.write_all([index, digest].map(u64::to_le_bytes).as_flattened())?;
         for block in blocks {
             out.write_all(&block.term().value().to_le_bytes())?;
@@ -242,7 +247,7 @@ impl Archive {
     /// Authenticates and parses the output of [`Self::put_log`].
     pub(crate) fn decode(&self, object: Object, sealed: &[u8]) -> io::Result<Log> {
         let mut bytes = Vec::with_capacity(sealed.len());
-        Opener::new(&self.key, &self.label(object), sealed)?.read_to_end(&mut bytes)?;
+        self.opener(object, sealed)?.1.read_to_end(&mut bytes)?;
         let (mut bytes, mut blocks, mut next) = (Bytes::from(bytes), Vec::new(), object.first);
         let digest = (bytes.try_get_u64_le()?, bytes.try_get_u64_le()?);
         while !bytes.is_empty() {
@@ -262,20 +267,41 @@ impl Archive {
     }
 
     pub(crate) async fn contains(&self, object: Object) -> Result<bool, ArchiveError> {
-        match self.location.store.head(&self.path(object)).await {
-            Err(object_store::Error::NotFound { .. }) => Ok(false),
-            found => Ok(found.map(|_| true)?),
+        Ok(found(self.location.store.head(&self.path(object)).await)?.is_some())
+    }
+
+    /// Downloads only the lineage of an object. Returns `None` if the object is damaged or gone.
+    async fn lineage(&self, object: Object) -> Result<Option<Lineage>, ArchiveError> {
+        let (path, range) = (self.path(object), 0..object.bytes.min(FIRST_CHUNK_END));
+        if range.is_empty() {
+            return Ok(None);
         }
+        let start = found(self.location.store.get_range(&path, range).await)?;
+        Ok(start.and_then(|start| Some(self.opener(object, &start[..]).ok()?.0)))
+    }
+
+    /// Replaces the claim, so that each other leader inspects the archive.
+    pub(crate) async fn claim(&self, token: [u8; 8]) -> Result<(), ArchiveError> {
+        self.create()?;
+        let path = self.location.path.clone().join(CLAIM);
+        Ok(self.location.store.put(&path, token.to_vec().into()).await.map(drop)?)
+    }
+
+    pub(crate) async fn is_claimed_by(&self, token: [u8; 8]) -> Result<bool, ArchiveError> {
+        let claim = found(self.location.store.get(&self.location.path.clone().join(CLAIM)).await)?;
+        let Some(claim) = claim.filter(|it| it.meta.size == 8) else { return Ok(false) };
+        Ok(claim.bytes().await? == token[..])
     }
 
     /// Writes the content of a checkpoint to `out`.
     pub(crate) fn write_checkpoint<W: Write>(
         &self,
         object: Object,
+        lineage: &Lineage,
         (version, state): (Version, WriteSnapshot),
         out: W,
     ) -> io::Result<W> {
-        let mut out = self.sealer(object, out)?;
+        let mut out = self.sealer(object, lineage, out)?;
         out.write_all(&version.to_number().to_le_bytes())?;
         state(&mut out)?;
         out.finish()
@@ -314,9 +340,7 @@ impl Archive {
         let paths = Vec::from_iter(objects.iter().map(|object| Ok(self.path(*object))));
         let mut results = self.location.store.delete_stream(stream::iter(paths).boxed());
         while let Some(result) = results.next().await {
-            if !matches!(result, Err(object_store::Error::NotFound { .. })) {
-                result?;
-            }
+            found(result)?;
         }
         Ok(())
     }
@@ -337,8 +361,30 @@ impl Archive {
         format!("{}/{object}", self.location.path.filename().unwrap_or_default())
     }
 
-    fn sealer<W: Write>(&self, object: Object, out: W) -> io::Result<Sealer<W>> {
-        Sealer::new(&self.key, &self.label(object), out)
+    /// Begins an object with its lineage, which always fits into the first chunk.
+    fn sealer<W: Write>(&self, object: Object, lineage: &Lineage, out: W) -> io::Result<Sealer<W>> {
+        let (mut out, bytes) =
+            (Sealer::new(&self.key, &self.label(object), out)?, lineage.encode());
+        out.write_all(&(bytes.len() as u64).to_le_bytes())?;
+        out.write_all(&bytes).map(|()| out)
+    }
+
+    /// Returns the lineage of an object, and a reader of the rest.
+    fn opener<R: Read>(&self, object: Object, from: R) -> io::Result<(Lineage, Opener<R>)> {
+        let mut from = Opener::new(&self.key, &self.label(object), from)?;
+        let (mut length, mut bytes) = ([0; 8], Vec::new());
+        from.read_exact(&mut length)?;
+        from.by_ref().take(u64::from_le_bytes(length)).read_to_end(&mut bytes)?;
+        let invalid = || io::Error::new(io::ErrorKind::InvalidData, "its lineage is invalid");
+        Ok((Lineage::decode(&bytes).ok_or_else(invalid)?, from))
+    }
+}
+
+/// Turns the absence of an object into `None`.
+fn found<T>(result: object_store::Result<T>) -> object_store::Result<Option<T>> {
+    match result {
+        Err(object_store::Error::NotFound { .. }) => Ok(None),
+        result => result.map(Some),
     }
 }
 

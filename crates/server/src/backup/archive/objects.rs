@@ -60,6 +60,11 @@ impl Object {
         format!("{:020}", self.last)
     }
 
+    /// Returns whether the log of `lineage` has this object's last entry, and all before it.
+    pub(super) fn belongs_to(self, lineage: &Lineage) -> bool {
+        lineage.id_at(Index::new(self.last)) == Some(self.id)
+    }
+
     fn parse(kind: Kind, name: &str, bytes: u64) -> Option<Self> {
         let numbers: Option<Vec<u64>> = name.split('-').map(|part| part.parse().ok()).collect();
         let [last, first, revision, time, id] = numbers?.try_into().ok()?;
@@ -124,7 +129,7 @@ impl Listing {
         let start = self.inspected_from().map_or(0, |object| object.last);
         let all = self.checkpoints.iter().chain(&self.logs);
         let mut objects = all.filter(|object| start <= object.last);
-        objects.all(|object| lineage.id_at(Index::new(object.last)) == Some(object.id))
+        objects.all(|object| object.belongs_to(lineage))
     }
 
     /// Returns whether the log after the newest checkpoint is too long or too old.

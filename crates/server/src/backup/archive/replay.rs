@@ -9,13 +9,13 @@ use bytes::{Buf, Bytes};
 use futures_util::{StreamExt, stream};
 use object_store::ObjectStoreExt;
 use quorate_log::{Block, EntryKind};
-use quorate_raft::Index;
 use quorate_replica::{Command, Members, RawStateMachine, ReplyMode, Version};
 use quorate_state::{Entry, ServerState};
 use tokio::runtime::{Builder, Runtime};
 
-use super::seal::Opener;
-use super::{Archive, ArchiveError, Key, Listing, Location, Log, Object, PART_BYTES, format_time};
+use super::{
+    Archive, ArchiveError, Key, Kind, Listing, Location, Log, Object, PART_BYTES, format_time,
+};
 use crate::backup::{Backup, SUPPORTED, load_store};
 
 /// The number of objects that are downloaded at once.
@@ -184,8 +184,10 @@ pub fn verify(
         }
     }
     result.errors.append(&mut reader.bypassed);
-    if let Some(fork) = reader.fork.filter(|_| result.errors.is_empty()) {
-        result.errors.push(Fault::Mixed(fork.objects.into()).to_string());
+    if let Some(mixed) = reader.fork.map(|fork| Fault::Mixed(fork.objects.into()).to_string())
+        && !result.errors.iter().any(|error| error.starts_with(&mixed))
+    {
+        result.errors.push(mixed);
     }
     Ok(Verified { digests: reader.digests, ..result })
 }
@@ -205,37 +207,40 @@ enum Fault {
     Mixed(Box<[Object; 2]>),
 }
 
-/// The first entry that differs between two objects.
+/// Two objects of different logs, and the first entry that may differ.
 #[derive(Clone, Copy)]
 struct Fork {
     index: u64,
     objects: [Object; 2],
 }
 
-/// Compares the log objects that overlap, unless their ids prove that they agree.
-async fn find_fork(archive: &Archive, logs: &[Object]) -> Result<Option<Fork>, ArchiveError> {
-    let (mut earlier, mut forks) = (Vec::<Object>::new(), Vec::new());
-    for &object in logs {
-        earlier.retain(|other| object.first <= other.last);
-        for &other in earlier.iter().filter(|other| other.id != object.id) {
-            let [one, two] =
-                [(other, archive.get(other).await?), (object, archive.get(object).await?)]
-                    .map(|(object, bytes)| archive.decode(object, &bytes));
-            // A replay uses no damaged object.
-            let (Ok(one), Ok(two)) = (one, two) else { continue };
-            let one = one.blocks.iter().flat_map(Block::entries);
-            let one = one.skip_while(|entry| entry.id.index.value() < object.first);
-            let mut pairs = one.zip(two.blocks.iter().flat_map(Block::entries));
-            if let Some((entry, _)) = pairs.find(|(one, two)| one != two) {
-                forks.push(Fork { index: entry.id.index.value(), objects: [other, object] });
+/// Compares each object's lineage with the objects that end within it, or directly before it.
+/// A checkpoint covers all entries since the previous one.
+async fn find_fork(archive: &Archive, listing: &Listing) -> Result<Option<Fork>, ArchiveError> {
+    let mut all = [&listing.logs[..], &listing.checkpoints].concat();
+    all.sort_by_key(|object| object.last);
+    let (mut fork, mut checkpoint) = (None::<Fork>, None);
+    for &object in &all {
+        let is_checkpoint = object.kind == Kind::Checkpoint;
+        let previous = if is_checkpoint { checkpoint.replace(object.last) } else { None };
+        let start = object.first.saturating_sub(1).min(previous.unwrap_or(u64::MAX));
+        let covered = all[all.partition_point(|other| other.last < start)..].iter();
+        let covered = covered.take_while(|other| other.last <= object.last);
+        // Equal ids prove one log, so only an election costs a download.
+        let mut others = covered.filter(|other| other.id != object.id).peekable();
+        if others.peek().is_none() {
+            continue;
+        }
+        // A replay uses no damaged or forged object, so those prove no fork.
+        let Some(lineage) = archive.lineage(object).await? else { continue };
+        for &other in others.filter(|other| !other.belongs_to(&lineage)) {
+            let index = other.first.min(other.last).max(1);
+            if fork.is_none_or(|it| index < it.index) && archive.lineage(other).await?.is_some() {
+                fork = Some(Fork { index, objects: [other, object] });
             }
         }
-        if !forks.is_empty() {
-            break;
-        }
-        earlier.push(object);
     }
-    Ok(forks.into_iter().min_by_key(|fork| fork.index))
+    Ok(fork)
 }
 
 /// An archive, and the progress of reading it.
@@ -258,11 +263,12 @@ struct Reader<'a> {
 impl<'a> Reader<'a> {
     fn open(location: &Location, key: Key, progress: Progress<'a>) -> Result<Self, ArchiveError> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
-        let (archive, listing) = runtime.block_on(find(location, key))?;
-        let fork = runtime.block_on(find_fork(&archive, &listing.logs))?;
-        let (done, total, digests, bypassed) = Default::default();
+        let (archive, mut listing) = runtime.block_on(find(location, key))?;
         let newest = *listing.newest().expect("an archive has a checkpoint");
-        let mut reader = Self {
+        let fork = runtime.block_on(find_fork(&archive, &listing))?;
+        listing.checkpoints.retain(|it| fork.is_none_or(|fork| it.last < fork.index));
+        let (done, total, digests, bypassed) = Default::default();
+        Ok(Self {
             runtime,
             archive,
             listing,
@@ -273,27 +279,7 @@ impl<'a> Reader<'a> {
             total,
             digests,
             bypassed,
-        };
-        let checkpoints = reader.listing.checkpoints.clone();
-        let forks = checkpoints.into_iter().filter_map(|it| reader.find_fork_in_gap(it));
-        let fork = forks.chain(fork).min_by_key(|fork| fork.index);
-        reader.listing.checkpoints.retain(|it| fork.is_none_or(|fork| it.last < fork.index));
-        Ok(Self { fork, done: 0, ..reader })
-    }
-
-    /// Compares the objects that a checkpoint's writer has not seen with that checkpoint's lineage.
-    fn find_fork_in_gap(&mut self, checkpoint: Object) -> Option<Fork> {
-        let gap = checkpoint.first..=checkpoint.last;
-        let all = self.listing.logs.iter().chain(&self.listing.checkpoints).copied();
-        let others =
-            Vec::from_iter(all.filter(|it| gap.contains(&it.last) && it.id != checkpoint.id));
-        if others.is_empty() {
-            return None;
-        }
-        let state = self.load(checkpoint).ok()?.state;
-        let differs = |it: &Object| state.lineage().id_at(Index::new(it.last)) != Some(it.id);
-        let other = others.into_iter().filter(differs).min_by_key(|it| it.first)?;
-        Some(Fork { index: other.first.clamp(1, other.last.max(1)), objects: [other, checkpoint] })
+        })
     }
 
     /// Loads the newest intact checkpoint that precedes `target`. Also returns the faults of those
@@ -316,6 +302,8 @@ impl<'a> Reader<'a> {
                 Err(problem) => problems.push(problem),
             }
         }
+        let fork = self.fork.filter(|_| self.listing.checkpoints.is_empty());
+        problems.extend(fork.map(|fork| Fault::Mixed(fork.objects.into()).to_string()));
         problems.push(match after.first() {
             None => "no point can be restored".to_owned(),
             Some(Object { revision, time, .. }) => format!(
@@ -328,10 +316,10 @@ impl<'a> Reader<'a> {
     }
 
     fn load(&mut self, object: Object) -> Result<Replay, String> {
-        let (key, label) = (self.archive.key.clone(), self.archive.label(object));
+        let archive = self.archive.clone();
         let mut load = || -> io::Result<_> {
             let parts = Parts { reader: self, object, offset: 0, part: Bytes::new() };
-            let (mut from, mut version) = (Opener::new(&key, &label, parts)?, [0; 8]);
+            let (mut from, mut version) = (archive.opener(object, parts)?.1, [0; 8]);
             from.read_exact(&mut version)?;
             load_state(supported(Version::from_number(u64::from_le_bytes(version)))?, &mut from)
         };

@@ -18,6 +18,10 @@ const MAGIC: &[u8; 8] = b"quorarc1";
 const SALT_BYTES: usize = 32;
 const TAG_BYTES: usize = 16;
 pub(super) const CHUNK_BYTES: usize = 1 << 18;
+
+/// The offset at which the first chunk of an object ends, unless the object is shorter.
+pub(super) const FIRST_CHUNK_END: u64 = (MAGIC.len() + SALT_BYTES + CHUNK_BYTES + TAG_BYTES) as u64;
+
 const KEY_BYTES_MIN: usize = 32;
 
 /// The key of an archive. The default key is empty, so it detects damage but protects nothing.

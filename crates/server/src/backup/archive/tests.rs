@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use proptest::collection::vec;
+use proptest::prelude::*;
 use quorate_log::{BlockBuilder, EntryKind};
 use quorate_proto::etcdserverpb::PutRequest;
 use quorate_raft::{Index, Term};
@@ -32,18 +34,57 @@ struct Source {
     blocks: Vec<Block>,
     /// The digest after each entry.
     digests: Vec<u64>,
+    term: u64,
+    incarnation: u64,
+    /// The last index that [`Self::run`] has uploaded.
+    uploaded: u64,
+}
+
+/// What a leader uploads after some writes.
+#[derive(Clone, Copy, Debug)]
+enum Upload {
+    Nothing,
+    Log,
+    LogWithOverlap,
+    LogAndCheckpoint,
+    CheckpointAfterGap,
+}
+
+/// Whether an election comes first, the number of writes, and the upload.
+type Step = (bool, u64, Upload);
+
+fn steps() -> impl Strategy<Value = Vec<Step>> {
+    use Upload::{CheckpointAfterGap, Log, LogAndCheckpoint, LogWithOverlap, Nothing};
+    let uploads = &[Nothing, Log, LogWithOverlap, LogAndCheckpoint, CheckpointAfterGap];
+    vec((any::<bool>(), 1..4_u64, prop::sample::select(uploads)), 0..4)
 }
 
 impl Source {
-    /// Returns an archive with checkpoints at 0 and 20, and four log objects of ten entries each.
-    fn filled(history: u64, key: Key) -> Self {
+    fn new(history: u64, key: Key) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let location = Location::parse(directory.path().to_str().unwrap()).unwrap();
         let runtime = Builder::new_current_thread().build().unwrap();
         let (archive, (state, blocks, digests)) =
             (Archive::new(&location, history, key), Default::default());
-        let mut source = Self { directory, runtime, archive, state, blocks, digests };
+        let (term, incarnation, uploaded) = (1, 1, 0);
+        let mut source = Self {
+            directory,
+            runtime,
+            archive,
+            state,
+            blocks,
+            digests,
+            term,
+            incarnation,
+            uploaded,
+        };
         source.state.set_version(SUPPORTED);
+        source
+    }
+
+    /// Returns an archive with checkpoints at 0 and 20, and four log objects of ten entries each.
+    fn filled(history: u64, key: Key) -> Self {
+        let mut source = Self::new(history, key);
         for first in [1, 11, 21, 31] {
             if first % 20 == 1 {
                 source.checkpoint(first);
@@ -54,37 +95,75 @@ impl Source {
         source
     }
 
+    /// Returns a copy of the cluster after the steps, which uploads to the same archive.
+    fn copy(&self, steps: &[Step]) -> Self {
+        let mut copy = Self::new(1, Key::default());
+        copy.run(steps);
+        (copy.term, copy.incarnation) = (copy.term + 1, 1 << 32);
+        Self { archive: self.archive.clone(), ..copy }
+    }
+
+    fn run(&mut self, steps: &[Step]) {
+        for &(has_election, writes, upload) in steps {
+            self.term += u64::from(has_election);
+            (0..writes).for_each(|_| self.put(self.blocks.len() as u64 + 1));
+            let (first, last) = (self.uploaded + 1, self.blocks.len() as u64);
+            match upload {
+                Upload::Nothing => continue,
+                Upload::Log => self.upload(first, last, 0),
+                Upload::LogWithOverlap => self.upload(self.uploaded.max(1), last, 0),
+                Upload::LogAndCheckpoint => {
+                    self.upload(first, last, 0);
+                    self.checkpoint(last + 1);
+                }
+                Upload::CheckpointAfterGap => self.checkpoint(first),
+            }
+            self.uploaded = last;
+        }
+    }
+
     fn put(&mut self, index: u64) {
         let put = PutRequest {
             key: format!("k{}", index % 7).into(),
-            value: "secret".into(),
+            value: format!("secret {}", self.incarnation).into(),
             ..Default::default()
         };
         let body = Entry { time: Some(START + index), ..Entry::new(put) }.encode();
-        let (index, term, mut block) = (Index::new(index), Term::new(1), BlockBuilder::new());
-        block.push(EntryKind::Command, 1, index.value(), &body);
+        let (index, term, mut block) =
+            (Index::new(index), Term::new(self.term), BlockBuilder::new());
+        let incarnation = self.incarnation;
+        block.push(EntryKind::Command, incarnation, index.value(), &body);
         self.blocks.push(block.finish(index, term));
         self.state.apply(
-            &[Command { index, term, incarnation: 1, body, reply_mode: ReplyMode::NoReply }],
+            &[Command { index, term, incarnation, body, reply_mode: ReplyMode::NoReply }],
             &mut Vec::new(),
         );
         self.digests.push(self.state.digest());
     }
 
     fn checkpoint(&self, first: u64) {
-        let object = object(Kind::Checkpoint, first, self.blocks.len() as u64);
-        let bytes =
-            self.archive.write_checkpoint(object, (SUPPORTED, self.state.snapshot()), Vec::new());
+        let object = self.object(Kind::Checkpoint, first, self.blocks.len() as u64);
+        let (lineage, state) = (self.state.lineage(), (SUPPORTED, self.state.snapshot()));
+        let bytes = self.archive.write_checkpoint(object, lineage, state, Vec::new());
         self.runtime.block_on(self.archive.put_checkpoint(object, &bytes.unwrap()[..])).unwrap();
     }
 
     /// Uploads some entries, with a digest that is wrong by `error`.
     fn upload(&self, first: u64, last: u64, error: u64) {
+        let digest = self.digests[usize::try_from(last - 1).unwrap()];
+        self.upload_with_digest(first, last, (last, digest ^ error));
+    }
+
+    fn upload_with_digest(&self, first: u64, last: u64, digest: (u64, u64)) {
         let [start, end] = [first - 1, last].map(|it| usize::try_from(it).unwrap());
-        let (blocks, digest) = (&self.blocks[start..end], (last, self.digests[end - 1] ^ error));
-        self.runtime
-            .block_on(self.archive.put_log(object(Kind::Log, first, last), blocks, digest))
-            .unwrap();
+        let lineage = self.state.lineage().since(Index::new(first - 1));
+        let (object, blocks) = (self.object(Kind::Log, first, last), &self.blocks[start..end]);
+        self.runtime.block_on(self.archive.put_log(object, &lineage, blocks, digest)).unwrap();
+    }
+
+    fn object(&self, kind: Kind, first: u64, last: u64) -> Object {
+        let id = self.state.lineage().id_at(Index::new(last)).unwrap_or(0);
+        Object { kind, first, last, revision: last + 1, time: START + last, id, bytes: 0 }
     }
 
     fn file(&self, kind: Kind, first: u64, last: u64) -> PathBuf {
@@ -93,7 +172,7 @@ impl Source {
             .directory
             .as_ref()
             .unwrap()
-            .join(object(kind, first, last).to_string())
+            .join(self.object(kind, first, last).to_string())
     }
 
     fn location(&self) -> Location {
@@ -101,7 +180,8 @@ impl Source {
     }
 
     fn restore(&self, target: Target) -> Result<i64, String> {
-        let restored = restore(&self.location(), self.archive.key.clone(), target, &|_, _| ());
+        let restored =
+            restore(&self.archive.location, self.archive.key.clone(), target, &|_, _| ());
         let Restored { backup, point } = restored.map_err(|error| error.to_string())?;
         let hash =
             |store: &quorate_store::Store| store.reader().view().content_hash(point.revision);
@@ -112,10 +192,6 @@ impl Source {
     fn verify(&self) -> Verified {
         verify(&self.location(), self.archive.key.clone(), &|_, _| ()).unwrap()
     }
-}
-
-fn object(kind: Kind, first: u64, last: u64) -> Object {
-    Object { kind, first, last, revision: last + 1, time: START + last, id: 0, bytes: 0 }
 }
 
 #[test]
@@ -190,28 +266,52 @@ fn each_fault_of_an_object_names_the_last_good_point() {
 fn an_outdated_digest_does_not_end_the_checks() {
     let mut source = Source::filled(1, Key::default());
     (41..=44).for_each(|index| source.put(index));
-    let (blocks, digest) = (&source.blocks[40..42], (41, source.digests[40]));
-    let upload = source.archive.put_log(object(Kind::Log, 41, 42), blocks, digest);
-    source.runtime.block_on(upload).unwrap();
+    source.upload_with_digest(41, 42, (41, source.digests[40]));
     source.upload(43, 44, 1);
     assert!(source.restore(Target::Latest).unwrap_err().contains("differs from the digest"));
 }
 
-#[test]
-fn a_restore_ends_where_two_copies_of_a_cluster_differ() {
-    for last in [35, 40] {
-        let (source, mut other) = (Source::filled(1, Key::default()), BlockBuilder::new());
-        (34..=last).for_each(|index| other.push(EntryKind::Command, 2, index, b""));
-        let blocks = [source.blocks[32].clone(), other.finish(Index::new(34), Term::new(1))];
-        let foreign = Object { id: 7, ..object(Kind::Log, 33, last) };
-        source.runtime.block_on(source.archive.put_log(foreign, &blocks, (last, 0))).unwrap();
-        for target in [Target::Latest, Target::Revision(35), Target::Time(START + 35)] {
-            let error = source.restore(target).unwrap_err();
-            assert!(error.contains("two copies") && error.contains("is revision 34 ("), "{error}");
+proptest! {
+    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn a_restore_ends_where_two_copies_differ(shared in steps(), own in steps(), other in steps()) {
+        let shared = [vec![(false, 1, Upload::CheckpointAfterGap)], shared].concat();
+        let mut source = Source::new(1, Key::default());
+        source.run(&shared);
+        let restorable = |source: &Source, revisions: std::ops::Range<u64>| {
+            let is_ok = |it: &u64| source.restore(Target::Revision(it.cast_signed())).is_ok();
+            Vec::from_iter(revisions.filter(is_ok))
+        };
+        let (fork, early) = (source.blocks.len() as u64, 1..source.uploaded + 1);
+        let (before, mut copy) = (restorable(&source, early.clone()), source.copy(&shared));
+        source.run(&own);
+        copy.run(&other);
+
+        prop_assert_eq!(restorable(&source, early), before);
+        let (errors, end) = (source.verify().errors.concat(), source.uploaded.max(copy.uploaded));
+        if fork < source.uploaded.min(copy.uploaded) {
+            prop_assert!(errors.contains("two copies"), "{errors}");
+            prop_assert_eq!(restorable(&source, fork + 2..end + 2), Vec::<u64>::new());
+            for target in [Target::Latest, Target::Time(START + end + 1)] {
+                let error = source.restore(target).unwrap_err();
+                prop_assert!(error.contains("can be restored"), "{error}");
+            }
+        } else {
+            let writer = if source.uploaded < copy.uploaded { &copy } else { &source };
+            prop_assert_eq!(errors, "");
+            prop_assert_eq!(writer.restore(Target::Latest), Ok(end.cast_signed() + 1));
         }
-        assert_eq!(source.restore(Target::Revision(34)), Ok(34));
-        assert!(source.verify().errors.concat().contains("two copies"));
     }
+}
+
+#[test]
+fn a_forged_object_proves_no_second_log() {
+    let source = Source::filled(1, key(1));
+    let forged = Object { id: 7, ..source.object(Kind::Log, 33, 35) };
+    fs::write(source.file(Kind::Log, 31, 40).with_file_name(forged.name()), "forged").unwrap();
+    assert_eq!(source.restore(Target::Latest), Ok(41));
+    assert!(source.verify().errors.concat().contains("forged"));
 }
 
 #[test]
@@ -224,8 +324,8 @@ fn a_checkpoint_hides_no_other_log() {
         listing.unwrap().belongs_to(source.state.lineage())
     };
     assert!(belongs(&source));
-    let foreign = Object { id: 7, ..object(Kind::Log, 41, 45) };
-    source.runtime.block_on(source.archive.put_log(foreign, &[], (45, 0))).unwrap();
+    let mut copy = source.copy(&[(false, 40, Upload::Log)]);
+    copy.run(&[(false, 5, Upload::Log)]);
     assert!(!belongs(&source));
     let error = source.restore(Target::Latest).unwrap_err();
     assert!(error.contains("two copies") && error.contains("is revision 41 ("), "{error}");
