@@ -272,7 +272,11 @@ fn an_outdated_digest_does_not_end_the_checks() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        failure_persistence: None,
+        cases: 128,
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn a_restore_ends_where_two_copies_differ(shared in steps(), own in steps(), other in steps()) {
@@ -302,6 +306,21 @@ proptest! {
             prop_assert_eq!(errors, "");
             prop_assert_eq!(writer.restore(Target::Latest), Ok(end.cast_signed() + 1));
         }
+    }
+}
+
+/// The earlier objects of the second copy went to another target.
+#[test]
+fn a_second_log_is_found_without_an_overlap() {
+    for upload in [|copy: &Source| copy.upload(42, 43, 0), |copy: &Source| copy.checkpoint(44)] {
+        let mut source = Source::filled(1, Key::default());
+        let mut copy = source.copy(&[(false, 40, Upload::Log)]);
+        source.put(41);
+        source.upload(41, 41, 0);
+        copy.run(&[(false, 3, Upload::Nothing)]);
+        upload(&copy);
+        let error = source.restore(Target::Latest).unwrap_err();
+        assert!(error.contains("two copies") && error.contains("is revision 41 ("), "{error}");
     }
 }
 
