@@ -48,9 +48,6 @@ impl KeyFile {
         url: &str,
         at: Option<Moment>,
     ) -> Result<Restored, Failure> {
-        if Path::new(url).is_file() {
-            return Err(Failure::new(format!("{url} is a file, not an archive; omit --from")));
-        }
         let target = Moment::target(at);
         self.read(url, move |url, key, progress| archive::restore(url, key, target, progress)).await
     }
@@ -60,6 +57,12 @@ impl KeyFile {
     where
         F: FnOnce(&Location, Key, &dyn Fn(u64, u64)) -> Result<T, ArchiveError> + Send + 'static,
     {
+        if Path::new(url).is_file() {
+            return Err(Failure::new(format!(
+                "{url} is a file, not an archive; use `snapshot status`, or `snapshot restore` \
+                 without --from"
+            )));
+        }
         let location = Location::parse(url).map_err(Failure::new)?;
         let key = Key::load(self.key_file.as_deref()).map_err(Failure::new)?;
         let run = move || {

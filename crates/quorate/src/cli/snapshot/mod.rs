@@ -44,7 +44,14 @@ impl BackupFile {
     fn load(&self) -> Result<Backup, Failure> {
         let is_skipped = self.skip_hash_check == Some(true);
         let check = if is_skipped { HashCheck::Skip } else { HashCheck::Verify };
-        Backup::load(&self.file.clone().unwrap_or_default(), check).map_err(Failure::new)
+        let file = self.file.clone().unwrap_or_default();
+        if file.is_dir() || file.to_string_lossy().contains("://") {
+            return Err(Failure::new(format!(
+                "{} is no file; for an archive, use `snapshot verify` or `snapshot restore --from`",
+                file.display()
+            )));
+        }
+        Backup::load(&file, check).map_err(Failure::new)
     }
 }
 

@@ -108,9 +108,6 @@ impl Restore {
             Some(url) => {
                 self.key.restore(url, self.at).await.map(|it| (it.backup, Some(it.point)))?
             }
-            None if self.file.file.as_ref().is_some_and(|path| path.is_dir()) => {
-                return Err(Failure::new("that is a directory; for an archive, use --from"));
-            }
             None => (self.file.load()?, None),
         };
         let warnings = self.warnings(&backup);

@@ -39,10 +39,12 @@ impl Key {
     pub fn load(file: Option<&Path>) -> Result<Self, ArchiveError> {
         let Some(file) = file else { return Ok(Self::default()) };
         let advice = "a new key is the output of 'head -c 32 /dev/urandom | base64'";
-        let failed = |reason| ArchiveError(format!("{}: {reason}; {advice}", file.display()));
-        let bytes = fs::read(file).map_err(|error| failed(error.to_string()))?;
+        let failed = |problem| ArchiveError(format!("{}: {problem}", file.display()));
+        let bytes = fs::read(file).map_err(|error| failed(format!("{error}; check the path")))?;
         match bytes.trim_ascii() {
-            key if key.len() < KEY_BYTES_MIN => Err(failed("the key is too short".into())),
+            key if key.len() < KEY_BYTES_MIN => {
+                Err(failed(format!("the key is too short; {advice}")))
+            }
             key => Ok(Self(key.into())),
         }
     }

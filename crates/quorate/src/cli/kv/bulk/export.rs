@@ -150,7 +150,7 @@ impl Import {
         let imported = writes.len() - conflicts.len();
         let outcome = Outcome::new(None, [format!("Imported {}", keys(imported))]);
         session.print(&outcome.field("imported", imported).field("skipped", conflicts.len()))?;
-        write::check(&conflicts, "whose values differ; to replace them, add --overwrite")
+        write::check(&conflicts, "with another value in the store; to replace it, add --overwrite")
     }
 
     fn parse(&self, text: &[u8]) -> Result<Vec<Write>, String> {

@@ -117,6 +117,9 @@ impl Revert {
             if !self.prefix && plan.ignored.is_empty() {
                 note("Without --prefix, only this one key is compared.");
             }
+            if self.to.is_none() {
+                note("That is the end of the backup. If it already has the mistake, add --to.");
+            }
             return session.print(&outcome(vec!["Nothing to revert".to_owned()]));
         }
         if self.dry_run {
@@ -217,6 +220,12 @@ impl Revert {
             _ if from.contains("://") || Path::new(from).is_dir() => {
                 let Restored { backup, point } = self.key_file.restore(from, self.to).await?;
                 backup.warnings.iter().for_each(|warning| note(&format!("Warning: {warning}.")));
+                if point.revision <= 1 && !matches!(self.to, Some(Moment::Revision(_))) {
+                    return Err(Failure::new(format!(
+                        "{point} in the archive precedes the first write, so the revert would \
+                         delete every key; use a later time, or another archive"
+                    )));
+                }
                 note(&format!("Comparing with {point} in the archive."));
                 (backup, 0)
             }
