@@ -138,7 +138,7 @@ struct Uploader<'a> {
     scratch: &'a Path,
     /// The content of this leader's claim.
     token: [u8; 8],
-    /// The id in the archive's name: that of the history, plus a step for each divergence.
+    /// The id of the history. An archive's name has it, plus a step for each divergence.
     history: u64,
     archive: Archive,
     /// The entries that this leader has uploaded without a gap: those after the first index, up to
@@ -154,8 +154,7 @@ struct Uploader<'a> {
 }
 
 impl Uploader<'_> {
-    /// Selects the archive that this log continues, and the entry after which the uploads resume.
-    /// If the last archive was foreign, it begins a new one.
+    /// Claims an archive, and finds the entry after which the uploads resume.
     async fn open(&mut self, is_foreign: bool) -> Outcome {
         if self.member.node.status().cluster_version.release < RELEASE_WITH_LINEAGE {
             return Err("it needs cluster version 0.3; run 'quorate upgrade finalize'".into());
@@ -164,18 +163,7 @@ impl Uploader<'_> {
             // An object needs the id of a term, which only a command provides.
             self.member.propose_as_system(TxnRequest::default()).await?;
         }
-        let config = &self.uploads.config;
-        self.history = config.location.last_history(self.history, &config.key).await?;
-        self.archive = self.uploads.archive(self.history);
-        self.archive.create()?;
-        let listing = if is_foreign { None } else { self.list().await? };
-        let listing = listing.unwrap_or_else(|| {
-            tracing::warn!("the archive has another log, so the backup begins a new archive");
-            // If two copies leave an archive at once, a random step separates them.
-            self.history = self.history.wrapping_add(1 + u64::from(u16::from_le_bytes(random())));
-            self.archive = self.uploads.archive(self.history);
-            Listing::default()
-        });
+        let listing = self.select(is_foreign).await?;
         self.archive.claim(self.token).await?;
         let start = listing.end().unwrap_or(self.lineage().await?.last_command().value());
         self.uploaded.set((start, start));
@@ -191,6 +179,31 @@ impl Uploader<'_> {
         }
         tracing::info!(url = self.archive.url(), "uploading the backup");
         Ok(())
+    }
+
+    /// Selects the last archive that this log continues. If there is no such archive, or if the
+    /// previous one was foreign, it selects a new one.
+    async fn select(&mut self, is_foreign: bool) -> Outcome<Listing> {
+        let config = &self.uploads.config;
+        let ids = config.location.archives(self.history, &config.key).await?;
+        if is_foreign {
+            // This leader may have uploaded after the other copy's inspection.
+            self.archive.claim(random()).await.ok();
+        } else {
+            for &id in &ids {
+                self.archive = self.uploads.archive(id);
+                if let Some(listing) = self.list().await? {
+                    return Ok(listing);
+                }
+            }
+        }
+        let id = ids.first().map_or(self.history, |last| {
+            tracing::warn!("the archive has another log, so the backup begins a new archive");
+            // If two copies leave an archive at once, a random step separates them.
+            last.wrapping_add(1 + u64::from(u16::from_le_bytes(random())))
+        });
+        self.archive = self.uploads.archive(id);
+        Ok(Listing::default())
     }
 
     /// Lists the checkpoints and the later log. Returns `None` if another log has written to them.

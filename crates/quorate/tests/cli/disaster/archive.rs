@@ -161,6 +161,7 @@ fn a_deletion_is_undone_from_the_archive_and_a_restored_cluster_keeps_its_source
     site.wait_for_upload();
     site.expect("doctor --skip disk,quorum", 0, "The leader uploads each change.");
     site.expect("revert --prefix a/ --to 3 --from @/backups --yes", 1, "is encrypted");
+    site.expect("revert --prefix a/ --from @/backups --key-file @/key", 0, "add --to");
     site.expect(
         "revert --prefix a/ --to 3 --from @/backups --key-file @/key --yes",
         0,
@@ -259,6 +260,23 @@ fn objects_of_another_log_make_an_idle_leader_begin_a_new_archive() {
     site.put(1, "new");
     site.wait_for_upload();
     site.expect("snapshot verify @/backups", 1, "has several archives");
+    assert!(!has_claim(), "a copy that has just claimed the archive must inspect it again");
+}
+
+#[test]
+fn a_new_leader_continues_its_archive_although_a_copy_has_begun_a_later_one() {
+    let mut site = Site::start("");
+    let archive = fs::read_dir(site.path("backups")).unwrap().next().unwrap().unwrap().file_name();
+    let history = u64::from_str_radix(&archive.to_str().unwrap()[..16], 16).unwrap();
+    let later = site.path(&format!("backups/{:016x}-plain/log", history.wrapping_add(9)));
+    site.cluster.members[0].stop();
+    fs::create_dir_all(&later).unwrap();
+    fs::write(later.join(format!("{:020}-90-90-1800000000-7", 99)), "").unwrap();
+    site.cluster.start_all();
+    site.put(1, "v");
+    site.wait_for_upload();
+    site.expect(&format!("snapshot verify @/backups/{}", archive.display()), 0, "to revision 2 ");
+    assert_eq!(fs::read_dir(site.path("backups")).unwrap().count(), 2);
 }
 
 #[test]
@@ -358,10 +376,29 @@ fn the_retention_deletes_old_objects() {
 }
 
 #[test]
+fn a_revert_refuses_a_point_before_the_first_write() {
+    let site = Site::start("");
+    copy_directory(&site.path("backups"), &site.path("empty"));
+    site.put(1, "v");
+    site.expect("revert k --from @/empty --yes", 1, "precedes the first write");
+    site.expect("revert k --from @/empty --to 1 --yes", 0, "Reverted 1 key");
+}
+
+#[test]
+fn each_kind_of_backup_names_its_commands() {
+    let site = Site::start("");
+    site.expect("snapshot status @/backups", 1, "use `snapshot verify`");
+    site.expect("snapshot restore s3://bucket/path", 1, "`snapshot restore --from`");
+    site.expect("snapshot verify @/key", 1, "use `snapshot status`");
+    site.expect("snapshot verify @/backups --key-file @/missing", 1, "check the path");
+}
+
+#[test]
 fn invalid_settings_are_refused() {
     for (flags, reason) in [
         ("--backup-url gs://bucket", "its scheme is unknown"),
         ("--backup-url s3://id:secret@bucket", "has only a bucket and a path"),
+        ("--backup-url s3:/bucket/path", "a scheme needs two slashes"),
         ("--backup-retention 1d", "set --backup-url too"),
         ("--backup-url /backups --backup-retention 7", "such as 36h or 7d"),
         ("--backup-url /backups --backup-key-file /dev/null", "the key is too short"),

@@ -15,6 +15,7 @@ mod seal;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::fs::DirBuilder;
 use std::io::{self, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
@@ -116,6 +117,9 @@ impl Location {
             Some(("file", path)) if !path.starts_with('/') => {
                 return Err(invalid(&"its path is not absolute"));
             }
+            None if url.starts_with("s3:") || url.starts_with("file:") => {
+                return Err(invalid(&"a scheme needs two slashes"));
+            }
             Some(("file", _)) | None => {
                 let path = url.strip_prefix("file://").unwrap_or(url);
                 // An object's path cannot contain `..`.
@@ -137,15 +141,16 @@ impl Location {
         &self.url
     }
 
-    /// Returns the id of the last archive that `history` has begun with this key, or `history`.
-    pub(crate) async fn last_history(&self, history: u64, key: &Key) -> Result<u64, ArchiveError> {
+    /// Returns the ids of the archives that `history` has begun with this key, the last one first.
+    pub(crate) async fn archives(&self, history: u64, key: &Key) -> Result<Vec<u64>, ArchiveError> {
         let (listed, suffix) = (self.store.list_with_delimiter(Some(&self.path)).await?, key.id());
         let distances = listed.common_prefixes.iter().filter_map(|path| {
             let (id, _) = path.filename()?.split_once('-').filter(|(_, key)| *key == suffix)?;
             // The ids of other histories are random, and therefore far away.
             u32::try_from(u64::from_str_radix(id, 16).ok()?.wrapping_sub(history)).ok()
         });
-        Ok(history.wrapping_add(distances.max().unwrap_or(0).into()))
+        let distances = BTreeSet::from_iter(distances).into_iter().rev();
+        Ok(distances.map(|distance| history.wrapping_add(distance.into())).collect())
     }
 
     fn join(&self, name: &str) -> Self {

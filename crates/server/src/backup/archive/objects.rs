@@ -124,6 +124,12 @@ impl Listing {
         earlier.iter().rfind(|it| INSPECTED_AGE_MIN.as_secs() < newest.time.saturating_sub(it.time))
     }
 
+    /// Removes the objects that precede a checkpoint.
+    pub(super) fn begin_at(&mut self, checkpoint: Object) {
+        self.checkpoints.retain(|object| checkpoint.last <= object.last);
+        self.logs.retain(|object| checkpoint.last <= object.last);
+    }
+
     /// Returns whether the inspected objects belong to the log of `lineage`.
     pub(crate) fn belongs_to(&self, lineage: &Lineage) -> bool {
         let start = self.inspected_from().map_or(0, |object| object.last);

@@ -32,6 +32,16 @@ pub enum Target {
     Time(u64),
 }
 
+impl Target {
+    fn follows(self, object: &Object) -> bool {
+        match self {
+            Self::Latest => true,
+            Self::Revision(revision) => object.revision <= revision.unsigned_abs(),
+            Self::Time(time) => object.time < time,
+        }
+    }
+}
+
 /// A point that can be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Point {
@@ -84,7 +94,7 @@ pub fn restore(
     target: Target,
     progress: Progress<'_>,
 ) -> Result<Restored, ArchiveError> {
-    let mut reader = Reader::open(location, key, progress)?;
+    let mut reader = Reader::open(location, key, Some(target), progress)?;
     let newest = reader.newest;
     let url = reader.archive.url().to_owned();
     let failed = |problem: &dyn fmt::Display, last: Point| {
@@ -150,29 +160,32 @@ pub fn verify(
     key: Key,
     progress: Progress<'_>,
 ) -> Result<Verified, ArchiveError> {
-    let mut reader = Reader::open(location, key, progress)?;
+    let mut reader = Reader::open(location, key, None, progress)?;
     let Listing { checkpoints, logs, unknown } = &reader.listing;
     reader.total = checkpoints.iter().chain(logs).map(|object| object.bytes).sum();
     let mut result = Verified { url: reader.archive.url().to_owned(), ..Verified::default() };
     result.warnings.extend(unknown.iter().map(|name| format!("{name} is unknown, and ignored")));
     let end = reader.newest.last;
-    let mut current: Option<(Point, Replay)> = None;
+    let (mut current, mut errors) = (None::<(Point, Replay)>, Vec::new());
     for next in checkpoints.clone().into_iter().map(Some).chain([None]) {
         if let Some((first, mut replay)) = current.take() {
             match reader.advance(&mut replay, next.map_or(end, |it| it.last), Target::Latest) {
                 Ok(()) => current = Some((first, replay)),
                 Err((fault, last)) => {
                     let is_known = next.is_some_and(|it| it.first <= replay.index + 1);
-                    let is_known = is_known && matches!(fault, Fault::Gap(_));
-                    let list = if is_known { &mut result.warnings } else { &mut result.errors };
-                    list.push(format!("{fault}; the last point before that is {last}"));
+                    let text = format!("{fault}; the last point before that is {last}");
+                    match fault {
+                        Fault::Gap(_) if is_known => result.warnings.push(text),
+                        Fault::Gap(_) | Fault::Unusable(..) => errors.push((replay.index, text)),
+                        Fault::Differs(_) | Fault::Mixed(_) => result.errors.push(text),
+                    }
                     result.periods.push([first, last]);
                 }
             }
         }
         match next.map(|object| (object, reader.load(object))) {
             None => result.periods.extend(current.take().map(|(first, it)| [first, it.point()])),
-            Some((_, Err(problem))) => result.errors.push(problem),
+            Some((object, Err(problem))) => errors.push((object.last, problem)),
             Some((object, Ok(loaded))) => {
                 let (first, replayed) = current.take().unzip();
                 match replayed.map(|it| it.state.digest() == loaded.state.digest()) {
@@ -183,7 +196,15 @@ pub fn verify(
             }
         }
     }
-    result.errors.append(&mut reader.bypassed);
+    // The leader may have deleted expired objects since the listing.
+    let now = reader.runtime.block_on(reader.archive.list(false, u64::MAX))?;
+    let oldest = now.checkpoints.first().map_or(0, |object| object.last);
+    for (index, text) in errors.into_iter().chain(reader.bypassed) {
+        match index < oldest {
+            true => result.warnings.push(format!("a part has expired meanwhile: {text}")),
+            false => result.errors.push(text),
+        }
+    }
     if let Some(mixed) = reader.fork.map(|fork| Fault::Mixed(fork.objects.into()).to_string())
         && !result.errors.iter().any(|error| error.starts_with(&mixed))
     {
@@ -256,16 +277,29 @@ struct Reader<'a> {
     done: u64,
     total: u64,
     digests: u64,
-    /// The faults of log objects whose entries other objects also have.
-    bypassed: Vec<String>,
+    /// The faults of log objects whose entries other objects also have, and the preceding indexes.
+    bypassed: Vec<(u64, String)>,
 }
 
 impl<'a> Reader<'a> {
-    fn open(location: &Location, key: Key, progress: Progress<'a>) -> Result<Self, ArchiveError> {
+    /// Lists the archive for a restore of `target`, or else for a verification.
+    fn open(
+        location: &Location,
+        key: Key,
+        target: Option<Target>,
+        progress: Progress<'a>,
+    ) -> Result<Self, ArchiveError> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let (archive, mut listing) = runtime.block_on(find(location, key))?;
         let newest = *listing.newest().expect("an archive has a checkpoint");
-        let fork = runtime.block_on(find_fork(&archive, &listing))?;
+        let mut fork = runtime.block_on(find_fork(&archive, &listing))?;
+        // A leader does not notice a fork before the part that it inspects. That part must work.
+        if let Some(&start) = listing.inspected_from().filter(|_| fork.is_some())
+            && target.is_some_and(|target| target.follows(&start))
+        {
+            listing.begin_at(start);
+            fork = runtime.block_on(find_fork(&archive, &listing))?;
+        }
         listing.checkpoints.retain(|it| fork.is_none_or(|fork| it.last < fork.index));
         let (done, total, digests, bypassed) = Default::default();
         Ok(Self {
@@ -285,11 +319,7 @@ impl<'a> Reader<'a> {
     /// Loads the newest intact checkpoint that precedes `target`. Also returns the faults of those
     /// that it skipped.
     fn load_before(&mut self, target: Target) -> Result<(Replay, Vec<String>), ArchiveError> {
-        let precedes = |object: &Object| match target {
-            Target::Latest => true,
-            Target::Revision(revision) => object.revision <= revision.unsigned_abs(),
-            Target::Time(time) => object.time < time,
-        };
+        let precedes = |object: &Object| target.follows(object);
         let (before, after): (Vec<_>, Vec<_>) =
             self.listing.checkpoints.iter().copied().partition(precedes);
         let mut problems = Vec::new();
@@ -352,12 +382,12 @@ impl<'a> Reader<'a> {
             self.on_read(object.bytes);
             match bytes.map_err(io::Error::other).and_then(|bytes| archive.decode(object, &bytes)) {
                 Ok(log) => self.digests += u64::from(replay.apply(&log, limit, target)?),
-                Err(error) => faults.push((object.last, Fault::Unusable(object, error))),
+                Err(error) => faults.push((object, Fault::Unusable(object, error))),
             }
         }
         let (bypassed, blocking): (Vec<_>, Vec<_>) =
-            faults.into_iter().partition(|(last, _)| *last <= replay.index);
-        self.bypassed.extend(bypassed.iter().map(|(_, fault)| fault.to_string()));
+            faults.into_iter().partition(|(object, _)| object.last <= replay.index);
+        self.bypassed.extend(bypassed.iter().map(|(it, fault)| (it.last - 1, fault.to_string())));
         if replay.has_arrived || end <= replay.index {
             return Ok(());
         }

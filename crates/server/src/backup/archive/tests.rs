@@ -324,6 +324,30 @@ fn a_second_log_is_found_without_an_overlap() {
     }
 }
 
+/// The leader does not inspect the old objects, so it would not replace the archive.
+#[test]
+fn an_old_fork_does_not_block_the_part_that_the_leader_inspects() {
+    let mut source = Source::filled(1, Key::default());
+    source.copy(&[(false, 30, Upload::Nothing)]).run(&[(false, 5, Upload::Log)]);
+    source.uploaded = 40;
+    source.run(&[(false, 1, Upload::LogAndCheckpoint)]);
+    assert!(source.restore(Target::Latest).unwrap_err().contains("two copies"));
+    source.run(&[(false, 700, Upload::LogAndCheckpoint)]);
+    assert_eq!(source.restore(Target::Latest), Ok(742));
+    assert!(source.restore(Target::Revision(33)).unwrap_err().contains("two copies"));
+    assert!(source.verify().errors.concat().contains("two copies"));
+}
+
+#[test]
+fn objects_that_expire_during_a_verification_are_no_error() {
+    let source = Source::filled(1, Key::default());
+    let expired = [(Kind::Checkpoint, 1, 0), (Kind::Log, 1, 10), (Kind::Log, 11, 20)];
+    let expired = expired.map(|(kind, first, last)| source.file(kind, first, last));
+    let expire = |_, _| expired.iter().for_each(|file| drop(fs::remove_file(file)));
+    let found = verify(&source.location(), Key::default(), &expire).unwrap();
+    assert_eq!((found.errors.len(), found.warnings.len()), (0, 1), "{found:?}");
+}
+
 #[test]
 fn a_forged_object_proves_no_second_log() {
     let source = Source::filled(1, key(1));
@@ -355,12 +379,11 @@ fn a_checkpoint_hides_no_other_log() {
 }
 
 #[test]
-fn the_last_archive_of_a_history_is_found_without_the_earlier_ones() {
+fn the_archives_of_a_history_are_found_without_the_earlier_ones() {
     let source = Source::filled(1, key(1));
-    let last =
-        |history, key| source.runtime.block_on(source.location().last_history(history, &key));
-    let found = [last(u64::MAX, key(1)), last(u64::MAX, key(2)), last(1 << 40, key(1))];
-    assert_eq!(found.map(Result::unwrap), [1, u64::MAX, 1 << 40]);
+    let ids = |history, key| source.runtime.block_on(source.location().archives(history, &key));
+    let found = [ids(u64::MAX, key(1)), ids(u64::MAX, key(2)), ids(1 << 40, key(1))];
+    assert_eq!(found.map(Result::unwrap), [vec![1], vec![], vec![]]);
 }
 
 #[test]
