@@ -437,6 +437,9 @@ async fn all_ready(servers: &[Server]) {
 /// Stops the members. The leader stops last, so that the followers do not log its loss.
 async fn stop(mut servers: Vec<Server>) -> Result<()> {
     servers.sort_by_key(Server::is_leader);
+    if let Some(leader) = servers.last() {
+        leader.flush_backup().await;
+    }
     for server in servers {
         if let failed @ Halted::Failed(_) = server.stop().await {
             bail!("unclean shutdown: {failed}");

@@ -5,9 +5,10 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use quorate_cluster::ports;
 use quorate_cluster::process::{Outcome, Process, WAIT_MAX, quorate, run};
+use quorate_cluster::{ports, wait_for};
 use rustix::process::Signal;
+use tokio::runtime::Runtime;
 
 /// The maximum time from the start until the cluster is ready.
 const READY_MAX: Duration = Duration::from_secs(3);
@@ -99,6 +100,24 @@ fn keys_are_replicated_and_survive_a_restart() {
     }
     assert_eq!(dev.prints(0, &["del", "colour/", "--prefix"]), "2\n");
     dev.stop();
+}
+
+#[test]
+fn the_backup_has_the_last_write_before_a_stop() {
+    let (directory, ports) = (tempfile::tempdir().unwrap(), three_ports());
+    let list: Vec<_> = ports.iter().map(u16::to_string).collect();
+    let mut command = quorate(&["dev", "--client-ports", &list.join(","), "--backup-url", "b"]);
+    let mut process = Process::spawn(command.current_dir(directory.path()));
+    process.stdout.wait_for("ready after");
+    let verify = || run(&["snapshot", "verify", directory.path().join("b").to_str().unwrap()]);
+    let is_intact = async || (verify().code == Some(0)).then_some(());
+    Runtime::new().unwrap().block_on(wait_for("the first checkpoint", is_intact));
+    let endpoint = format!("127.0.0.1:{}", ports[0]);
+    assert_eq!(run(&["put", "k", "v", "--endpoints", &endpoint]).stdout, "OK\n");
+    process.signal(Signal::INT);
+    assert!(process.wait(WAIT_MAX).success(), "{}", process.stderr.text());
+    let report = verify();
+    assert!(report.code == Some(0) && report.stdout.contains("to revision 2 "), "{report:?}");
 }
 
 #[test]

@@ -410,9 +410,7 @@ impl Server {
         let node = &self.member.node;
         self.member.begin_stop();
         // The other members may be stopping too, so the last writes cannot wait for a successor.
-        if let Some(uploads) = &self.member.uploads {
-            timeout(self.stop_step_timeout, uploads.flush(node.status().applied_index)).await.ok();
-        }
+        self.flush_backup().await;
         if self.is_leader() {
             match timeout(self.stop_step_timeout, node.transfer_leadership(None)).await {
                 Ok(Ok(to)) => {
@@ -429,6 +427,15 @@ impl Server {
         let calls = timeout(ServerConfig::CLIENT_TIMEOUT, self.member.is_stopping.closed());
         if calls.await.is_err() || timeout(self.stop_step_timeout, node.flush()).await.is_err() {
             tracing::warn!("stopping with pending requests; their outcome is unknown");
+        }
+    }
+
+    /// Waits until the continuous backup has the applied writes, for at most an election timeout.
+    /// It returns at once if this member does not upload.
+    pub async fn flush_backup(&self) {
+        if let Some(uploads) = &self.member.uploads {
+            let index = self.member.node.status().applied_index;
+            timeout(self.stop_step_timeout, uploads.flush(index)).await.ok();
         }
     }
 
