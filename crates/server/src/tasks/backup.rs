@@ -165,6 +165,7 @@ impl Uploader<'_> {
         }
         let listing = self.select(is_foreign).await?;
         self.archive.claim(self.token).await?;
+        self.update(|it| it.archive = Some(self.archive.url().to_owned()));
         let start = listing.end().unwrap_or(self.lineage().await?.last_command().value());
         self.uploaded.set((start, start));
         self.restorable.set(None);

@@ -275,7 +275,9 @@ fn a_new_leader_continues_its_archive_although_a_copy_has_begun_a_later_one() {
     site.cluster.start_all();
     site.put(1, "v");
     site.wait_for_upload();
-    site.expect(&format!("snapshot verify @/backups/{}", archive.display()), 0, "to revision 2 ");
+    let url = site.fill(&format!("@/backups/{}", archive.display()));
+    site.wait_for("the archive's URL", |status| status["backup"]["archive"] == *url);
+    site.expect(&format!("snapshot verify {url}"), 0, "to revision 2 ");
     assert_eq!(fs::read_dir(site.path("backups")).unwrap().count(), 2);
 }
 

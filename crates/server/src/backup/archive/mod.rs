@@ -289,7 +289,9 @@ impl Archive {
     pub(crate) async fn claim(&self, token: [u8; 8]) -> Result<(), ArchiveError> {
         self.create()?;
         let path = self.location.path.clone().join(CLAIM);
-        Ok(self.location.store.put(&path, token.to_vec().into()).await.map(drop)?)
+        let result = self.location.store.put(&path, token.to_vec().into()).await;
+        let failed = |error| format!("cannot write '{CLAIM}': {}", ArchiveError::from(error));
+        result.map(drop).map_err(|error| ArchiveError(failed(error)))
     }
 
     pub(crate) async fn is_claimed_by(&self, token: [u8; 8]) -> Result<bool, ArchiveError> {

@@ -26,6 +26,8 @@ pub(crate) struct Uploads {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Progress {
+    /// The URL of the archive, once the leader has claimed one.
+    pub(crate) archive: Option<String>,
     /// The last time at which the archive had all applied entries, or else the election's time.
     pub(crate) complete_at: Instant,
     /// The index and the revision at that time.
@@ -38,8 +40,9 @@ pub(crate) struct Progress {
 
 impl Progress {
     pub(crate) fn new() -> Self {
-        let (complete, checkpoint_time, log_error, checkpoint_error) = Default::default();
-        Self { complete_at: Instant::now(), complete, checkpoint_time, log_error, checkpoint_error }
+        let (archive, complete, checkpoint_time, log_error, checkpoint_error) = Default::default();
+        let complete_at = Instant::now();
+        Self { archive, complete_at, complete, checkpoint_time, log_error, checkpoint_error }
     }
 
     pub(crate) fn error(&self) -> Option<&str> {
@@ -53,6 +56,7 @@ pub(crate) struct UploadStatus {
     url: String,
     is_encrypted: bool,
     is_uploader: bool,
+    archive: Option<String>,
     pub(crate) age_ms: Option<u64>,
     pub(crate) revision: Option<i64>,
     pub(crate) checkpoint_age_ms: Option<u64>,
@@ -89,6 +93,7 @@ impl Uploads {
             url: self.config.location.url().to_owned(),
             is_encrypted: self.config.key.is_secret(),
             is_uploader: progress.is_some(),
+            archive: progress.and_then(|it| it.archive.clone()),
             age_ms: age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
             revision: progress.and_then(|it| Some(it.complete?.1)),
             checkpoint_age_ms: checkpoint_age.map(|seconds| seconds.saturating_mul(1000)),

@@ -436,7 +436,8 @@ async fn find(location: &Location, key: Key) -> Result<(Archive, Listing), Archi
             format!("{} (to revision {revision}, {})", archive.url(), format_time(*time))
         };
         let lines = Vec::from_iter(found.iter().map(line)).join(" or ");
-        return Err(ArchiveError(format!("{url} has several archives; use {lines}")));
+        let hint = "a running leader names its own in GET /status";
+        return Err(ArchiveError(format!("{url} has several archives; use {lines}; {hint}")));
     }
     let none = || ArchiveError(format!("{url} has no archive; use the members' --backup-url"));
     let (_, archive, listing) = found.pop().ok_or_else(none)?;
