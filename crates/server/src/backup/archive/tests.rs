@@ -40,7 +40,7 @@ struct Source {
     uploaded: u64,
 }
 
-/// What a leader uploads after some writes.
+/// The upload of a leader after some writes.
 #[derive(Clone, Copy, Debug)]
 enum Upload {
     Nothing,
@@ -50,7 +50,7 @@ enum Upload {
     CheckpointAfterGap,
 }
 
-/// Whether an election comes first, the number of writes, and the upload.
+/// A flag for a preceding election, the number of writes, and the upload.
 type Step = (bool, u64, Upload);
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
