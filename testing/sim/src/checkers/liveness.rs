@@ -16,6 +16,8 @@
 //! - If all members are healed and support a higher version, the cluster version rises.
 //! - Once renewals stop, all leases end. All watchers reach the last revision.
 
+use std::time::Duration;
+
 use quorate_log::DiskSpace;
 use quorate_raft::{Index, Membership, NodeId};
 use quorate_replica::{RawStateMachine, Replica};
@@ -123,6 +125,23 @@ impl<W: Workload> World<W> {
     /// Returns whether the disks stay slow after the healing. Client leases would not survive that.
     pub(crate) fn has_slow_disks(&self) -> bool {
         self.schedule.settings.slow_writes > 0 && self.coordination.is_none()
+    }
+
+    /// Checks that a leader resigns because of its disk only after a long and unusual delay.
+    ///
+    /// A needless transfer costs only an election, which the other checkers tolerate during faults.
+    /// The steady phase forbids it, but there a quorum's disks are as slow as the leader's.
+    pub(crate) fn check_slow_disk(&self, member: usize, own: Duration, others: Duration) {
+        // A leader with a backlog has the lowest threshold.
+        let threshold = Duration::from_micros(self.schedule.settings.election_timeout) / 4;
+
+        ensure!(
+            threshold <= own && 4 * others <= own,
+            Liveness,
+            "member {} transfers its leadership because a write has waited for only {own:?}, while \
+             a quorum needed {others:?}",
+            member + 1
+        );
     }
 
     /// Returns the extra time that slow disks need to converge.

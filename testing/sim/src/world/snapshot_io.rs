@@ -252,7 +252,10 @@ impl<W: Workload> World<W> {
                 );
                 Mark::StateMissing
             }
-            Notice::SlowDisk { .. } => Mark::TransferForSpeed,
+            Notice::SlowDisk { own, others } => {
+                self.check_slow_disk(member, *own, *others);
+                Mark::TransferForSpeed
+            }
             Notice::Log(quorate_log::Note::TornTail { .. }) => Mark::TornTail,
             Notice::Replaced { .. }
             | Notice::Rejoining { .. }
