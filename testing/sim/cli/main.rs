@@ -8,6 +8,7 @@ mod profiles;
 mod progress;
 mod replay;
 mod run;
+mod script;
 mod summary;
 
 use std::fs::File;
@@ -51,6 +52,7 @@ struct Arguments {
 enum Command {
     Run(run::Run),
     Replay(replay::Replay),
+    Script(script::Script),
     /// Show the profiles, the kinds of faults and the checkers
     Profiles,
 }
@@ -59,6 +61,7 @@ fn main() -> ExitCode {
     let outcome = match Arguments::parse().command {
         Command::Run(run) => run.run(),
         Command::Replay(replay) => replay.run(),
+        Command::Script(script) => script.run(),
         Command::Profiles => print(&profiles::text(), false).map(|()| ExitCode::SUCCESS),
     };
     outcome.unwrap_or_else(|error| {

@@ -261,3 +261,21 @@ fn profiles_kinds_and_checkers_are_shown() {
         assert!(text.contains(part), "{part} is missing in:\n{text}");
     }
 }
+
+#[test]
+fn a_script_inherits_the_settings_that_it_omits() {
+    let directory = TempDir::new().unwrap();
+    let path = directory.path().join("script.toml").display().to_string();
+    fs::write(&path, "settings.duration = 1_000_000\nsettings.limits.txn_ops = 7").unwrap();
+
+    let schedule = Schedule::parse(&prints(&["script", &path, "--expand", "9"])).unwrap();
+    assert_eq!(schedule.seed, 9);
+    assert_eq!(schedule.settings.limits.txn_ops, 7);
+    assert_eq!(schedule.settings.members, 3);
+    assert_eq!(prints(&["script", &path, "--seeds", "2"]), "0 of 2 seeds failed\n");
+
+    fs::write(&path, "settings.memebrs = 5").unwrap();
+    let outcome = run(&["script", &path]);
+    assert_eq!(outcome.code, Some(2));
+    assert!(outcome.stderr.contains("memebrs"), "{outcome:?}");
+}

@@ -9,6 +9,7 @@ mod generate;
 pub(crate) mod leases;
 pub(crate) mod profile;
 pub(crate) mod random;
+mod script;
 mod upgrades;
 
 use serde::{Deserialize, Serialize};
