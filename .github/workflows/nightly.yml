@@ -3,6 +3,11 @@ on:
   schedule:
     - cron: "17 2 * * *"
   workflow_dispatch:
+    inputs:
+      full:
+        description: Run the whole lists and the full amounts
+        type: boolean
+        default: false
 permissions:
   contents: read
 
@@ -13,16 +18,18 @@ jobs:
       steps: ${{ steps.list.outputs.steps }}
     steps:
       - uses: actions/checkout@v4
+      # Steps that share builds share a job. In a full run, they could exceed its six hours.
       - id: list
-        run: echo "steps=$(.ci/nightly --list | jq -Rc 'split(" ")')" >>"$GITHUB_OUTPUT"
+        run: echo "steps=$(.ci/nightly "$LIST" | jq -Rnc '[inputs]')" >>"$GITHUB_OUTPUT"
+        env:
+          LIST: ${{ inputs.full && '--list' || '--groups' }}
 
-  # Each step has its own job, because a job may last at most six hours.
   step:
     needs: list
     strategy:
       fail-fast: false
       matrix:
-        step: ${{ fromJSON(needs.list.outputs.steps) }}
+        steps: ${{ fromJSON(needs.list.outputs.steps) }}
     runs-on: ubuntu-24.04
     container:
       image: rust:1.95-bookworm
@@ -32,6 +39,15 @@ jobs:
         with:
           fetch-depth: 0
       - uses: ./.github/actions/setup
-      - run: .ci/nightly "$STEP"
+      - name: Install the runtimes of the real clients
+        if: contains(matrix.steps, 'clients')
+        run: apt-get install -y -qq --no-install-recommends default-jdk-headless maven npm postgresql
+      - run: echo "$STEPS" | xargs .ci/nightly
         env:
-          STEP: ${{ matrix.step }}
+          STEPS: ${{ matrix.steps }}
+          QUORATE_NIGHTLY_FULL: ${{ inputs.full && '1' || '0' }}
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: ${{ matrix.steps }}
+          path: target/nightly

@@ -17,6 +17,7 @@ jobs:
       - uses: ./.github/actions/setup
       - run: .ci/nightly packages
         env:
+          QUORATE_NIGHTLY_FULL: "1"
           QUORATE_MAINTAINER: ${{ vars.QUORATE_MAINTAINER }}
       - name: Check that the tag names the version
         run: test -f "target/packages/quorate-${GITHUB_REF_NAME#v}-image.tar"

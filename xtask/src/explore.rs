@@ -14,6 +14,11 @@ const DOCUMENT: &str = "docs/testing/exhaustive-check.md";
 
 /// Runs the command with its arguments. The check itself prints the help text.
 pub(crate) fn run(root: &Path, arguments: &[&str]) -> anyhow::Result<()> {
+    if arguments == ["--mutants", "--list"] {
+        let document = read_document(root)?;
+        return listed(&document).iter().try_for_each(|(name, _)| print(&format!("{name}\n")));
+    }
+
     let wants_help = arguments.iter().any(|argument| ["--help", "-h"].contains(argument));
     if let (["--mutants", rest @ ..], false) = (arguments, wants_help) {
         return hunt_all(root, rest);
@@ -44,8 +49,7 @@ fn build(tree: &Path, target: &Path) -> anyhow::Result<PathBuf> {
 fn hunt_all(root: &Path, arguments: &[&str]) -> anyhow::Result<()> {
     let mut parts = arguments.splitn(2, |&argument| argument == "--bounds");
     let (names, bounds) = (parts.next().unwrap_or_default(), parts.next());
-    let document = std::fs::read_to_string(root.join(DOCUMENT))
-        .with_context(|| format!("cannot read {DOCUMENT}"))?;
+    let document = read_document(root)?;
     let listed = listed(&document);
     let names: Vec<&str> = match names {
         [] => listed.iter().map(|&(name, _)| name).collect(),
@@ -98,6 +102,10 @@ fn hunt(
 /// Returns the line that reports a confirmed violation, or a situation that no run reaches.
 fn finding(output: &str) -> Option<&str> {
     output.lines().find(|line| line.contains(": VIOLATED ") || line.contains(": NOT REACHED "))
+}
+
+fn read_document(root: &Path) -> anyhow::Result<String> {
+    std::fs::read_to_string(root.join(DOCUMENT)).with_context(|| format!("cannot read {DOCUMENT}"))
 }
 
 /// Returns each mutant in the table below the heading `Found`, with the bound of its row.

@@ -26,6 +26,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 const USAGE: &str = "\
 Usage: cargo xtask explore [BOUND]...
        cargo xtask explore --mutants [MUTANT]... [--bounds BOUND...]
+       cargo xtask explore --mutants --list
 
 Explores all runs of three Raft cores within each bound, or within all bounds. Stops at the first
 violation and prints a run that shows it.

@@ -34,13 +34,17 @@ impl<'a> Upgrade<'a> {
     /// Builds the binaries, and checks that the upgrade passes without a mutant.
     pub(super) fn new(hunter: &'a Hunter) -> Result<Self> {
         print("building the test of an upgrade\n")?;
+        let began = Instant::now();
         let faults = build(hunter, &["--package=quorate-faults"])?;
         let built = build(hunter, &["--package=quorate"])?;
         // The next build replaces this file.
         let old = built.with_extension("old");
         std::fs::copy(built, &old).context("cannot save the old binary")?;
         let upgrade = Self { hunter, faults, old };
-        if let Some(Failed { failures, .. }) = upgrade.run(&upgrade.build_new()?)? {
+        let new = upgrade.build_new()?;
+        print(&format!("built in {:.1} s\n", began.elapsed().as_secs_f32()))?;
+
+        if let Some(Failed { failures, .. }) = upgrade.run(&new)? {
             bail!("the unchanged tree fails the upgrade: {failures}");
         }
         print("unchanged: the upgrade passed\n")?;
