@@ -5,11 +5,12 @@ use anyhow::{Context, bail};
 use super::patch::Mutant;
 
 pub(crate) const USAGE: &str = "\
-Usage: cargo xtask mutants [NAME]… [--simulated] [--seeds N] [--part I/K] [--list]
+Usage: cargo xtask mutants [NAME]… [--simulated] [--random] [--seeds N] [--part I/K] [--list]
 
   NAME         only these mutants: files of testing/mutants/, without their extension;
                a final * selects by prefix, as in 'blind-*'
   --simulated  only the mutants that the simulator hunts, not those that tests must detect
+  --random     ignore the scripts, and hunt their mutants with random schedules too
   --seeds N    maximum number of seeds for one mutant (default 500)
   --part I/K   only every K-th mutant, from the I-th on
   --list       list the mutants and their rules without testing them
@@ -22,6 +23,7 @@ const SEEDS: u64 = 500;
 pub(super) struct Arguments {
     pub(super) names: Vec<String>,
     pub(super) is_simulated: bool,
+    pub(super) is_random: bool,
     pub(super) seeds: u64,
     pub(super) part: Option<Part>,
     pub(super) list: bool,
@@ -36,8 +38,14 @@ pub(super) struct Part {
 
 impl Arguments {
     pub(super) fn parse(arguments: &[&str]) -> anyhow::Result<Self> {
-        let mut parsed =
-            Self { names: Vec::new(), is_simulated: false, seeds: SEEDS, part: None, list: false };
+        let mut parsed = Self {
+            names: Vec::new(),
+            is_simulated: false,
+            is_random: false,
+            seeds: SEEDS,
+            part: None,
+            list: false,
+        };
         let mut rest = arguments.iter().copied();
         while let Some(argument) = rest.next() {
             let (option, joined) = match argument.split_once('=') {
@@ -52,6 +60,7 @@ impl Arguments {
                 "--seeds" => parsed.seeds = number(value()?, option)?,
                 "--part" => parsed.part = Some(Part::parse(value()?)?),
                 "--simulated" if joined.is_none() => parsed.is_simulated = true,
+                "--random" if joined.is_none() => parsed.is_random = true,
                 "--list" if joined.is_none() => parsed.list = true,
                 _ if option.starts_with('-') => bail!("unknown option {argument}\n\n{USAGE}"),
                 _ => parsed.names.push(argument.trim_end_matches(".patch").to_owned()),
@@ -98,7 +107,15 @@ pub(super) fn select(all: &[Mutant], arguments: &Arguments) -> anyhow::Result<Ve
     let is_simulated = |it: &Mutant| it.package().or(it.upgrade_failure()).is_none();
     let named = named.filter(|mutant| !arguments.is_simulated || is_simulated(mutant));
     let Part { first, of } = arguments.part.unwrap_or(Part { first: 1, of: 1 });
-    Ok(named.skip(first - 1).step_by(of).collect())
+    let mut chosen: Vec<_> = named.skip(first - 1).step_by(of).collect();
+
+    if arguments.is_random {
+        for mutant in &mut chosen {
+            mutant.script = None;
+        }
+    }
+
+    Ok(chosen)
 }
 
 #[cfg(test)]

@@ -24,6 +24,9 @@ const SLOWNESS_MAX: u32 = 10;
 /// The timeout for a rarely visible mutant, for which all seeds run.
 const COUNT_MAX: Duration = Duration::from_secs(3600);
 
+/// The number of seeds with which a script runs.
+pub(super) const SCRIPT_SEEDS: u64 = 10;
+
 /// The additional address space for each thread of the simulator, in KiB.
 const THREAD_MEMORY_KIB: usize = 512 << 10;
 
@@ -71,6 +74,13 @@ impl fmt::Display for Limit {
 pub(super) struct Share {
     pub(super) failed: u64,
     pub(super) seeds: u64,
+}
+
+/// The failure of one seed of a script.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Violation {
+    pub(super) checker: String,
+    pub(super) message: String,
 }
 
 /// The builder and runner of the simulator and the tests in the copy.
@@ -129,7 +139,7 @@ impl Hunter {
         let count = u32::try_from(seeds).unwrap_or(u32::MAX);
         let usual = self.pace.saturating_mul(count);
         let at_most = HUNT_MAX.max(usual.saturating_mul(SLOWNESS_MAX));
-        match self.run(&["--profile", profile], seeds, switch, at_most)? {
+        match self.run(&["run", "--no-shrink", "--profile", profile], seeds, switch, at_most)? {
             End::Exceeded(limit) => Ok(Found::Exceeded(limit)),
             End::Died(how) => Ok(Found::Died { how }),
             End::Ended { status, line } => read(status, &line, found),
@@ -138,11 +148,13 @@ impl Hunter {
 
     /// Runs all seeds and returns the number of failures.
     pub(super) fn count(&self, profile: &str, seeds: u64, switch: usize) -> anyhow::Result<Share> {
-        match self.run(&["--profile", profile, "--keep-going"], seeds, switch, COUNT_MAX)? {
-            End::Exceeded(limit) => bail!("the simulator exceeded {limit}"),
-            End::Died(how) => bail!("the simulator {how}"),
-            End::Ended { status, line } => read(status, &line, share),
-        }
+        let arguments = ["run", "--no-shrink", "--profile", profile, "--keep-going"];
+        self.run(&arguments, seeds, switch, COUNT_MAX)?.summary(share)
+    }
+
+    /// Runs a script with [`SCRIPT_SEEDS`] seeds, and returns their failures.
+    pub(super) fn run_script(&self, path: &str, switch: usize) -> anyhow::Result<Vec<Violation>> {
+        self.run(&["script", path], SCRIPT_SEEDS, switch, HUNT_MAX)?.summary(violations)
     }
 
     fn run(
@@ -152,11 +164,11 @@ impl Hunter {
         switch: usize,
         at_most: Duration,
     ) -> anyhow::Result<End> {
+        // The simulator starts one thread for each core.
         let jobs = thread::available_parallelism().map_or(1, usize::from);
         let memory_kib = MEMORY_KIB_MAX + jobs * THREAD_MEMORY_KIB;
         let mut command = limited(&self.program(), "unlimited", memory_kib);
-        command.args(["run", "--json", "--no-shrink"]).args(arguments);
-        command.args(["--seeds", &seeds.to_string(), "--jobs", &jobs.to_string()]);
+        command.args(arguments).args(["--json", "--seeds", &seeds.to_string()]);
         command.env(ACTIVE_VARIABLE, switch.to_string()).current_dir(&self.tree);
         let status = self.runner.run(&mut command, Some(at_most))?;
         end(status, &self.runner.stdout()?, &self.runner.stderr()?)
@@ -173,6 +185,17 @@ enum End {
     },
     Died(String),
     Exceeded(Limit),
+}
+
+impl End {
+    /// Extracts a result from the summary. Fails unless the process has exited normally.
+    fn summary<T>(self, extract: fn(&Value) -> Option<T>) -> anyhow::Result<T> {
+        match self {
+            Self::Exceeded(limit) => bail!("the simulator exceeded {limit}"),
+            Self::Died(how) => bail!("the simulator {how}"),
+            Self::Ended { status, line } => read(status, &line, extract),
+        }
+    }
 }
 
 /// The status of a program whose main thread panicked.
@@ -225,6 +248,17 @@ fn found(summary: &Value) -> Option<Found> {
 
 fn share(summary: &Value) -> Option<Share> {
     Some(Share { failed: summary["failed"].as_u64()?, seeds: summary["seeds"].as_u64()? })
+}
+
+fn violations(summary: &Value) -> Option<Vec<Violation>> {
+    let violation = |failure: &Value| {
+        Some(Violation {
+            checker: failure["checker"].as_str()?.to_owned(),
+            message: failure["message"].as_str()?.replace('\n', " "),
+        })
+    };
+
+    summary["failures"].as_array()?.iter().map(violation).collect()
 }
 
 #[cfg(test)]

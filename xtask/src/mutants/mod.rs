@@ -27,7 +27,7 @@ use anyhow::{Context, bail};
 use crate::print;
 use arguments::{Arguments, select};
 use copy::Patched;
-use hunt::{Found, Hunter, NO_SWITCH};
+use hunt::{Found, Hunter, NO_SWITCH, Violation};
 use patch::{Expectation, Mutant};
 use process::Build;
 use report::{Outcome, Verdict, summary};
@@ -183,6 +183,14 @@ fn check_unpatched(
         }
         return print(&format!("unchanged: the tests of {package} passed\n"));
     }
+
+    for script in BTreeSet::from_iter(mutants.iter().flat_map(|mutant| &mutant.script)) {
+        if let Some(Violation { checker, message }) = hunter.run_script(script, NO_SWITCH)?.pop() {
+            bail!("the unchanged tree fails: {script}, {checker}: {message}");
+        }
+        print(&format!("unchanged: {script} passed\n"))?;
+    }
+
     for profile in mutants.iter().map(|mutant| &mutant.profile).collect::<BTreeSet<_>>() {
         match hunter.warm_up(profile, UNPATCHED_SEEDS)? {
             Found::Survived { seeds } => {
@@ -211,9 +219,10 @@ fn hunt_one(
     let building = began.elapsed();
     let verdict = patched.and_then(|_patched| {
         Ok(match &mutant.expectation {
-            Expectation::Caught => {
-                Verdict::of(mutant, hunter.hunt(&mutant.profile, seeds, switch)?)
-            }
+            Expectation::Caught => match &mutant.script {
+                Some(script) => Verdict::of_script(mutant, hunter.run_script(script, switch)?),
+                None => Verdict::of(mutant, hunter.hunt(&mutant.profile, seeds, switch)?),
+            },
             Expectation::OneSeedIn(seldom) => {
                 let count = seeds.max(EXPECTED_SEEDS);
                 Verdict::of_share(*seldom, hunter.count(&mutant.profile, count, switch)?)

@@ -69,6 +69,8 @@ pub(crate) struct Mutant {
     pub(super) group: String,
     /// The simulator's profile that shows it.
     pub(super) profile: String,
+    /// The path of the script that shows it, if few random seeds do.
+    pub(super) script: Option<String>,
     pub(super) expectation: Expectation,
     /// The whole file. Git ignores the header.
     pub(super) text: String,
@@ -153,7 +155,7 @@ pub(super) fn parse(name: &str, text: &str) -> anyhow::Result<Mutant> {
             .map(|(key, value)| (key.trim(), value.trim()))
             .filter(|(_, value)| !value.is_empty())
             .ok_or_else(|| anyhow!("the line {line:?} is not a key, a colon and a value"))?;
-        if !["rule", "checker", "group", "profile", "expect"].contains(&key) {
+        if !["rule", "checker", "group", "profile", "script", "expect"].contains(&key) {
             bail!("there is no field {key:?}");
         }
         if fields.iter().any(|&(known, _)| known == key) {
@@ -179,6 +181,7 @@ pub(super) fn parse(name: &str, text: &str) -> anyhow::Result<Mutant> {
         checkers,
         group,
         profile: field("profile").unwrap_or("standard").to_owned(),
+        script: field("script").map(|name| format!("testing/mutants/scripts/{name}.toml")),
         expectation: field("expect").map_or(Ok(Expectation::Caught), Expectation::parse)?,
         text: text.to_owned(),
         files: files(text)?,
@@ -219,6 +222,8 @@ fn files(text: &str) -> anyhow::Result<Vec<String>> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     const GOOD: &str = "\
@@ -286,6 +291,18 @@ group: election
         };
         let stale: Vec<String> = mutants.iter().map(Mutant::file).filter(is_stale).collect();
         assert_eq!(stale, [""; 0], "adapt these patches to the sources, or delete them");
+    }
+
+    #[test]
+    fn the_headers_name_exactly_the_existing_scripts() {
+        let root = crate::root();
+        let (mutants, _) = load(&root.join("testing/mutants")).unwrap();
+        let named = mutants.into_iter().filter_map(|mutant| Some(root.join(mutant.script?)));
+
+        let entries = std::fs::read_dir(root.join("testing/mutants/scripts")).unwrap();
+        let existing = entries.map(|entry| entry.unwrap().path());
+
+        assert_eq!(BTreeSet::from_iter(named), BTreeSet::from_iter(existing));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use super::hunt::{Found, Limit, Share};
+use super::hunt::{Found, Limit, SCRIPT_SEEDS, Share, Violation};
 use super::patch::Mutant;
 
 /// The result for one mutant.
@@ -32,6 +32,8 @@ pub(super) enum Verdict {
     Exceeded(Limit),
     /// The failure rate is as expected.
     Seldom(Share),
+    /// Expected checkers detected the mutant in most seeds of its script.
+    SeenByScript(Share),
     /// The tests of a package detected the mutant.
     SeenByTests {
         package: String,
@@ -71,6 +73,25 @@ impl Verdict {
         }
     }
 
+    /// Returns the verdict for a mutant whose script has failed with `violations`.
+    pub(super) fn of_script(mutant: &Mutant, violations: Vec<Violation>) -> Self {
+        let mut share = Share { failed: 0, seeds: SCRIPT_SEEDS };
+        for Violation { checker, message } in violations {
+            if !mutant.allows(&checker) {
+                let expected = mutant.checkers.join(" | ");
+                return Self::SeenByAnother { checker, expected, message };
+            }
+            share.failed += 1;
+        }
+
+        // A script that needs a lucky seed would stop working after some unrelated change.
+        if share.seeds < 2 * share.failed {
+            Self::SeenByScript(share)
+        } else {
+            Self::OtherShare(share)
+        }
+    }
+
     /// Returns the verdict for a mutant that the tests of `package` must detect.
     pub(super) fn of_tests(package: &str, passed: bool) -> Self {
         if passed {
@@ -100,6 +121,7 @@ impl Outcome {
             | Verdict::Died { .. }
             | Verdict::Seldom(_)
             | Verdict::SeenByTests { .. }
+            | Verdict::SeenByScript(_)
             | Verdict::SeenByUpgrade => true,
             Verdict::SeenByAnother { .. }
             | Verdict::Survived { .. }
@@ -116,6 +138,7 @@ impl Outcome {
             Verdict::Died { .. }
             | Verdict::Seldom(_)
             | Verdict::SeenByTests { .. }
+            | Verdict::SeenByScript(_)
             | Verdict::SeenByUpgrade
             | Verdict::SeenByAnother { .. }
             | Verdict::Survived { .. }
@@ -145,6 +168,9 @@ impl fmt::Display for Verdict {
             Self::Died { how } => write!(f, "process died: it {how}"),
             Self::Exceeded(limit) => write!(f, "exceeded {limit}"),
             Self::Seldom(Share { failed, seeds }) => write!(f, "{failed} of {seeds} seeds"),
+            Self::SeenByScript(Share { failed, seeds }) => {
+                write!(f, "{failed} of {seeds} seeds of its script")
+            }
             Self::SeenByTests { package } => write!(f, "seen by the tests of {package}"),
             Self::SeenByUpgrade => f.write_str("seen by an upgrade of real members"),
             Self::SeenByAnother { checker, expected, message } => {
@@ -218,6 +244,20 @@ mod tests {
         assert!(!result("a", Verdict::of(&mutant, Found::Survived { seeds: 7 })).is_good());
         let died = Found::Died { how: "overflowed".to_owned() };
         assert!(result("a", Verdict::of(&mutant, died)).is_good());
+    }
+
+    #[test]
+    fn a_script_must_fail_in_most_seeds_and_with_a_checker_of_the_header() {
+        let is_good = |checker: &str, failed| {
+            let violation = Violation { checker: checker.to_owned(), message: String::new() };
+            let verdict = Verdict::of_script(&mutant("a", "read"), vec![violation; failed]);
+            result("a", verdict).is_good()
+        };
+
+        assert!(is_good("liveness", 6));
+        assert!(!is_good("liveness", 5));
+        assert!(!is_good("liveness", 0));
+        assert!(!is_good("durability", 10));
     }
 
     #[test]
