@@ -1,4 +1,4 @@
-//! Tests of the commands and snapshots. `quorate/tests/compat` compares them with a real etcd.
+//! Tests of the commands and snapshots. `testing/e2e/tests/compat` compares them with a real etcd.
 
 #![cfg(test)]
 

@@ -38,11 +38,6 @@ mod status;
 pub mod testing;
 mod transport;
 
-/// The programs of the guide, compiled and run with the tests.
-#[cfg(all(doctest, feature = "testing", feature = "tls"))]
-#[doc = include_str!("../../../docs/using/embedding.md")]
-struct Guide;
-
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use builder::NodeBuilder;

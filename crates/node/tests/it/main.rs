@@ -1,16 +1,8 @@
-//! Integration tests of embedded nodes and of the examples.
+//! Integration tests of embedded nodes.
 
-// Cargo builds an example either as a program or as a test, and `examples` needs the programs.
-#[path = "../../examples/counter.rs"]
-#[expect(dead_code, reason = "only its tests run here")]
-mod counter;
 mod diverged;
-mod examples;
 mod membership;
 mod node;
-#[path = "../../examples/sqlite.rs"]
-#[expect(dead_code, reason = "only its tests run here")]
-mod sqlite;
 mod typed;
 mod upgrade;
 

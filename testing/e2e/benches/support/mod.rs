@@ -105,7 +105,7 @@ impl Server {
             Self::Quorate => {
                 let path = std::env::var_os("QUORATE_BENCH_BINARY");
                 member.server =
-                    Quorate(path.unwrap_or(env!("CARGO_BIN_EXE_quorate").into()).into());
+                    Quorate(path.unwrap_or_else(|| quorate_cluster::programs::program().into()).into());
             }
             Self::Baseline(path) => member.server = Quorate(path.clone()),
             Self::Etcd(path) => {

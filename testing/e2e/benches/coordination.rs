@@ -1,6 +1,6 @@
 //! Compares the watches and leases of quorate and etcd.
 //!
-//!     cargo bench -p quorate --bench coordination -- [PART]...
+//!     cargo bench -p quorate-e2e --bench coordination -- [PART]...
 //!
 //! The parts are `watch`, `grant`, `keep-alive`, `idle` and `failover`. The default is all five.
 //! The servers run alternately, each time with empty data directories.

@@ -18,7 +18,7 @@ fn program(example: &str) -> PathBuf {
     let test = std::env::current_exe().expect("this program has a path");
     let target = test.parent().and_then(Path::parent).expect("it lies in target/…/deps");
     let program = target.join("examples").join(example);
-    assert!(program.exists(), "build it: cargo build -p quorate-node --examples");
+    assert!(program.exists(), "build it: cargo build -p quorate-embedding --examples");
     program
 }
 

@@ -1,6 +1,6 @@
 //! Measures the cost of mutual TLS, and the effect of a flood of slow clients, on three members.
 //!
-//!     cargo bench -p quorate --bench tls
+//!     cargo bench -p quorate-e2e --bench tls
 //!
 //! The first part alternates between a cluster in clear text and one with TLS on both ports. The
 //! second part floods the leader of a new cluster, between two quiet periods. The hostile clients

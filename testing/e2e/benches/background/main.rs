@@ -1,6 +1,6 @@
 //! Measures the cost of background work and checkpoints, and compares each figure with its target.
 //!
-//!     cargo bench -p quorate --bench background
+//!     cargo bench -p quorate-e2e --bench background
 //!
 //! The data is stored in the target directory, which must be on a real disk.
 //!

@@ -2,7 +2,7 @@
 //! throughput, latency, and the CPU time of all members per operation. It prints the tables and
 //! the chart of `docs/testing/benchmarks.md`.
 //!
-//!     QUORATE_TEST_ETCD=/path/to/etcd cargo bench -p quorate --bench beside_etcd
+//!     QUORATE_TEST_ETCD=/path/to/etcd cargo bench -p quorate-e2e --bench beside_etcd
 //!
 //! Without that variable, only quorate is measured. The two servers run alternately, each time with
 //! empty data directories. Compare only the quorate-to-etcd ratios within one run. `BENCH_SECONDS`

@@ -1,7 +1,7 @@
 //! Sends the requests of Kubernetes' API server at a fixed rate, to three members under mutual TLS.
 //! Reports the processor time of each thread, the latency and the bytes written.
 //!
-//!     QUORATE_TEST_ETCD=/path/to/etcd cargo bench -p quorate --bench kubernetes
+//!     QUORATE_TEST_ETCD=/path/to/etcd cargo bench -p quorate-e2e --bench kubernetes
 //!
 //! The shares of the requests and the sizes of the values follow a recorded control plane. Values
 //! are random, so compression gains nothing. Time is scaled down: a compaction keeps 10 to 20

@@ -1,7 +1,7 @@
 //! Compares quorate and etcd on leader failover and on a restart with a large data set. Also
 //! measures the effect of snapshots on quorate's latency.
 //!
-//!     QUORATE_TEST_ETCD=/path/to/etcd cargo bench -p quorate --bench recovery
+//!     QUORATE_TEST_ETCD=/path/to/etcd cargo bench -p quorate-e2e --bench recovery
 //!
 //! Without that variable, only quorate is measured. Both servers use their default timers
 //! (heartbeat 100 ms, election timeout 1 s). The data is stored in the target directory, which must

@@ -1,7 +1,7 @@
 //! Measures the end-to-end cost of sessions (docs/using/sessions.md) for puts to three local
 //! members.
 //!
-//!     cargo bench -p quorate --bench puts_in_sessions
+//!     cargo bench -p quorate-e2e --bench puts_in_sessions
 //!
 //! The benchmark measures pairs of short runs, one with sessions and one without, and alternates
 //! which comes first. Background load and data growth therefore affect both kinds equally. Each

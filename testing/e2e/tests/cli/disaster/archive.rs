@@ -315,7 +315,7 @@ fn the_backup_of_an_idle_cluster_begins_once_its_upgrade_is_finalized() {
     for directory in [&site.cluster.members[0].data_dir, &site.path("backups")] {
         fs::remove_dir_all(directory).unwrap();
     }
-    site.restore(concat!(env!("CARGO_MANIFEST_DIR"), "/../server/tests/releases/0.2"));
+    site.restore(concat!(env!("CARGO_MANIFEST_DIR"), "/../../crates/server/tests/releases/0.2"));
     site.cluster.start_all();
     site.cluster.members[0].process().stderr.wait_for("run 'quorate upgrade finalize'");
     site.cluster.members[0].stop();

@@ -2,11 +2,11 @@
 
 #[test]
 fn the_guide_and_the_readme_show_the_counter_as_it_is() {
-    let counter = include_str!("../examples/counter.rs");
+    let counter = include_str!("../../examples/counter.rs");
     let (_, code) = counter.split_once("\n\n").expect("a comment precedes the code");
     let (program, tests) = code.split_at(code.find("#[tokio::test]").expect("it has tests"));
-    let (guide, readme) =
-        (include_str!("../../../docs/using/embedding.md"), include_str!("../README.md"));
+    let guide = include_str!("../../../../docs/using/embedding.md");
+    let readme = include_str!("../../../../crates/node/README.md");
     let program = program.trim_end();
     let is_current = guide.contains(program) && guide.contains(tests) && readme.contains(program);
     assert!(is_current, "copy examples/counter.rs into docs/using/embedding.md and README.md");

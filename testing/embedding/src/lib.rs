@@ -1,0 +1,8 @@
+//! Programs that embed `quorate-node`: the folder `examples`, and the guide's code.
+//!
+//! They have their own package, because they need SQLite and the simulator.
+
+/// The programs of the guide, compiled and run with the tests.
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/using/embedding.md")]
+struct Guide;
