@@ -282,10 +282,7 @@ impl NodeBuilder {
         let contacts = std::mem::take(&mut self.contacts);
         #[cfg(feature = "testing")]
         if let Some(network) = self.network.take() {
-            let start = |config, machine, shared, halt| async move {
-                crate::driver::start_in_memory(&network, config, machine, shared, halt)
-            };
-            return RawNode::with_driver(self.into_config()?, machine, start).await;
+            return network.start(self.into_config()?, machine).await;
         }
         let mut config = self.into_config()?;
         if let Listen::Shared(port) = &listen {

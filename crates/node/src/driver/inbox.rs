@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::ops::Range;
 use std::sync::Mutex;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_log::{ReadError, ReadJob, SyncFailure, Synced};
@@ -13,6 +13,7 @@ use quorate_replica::{
     RawStateMachine, SnapshotDone, Survivor, Version, WriteSnapshot,
 };
 use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
 
 use super::pending::TransferWaiter;
 use super::replies::{Query, ReadWaiter, ReplyWaiter};

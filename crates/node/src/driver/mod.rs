@@ -395,7 +395,7 @@ impl<M: Machine> Driver<M> {
         }
         let (began, progress) =
             (self.clock.epoch + now.since_epoch(), self.replica.request_progress());
-        self.timelines.advance(began.into_std(), progress, self.pending.answered(), reads);
+        self.timelines.advance(began, progress, self.pending.answered(), reads);
         let applied = self.replica.applied().index.value();
         let status = self.replica.status();
         if !self.stopping {

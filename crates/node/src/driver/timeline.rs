@@ -6,10 +6,11 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_raft::{ReadTicket, Term};
 use quorate_replica::RequestProgress;
+use tokio::time::Instant;
 
 /// The maximum number of tracked batches of one kind. Later batches appear to wait for the leader.
 const BATCHES_MAX: usize = 64 * 1024;

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex};
 
 use quorate_log::MemDisk;
@@ -10,19 +9,20 @@ use quorate_raft::NodeId;
 use quorate_replica::{Greeting, PeerMessage};
 
 use super::{Storage, TIMING};
-use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox};
+use crate::driver::{Machine, start_in_memory};
 use crate::membership::change::{Change, ChangeReply, ChangeWaiter};
-use crate::transport::{LocalIdentity, reaches_any_directory};
-use crate::{NodeBuilder, lock};
+use crate::transport::{LocalIdentity, SharedPeers, reaches_any_directory};
+use crate::{NodeBuilder, NodeConfig, RawNode, RawStateMachine, StartError, lock};
 
 /// A network in memory, with a disk in memory for each member.
 ///
 /// [`super::Cluster`] is easier to use. Use this type for other settings, or for a
-/// [`crate::RawStateMachine`].
+/// [`RawStateMachine`].
 #[derive(Clone)]
 pub struct Network {
-    disks: Arc<[MemDisk]>,
+    /// The disks by member number.
+    disks: Arc<BTreeMap<u64, MemDisk>>,
     state: Arc<Mutex<State>>,
 }
 
@@ -30,6 +30,8 @@ pub struct Network {
 struct State {
     /// The running members by number, with their full ids.
     members: BTreeMap<u64, (NodeId, Arc<dyn Receiver>)>,
+    /// The receivers of the running members' application calls, by number.
+    callees: BTreeMap<u64, SharedPeers>,
     /// The versions of the members that have run, by number.
     greetings: BTreeMap<u64, Arc<Mutex<Greeting>>>,
     /// One side of the partition.
@@ -40,14 +42,37 @@ impl Network {
     /// Creates the network of the members 1 to `size`, and their empty disks.
     #[must_use]
     pub fn new(size: u64) -> Self {
-        assert!(0 < size, "a cluster needs a member");
-        Self { disks: (0..size).map(|_| MemDisk::unrecorded()).collect(), state: Arc::default() }
+        Self::with_members(1..=size)
+    }
+
+    /// Creates the network of members with arbitrary ids, and their empty disks.
+    #[must_use]
+    pub fn with_members(ids: impl IntoIterator<Item = u64>) -> Self {
+        let disks = BTreeMap::from_iter(ids.into_iter().map(|id| (id, MemDisk::unrecorded())));
+        assert!(!disks.is_empty(), "a cluster needs a member");
+        Self { disks: Arc::new(disks), state: Arc::default() }
+    }
+
+    /// Starts or restarts a member on this network, like [`RawNode::start`]. The listeners and the
+    /// data directory in `config` are not used.
+    ///
+    /// # Errors
+    /// Fails if the configuration is invalid, or the member is still running.
+    pub async fn start<M>(&self, config: NodeConfig, machine: M) -> Result<RawNode<M>, StartError>
+    where
+        M: RawStateMachine<Reply: Send + 'static> + Send + 'static,
+    {
+        config.check()?;
+        let start = |config, machine, shared, halt| async move {
+            start_in_memory(self, config, machine, shared, halt)
+        };
+        RawNode::with_driver(config, machine, start).await
     }
 
     /// Returns the settings that start or restart a member. Its election timeout is 200 ms.
     pub fn builder(&self, id: u64) -> NodeBuilder {
         // The addresses are never used.
-        let members = self.ids().map(|id| (id, format!("127.0.0.1:{id}")));
+        let members = self.ids().map(|id| (id, format!("member-{id}:1")));
         let mut builder = NodeBuilder::new(id, "").members(members).timing(TIMING);
         builder.network = Some(self.clone());
         builder
@@ -66,23 +91,42 @@ impl Network {
         }
     }
 
-    pub(super) fn ids(&self) -> RangeInclusive<u64> {
-        1..=self.disks.len() as u64
+    pub(super) fn ids(&self) -> impl Iterator<Item = u64> {
+        self.disks.keys().copied()
     }
 
     pub(super) fn position(&self, id: u64) -> usize {
         let position = self.ids().position(|known| known == id);
-        position.unwrap_or_else(|| panic!("member {id} is unknown; use one of {:?}", self.ids()))
+        position.unwrap_or_else(|| self.unknown(id))
+    }
+
+    fn unknown(&self, id: u64) -> ! {
+        panic!("member {id} is unknown; use one of {:?}", self.disks.keys())
     }
 
     pub(crate) fn disk(&self, id: NodeId) -> Storage {
-        Storage::Memory(self.disks[self.position(id.value())].clone())
+        let disk = self.disks.get(&id.value()).unwrap_or_else(|| self.unknown(id.value()));
+        Storage::Memory(disk.clone())
+    }
+
+    /// Returns the receiving side of a call, if `to` runs and `from` reaches it.
+    pub(crate) fn callee(&self, from: NodeId, to: NodeId) -> Option<SharedPeers> {
+        let state = lock(&self.state);
+        state.peers(from.value()).find(|(id, _)| id.value() == to.value())?;
+        state.callees.get(&to.value()).cloned()
     }
 
     /// Connects a member until the result is dropped.
-    pub(crate) fn attach<M: Machine>(&self, local: &LocalIdentity, inbox: &Arc<Inbox<M>>) -> Port {
+    pub(crate) fn attach<M: Machine>(
+        &self,
+        local: &LocalIdentity,
+        peers: &SharedPeers,
+        inbox: &Arc<Inbox<M>>,
+    ) -> Port {
         let (id, mut state) = (local.member, lock(&self.state));
         state.greetings.insert(id.value(), local.greeting.clone());
+        peers.network.get_or_init(|| self.clone());
+        state.callees.insert(id.value(), peers.clone());
         state.members.insert(id.value(), (id, inbox.clone()));
         for (peer, theirs) in state.peers(id.value()) {
             inbox.on_connection(*peer, state.greeting(*peer));
@@ -94,7 +138,7 @@ impl Network {
 
 impl fmt::Debug for Network {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Network").field("members", &self.ids()).finish_non_exhaustive()
+        f.debug_struct("Network").field("members", &self.disks.keys()).finish_non_exhaustive()
     }
 }
 
@@ -144,6 +188,7 @@ impl Drop for Port {
     fn drop(&mut self) {
         let mut state = lock(&self.state);
         state.peers(self.id.value()).for_each(|(_, inbox)| inbox.on_connection(self.id, None));
+        state.callees.remove(&self.id.value());
         state.members.remove(&self.id.value());
     }
 }

@@ -11,6 +11,8 @@ use tonic::{Request, Response, Status};
 
 use super::{LocalIdentity, PEERS_MAX, Peers, SharedPeers, identity, lock};
 
+const NOT_CONNECTED: &str = "it is not connected";
+
 /// A request from another member, sent with [`RawNode::call`](crate::RawNode::call).
 #[derive(Debug)]
 pub struct PeerCall {
@@ -39,12 +41,20 @@ pub(crate) async fn call(
     body: Bytes,
 ) -> Result<Bytes, CallError> {
     let to = NodeId::new(to);
+    #[cfg(feature = "testing")]
+    if let Some(network) = peers.network.get() {
+        let callee = network.callee(local.member, to);
+        let callee = callee.ok_or_else(|| CallError(NOT_CONNECTED.to_owned()))?;
+        let reply = deliver(&callee, body).await;
+        return reply.map_err(|status| CallError(status.message().to_owned()));
+    }
+
     let channel = peers.get(to).and_then(|state| {
         lock(&state.requests).as_ref().map(|(_, requests)| requests.of(class).channel.clone())
     });
     let channel = channel.ok_or_else(|| {
         let failure = peers.get(to).and_then(|state| lock(&state.failure).clone());
-        CallError(failure.unwrap_or_else(|| "it is not connected".to_owned()))
+        CallError(failure.unwrap_or_else(|| NOT_CONNECTED.to_owned()))
     })?;
     let mut request = Request::new(with_checksum(body));
     identity::introduce(&mut request, local, to);
@@ -60,13 +70,20 @@ pub(super) struct CallService {
 #[tonic::async_trait]
 impl Application for CallService {
     async fn call(&self, request: Request<Payload>) -> Result<Response<Payload>, Status> {
-        let (reply, replied) = oneshot::channel();
-        let call = PeerCall { request: verify(request.into_inner())?, reply };
-        let unanswered = || Status::unavailable("the application did not reply");
-        let calls = lock(&self.states.calls).clone().ok_or_else(unanswered)?;
-        calls.try_send(call).map_err(|_| unanswered())?;
-        Ok(Response::new(with_checksum(replied.await.map_err(|_| unanswered())?)))
+        let request = verify(request.into_inner())?;
+        let reply = deliver(&self.states, request).await?;
+        Ok(Response::new(with_checksum(reply)))
     }
+}
+
+/// Passes a request to the member's application, and waits for its reply.
+async fn deliver(peers: &Peers, request: Bytes) -> Result<Bytes, Status> {
+    let unanswered = || Status::unavailable("the application did not reply");
+    let calls = lock(&peers.calls).clone().ok_or_else(unanswered)?;
+
+    let (reply, replied) = oneshot::channel();
+    calls.try_send(PeerCall { request, reply }).map_err(|_| unanswered())?;
+    replied.await.map_err(|_| unanswered())
 }
 
 fn with_checksum(body: Bytes) -> Payload {

@@ -273,6 +273,9 @@ pub(crate) struct Peers {
     removed: RwLock<Removed>,
     /// The application's queue of calls, if it accepts them.
     calls: Mutex<Option<mpsc::Sender<calls::PeerCall>>>,
+    /// The network that carries those calls in a test cluster.
+    #[cfg(feature = "testing")]
+    pub(crate) network: std::sync::OnceLock<crate::testing::Network>,
     /// True while all Raft messages from and to the peers are dropped.
     pub(crate) is_isolated: AtomicBool,
     names: Names,
@@ -425,7 +428,10 @@ impl<M: Machine> Transport<M> {
         states: SharedPeers,
         inbox: &Arc<Inbox<M>>,
     ) -> Self {
-        Self { port: Some(network.attach(&local, inbox)), ..Self::new(local, states, inbox) }
+        Self {
+            port: Some(network.attach(&local, &states, inbox)),
+            ..Self::new(local, states, inbox)
+        }
     }
 
     fn new(local: LocalIdentity, states: SharedPeers, inbox: &Arc<Inbox<M>>) -> Self {
