@@ -10,7 +10,7 @@ use quorate::settings::etcd::Compatibility;
 use quorate::settings::{Plan, Settings, Sources, address_of};
 use quorate_node::log_texts::{CAPABILITIES, READY, SERVING, TRAFFIC};
 use quorate_node::{Halted, has_lost_entries};
-use quorate_server::{API_VERSION, Scope, Server, ServerConfig, data_dir};
+use quorate_server::{API_VERSION, Host, Scope, Server, ServerConfig, data_dir};
 
 use crate::supervisor;
 
@@ -96,7 +96,7 @@ impl Planned {
         let files = data_dir::files(&config.data_dir);
         let listeners = listeners(&config);
         let manner = if config.client_tls.is_some() { "securely" } else { "insecurely" };
-        let server = Server::start(config).await?;
+        let server = Server::start(config, Host::detect(1)?).await?;
         // A forced new cluster makes the data valid again.
         fs::remove_file(files.join(REMOVED_FILE)).ok();
         for (serves, address) in listeners {

@@ -39,6 +39,7 @@ pub use net::listen::{ClientListener, Scope};
 pub use net::listing::Route;
 pub use quorate_state::tasks::AutoCompaction;
 pub use server::first_start::FirstStartError;
+pub use server::host::Host;
 pub use server::{Server, ServerConfig, ServerError};
 pub use tasks::root_reset::{ResetError, reset_root};
 

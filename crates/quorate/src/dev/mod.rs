@@ -14,7 +14,7 @@ use futures_util::future::select_all;
 use quorate::duration;
 use quorate::settings::{BindError, CompactionMode, Plan, Retention, Settings, address_of};
 use quorate_node::{Halted, StoredIdentity};
-use quorate_server::{Cluster, Server, ServerConfig};
+use quorate_server::{Cluster, Host, Server, ServerConfig};
 use quorate_tls::pki::{Directory, LIFETIME, ROOT};
 use tokio::sync::mpsc::Receiver;
 
@@ -107,6 +107,9 @@ pub(crate) struct Dev {
 
     #[arg(skip)]
     controls_url: Option<String>,
+
+    #[arg(skip = Instant::now())]
+    begun: Instant,
 }
 
 /// The name and addresses of one member.
@@ -123,7 +126,6 @@ struct Member {
 impl Dev {
     /// Runs the cluster until a shutdown signal arrives.
     pub(crate) async fn run(mut self) -> Result<()> {
-        let begun = Instant::now();
         let all = self.members()?;
         let mut members = all.clone();
         members.retain(|member| !self.removed_dir(member).exists());
@@ -131,9 +133,10 @@ impl Dev {
         self.check_peer_urls(&members[0], &all)?;
         let (url, requests) = controls::listen().await?;
         self.controls_url = Some(url);
-        let mut servers = self.start(&members, &all).await?;
+        let host = Host::detect(all.len())?;
+        let mut servers = self.start(&host, &members, &all).await?;
         output::print(self.banner(&members, &servers))?;
-        let signal = self.serve(&mut members, &mut servers, requests, begun).await?;
+        let signal = self.serve(&host, &mut members, &mut servers, requests).await?;
         tracing::info!(signal, "stopping");
         supervisor::notify("STOPPING=1");
         stop(servers).await?;
@@ -142,11 +145,11 @@ impl Dev {
         Ok(())
     }
 
-    async fn start(&self, members: &[Member], all: &[Member]) -> Result<Vec<Server>> {
+    async fn start(&self, host: &Host, members: &[Member], all: &[Member]) -> Result<Vec<Server>> {
         let mut servers = Vec::new();
         for config in self.configs(members, all)? {
             let directory = config.data_dir.display().to_string();
-            let server = Server::start(config).await;
+            let server = Server::start(config, host.clone()).await;
             servers
                 .push(server.with_context(|| format!("cannot start the member in {directory}"))?);
         }
@@ -157,10 +160,10 @@ impl Dev {
     /// come first, in the order of `servers`.
     async fn serve(
         &self,
+        host: &Host,
         members: &mut Vec<Member>,
         servers: &mut Vec<Server>,
         mut requests: Receiver<Request>,
-        begun: Instant,
     ) -> Result<&'static str> {
         let (mut signal, mut is_ready) = (pin!(supervisor::shutdown_signal()), false);
         loop {
@@ -169,7 +172,7 @@ impl Dev {
                     is_ready = true;
                     supervisor::notify("READY=1");
                     let certs = self.certs.as_deref();
-                    output::print(advice(members, servers, begun.elapsed(), certs))?;
+                    output::print(advice(members, servers, self.begun.elapsed(), certs))?;
                 }
                 (position, halted) = first_to_stop(servers) => {
                     let is_removed = matches!(halted, Halted::Removed | Halted::NotAFounder);
@@ -178,7 +181,7 @@ impl Dev {
                     self.on_removed(&members.remove(position), members)?;
                 }
                 Some(Request { change, reply }) = requests.recv(), if is_ready => {
-                    reply.send(self.control(members, servers, change).await).ok();
+                    reply.send(self.control(host, members, servers, change).await).ok();
                 }
                 signal = &mut signal => return Ok(signal?),
             }
@@ -188,6 +191,7 @@ impl Dev {
     /// Changes the state of a member for the dashboard, and returns the states of all members.
     async fn control(
         &self,
+        host: &Host,
         members: &mut [Member],
         servers: &mut Vec<Server>,
         change: Option<(String, State)>,
@@ -196,7 +200,8 @@ impl Dev {
             let position = members.iter().position(|member| member.name == name);
             let mut position = position.with_context(|| format!("there is no member {name}"))?;
             if state != State::Stopped && servers.len() <= position {
-                let started = self.start(&members[position..=position], &self.members()?).await?;
+                let started =
+                    self.start(host, &members[position..=position], &self.members()?).await?;
                 members.swap(position, servers.len());
                 position = servers.len();
                 servers.extend(started);
@@ -316,7 +321,6 @@ impl Dev {
         let mut plans = Vec::new();
         for member in members {
             let mut plan = self.settings(member, all).plan()?;
-            plan.config.members_in_process = all.len();
             plan.config.controls_url.clone_from(&self.controls_url);
             plan.bind().map_err(|error| explain(&error, all))?;
             plans.push(plan);

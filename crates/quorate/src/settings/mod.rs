@@ -155,7 +155,6 @@ impl Settings {
             peer_skip_client_san_verification: self.peer_skip_client_san_verification == Some(true),
             audit_log: self.audit_log.clone(),
             backup: history::backup(self)?,
-            members_in_process: 1,
             controls_url: None,
             // `Plan::bind` and `Plan::load` set the remaining fields.
             client_listeners: Vec::new(),

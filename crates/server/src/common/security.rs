@@ -4,9 +4,10 @@
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use quorate_tls::{RemoteAddress, Tls};
+use tokio::time::Instant;
 
 /// The interval between checks of the certificates, and between repetitions of their warnings.
 const CHECK_INTERVAL: Duration = Duration::from_mins(1);

@@ -24,13 +24,12 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
 
 use quorate_tls::RemoteAddress;
-use rustix::process::{Resource, getrlimit};
-use tokio::sync::{Notify, Semaphore, SemaphorePermit};
-use tokio::time::timeout_at;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout_at};
 
 use super::budget::{Budget, Charge, Owner};
 use super::delivery::Outgoing;
@@ -49,32 +48,33 @@ pub(crate) const FIRST_CALL_MAX: Duration = Duration::from_secs(10);
 /// The time in which a client must read a response that is outside the memory budget.
 pub(crate) const READ_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// The connections to the client URLs of all members in this process, which share its descriptors.
-pub(crate) static CONNECTIONS: LazyLock<Connections> = LazyLock::new(|| {
-    // A member with an invalid memory limit does not start.
-    let memory = Memory::detect(1).map_or(usize::MAX, Memory::connections_max);
-    let slots = descriptors().saturating_sub(metrics_slots()).min(memory);
-    Connections::new(slots.max(1), FIRST_CALL_MAX)
-});
-
-/// The connections to the metrics URLs.
-pub(crate) static METRICS_CONNECTIONS: LazyLock<Connections> =
-    LazyLock::new(|| Connections::new(metrics_slots(), FIRST_CALL_MAX));
-
-/// Returns the number of file descriptors for both kinds of connections.
-fn descriptors() -> usize {
-    let limit = getrlimit(Resource::Nofile).current.and_then(|limit| limit.try_into().ok());
-    limit.unwrap_or(usize::MAX).saturating_sub(DESCRIPTORS_RESERVED)
+/// The connections of all members in a process, which share its file descriptors.
+#[derive(Clone, Debug)]
+pub(crate) struct ConnectionTables {
+    /// The connections to the client URLs.
+    pub(crate) clients: Arc<Connections>,
+    /// The connections to the metrics URLs.
+    pub(crate) metrics: Arc<Connections>,
 }
 
-fn metrics_slots() -> usize {
-    (descriptors() / 8).clamp(METRICS_CONNECTIONS_MIN, METRICS_CONNECTIONS_MAX)
+impl ConnectionTables {
+    /// Divides the limits of a process between the two tables.
+    pub(crate) fn new(memory: Memory, descriptors: usize) -> Self {
+        let available = descriptors.saturating_sub(DESCRIPTORS_RESERVED);
+        let metrics = (available / 8).clamp(METRICS_CONNECTIONS_MIN, METRICS_CONNECTIONS_MAX);
+        let clients = available.saturating_sub(metrics).min(memory.connections_max());
+
+        Self {
+            clients: Connections::new(clients.max(1), FIRST_CALL_MAX),
+            metrics: Connections::new(metrics, FIRST_CALL_MAX),
+        }
+    }
 }
 
 /// The table of open connections.
 #[derive(Debug)]
 pub(crate) struct Connections {
-    slots: Semaphore,
+    slots: Arc<Semaphore>,
     /// The connections of identified users. One user may have three quarters of the slots.
     users: Budget,
     /// The number of open connections above which some are evicted.
@@ -124,18 +124,18 @@ pub(crate) struct Connection {
 
 /// An open connection's share of the connection limit, which is released on drop.
 #[derive(Debug)]
-pub(crate) struct Slot<'c> {
-    connections: &'c Connections,
+pub(crate) struct Slot {
+    connections: Arc<Connections>,
     number: u64,
     connection: Arc<Connection>,
-    first_call_by: tokio::time::Instant,
-    _permit: SemaphorePermit<'c>,
+    first_call_by: Instant,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl Connections {
-    fn new(slots: usize, first_call_max: Duration) -> Self {
-        Self {
-            slots: Semaphore::new(slots.min(Semaphore::MAX_PERMITS)),
+    pub(super) fn new(slots: usize, first_call_max: Duration) -> Arc<Self> {
+        Arc::new(Self {
+            slots: Arc::new(Semaphore::new(slots.min(Semaphore::MAX_PERMITS))),
             users: Budget::new(slots + slots / 2),
             evict_threshold: slots - slots / 10,
             probe_threshold: slots - slots / 32,
@@ -143,20 +143,20 @@ impl Connections {
             first_call_max,
             open: Mutex::default(),
             epoch: Instant::now(),
-        }
+        })
     }
 
     /// Waits for a free slot.
-    pub(crate) async fn reserve(&self) -> SemaphorePermit<'_> {
-        self.slots.acquire().await.expect("the semaphore is never closed")
+    pub(crate) async fn reserve(&self) -> OwnedSemaphorePermit {
+        self.slots.clone().acquire_owned().await.expect("the semaphore is never closed")
     }
 
     /// Registers an accepted connection. If too many are open, closes some others.
-    pub(crate) fn open<'c>(
-        &'c self,
-        permit: SemaphorePermit<'c>,
+    pub(crate) fn open(
+        self: &Arc<Self>,
+        permit: OwnedSemaphorePermit,
         address: RemoteAddress,
-    ) -> Slot<'c> {
+    ) -> Slot {
         let mut open = self.lock();
         let connection = Arc::new(Connection {
             epoch: self.epoch,
@@ -178,8 +178,8 @@ impl Connections {
         let number = open.next;
         open.next += 1;
         open.connections.insert(number, connection.clone());
-        let first_call_by = tokio::time::Instant::now() + self.first_call_max;
-        Slot { connections: self, number, connection, first_call_by, _permit: permit }
+        let first_call_by = Instant::now() + self.first_call_max;
+        Slot { connections: self.clone(), number, connection, first_call_by, _permit: permit }
     }
 
     fn lock(&self) -> MutexGuard<'_, Open> {
@@ -214,14 +214,14 @@ impl Open {
     }
 }
 
-impl Slot<'_> {
+impl Slot {
     pub(crate) fn connection(&self) -> &Arc<Connection> {
         &self.connection
     }
 
     /// Restarts the time for the first call, after the connection has waited for the server.
     pub(crate) fn restart_deadline(&mut self) {
-        self.first_call_by = tokio::time::Instant::now() + self.connections.first_call_max;
+        self.first_call_by = Instant::now() + self.connections.first_call_max;
     }
 
     /// Runs a step. Returns `None` if the connection must close first.
@@ -244,7 +244,7 @@ impl Slot<'_> {
     }
 }
 
-impl Drop for Slot<'_> {
+impl Drop for Slot {
     fn drop(&mut self) {
         let mut open = self.connections.lock();
         open.connections.remove(&self.number);
@@ -370,13 +370,13 @@ mod tests {
         }
     }
 
-    fn user_call(slot: &Slot<'_>) -> Call {
+    fn user_call(slot: &Slot) -> Call {
         slot.connection.establish();
         slot.connection.on_identified();
         slot.connection.begin_call(Arc::default())
     }
 
-    async fn open(connections: &Connections, count: usize) -> Vec<Slot<'_>> {
+    async fn open(connections: &Arc<Connections>, count: usize) -> Vec<Slot> {
         let mut slots = Vec::new();
         for _ in 0..count {
             slots.push(connections.open(connections.reserve().await, HOST));
@@ -384,12 +384,12 @@ mod tests {
         slots
     }
 
-    fn ending(slots: &[Slot<'_>]) -> Vec<usize> {
-        let is_ending = |slot: &Slot<'_>| slot.connection.is_ending.load(Ordering::Relaxed);
+    fn ending(slots: &[Slot]) -> Vec<usize> {
+        let is_ending = |slot: &Slot| slot.connection.is_ending.load(Ordering::Relaxed);
         (0..slots.len()).filter(|&slot| is_ending(&slots[slot])).collect()
     }
 
-    fn has_been_idle_since(slot: &Slot<'_>, time: u64) {
+    fn has_been_idle_since(slot: &Slot, time: u64) {
         drop(user_call(slot));
         slot.connection.idle_since.store(time, Ordering::Relaxed);
     }
@@ -435,7 +435,7 @@ mod tests {
         has_been_idle_since(&user[0], 0);
         let probe = connections
             .open(connections.reserve().await, RemoteAddress::Tcp(([10, 0, 0, 1], 1).into()));
-        let mut attackers: Vec<(Call, Slot<'_>)> = Vec::new();
+        let mut attackers: Vec<(Call, Slot)> = Vec::new();
         for _ in 0..500 {
             let new = connections.open(connections.reserve().await, HOST);
             attackers.retain(|(_, slot)| !slot.connection.is_evicted_anonymous());

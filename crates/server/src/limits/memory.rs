@@ -43,8 +43,8 @@ impl Memory {
         Self(usage.saturating_mul(2).saturating_add(RESERVED_BYTES))
     }
 
-    /// Determines this member's share of the process's limit. The error is the invalid variable.
-    pub(crate) fn detect(members_in_process: usize) -> Result<Self, String> {
+    /// Determines the limit of this process. The error is the invalid variable.
+    pub(crate) fn detect() -> Result<Self, String> {
         let limit = match env::var(VARIABLE).ok().filter(|text| !text.is_empty()) {
             Some(text) => {
                 let limit = text.parse().ok().filter(|limit| LIMIT_MIN <= *limit);
@@ -55,7 +55,12 @@ impl Memory {
                 ASSUMED_BYTES
             }),
         };
-        Ok(Self(limit / members_in_process.max(1) as u64))
+        Ok(Self(limit))
+    }
+
+    /// Returns the limit of each of the `members` that share this one.
+    pub(crate) fn divided_by(self, members: u64) -> Self {
+        Self(self.0 / members)
     }
 
     /// Returns the limit in bytes.

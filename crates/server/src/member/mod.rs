@@ -178,7 +178,7 @@ impl LocalMember {
             let bytes = weight * bytes as u64;
             let load = Load { reads: weight - writes, writes, bytes, ..Load::default() };
             let names = [prefix_of(key), client.as_bytes(), user.as_bytes()];
-            self.load.record(Instant::now().into_std(), names, &load);
+            self.load.record(Instant::now(), names, &load);
         });
     }
 

@@ -3,11 +3,12 @@
 //! All methods are known at startup, so a call costs only a few atomic additions.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use http::{HeaderMap, HeaderName};
 use quorate_node::metric_table;
 use quorate_node::metrics::{Counter, Histogram, doubling};
+use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::page::{Page, counter};

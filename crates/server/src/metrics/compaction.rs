@@ -1,7 +1,9 @@
 //! The durations of compactions. The store frees the versions, and the server measures the time.
 
 use std::sync::Arc;
-use std::time::{Instant, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
+
+use tokio::time::Instant;
 
 use super::ServerMetrics;
 

@@ -7,10 +7,11 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::v1::Load;
+use tokio::time::Instant;
 
 /// The length of a period. A report covers the current period and the previous one.
 const PERIOD: Duration = Duration::from_secs(10);

@@ -9,7 +9,7 @@
 use std::cell::RefCell;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use http::header::CONTENT_TYPE;
@@ -20,6 +20,7 @@ use quorate_auth::TOPIC_PREFIX;
 use quorate_node::Stages;
 use quorate_proto::etcdserverpb::{TxnRequest, request_op};
 use quorate_tls::RemoteAddress;
+use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use super::calls::code_name;

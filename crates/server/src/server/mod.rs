@@ -2,6 +2,7 @@
 
 pub(crate) mod first_start;
 mod health;
+pub(crate) mod host;
 mod node;
 
 use std::io;
@@ -12,7 +13,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use quorate_node::{
-    Error as NodeError, Halted, Impairment, LeadershipTransferError, LeaseConfig, Names, RawNode,
+    Error as NodeError, Halted, Impairment, LeadershipTransferError, LeaseConfig, Names,
     SnapshotPolicy, StartError, Timing,
 };
 use quorate_proto::entry::Publish;
@@ -28,6 +29,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use self::first_start::{FirstStart, FirstStartError};
+use self::host::Host;
 use self::node::{node_config, prepare_data_dir};
 use crate::backup::ImportError;
 use crate::backup::archive::ArchiveConfig;
@@ -36,7 +38,6 @@ use crate::common::data_dir::files;
 use crate::common::initial_cluster::{Cluster, ClusterError, InitialMember};
 use crate::common::security::Security;
 use crate::limits::delivery::Deliveries;
-use crate::limits::memory::Memory;
 use crate::limits::reads::{LONG_READS_MAX, LongReads, Scans};
 use crate::member::LocalMember;
 use crate::member::admission::Admission;
@@ -119,8 +120,6 @@ pub struct ServerConfig {
     pub web_access: WebAccess,
     /// The storage quota. `None` derives it from the memory limit, and `u64::MAX` disables it.
     pub quota_bytes: Option<u64>,
-    /// The number of members that share the memory limit of this process.
-    pub members_in_process: usize,
     /// The URL at which the dashboard controls the members of `quorate dev`.
     pub controls_url: Option<String>,
     /// The duration above which a unary request is logged as slow.
@@ -212,12 +211,12 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts the member and serves its clients, in the current runtime.
+    /// Starts the member on `host` and serves its clients, in the current runtime.
     ///
     /// # Errors
     /// Fails if the settings are inconsistent, or the data directory cannot be used.
-    pub async fn start(config: ServerConfig) -> Result<Self, ServerError> {
-        Self::start_boxed(config).await
+    pub async fn start(config: ServerConfig, host: Host) -> Result<Self, ServerError> {
+        Self::start_boxed(config, host).await
     }
 
     /// A future is compiled in the crate that polls it. The box keeps the whole server in this
@@ -225,15 +224,16 @@ impl Server {
     #[inline(never)]
     fn start_boxed(
         config: ServerConfig,
+        host: Host,
     ) -> Pin<Box<dyn Future<Output = Result<Self, ServerError>> + Send>> {
-        Box::pin(Self::open(config))
+        Box::pin(Self::open(config, host))
     }
 
-    async fn open(mut config: ServerConfig) -> Result<Self, ServerError> {
+    async fn open(mut config: ServerConfig, host: Host) -> Result<Self, ServerError> {
         if !config.auth.has_valid_root_password() {
             return Err(ServerError::RootPassword);
         }
-        let memory = Memory::detect(config.members_in_process).map_err(ServerError::MemoryLimit)?;
+        let memory = host.memory;
         let open =
             |path: PathBuf| AuditLog::open(&path).map_err(|it| ServerError::AuditLog(path, it));
         let audit_log = config.audit_log.take().map(open).transpose()?;
@@ -266,7 +266,7 @@ impl Server {
             (machine.state.auth().reader(), machine.auth_changes.subscribe());
         let (quota, metrics) = (machine.quota.clone(), machine.compaction.metrics.clone());
         let (applied, is_freeing) = (machine.applied.clone(), machine.is_freeing.subscribe());
-        let node = RawNode::start(node, machine).await?;
+        let node = host.start_node(node, machine).await?;
         let (cluster, id) = (node.cluster(), id.value());
         let mut tasks = JoinSet::new();
         tasks.spawn(watches::dispatch(reader.clone(), applied));
@@ -318,8 +318,7 @@ impl Server {
             uploads: config.backup.take().map(Uploads::new),
         });
         tasks.spawn(member.clone().supervise_responses());
-        tasks.spawn(crate::tasks::memory::run(member.clone(), memory, config.members_in_process));
-        Self::serve(member, tasks, config, first_start).await
+        Self::serve(member, tasks, config, host, first_start).await
     }
 
     /// Starts the background tasks and the listeners of a running member.
@@ -327,6 +326,7 @@ impl Server {
         member: Arc<LocalMember>,
         mut tasks: JoinSet<()>,
         config: ServerConfig,
+        host: Host,
         first_start: Option<FirstStart>,
     ) -> Result<Self, ServerError> {
         let mut access = config.web_access;
@@ -359,8 +359,18 @@ impl Server {
         let router = Router::new(&member, reporter, access, config.enable_gateway);
         for listener in config.client_listeners {
             let tls = config.client_tls.as_ref();
-            tasks.spawn(listen::serve(listener, tls, router.clone(), config.streams_max)?);
+            let serving = listen::serve(
+                listener,
+                tls,
+                router.clone(),
+                &host.connections,
+                config.streams_max,
+            )?;
+            tasks.spawn(serving);
         }
+        tasks.spawn(crate::tasks::memory::run(member.clone(), host.memory, move || {
+            host.resident_bytes()
+        }));
         tasks.spawn(member.security.clone().log_expiries());
         Ok(Self { member, tasks, stop_step_timeout: config.timing.election_timeout_max })
     }

@@ -5,11 +5,12 @@
 //! the next second. A response has a deadline, so only a few pages exist at a time.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
+use tokio::time::Instant;
 
 use crate::limits::delivery::Guarded;
 

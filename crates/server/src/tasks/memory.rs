@@ -19,8 +19,12 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// The minimum time between two warnings.
 const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 
-/// Runs until the task is aborted. The `members` of one process have equal shares of its memory.
-pub(crate) async fn run(member: Arc<LocalMember>, memory: Memory, members: usize) {
+/// Runs until the task is aborted. `resident_bytes` measures the memory of this member.
+pub(crate) async fn run(
+    member: Arc<LocalMember>,
+    memory: Memory,
+    resident_bytes: impl Fn() -> Option<u64>,
+) {
     let (quota, start) = (&member.quota, Instant::now());
     let (mut check, mut warn_at) = (MemoryCheck::new(memory.limit()), start);
     let defragment = || member.defragment().then(|()| sleep(MemoryCheck::PURGE_TIME)).fuse();
@@ -34,11 +38,11 @@ pub(crate) async fn run(member: Arc<LocalMember>, memory: Memory, members: usize
             }
         }
         // A state that is being loaded needs memory, but has no usage yet.
-        let resident = quorate_os::anonymous_memory().filter(|_| !*quota.is_loading.borrow());
+        let resident = resident_bytes().filter(|_| !*quota.is_loading.borrow());
         let Some(resident) = resident else { continue };
         // One client's large response must not stop the writes, so it gives way instead.
         let response = member.budgets.responses.exempt() as u64;
-        let resident = (resident / members.max(1) as u64).saturating_sub(response);
+        let resident = resident.saturating_sub(response);
         let (used, store) = (quota.used(), member.reader.status());
         let (tombstones, keys) = (store.usage.tombstones, store.keys.unsigned_abs());
         check.on_sample(start.elapsed(), MemorySample { resident, used, tombstones, keys });

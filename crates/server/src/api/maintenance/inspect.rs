@@ -5,7 +5,6 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
-use std::time::Instant;
 
 use bytes::Bytes;
 use prost::Message;
@@ -16,6 +15,7 @@ use quorate_proto::v1::{
     SlowWatcher, TimesRequest, TimesResponse, TopRequest, TopResponse, UsageRequest, UsageResponse,
 };
 use quorate_store::{KeySummary, Lag, View};
+use tokio::time::Instant;
 
 use crate::common::{Error, prefix_range};
 use crate::member::LocalMember;

@@ -15,7 +15,7 @@ use super::supervisor::{History, PAUSE_MAX, STALL_MAX};
 use super::*;
 use crate::limits::account::Accounts;
 use crate::limits::budget::{Budget, Budgets};
-use crate::limits::connections::CONNECTIONS;
+use crate::limits::connections::{Connections, FIRST_CALL_MAX};
 
 /// The capacity in which one owner holds two responses.
 const CAPACITY: usize = 4 * FLIGHT_BYTES;
@@ -24,7 +24,8 @@ type Pieces = CallBody<Pin<Box<dyn Body<Data = Bytes, Error = Infallible>>>>;
 
 /// Returns a response of `count` pieces, and its handle.
 async fn respond(deliveries: &Arc<Deliveries>, count: usize) -> (Delivery, Pieces) {
-    let slot = CONNECTIONS.open(CONNECTIONS.reserve().await, RemoteAddress::Unix(1));
+    let connections = Connections::new(100, FIRST_CALL_MAX);
+    let slot = connections.open(connections.reserve().await, RemoteAddress::Unix(1));
     let call = slot.connection().begin_call(Arc::default());
     let handler = async { Delivery::current(deliveries, Owner::User(1)) };
     let delivery = call.outgoing.scope(handler).await;
@@ -151,7 +152,8 @@ async fn a_trickling_reader_gives_way_to_another_client() {
 async fn responses_may_take_turns_on_a_slow_link() {
     let (budget, unused) = (Budget::new(CAPACITY), Budget::new(CAPACITY));
     let deliveries = Deliveries::new(budget.clone());
-    let slot = CONNECTIONS.open(CONNECTIONS.reserve().await, RemoteAddress::Unix(1));
+    let connections = Connections::new(100, FIRST_CALL_MAX);
+    let slot = connections.open(connections.reserve().await, RemoteAddress::Unix(1));
     let budgets = Budgets { streams: unused.clone(), requests: unused, responses: budget };
     let accounts = Accounts::new(budgets, slot.connection().clone());
     let [queued, moving] = [(); 2].map(|()| {

@@ -43,7 +43,7 @@ use super::router::{Client, Router};
 use crate::common::ResponseFuture;
 use crate::limits::account::Accounts;
 use crate::limits::budget::Budget;
-use crate::limits::connections::{CONNECTIONS, FIRST_CALL_MAX, METRICS_CONNECTIONS, Slot};
+use crate::limits::connections::{ConnectionTables, Connections, FIRST_CALL_MAX, Slot};
 
 /// The maximum number of concurrent calls on a connection to a metrics URL.
 const METRICS_STREAMS_MAX: u32 = 16;
@@ -99,6 +99,7 @@ pub(crate) fn serve(
     ClientListener { socket, scope, accepts_tls, accepts_clear_text }: ClientListener,
     tls: Option<&Tls>,
     router: Arc<Router>,
+    connections: &ConnectionTables,
     streams_max: u32,
 ) -> io::Result<impl Future<Output = ()> + use<>> {
     let acceptor = accepts_tls.then(|| Acceptor::new(tls)).transpose()?;
@@ -111,7 +112,9 @@ pub(crate) fn serve(
     let listener =
         Arc::new(Listener { router, scope, acceptor, accepts_clear_text, http1, http2, tables });
     let mut is_stopping = listener.router.member.is_stopping.subscribe();
-    let accepting = listener.accept_all(socket.incoming()?);
+    let connections =
+        if scope == Scope::Probes { &connections.metrics } else { &connections.clients };
+    let accepting = listener.accept_all(socket.incoming()?, connections.clone());
     Ok(async move {
         tokio::select! {
             () = accepting => {}
@@ -152,9 +155,11 @@ struct Transport {
 }
 
 impl Listener {
-    async fn accept_all(self: Arc<Self>, socket: quorate_tls::Incoming) {
-        let connections =
-            if self.scope == Scope::Probes { &METRICS_CONNECTIONS } else { &CONNECTIONS };
+    async fn accept_all(
+        self: Arc<Self>,
+        socket: quorate_tls::Incoming,
+        connections: Arc<Connections>,
+    ) {
         loop {
             let permit = connections.reserve().await;
             let (stream, address) = match socket.accept().await {
@@ -178,7 +183,7 @@ impl Listener {
     }
 
     /// Leads a connection through its stages.
-    async fn serve(self: Arc<Self>, socket: Socket, mut client: Client, mut slot: Slot<'_>) {
+    async fn serve(self: Arc<Self>, socket: Socket, mut client: Client, mut slot: Slot) {
         let admitted = async {
             if client.is_tls && self.accepts_clear_text {
                 client.is_tls = socket.peek().await? == [HANDSHAKE_RECORD];
@@ -228,7 +233,7 @@ impl Listener {
     }
 
     /// Serves a connection until either side closes it.
-    async fn serve_http(&self, socket: &Socket, mut client: Client, slot: &Slot<'_>) {
+    async fn serve_http(&self, socket: &Socket, mut client: Client, slot: &Slot) {
         let opened = slot.unless_ended(self.open(socket.clone(), &mut client)).await;
         let Some(Ok(Transport { stream, is_http2, outdated })) = opened else { return };
         let member = &*self.router.member;
@@ -275,7 +280,7 @@ impl Listener {
 /// Serves a connection until the client closes it or the server evicts or dismisses it. Its
 /// active calls may then still finish. Returns false if the connection has not closed by itself.
 async fn until_end<S: Future<Output = Result<(), E>>, E: Display>(
-    slot: &Slot<'_>,
+    slot: &Slot,
     outdated: BoxFuture<'_, ()>,
     dismissed: impl Future<Output = ()>,
     mut served: Pin<&mut S>,

@@ -7,10 +7,11 @@ mod keys;
 pub(crate) mod simple;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use quorate_auth::{Command, Error as Denial, Identity, Observer, TokenHash};
 use sha2::{Digest, Sha256};
+use tokio::time::Instant;
 
 use self::jwt::Jwt;
 use super::config::{AuthConfig, Provider};

@@ -1,0 +1,83 @@
+//! The resources that a server gets from its host.
+
+#[cfg(feature = "testing")]
+use quorate_node::testing::Network;
+use quorate_node::{NodeConfig, RawNode, StartError};
+use rustix::process::{Resource, getrlimit};
+
+use super::ServerError;
+use crate::limits::connections::ConnectionTables;
+use crate::limits::memory::Memory;
+use crate::member::machine::MeasuredState;
+
+/// The memory, the file descriptors, the disk and the peer network on which servers run.
+///
+/// The members of one process use clones of one host, so that they share its limits.
+#[derive(Clone, Debug)]
+pub struct Host {
+    /// The memory limit of each member.
+    pub(super) memory: Memory,
+    pub(super) connections: ConnectionTables,
+    platform: Platform,
+}
+
+#[derive(Clone, Debug)]
+enum Platform {
+    /// A process of the operating system, with this number of members.
+    Process { members: u64 },
+    #[cfg(feature = "testing")]
+    InMemory(Network),
+}
+
+impl Host {
+    /// Reads the limits of this process. Its `members` get equal shares of the memory.
+    ///
+    /// # Errors
+    /// Fails if `QUORATE_MEMORY_LIMIT` is invalid.
+    pub fn detect(members: usize) -> Result<Self, ServerError> {
+        let members = members.max(1) as u64;
+        let memory = Memory::detect().map_err(ServerError::MemoryLimit)?;
+        let descriptors = getrlimit(Resource::Nofile).current;
+        let descriptors = descriptors.and_then(|limit| limit.try_into().ok());
+
+        Ok(Self {
+            memory: memory.divided_by(members),
+            connections: ConnectionTables::new(memory, descriptors.unwrap_or(usize::MAX)),
+            platform: Platform::Process { members },
+        })
+    }
+
+    /// Returns the host of one member whose log and peers are in `network`. The member derives its
+    /// limits from `memory`, and from `descriptors`, which stands for `ulimit -n`.
+    #[cfg(feature = "testing")]
+    #[must_use]
+    pub fn in_memory(network: Network, memory: Memory, descriptors: usize) -> Self {
+        Self {
+            memory,
+            connections: ConnectionTables::new(memory, descriptors),
+            platform: Platform::InMemory(network),
+        }
+    }
+
+    /// Returns one member's share of the resident memory in bytes, if it is known.
+    pub(super) fn resident_bytes(&self) -> Option<u64> {
+        match &self.platform {
+            Platform::Process { members } => Some(quorate_os::anonymous_memory()? / members),
+            // The memory of this process belongs to all tests, and must affect none of them.
+            #[cfg(feature = "testing")]
+            Platform::InMemory(_) => Some(0),
+        }
+    }
+
+    pub(super) async fn start_node(
+        &self,
+        config: NodeConfig,
+        machine: MeasuredState,
+    ) -> Result<RawNode<MeasuredState>, StartError> {
+        match &self.platform {
+            Platform::Process { .. } => RawNode::start(config, machine).await,
+            #[cfg(feature = "testing")]
+            Platform::InMemory(network) => network.start(config, machine).await,
+        }
+    }
+}
