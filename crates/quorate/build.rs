@@ -1,8 +1,8 @@
 //! Determines the commit that `--version` shows.
 
-use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::{env, fs};
 
 /// `git archive` replaces this text with the commit (see `.gitattributes`).
 const ARCHIVED: &str = "$Format:%H$";
@@ -10,10 +10,11 @@ const ARCHIVED: &str = "$Format:%H$";
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     let archived = || (!ARCHIVED.starts_with('$')).then(|| ARCHIVED.to_owned());
-    let commit = of_crate().or_else(archived).or_else(of_checkout).unwrap_or_default();
+    let commit =
+        of_crate().or_else(archived).or_else(of_checkout).unwrap_or_else(|| "unknown".into());
     let note =
         if cfg!(feature = "next-release") { " with next-release; only for tests" } else { "" };
-    println!("cargo::rustc-env=COMMIT={}{note}", commit.get(..12).unwrap_or("unknown"));
+    println!("cargo::rustc-env=COMMIT={commit:.12}{note}");
 }
 
 /// Returns the commit that `cargo package` has recorded.
@@ -23,6 +24,14 @@ fn of_crate() -> Option<String> {
 }
 
 fn of_checkout() -> Option<String> {
+    // A debug build names its commit only in a package. Otherwise, each commit would rebuild the
+    // program and its tests.
+    println!("cargo::rerun-if-env-changed=PACKAGING_QUORATE");
+    let is_debug = env::var("PROFILE").is_ok_and(|profile| profile == "debug");
+    if is_debug && env::var_os("PACKAGING_QUORATE").is_none() {
+        return Some("debug build".to_owned());
+    }
+
     // The explicit directory keeps git from finding an unrelated repository above the sources.
     let ask = |arguments: &[&str]| {
         let mut git = Command::new("git");

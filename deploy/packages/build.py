@@ -105,6 +105,8 @@ def compile_binary(target, profile):
     say(f"the binary for {target}")
     run("rustup", "--quiet", "target", "add", target)
     command = "zigbuild" if IS_LINUX else "build"
+    # With this variable, even a debug build names its commit in --version.
+    os.environ["PACKAGING_QUORATE"] = "1"
     run("cargo", command, "--locked", "--package=quorate", "--profile", profile, "--target", target)
     return TARGET / target / ("debug" if profile == "dev" else profile) / "quorate"
 

@@ -1,5 +1,7 @@
-//! `cargo xtask features`: checks `quorate-node` as a program that embeds it sees it. A build of
-//! the workspace cannot, because it enables all features.
+//! `cargo xtask features`: checks that the tests reuse the build of `cargo run`.
+//!
+//! It also checks `quorate-node` as a program that embeds it sees it. A build of the workspace
+//! cannot, because it enables all features.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -17,11 +19,32 @@ const CRATES_MAX: usize = 90;
 const COMPILERS: [&str; 4] = ["cc", "cmake", "prost-build", "protox"];
 
 pub(crate) fn run(root: &Path) -> anyhow::Result<()> {
+    let list = "tree --prefix none --format {p}:{f}";
+    let program = cargo(root, &format!("{list} --edges normal,build"))?;
+    let tests = cargo(root, &format!("{list} --workspace"))?;
+    check_reuse(&program, &tests)?;
+
     let tree = "tree -p quorate-node --edges normal,build --prefix none";
     check_crates(&cargo(root, tree)?).with_context(|| format!("see 'cargo {tree}'"))?;
     for features in COMBINATIONS {
         cargo(root, &format!("clippy -p quorate-node --features={features} -- -D warnings"))?;
     }
+    Ok(())
+}
+
+/// Checks that the tests use each crate of the program with the same features.
+fn check_reuse(program: &str, tests: &str) -> anyhow::Result<()> {
+    // Cargo marks a crate that it has already listed.
+    fn crates(tree: &str) -> BTreeSet<&str> {
+        tree.lines().map(|line| line.trim_end_matches(" (*)")).collect()
+    }
+
+    let rebuilt = &crates(program) - &crates(tests);
+    ensure!(
+        rebuilt.is_empty(),
+        "the tests enable more features than these, and so build the crates again: {rebuilt:?}; \
+         add the features of the tests to testing/features/Cargo.toml"
+    );
     Ok(())
 }
 
@@ -47,6 +70,12 @@ fn cargo(root: &Path, arguments: &str) -> anyhow::Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_feature_that_only_the_tests_enable_is_refused() {
+        check_reuse("tokio v1:rt (*)", "proptest v1:std\ntokio v1:rt").unwrap();
+        check_reuse("tokio v1:rt", "tokio v1:rt,test-util").unwrap_err();
+    }
 
     #[test]
     fn too_many_crates_and_compilers_are_refused() {

@@ -5,7 +5,7 @@ use super::manifest::{Dependency, Role, dependencies, entries};
 use super::tree::Tree;
 
 /// The workspace crates that each crate may depend on; `*` allows all. Tests may use more.
-const ARROWS: [(&str, &[&str]); 23] = [
+const ARROWS: [(&str, &[&str]); 26] = [
     ("codec", &[]),
     ("raft", &[]),
     ("explore", &["raft"]),
@@ -32,14 +32,29 @@ const ARROWS: [(&str, &[&str]); 23] = [
     ("sim", &["raft", "log", "replica", "wire", "store", "queue", "auth", "state", "proto"]),
     ("quorate", &["*"]),
     ("fuzz", &["*"]),
+    ("features", &["*"]),
+    ("e2e", &[]),
+    ("embedding", &[]),
     ("cluster", &["client", "proto", "tls"]),
     ("playground", &["sim"]),
     ("faults", &["sim", "proto", "cluster"]),
 ];
 
 /// The crates that may depend on an asynchronous runtime.
-const ASYNCHRONOUS: [&str; 9] =
-    ["tls", "node", "server", "client", "quorate", "fuzz", "faults", "cluster", "playground"];
+const ASYNCHRONOUS: [&str; 12] = [
+    "tls",
+    "node",
+    "server",
+    "client",
+    "quorate",
+    "fuzz",
+    "faults",
+    "cluster",
+    "playground",
+    "features",
+    "e2e",
+    "embedding",
+];
 /// The asynchronous libraries. An entry also matches as a prefix, as in `hyper-util`.
 const RUNTIMES: [&str; 5] = ["tokio", "tonic", "hyper", "axum", "tower"];
 /// The path of this file, for messages.

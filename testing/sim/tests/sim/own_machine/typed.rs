@@ -1,4 +1,6 @@
 //! Typed state machines with the mistakes that users make most often.
+//!
+//! All queries of [`Pool`] return a set, because each type of answer compiles the simulator again.
 
 use std::collections::HashSet;
 use std::panic::catch_unwind;
@@ -46,7 +48,11 @@ fn a_hash_set_and_a_skipped_field_are_harmless_while_nothing_depends_on_them() {
 #[test]
 fn the_report_names_the_field_that_the_snapshot_omits() {
     let report = report(|| {
-        simulate(Pool::default, |random| Change::Add(random.below(50)), |pool| pool.issued);
+        simulate(
+            Pool::default,
+            |random| Change::Add(random.below(50)),
+            |pool| HashSet::from([pool.issued]),
+        );
     });
     assert!(report.contains("likely cause: the snapshot omits a part of the state"), "{report}");
     assert!(report.contains("turns `issued: 1` into `issued: 0`"), "{report}");
@@ -56,7 +62,7 @@ fn the_report_names_the_field_that_the_snapshot_omits() {
 fn the_report_names_the_order_of_a_hash_set() {
     let report = report(|| {
         let change = |number| if number < 10 { Change::TakeAny } else { Change::Add(number) };
-        simulate(Pool::default, |random| change(random.below(50)), |_| ());
+        simulate(Pool::default, |random| change(random.below(50)), |_| HashSet::<u64>::new());
     });
     assert!(report.contains("likely cause: the state machine is not deterministic"), "{report}");
 }
