@@ -20,9 +20,8 @@ Usage: cargo xtask <COMMAND>
 
 Commands:
   ci       the lints: fmt, clippy, doc, tidy, features and package; stops at the first failure
-  tidy     checks crate dependencies, names, comments, folders and links
-  features checks quorate-node with each combination of its features, and counts its crates
-  lines    counts the product's lines of code, without blanks, comments, tests and test tools
+  tidy     checks crate dependencies, names, comments and links
+  features checks that the tests reuse the build, and quorate-node with each of its features
   site     checks the links, and builds the documentation site in target/site/html; needs mdbook
   pictures renews the screenshots in docs/images; needs Chromium
   explore  checks all runs of the Raft core within small bounds; see --help
@@ -39,7 +38,6 @@ fn main() -> ExitCode {
         ["ci"] => ci::run(&root()),
         ["tidy"] => tidy::run(&root()),
         ["features"] => features::run(&root()),
-        ["lines"] => tidy::print_lines(&root()),
         ["site"] => docs::site::run(&root()),
         ["pictures"] => docs::pictures::run(&root()),
         ["faults", ref rest @ ..] => faults::run(&root(), rest),

@@ -9,7 +9,7 @@ use super::source::{is_test_file, product_lines};
 use super::tree::Tree;
 
 /// The folder whose entries are the layers.
-pub(super) const SERVER: &str = "crates/server/src";
+const SERVER: &str = "crates/server/src";
 
 /// The server's folders from top to bottom. Tests may use any folder.
 const ROWS: [&[&str]; 9] = [

@@ -1,10 +1,6 @@
-//! Checks of line width, whitespace, file length and folder size.
-
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+//! Checks of line width, whitespace and file length.
 
 use super::Finding;
-use super::layers::SERVER;
 use super::source::{count_code, is_test_file};
 use super::tree::Tree;
 
@@ -14,8 +10,6 @@ const COLUMNS_MAX: usize = 100;
 const CODE_LINES_NOTED: usize = 400;
 /// The file length above which a file needs a reason.
 const CODE_LINES_MAX: usize = 700;
-/// The maximum number of files and subfolders in a folder of Rust sources.
-const FOLDER_ENTRIES_MAX: usize = 12;
 /// The prefix of the comment that states the reason.
 const REASON: &str = "// tidy: long file: ";
 
@@ -69,27 +63,6 @@ pub(super) fn long_files(tree: &Tree) -> Vec<Finding> {
         .collect()
 }
 
-/// Finds folders of Rust sources with too many entries.
-pub(super) fn large_folders(tree: &Tree) -> Vec<Finding> {
-    let mut folders = BTreeMap::<&Path, BTreeSet<&Path>>::new();
-    for entry in tree.files().flat_map(|(path, _)| Path::new(path).ancestors()) {
-        if let Some(folder) = entry.parent() {
-            folders.entry(folder).or_default().insert(entry);
-        }
-    }
-    let is_source = |entry: &&Path| entry.extension().is_some_and(|extension| extension == "rs");
-    folders
-        .iter()
-        // The server has one entry for each layer, and the check of the layers lists them.
-        .filter(|(folder, _)| **folder != Path::new(SERVER))
-        .filter(|(_, entries)| entries.len() > FOLDER_ENTRIES_MAX && entries.iter().any(is_source))
-        .map(|(folder, entries)| {
-            let cause = format!("the folder has {} entries", entries.len());
-            Finding::new(&folder.to_string_lossy(), 0, cause, "group or merge related files")
-        })
-        .collect()
-}
-
 /// Returns a note for each long file. Notes do not fail the check.
 pub(super) fn notes(tree: &Tree) -> Vec<String> {
     long(tree, CODE_LINES_NOTED)
@@ -125,21 +98,6 @@ mod tests {
         assert_eq!(found("a.rs", "a\tb\n"), ["a.rs:1: a tab; use spaces"]);
         assert_eq!(found("a.md", "a\nb \n"), ["a.md:2: a trailing blank; delete it"]);
         assert_eq!(found("scripts/a.txt", "a \n"), [""; 0]);
-    }
-
-    #[test]
-    fn a_source_folder_has_at_most_twelve_entries() {
-        let check = |extension: &str, extra: &str| {
-            let paths: [String; 13] = std::array::from_fn(|n| match n {
-                0 => extra.to_owned(),
-                1 => "src/a/mod.rs".to_owned(),
-                _ => format!("src/{n}.{extension}"),
-            });
-            large_folders(&Tree::sample(paths.each_ref().map(|path| (path.as_str(), "")))).len()
-        };
-        assert_eq!(check("rs", "src/a/b.rs"), 0);
-        assert_eq!(check("rs", "src/b/mod.rs"), 1);
-        assert_eq!(check("txt", "src/b.txt"), 0);
     }
 
     #[test]

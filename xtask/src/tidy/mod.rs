@@ -6,7 +6,6 @@
 mod crates;
 mod layers;
 mod layout;
-mod lines;
 mod links;
 mod manifest;
 mod names;
@@ -20,7 +19,6 @@ use std::path::Path;
 use anyhow::bail;
 
 use crate::print;
-pub(crate) use lines::print_lines;
 pub(crate) use tree::Tree;
 
 /// A violation of a rule.
@@ -88,7 +86,6 @@ fn check(tree: &Tree) -> Vec<Finding> {
         names::paths,
         names::comments,
         layout::lines,
-        layout::large_folders,
         layout::long_files,
         links::broken,
         links::unlisted,
