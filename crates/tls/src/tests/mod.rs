@@ -1,51 +1,14 @@
 //! Tests over connections in memory. They poll the files themselves, so they never wait.
 
-mod chains;
+mod fixture;
 mod handshakes;
-mod openssl;
 mod reloads;
 
-use std::path::PathBuf;
-
-use tempfile::TempDir;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
-
+use self::fixture::{Fixture, assert_refused, connect};
 use crate::pki::{Directory, Issued, LIFETIME};
 use crate::{Tls, TlsConfig, TlsStream};
 
-type Stream = TlsStream<DuplexStream>;
-
-/// The member `n1` and the client `root`.
-struct Fixture {
-    directory: Directory,
-    temporary: TempDir,
-}
-
 impl Fixture {
-    fn new() -> Self {
-        let temporary = tempfile::tempdir().unwrap();
-        let directory = Directory::create(&temporary, &[("n1".into(), vec![])], LIFETIME).unwrap();
-        Self { directory, temporary }
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        self.temporary.path().join(name)
-    }
-
-    fn server(&self) -> TlsConfig {
-        TlsConfig::client_port_folder(self.path("n1"))
-    }
-
-    fn client(&self) -> TlsConfig {
-        TlsConfig::client_folder(self.path("root"))
-    }
-
-    /// Returns settings that trust the client port's CA, and present the files with this stem.
-    fn presenting(&self, stem: &str) -> TlsConfig {
-        let [cert, key] = ["crt", "key"].map(|suffix| self.path(&format!("{stem}.{suffix}")));
-        TlsConfig::mutual(self.path("root/ca.crt"), cert, key)
-    }
-
     fn with(&self, issued: &Issued) -> TlsConfig {
         let config = self.presenting(&issued.certificate.serial());
         issued
@@ -57,27 +20,4 @@ impl Fixture {
 
 fn load(config: &TlsConfig) -> Tls {
     Tls::with_reloader(config.clone()).unwrap().0
-}
-
-/// Returns the streams or the errors of the server and the client.
-async fn connect(server: &Tls, client: &Tls) -> Result<[Stream; 2], [String; 2]> {
-    let (near, far) = duplex(100_000);
-    let accept = async {
-        let mut stream = server.accept(near).await?;
-        stream.write_u8(1).await.map(|()| stream)
-    };
-    let dial = async {
-        let mut stream = client.connect("localhost", far).await?;
-        stream.read_u8().await.map(|_| stream)
-    };
-    match tokio::join!(accept, dial) {
-        (Ok(server), Ok(client)) => Ok([server, client]),
-        (server, client) => Err([server, client].map(|side| side.unwrap_err().to_string())),
-    }
-}
-
-/// Checks that the errors of the server and the client contain these texts.
-async fn assert_refused(server: &TlsConfig, client: &TlsConfig, texts: [&str; 2]) {
-    let errors = connect(&load(server), &load(client)).await.expect_err(texts[0]);
-    assert!(errors[0].contains(texts[0]) && errors[1].contains(texts[1]), "{texts:?}: {errors:?}");
 }

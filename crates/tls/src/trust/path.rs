@@ -3,7 +3,7 @@
 //! The verifier of rustls follows the rules of public CAs instead. It refuses usual certificates of
 //! private CAs, and ignores limits that Go enforces, such as the key usage of an intermediate CA.
 //!
-//! This module must accept nothing that Go refuses. `tests/chains.rs` compares the two.
+//! This module must accept nothing that Go refuses. `chains.rs` in `testing/e2e` compares the two.
 
 use std::iter;
 use std::sync::Arc;

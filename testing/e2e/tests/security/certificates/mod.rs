@@ -1,7 +1,10 @@
-//! `quorate certs`, and the replacement of certificates in a running cluster.
+//! `quorate certs`, the replacement of certificates in a running cluster, and the certificates of
+//! other tools.
 
+mod chains;
 mod commands;
 mod guide;
+mod openssl;
 mod rotation;
 
 use std::path::Path;

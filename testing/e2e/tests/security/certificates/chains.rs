@@ -10,7 +10,10 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use crate::{Certificate, Error, Remote};
+use quorate_cluster::programs::require_success;
+use quorate_tls::{Certificate, Error, Remote};
+
+const GENERATOR: &str = "tests/security/certificates/chains.go";
 
 /// The time at which the generator verifies its chains.
 const NOW: Duration = Duration::from_secs(1_800_000_000);
@@ -27,23 +30,23 @@ fn verify(remote: Remote, host: &str, roots: &str, chain: &str) -> Result<String
     let chain: Vec<_> = chain.collect::<Result<_, _>>()?;
     remote.verify(&chain, &roots, SystemTime::UNIX_EPOCH + NOW)?;
     if !host.is_empty() && !chain[0].is_valid_for(host) {
-        return Err(Error::invalid("the host does not match"));
+        return Err(Error::Invalid("the host does not match".into()));
     }
     Ok(chain[0].common_name().unwrap_or_default().to_owned())
 }
 
 #[test]
+#[ignore = "needs Go"]
 fn we_accept_the_same_chains_as_go() {
-    let version = Command::new("go").args(["env", "GOVERSION"]).output();
-    if !version.is_ok_and(|output| output.stdout[..] >= b"go1.26"[..]) {
-        eprintln!("skipped: this test needs Go 1.26 or later");
-        return;
-    }
+    let need = "Go 1.26 or later; install it from go.dev";
+    let version = require_success(Command::new("go").args(["env", "GOVERSION"]), need);
+    assert!(version.as_str() >= "go1.26", "this test needs {need}\nfound: {version}");
+
     let seed = env::var("QUORATE_DIFF_SEED").unwrap_or("1".into());
     let count = env::var("QUORATE_CHAINS").unwrap_or("3000".into());
     // These flags share the build cache with `compat/run`.
     let mut go = Command::new("go");
-    go.args(["run", "-gcflags=all=-dwarf=false", "src/tests/chains.go", &seed, &count]);
+    go.args(["run", "-gcflags=all=-dwarf=false", GENERATOR, &seed, &count]);
     let mut go = go.env("CGO_ENABLED", "0").stdout(Stdio::piped()).spawn().unwrap();
     let (mut totals, mut differences) = (BTreeMap::<_, [usize; 3]>::new(), Vec::new());
     for line in BufReader::new(go.stdout.take().unwrap()).lines().map(Result::unwrap) {

@@ -1,53 +1,64 @@
 //! Files that OpenSSL creates or verifies.
 
-use std::fs;
-use std::process::{Command, Stdio};
-use std::sync::Arc;
-use std::time::Instant;
+#[path = "../../../../../crates/tls/src/tests/fixture.rs"]
+#[expect(dead_code, reason = "the tests of quorate-tls use the rest")]
+mod fixture;
 
+use std::process::{Command, Stdio};
+use std::{fs, io};
+
+use quorate_cluster::programs::require_openssl;
+use quorate_cluster::wait_for;
+use quorate_tls::pki::{Authority, Directory, LIFETIME, Validity};
+use quorate_tls::{Tls, TlsConfig, TlsStream, Version};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;
 use tokio::task::spawn_blocking;
 
-use super::{Fixture, assert_refused, connect, load};
-use crate::pki::{Authority, LIFETIME, Validity};
-use crate::tls::State;
-use crate::{Certificate, Tls, TlsConfig, Version, lock};
+use self::fixture::{Fixture, assert_refused, connect};
 
-/// Runs a script in a new fixture. Returns nothing if OpenSSL 3 is missing.
-fn prepare(script: &str) -> Option<Fixture> {
-    let version = Command::new("openssl").arg("version").output();
-    if !version.is_ok_and(|output| output.stdout.starts_with(b"OpenSSL 3")) {
-        eprintln!("skipped: this test needs OpenSSL 3; install the package openssl");
-        return None;
-    }
+fn load(config: &TlsConfig) -> Tls {
+    Tls::load(config.clone()).unwrap()
+}
+
+/// Runs a script in a new fixture.
+fn prepare(script: &str) -> Fixture {
+    require_openssl();
+
     let fixture = Fixture::new();
     let mut shell = Command::new("sh");
     let output = shell.args(["-ec", script]).current_dir(&fixture.temporary).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    Some(fixture)
+    fixture
 }
 
 /// Connects OpenSSL's client, and returns its output. Both sides must complete the handshake.
 async fn connect_openssl(fixture: &Fixture, server: &Tls, options: &str) -> String {
+    let options = format!("-cert root/client.crt -key root/client.key {options}");
+    try_connect_openssl(fixture, server, &options).await.expect(&options)
+}
+
+/// Returns the output of OpenSSL's client, or the error of the server.
+async fn try_connect_openssl(fixture: &Fixture, server: &Tls, options: &str) -> io::Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut client = Command::new("openssl");
     client.args(["s_client", "-ign_eof", "-connect", &listener.local_addr().unwrap().to_string()]);
-    client.args(["-cert", "root/client.crt", "-key", "root/client.key"]).args(options.split(' '));
+    client.args(options.split(' '));
     client.current_dir(&fixture.temporary).stdin(Stdio::null());
     let mut output = spawn_blocking(move || client.output().unwrap());
     let socket = tokio::select! {
         accepted = listener.accept() => accepted.unwrap().0,
         output = &mut output => panic!("{output:?}"),
     };
-    let mut stream = server.accept(socket).await.expect(options);
+    let mut stream = server.accept(socket).await?;
     stream.write_all(b"greeting").await.and(stream.shutdown().await).unwrap();
     let output = String::from_utf8_lossy(&output.await.unwrap().stdout).into_owned();
     assert!(output.contains("greeting"), "{options}: {output}");
-    output
+    Ok(output)
 }
 
 #[tokio::test]
+#[ignore = "needs OpenSSL 3"]
 async fn all_key_formats_work_with_an_intermediate_and_a_bundle() {
     let script = r"
         openssl genrsa -traditional -out pkcs1.key 2048
@@ -68,7 +79,7 @@ async fn all_key_formats_work_with_an_intermediate_and_a_bundle() {
         ca='openssl ca -config ca.cnf -cert top.crt -keyfile pkcs1.key'
         $ca -revoke mid.crt
         $ca -gencrl -crl_nextupdate 20200101000000Z | openssl crl -outform DER -out crl.der";
-    let Some(fixture) = prepare(script) else { return };
+    let fixture = prepare(script);
     for name in ["pkcs1", "pkcs8", "p384", "p521", "ed25519"] {
         for max_version in [Some(Version::Tls12), None] {
             let tls = load(&TlsConfig { max_version, ..fixture.presenting(name) });
@@ -81,10 +92,11 @@ async fn all_key_formats_work_with_an_intermediate_and_a_bundle() {
 }
 
 #[tokio::test]
+#[ignore = "needs OpenSSL 3"]
 async fn a_self_signed_ca_works_only_if_it_is_in_the_ca_file() {
     let script = "openssl req -x509 -newkey ed25519 -nodes -keyout own.key -out own.crt \
         -subj /CN=own -addext subjectAltName=DNS:localhost";
-    let Some(fixture) = prepare(script) else { return };
+    let fixture = prepare(script);
     let own = fixture.presenting("own");
     assert_refused(&fixture.server(), &own, ["trusted CA"; 2]).await;
     fs::copy(fixture.path("own.crt"), fixture.path("root/ca.crt")).unwrap();
@@ -94,6 +106,7 @@ async fn a_self_signed_ca_works_only_if_it_is_in_the_ca_file() {
 }
 
 #[tokio::test]
+#[ignore = "needs OpenSSL 3"]
 async fn a_trusted_certificate_signs_only_if_its_extensions_allow_it() {
     let script = r"
         new='openssl req -x509 -newkey ed25519 -nodes'
@@ -107,7 +120,7 @@ async fn a_trusted_certificate_signs_only_if_its_extensions_allow_it() {
         issue user basicConstraints=CA:FALSE
         issue lists keyUsage=cRLSign
         issue servers extendedKeyUsage=serverAuth";
-    let Some(fixture) = prepare(script) else { return };
+    let fixture = prepare(script);
     connect(&load(&fixture.server()), &load(&fixture.presenting("valid"))).await.unwrap();
     for name in ["user", "lists", "servers"] {
         assert_refused(&fixture.server(), &fixture.presenting(name), ["trusted CA"; 2]).await;
@@ -115,6 +128,7 @@ async fn a_trusted_certificate_signs_only_if_its_extensions_allow_it() {
 }
 
 #[tokio::test]
+#[ignore = "needs OpenSSL 3"]
 async fn version_1_and_other_certificates_that_etcd_accepts_work_in_both_roles() {
     let script = r"
         openssl genrsa -out ca.key 2048
@@ -131,13 +145,13 @@ async fn version_1_and_other_certificates_that_etcd_accepts_work_in_both_roles()
         issue old
         sign='-CA root/ca.crt -CAkey ca.key -in old.csr -out old.crt'
         openssl req -x509v1 -config /dev/null $sign || openssl x509 -req $sign
+        openssl x509 -in old.crt -noout -text | grep 'Version: 1 '
         printf '[ca]\ndefault_ca=ca\ndatabase=index\ndefault_md=sha256\n' > ca.cnf
         touch index
         ca='openssl ca -config ca.cnf -cert root/ca.crt -keyfile ca.key'
         $ca -revoke old.crt
         $ca -gencrl -crldays 1 -out crl.pem";
-    let Some(fixture) = prepare(script) else { return };
-    assert!(!Certificate::read(&fixture.path("old.crt")).unwrap().has_version_3);
+    let fixture = prepare(script);
     for max_version in [Some(Version::Tls12), None] {
         for name in ["authority", "any", "policy", "old"] {
             // Version 1 cannot name a host.
@@ -155,6 +169,7 @@ async fn version_1_and_other_certificates_that_etcd_accepts_work_in_both_roles()
 }
 
 #[tokio::test]
+#[ignore = "needs OpenSSL 3"]
 async fn the_contents_of_a_file_matter_and_not_its_labels() {
     let script = r"
         openssl genrsa -traditional -out pkcs1 2048
@@ -168,7 +183,7 @@ async fn the_contents_of_a_file_matter_and_not_its_labels() {
         openssl pkey -in pkcs1 -aes128 -passout pass:secret -out locked.key
         for name in bare rsa unknown locked; do cp own $name.crt; done
         cp all.key all.crt";
-    let Some(fixture) = prepare(script) else { return };
+    let fixture = prepare(script);
     for name in ["bare", "rsa", "unknown", "all"] {
         let tls = load(&fixture.presenting(name));
         connect(&tls, &tls).await.expect(name);
@@ -178,6 +193,7 @@ async fn the_contents_of_a_file_matter_and_not_its_labels() {
 }
 
 #[tokio::test]
+#[ignore = "needs OpenSSL 3"]
 async fn weak_keys_and_sha_1_are_named_at_startup_and_in_the_handshake() {
     let script = r"
         openssl req -x509 -newkey rsa:1024 -nodes -keyout weak.key -subj /CN=weak -out weak.crt
@@ -190,7 +206,7 @@ async fn weak_keys_and_sha_1_are_named_at_startup_and_in_the_handshake() {
         $new -key root/client.key -CA ca.crt -CAkey ca.key -out good.crt
         cp weak.key short.key
         for name in sha1 child good; do cp root/client.key $name.key; done";
-    let Some(fixture) = prepare(script) else { return };
+    let fixture = prepare(script);
     let (short, sha_1) = ("has a weak RSA key of 1024 bits", "is signed with SHA-1");
     let weak_ca = TlsConfig { trusted_ca_file: Some(fixture.path("weak.crt")), ..fixture.server() };
     for (config, text) in [
@@ -207,19 +223,17 @@ async fn weak_keys_and_sha_1_are_named_at_startup_and_in_the_handshake() {
     for (name, text) in
         [("short", short), ("sha1", sha_1), ("child", "'CN=weak', which has a weak")]
     {
-        let client = load(&fixture.client());
-        let mut material = client.0.state().material.clone();
-        let der = Certificate::read(&fixture.path(&format!("{name}.crt"))).unwrap().der;
-        Arc::make_mut(&mut material.identity.as_mut().unwrap().key).cert = vec![der];
-        *lock(&client.0.state) = Arc::new(State::new(material).unwrap());
-        let [error, _] = connect(&server, &client).await.unwrap_err();
+        // Our own client would refuse to load these files.
+        let options = format!("-cert {name}.crt -key {name}.key -cipher DEFAULT:@SECLEVEL=0");
+        let error = try_connect_openssl(&fixture, &server, &options).await.unwrap_err().to_string();
         assert!(error.contains(text), "{error}");
     }
 }
 
 #[tokio::test]
+#[ignore = "needs OpenSSL 3"]
 async fn a_client_may_send_any_server_name() {
-    let Some(fixture) = prepare("") else { return };
+    let fixture = prepare("");
     let server = load(&fixture.server());
     // The third client must repeat its hello. The fourth one splits it into several records.
     let split = format!("-max_send_frag 512 -alpn {0},{0},{0},h2", "x".repeat(250));
@@ -231,25 +245,31 @@ async fn a_client_may_send_any_server_name() {
 }
 
 #[tokio::test]
+#[ignore = "needs OpenSSL 3"]
 async fn a_client_may_offer_only_the_curve_p521() {
-    let Some(fixture) = prepare("") else { return };
+    let fixture = prepare("");
     let output = connect_openssl(&fixture, &load(&fixture.server()), "-groups P-521").await;
     assert!(output.contains("521 bits"), "{output}");
 }
 
 #[tokio::test]
+#[ignore = "needs OpenSSL 3"]
 async fn the_handshake_names_all_current_cas_or_none() {
-    let Some(fixture) = prepare("") else { return };
-    let (server, mut reloader) = Tls::with_reloader(fixture.server()).unwrap();
+    let fixture = prepare("");
+    let server = load(&fixture.server());
     let mut bundle = fs::read_to_string(fixture.path("n1/ca.crt")).unwrap();
     for (added, expected) in [(0..1, 1), (1..2, 2), (2..300, 0)] {
         for number in added {
             let name = format!("added-{number:050}");
             bundle += Authority::new(&name, Validity::from_now(LIFETIME)).unwrap().cert_pem();
         }
-        fs::write(fixture.path("n1/ca.crt"), &bundle).unwrap();
-        reloader.poll(&server.0, Instant::now());
-        reloader.poll(&server.0, Instant::now());
+
+        // The rename hides a partly written file, which would count as a reload too.
+        let reloads = server.reloads();
+        fs::write(fixture.path("bundle"), &bundle).unwrap();
+        fs::rename(fixture.path("bundle"), fixture.path("n1/ca.crt")).unwrap();
+        wait_for("the reload", async || (server.reloads() > reloads).then_some(())).await;
+
         for version in ["-tls1_2", "-tls1_3"] {
             let output = connect_openssl(&fixture, &server, version).await;
             assert_eq!(output.matches("added-").count(), expected, "{output}");
@@ -258,6 +278,7 @@ async fn the_handshake_names_all_current_cas_or_none() {
 }
 
 #[test]
+#[ignore = "needs OpenSSL 3"]
 fn our_files_pass_strict_verification() {
     prepare(
         "verify='openssl verify -x509_strict -crl_check -CAfile n1/ca.crt -CRLfile n1/crl.pem'
