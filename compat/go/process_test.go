@@ -29,12 +29,12 @@ type process struct {
 	isKilled atomic.Bool
 }
 
-// program returns the path in an environment variable. If it is unset, program skips the test.
+// program returns the path in an environment variable. Without it, the test fails.
 func program(t *testing.T, variable string) string {
 	t.Helper()
 	path := os.Getenv(variable)
 	if path == "" {
-		t.Skipf("%s is not set; run 'cargo build', then 'compat/run test', which sets it", variable)
+		t.Fatalf("%s is not set; 'compat/run test' sets it, or names the missing tool", variable)
 	}
 	return path
 }

@@ -15,7 +15,7 @@ from quorate import Cluster, DistDict
 def program() -> Path:
     path = processes.binary()
     if path is None:
-        pytest.skip("quorate binary not found: run cargo build, or set QUORATE_BINARY")
+        pytest.fail("quorate binary not found: run cargo build, or set QUORATE_BINARY")
     return path
 
 

@@ -41,14 +41,15 @@ pub(crate) fn run(root: &Path, arguments: &[&str]) -> Result<()> {
             let site = root.join("target/playground/site");
             // The tests themselves need no planted bugs, so they share the build of all others.
             let mut test = cargo(root, "test");
-            test.args(["--workspace", "--test=page"]);
+            test.args(["--workspace", "--test=page", "--", "--include-ignored"]);
             if has_target() {
                 export(root, &copy, &site)?;
                 test.env("QUORATE_TEST_WASM", site.join("engine.wasm"));
+            } else {
+                print(&format!("WebAssembly: NOT TESTED; run 'rustup target add {TARGET}'\n"))?;
+                test.arg("--skip=webassembly");
             }
-            succeed(
-                test.env("QUORATE_TEST_PLAYGROUND", build(root, &copy, None)?).arg("--").args(rest),
-            )
+            succeed(test.env("QUORATE_TEST_PLAYGROUND", build(root, &copy, None)?).args(rest))
         }
         _ => {
             // The lock ends here, so a running server blocks no other command.

@@ -11,15 +11,17 @@ pub mod pki;
 pub mod ports;
 pub mod process;
 pub mod programs;
+pub mod quota;
+pub mod tenants;
 
 mod cluster;
 mod member;
 
 use std::io::{self, Write};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 pub use self::cluster::Cluster;
 pub use self::member::{ELECTION_MS, Member, READY, Server, Timing};
@@ -37,8 +39,15 @@ pub async fn wait_for<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -
     }
 }
 
+/// Waits for a future, for at most [`WAIT_MAX`].
+pub async fn in_time<T>(future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(WAIT_MAX, future).await.expect("the wait ends in time")
+}
+
 /// Blocks until no other test of this binary holds the guard. Several clusters under load would
 /// starve each other.
+///
+/// Under nextest, each test has its own process. A group in `.config/nextest.toml` has this effect.
 pub fn exclusive() -> MutexGuard<'static, ()> {
     static LOCK: Mutex<()> = Mutex::new(());
     LOCK.lock().unwrap_or_else(PoisonError::into_inner)
@@ -47,13 +56,4 @@ pub fn exclusive() -> MutexGuard<'static, ()> {
 /// Prints a line that the test harness does not capture.
 pub fn print_line(text: &str) {
     writeln!(io::stderr().lock(), "{text}").unwrap();
-}
-
-/// Prints a notice and returns true, unless the tests with gigabytes of data were requested.
-pub fn skips_memory_tests() -> bool {
-    let skips = std::env::var_os("QUORATE_TEST_MEMORY").is_none();
-    if skips {
-        print_line("skipped: this test needs an optimised build; run `.ci/nightly memory`");
-    }
-    skips
 }

@@ -1,71 +1,137 @@
-//! The paths of the program under test, and of etcd's programs.
+//! The paths of the program under test, and of the tools that some tests need.
+//!
+//! A test that needs a tool has `#[ignore = "needs …"]`. If it runs without that tool, a `require`
+//! function fails it, and names the fix.
 
 use std::env;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
-
-use crate::print_line;
 
 /// The oldest release of etcd and etcdctl that the tests support.
 const VERSION_MIN: [u32; 2] = [3, 7];
 
-/// Returns the program under test: `QUORATE_BINARY`, or else the one that cargo built for the test.
+/// Returns the program under test: `QUORATE_BINARY`, or else a current build of the sources.
 pub fn program() -> &'static str {
     static PROGRAM: LazyLock<String> = LazyLock::new(|| {
         let named = env::var("QUORATE_BINARY").or_else(|_| env::var("CARGO_BIN_EXE_quorate"));
-        // A test that runs without cargo, as in a debugger, is in the folder `deps` of its build.
-        named.unwrap_or_else(|_| {
-            let test = env::current_exe().unwrap();
-            test.parent().unwrap().with_file_name("quorate").display().to_string()
-        })
+        named.unwrap_or_else(|_| build_beside_test().display().to_string())
     });
     &PROGRAM
 }
 
-/// Finds etcd. If it is unavailable, reports that the test is skipped.
-pub fn find_etcd() -> Option<PathBuf> {
-    find_recent("QUORATE_TEST_ETCD", "etcd", "--version")
-}
+/// Builds the program in the profile of the running test, and returns its path.
+///
+/// Cargo builds a program only for the tests of its own package. Other tests would run an old one.
+fn build_beside_test() -> PathBuf {
+    let test = env::current_exe().unwrap();
+    let folder = test.parent().unwrap();
+    let program = folder.with_file_name("quorate");
 
-/// Finds etcdctl. If it is unavailable, reports that the test is skipped.
-pub fn find_etcdctl() -> Option<PathBuf> {
-    find_recent("QUORATE_TEST_ETCDCTL", "etcdctl", "version")
-}
+    // A debugger sets no such variable. A tool outside of `deps` chooses its own program.
+    let Some(cargo) = env::var_os("CARGO").filter(|_| folder.ends_with("deps")) else {
+        return program;
+    };
 
-/// Finds etcdutl. If it is unavailable, reports that the test is skipped.
-pub fn find_etcdutl() -> Option<PathBuf> {
-    find_recent("QUORATE_TEST_ETCDUTL", "etcdutl", "version")
-}
-
-/// Finds one of etcd's programs. If it is missing or too old, prints the reason and the fix.
-fn find_recent(variable: &str, name: &str, version_argument: &str) -> Option<PathBuf> {
-    let mut problem = format!("{name} is not installed");
-    if let Some(program) = find(variable, name) {
-        let output = Command::new(&program).arg(version_argument).output().unwrap();
-        // The output begins like "etcd Version: 3.7.5".
-        let text = String::from_utf8_lossy(&output.stdout);
-        let version = text.split_whitespace().nth(2).unwrap_or("unknown");
-        if version.split('.').map_while(|part| part.parse::<u32>().ok()).ge(VERSION_MIN) {
-            return Some(program);
-        }
-        problem = format!("{} has version {version}", program.display());
+    let mut build = Command::new(cargo);
+    build.args(["build", "--quiet", "--bin=quorate"]);
+    build.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."));
+    build.arg("--target-dir").arg(folder.ancestors().nth(2).unwrap());
+    let profile = folder.parent().unwrap().file_name().unwrap();
+    if profile != "debug" {
+        // A measurement needs the program as it is shipped, without the features of the tests.
+        build.args(["--package=quorate", "--profile"]).arg(profile);
     }
-    let [major, minor] = VERSION_MIN;
-    print_line(&format!(
-        "SKIPPED: this test needs {name} {major}.{minor} or later, but {problem}. To build it:\n  \
-         compat/run build && export {variable}=$PWD/target/etcd/{name}"
-    ));
-    None
+
+    // Some build scripts run again if they see the variables that describe the test's package.
+    for (variable, _) in env::vars_os() {
+        let name = variable.to_string_lossy();
+        if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") {
+            build.env_remove(variable);
+        }
+    }
+
+    assert!(build.status().unwrap().success(), "{build:?} has failed");
+    program
 }
 
-/// Returns the program in `variable`, or else the program `name` on the path.
-pub fn find(variable: &str, name: &str) -> Option<PathBuf> {
+/// Returns the path of etcd.
+pub fn require_etcd() -> PathBuf {
+    require_recent("QUORATE_TEST_ETCD", "etcd", "--version")
+}
+
+/// Returns the path of etcdctl.
+pub fn require_etcdctl() -> PathBuf {
+    require_recent("QUORATE_TEST_ETCDCTL", "etcdctl", "version")
+}
+
+/// Returns the path of etcdutl.
+pub fn require_etcdutl() -> PathBuf {
+    require_recent("QUORATE_TEST_ETCDUTL", "etcdutl", "version")
+}
+
+/// Returns the directories of older releases, each with etcd and etcdctl.
+pub fn require_old_etcd() -> Vec<PathBuf> {
+    let folders = env::var_os("QUORATE_TEST_OLD_ETCD").expect(
+        "this test needs etcd and etcdctl 3.4 or 3.5; set QUORATE_TEST_OLD_ETCD to the directories \
+         of such releases, separated by colons",
+    );
+    env::split_paths(&folders).collect()
+}
+
+/// Checks that `openssl` on the path is OpenSSL 3.
+pub fn require_openssl() {
+    let need = "OpenSSL 3; install the package openssl";
+    let version = require_success(Command::new("openssl").arg("version"), need);
+    assert!(version.starts_with("OpenSSL 3"), "this test needs {need}\nfound: {version}");
+}
+
+/// Checks that a process can mount a file system in a namespace of its own.
+pub fn require_user_namespaces() {
+    let mut mount = Command::new("unshare");
+    mount.args(["-rm", "mount", "-t", "tmpfs", "tmpfs"]).arg(env::temp_dir());
+    require_success(&mut mount, "user namespaces; install util-linux, and allow them");
+}
+
+/// Returns the program in `variable`, or else the first of `names` in `target/etcd` or on the path.
+pub fn require(variable: &str, names: &[&str], fix: &str) -> PathBuf {
     if let Some(path) = env::var_os(variable) {
         let path = PathBuf::from(path);
         assert!(path.is_file(), "{variable} is {}, which is not a file", path.display());
-        return Some(path);
+        return path;
     }
-    let path = env::var_os("PATH")?;
-    env::split_paths(&path).map(|folder| folder.join(name)).find(|program| program.is_file())
+
+    // The build of `compat/run` comes first, because the etcd of a distribution is often too old.
+    let built = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/etcd");
+    let path = env::var_os("PATH").unwrap_or_default();
+    let folders = [built].into_iter().chain(env::split_paths(&path));
+
+    folders
+        .flat_map(|folder| names.iter().map(move |name| folder.join(name)))
+        .find(|program| program.is_file())
+        .unwrap_or_else(|| panic!("this test needs {}; {fix}, or set {variable}", names[0]))
+}
+
+/// Runs a command that succeeds only if the host meets a `need`, and returns its output.
+pub fn require_success(command: &mut Command, need: &str) -> String {
+    match command.output() {
+        Ok(output) if output.status.success() => String::from_utf8_lossy(&output.stdout).into(),
+        result => panic!("this test needs {need}\n{command:?}: {result:?}"),
+    }
+}
+
+/// Returns one of etcd's programs, which must have a supported version.
+fn require_recent(variable: &str, name: &str, version_argument: &str) -> PathBuf {
+    let fix = "run 'compat/run build'";
+    let program = require(variable, &[name], fix);
+
+    let [major, minor] = VERSION_MIN;
+    let need = format!("{name} {major}.{minor} or later; {fix}");
+    let text = require_success(Command::new(&program).arg(version_argument), &need);
+
+    // The output begins like "etcd Version: 3.7.5".
+    let version = text.split_whitespace().nth(2).unwrap_or("unknown");
+    let is_recent = version.split('.').map_while(|part| part.parse::<u32>().ok()).ge(VERSION_MIN);
+    assert!(is_recent, "this test needs {need}\n{} has version {version}", program.display());
+    program
 }

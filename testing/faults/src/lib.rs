@@ -91,6 +91,10 @@ struct Options {
     #[arg(value_parser = value_parser!(u32).range(1..=30))]
     failover_limit: u32,
 
+    /// Fail if this machine cannot inject one of the faults
+    #[arg(long)]
+    no_skip: bool,
+
     /// Print the schedule without running it
     #[arg(long, conflicts_with = "json")]
     dry_run: bool,
@@ -141,6 +145,7 @@ fn execute(options: Options) -> Result<ExitCode> {
     for skipped in &skipped {
         report::progress(format_args!("{skipped}"));
     }
+    ensure!(skipped.is_empty() || !options.no_skip, "--no-skip requires the faults above");
     ensure!(!steps.is_empty(), "no fault is left to inject; change --faults or --kinds");
     let binaries = binaries::prepare(&options)?;
 

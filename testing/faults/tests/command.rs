@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use quorate_cluster::programs::require_user_namespaces;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
@@ -34,9 +35,9 @@ impl Sandbox {
     }
 
     /// Sends a signal to a run whose members never serve. Returns after all members have ended.
-    fn interrupt(signal: Signal) -> (Self, Output) {
+    fn interrupt(signal: Signal, kinds: &str) -> (Self, Output) {
         let sandbox = Self::new("echo $$ >> pids; exec sleep 600");
-        let mut command = sandbox.command(&["--kinds", "kill,full-disk"]);
+        let mut command = sandbox.command(&["--kinds", kinds, "--no-skip"]);
         let child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
         let pids = || fs::read_to_string(sandbox.0.path().join("pids")).unwrap_or_default();
         wait_until(|| pids().lines().count() == 3);
@@ -96,13 +97,31 @@ fn a_cluster_that_never_serves_fails() {
 }
 
 #[test]
-fn an_interrupted_run_leaves_nothing() {
-    let (sandbox, output) = Sandbox::interrupt(Signal::TERM);
+fn no_skip_refuses_a_run_with_an_unavailable_fault() {
+    let sandbox = Sandbox::new("");
+    let mut command = sandbox.command(&["--kinds", "kill,slow-disk", "--no-skip"]);
+    let output = command.env("PATH", "/nonexistent").output().unwrap();
+    assert_eq!(output.status.code(), Some(2), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("--no-skip requires"), "{output:?}");
+}
+
+/// Checks that an interrupted run leaves nothing, and that a killed one leaves only files.
+fn interrupt_and_kill(kinds: &str) {
+    let (sandbox, output) = Sandbox::interrupt(Signal::TERM, kinds);
     assert_eq!(output.status.code(), Some(130), "{output:?}");
     assert_eq!(sandbox.temporary_files(), Vec::<PathBuf>::new());
+
+    Sandbox::interrupt(Signal::KILL, kinds);
 }
 
 #[test]
-fn a_killed_run_leaves_no_process_and_no_mount() {
-    Sandbox::interrupt(Signal::KILL);
+fn an_interrupted_or_killed_run_leaves_no_process() {
+    interrupt_and_kill("kill");
+}
+
+#[test]
+#[ignore = "needs user namespaces"]
+fn an_interrupted_or_killed_run_leaves_no_mount() {
+    require_user_namespaces();
+    interrupt_and_kill("kill,full-disk");
 }

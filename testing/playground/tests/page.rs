@@ -18,6 +18,9 @@ use serde_json::{Value, json};
 const PROGRAM: &str = "QUORATE_TEST_PLAYGROUND";
 const MODULE: &str = "QUORATE_TEST_WASM";
 
+/// The program without planted bugs.
+const PLAIN: &str = env!("CARGO_BIN_EXE_quorate-playground");
+
 const IDLE: &str = "document.getElementById('main').ariaBusy === 'false'";
 
 struct Page {
@@ -28,13 +31,9 @@ struct Page {
 
 impl Page {
     /// Opens the page with reduced motion, so that each click has its whole effect at once.
-    fn start(module: Option<&str>) -> Option<Self> {
-        let Some(browser) = Browser::start() else {
-            println!("skipped: there is no browser; install Chromium");
-            return None;
-        };
-        let own = env!("CARGO_BIN_EXE_quorate-playground");
-        let mut command = Command::new(env::var(PROGRAM).unwrap_or(own.to_owned()));
+    fn start(program: &str, module: Option<&str>) -> Self {
+        let browser = Browser::start();
+        let mut command = Command::new(program);
         command.args(["--port=0", concat!("--sources=", env!("CARGO_MANIFEST_DIR"), "/../..")]);
         let server = Process::spawn(command.args(module.map(|path| format!("--wasm={path}"))));
         let url = server.stdout.wait_for("in a browser").split(' ').nth(1).unwrap().to_owned();
@@ -42,13 +41,14 @@ impl Page {
         page.browser.size(1280, 860);
         page.prefer("light", "reduce");
         page.open("");
-        Some(page)
+        page
     }
 
     /// Returns a page for each engine.
     fn all() -> impl Iterator<Item = Self> {
+        let program = env::var(PROGRAM).unwrap_or(PLAIN.to_owned());
         let modules = [None].into_iter().chain(env::var(MODULE).ok().map(Some));
-        modules.filter_map(|module| Self::start(module.as_deref()))
+        modules.map(move |module| Self::start(&program, module.as_deref()))
     }
 
     fn prefer(&mut self, colours: &str, motion: &str) {
@@ -128,38 +128,79 @@ impl Page {
         }
         self.text("#properties .violated")
     }
+
+    /// Returns the names of the lessons that break no rule.
+    fn lessons(&mut self) -> Vec<String> {
+        let contents = self.call("contents");
+        let lessons = contents.as_array().unwrap().iter().filter(|it| it["violates"].is_null());
+        lessons.map(|it| it["name"].as_str().unwrap().to_owned()).collect()
+    }
+
+    /// Returns the name of each broken rule, with the property that it violates.
+    fn broken_rules(&mut self) -> Vec<[String; 2]> {
+        let contents = self.call("contents");
+        let rules = contents.as_array().unwrap().iter().filter(|it| !it["violates"].is_null());
+        rules.map(|it| ["name", "violates"].map(|key| it[key].as_str().unwrap().into())).collect()
+    }
+
+    fn finish_safely(&mut self, name: &str) {
+        assert_eq!(self.finish(&format!("{name}-safe")), "", "{name}");
+        assert_eq!(self.text("#steps .warning"), "", "{name}");
+    }
 }
 
 #[test]
-fn each_lesson_and_each_broken_rule_plays_to_its_end() {
+#[ignore = "needs Chromium"]
+fn each_lesson_plays_to_its_end() {
     for mut page in Page::all() {
-        for lesson in page.call("contents").as_array().unwrap() {
-            let (name, violates) = (lesson["name"].as_str().unwrap(), lesson["violates"].as_str());
-            page.click(if violates.is_some() { "#open-rules" } else { "#open-lessons" });
+        for name in page.lessons() {
+            page.click("#open-lessons");
             page.click(&format!("#lesson-{name}"));
-            if violates.is_some() && env::var_os(PROGRAM).is_none() {
-                assert!(page.text("#error").contains("cargo playground"));
-                println!("skipped {name}: it needs planted bugs; run 'cargo playground test'");
-                continue;
-            }
-            if let Some(property) = violates {
-                assert_eq!(page.finish(name), format!("✗ {property} is violated"));
-                if name == "old-term-commit" {
-                    assert_eq!(page.text("#logs .differs").matches("x=1").count(), 4);
-                }
-                page.click("#show-patch");
-                assert_ne!(page.text("pre .removed"), "");
-                page.click("#close");
-                page.click("#toggle-rule");
-            }
-            assert_eq!(page.finish(&format!("{name}-safe")), "", "{name}");
-            assert_eq!(page.text("#steps .warning"), "", "{name}");
+            page.finish_safely(&name);
         }
         assert_eq!(page.browser.errors(), [""; 0]);
     }
 }
 
 #[test]
+#[ignore = "needs Chromium"]
+fn without_planted_bugs_a_broken_rule_names_the_command() {
+    let mut page = Page::start(PLAIN, None);
+    for [name, _] in page.broken_rules() {
+        page.click("#open-rules");
+        page.click(&format!("#lesson-{name}"));
+        assert!(page.text("#error").contains("cargo playground"));
+    }
+    assert_eq!(page.browser.errors(), [""; 0]);
+}
+
+#[test]
+#[ignore = "needs Chromium and planted bugs"]
+fn each_broken_rule_plays_to_its_end() {
+    env::var(PROGRAM).expect("this test needs planted bugs; run 'cargo playground test'");
+
+    for mut page in Page::all() {
+        for [name, property] in page.broken_rules() {
+            page.click("#open-rules");
+            page.click(&format!("#lesson-{name}"));
+            assert_eq!(page.finish(&name), format!("✗ {property} is violated"));
+            if name == "old-term-commit" {
+                assert_eq!(page.text("#logs .differs").matches("x=1").count(), 4);
+            }
+
+            page.click("#show-patch");
+            assert_ne!(page.text("pre .removed"), "");
+            page.click("#close");
+
+            page.click("#toggle-rule");
+            page.finish_safely(&name);
+        }
+        assert_eq!(page.browser.errors(), [""; 0]);
+    }
+}
+
+#[test]
+#[ignore = "needs Chromium"]
 fn each_control_has_its_effect() {
     for mut page in Page::all() {
         page.click("#open-words");
@@ -249,6 +290,7 @@ fn time_and_links(page: &mut Page) {
 }
 
 #[test]
+#[ignore = "needs Chromium"]
 fn a_damaged_link_has_a_message_and_a_phone_has_the_whole_page() {
     for mut page in Page::all() {
         for link in [
@@ -275,13 +317,12 @@ fn a_damaged_link_has_a_message_and_a_phone_has_the_whole_page() {
 }
 
 #[test]
+#[ignore = "needs Chromium, planted bugs and WebAssembly"]
 fn webassembly_is_small_and_has_the_native_traces() {
-    let Ok(module) = env::var(MODULE) else {
-        println!("skipped: add the target wasm32-unknown-unknown, and run 'cargo playground test'");
-        return;
-    };
+    let module = env::var(MODULE)
+        .expect("this test needs the target wasm32-unknown-unknown; run 'cargo playground test'");
     let mut pages = Vec::from_iter(Page::all());
-    let [native, wasm] = &mut pages[..] else { return };
+    let [native, wasm] = &mut pages[..] else { panic!("there are two engines") };
     let bugs = Vec::from_iter(quorate_sim::broken_rules());
     let mut compared = 0;
     for seed in 0..110 {
@@ -317,8 +358,9 @@ fn webassembly_is_small_and_has_the_native_traces() {
 }
 
 #[test]
+#[ignore = "needs Chromium"]
 fn the_animation_follows_the_death_of_a_leader() {
-    let Some(mut page) = Page::start(None) else { return };
+    let mut page = Page::start(PLAIN, None);
     page.prefer("light", "no-preference");
     page.open("lesson=crash");
     assert_eq!(page.text("#requests b"), "OK", "the first stage has played");

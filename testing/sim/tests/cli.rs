@@ -213,7 +213,7 @@ fn unwritable_paths_are_reported_with_status_2() {
     let with = |option, path| ["run", "--seed", "1", "--seconds", "1", option, path];
     is_unusable(&with("--trace", &below), &[&below, "cannot be written: Not a directory"]);
     is_unusable(&with("--output", &below), &["--output", &below, "Not a directory"]);
-    if Path::new("/dev/full").exists() {
+    if cfg!(target_os = "linux") {
         let outcome = run(&with("--trace", "/dev/full"));
         assert_eq!(outcome.code, Some(2), "{outcome:?}");
         let output = "Error: the trace cannot be written: No space left on device (os error 28)\n";

@@ -19,7 +19,7 @@ pub(crate) fn run(root: &Path) -> Result<()> {
     clear(&new)?;
     let status = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
         .args(["test", "--workspace", "--test=serial", "--test=cli", "--test=page"])
-        .args(["--", "follows_the_death"])
+        .args(["--", "--include-ignored", "follows_the_death"])
         .env("QUORATE_TEST_PICTURES", &new)
         .current_dir(root)
         .status()
@@ -35,8 +35,7 @@ fn replace(old: &Path, new: &Path) -> Result<usize> {
     let missing: Vec<_> = names(old)?.difference(&made).cloned().collect();
     ensure!(
         missing.is_empty(),
-        "no test saved {missing:?}, so no picture was changed; install Chromium, or delete the \
-         pictures that are obsolete"
+        "no test saved {missing:?}, so no picture was changed; delete the obsolete pictures"
     );
     for name in &made {
         fs::copy(new.join(name), old.join(name))

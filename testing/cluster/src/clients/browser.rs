@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::process::WAIT_MAX;
+use crate::programs::require;
 
 /// The environment variable with the path of Chromium. If it is unset, `PATH` is searched for
 /// [`NAMES`].
@@ -41,20 +42,10 @@ pub struct Browser {
     _profile: TempDir,
 }
 
-/// Returns the path of Chromium, if it is installed.
-fn program() -> Option<PathBuf> {
-    if let Some(named) = env::var_os(VARIABLE) {
-        return Some(named.into());
-    }
-    let folders = env::var_os("PATH").unwrap_or_default();
-    let all = env::split_paths(&folders).flat_map(|folder| NAMES.map(|name| folder.join(name)));
-    all.into_iter().find(|path| path.is_file())
-}
-
 impl Browser {
-    /// Starts a browser. Returns `None` if Chromium is not installed.
-    pub fn start() -> Option<Self> {
-        let program = program()?;
+    /// Starts a browser. Panics if Chromium is not installed.
+    pub fn start() -> Self {
+        let program = require(VARIABLE, &NAMES, "install it");
         let profile = tempfile::tempdir().unwrap();
         let mut child = Command::new("sh")
             .args(["-c", START])
@@ -89,7 +80,7 @@ impl Browser {
             _profile: profile,
         };
         browser.attach();
-        Some(browser)
+        browser
     }
 
     fn attach(&mut self) {

@@ -10,7 +10,7 @@ use std::time::Instant;
 use vt100::{Color, Parser};
 
 use crate::process::WAIT_MAX;
-use crate::programs::program;
+use crate::programs::{program, require_success};
 
 /// A running program and its screen.
 #[derive(Debug)]
@@ -32,14 +32,11 @@ impl std::fmt::Debug for Shown {
 }
 
 impl Screen {
-    /// Returns true if `script` is installed.
-    pub fn is_available() -> bool {
-        let known = Command::new("script").arg("--version").stdout(Stdio::null()).status();
-        known.is_ok_and(|status| status.success())
-    }
-
     /// Starts the program on a terminal of this size.
     pub fn start(arguments: &[&str], columns: u16, rows: u16) -> Self {
+        let need = "util-linux's script; install the package bsdutils";
+        require_success(Command::new("script").arg("--version"), need);
+
         // No argument in these tests needs shell quoting.
         let words = arguments.join(" ");
         let run = format!("stty columns {columns} rows {rows}; exec {} {words}", program());

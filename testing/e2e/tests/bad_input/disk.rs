@@ -1,6 +1,4 @@
 //! Disks that are full, and disks that fail.
-//!
-//! These tests need root or strace, and are skipped with a message if those are unavailable.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,6 +8,7 @@ use std::time::{Duration, Instant};
 use quorate_client::{Client, Code, Error, PutOptions, RangeOptions};
 use quorate_cluster::clients::http::Request;
 use quorate_cluster::process::{WAIT_MAX, run_command};
+use quorate_cluster::programs::require_success;
 use quorate_cluster::{Cluster, Member, wait_for};
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -27,18 +26,20 @@ struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Mounts a new file system. Returns `None` without root, mkfs.ext4 or loop devices.
-    fn mount(megabytes: u64) -> Option<Self> {
+    /// Mounts a new file system.
+    fn mount(megabytes: u64) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let image = directory.path().join("image");
         let mount = directory.path().join("mount");
         fs::create_dir(&mount).unwrap();
         fs::File::create(&image).unwrap().set_len(megabytes * 1024 * 1024).unwrap();
-        let done =
-            |command: &mut Command| command.output().is_ok_and(|output| output.status.success());
-        let is_mounted = done(Command::new("mkfs.ext4").arg("-q").arg("-F").arg(&image))
-            && done(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(&mount));
-        is_mounted.then_some(Self { mount, _directory: directory })
+
+        let need = "mkfs.ext4; install the package e2fsprogs";
+        require_success(Command::new("mkfs.ext4").args(["-q", "-F"]).arg(&image), need);
+
+        let need = "loop devices; run it as root, outside a container or in a privileged one";
+        require_success(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(&mount), need);
+        Self { mount, _directory: directory }
     }
 }
 
@@ -52,11 +53,9 @@ impl Drop for SmallDisk {
 /// If all disks fill up, writes fail with etcd's error while reads continue. Writes resume
 /// automatically once space is freed.
 #[test]
+#[ignore = "needs root and loop devices"]
 fn that_is_full() {
-    let Some(disks) = (0..3).map(|_| SmallDisk::mount(64)).collect::<Option<Vec<_>>>() else {
-        println!("SKIPPED that_is_full: a small ext4 cannot be mounted here (root, loop devices)");
-        return;
-    };
+    let disks = (0..3).map(|_| SmallDisk::mount(64)).collect::<Vec<_>>();
     // Each member needs its own disk. On a shared disk, the faster members would leave no space for
     // a slow one to catch up.
     let ballasts: Vec<_> = disks.iter().map(|disk| disk.mount.join("ballast")).collect();
@@ -160,14 +159,9 @@ async fn writes_again(client: &Client, value: Vec<u8>) {
 
 /// If only the leader's disk fills up, another member becomes the leader and writes continue.
 #[test]
+#[ignore = "needs root and loop devices"]
 fn that_is_full_only_on_the_leader() {
-    let Some(disks) = (0..3).map(|_| SmallDisk::mount(96)).collect::<Option<Vec<_>>>() else {
-        println!(
-            "SKIPPED that_is_full_only_on_the_leader: a small ext4 cannot be mounted here (root, \
-             loop devices)"
-        );
-        return;
-    };
+    let disks = (0..3).map(|_| SmallDisk::mount(96)).collect::<Vec<_>>();
     let mut cluster = Cluster::new(3);
     for (member, disk) in cluster.members.iter_mut().zip(&disks) {
         member.data_dir = disk.mount.join("data");
@@ -234,11 +228,9 @@ async fn asks_the_leader_about_users(full: &mut Member, third: &mut Member, othe
 /// Writes that were accepted before the disk filled up wait for space. They are unacknowledged, so
 /// a shutdown does not wait for them.
 #[test]
+#[ignore = "needs root and loop devices"]
 fn that_is_full_during_shutdown() {
-    let Some(disk) = SmallDisk::mount(24) else {
-        println!("SKIPPED that_is_full_during_shutdown: a small ext4 cannot be mounted here");
-        return;
-    };
+    let disk = SmallDisk::mount(24);
     let mut cluster = Cluster::new_in(&disk.mount, 1);
     cluster.start_all();
     let member = &mut cluster.members[0];
@@ -262,12 +254,14 @@ fn that_is_full_during_shutdown() {
 /// After one failed sync, the member acknowledges nothing more and exits with an error. All
 /// acknowledged writes survive the restart.
 #[test]
+#[ignore = "needs strace and ptrace"]
 fn that_fails_to_sync() {
-    let strace = Command::new("strace").args(["-e", "inject=fdatasync:error=EIO", "true"]).output();
-    if !strace.is_ok_and(|output| output.status.success()) {
-        println!("SKIPPED that_fails_to_sync: there is no strace here, or it may not trace");
-        return;
-    }
+    let need = "strace; install it, and allow ptrace in a container";
+    require_success(
+        Command::new("strace").args(["-e", "inject=fdatasync:error=EIO", "true"]),
+        need,
+    );
+
     let mut cluster = Cluster::new(1);
     let member = &mut cluster.members[0];
     let inject = "inject=fdatasync:error=EIO:when=30";
@@ -311,11 +305,9 @@ fn that_fails_to_sync() {
 
 /// If the data directory cannot be created, the error has its path, and there is no panic.
 #[test]
+#[ignore = "needs root and loop devices"]
 fn that_is_read_only() {
-    let Some(disk) = SmallDisk::mount(16) else {
-        println!("SKIPPED that_is_read_only: a small ext4 cannot be mounted here");
-        return;
-    };
+    let disk = SmallDisk::mount(16);
     let remount = |mount: &Path, how: &str| {
         let status = Command::new("mount").args(["-o", how]).arg(mount).status();
         assert!(status.is_ok_and(|status| status.success()));

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 
 use quorate_cluster::clients::http::Request;
 use quorate_cluster::process::{Process, quorate, run_command};
-use quorate_cluster::programs::program;
+use quorate_cluster::programs::{program, require_user_namespaces};
 use quorate_cluster::{Cluster, Member, READY, ports};
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
@@ -73,11 +73,11 @@ async fn probes_may_use_grpc_or_head() {
 }
 
 #[test]
+#[ignore = "needs IPv6"]
 fn ipv6_is_served_and_wildcards_include_both_families() {
-    if TcpListener::bind("[::1]:0").is_err() {
-        println!("skipped: the host has no IPv6; enable it on the loopback interface");
-        return;
-    }
+    TcpListener::bind("[::1]:0")
+        .expect("this test needs IPv6; enable it on the loopback interface");
+
     let both = ["[::1]", "127.0.0.1"];
     for (listen, hosts) in [("[::1]", &both[..1]), ("[::]", &both), ("0.0.0.0", &both)] {
         let (directory, port) = (tempfile::tempdir().unwrap(), ports::free_pair());
@@ -93,25 +93,23 @@ fn ipv6_is_served_and_wildcards_include_both_families() {
 }
 
 #[test]
+#[ignore = "needs user namespaces"]
 fn a_backup_is_restored_into_a_mount_point() {
+    require_user_namespaces();
+
     let directory = tempfile::tempdir().unwrap();
     fs::create_dir(directory.path().join("disk")).unwrap();
-    let with_mount = |script: &str| {
-        let script = format!("mount -t tmpfs tmpfs disk && mkdir disk/lost+found && {script}");
-        let mut command = std::process::Command::new("unshare");
-        command.args(["-rm", "sh", "-c", &script, program()]).current_dir(&directory).output()
-    };
-    if !with_mount("true").is_ok_and(|output| output.status.success()) {
-        println!("skipped: mounting failed; install unshare, and allow user namespaces");
-        return;
-    }
     let cluster = Cluster::start(1);
     let script = format!(
-        r#""$0" snapshot save backup --endpoints {} &&
+        r#"mount -t tmpfs tmpfs disk && mkdir disk/lost+found &&
+           "$0" snapshot save backup --endpoints {} &&
            "$0" snapshot restore backup --data-dir disk &&
            test -s disk/member/snap/db/identity"#,
         cluster.members[0].client_url()
     );
-    let output = with_mount(&script).unwrap();
+
+    let mut command = std::process::Command::new("unshare");
+    command.args(["-rm", "sh", "-c", &script, program()]).current_dir(&directory);
+    let output = command.output().unwrap();
     assert!(output.status.success(), "{output:?}");
 }

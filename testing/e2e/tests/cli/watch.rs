@@ -8,15 +8,6 @@ use quorate_cluster::{Cluster, Member, ports};
 use rustix::process::Signal;
 use tokio::runtime::Runtime;
 
-/// Starts the program on a terminal. Returns `None` if no pseudo-terminal is available.
-fn screen(arguments: &[&str], columns: u16, rows: u16) -> Option<Screen> {
-    let is_possible = Screen::is_available();
-    if !is_possible {
-        println!("skipped: there is no terminal without util-linux's script; install bsdutils");
-    }
-    is_possible.then(|| Screen::start(arguments, columns, rows))
-}
-
 /// Returns a member's row of the table.
 fn line<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     let is_its = |line: &&str| {
@@ -32,6 +23,7 @@ fn is(text: &str, member: &Member, role: &str) -> bool {
 }
 
 #[test]
+#[ignore = "needs util-linux's script"]
 fn the_screen_follows_the_death_of_a_leader() {
     let runtime = Runtime::new().unwrap();
     let mut cluster = Cluster::start_slow(3);
@@ -40,7 +32,7 @@ fn the_screen_follows_the_death_of_a_leader() {
     let writer = Writer::start(&runtime, &cluster);
     let endpoint = format!("127.0.0.1:{}", cluster.members[queried].client_port);
     let arguments = ["status", "--watch", "--interval", "100ms", "--endpoints", &endpoint];
-    let Some(mut screen) = screen(&arguments, 80, 24) else { return };
+    let mut screen = Screen::start(&arguments, 80, 24);
 
     let [n1, n2, n3] = &cluster.members[..] else { panic!("there are three") };
     screen.wait_for("a healthy cluster", |text| {
@@ -94,7 +86,7 @@ fn keep(screenshots: &Screenshots, screen: &Screen, moment: &str) {
         return;
     }
     let pages = [Palette::DARK, Palette::LIGHT].map(|palette| (screen.html(&palette), palette));
-    let mut browser = Browser::start().expect("pictures need Chromium");
+    let mut browser = Browser::start();
     for (page, palette) in pages {
         let page = serde_json::to_string(&page).unwrap();
         browser.value(&format!("document.documentElement.innerHTML = {page}; null"));
@@ -108,11 +100,10 @@ fn keep(screenshots: &Screenshots, screen: &Screen, moment: &str) {
 }
 
 #[test]
+#[ignore = "needs util-linux's script"]
 fn an_unreachable_cluster_is_shown_and_the_terminal_restored() {
     let endpoint = format!("127.0.0.1:{}", ports::free());
-    let Some(mut screen) = screen(&["status", "--watch", "--endpoints", &endpoint], 100, 30) else {
-        return;
-    };
+    let mut screen = Screen::start(&["status", "--watch", "--endpoints", &endpoint], 100, 30);
     screen.wait_for("that nobody answers", |text| {
         text.contains("No member answers:") && text.contains(&endpoint)
     });

@@ -3,26 +3,22 @@
 use std::fs;
 use std::process::Command;
 
-use quorate_cluster::print_line;
 use quorate_cluster::process::{Outcome, quorate, run_command};
-use quorate_cluster::programs::find;
+use quorate_cluster::programs::require;
 use yaml_rust2::{Yaml, YamlLoader};
 
 const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/helm/quorate");
 
-/// Runs helm in the folder of the chart. If helm is missing, reports that the test is skipped.
-fn helm(line: &str) -> Option<Outcome> {
-    let Some(program) = find("QUORATE_TEST_HELM", "helm") else {
-        print_line("SKIPPED: this test needs helm; install it, or set QUORATE_TEST_HELM");
-        return None;
-    };
-    Some(run_command(Command::new(program).args(line.split_whitespace()).current_dir(CHART)))
+/// Runs helm in the folder of the chart.
+fn helm(line: &str) -> Outcome {
+    let program = require("QUORATE_TEST_HELM", &["helm"], "install it");
+    run_command(Command::new(program).args(line.split_whitespace()).current_dir(CHART))
 }
 
-fn render(flags: &str) -> Option<Vec<Yaml>> {
-    let outcome = helm(&format!("template quorate . --namespace test {flags}"))?;
+fn render(flags: &str) -> Vec<Yaml> {
+    let outcome = helm(&format!("template quorate . --namespace test {flags}"));
     assert_eq!(outcome.code, Some(0), "{}", outcome.stderr);
-    Some(YamlLoader::load_from_str(&outcome.stdout).unwrap())
+    YamlLoader::load_from_str(&outcome.stdout).unwrap()
 }
 
 /// Returns the `spec` of the first object of a kind.
@@ -40,16 +36,18 @@ fn the_chart_has_the_version_of_the_program() {
 }
 
 #[test]
+#[ignore = "needs helm"]
 fn each_variant_passes_the_lint() {
     for file in fs::read_dir(format!("{CHART}/ci")).unwrap() {
         let name = file.unwrap().file_name();
         let line = format!("lint --strict . --values ci/{}", name.display());
-        let Some(outcome) = helm(&line) else { return };
+        let outcome = helm(&line);
         assert_eq!(outcome.code, Some(0), "{line}: {outcome:?}");
     }
 }
 
 #[test]
+#[ignore = "needs helm"]
 fn wrong_values_are_rejected() {
     for (value, reason) in [
         ("replicaCount=2", "replicaCount"),
@@ -63,20 +61,19 @@ fn wrong_values_are_rejected() {
         ("auth.rbac.create=false,auth.rbac.rootPassword=secret", "has no effect"),
         ("metrics.prometheusRule.enabled=true", "set metrics.serviceMonitor.enabled"),
     ] {
-        let Some(outcome) = helm(&format!("template . --set {value}")) else { return };
+        let outcome = helm(&format!("template . --set {value}"));
         assert!(outcome.code == Some(1) && outcome.stderr.contains(reason), "{value}: {outcome:?}");
     }
 }
 
 #[test]
+#[ignore = "needs helm"]
 fn the_values_of_a_parent_chart_have_an_effect() {
-    let Some(objects) = render(
+    let objects = render(
         "--set enabled=true,persistence.enabled=true,auth.rbac.existingSecretPasswordKey= \
          --set global.imageRegistry=mirror,global.defaultStorageClass=fast \
          --set global.imagePullSecrets[0]=first,global.imagePullSecrets[1].name=second",
-    ) else {
-        return;
-    };
+    );
     let (members, hook) = (spec(&objects, "StatefulSet"), spec(&objects, "Job"));
     let claim = &members["volumeClaimTemplates"][0]["spec"];
     assert_eq!(claim["storageClassName"].as_str(), Some("fast"));
@@ -90,8 +87,9 @@ fn the_values_of_a_parent_chart_have_an_effect() {
 
 /// A member would ignore a variable that the chart misspells.
 #[test]
+#[ignore = "needs helm"]
 fn the_program_knows_each_variable() {
-    let Some(objects) = render("--values ci/custom-values.yaml") else { return };
+    let objects = render("--values ci/custom-values.yaml");
     for (kind, command) in [("StatefulSet", "serve --help"), ("Job", "options")] {
         let help = run_command(&mut quorate(&Vec::from_iter(command.split(' ')))).stdout;
         let words: Vec<_> = help.split([' ', '\n', '=', ']']).collect();
@@ -104,9 +102,10 @@ fn the_program_knows_each_variable() {
 }
 
 #[test]
+#[ignore = "needs helm"]
 fn scaling_restarts_no_pod() {
-    let Some(three) = render("") else { return };
-    let five = render("--set replicaCount=5").unwrap();
+    let three = render("");
+    let five = render("--set replicaCount=5");
     let [three, five] = [&three, &five].map(|objects| spec(objects, "StatefulSet"));
     assert_eq!([&three["replicas"], &five["replicas"]].map(Yaml::as_i64), [Some(3), Some(5)]);
     assert_eq!(three["template"], five["template"]);
@@ -114,8 +113,9 @@ fn scaling_restarts_no_pod() {
 
 /// The tests with pods have neither evictions, nor network policies, nor Prometheus.
 #[test]
+#[ignore = "needs helm"]
 fn policies_and_monitoring_select_the_members() {
-    let Some(objects) = render("--values ci/cert-manager-values.yaml") else { return };
+    let objects = render("--values ci/cert-manager-values.yaml");
     let members = &spec(&objects, "StatefulSet")["template"]["metadata"]["labels"];
     assert_ne!(members, &spec(&objects, "Job")["template"]["metadata"]["labels"]);
     let (policy, monitor) = (spec(&objects, "NetworkPolicy"), spec(&objects, "ServiceMonitor"));

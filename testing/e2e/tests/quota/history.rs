@@ -11,7 +11,7 @@ use futures_util::{StreamExt, stream};
 use quorate_client::RangeOptions;
 use quorate_cluster::clients::metrics::Page;
 use quorate_cluster::process::{Process, WAIT_MAX, quorate};
-use quorate_cluster::{Cluster, Member, Timing, skips_memory_tests};
+use quorate_cluster::{Cluster, Member, Timing};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
@@ -208,10 +208,8 @@ impl Drop for Cgroup {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an optimised build and gigabytes of memory"]
 async fn four_gigabytes_of_overwrites_fit_into_two() {
-    if skips_memory_tests() {
-        return;
-    }
     // The groups are removed after their processes have ended.
     let groups = ["n1", "n2", "n3"].map(Cgroup::create);
     let mut cluster = Cluster::new(3);

@@ -7,8 +7,8 @@ use futures_util::{StreamExt, stream};
 use procfs::process::Process;
 use quorate_client::PutOptions;
 use quorate_cluster::process::WAIT_MAX;
-use quorate_cluster::programs::find_etcd;
-use quorate_cluster::{Cluster, Member, Server, Timing, print_line, skips_memory_tests};
+use quorate_cluster::programs::require_etcd;
+use quorate_cluster::{Cluster, Member, Server, Timing, print_line};
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 
@@ -45,14 +45,12 @@ async fn measure(member: &mut Member) -> (Duration, u64) {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd, an optimised build and gigabytes of memory"]
 async fn three_clients_read_600_mb_at_once() {
-    if skips_memory_tests() {
-        return;
-    }
     let (time, peak) = measure(&mut Cluster::new(1).members[0]).await;
     print_line(&format!("quorate: {time:.2?}, with a peak of {} MiB", peak >> 20));
     assert!(peak < LIMIT);
-    let Some(etcd) = find_etcd() else { return };
+    let etcd = require_etcd();
     let mut cluster = Cluster::new(1);
     cluster.members[0].server = Server::Etcd(etcd);
     let (etcd_time, peak) = measure(&mut cluster.members[0]).await;

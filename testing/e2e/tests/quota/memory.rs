@@ -11,10 +11,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate_client::{Client, Error, Operation, PutOptions, RangeOptions, Txn};
 use quorate_cluster::process::{Process, WAIT_MAX};
-use quorate_cluster::{Cluster, Member, Timing, skips_memory_tests};
+use quorate_cluster::quota::{RETAIN, delete_and_compact, is_no_space, wait_for_alarm};
+use quorate_cluster::{Cluster, Member, Timing};
 use tokio::time::{sleep, timeout};
-
-use crate::{RETAIN, delete_and_compact, is_no_space, wait_for_alarm};
 
 const LIMIT: u64 = 512_000_000;
 const WRITERS: usize = 192;
@@ -92,7 +91,7 @@ async fn settle(members: &[Member], is_full: bool, step: &str) {
         member.wait_until_ready();
         let all = RangeOptions::new().prefix().count_only();
         counts.push(member.client(WAIT_MAX).get("k", all).await.unwrap().count);
-        wait_for_alarm(member, is_full).await;
+        wait_for_alarm(&member.client_url(), is_full).await;
     }
     assert_eq!(counts, [counts[0]; 3]);
     let used = members[0].status().await.unwrap().db_size / 1_000_000;
@@ -104,7 +103,7 @@ async fn clear(member: &Member) {
     let client = member.client(WAIT_MAX);
     client.delete_topic("t").await.unwrap();
     delete_and_compact(&client).await;
-    wait_for_alarm(member, false).await;
+    wait_for_alarm(&member.client_url(), false).await;
     prepare(member).await;
 }
 
@@ -115,9 +114,6 @@ async fn prepare(member: &Member) {
 }
 
 async fn survives(load: Load) {
-    if skips_memory_tests() {
-        return;
-    }
     let mut cluster = Cluster::new(3);
     let members = &mut cluster.members;
     members.iter_mut().for_each(spawn);
@@ -154,21 +150,25 @@ async fn survives(load: Load) {
 }
 
 #[tokio::test]
+#[ignore = "needs an optimised build and gigabytes of memory"]
 async fn large_values() {
     survives(Load::LargeValues).await;
 }
 
 #[tokio::test]
+#[ignore = "needs an optimised build and gigabytes of memory"]
 async fn tiny_keys() {
     survives(Load::TinyKeys).await;
 }
 
 #[tokio::test]
+#[ignore = "needs an optimised build and gigabytes of memory"]
 async fn overwrites() {
     survives(Load::Overwrites).await;
 }
 
 #[tokio::test]
+#[ignore = "needs an optimised build and gigabytes of memory"]
 async fn messages() {
     survives(Load::Messages).await;
 }

@@ -9,6 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use quorate_client::PutOptions;
 use quorate_cluster::pki::{Pki, Port, flags};
 use quorate_cluster::process::{Process, WAIT_MAX, quorate, run_command};
+use quorate_cluster::programs::require_etcdctl;
 use quorate_cluster::{Cluster, Member, Timing, wait_for};
 use quorate_proto::METHODS;
 use quorate_tls::pki::{LIFETIME, Subject, Validity};
@@ -110,31 +111,43 @@ fn start_at(member: &mut Member, urls: &[&str]) {
     member.process = Some(Process::spawn(quorate(&[]).args(arguments)));
 }
 
+/// Returns the settings that the peer port must refuse.
+fn invalid_settings(pki: &Pki) -> Vec<TlsConfig> {
+    let TlsConfig { cert_file, key_file, .. } = pki.client("root");
+    let client = TlsConfig { cert_file, key_file, ..pki.peer("n2") };
+    pki.refused(Port::Peer).into_iter().map(|(_, config)| config).chain([client]).collect()
+}
+
 #[tokio::test]
 async fn invalid_certificates_are_refused_with_the_reason() {
     let cluster = Cluster::start_tls(1);
     let (pki, member) = (cluster.pki(), &cluster.members[0]);
     let claim = Claim::new(member, 2).await;
     claim.expect(&pki.peer("n2"), LIST, "admitted").await;
-    let TlsConfig { cert_file, key_file, .. } = pki.client("root");
-    let client = ("client", TlsConfig { cert_file, key_file, ..pki.peer("n2") });
-    let refused = pki.refused(Port::Peer).into_iter().chain([client]);
-    let etcdctl = std::env::var_os("QUORATE_TEST_ETCDCTL");
-    if etcdctl.is_none() {
-        eprintln!("skipped the runs of etcdctl: set QUORATE_TEST_ETCDCTL to its path");
+
+    let reasons = ["require", "expired", "revoked", "CA", "CA"];
+    for (config, reason) in invalid_settings(&pki).iter().zip(reasons) {
+        claim.expect(config, LIST, reason).await;
     }
-    let mut runs = Vec::new();
-    for ((_, config), reason) in refused.zip(["require", "expired", "revoked", "CA", "CA"]) {
-        claim.expect(&config, LIST, reason).await;
-        if let Some(etcdctl) = &etcdctl {
-            let mut command = Command::new(etcdctl);
-            command.args(flags(&config)).args(["--endpoints", &member.peer_url()]);
-            command.args(["--command-timeout=2s", "get", "k"]);
-            runs.push(std::thread::spawn(move || run_command(&mut command)));
-        }
-    }
+
     // Two certificates fail for the same reason, which is logged once.
     member.process.as_ref().unwrap().stderr.wait_for_times(REJECTED, 4);
+}
+
+#[test]
+#[ignore = "needs etcdctl"]
+fn etcdctl_reports_the_refusal_of_its_certificate() {
+    let etcdctl = require_etcdctl();
+    let cluster = Cluster::start_tls(1);
+
+    let mut runs = Vec::new();
+    for config in invalid_settings(&cluster.pki()) {
+        let mut command = Command::new(&etcdctl);
+        command.args(flags(&config)).args(["--endpoints", &cluster.members[0].peer_url()]);
+        command.args(["--command-timeout=2s", "get", "k"]);
+        runs.push(std::thread::spawn(move || run_command(&mut command)));
+    }
+
     for run in runs {
         let outcome = run.join().unwrap();
         assert!(outcome.code != Some(0) && outcome.stderr.contains("tls: "), "{outcome:?}");

@@ -21,9 +21,10 @@ const WAITER: u64 = 0x12;
 const SECRET: u64 = 0x13;
 
 #[test]
+#[ignore = "needs Chromium"]
 fn root_and_a_user_with_one_role_do_every_task() {
     let _guard = exclusive();
-    let Some(mut console) = Console::start(&[]) else { return };
+    let mut console = Console::start(&[]);
     let setting = std::env::var("QUORATE_TEST_CONSOLE_KEYS").ok();
     let keys = setting.map_or(3_000, |text| text.parse().expect("a number of keys"));
     console.fill(keys);
@@ -49,9 +50,10 @@ fn root_and_a_user_with_one_role_do_every_task() {
 }
 
 #[test]
+#[ignore = "needs Chromium"]
 fn the_history_has_times() {
     let _guard = exclusive();
-    let Some(mut console) = Console::start(&[]) else { return };
+    let mut console = Console::start(&[]);
     console.log_in("root");
     console.browser.wait_for(&format!("!{}.includes('version 0.2')", text_of("#cluster")));
     console.put("key", "value", 0);
@@ -60,12 +62,13 @@ fn the_history_has_times() {
 }
 
 #[test]
+#[ignore = "needs Chromium"]
 fn alarms_and_a_failing_backup_are_shown() {
     let _guard = exclusive();
     let folder = tempfile::tempdir().unwrap();
     let target = folder.path().join("archive");
     let flag = format!("--backup-url={}", target.display());
-    let Some(mut console) = Console::start(&[flag]) else { return };
+    let mut console = Console::start(&[flag]);
     console.log_in("root");
     console.see("#backup", "The backup was last up to date");
     console.see("#health-word", "Healthy");
@@ -284,12 +287,8 @@ struct Console {
 }
 
 impl Console {
-    /// Returns `None` if Chromium is not installed.
-    fn start(flags: &[String]) -> Option<Self> {
-        let Some(mut browser) = Browser::start() else {
-            println!("skipped: there is no Chromium; install it, or set QUORATE_TEST_CHROMIUM");
-            return None;
-        };
+    fn start(flags: &[String]) -> Self {
+        let mut browser = Browser::start();
         let mut cluster = Cluster::new(1);
         let member = &mut cluster.members[0];
         let file = member.data_dir.with_extension("password");
@@ -308,7 +307,7 @@ impl Console {
         let token = format!("Bearer {}", answer.json()["token"].as_str().unwrap());
         browser.size(1_100, 800);
         browser.open(&member.client_url());
-        Some(Self { browser, cluster, token })
+        Self { browser, cluster, token }
     }
 
     /// Creates the user `ann`, whose role covers `app/`, and the data of all views.

@@ -125,12 +125,10 @@ fn text_of(id: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs Chromium"]
 fn the_page_follows_the_death_of_a_leader() {
     let _guard = exclusive();
-    let Some(mut browser) = Browser::start() else {
-        println!("skipped: there is no Chromium; install it, or name it in QUORATE_TEST_CHROMIUM");
-        return;
-    };
+    let mut browser = Browser::start();
     let runtime = Runtime::new().unwrap();
     let mut cluster = Cluster::start_slow(3);
     wait_for_names(&cluster.members[0]);
@@ -195,12 +193,10 @@ fn the_page_follows_the_death_of_a_leader() {
 }
 
 #[test]
+#[ignore = "needs Chromium"]
 fn the_page_shows_an_alarm_instead_of_healthy() {
     let _guard = exclusive();
-    let Some(mut browser) = Browser::start() else {
-        println!("skipped: there is no Chromium; install it, or name it in QUORATE_TEST_CHROMIUM");
-        return;
-    };
+    let mut browser = Browser::start();
     let mut cluster = Cluster::new(1);
     cluster.members[0].flags.push("--quota-backend-bytes=100000".to_owned());
     cluster.start_all();
@@ -285,14 +281,17 @@ fn pictures(screenshots: &Screenshots, browser: &mut Browser, moment: &str) {
 }
 
 #[test]
-fn the_dashboard_of_dev_stops_starts_and_isolates_members() {
+fn serve_has_no_controls() {
     let _guard = exclusive();
     let status = Request::new("GET", "/status").send(Cluster::start(1).members[0].client_port);
-    assert_eq!(status.unwrap().json().get("controls_url"), None, "serve has no controls");
-    let Some(mut browser) = Browser::start() else {
-        println!("skipped: there is no browser; install Chromium");
-        return;
-    };
+    assert_eq!(status.unwrap().json().get("controls_url"), None);
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn the_dashboard_of_dev_stops_starts_and_isolates_members() {
+    let _guard = exclusive();
+    let mut browser = Browser::start();
     let (directory, ports) = (tempfile::tempdir().unwrap(), [(); 3].map(|()| ports::free_pair()));
     let list = ports.map(|port| port.to_string()).join(",");
     let mut command = quorate(&["dev", "--election-timeout=2s", "--client-ports", &list]);

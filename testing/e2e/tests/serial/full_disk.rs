@@ -1,18 +1,17 @@
 //! If one member's disk is full, it sends its clients away until space is freed.
 //!
-//! That member's data directory is on a small private file system. The test is skipped, with a
-//! message, if it cannot mount one.
+//! That member's data directory is on a small private file system.
 
 use std::fs;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::Command;
 
 use futures_util::stream::{self, StreamExt};
 use quorate_client::{Client, CompactOptions, DeleteOptions, Options, PutOptions, RangeOptions};
 use quorate_cluster::clients::http::{Answer, Request, connect};
 use quorate_cluster::process::{WAIT_MAX, run};
+use quorate_cluster::programs::require_user_namespaces;
 use quorate_cluster::{Cluster, Member, exclusive, wait_for};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
@@ -59,11 +58,13 @@ async fn put(member: &Member) -> bool {
 }
 
 #[test]
+#[ignore = "needs user namespaces"]
 fn a_full_disk_shows_until_there_is_space_again() {
     on_small_disk(&[], fill_and_free);
 }
 
 #[test]
+#[ignore = "needs user namespaces"]
 fn a_member_with_a_full_disk_does_not_sustain_its_quota_alarm() {
     on_small_disk(
         &["--quota-backend-bytes=500000", "--auto-compaction-retention=0"],
@@ -86,6 +87,7 @@ fn a_member_with_a_full_disk_does_not_sustain_its_quota_alarm() {
 }
 
 #[test]
+#[ignore = "needs user namespaces"]
 fn a_full_member_ends_its_streams_and_frees_the_locks_of_its_waiters() {
     on_small_disk(&[], async |full, other, _| {
         let lock = async |member: &Member, lease| {
@@ -121,6 +123,7 @@ fn a_full_member_ends_its_streams_and_frees_the_locks_of_its_waiters() {
 }
 
 #[test]
+#[ignore = "needs user namespaces"]
 fn a_full_member_moves_its_clients_and_remains_visible() {
     on_small_disk(&[], async |full, other, ballast| {
         let mut old = open_like_etcd(full);
@@ -175,13 +178,8 @@ async fn fill_until_draining(full: &Member, other: &Member) {
 /// Runs `test` with a member that has `flags` and a small disk, another member, and the ballast.
 fn on_small_disk(flags: &[&str], test: impl AsyncFnOnce(&Member, &Member, &Path)) {
     let _guard = exclusive();
-    let mount = ["-rm", "mount", "-t", "tmpfs", "tmpfs", "/mnt"];
-    let mounted = Command::new("unshare").args(mount).output();
-    if !mounted.is_ok_and(|output| output.status.success()) {
-        let text = "skipped: a full disk: this process may not mount a file system";
-        writeln!(io::stderr().lock(), "{text}").unwrap();
-        return;
-    }
+    require_user_namespaces();
+
     let mut cluster = Cluster::new(3);
     let volume = cluster.members[0].data_dir.with_file_name("volume");
     let small = &mut cluster.members[0];

@@ -1,27 +1,23 @@
 //! Fuzzes a cluster with valid and invalid requests derived from `/openapi.json`. Every response
 //! must match the document, and none may be a server error.
 //!
-//! The fuzzer is schemathesis, from `QUORATE_TEST_SCHEMATHESIS` or the path. Without it the test is
-//! skipped with a message. `QUORATE_FUZZ_EXAMPLES` sets the number of requests per operation.
+//! The fuzzer is schemathesis, from `QUORATE_TEST_SCHEMATHESIS` or the path.
+//! `QUORATE_FUZZ_EXAMPLES` sets the number of requests per operation.
 
 use std::env;
-use std::io::Write;
 use std::process::{Command, Stdio};
 
 use quorate_cluster::clients::http::Request;
+use quorate_cluster::programs::{require, require_success};
 use quorate_cluster::{Cluster, exclusive};
 
 #[test]
+#[ignore = "needs schemathesis"]
 fn fuzzed_responses_match_the_document() {
     let _guard = exclusive();
-    let program = env::var_os("QUORATE_TEST_SCHEMATHESIS").unwrap_or_else(|| "schemathesis".into());
-    let version = Command::new(&program).arg("--version").stdin(Stdio::null()).output();
-    let Ok(version) = version.as_ref().map(|output| String::from_utf8_lossy(&output.stdout)) else {
-        let output = "SKIPPED: schemathesis is missing; install it with pip, or name \
-                    it in QUORATE_TEST_SCHEMATHESIS\n";
-        std::io::stderr().write_all(output.as_bytes()).unwrap();
-        return;
-    };
+    let program = require("QUORATE_TEST_SCHEMATHESIS", &["schemathesis"], "install it with pip");
+    let version = require_success(Command::new(&program).arg("--version"), "schemathesis");
+
     let cluster = Cluster::start(3);
     let port = cluster.members[1].client_port;
     let examples = env::var("QUORATE_FUZZ_EXAMPLES").unwrap_or_else(|_| "10".into());

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::process::Command;
 
 use quorate_cluster::process::{Process, WAIT_MAX};
-use quorate_cluster::programs::program;
+use quorate_cluster::programs::{program, require_success};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -85,17 +85,21 @@ async fn signals_do_not_separate_a_command_from_its_lock() {
     holder.kill();
     // The output remains open until the command has ended too.
     holder.wait(WAIT_MAX);
+}
 
+#[tokio::test]
+#[ignore = "needs GNU env and util-linux's script"]
+async fn signals_from_a_terminal_reach_the_command_of_a_lock() {
     // If the tests run as a background job, they inherit an ignored SIGINT.
     let script = || {
         let mut command = Command::new("env");
         command.args(["--default-signal", "script"]);
         command
     };
-    if !script().arg("--version").output().is_ok_and(|output| output.status.success()) {
-        let text = "skipped: signals from a terminal; install GNU coreutils and util-linux";
-        return writeln!(io::stderr(), "{text}").unwrap();
-    }
+    let need = "GNU env and util-linux's script; install the packages coreutils and bsdutils";
+    require_success(script().arg("--version"), need);
+    let fixture = Fixture::start(1).await;
+
     // `script` provides a terminal, `set -m` enables Ctrl-Z, and `timeout` has its own group.
     let job = r#"echo started; read line; timeout 100 sh -c "echo resumed; exec sleep 100"; :"#;
     let line = format!("set -m; '{}' lock c -- sh -c '{job}'; exit $?", program());

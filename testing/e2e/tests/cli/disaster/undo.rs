@@ -45,14 +45,10 @@ impl Store {
     }
 
     /// Starts a command on a terminal, and waits for its question.
-    fn ask(&self, line: &str, question: &str) -> Option<Screen> {
-        if !Screen::is_available() {
-            println!("skipped: there is no terminal without util-linux's script; install bsdutils");
-            return None;
-        }
+    fn ask(&self, line: &str, question: &str) -> Screen {
         let screen = Screen::start(&[&self.line(line)], 120, 40);
         screen.wait_for("the question", |text| text.contains(question));
-        Some(screen)
+        screen
     }
 
     /// Sets all pairs at one revision, and returns it.
@@ -166,6 +162,7 @@ fn a_revert_shows_its_changes_and_makes_only_those() {
 }
 
 #[test]
+#[ignore = "needs util-linux's script"]
 fn a_revert_skips_what_changes_after_its_question() {
     let store = Store::start(&[]);
     let lease = store.lease();
@@ -173,11 +170,7 @@ fn a_revert_skips_what_changes_after_its_question() {
     let to = store.put(&[("changed", "1"), ("equal", "1"), ("free", "1"), ("recreated", "1")], 0);
     store.succeeds("del --from-key a");
     store.put(&[("changed", "2"), ("new", "2")], 0);
-    let Some(mut screen) =
-        store.ask(&format!("revert --prefix '' --with-leased --to {to}"), "Continue?")
-    else {
-        return;
-    };
+    let mut screen = store.ask(&format!("revert --prefix '' --with-leased --to {to}"), "Continue?");
     store.put(&[("changed", "3"), ("equal", "1"), ("new", "3"), ("recreated", "3")], 0);
     store.runtime.block_on(store.client.lease_revoke(lease)).unwrap();
     screen.press("y\n");
@@ -279,13 +272,21 @@ fn a_denied_import_names_the_forbidden_key() {
 }
 
 #[test]
-fn a_deletion_of_everything_needs_a_yes_on_a_terminal() {
+fn a_dry_run_of_a_deletion_only_lists_the_keys() {
     let store = Store::start(&[]);
     store.put(&[("a", "1"), ("b", "1"), ("c", "1")], 0);
     assert_eq!(store.succeeds("del a c --dry-run"), "2\na\nb\n");
     assert_eq!(store.succeeds("del b --from-key --dry-run"), "2\nb\nc\n");
+    assert_eq!(store.all().len(), 3);
+}
+
+#[test]
+#[ignore = "needs util-linux's script"]
+fn a_deletion_of_everything_needs_a_yes_on_a_terminal() {
+    let store = Store::start(&[]);
+    store.put(&[("a", "1"), ("b", "1"), ("c", "1")], 0);
     for (answer, code, left) in [("\n", 1, 3), ("yes\n", 0, 0)] {
-        let Some(mut screen) = store.ask("del --prefix ''", "which is 3 keys?") else { return };
+        let mut screen = store.ask("del --prefix ''", "which is 3 keys?");
         screen.press(answer);
         assert_eq!((screen.end().code(), store.all().len()), (Some(code), left));
     }

@@ -11,7 +11,7 @@ use quorate_tls::pki::{Authority, LIFETIME, Subject, Usage, Validity};
 use rustix::process::Signal;
 use yaml_rust2::{Yaml, YamlLoader};
 
-use super::{DEFAULT_URLS, READY, Site};
+use super::{DEFAULT_URLS, READY, Site, test_with_both};
 
 pub(super) fn yaml(text: &str) -> Yaml {
     YamlLoader::load_from_str(text).unwrap().remove(0)
@@ -52,102 +52,94 @@ fn await_ready(site: &Site, member: &Process, ignored: &[&str]) {
     }
 }
 
-#[test]
-fn systemd_unit() {
+test_with_both!(systemd_unit);
+fn systemd_unit(site: Site) {
     let machine_id = "0f1e2d3c4b5a69788796a5b4c3d2e1f0";
     let unit = include_str!("../../fixtures/etcd/etcd.service").replace("%m", machine_id);
     let values = |key| unit.lines().filter_map(move |line| line.strip_prefix(key));
     let variables: Vec<_> = values("Environment=").chain(DEFAULT_URLS).collect();
-    for site in Site::both() {
-        let mut command = site.command("host", values("ExecStart=").next().unwrap(), &variables);
-        let mut start = |socket| {
-            let socket = site.home("host").join(socket);
-            let systemd = UnixDatagram::bind(&socket).unwrap();
-            systemd.set_read_timeout(Some(WAIT_MAX)).unwrap();
-            let member = Process::spawn(command.env("NOTIFY_SOCKET", socket));
-            await_ready(&site, &member, &[]);
-            let mut state = [0; 64];
-            let length = systemd.recv(&mut state).unwrap();
-            assert_eq!(&state[..length], b"READY=1");
-            member
-        };
-        let mut member = start("first");
-        site.assert_one_store(&["host"]);
-        member.stderr.wait_for("published");
-        member.stderr.wait_for("enabled capabilities for version");
-        assert!(site.client("host", 2379, &["member", "list"]).stdout.contains(machine_id));
-        member.signal(Signal::TERM);
-        member.wait(WAIT_MAX);
-        assert!(site.home("host").join("data").is_dir());
-        let _member = start("second");
-        site.assert_has_key("host");
-    }
+    let mut command = site.command("host", values("ExecStart=").next().unwrap(), &variables);
+    let mut start = |socket| {
+        let socket = site.home("host").join(socket);
+        let systemd = UnixDatagram::bind(&socket).unwrap();
+        systemd.set_read_timeout(Some(WAIT_MAX)).unwrap();
+        let member = Process::spawn(command.env("NOTIFY_SOCKET", socket));
+        await_ready(&site, &member, &[]);
+        let mut state = [0; 64];
+        let length = systemd.recv(&mut state).unwrap();
+        assert_eq!(&state[..length], b"READY=1");
+        member
+    };
+    let mut member = start("first");
+    site.assert_one_store(&["host"]);
+    member.stderr.wait_for("published");
+    member.stderr.wait_for("enabled capabilities for version");
+    assert!(site.client("host", 2379, &["member", "list"]).stdout.contains(machine_id));
+    member.signal(Signal::TERM);
+    member.wait(WAIT_MAX);
+    assert!(site.home("host").join("data").is_dir());
+    let _member = start("second");
+    site.assert_has_key("host");
 }
 
-#[test]
-fn kubeadm_static_pod() {
+test_with_both!(kubeadm_static_pod);
+fn kubeadm_static_pod(mut site: Site) {
     let pod = yaml(include_str!("../../fixtures/etcd/kubeadm-pod.yaml"));
     let container = &pod["spec"]["containers"][0];
-    for mut site in Site::both() {
-        site.client_flags = pki::flags(&create_keys(&site));
-        let member = site.start("node", &strings(&container["command"]).join(" "), &[]);
-        await_ready(&site, &member, &["InitialCorruptCheck", "--snapshot-count"]);
-        site.assert_one_store(&["node", "192.0.2.10"]);
-        for probe in ["startupProbe", "livenessProbe", "readinessProbe"] {
-            let get = &container[probe]["httpGet"];
-            let port = get["port"].as_i64().unwrap().try_into().unwrap();
-            assert_eq!(site.http_status("node", port, get["path"].as_str().unwrap()), 200);
-        }
-        for path in ["/metrics", "/health?exclude=NOSPACE&serializable=true"] {
-            assert_eq!(site.http_status("node", 2381, path), 200, "{path}");
-        }
-        for path in ["/", "/kv/key", "/status", "/v3/kv/range"] {
-            assert_eq!(site.http_status("node", 2381, path), 404, "{path}");
-        }
+    site.client_flags = pki::flags(&create_keys(&site));
+    let member = site.start("node", &strings(&container["command"]).join(" "), &[]);
+    await_ready(&site, &member, &["InitialCorruptCheck", "--snapshot-count"]);
+    site.assert_one_store(&["node", "192.0.2.10"]);
+    for probe in ["startupProbe", "livenessProbe", "readinessProbe"] {
+        let get = &container[probe]["httpGet"];
+        let port = get["port"].as_i64().unwrap().try_into().unwrap();
+        assert_eq!(site.http_status("node", port, get["path"].as_str().unwrap()), 200);
+    }
+    for path in ["/metrics", "/health?exclude=NOSPACE&serializable=true"] {
+        assert_eq!(site.http_status("node", 2381, path), 200, "{path}");
+    }
+    for path in ["/", "/kv/key", "/status", "/v3/kv/range"] {
+        assert_eq!(site.http_status("node", 2381, path), 404, "{path}");
     }
 }
 
-#[test]
-fn compose_file() {
+test_with_both!(compose_file);
+fn compose_file(site: Site) {
     let file = yaml(include_str!("../../fixtures/etcd/compose.yaml"));
     let hosts = ["etcd1", "etcd2", "etcd3"];
-    for site in Site::both() {
-        let members = hosts.map(|host| {
-            let service = &file["services"][host];
-            let line = service["command"].as_str().unwrap();
-            site.start(host, line, &strings(&service["environment"]))
-        });
-        for member in &members {
-            await_ready(&site, member, &["ETCD_SNAPSHOT_COUNT"]);
-        }
-        site.assert_one_store(&hosts);
-        let page = Request::new("GET", "/metrics").send(site.port("etcd1", 2379)).unwrap().body;
-        let has_quota = page.contains("etcd_server_quota_backend_bytes 4294967296\n");
-        assert!(has_quota || !site.is_quorate, "{page}");
+    let members = hosts.map(|host| {
+        let service = &file["services"][host];
+        let line = service["command"].as_str().unwrap();
+        site.start(host, line, &strings(&service["environment"]))
+    });
+    for member in &members {
+        await_ready(&site, member, &["ETCD_SNAPSHOT_COUNT"]);
     }
+    site.assert_one_store(&hosts);
+    let page = Request::new("GET", "/metrics").send(site.port("etcd1", 2379)).unwrap().body;
+    let has_quota = page.contains("etcd_server_quota_backend_bytes 4294967296\n");
+    assert!(has_quota || !site.is_quorate, "{page}");
 }
 
-#[test]
-fn helm_chart_environment() {
+test_with_both!(helm_chart_environment);
+fn helm_chart_environment(site: Site) {
     let file = include_str!("../../fixtures/etcd/bitnami.env");
     let pods = ["etcd-0", "etcd-1", "etcd-2"];
-    for site in Site::both() {
-        create_keys(&site);
-        let members = pods.map(|pod| {
-            let file = file.replace("$(MY_POD_NAME)", pod);
-            let variables = file.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
-            site.start(pod, "etcd", &variables.collect::<Vec<_>>())
-        });
-        for member in &members {
-            await_ready(&site, member, &["ETCD_SERVICE_HOST", "ETCD_ROOT_PASSWORD"]);
-        }
-        site.assert_one_store(&pods);
-        assert_eq!(site.http_status("etcd-0", 2379, "/livez"), 200);
+    create_keys(&site);
+    let members = pods.map(|pod| {
+        let file = file.replace("$(MY_POD_NAME)", pod);
+        let variables = file.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
+        site.start(pod, "etcd", &variables.collect::<Vec<_>>())
+    });
+    for member in &members {
+        await_ready(&site, member, &["ETCD_SERVICE_HOST", "ETCD_ROOT_PASSWORD"]);
     }
+    site.assert_one_store(&pods);
+    assert_eq!(site.http_status("etcd-0", 2379, "/livez"), 200);
 }
 
-#[test]
-fn sample_configuration_file() {
+test_with_both!(sample_configuration_file);
+fn sample_configuration_file(site: Site) {
     let ignored = [
         "ETCD_DATA_DIR, --name",
         "cipher-suites",
@@ -158,18 +150,16 @@ fn sample_configuration_file() {
         "tls-max-version",
         "tls-min-version",
     ];
-    for site in Site::both() {
-        let mut text = include_str!("../../fixtures/etcd/etcd.conf.yml").to_owned();
-        if !site.is_quorate {
-            // In etcd, the default of this key has a fixed port, which must be replaced too.
-            let default = "initial-cluster: default=http://localhost:2380";
-            text = text.replace("initial-cluster:", default);
-        }
-        fs::write(site.home("host").join("etcd.yml"), site.localize("host", &text)).unwrap();
-        let line = "etcd --config-file etcd.yml --name other";
-        let member = site.start("host", line, &["ETCD_DATA_DIR=other"]);
-        await_ready(&site, &member, &ignored);
-        site.assert_one_store(&["host"]);
-        assert!(site.home("host").join("default.etcd").is_dir());
+    let mut text = include_str!("../../fixtures/etcd/etcd.conf.yml").to_owned();
+    if !site.is_quorate {
+        // In etcd, the default of this key has a fixed port, which must be replaced too.
+        let default = "initial-cluster: default=http://localhost:2380";
+        text = text.replace("initial-cluster:", default);
     }
+    fs::write(site.home("host").join("etcd.yml"), site.localize("host", &text)).unwrap();
+    let line = "etcd --config-file etcd.yml --name other";
+    let member = site.start("host", line, &["ETCD_DATA_DIR=other"]);
+    await_ready(&site, &member, &ignored);
+    site.assert_one_store(&["host"]);
+    assert!(site.home("host").join("default.etcd").is_dir());
 }

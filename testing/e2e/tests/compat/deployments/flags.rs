@@ -5,7 +5,7 @@ use std::process::Command;
 
 use quorate_cluster::directory::content;
 use quorate_cluster::process::{Outcome, Process, run_command};
-use quorate_cluster::programs::find_etcd;
+use quorate_cluster::programs::require_etcd;
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_server::API_VERSION;
@@ -25,8 +25,9 @@ fn refusal(site: &Site, line: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn every_flag_and_feature_gate_in_the_help_of_etcd_is_known() {
-    let Some(etcd) = find_etcd() else { return };
+    let etcd = require_etcd();
     let help = run_command(Command::new(etcd).arg("--help")).stdout;
     let site = Site::quorate();
     let version = format!("etcd Version: {API_VERSION}\n");

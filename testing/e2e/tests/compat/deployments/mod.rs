@@ -16,7 +16,7 @@ use std::process::{Command, Stdio};
 use quorate_cluster::clients::http::Request;
 use quorate_cluster::ports;
 use quorate_cluster::process::{Outcome, Process, quorate, run_command, without_settings};
-use quorate_cluster::programs::{find_etcd, program};
+use quorate_cluster::programs::{program, require_etcd};
 use tempfile::TempDir;
 
 const READY: &str = "ready to serve client requests";
@@ -27,6 +27,25 @@ const DATA_DIRS: [&str; 4] =
 
 /// The directories with keys in the fixtures. All hosts share one replacement.
 const KEY_DIRS: [&str; 2] = ["/etc/kubernetes/pki/etcd", "/opt/bitnami/etcd/certs/token"];
+
+/// Turns a function of a [`Site`] into two tests. The one with etcd validates the expectations.
+macro_rules! test_with_both {
+    ($name:ident) => {
+        mod $name {
+            #[test]
+            fn quorate() {
+                super::$name(super::Site::quorate());
+            }
+
+            #[test]
+            #[ignore = "needs etcd"]
+            fn etcd() {
+                super::$name(super::Site::etcd());
+            }
+        }
+    };
+}
+use test_with_both;
 
 /// The hosts of a deployment, mapped to temporary directories and free loopback ports.
 struct Site {
@@ -42,9 +61,8 @@ impl Site {
         Self::new(Path::new(program()))
     }
 
-    /// Returns a site for quorate and, if it is installed, one for etcd.
-    fn both() -> impl Iterator<Item = Self> {
-        [program().into()].into_iter().chain(find_etcd()).map(|program| Self::new(&program))
+    fn etcd() -> Self {
+        Self::new(&require_etcd())
     }
 
     fn new(program: &Path) -> Self {

@@ -6,9 +6,9 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use quorate_cluster::ports;
 use quorate_cluster::process::{Process, run_command, without_settings};
-use quorate_cluster::programs::{find_etcd, find_etcdctl, program};
-use quorate_cluster::{ports, print_line};
+use quorate_cluster::programs::{program, require, require_etcdctl, require_success};
 
 use super::{READY, Site};
 
@@ -22,10 +22,8 @@ fn blocks(document: &str, title: &str) -> Vec<String> {
     blocks.map(|block| block.replace("\\\n", "").replace("\n    ", "\n").trim().into()).collect()
 }
 
-/// Installs the client programs. Without etcdctl, quorate replaces it, because it has the same
-/// syntax.
 fn install_clients(directory: &Path) {
-    let etcdctl = find_etcdctl().unwrap_or_else(|| program().into());
+    let etcdctl = require_etcdctl();
     symlink(etcdctl.canonicalize().unwrap(), directory.join("etcdctl")).unwrap();
     symlink(program(), directory.join("quorate")).unwrap();
 }
@@ -41,7 +39,13 @@ fn with_ports(text: &str, ports: [u16; 3]) -> String {
 }
 
 #[test]
+#[ignore = "needs etcdctl, curl, and Python with urllib3"]
 fn the_commands_of_try_it_and_the_tour_work() {
+    let python = require("QUORATE_TEST_PYTHON", &["python3"], "install it");
+    let need = "Python with urllib3; install it with pip";
+    require_success(Command::new(&python).args(["-c", "import urllib3"]), need);
+    require_success(Command::new("curl").arg("--version"), "curl; install it");
+
     let directory = tempfile::tempdir().unwrap();
     install_clients(directory.path());
     // With this file, curl reports an HTTP error in its exit status.
@@ -78,12 +82,10 @@ fn the_commands_of_try_it_and_the_tour_work() {
                     output += &succeeds(line);
                 }
             }
-        } else if run_command(&mut shell("python3 -c 'import urllib3'")).code == Some(0) {
-            fs::write(directory.path().join("example.py"), block).unwrap();
-            succeeds("python3 example.py");
-            assert_eq!(succeeds("quorate get a"), "a\nb\n");
         } else {
-            print_line("SKIPPED: the Python example needs python3 with urllib3");
+            fs::write(directory.path().join("example.py"), block).unwrap();
+            succeeds(&format!("'{}' example.py", python.display()));
+            assert_eq!(succeeds("quorate get a"), "a\nb\n");
         }
     }
     watch.expect("the tour has a watch").stdout.wait_for("services/web");
@@ -115,8 +117,9 @@ fn start_units(site: &Site) -> Vec<Process> {
 }
 
 #[test]
+#[ignore = "needs etcd and etcdctl"]
 fn the_commands_of_replace_etcd_yield_one_cluster() {
-    let site = find_etcd().map_or_else(Site::quorate, |etcd| Site::new(&etcd));
+    let site = Site::etcd();
     install_clients(site.directory.path());
     let succeeds = |host: &str, line: &str| {
         let outcome = run_command(&mut site.command(host, line, &[]));
@@ -135,9 +138,6 @@ fn the_commands_of_replace_etcd_yield_one_cluster() {
     symlink(program(), installed).unwrap();
     let snapshot = fs::read(site.home(HOSTS[0]).join("etcd.db")).unwrap();
     for (host, number) in HOSTS.into_iter().zip(1..) {
-        if site.is_quorate {
-            fs::remove_dir_all(site.home(host).join("data")).unwrap();
-        }
         fs::write(site.home(host).join("etcd.db"), &snapshot).unwrap();
         succeeds(host, &restore.replace("--name n1", &format!("--name n{number}")));
     }

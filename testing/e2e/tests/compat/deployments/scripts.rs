@@ -8,7 +8,7 @@ use quorate_cluster::process::{Process, WAIT_MAX, run_command};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use super::{DEFAULT_URLS, READY, Site};
+use super::{DEFAULT_URLS, READY, Site, test_with_both};
 
 const CONNECTED: &str = "established TCP streaming connection with remote peer";
 const REMOVED: &str = "the member has been permanently removed from the cluster";
@@ -64,23 +64,21 @@ fn level(line: &str) -> String {
     text("level").to_owned()
 }
 
-#[test]
-fn the_log_has_the_keys_and_the_texts_that_launchers_read() {
-    for site in Site::both() {
-        let mut member = start(&site, "a", "--log-level debug");
-        for text in [
-            READY,
-            r#""status":"SERVING""#,
-            "serving client traffic insecurely",
-            "enabled capabilities for version",
-            "published local member to cluster through raft",
-        ] {
-            assert_eq!(level(&member.stderr.wait_for(text)), "info");
-        }
-        stop(&mut member);
-        for line in member.stderr.lines().iter().filter(|_| site.is_quorate) {
-            assert!(["debug", "info", "warn"].contains(&&*level(line)), "{line}");
-        }
+test_with_both!(the_log_has_the_keys_and_the_texts_that_launchers_read);
+fn the_log_has_the_keys_and_the_texts_that_launchers_read(site: Site) {
+    let mut member = start(&site, "a", "--log-level debug");
+    for text in [
+        READY,
+        r#""status":"SERVING""#,
+        "serving client traffic insecurely",
+        "enabled capabilities for version",
+        "published local member to cluster through raft",
+    ] {
+        assert_eq!(level(&member.stderr.wait_for(text)), "info");
+    }
+    stop(&mut member);
+    for line in member.stderr.lines().iter().filter(|_| site.is_quorate) {
+        assert!(["debug", "info", "warn"].contains(&&*level(line)), "{line}");
     }
 }
 
@@ -150,24 +148,22 @@ fn the_log_reports_peers_of_another_cluster() {
     assert_eq!(verdict(&start(&site, "b", TWO)), CLUSTER_MISMATCH);
 }
 
+test_with_both!(a_script_creates_root_although_its_password_is_in_the_environment);
 /// The scripts of Bitnami and Milvus end at the first command that fails.
-#[test]
-fn a_script_creates_root_although_its_password_is_in_the_environment() {
-    for mut site in Site::both() {
-        let variables = [&DEFAULT_URLS[..], &["ETCD_ROOT_PASSWORD=secret"]].concat();
-        let mut member = site.start("a", "etcd --name a", &variables);
-        member.stderr.wait_for(READY);
-        for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
-            succeeds(&site, line);
-        }
-        // The other pods wait for this without credentials.
-        assert!(succeeds(&site, "auth status").contains("true"));
-        stop(&mut member);
-        let member = site.start("a", "etcd --name a", &variables);
-        member.stderr.wait_for(READY);
-        site.client_flags = vec!["--user=root:secret".into()];
-        site.assert_one_store(&["a"]);
+fn a_script_creates_root_although_its_password_is_in_the_environment(mut site: Site) {
+    let variables = [&DEFAULT_URLS[..], &["ETCD_ROOT_PASSWORD=secret"]].concat();
+    let mut member = site.start("a", "etcd --name a", &variables);
+    member.stderr.wait_for(READY);
+    for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        succeeds(&site, line);
     }
+    // The other pods wait for this without credentials.
+    assert!(succeeds(&site, "auth status").contains("true"));
+    stop(&mut member);
+    let member = site.start("a", "etcd --name a", &variables);
+    member.stderr.wait_for(READY);
+    site.client_flags = vec!["--user=root:secret".into()];
+    site.assert_one_store(&["a"]);
 }
 
 #[test]

@@ -5,8 +5,7 @@
 //! member, one quorate member and a three-member cluster. The cluster's members are used in turn,
 //! which also tests forwarding.
 //!
-//! The tests use the etcd in `QUORATE_TEST_ETCD` or on the path. Without etcd 3.7 or later, they
-//! are skipped with a message.
+//! The tests use the etcd in `QUORATE_TEST_ETCD`, in `target/etcd` or on the path.
 
 pub(crate) mod build;
 pub(crate) mod calls;
@@ -23,15 +22,16 @@ use std::path::Path;
 use std::thread;
 
 use quorate_cluster::print_line;
-use quorate_cluster::programs::find_etcd;
+use quorate_cluster::programs::require_etcd;
 
 use self::random::Generator;
 use self::session::Session;
 use self::summary::Summary;
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn hand_written_requests_match_etcd() {
-    let Some(etcd) = find_etcd() else { return };
+    let etcd = require_etcd();
     let mut session = Session::start(&etcd, true).await;
     cases::run(&mut session).await;
     let summary = session.finish("The hand-written cases differ.").await;
@@ -42,11 +42,12 @@ async fn hand_written_requests_match_etcd() {
 /// run in parallel, with consecutive seeds from `QUORATE_DIFF_SEED`. `QUORATE_DIFF_CLUSTERS` limits
 /// the number of sessions with a three-member cluster, which needs the most processor time.
 #[test]
+#[ignore = "needs etcd"]
 fn random_requests_match_etcd() {
     let (first, jobs) = (number("QUORATE_DIFF_SEED", 1), number("QUORATE_DIFF_JOBS", 1));
     let calls = number("QUORATE_DIFF_CALLS", 1500).div_ceil(jobs);
     let clusters = number("QUORATE_DIFF_CLUSTERS", jobs);
-    let Some(etcd) = &find_etcd() else { return };
+    let etcd = &require_etcd();
     let summary = thread::scope(|scope| {
         let spawn =
             |seed| scope.spawn(move || run_seed(etcd, seed, calls, seed - first < clusters));

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 
 use quorate_cluster::print_line;
-use quorate_cluster::programs::{find_etcd, program};
+use quorate_cluster::programs::{program, require_etcd};
 use quorate_proto::authpb::{Permission, UserAddOptions};
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
@@ -37,11 +37,13 @@ const PASSWORDS: [&str; 8] = [SECRET, SECRET, SECRET, SECRET, SECRET, SECRET, "Ã
 const SECRET: &str = "the usual secret";
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn users_with_simple_tokens_match_etcd() {
     run("simple").await;
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn users_with_signed_tokens_match_etcd() {
     let key = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&key, SECRET.repeat(4)).unwrap();
@@ -49,7 +51,7 @@ async fn users_with_signed_tokens_match_etcd() {
 }
 
 async fn run(tokens: &str) {
-    let Some(etcd) = find_etcd() else { return };
+    let etcd = require_etcd();
     let (theirs, ours) = tokio::join!(
         Side::start(&etcd, "--unsafe-no-fsync", 1, tokens),
         Side::start(program().as_ref(), "serve", 3, tokens)

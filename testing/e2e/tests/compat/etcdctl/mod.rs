@@ -1,8 +1,8 @@
 //! Runs etcdctl against a three-member cluster.
 //!
-//! The tests use the etcdctl in `QUORATE_TEST_ETCDCTL` or on the path. Without etcdctl 3.7 or
-//! later, they are skipped with a message. The same commands run against etcd to validate the
-//! expectations. `compat/go` tests the commands for watches, leases, locks and elections.
+//! The tests use the etcdctl in `QUORATE_TEST_ETCDCTL`, in `target/etcd` or on the path. The same
+//! commands run against etcd to validate the expectations. `compat/go` tests the commands for
+//! watches, leases, locks and elections.
 
 mod cluster;
 mod ctl;
@@ -11,23 +11,25 @@ mod maintenance;
 mod tls;
 mod users;
 
-use quorate_cluster::programs::{find_etcd, find_etcdctl};
+use quorate_cluster::programs::{require_etcd, require_etcdctl};
 
 use self::ctl::Ctl;
 use crate::servers::Servers;
 
 #[tokio::test]
+#[ignore = "needs etcdctl"]
 async fn etcdctl_works() {
-    let Some(program) = find_etcdctl() else { return };
+    let program = require_etcdctl();
     let mut servers = Servers::quorate(3).await;
     try_all(&Ctl::new(&program, &servers.urls), &servers, true);
     servers.check();
 }
 
 #[tokio::test]
+#[ignore = "needs etcd and etcdctl"]
 async fn the_expectations_hold_for_etcd() {
-    let (Some(program), Some(etcd)) = (find_etcdctl(), find_etcd()) else { return };
-    let mut servers = Servers::etcd(&etcd).await;
+    let program = require_etcdctl();
+    let mut servers = Servers::etcd(&require_etcd()).await;
     try_all(&Ctl::new(&program, &servers.urls), &servers, false);
     servers.check();
 }

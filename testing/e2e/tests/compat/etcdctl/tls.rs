@@ -5,15 +5,16 @@ use std::sync::Arc;
 use quorate_cluster::Cluster;
 use quorate_cluster::pki::{Pki, Port};
 use quorate_cluster::process::Process;
-use quorate_cluster::programs::find_etcdctl;
+use quorate_cluster::programs::require_etcdctl;
 
 use super::ctl::Ctl;
 use super::try_all;
 use crate::servers::Servers;
 
 #[tokio::test]
+#[ignore = "needs etcdctl"]
 async fn etcdctl_works_with_mutual_tls() {
-    let Some(program) = find_etcdctl() else { return };
+    let program = require_etcdctl();
     let pki = Arc::new(Pki::new(3));
     let mut servers = Servers::quorate_with_tls(3, &pki).await;
     let ctl = Ctl::new(&program, &servers.urls).with_tls(&pki.client("root"));
@@ -54,8 +55,9 @@ fn users(root: &Ctl, bob: &Ctl) {
 }
 
 #[test]
+#[ignore = "needs etcdctl"]
 fn etcdctl_names_the_reason_for_a_refusal() {
-    let Some(program) = find_etcdctl() else { return };
+    let program = require_etcdctl();
     let cluster = Cluster::start_tls(1);
     let ctl = Ctl::new(&program, &[cluster.members[0].client_url()]);
     let reasons = [

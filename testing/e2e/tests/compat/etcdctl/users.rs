@@ -4,9 +4,8 @@ use std::path::Path;
 use std::process::Command;
 
 use quorate_cluster::clients::http::Request;
-use quorate_cluster::print_line;
 use quorate_cluster::process::quorate;
-use quorate_cluster::programs::{find, find_etcd};
+use quorate_cluster::programs::{require_etcd, require_openssl};
 use serde_json::{Value, json};
 
 use super::ctl::Ctl;
@@ -52,15 +51,15 @@ pub(super) fn users_and_roles(all: &Ctl, servers: &Servers) {
 
 /// `QUORATE_TEST_SIGN_METHODS` selects other methods, such as `RS512,ES384`.
 #[tokio::test]
+#[ignore = "needs etcd and OpenSSL 3"]
 async fn etcd_and_quorate_accept_each_others_json_web_tokens() {
-    let Some(etcd) = find_etcd() else { return };
-    let Some(openssl) = find("QUORATE_TEST_OPENSSL", "openssl") else {
-        return print_line("SKIPPED: this test needs openssl; install it");
-    };
+    let etcd = require_etcd();
+    require_openssl();
+
     let methods = std::env::var("QUORATE_TEST_SIGN_METHODS");
     for method in methods.as_deref().unwrap_or("HS256,RS256,PS384,ES512,EdDSA").split(',') {
         let directory = tempfile::tempdir().unwrap();
-        generate_keys(&openssl, directory.path(), method);
+        generate_keys(directory.path(), method);
         let start = async |command: &dyn Fn() -> Command, keys: &str| {
             let prepare = |_: &[String]| {
                 let mut command = command();
@@ -99,7 +98,7 @@ async fn etcd_and_quorate_accept_each_others_json_web_tokens() {
 }
 
 /// Writes the files `private` and `public`. Together, the methods cover all formats of keys.
-fn generate_keys(openssl: &Path, directory: &Path, method: &str) {
+fn generate_keys(directory: &Path, method: &str) {
     let private = match method.split_at(2) {
         ("RS", _) => "genrsa -traditional -out private 2048",
         ("PS", _) => "genpkey -algorithm RSA -out private",
@@ -113,7 +112,7 @@ fn generate_keys(openssl: &Path, directory: &Path, method: &str) {
         false => "pkey -pubout -in private -out public",
     };
     for line in [private, public] {
-        let output = Command::new(openssl).current_dir(directory).args(line.split(' ')).output();
+        let output = Command::new("openssl").current_dir(directory).args(line.split(' ')).output();
         assert!(output.as_ref().unwrap().status.success(), "{output:?}");
     }
 }

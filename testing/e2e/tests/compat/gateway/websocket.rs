@@ -4,15 +4,15 @@ use std::io::Write;
 use std::net::TcpStream;
 
 use quorate_cluster::Cluster;
-use quorate_cluster::programs::find_etcd;
+use quorate_cluster::clients::gateway::{Call, WATCH, large_put, post, wait_for_no_watchers};
+use quorate_cluster::process::WAIT_MAX;
+use quorate_cluster::programs::require_etcd;
 use serde_json::Value;
 use tungstenite::client::IntoClientRequest;
 use tungstenite::protocol::frame::Frame;
 use tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
 use tungstenite::{Error, HandshakeError, Message, WebSocket};
 
-use super::client::{Call, WAIT_MAX, WATCH, large_put, post, wait_until};
-use super::streams::has_watchers;
 use crate::servers::Servers;
 
 struct Socket(WebSocket<TcpStream>);
@@ -61,38 +61,46 @@ impl Socket {
 
 #[tokio::test]
 async fn streams_have_the_framing_of_etcd() {
-    let mut servers = vec![Servers::quorate(1).await];
-    if let Some(program) = find_etcd() {
-        servers.push(Servers::etcd(&program).await);
-    }
-    for server in &servers {
-        let mut watch = Socket::open(server, "watch");
-        assert_eq!(watch.send(WATCH).result()["created"], true);
-        for size in [4, 30_000, 1_000_000, 4] {
-            post(server, "kv/put", &large_put(size));
-            assert!(watch.result()["events"][0]["kv"]["value"] == "A".repeat(size));
-        }
-        // A ping may interrupt a message.
-        let (start, end) = WATCH.split_at(7);
-        let part = |text: &'static str, kind, is_last| {
-            Message::Frame(Frame::message(text, OpCode::Data(kind), is_last))
-        };
-        watch.0.send(part(start, Data::Binary, false)).unwrap();
-        watch.0.send(Message::Ping("p".into())).unwrap();
-        assert_eq!(watch.0.read().unwrap(), Message::Pong("p".into()));
-        watch.0.send(part(end, Data::Continue, true)).unwrap();
-        assert_eq!(watch.result()["watch_id"], "1");
-        assert!(watch.send(r#"{"progress_request":{}}"#).result()["header"].is_object());
+    let server = &Servers::quorate(1).await;
+    // The connection stays open, so only the closing frame can end the watchers.
+    let _watch = assert_framing(server).await;
+    wait_for_no_watchers(&server.urls[0]).await;
+}
 
-        post(server, "lease/grant", r#"{"ID":1,"TTL":600}"#);
-        let mut renewals = Socket::open(server, "lease/keepalive");
-        for _ in 0..2 {
-            assert_eq!(renewals.send(r#"{"ID":1}"#).result()["TTL"], "600");
-        }
-        watch.0.close(None).unwrap();
-        assert!(watch.0.read().unwrap().is_close());
-        wait_until(|| server.urls != servers[0].urls || has_watchers(server, 0));
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn etcd_has_the_expected_framing() {
+    assert_framing(&Servers::etcd(&require_etcd()).await).await;
+}
+
+/// Returns the socket of a watch, after its closing handshake.
+async fn assert_framing(server: &Servers) -> Socket {
+    let mut watch = Socket::open(server, "watch");
+    assert_eq!(watch.send(WATCH).result()["created"], true);
+    for size in [4, 30_000, 1_000_000, 4] {
+        post(&server.urls[0], "kv/put", &large_put(size)).await;
+        assert!(watch.result()["events"][0]["kv"]["value"] == "A".repeat(size));
     }
+    // A ping may interrupt a message.
+    let (start, end) = WATCH.split_at(7);
+    let part = |text: &'static str, kind, is_last| {
+        Message::Frame(Frame::message(text, OpCode::Data(kind), is_last))
+    };
+    watch.0.send(part(start, Data::Binary, false)).unwrap();
+    watch.0.send(Message::Ping("p".into())).unwrap();
+    assert_eq!(watch.0.read().unwrap(), Message::Pong("p".into()));
+    watch.0.send(part(end, Data::Continue, true)).unwrap();
+    assert_eq!(watch.result()["watch_id"], "1");
+    assert!(watch.send(r#"{"progress_request":{}}"#).result()["header"].is_object());
+
+    post(&server.urls[0], "lease/grant", r#"{"ID":1,"TTL":600}"#).await;
+    let mut renewals = Socket::open(server, "lease/keepalive");
+    for _ in 0..2 {
+        assert_eq!(renewals.send(r#"{"ID":1}"#).result()["TTL"], "600");
+    }
+    watch.0.close(None).unwrap();
+    assert!(watch.0.read().unwrap().is_close());
+    watch
 }
 
 #[tokio::test]
@@ -119,7 +127,7 @@ async fn other_calls_take_one_message_within_the_limits() {
     watch.0.get_mut().write_all(b"\x81\0").unwrap();
     assert_eq!(watch.close_code(), CloseCode::Protocol);
     Socket::open(server, "watch").send(WATCH).result();
-    wait_until(|| has_watchers(server, 0));
+    wait_for_no_watchers(&server.urls[0]).await;
 }
 
 #[tokio::test]
@@ -132,7 +140,7 @@ async fn a_socket_needs_an_allowed_page_and_a_permission() {
     assert_eq!(open(&rebound).err(), Some(421));
     assert!(Socket::try_open(url, "/kv/a", &[]).is_err());
 
-    let token = add_users(|path, body| post(server, path, body));
+    let token = add_users(async |path, body| post(&server.urls[0], path, body).await).await;
     assert_eq!(
         Socket::open(server, "kv/range").json()["message"],
         "etcdserver: user name is empty"
@@ -146,36 +154,41 @@ async fn a_socket_needs_an_allowed_page_and_a_permission() {
         assert_eq!(watch.send(WATCH).result().get("canceled"), None, "{header:?}");
         watch
     });
-    let root = post(server, "auth/authenticate", r#"{"name":"root","password":"p"}"#);
+    let root =
+        post(&server.urls[0], "auth/authenticate", r#"{"name":"root","password":"p"}"#).await;
     let root = format!("authorization: {}", root["token"].as_str().unwrap());
     let revocation = r#"{"name":"reader","role":"reader"}"#;
-    assert_eq!(Call::post(server, "auth/user/revoke", &[&root], revocation).status(), 200);
+    assert_eq!(
+        Call::post(&server.urls[0], "auth/user/revoke", &[&root], revocation).await.status().await,
+        200
+    );
     for mut watch in watches {
         assert_eq!(watch.result()["canceled"], true);
     }
 }
 
 /// Enables users, and returns the token of one who may read the key `a`.
-fn add_users(call: impl Fn(&str, &str) -> Value) -> String {
+async fn add_users(call: impl AsyncFn(&str, &str) -> Value) -> String {
     for name in ["root", "reader"] {
-        call("auth/role/add", &format!(r#"{{"name":"{name}"}}"#));
-        call("auth/user/add", &format!(r#"{{"name":"{name}","password":"p"}}"#));
-        call("auth/user/grant", &format!(r#"{{"user":"{name}","role":"{name}"}}"#));
+        call("auth/role/add", &format!(r#"{{"name":"{name}"}}"#)).await;
+        call("auth/user/add", &format!(r#"{{"name":"{name}","password":"p"}}"#)).await;
+        call("auth/user/grant", &format!(r#"{{"user":"{name}","role":"{name}"}}"#)).await;
     }
-    call("auth/role/grant", r#"{"name":"reader","perm":{"key":"YQ=="}}"#);
-    call("auth/enable", "{}");
-    let login = call("auth/authenticate", r#"{"name":"reader","password":"p"}"#);
+    call("auth/role/grant", r#"{"name":"reader","perm":{"key":"YQ=="}}"#).await;
+    call("auth/enable", "{}").await;
+    let login = call("auth/authenticate", r#"{"name":"reader","password":"p"}"#).await;
     login["token"].as_str().unwrap().to_owned()
 }
 
-#[test]
-fn a_page_of_another_origin_cannot_use_cookies_and_a_stop_ends_all_sockets() {
+#[tokio::test]
+async fn a_page_of_another_origin_cannot_use_cookies_and_a_stop_ends_all_sockets() {
     let mut cluster = Cluster::new(1);
     cluster.members[0].flags.extend(["--cors=*".into(), "--bcrypt-cost=4".into()]);
     cluster.start_all();
     let url = format!("http://127.0.0.1:{}", cluster.members[0].client_port);
     let open = |path: &str, headers: &[_]| Socket::try_open(&url, path, headers).unwrap();
-    let token = add_users(|path, body| open(&format!("/v3/{path}"), &[]).send(body).json());
+    let token =
+        add_users(async |path, body| open(&format!("/v3/{path}"), &[]).send(body).json()).await;
     let page = ("origin", "http://page.example");
     let (listed, cookie) = (format!("Bearer, {token}"), format!("token={token}"));
     for header in [("cookie", &*cookie), ("authorization", &token)] {

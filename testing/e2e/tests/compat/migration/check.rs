@@ -1,7 +1,7 @@
 //! `quorate migrate check`, against a real etcd and with flags alone.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
@@ -9,8 +9,8 @@ use quorate::settings::etcd::{Inspection, Invoked};
 use quorate_client::{Client, PutOptions};
 use quorate_cluster::pki::{self, Pki, Port};
 use quorate_cluster::process::{Process, WAIT_MAX, quorate, run_command, without_settings};
-use quorate_cluster::programs::{find, find_etcd};
-use quorate_cluster::{Member, ports, print_line};
+use quorate_cluster::programs::{require_etcd, require_openssl};
+use quorate_cluster::{Member, ports};
 use serde_json::Value;
 
 /// Runs the check in `directory`, and asserts that it leaves no file there.
@@ -100,8 +100,9 @@ async fn restored_size(directory: &Path, pki: &Arc<Pki>, bump: &str) -> i64 {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn the_check_reads_a_running_etcd_and_predicts_the_usage() {
-    let Some(program) = find_etcd() else { return };
+    let program = require_etcd();
     let temporary = tempfile::tempdir().unwrap();
     let directory = temporary.path();
     let mut etcd = start_etcd(&program, directory).await;
@@ -196,13 +197,10 @@ fn the_files_of_a_container_are_found_below_its_root() {
 }
 
 #[test]
+#[ignore = "needs OpenSSL 3"]
 fn the_check_names_weak_keys_and_signatures() {
-    let is_recent = |program: &PathBuf| {
-        run_command(Command::new(program).arg("version")).stdout.starts_with("OpenSSL 3")
-    };
-    let Some(openssl) = find("OPENSSL", "openssl").filter(is_recent) else {
-        return print_line("SKIPPED: this test needs OpenSSL 3; install the package openssl");
-    };
+    require_openssl();
+
     let directory = tempfile::tempdir().unwrap();
     let (curve, issued) = ("ec -pkeyopt ec_paramgen_curve:P-256", "-CA ca.crt -CAkey ca.key");
     for (name, options) in [
@@ -215,7 +213,7 @@ fn the_check_names_weak_keys_and_signatures() {
         let line = format!(
             "req -x509 -nodes -subj /CN={name} -keyout {name}.key -out {name}.crt -newkey {options}"
         );
-        let mut command = Command::new(&openssl);
+        let mut command = Command::new("openssl");
         let outcome = run_command(command.args(line.split(' ')).current_dir(&directory));
         assert_eq!(outcome.code, Some(0), "{outcome:?}");
     }

@@ -1,12 +1,12 @@
 //! Data directories that etcd or `etcdutl` wrote, and etcd's treatment of quorate's directories.
 
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::{env, fs};
 
 use quorate_cluster::directory::{content, difference};
 use quorate_cluster::process::{Process, quorate, run_command, without_settings};
-use quorate_cluster::programs::{find_etcd, find_etcdutl, program};
+use quorate_cluster::programs::{program, require_etcd, require_etcdutl, require_old_etcd};
 use quorate_cluster::{Cluster, Member, Server, ports};
 use serde_json::Value;
 
@@ -16,16 +16,11 @@ struct Release {
     etcdutl: PathBuf,
 }
 
-/// Returns the current release, and those in `QUORATE_TEST_OLD_ETCD`.
-fn releases() -> Vec<Release> {
-    let current = find_etcd().zip(find_etcdutl()).map(|(etcd, etcdutl)| Release { etcd, etcdutl });
-    let folders = env::var_os("QUORATE_TEST_OLD_ETCD");
-    let old = folders.iter().flat_map(env::split_paths);
-    let old = old.map(|it| Release { etcd: it.join("etcd"), etcdutl: it.join("etcdctl") });
-    current.into_iter().chain(old).collect()
-}
-
 impl Release {
+    fn current() -> Self {
+        Self { etcd: require_etcd(), etcdutl: require_etcdutl() }
+    }
+
     /// Starts all members as etcd. Later starts use quorate again.
     async fn start(&self, members: &mut [Member], flags: &[&str]) {
         for member in &mut *members {
@@ -115,57 +110,61 @@ fn assert_refused(member: &Member, text: &str) {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd and etcdutl"]
 async fn members_start_from_the_output_of_etcdutl_whatever_their_flags_list() {
-    for release in releases() {
-        let ((file, _source), mut cluster) = (release.snapshot().await, Cluster::new(3));
-        let first = &cluster.members[0];
-        let (list, token) = (first.initial_cluster.clone(), first.token.clone());
-        let restored = quorate_server::Cluster::parse(&list, &token).unwrap();
-        for member in &mut cluster.members {
-            release.restore(&file, &member.identity());
-            member.token = "old".into();
-            member.initial_cluster = format!("{}={}", member.name, member.peer_url());
-        }
-        cluster.members[2].flags.push("--initial-cluster-state=existing".into());
-        let original = fs::read(cluster.members[0].files()).unwrap();
-        start(&mut cluster.members).await;
-        let (id, members) = ids(&cluster.members[1]).await;
-        assert_eq!((id, members.len()), (restored.id, 3));
-        for it in &restored.members {
-            let expected = format!("{:x} {} {}", it.id, it.name, it.peer_urls[0]);
-            assert!(members.iter().any(|line| line.ends_with(&expected)), "{members:?}");
-        }
-        assert_eq!(call(&cluster.members[2], "get key"), "key\nsaved\n");
-        call(&cluster.members[1], "put key later");
+    start_from_etcdutl(&Release::current()).await;
+}
 
-        // A restart imports nothing, and etcd cannot return to its stale files.
-        let first = &mut cluster.members[0];
-        first.kill();
-        assert!(fs::read(first.files().with_extension("etcd")).unwrap() == original);
-        release.assert_refuses(first);
-        start(&mut cluster.members[..1]).await;
-        assert_eq!(call(&cluster.members[0], "get key"), "key\nlater\n");
-
-        // A member that is restored again stays outside the cluster.
-        let first = &mut cluster.members[0];
-        first.kill();
-        fs::remove_dir_all(&first.data_dir).unwrap();
-        (first.initial_cluster, first.token) = (list, token);
-        release.restore(&file, &first.identity());
-        first.start();
-        first.process().stderr.wait_for("A restored directory never joins an existing cluster");
-
-        // Without `member`, it has no data and rejoins.
-        first.kill();
-        fs::remove_dir_all(first.data_dir.join("member")).unwrap();
-        start(&mut cluster.members[..1]).await;
-        assert_eq!(call(&cluster.members[0], "get key"), "key\nlater\n");
+async fn start_from_etcdutl(release: &Release) {
+    let ((file, _source), mut cluster) = (release.snapshot().await, Cluster::new(3));
+    let first = &cluster.members[0];
+    let (list, token) = (first.initial_cluster.clone(), first.token.clone());
+    let restored = quorate_server::Cluster::parse(&list, &token).unwrap();
+    for member in &mut cluster.members {
+        release.restore(&file, &member.identity());
+        member.token = "old".into();
+        member.initial_cluster = format!("{}={}", member.name, member.peer_url());
     }
+    cluster.members[2].flags.push("--initial-cluster-state=existing".into());
+    let original = fs::read(cluster.members[0].files()).unwrap();
+    start(&mut cluster.members).await;
+    let (id, members) = ids(&cluster.members[1]).await;
+    assert_eq!((id, members.len()), (restored.id, 3));
+    for it in &restored.members {
+        let expected = format!("{:x} {} {}", it.id, it.name, it.peer_urls[0]);
+        assert!(members.iter().any(|line| line.ends_with(&expected)), "{members:?}");
+    }
+    assert_eq!(call(&cluster.members[2], "get key"), "key\nsaved\n");
+    call(&cluster.members[1], "put key later");
+
+    // A restart imports nothing, and etcd cannot return to its stale files.
+    let first = &mut cluster.members[0];
+    first.kill();
+    assert!(fs::read(first.files().with_extension("etcd")).unwrap() == original);
+    release.assert_refuses(first);
+    start(&mut cluster.members[..1]).await;
+    assert_eq!(call(&cluster.members[0], "get key"), "key\nlater\n");
+
+    // A member that is restored again stays outside the cluster.
+    let first = &mut cluster.members[0];
+    first.kill();
+    fs::remove_dir_all(&first.data_dir).unwrap();
+    (first.initial_cluster, first.token) = (list, token);
+    release.restore(&file, &first.identity());
+    first.start();
+    first.process().stderr.wait_for("A restored directory never joins an existing cluster");
+
+    // Without `member`, it has no data and rejoins.
+    first.kill();
+    fs::remove_dir_all(first.data_dir.join("member")).unwrap();
+    start(&mut cluster.members[..1]).await;
+    assert_eq!(call(&cluster.members[0], "get key"), "key\nlater\n");
 }
 
 #[tokio::test]
+#[ignore = "needs etcd and etcdutl"]
 async fn a_bump_is_kept_and_members_with_different_bumps_refuse_each_other() {
-    let Some(release) = releases().into_iter().next() else { return };
+    let release = Release::current();
     let ((file, _source), mut cluster) = (release.snapshot().await, Cluster::new(2));
     let restore = |member: &mut Member, bump: &str| {
         let wal_dir = format!("--wal-dir={}", member.data_dir.with_extension(bump).display());
@@ -187,8 +186,9 @@ async fn a_bump_is_kept_and_members_with_different_bumps_refuse_each_other() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd and etcdutl"]
 async fn a_restore_of_one_member_starts_with_a_longer_list_only_if_it_named_that_member() {
-    let Some(release) = releases().into_iter().next() else { return };
+    let release = Release::current();
     let ((file, _source), mut cluster) = (release.snapshot().await, Cluster::new(3));
     let [named, unnamed, forced] = &mut cluster.members[..] else { unreachable!() };
     for member in [&mut *named, &mut *forced] {
@@ -213,63 +213,67 @@ async fn a_restore_of_one_member_starts_with_a_longer_list_only_if_it_named_that
 }
 
 #[tokio::test]
+#[ignore = "needs etcd and etcdutl"]
 async fn a_stopped_single_etcd_is_imported_only_with_all_its_writes() {
-    for release in releases() {
-        let mut cluster = Cluster::new(1);
-        release.start(&mut cluster.members, &["--backend-batch-interval=1h"]).await;
-        let member = &mut cluster.members[0];
-        call(member, "put key first");
-        let before = ids(member).await;
-        let mut second = Member::new("n1", member.data_dir.parent().unwrap());
-        second.initial_cluster = format!("n1={}", second.peer_url());
-        let outcome = run_command(&mut second.command());
-        assert!(outcome.stderr.contains("stop etcd first"), "{outcome:?}");
-        call(member, "put key acknowledged");
-        member.kill();
-        assert_refused(member, "may lack the last writes");
+    import_single_member(&Release::current()).await;
+}
 
-        // This etcd also takes snapshots, which then list the members.
-        release.start(&mut cluster.members, &["--snapshot-count=2"]).await;
-        let member = &mut cluster.members[0];
-        for number in 0..6 {
-            call(member, &format!("put other {number}"));
-        }
-        member.stop();
-        let wal = content(&member.data_dir.join("member/wal"));
-        let (path, bytes) = wal.iter().find(|(it, _)| it.extension().unwrap() == "wal").unwrap();
-        let mut damaged = bytes.clone();
-        damaged[bytes.windows(12).position(|it| it == b"acknowledged").unwrap()] ^= 1;
-        fs::write(path, damaged).unwrap();
-        assert_refused(member, "has an invalid record");
-        fs::write(path, bytes).unwrap();
+async fn import_single_member(release: &Release) {
+    let mut cluster = Cluster::new(1);
+    release.start(&mut cluster.members, &["--backend-batch-interval=1h"]).await;
+    let member = &mut cluster.members[0];
+    call(member, "put key first");
+    let before = ids(member).await;
+    let mut second = Member::new("n1", member.data_dir.parent().unwrap());
+    second.initial_cluster = format!("n1={}", second.peer_url());
+    let outcome = run_command(&mut second.command());
+    assert!(outcome.stderr.contains("stop etcd first"), "{outcome:?}");
+    call(member, "put key acknowledged");
+    member.kill();
+    assert_refused(member, "may lack the last writes");
 
-        member.token = "another".into();
-        start(&mut cluster.members).await;
-        let member = &mut cluster.members[0];
-        assert_eq!(
-            call(member, "get key") + &call(member, "get other"),
-            "key\nacknowledged\nother\n5\n"
-        );
-        assert_eq!(ids(member).await, before);
-
-        // After a return to etcd, the next start imports etcd's later writes.
-        member.kill();
-        fs::remove_dir_all(member.files()).unwrap();
-        fs::rename(member.files().with_extension("etcd"), member.files()).unwrap();
-        release.start(&mut cluster.members, &[]).await;
-        call(&cluster.members[0], "put key returned");
-        // etcd commits its database before it sends a snapshot, so the crash loses nothing.
-        let file = cluster.members[0].data_dir.with_extension("db");
-        call(&cluster.members[0], &format!("snapshot save --format etcd {}", file.display()));
-        cluster.members[0].kill();
-        start(&mut cluster.members).await;
-        assert_eq!(call(&cluster.members[0], "get key"), "key\nreturned\n");
+    // This etcd also takes snapshots, which then list the members.
+    release.start(&mut cluster.members, &["--snapshot-count=2"]).await;
+    let member = &mut cluster.members[0];
+    for number in 0..6 {
+        call(member, &format!("put other {number}"));
     }
+    member.stop();
+    let wal = content(&member.data_dir.join("member/wal"));
+    let (path, bytes) = wal.iter().find(|(it, _)| it.extension().unwrap() == "wal").unwrap();
+    let mut damaged = bytes.clone();
+    damaged[bytes.windows(12).position(|it| it == b"acknowledged").unwrap()] ^= 1;
+    fs::write(path, damaged).unwrap();
+    assert_refused(member, "has an invalid record");
+    fs::write(path, bytes).unwrap();
+
+    member.token = "another".into();
+    start(&mut cluster.members).await;
+    let member = &mut cluster.members[0];
+    assert_eq!(
+        call(member, "get key") + &call(member, "get other"),
+        "key\nacknowledged\nother\n5\n"
+    );
+    assert_eq!(ids(member).await, before);
+
+    // After a return to etcd, the next start imports etcd's later writes.
+    member.kill();
+    fs::remove_dir_all(member.files()).unwrap();
+    fs::rename(member.files().with_extension("etcd"), member.files()).unwrap();
+    release.start(&mut cluster.members, &[]).await;
+    call(&cluster.members[0], "put key returned");
+    // etcd commits its database before it sends a snapshot, so the crash loses nothing.
+    let file = cluster.members[0].data_dir.with_extension("db");
+    call(&cluster.members[0], &format!("snapshot save --format etcd {}", file.display()));
+    cluster.members[0].kill();
+    start(&mut cluster.members).await;
+    assert_eq!(call(&cluster.members[0], "get key"), "key\nreturned\n");
 }
 
 #[tokio::test]
+#[ignore = "needs etcd and etcdutl"]
 async fn a_second_import_does_not_serve_beside_the_cluster_that_grew_from_the_first() {
-    let Some(release) = releases().into_iter().next() else { return };
+    let release = Release::current();
     let (_, mut cluster) = release.snapshot().await;
     start(&mut cluster.members).await;
     let first = &mut cluster.members[0];
@@ -288,32 +292,36 @@ async fn a_second_import_does_not_serve_beside_the_cluster_that_grew_from_the_fi
 }
 
 #[tokio::test]
+#[ignore = "needs etcd and etcdutl"]
 async fn a_member_of_a_larger_etcd_is_never_imported() {
-    for release in releases() {
-        let ((file, _source), mut cluster) = (release.snapshot().await, Cluster::new(2));
-        cluster.members.iter().for_each(|member| release.restore(&file, &member.identity()));
-        release.start(&mut cluster.members, &[]).await;
-        let member = &mut cluster.members[0];
-        member.kill();
-        member.initial_cluster = format!("n1={}", member.peer_url());
-        member.flags.push("--force-new-cluster".into());
-        assert_refused(member, "'etcdctl snapshot save FILE'");
+    refuse_member_of_larger_etcd(&Release::current()).await;
+}
 
-        // Once etcd has removed the other member, the directory is that of a single member.
-        release.start(&mut cluster.members[..1], &[]).await;
-        let member = &mut cluster.members[0];
-        call(member, "put key alone");
-        member.stop();
-        member.flags.clear();
-        start(&mut cluster.members[..1]).await;
-        assert_eq!(call(&cluster.members[0], "get key"), "key\nalone\n");
-    }
+async fn refuse_member_of_larger_etcd(release: &Release) {
+    let ((file, _source), mut cluster) = (release.snapshot().await, Cluster::new(2));
+    cluster.members.iter().for_each(|member| release.restore(&file, &member.identity()));
+    release.start(&mut cluster.members, &[]).await;
+    let member = &mut cluster.members[0];
+    member.kill();
+    member.initial_cluster = format!("n1={}", member.peer_url());
+    member.flags.push("--force-new-cluster".into());
+    assert_refused(member, "'etcdctl snapshot save FILE'");
+
+    // Once etcd has removed the other member, the directory is that of a single member.
+    release.start(&mut cluster.members[..1], &[]).await;
+    let member = &mut cluster.members[0];
+    call(member, "put key alone");
+    member.stop();
+    member.flags.clear();
+    start(&mut cluster.members[..1]).await;
+    assert_eq!(call(&cluster.members[0], "get key"), "key\nalone\n");
 }
 
 /// Each case is the state after a crash between two steps of an import.
 #[tokio::test]
+#[ignore = "needs etcd and etcdutl"]
 async fn an_interrupted_import_is_repeated_or_finished() {
-    let Some(release) = releases().into_iter().next() else { return };
+    let release = Release::current();
     let (_, mut cluster) = release.snapshot().await;
     start(&mut cluster.members).await;
     let files = cluster.members[0].files();
@@ -333,8 +341,9 @@ async fn an_interrupted_import_is_repeated_or_finished() {
 
 /// Talos recovers from a copy of the database, and the guide restores into etcd's own directory.
 #[tokio::test]
+#[ignore = "needs etcd and etcdutl"]
 async fn a_database_is_restored_into_its_own_directory() {
-    let Some(release) = releases().into_iter().next() else { return };
+    let release = Release::current();
     let (_, mut cluster) = release.snapshot().await;
     let member = &cluster.members[0];
     let mut command = quorate(&["snapshot", "restore", "--skip-hash-check"]);
@@ -358,10 +367,25 @@ fn the_directories_of_etcd_exist_before_a_member_has_joined() {
 }
 
 #[test]
+#[ignore = "needs etcd and etcdutl"]
 fn etcd_refuses_the_directory_of_quorate() {
-    for release in releases() {
-        let mut cluster = Cluster::start(1);
-        cluster.members[0].kill();
-        release.assert_refuses(&mut cluster.members[0]);
+    start_etcd_on_our_directory(&Release::current());
+}
+
+fn start_etcd_on_our_directory(release: &Release) {
+    let mut cluster = Cluster::start(1);
+    cluster.members[0].kill();
+    release.assert_refuses(&mut cluster.members[0]);
+}
+
+#[tokio::test]
+#[ignore = "needs etcd 3.4 or 3.5"]
+async fn the_directories_of_older_releases_follow_the_same_rules() {
+    for folder in require_old_etcd() {
+        let release = Release { etcd: folder.join("etcd"), etcdutl: folder.join("etcdctl") };
+        start_from_etcdutl(&release).await;
+        import_single_member(&release).await;
+        refuse_member_of_larger_etcd(&release).await;
+        start_etcd_on_our_directory(&release);
     }
 }

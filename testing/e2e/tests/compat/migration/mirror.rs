@@ -1,4 +1,4 @@
-//! `quorate mirror` between real clusters. If etcd is missing, quorate replaces it.
+//! `quorate mirror` between real clusters.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use quorate_client::{
     WatchOptions,
 };
 use quorate_cluster::process::{Lines, Process, WAIT_MAX, quorate, run, run_command};
-use quorate_cluster::programs::{find_etcd, find_etcdutl};
+use quorate_cluster::programs::{require_etcd, require_etcdutl};
 use quorate_cluster::{Cluster, Server};
 use quorate_proto::etcdserverpb::HashKvRequest;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -21,17 +21,20 @@ use tokio::time::timeout;
 const SAFE: &str = "safe to switch";
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_move_from_etcd_keeps_every_write_and_revision() {
     move_under_load(etcd(3), Cluster::new(3), Some(&|| quorate(&[]))).await;
 }
 
 #[tokio::test]
+#[ignore = "needs etcd and etcdutl"]
 async fn a_move_to_etcd_keeps_every_write_and_revision() {
-    let (Some(_), Some(etcdutl)) = (find_etcd(), find_etcdutl()) else { return };
+    let etcdutl = require_etcdutl();
     move_under_load(Cluster::new(3), etcd(3), Some(&|| Command::new(&etcdutl))).await;
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_plain_copy_keeps_every_write() {
     move_under_load(Cluster::new(3), etcd(3), None).await;
 }
@@ -110,6 +113,7 @@ async fn write_until(
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn large_deletions_and_revocations_stay_one_revision() {
     let (source, target, from, to) = twins().await;
     let lease = from.lease_grant(600).await.unwrap().id;
@@ -127,6 +131,7 @@ async fn large_deletions_and_revocations_stay_one_revision() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn leases_live_as_long_as_in_the_source() {
     let (source, target, from, to) = twins().await;
     let short = from.lease_grant(3).await.unwrap().id;
@@ -149,6 +154,7 @@ async fn leases_live_as_long_as_in_the_source() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_difference_is_reported_and_replaced_only_on_request() {
     let (source, target, from, to) = twins().await;
     fails(mirror(&source, &source, &[]), 1, "the same cluster");
@@ -163,6 +169,7 @@ async fn a_difference_is_reported_and_replaced_only_on_request() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_foreign_write_stops_the_mirror_and_survives() {
     let (source, target, from, to) = twins().await;
     let mut process = mirror(&source, &target, &[]);
@@ -203,6 +210,7 @@ async fn a_copy_of_a_prefix_survives_a_compaction_and_low_limits() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_compaction_ends_identical_revisions() {
     for flags in [&[][..], &["--overwrite"]] {
         let (mut source, target, _, to) = twins().await;
@@ -222,6 +230,7 @@ async fn a_compaction_ends_identical_revisions() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn it_is_not_safe_to_switch_while_the_target_misses_writes() {
     let (source, mut target, from, _) = twins().await;
     let process = mirror(&source, &target, &[]);
@@ -234,6 +243,7 @@ async fn it_is_not_safe_to_switch_while_the_target_misses_writes() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_mirror_waits_for_its_target_and_can_be_reversed() {
     let (mut old, mut new) = (etcd(1), Cluster::new(1));
     old.start_all();
@@ -269,10 +279,10 @@ async fn compact_unseen(mirror: &mut Process, source: &mut Cluster, prefix: &'st
     revision
 }
 
-/// Configures a cluster that runs etcd, if it is installed.
+/// Configures a cluster that runs etcd.
 fn etcd(count: usize) -> Cluster {
     let mut cluster = Cluster::new(count);
-    let Some(program) = find_etcd() else { return cluster };
+    let program = require_etcd();
     for member in &mut cluster.members {
         member.server = Server::Etcd(program.clone());
         member.flags = vec!["--unsafe-no-fsync".into()];

@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
-use quorate_cluster::print_line;
 use quorate_cluster::process::without_settings;
-use quorate_cluster::programs::{find_etcd, find_etcdctl, find_etcdutl, program};
+use quorate_cluster::programs::{
+    program, require_etcd, require_etcdctl, require_etcdutl, require_old_etcd,
+};
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{
     CompactionRequest, HashKvRequest, PutRequest, RangeRequest, SnapshotRequest,
@@ -32,9 +33,13 @@ struct Tools {
 }
 
 impl Tools {
-    fn find() -> Option<Self> {
-        let (etcd, etcdctl, etcdutl) = (find_etcd()?, find_etcdctl()?, find_etcdutl()?);
-        Some(Self { etcd, etcdctl, etcdutl, directory: tempfile::tempdir().unwrap() })
+    fn current() -> Self {
+        Self {
+            etcd: require_etcd(),
+            etcdctl: require_etcdctl(),
+            etcdutl: require_etcdutl(),
+            directory: tempfile::tempdir().unwrap(),
+        }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -201,20 +206,16 @@ async fn round_trip(tools: &Tools) {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd, etcdctl and etcdutl"]
 async fn a_history_moves_from_etcd_to_quorate_and_back() {
-    let Some(tools) = Tools::find() else { return };
+    let tools = Tools::current();
     round_trip(&tools).await;
 }
 
 #[tokio::test]
+#[ignore = "needs etcd 3.4 or 3.5"]
 async fn a_history_moves_from_older_releases_and_back() {
-    let Some(folders) = env::var_os("QUORATE_TEST_OLD_ETCD") else {
-        return print_line(
-            "SKIPPED: this test needs etcd and etcdctl 3.4 or 3.5. Set QUORATE_TEST_OLD_ETCD to \
-             the directories of such releases, separated by colons.",
-        );
-    };
-    for folder in env::split_paths(&folders) {
+    for folder in require_old_etcd() {
         let [etcd, etcdctl, etcdutl] = ["etcd", "etcdctl", "etcdctl"].map(|name| folder.join(name));
         round_trip(&Tools { etcd, etcdctl, etcdutl, directory: tempfile::tempdir().unwrap() })
             .await;
@@ -222,8 +223,9 @@ async fn a_history_moves_from_older_releases_and_back() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd, etcdctl and etcdutl"]
 async fn a_data_directory_with_an_unfinished_compaction_is_restored() {
-    let Some(tools) = Tools::find() else { return };
+    let tools = Tools::current();
     let etcd =
         tools.start_etcd("--compaction-batch-limit 300 --compaction-sleep-interval 1h").await;
     let now = send(&etcd, writes(0, 60)).await;
@@ -236,8 +238,9 @@ async fn a_data_directory_with_an_unfinished_compaction_is_restored() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd, etcdctl and etcdutl"]
 async fn revisions_are_bumped_by_default_and_a_bump_of_etcd_is_kept() {
-    let Some(tools) = Tools::find() else { return };
+    let tools = Tools::current();
     let ours = Servers::quorate(1).await;
     tools.save(&ours, "empty.db");
     let etcd = tools.restore_etcd("empty.db --bump-revision 500 --mark-compacted").await;
@@ -250,8 +253,9 @@ async fn revisions_are_bumped_by_default_and_a_bump_of_etcd_is_kept() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd, etcdctl and etcdutl"]
 async fn damaged_files_are_rejected() {
-    let Some(tools) = Tools::find() else { return };
+    let tools = Tools::current();
     let etcd = tools.start_etcd("").await;
     send(&etcd, [put("k", "precious")]).await;
     tools.save(&etcd, "etcd.db");
@@ -288,8 +292,9 @@ fn describe_users(tools: &Tools, servers: &Servers) -> [String; 6] {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd, etcdctl and etcdutl"]
 async fn users_move_from_etcd_through_a_native_backup_and_back() {
-    let Some(tools) = Tools::find() else { return };
+    let tools = Tools::current();
     let first = tools.start_etcd("--bcrypt-cost 4").await;
     for line in [
         "user add root:r",
@@ -336,8 +341,9 @@ async fn assert_stream_is_exact(tools: &Tools, servers: &Servers) {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd, etcdctl and etcdutl"]
 async fn only_a_client_of_the_newest_release_receives_its_storage_version() {
-    let Some(tools) = Tools::find() else { return };
+    let tools = Tools::current();
     let servers = Servers::quorate(1).await;
     tools.client(&tools.etcdctl, &servers, "snapshot save new.db");
     assert_eq!(tools.json(&tools.etcdutl, "snapshot status new.db")["version"], "3.7.0");
@@ -349,8 +355,9 @@ async fn only_a_client_of_the_newest_release_receives_its_storage_version() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd, etcdctl and etcdutl"]
 async fn the_scripts_of_operators_work_on_both_servers() {
-    let Some(tools) = Tools::find() else { return };
+    let tools = Tools::current();
     for (program, name) in [(&tools.etcdctl, "etcdctl"), (&tools.etcdutl, "etcdutl")] {
         std::os::unix::fs::symlink(program, tools.path(name)).unwrap();
     }

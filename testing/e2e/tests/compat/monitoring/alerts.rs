@@ -10,8 +10,8 @@ use std::time::Instant;
 use quorate_client::{PutOptions, RangeOptions};
 use quorate_cluster::clients::metrics::{Page, page_where};
 use quorate_cluster::process::{WAIT_MAX, run_command};
-use quorate_cluster::programs::find;
-use quorate_cluster::{Cluster, Member, print_line};
+use quorate_cluster::programs::require;
+use quorate_cluster::{Cluster, Member};
 use serde_json::{Value, json};
 
 const ALERTS: &str = include_str!("../../fixtures/etcd/monitoring/alerts.yml");
@@ -23,8 +23,9 @@ const MINUTES: u32 = 22;
 const FLAGS: [&str; 2] = ["--quota-backend-bytes=16777216", "--snapshot-log-bytes=65536"];
 
 #[tokio::test]
+#[ignore = "needs promtool"]
 async fn a_healthy_cluster_has_all_panels_and_no_alert_until_members_die() {
-    let Some(promtool) = Promtool::find() else { return };
+    let promtool = Promtool::require();
     let mut cluster = super::start(3, &FLAGS);
     let mut checks = alerts(&[]);
     checks.extend(selectors().chain(panels()).map(|query| has_values(&query)));
@@ -46,8 +47,9 @@ async fn a_healthy_cluster_has_all_panels_and_no_alert_until_members_die() {
 }
 
 #[tokio::test]
+#[ignore = "needs promtool"]
 async fn a_nearly_full_quota_raises_its_alert() {
-    let Some(promtool) = Promtool::find() else { return };
+    let promtool = Promtool::require();
     let cluster = super::start(1, &[FLAGS[0], "--auto-compaction-retention=0"]);
     let client = cluster.members[0].client(WAIT_MAX);
     let is_nearly_full = |page: Page| {
@@ -136,14 +138,8 @@ fn series(before: &[Option<Page>], after: &[Option<Page>]) -> Vec<Value> {
 struct Promtool(std::path::PathBuf);
 
 impl Promtool {
-    fn find() -> Option<Self> {
-        let program = find("QUORATE_TEST_PROMTOOL", "promtool");
-        if program.is_none() {
-            print_line(
-                "SKIPPED: promtool is missing; install Prometheus or set QUORATE_TEST_PROMTOOL",
-            );
-        }
-        program.map(Self)
+    fn require() -> Self {
+        Self(require("QUORATE_TEST_PROMTOOL", &["promtool"], "install Prometheus"))
     }
 
     /// Repeats `work` on the first member until one interval passes the checks. On a busy machine,

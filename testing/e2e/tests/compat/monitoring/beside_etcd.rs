@@ -6,7 +6,7 @@ use std::path::Path;
 use futures_util::{StreamExt, stream};
 use quorate_cluster::clients::http::Request;
 use quorate_cluster::clients::metrics::{Page, page_where};
-use quorate_cluster::programs::find_etcd;
+use quorate_cluster::programs::require_etcd;
 use quorate_cluster::{Cluster, Member, Server};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
@@ -66,8 +66,9 @@ const QUORUM_PROBES: [&str; 3] =
     ["/readyz", "/readyz?verbose&exclude=space&exclude=serving", "/readyz/linearizable_read"];
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn metrics_and_probes_match_those_of_etcd() {
-    let Some(program) = find_etcd() else { return };
+    let program = require_etcd();
     let mut clusters = [start_etcd(&program), Cluster::start_slow(3)];
     for cluster in &clusters {
         exercise(&cluster.members[0]).await;

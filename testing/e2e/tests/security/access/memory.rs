@@ -13,7 +13,8 @@ use h2::client::ResponseFuture;
 use h2::{RecvStream, SendStream};
 use hyper::{Request, Response};
 use procfs::process::Process;
-use quorate_cluster::{Cluster, Timing, skips_memory_tests};
+use quorate_cluster::clients::caller::{Caller, PASSWORD, framed, gateway_body};
+use quorate_cluster::{Cluster, Timing};
 use quorate_server::Route;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
@@ -21,8 +22,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tonic::{Code, Status};
 
-use super::wire::{Caller, framed, gateway_body};
-use super::{PASSWORD, World};
+use super::World;
 
 const LIMIT: u64 = 512 << 20;
 const CALLS: usize = 1000;
@@ -341,9 +341,6 @@ async fn start() -> World {
 
 /// Runs the cases one after the other. Each one lasts until the member has nothing left to do.
 async fn run(cases: impl Iterator<Item = Case>) {
-    if skips_memory_tests() {
-        return;
-    }
     let World { cluster, nobody, alice, .. } = start().await;
     let member = &cluster.members[0];
     let process = Process::new(member.process.as_ref().unwrap().id().cast_signed()).unwrap();
@@ -394,21 +391,25 @@ fn is_gateway(case: &Case) -> bool {
 }
 
 #[tokio::test]
+#[ignore = "needs an optimised build and gigabytes of memory"]
 async fn unread_grpc_responses_stay_within_the_limit() {
     run(unread_cases().into_iter().filter(|case| case.route.is_grpc)).await;
 }
 
 #[tokio::test]
+#[ignore = "needs an optimised build and gigabytes of memory"]
 async fn unread_gateway_responses_stay_within_the_limit() {
     run(unread_cases().into_iter().filter(is_gateway)).await;
 }
 
 #[tokio::test]
+#[ignore = "needs an optimised build and gigabytes of memory"]
 async fn unread_http_responses_stay_within_the_limit() {
     run(unread_cases().into_iter().filter(|case| case.route.method.is_none())).await;
 }
 
 #[tokio::test]
+#[ignore = "needs an optimised build and gigabytes of memory"]
 async fn unfinished_requests_stay_within_the_limit() {
     let mut cases = unread_cases();
     let mut seen = BTreeSet::new();

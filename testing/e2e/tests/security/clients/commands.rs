@@ -132,10 +132,8 @@ fn commands_take_credentials_from_flags_and_variables() {
 }
 
 #[test]
+#[ignore = "needs util-linux's script"]
 fn the_live_display_prompts_for_a_password() {
-    if !Screen::is_available() {
-        return writeln!(io::stderr().lock(), "SKIPPED: install 'script' (util-linux)").unwrap();
-    }
     let cluster = start_with_root(1, "secret");
     let (url, certs) = (cluster.members[0].client_url(), cluster.pki().folder("guest"));
     let line = format!("status --watch --user root --endpoints {url} --certs {}", certs.display());

@@ -1,6 +1,5 @@
 //! The Rust client.
 
-use std::io::{self, Write};
 use std::process::Command;
 
 use futures_util::future::join_all;
@@ -11,6 +10,7 @@ use quorate_client::{
 use quorate_cluster::Cluster;
 use quorate_cluster::pki::Port;
 use quorate_cluster::process::{Process, WAIT_MAX};
+use quorate_cluster::programs::require_etcd;
 use tokio::time::timeout;
 
 use super::start;
@@ -146,13 +146,10 @@ async fn a_refused_certificate_fails_requests_and_ends_watches() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn a_client_renews_its_token_at_etcd() {
-    let Some(etcd) = std::env::var_os("QUORATE_TEST_ETCD") else {
-        let text = "SKIPPED: run 'compat/run build', and set QUORATE_TEST_ETCD to target/etcd/etcd";
-        return writeln!(io::stderr().lock(), "{text}").unwrap();
-    };
     let mut cluster = Cluster::new_tls(1);
-    let mut command = Command::new(etcd);
+    let mut command = Command::new(require_etcd());
     command.env_clear().current_dir(cluster.pki().folder("n1"));
     let member = &mut cluster.members[0];
     let (url, port) = (member.client_url(), member.peer_port);

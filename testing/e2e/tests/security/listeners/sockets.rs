@@ -8,7 +8,7 @@ use std::process::Command;
 use quorate_cluster::clients::http::Request;
 use quorate_cluster::pki::Port;
 use quorate_cluster::process::{Process, WAIT_MAX, quorate, run_command};
-use quorate_cluster::{READY, ports, print_line};
+use quorate_cluster::{READY, ports};
 use quorate_tls::Tls;
 use rustix::process::Signal;
 use tokio::net::{TcpListener, TcpStream};
@@ -112,12 +112,11 @@ async fn one_port_serves_both_schemes_and_still_verifies_certificates() {
 }
 
 #[tokio::test]
+#[ignore = "needs a default route"]
 async fn a_feature_gate_makes_a_member_call_from_its_advertised_address() {
     // Connecting selects an address of this host, and sends nothing.
     let route = UdpSocket::bind("0.0.0.0:0").unwrap();
-    if route.connect("192.0.2.1:1").is_err() {
-        return print_line("skipped: this host has no address beyond loopback");
-    }
+    route.connect("192.0.2.1:1").expect("this test needs a default route; connect to a network");
     let own = route.local_addr().unwrap().ip().to_string();
     for (is_set, expected) in [(false, HOST), (true, own.as_str())] {
         let directory = tempfile::tempdir().unwrap();

@@ -31,11 +31,9 @@ fn wait_for_text(browser: &mut Browser, text: &str) {
 }
 
 #[test]
+#[ignore = "needs Chromium"]
 fn the_page_asks_for_a_login_and_keeps_it_during_a_failover() {
-    let Some(mut browser) = Browser::start() else {
-        println!("skipped: there is no Chromium; install it, or name it in QUORATE_TEST_CHROMIUM");
-        return;
-    };
+    let mut browser = Browser::start();
     let browser = &mut browser;
     let mut cluster = start(3);
     let [first, second, _] = &mut cluster.members[..] else { unreachable!() };

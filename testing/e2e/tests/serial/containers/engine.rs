@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use quorate_cluster::process::Process;
 use quorate_cluster::programs::program;
+use quorate_cluster::programs::require_success;
 
 /// The timeout of one engine command. It allows for a slow disk and other load.
 const STEP_MAX: Duration = Duration::from_secs(120);
@@ -50,21 +51,18 @@ fn docker(arguments: &[&str]) -> Command {
     command
 }
 
-/// Returns an available base image, or the reason to skip the test.
-pub(crate) fn find_base() -> Result<String, String> {
-    if Command::new("docker").arg("--version").output().is_err() {
-        return Err("there is no program 'docker'".to_owned());
-    }
+/// Returns an available base image.
+pub(crate) fn require_base() -> String {
+    require_success(&mut docker(&["--version"]), "a container engine; install Docker");
     let answer = run(&mut docker(&["version", "--format", "{{.Server.Version}}"]), PROBE_MAX);
-    if !answer.is_success {
-        return Err(format!("the container engine does not answer: {}", answer.stderr.trim()));
-    }
+    assert!(answer.is_success, "this test needs a container engine; start it\n{}", answer.stderr);
+
     let wanted = std::env::var(BASE_VARIABLE).ok();
     let bases = wanted.map_or(BASES.map(str::to_owned).to_vec(), |base| vec![base]);
     let is_there =
         |base: &&String| run(&mut docker(&["image", "inspect", base]), PROBE_MAX).is_success;
-    bases.iter().find(is_there).cloned().ok_or_else(|| {
-        format!(
+    bases.iter().find(is_there).cloned().unwrap_or_else(|| {
+        panic!(
             "the container engine has none of the images {}. To make one:\n  debootstrap \
              --variant=minbase bookworm base && tar -C base -c . | docker import - {}\nor name \
              another of Debian 12 or later in {BASE_VARIABLE}",

@@ -2,8 +2,6 @@
 //!
 //! Three members run under load on a private network. The test partitions one, kills one, restarts
 //! all in turn, adds a fourth and replaces a lost volume, following docs/operating/operations.md.
-//!
-//! The test is skipped, with a message, if no container engine or base image is available.
 
 mod engine;
 mod pods;
@@ -13,11 +11,12 @@ use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Options, PutOptions, RangeOptions};
 use quorate_cluster::process::WAIT_MAX;
+use quorate_cluster::programs::require_success;
 use quorate_cluster::{exclusive, ports};
 use quorate_faults::scenario::{Clients, WRITES_BETWEEN};
 use tokio::runtime::{Builder, Runtime};
 
-use self::engine::{Engine, deploy, find_base, print_line, run};
+use self::engine::{Engine, deploy, print_line, require_base, run};
 use self::pods::{FOUNDERS, Pods};
 
 /// The request timeout of a read that must fail.
@@ -26,19 +25,12 @@ const CLIENT_TIMEOUT: Duration = Duration::from_secs(3);
 const COMPOSE_MAX: Duration = Duration::from_secs(180);
 
 #[test]
+#[ignore = "needs a container engine"]
 fn members_in_containers() {
     let _guard = exclusive();
-    let base = match find_base() {
-        Ok(base) => base,
-        Err(why) => {
-            print_line(&format!("skipped: members in containers: {why}"));
-            return;
-        }
-    };
-    let engine = Engine::with_image(&base);
+    let engine = Engine::with_image(&require_base());
     let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     pods_come_and_go(&engine, &runtime);
-    composed(&engine, &runtime);
 }
 
 fn pods_come_and_go(engine: &Engine, runtime: &Runtime) {
@@ -124,13 +116,15 @@ fn votes(pods: &Pods<'_>, pod: usize) {
     pods.wait_until(&format!("{} has a vote", Pods::name(pod)), votes);
 }
 
-/// Asserts that the compose file starts a working three-member cluster.
-fn composed(engine: &Engine, runtime: &Runtime) {
-    if Command::new("docker-compose").arg("version").output().is_err() {
-        print_line("skipped: the compose file: there is no program 'docker-compose'");
-        return;
-    }
-    let project = Project::new(engine);
+#[test]
+#[ignore = "needs a container engine and docker-compose"]
+fn the_compose_file_starts_three_members() {
+    let _guard = exclusive();
+    require_success(Command::new("docker-compose").arg("version"), "docker-compose; install it");
+    let engine = Engine::with_image(&require_base());
+    let runtime = Runtime::new().unwrap();
+
+    let project = Project::new(&engine);
     project.must(&["up", "--detach", "--no-build"]);
     let urls = project.ports.iter().map(|port| format!("http://127.0.0.1:{port}"));
     let options = Options::new().connect_timeout(WAIT_MAX).request_timeout(2 * WAIT_MAX);

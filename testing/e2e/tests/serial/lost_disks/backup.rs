@@ -134,11 +134,9 @@ async fn crash(cluster: &mut Cluster, s3: &mut S3, round: usize, random: &mut Rn
 }
 
 #[test]
+#[ignore = "needs SeaweedFS"]
 fn an_archive_in_s3_outlives_crashes_and_all_disks() {
-    let Some(weed) = programs::find("QUORATE_TEST_SEAWEEDFS", "weed") else {
-        println!("skipped: there is no S3 server; install seaweedfs from conda-forge");
-        return;
-    };
+    let weed = programs::require("QUORATE_TEST_SEAWEEDFS", &["weed"], "install SeaweedFS");
     let (_exclusive, runtime, directory) =
         (exclusive(), Runtime::new().unwrap(), tempfile::tempdir().unwrap());
     let (_guard, mut s3, mut cluster) =
