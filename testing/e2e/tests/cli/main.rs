@@ -4,12 +4,13 @@
 
 mod configuration;
 mod coordination;
-mod dev;
 mod disaster;
 mod doctor;
 mod membership;
 mod metrics;
 mod move_leader;
+mod repl;
 mod reports;
 mod single_member;
+mod unread_responses;
 mod watch;

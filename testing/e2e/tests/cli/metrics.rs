@@ -6,20 +6,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use futures_util::{StreamExt, stream};
 use quorate_client::{PutOptions, RangeOptions};
 use quorate_cluster::clients::http::Request;
 use quorate_cluster::clients::metrics::{Page, page_where};
 use quorate_cluster::process::WAIT_MAX;
 use quorate_cluster::{Cluster, Member};
-use quorate_proto::etcdserverpb::lease_client::LeaseClient;
-use quorate_proto::etcdserverpb::watch_client::WatchClient;
-use quorate_proto::etcdserverpb::watch_request::RequestUnion;
-use quorate_proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, WatchCreateRequest, WatchRequest,
-};
 use tokio::runtime::{Builder, Runtime};
-use tokio::time::Instant;
 
 const PUT: &str = r#"grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary""#;
 
@@ -129,99 +121,6 @@ fn a_member_without_a_majority_shows_it() {
         let term = page.value("quorate_raft_term");
         assert_eq!(before.value("quorate_raft_term"), term, "pre-vote keeps the term unchanged");
     });
-}
-
-fn status(member: &Member) -> serde_json::Value {
-    Request::new("GET", "/status").send(member.client_port).unwrap().json()
-}
-
-#[tokio::test]
-async fn a_watcher_that_stops_reading_is_reported_until_it_catches_up() {
-    const BEHIND: &str = "quorate_watch_revisions_behind";
-    const SLOW: &str = "etcd_debugging_mvcc_slow_watcher_total";
-    const WATCHERS: &str = "etcd_debugging_mvcc_watcher_total";
-    const STREAMS: &str = "etcd_debugging_mvcc_watch_stream_total";
-    let cluster = Cluster::start(1);
-    let member = &cluster.members[0];
-    let requests = ["busy", "idle"].map(|key| {
-        let create = WatchCreateRequest { key: key.into(), ..WatchCreateRequest::default() };
-        WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
-    });
-    let mut watches = WatchClient::new(member.channel()).max_decoding_message_size(usize::MAX);
-    let responses = watches.watch(stream::iter(requests)).await;
-    let mut responses = responses.unwrap().into_inner();
-    let page = page_where(member, "both watchers exist", |page| page.value(WATCHERS) == 2.0).await;
-    assert_eq!([STREAMS, SLOW, BEHIND].map(|name| page.value(name)), [1.0, 0.0, 0.0]);
-
-    // These values exceed all buffers between the store and the client.
-    let (client, puts) = (member.client(WAIT_MAX), 40);
-    for _ in 0..puts {
-        client.put("busy", vec![0; 1 << 20], PutOptions::new()).await.unwrap();
-    }
-    let (page, status) = (Page::of(member), status(member));
-    assert!(page.value(SLOW) >= 1.0 && page.value(BEHIND) >= 10.0, "{status}");
-    assert_eq!(status["watchers"], 2);
-    assert_eq!(status["slow_watchers"], page.value(SLOW));
-    assert!(status["watch_revisions_behind"].as_u64() >= Some(10), "{status}");
-
-    let mut events = 0;
-    while events < puts {
-        events += responses.message().await.unwrap().unwrap().events.len();
-    }
-    let has_caught_up = |page: &Page| page.value(SLOW) + page.value(BEHIND) == 0.0;
-    let page = page_where(member, "the watcher has caught up", has_caught_up).await;
-    assert_eq!(page.value("etcd_debugging_mvcc_events_total"), puts as f64);
-    drop(responses);
-    let is_closed = |page: &Page| page.value(WATCHERS) + page.value(STREAMS) == 0.0;
-    page_where(member, "the stream is closed", is_closed).await;
-}
-
-#[tokio::test]
-async fn metrics_reflect_leases() {
-    let cluster = Cluster::start(1);
-    let member = &cluster.members[0];
-    let mut leases = LeaseClient::new(member.channel());
-    for (id, ttl) in (1..).zip([1, 600, 600, 600, 600]) {
-        leases.lease_grant(LeaseGrantRequest { id, ttl }).await.unwrap();
-    }
-    let renewals = stream::iter([2, 3, 4, 5].map(|id| LeaseKeepAliveRequest { id }));
-    assert_eq!(leases.lease_keep_alive(renewals).await.unwrap().into_inner().count().await, 4);
-    leases.lease_revoke(LeaseRevokeRequest { id: 2 }).await.unwrap();
-    let page = page_where(member, "a lease expires", |page| page.value("quorate_leases") == 3.0);
-    let page = page.await;
-    assert_eq!(page.value("etcd_debugging_lease_granted_total"), 5.0);
-    assert_eq!(page.value("etcd_debugging_lease_renewed_total"), 4.0);
-    assert_eq!(page.value("etcd_debugging_lease_revoked_total"), 2.0);
-    assert_eq!(page.value("etcd_debugging_server_lease_expired_total"), 1.0);
-    assert_eq!(status(member)["leases"], 3);
-}
-
-#[tokio::test]
-async fn automatic_compaction_continues_after_the_death_of_the_leader() {
-    let retention = Duration::from_secs(1);
-    let mut cluster = Cluster::new(3);
-    for member in &mut cluster.members {
-        member.flags.push(format!("--auto-compaction-retention={retention:?}"));
-    }
-    cluster.start_all();
-    let leader = cluster.leader().await;
-    let survivor = (leader + 1) % 3;
-    for (revision, kills) in [(2.0, false), (3.0, true)] {
-        let begun = Instant::now();
-        put(&cluster.members[survivor], 1).await;
-        if kills {
-            cluster.members[leader].kill();
-        }
-        page_where(&cluster.members[survivor], "the history is compacted", |page| {
-            page.value("etcd_debugging_mvcc_compact_revision") == revision
-        })
-        .await;
-        assert!(retention <= begun.elapsed(), "revision {revision} was compacted too early");
-    }
-    let client = cluster.members[survivor].client(WAIT_MAX);
-    let error = client.get("key0", RangeOptions::new().revision(2)).await.unwrap_err();
-    assert!(error.to_string().contains("compacted"), "{error}");
-    assert_eq!(client.get("key0", RangeOptions::new()).await.unwrap().kvs[0].version, 2);
 }
 
 fn root() -> PathBuf {

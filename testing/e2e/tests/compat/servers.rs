@@ -73,10 +73,6 @@ impl Servers {
         Self { urls, peer_urls, cluster }
     }
 
-    pub(crate) fn kill_last(&mut self) {
-        self.cluster.members.pop();
-    }
-
     /// Panics if any server has exited.
     pub(crate) fn check(&mut self) {
         self.cluster.members.iter_mut().for_each(Member::assert_running);

@@ -1,14 +1,13 @@
 //! Watches, leases, locks, elections and transactions, on the command line and in the Rust client.
 
-mod client;
 mod commands;
 mod failover;
 
 use std::process::Command;
 
 use quorate_client::{Client, Options, RangeOptions, WatchOptions};
-use quorate_cluster::Cluster;
 use quorate_cluster::process::{Outcome, Process, WAIT_MAX, quorate, run_command};
+use quorate_cluster::{Cluster, in_time};
 
 /// A cluster whose first endpoint is its initial leader.
 struct Fixture {
@@ -68,10 +67,6 @@ impl Fixture {
             in_time(watch.next()).await.unwrap();
         }
     }
-}
-
-async fn in_time<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(WAIT_MAX, future).await.expect("the wait ends in time")
 }
 
 /// Waits for a process and for all descendants that share its output.

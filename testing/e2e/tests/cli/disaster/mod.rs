@@ -1,7 +1,6 @@
 //! Disaster recovery: restoring a backup, and replacing a lost or damaged data directory.
 
 mod archive;
-mod availability;
 mod histories;
 mod restore;
 mod survivors;

@@ -1,7 +1,4 @@
-//! Tests of the JSON gateway. Only the comparison needs etcd.
+//! The JSON gateway beside that of etcd, and over WebSocket.
 
-mod client;
 mod comparison;
-mod requests;
-mod streams;
 mod websocket;

@@ -108,4 +108,11 @@ fn a_message_from_stdin_reaches_a_waiting_consumer() {
     waits.stdout.wait_for("lines");
     assert!(waits.wait(std::time::Duration::from_secs(20)).success());
     assert_eq!(waits.stdout.text(), "two\nlines\n");
+
+    // A consumer also waits for the redelivery of a message that another has not acknowledged.
+    shell.prints(0, &["send", "t", "job"], "2\n");
+    shell.prints(0, &["take", "t", "--ack-within", "1s"], "1\njob\n");
+    let json = r#"{"messages":[{"id":2,"body":"am9i","delivery":2,"delivery_count":2}]}"#;
+    let take = ["take", "t", "--wait", "--ack-within", "1h", "-w", "json"];
+    shell.prints(0, &take, &format!("{json}\n"));
 }

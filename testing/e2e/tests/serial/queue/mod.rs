@@ -1,15 +1,12 @@
-//! End-to-end tests of topics: ordering, exactly-once delivery during failovers, blocking reads,
+//! End-to-end tests of topics: ordering, exactly-once delivery during failovers,
 //! the command line, snapshots and backups.
 //!
 //! `QUORATE_QUEUE_MESSAGES` (2,000) sets the number of messages in the failover tests.
 
-mod acks;
 mod commands;
 mod faults;
 mod over_http;
-mod retries;
 mod snapshots;
-mod waits;
 
 use std::time::Duration;
 

@@ -3,9 +3,8 @@
 use std::process::Stdio;
 
 use quorate_cluster::Cluster;
+use quorate_cluster::clients::http::Request;
 use quorate_cluster::process::{Outcome, quorate, run_command};
-
-use crate::client::ask;
 
 /// Runs `quorate repl` with these lines as input.
 fn repl(cluster: &Cluster, lines: &str) -> Outcome {
@@ -26,9 +25,9 @@ fn a_script_prints_answers_and_fails_if_one_of_its_lines_does() {
     assert_eq!(outcome.stdout, "OK\n1\nOK\nhello world\nOK\nOK\nOK\nfirst\n");
     assert_eq!((outcome.code, outcome.stderr.as_str()), (Some(0), ""));
     let port = cluster.members[0].client_port;
-    let greeting = ask(port, "GET", "/kv/greeting", None);
+    let greeting = Request::new("GET", "/kv/greeting").send(port).unwrap();
     assert_eq!(greeting.json()["value"], "hello world");
-    assert_eq!(ask(port, "GET", "/kv/never", None).status, 404);
+    assert_eq!(Request::new("GET", "/kv/never").send(port).unwrap().status, 404);
 
     let outcome = repl(&cluster, "GET x\nPOP jobs\nFLY\nSET y 2");
     assert_eq!((outcome.code, outcome.stdout.as_str()), (Some(1), "OK\n"));

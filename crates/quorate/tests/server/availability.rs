@@ -5,21 +5,22 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
 use prost::Message;
-use quorate_cluster::{Cluster, Member, wait_for};
+use quorate_cluster::{in_time, wait_for};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest};
-use rustix::process::Signal;
-use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep};
 use tonic::codegen::http;
 use tonic::{Request, Status};
+
+use crate::cluster::{Cluster, Member};
 
 /// Reads the local state, which needs a leader only because of the metadata.
 async fn read(mut kv: KvClient<tonic::transport::Channel>, has_leader: &str) -> Result<(), Status> {
     let range = RangeRequest { key: "a".into(), serializable: true, ..RangeRequest::default() };
     let mut request = Request::new(range);
     request.metadata_mut().insert("hasleader", has_leader.parse().unwrap());
-    kv.range(request).await.map(drop)
+    in_time(kv.range(request)).await.map(drop)
 }
 
 async fn lose_leader(member: &Member) {
@@ -27,65 +28,78 @@ async fn lose_leader(member: &Member) {
     wait_for("the leader is lost", is_lost).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_call_that_requires_a_leader_waits_for_the_election() {
-    let mut cluster = Cluster::start_slow(2);
+    let mut cluster = Cluster::start(2).await;
     let leader = cluster.leader().await;
     let kv = KvClient::new(cluster.members[1 - leader].channel());
-    cluster.members[leader].kill();
+    cluster.members[leader].stop().await;
     lose_leader(&cluster.members[1 - leader]).await;
+
     let (result, ()) = tokio::join!(biased; read(kv.clone(), "true"), async {
         // This call follows the first on the same connection.
         read(kv.clone(), "false").await.unwrap();
-        cluster.members[leader].start();
+        cluster.members[leader].start().await;
     });
     result.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn without_a_quorum_only_calls_that_require_a_leader_fail() {
-    let mut cluster = Cluster::start(2);
+    let mut cluster = Cluster::start(2).await;
     let kv = KvClient::new(cluster.members[0].channel());
-    cluster.members[1].kill();
+    cluster.members[1].stop().await;
     lose_leader(&cluster.members[0]).await;
+
+    // The call waits until the member has had no leader for three election timeouts.
+    let lost = Instant::now();
     assert_eq!(read(kv.clone(), "true").await.unwrap_err().message(), "etcdserver: no leader");
+    assert!((2_900..3_100).contains(&lost.elapsed().as_millis()), "{:?}", lost.elapsed());
     read(kv, "false").await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stopping_member_sends_its_clients_away_and_finishes_their_calls() {
     for (size, is_leader) in [(3, false), (3, true), (1, true)] {
-        let mut cluster = if size == 1 { Cluster::start(1) } else { Cluster::start_slow(size) };
+        let mut cluster = Cluster::start(size).await;
         let index = (cluster.leader().await + usize::from(!is_leader)) % size;
         let member = &mut cluster.members[index];
-        let socket = TcpStream::connect(("127.0.0.1", member.client_port)).await.unwrap();
+        let socket = member.connect().await;
         let (mut sender, connection) = h2::client::handshake(socket).await.unwrap();
         tokio::spawn(connection);
+
         let head = |method: &str| {
             let request = http::Request::post(format!("http://n/etcdserverpb.KV/{method}"));
             request.header("content-type", "application/grpc").body(()).unwrap()
         };
         let (response, mut body) = sender.send_request(head("Put"), false).unwrap();
+
         // The reply to a later call proves that the member has accepted the put.
         sender.send_request(head("None"), true).unwrap().0.await.unwrap();
         let watch = WatchClient::new(member.channel()).watch(stream::pending()).await.unwrap();
 
-        member.process().signal(Signal::TERM);
-        let ended = watch.into_inner().next().await.unwrap().unwrap_err();
-        assert_eq!(ended.message(), "etcdserver: server stopped");
-        let is_gone = async || sender.clone().ready().await.err().filter(h2::Error::is_go_away);
-        wait_for("the client receives GOAWAY", is_gone).await;
-        if size == 1 {
-            // A call may take longer than an election.
-            tokio::time::sleep(Duration::from_millis(2500)).await;
-        }
+        // The program takes these steps when it receives SIGTERM.
+        let shutdown = async {
+            member.server().prepare_stop().await;
+            member.stop().await;
+        };
+        let client = async {
+            let ended = watch.into_inner().next().await.unwrap().unwrap_err();
+            assert_eq!(ended.message(), "etcdserver: server stopped");
+            let is_gone = async || sender.clone().ready().await.err().filter(h2::Error::is_go_away);
+            wait_for("the client receives GOAWAY", is_gone).await;
+            if size == 1 {
+                // A call may take longer than an election.
+                sleep(Duration::from_millis(2500)).await;
+            }
 
-        let put = PutRequest { key: "a".into(), ..PutRequest::default() }.encode_to_vec();
-        let frame = [&[0, 0, 0, 0, u8::try_from(put.len()).unwrap()], &put[..]].concat();
-        body.send_data(Bytes::from(frame), true).unwrap();
-        let mut reply = response.await.unwrap().into_body();
-        reply.data().await.expect("the put succeeds").unwrap();
-        assert_eq!(reply.trailers().await.unwrap().unwrap()["grpc-status"], "0");
-        assert!(member.ended().success());
+            let put = PutRequest { key: "a".into(), ..PutRequest::default() }.encode_to_vec();
+            let frame = [&[0, 0, 0, 0, u8::try_from(put.len()).unwrap()], &put[..]].concat();
+            body.send_data(Bytes::from(frame), true).unwrap();
+            let mut reply = response.await.unwrap().into_body();
+            reply.data().await.expect("the put succeeds").unwrap();
+            assert_eq!(reply.trailers().await.unwrap().unwrap()["grpc-status"], "0");
+        };
+        in_time(async { tokio::join!(shutdown, client) }).await;
     }
 }

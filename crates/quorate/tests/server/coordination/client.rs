@@ -2,15 +2,27 @@
 
 use std::time::Duration;
 
-use quorate_client::{DeleteOptions, Election, Error, Lock, Loss, Txn, WatchOptions};
-use quorate_cluster::clients::http::Request;
+use quorate_client::{
+    Client, DeleteOptions, Election, Error, Lock, Loss, RangeOptions, Txn, WatchOptions,
+};
+use quorate_cluster::clients::metrics::Page;
+use quorate_cluster::{in_time, wait_for};
 
-use super::{Fixture, in_time};
+use crate::cluster::Cluster;
 
-#[tokio::test]
+/// Waits until `count` clients hold or await the lock `l`.
+async fn wait_for_claims(client: &Client, count: i64) {
+    let is_reached = async || {
+        let claims = client.get("l/", RangeOptions::new().prefix()).await.unwrap();
+        (claims.count == count).then_some(())
+    };
+    wait_for(&format!("the lock has {count} claims"), is_reached).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_lock_is_exclusive_fenced_and_safe_to_cancel() {
-    let fixture = Fixture::start(1).await;
-    let client = &fixture.client;
+    let cluster = Cluster::start(1).await;
+    let client = &cluster.client(0);
     let lock = Lock::new(client, "l").ttl(3600);
     let first = lock.try_acquire().await.unwrap().unwrap();
     assert_eq!(first.key(), &format!("l/{:x}", first.lease().id()));
@@ -19,11 +31,12 @@ async fn a_lock_is_exclusive_fenced_and_safe_to_cancel() {
 
     let contend = |lock: Lock| tokio::spawn(async move { lock.acquire().await });
     let cancelled = contend(lock.clone());
-    fixture.wait_for_count("l/", 2).await;
+    wait_for_claims(client, 2).await;
     let waiter = contend(lock.clone());
-    fixture.wait_for_count("l/", 3).await;
+    wait_for_claims(client, 3).await;
     cancelled.abort();
-    fixture.wait_for_count("l/", 2).await;
+    wait_for_claims(client, 2).await;
+
     let fenced = Txn::new().when([first.condition()]);
     assert!(client.txn(fenced.clone()).await.unwrap().succeeded);
     assert!(lock.try_acquire().await.unwrap().is_none());
@@ -37,41 +50,38 @@ async fn a_lock_is_exclusive_fenced_and_safe_to_cancel() {
     first.release().await.unwrap();
 
     let waiter = contend(lock.clone());
-    fixture.wait_for_count("l/", 2).await;
+    wait_for_claims(client, 2).await;
     client.delete("l/", DeleteOptions::new().prefix()).await.unwrap();
     assert_eq!(in_time(waiter).await.unwrap().unwrap_err(), Error::Lost(Loss::KeyDeleted));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_observer_sees_every_value_of_every_leader() {
-    let fixture = Fixture::start(1).await;
-    let client = &fixture.client;
+    let cluster = Cluster::start(1).await;
+    let client = &cluster.client(0);
     let election = Election::new(client, "e");
     let mut observer = election.observe().await.unwrap();
     let mut puts = client.watch("e/", WatchOptions::new().prefix().no_delete()).await.unwrap();
     assert_eq!(election.leader().await.unwrap(), None);
+
     let first = election.campaign("a").await.unwrap();
     first.proclaim("b").await.unwrap();
     assert_eq!(election.leader().await.unwrap().unwrap().value, "b");
     client.lease_revoke(first.guard().lease().id()).await.unwrap();
     assert_eq!(first.proclaim("late").await, Err(Error::Lost(Loss::KeyDeleted)));
     election.campaign("c").await.unwrap().resign().await.unwrap();
+
     for value in [Some("a"), Some("b"), None, Some("c"), None] {
         let leader = in_time(observer.next()).await.unwrap();
         assert_eq!(leader.map(|pair| pair.value), value.map(Into::into));
     }
+
     for revision in [2, 3, 5] {
         assert_eq!(in_time(puts.next()).await.unwrap().revision, revision);
     }
 
     // Dropped watches must also end at the member, although the connection remains open.
     drop((observer, puts, first));
-    let port = fixture.cluster.members[0].client_port;
-    let metrics = || Request::new("GET", "/metrics").send(port).unwrap();
-    in_time(async {
-        while !metrics().parts().1.contains("etcd_debugging_mvcc_watcher_total 0\n") {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    })
-    .await;
+    let has_none = |page: &Page| page.value("etcd_debugging_mvcc_watcher_total") == 0.0;
+    cluster.members[0].metrics_where("all watchers end", has_none).await;
 }

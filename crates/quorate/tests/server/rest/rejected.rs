@@ -1,16 +1,16 @@
 //! Invalid requests are rejected with the right status and a reason. They change nothing and do not
 //! affect other clients.
 
-use std::io::{Read, Write};
-use std::net::Shutdown;
-use std::sync::mpsc;
-use std::thread;
-use std::time::Duration;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use quorate_cluster::clients::http::{Request, receive_answer};
+use quorate_cluster::in_time;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UnixStream;
+use tokio::time::Instant;
 
-use quorate_cluster::Cluster;
-use quorate_cluster::clients::http::{Request, connect, read_answer};
-
-use crate::client::{DONE, ask, check, leader};
+use super::client::{DONE, ask, check};
+use crate::cluster::{Cluster, Member};
 
 /// Invalid requests, each as call, body, expected status and a fragment of the error.
 const CASES: [(&str, &str, u16, &str); 56] = [
@@ -82,127 +82,150 @@ const LONG_TOPIC: &str = concat!(
 );
 
 /// Returns the topics and the revision, for detecting changes.
-fn content(port: u16) -> (u16, String, serde_json::Value) {
+async fn content(member: &Member) -> (u16, String, serde_json::Value) {
     // This read is linearizable, so the status that follows is at least as recent.
-    let topics = ask(port, "GET", "/topic", None);
-    let revision = ask(port, "GET", "/status", None).json()["revision"].clone();
+    let topics = ask(member, "GET", "/topic", None).await;
+    let revision = ask(member, "GET", "/status", None).await.json()["revision"].clone();
     (topics.status, topics.body, revision)
 }
 
-#[test]
-fn invalid_requests() {
-    let cluster = Cluster::start(3);
-    let leader = leader(&cluster);
+#[tokio::test(start_paused = true)]
+async fn invalid_requests() {
+    let cluster = Cluster::start(3).await;
+    let leader = cluster.leader().await;
     for index in [leader, (leader + 1) % 3] {
-        let port = cluster.members[index].client_port;
-        let before = content(port);
+        let member = &cluster.members[index];
+        let before = content(member).await;
         for (call, body, status, reason) in CASES {
             let (method, path) = call.split_once(' ').unwrap();
-            let answer = ask(port, method, path, (!body.is_empty()).then_some(body));
+            let answer = ask(member, method, path, (!body.is_empty()).then_some(body)).await;
             assert_eq!(answer.status, status, "{call} {body}: {answer:?}");
+
             let output = answer.json();
             assert_eq!(output["success"], false, "{call} {body}");
             let error = output["error"].as_str().expect("a reason");
             assert!(error.contains(reason), "{call} {body}: {error}");
             assert_eq!(answer.header("allow").is_some(), status == 405, "{call}");
         }
-        assert_eq!(content(port), before, "nothing was applied");
-        check(port, "PUT /kv/after", Some(r#"{"value":1}"#), DONE);
+
+        assert_eq!(content(member).await, before, "nothing was applied");
+        check(member, "PUT /kv/after", Some(r#"{"value":1}"#), DONE).await;
     }
 }
 
-#[test]
-fn requests_that_are_too_large() {
-    let mut cluster = Cluster::new(1);
-    cluster.members[0].flags = vec!["--max-request-bytes=10000".into()];
-    cluster.start_all();
-    let port = cluster.members[0].client_port;
+#[tokio::test(start_paused = true)]
+async fn requests_that_are_too_large() {
+    let cluster = Cluster::start_with(1, &["--max-request-bytes=10000"]).await;
+    let member = &cluster.members[0];
     let put = |bytes: usize| format!(r#"{{"value":"{}"}}"#, "v".repeat(bytes));
-    check(port, "PUT /kv/k", Some(&put(9_900)), DONE);
-    let rejected = |body: String| {
-        let answer = Request::new("PUT", "/kv/k").body(body).send(port).expect("a response");
+    check(member, "PUT /kv/k", Some(&put(9_900)), DONE).await;
+
+    let rejected = async |body: String| {
+        let answer = member.send(&Request::new("PUT", "/kv/k").body(body)).await;
         assert_eq!(answer.status, 413, "{answer:?}");
         assert_eq!(answer.json()["success"], false);
     };
+
     // The first value exceeds `--max-request-bytes`. The second also exceeds the larger limit on
     // the size of an HTTP body.
-    rejected(put(10_100));
-    rejected(put(100_000));
+    rejected(put(10_100)).await;
+    rejected(put(100_000)).await;
+
     // The limit also applies to a chunked body.
-    let mut stream = connect(port, Duration::from_secs(60)).unwrap();
+    let mut stream = member.connect().await;
     stream
         .write_all(b"PUT /kv/k HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n")
+        .await
         .unwrap();
     let chunk = format!("{:x}\r\n{}\r\n", 10_000, "v".repeat(10_000));
     for _ in 0..12 {
         // The server may close the connection early.
-        if stream.write_all(chunk.as_bytes()).is_err() {
+        if stream.write_all(chunk.as_bytes()).await.is_err() {
             break;
         }
     }
-    assert_eq!(read_answer(&mut stream, false).unwrap().status, 413);
+
+    assert_eq!(in_time(receive_answer(&mut stream, false)).await.unwrap().status, 413);
+
     let message = |bytes: usize| format!(r#"{{"topic":"t","message":"{}"}}"#, "m".repeat(bytes));
-    check(port, "PUT /topic", Some(r#"{"topic":"t"}"#), DONE);
-    let answer = ask(port, "PUT", "/message", Some(&message(10_100)));
+    check(member, "PUT /topic", Some(r#"{"topic":"t"}"#), DONE).await;
+    let answer = ask(member, "PUT", "/message", Some(&message(10_100))).await;
     assert_eq!(answer.status, 413, "{answer:?}");
-    check(port, "PUT /message", Some(&message(9_900)), DONE);
+    check(member, "PUT /message", Some(&message(9_900)), DONE).await;
+
     let many = (0..129).map(|key| format!(r#""k{key}":{key}"#)).collect::<Vec<_>>().join(",");
-    let answer = ask(port, "PUT", "/kv", Some(&format!("{{{many}}}")));
+    let answer = ask(member, "PUT", "/kv", Some(&format!("{{{many}}}"))).await;
     assert_eq!(answer.status, 400, "{answer:?}");
     assert!(answer.body.contains("128 is the limit"), "{answer:?}");
-    assert_eq!(ask(port, "GET", "/kv/k0", None).status, 404);
+    assert_eq!(ask(member, "GET", "/kv/k0", None).await.status, 404);
 }
 
-/// Sends raw bytes and returns the response. If `ends` is set, closes the sending side first.
-fn answer_to(port: u16, bytes: &[u8], ends: bool) -> Vec<u8> {
-    let mut stream = connect(port, Duration::from_secs(60)).unwrap();
-    stream.write_all(bytes).unwrap();
-    if ends {
-        stream.shutdown(Shutdown::Write).unwrap();
-    }
+/// Sends raw bytes, closes the sending side, and returns the response.
+async fn answer_to(member: &Member, bytes: &[u8]) -> Vec<u8> {
+    let mut stream = member.connect().await;
+    stream.write_all(bytes).await.unwrap();
+    stream.shutdown().await.unwrap();
+    read_to_end(stream).await
+}
+
+async fn read_to_end(mut stream: UnixStream) -> Vec<u8> {
     let mut answer = Vec::new();
+
     // A connection reset also ends the response.
-    drop(stream.read_to_end(&mut answer));
+    drop(in_time(stream.read_to_end(&mut answer)).await);
     answer
 }
 
-#[test]
-fn wrong_content_lengths() {
-    let cluster = Cluster::start(1);
-    let port = cluster.members[0].client_port;
+#[tokio::test(start_paused = true)]
+async fn wrong_content_lengths() {
+    let cluster = Cluster::start(1).await;
+    let member = &cluster.members[0];
     let head = "PUT /kv/lie HTTP/1.1\r\nhost: x\r\ncontent-length: ";
     let text = |answer: Vec<u8>| String::from_utf8_lossy(&answer).into_owned();
+
     // The body is shorter than its content length.
     let answer =
-        text(answer_to(port, format!("{head}100\r\n\r\n{{\"value\":1}}").as_bytes(), true));
+        text(answer_to(member, format!("{head}100\r\n\r\n{{\"value\":1}}").as_bytes()).await);
     assert!(answer.is_empty() || answer.starts_with("HTTP/1.1 400 "), "{answer}");
+
     // The body is longer than its content length, so it is truncated.
-    let answer = text(answer_to(port, format!("{head}5\r\n\r\n{{\"value\":1}}").as_bytes(), true));
+    let answer =
+        text(answer_to(member, format!("{head}5\r\n\r\n{{\"value\":1}}").as_bytes()).await);
     assert!(answer.starts_with("HTTP/1.1 400 "), "{answer}");
+
     for length in ["99999999999", "-1", "one", "18446744073709551616"] {
         let request = format!("{head}{length}\r\n\r\n{{\"value\":1}}");
-        let answer = text(answer_to(port, request.as_bytes(), true));
+        let answer = text(answer_to(member, request.as_bytes()).await);
         let is_rejected =
             ["HTTP/1.1 400 ", "HTTP/1.1 413 "].iter().any(|line| answer.starts_with(line));
         assert!(is_rejected, "{length}: {answer}");
     }
-    assert_eq!(ask(port, "GET", "/kv/lie", None).status, 404, "nothing was applied");
+
+    assert_eq!(ask(member, "GET", "/kv/lie", None).await.status, 404, "nothing was applied");
 }
 
 /// Only one of these bodies fits at a time.
-#[test]
-fn a_stalled_body_ends_while_another_waits() {
+#[tokio::test(start_paused = true)]
+async fn a_stalled_body_ends_while_another_waits() {
     let mut cluster = Cluster::new(1).with_memory_limit(128 << 20);
-    cluster.start_all();
-    let (port, (sender, answers)) = (cluster.members[0].client_port, mpsc::channel());
+    cluster.start_all().await;
+    let member = &cluster.members[0];
+
+    let begun = Instant::now();
+    let mut answers = FuturesUnordered::new();
     for call in ["PUT /kv", "PUT /topic", "PUT /message", "POST /executeCommand"] {
         let head = format!("{call} HTTP/1.1\r\nhost: x\r\ncontent-length: 3000000\r\n\r\n");
-        let (sender, start) = (sender.clone(), format!("{head}{:2000}", "{"));
-        thread::spawn(move || sender.send(answer_to(port, start.as_bytes(), false)));
+        let mut stream = member.connect().await;
+        stream.write_all(format!("{head}{:2000}", "{").as_bytes()).await.unwrap();
+        answers.push(read_to_end(stream));
     }
+
     // Meanwhile others are served.
-    check(port, "PUT /kv/meanwhile", Some(r#"{"value":1}"#), DONE);
-    let answer = String::from_utf8(answers.recv().unwrap()).unwrap();
+    check(member, "PUT /kv/meanwhile", Some(r#"{"value":1}"#), DONE).await;
+    assert_eq!(begun.elapsed().as_secs(), 0);
+
+    let answer = String::from_utf8(answers.next().await.unwrap()).unwrap();
+    assert_eq!(begun.elapsed().as_secs(), 5);
     assert!(answer.starts_with("HTTP/1.1 408 "), "{answer}");
     assert!(answer.contains(r#"{"success":false,"error":"#), "{answer}");
 }

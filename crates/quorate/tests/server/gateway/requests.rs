@@ -1,16 +1,19 @@
 //! Unary calls: dialects, errors, limits and browsers.
 
+use quorate_cluster::clients::gateway::{Call, has_metric, large_put, post};
 use serde_json::json;
 
-use super::client::{Call, has_metric, large_put, post};
-use crate::servers::Servers;
+use crate::cluster::Cluster;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_of_all_dialects_are_accepted() {
-    let server = &Servers::quorate(1).await;
+    let cluster = Cluster::start(1).await;
+    let url = &cluster.members[0].client_url();
+
     let form = ["content-type: application/x-www-form-urlencoded"];
-    assert_eq!(Call::post(server, "kv/put", &form, r#"{"key":"+/8="}"#).status(), 200);
-    assert!(has_metric(server, &["grpc_server_handled_total", "\"Put\"", "\"OK\"", " 1\n"]));
+    assert_eq!(Call::post(url, "kv/put", &form, r#"{"key":"+/8="}"#).await.status().await, 200);
+    assert!(has_metric(url, &["grpc_server_handled_total", "\"Put\"", "\"OK\"", " 1\n"]).await);
+
     let pairs = json!([{"key":"+/8=", "create_revision":"2", "mod_revision":"2", "version":"1"}]);
     for body in [
         r#"{"key":"-_8", "limit":1e2, "revision":"2.0"}"#,
@@ -20,26 +23,31 @@ async fn requests_of_all_dialects_are_accepted() {
         r#"{"key":"AA==", "rangeEnd":"AA==", "sort_order":"DESCEND", "sortTarget":3}"#,
     ] {
         for path in ["/v3/kv/range", "/v3beta/kv/range", "/v3alpha/kv/range"] {
-            assert_eq!(post(server, path, body)["kvs"], pairs, "{body}");
+            assert_eq!(post(url, path, body).await["kvs"], pairs, "{body}");
         }
     }
+
     for body in ["", "null"] {
-        let members = &post(server, "cluster/member/list", body)["members"];
-        assert_eq!(members[0]["clientURLs"], json!(server.urls));
+        let members = &post(url, "cluster/member/list", body).await["members"];
+        assert_eq!(members[0]["clientURLs"], json!([url]));
     }
-    let version = Call::begin(server, "GET", "/version", &[]).json();
+
+    let version = Call::begin(url, "GET", "/version", &[]).await.json().await;
     for field in ["etcdserver", "etcdcluster"] {
         let parts = version[field].as_str().unwrap().split('.').map(|part| part.parse().unwrap());
         assert!(parts.collect::<Vec<u32>>() >= vec![3, 4], "Patroni selects /v3");
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn invalid_and_hostile_requests_are_rejected() {
-    let server = &Servers::quorate(1).await;
+    let cluster = Cluster::start(1).await;
+    let url = &cluster.members[0].client_url();
+
     let nested =
         |depth| r#"{"success":[{"request_txn":"#.repeat(depth) + "{}" + &"}]}".repeat(depth);
-    post(server, "kv/txn", &nested(31));
+    post(url, "kv/txn", &nested(31)).await;
+
     for (path, body, status, code, text) in [
         ("lease/revoke", r#"{"ID":1}"#, 404, 5, "etcdserver: requested lease not found"),
         ("lease/revoke", r#"{"ID":9007199254740993.0}"#, 400, 3, "ID must be a 64-bit integer"),
@@ -55,19 +63,22 @@ async fn invalid_and_hostile_requests_are_rejected() {
         ("lease/keepalive", "{", 400, 3, "ends inside an object"),
         ("auth/enable", "{}", 400, 9, "root user does not exist"),
     ] {
-        let mut call = Call::post(server, path, &[], body);
-        let error = call.json();
+        let mut call = Call::post(url, path, &[], body).await;
+        let error = call.json().await;
         let message = error["message"].as_str().unwrap();
         assert!(message.contains(text) && message.len() < 1000, "{message:.1000}");
         assert_eq!(error, json!({"error":message, "message":message, "code":code}));
-        assert_eq!(call.status(), status, "{message}");
+        assert_eq!(call.status().await, status, "{message}");
     }
-    assert_eq!(Call::begin(server, "GET", "watch", &["upgrade: websocket"]).status(), 405);
+
+    assert_eq!(Call::begin(url, "GET", "watch", &["upgrade: websocket"]).await.status().await, 405);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn web_pages_are_rejected_but_other_clients_may_use_any_host_name() {
-    let server = &Servers::quorate(1).await;
+    let (_cluster, port) = Cluster::start_on_loopback(&[]).await;
+    let url = &format!("http://127.0.0.1:{port}");
+
     let host = "host: etcd.example.com";
     for (headers, status) in [
         (&[host][..], 200),
@@ -78,7 +89,8 @@ async fn web_pages_are_rejected_but_other_clients_may_use_any_host_name() {
         (&["origin: null"], 403),
     ] {
         for path in ["lease/leases", "/v3beta/lease/keepalive"] {
-            assert_eq!(Call::post(server, path, headers, "").status(), status, "{headers:?}");
+            let mut call = Call::post(url, path, headers, "").await;
+            assert_eq!(call.status().await, status, "{headers:?}");
         }
     }
 }

@@ -1,0 +1,4 @@
+//! Locks and elections.
+
+mod client;
+mod locks;

@@ -1,0 +1,4 @@
+//! The JSON gateway.
+
+mod requests;
+mod streams;

@@ -1,0 +1,109 @@
+//! Consumers that wait for a message.
+
+use std::time::Duration;
+
+use quorate_client::Error;
+use quorate_cluster::in_time;
+use quorate_proto::v1::queue_client::QueueClient;
+use quorate_proto::v1::{AppendRequest, TakeWaitRequest};
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::{Instant, sleep};
+use tonic::Code;
+
+use super::bodies;
+use crate::cluster::Cluster;
+
+/// The time after which a new consumer waits at its member.
+const ARRIVAL: Duration = Duration::from_millis(100);
+
+/// A task that waits for messages.
+type Waiter = JoinHandle<Result<Vec<String>, Error>>;
+
+/// Starts a consumer that waits for a message at a member.
+fn wait(cluster: &Cluster, member: usize, wait: Duration) -> Waiter {
+    let client = cluster.client(member);
+    tokio::spawn(async move {
+        client.take_wait("t", 1, Some(wait)).await.map(|messages| bodies(&messages))
+    })
+}
+
+async fn ended(waiter: Waiter) -> Result<Vec<String>, Error> {
+    in_time(waiter).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_message_wakes_one_waiter_on_any_member() {
+    let cluster = Cluster::start(3).await;
+    let client = cluster.client(0);
+    client.create_topic("t").await.unwrap();
+    let waiters: Vec<_> =
+        (0..9).map(|index| wait(&cluster, index % 3, Duration::from_secs(600))).collect();
+    sleep(ARRIVAL).await;
+
+    // Append single messages and batches through all members.
+    for (index, count) in [(0, 1), (1, 1), (2, 3), (0, 4)] {
+        let messages = (0..count).map(|number| format!("{index}/{count}/{number}"));
+        cluster.client(index).append("t", messages).await.unwrap();
+    }
+
+    let mut given = Vec::new();
+    for waiter in waiters {
+        given.extend(ended(waiter).await.unwrap());
+    }
+    given.sort();
+    let mut expected = given.clone();
+    expected.dedup();
+    assert_eq!((given.len(), expected.len()), (9, 9), "{given:?}");
+    assert_eq!(client.topic_length("t").await.unwrap(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiters_leave_a_stream_for_the_append_on_their_connection() {
+    /// More waiting calls than the member has memory for.
+    const STREAMS: usize = 1_000;
+    let mut cluster = Cluster::new(1).with_memory_limit(128 << 20);
+    cluster.start_all().await;
+    cluster.client(0).create_topic("t").await.unwrap();
+
+    let mut queue = QueueClient::new(cluster.members[0].channel());
+    let mut waiters = JoinSet::new();
+    for _ in 0..STREAMS {
+        let mut queue = queue.clone();
+        let topic = "t".into();
+        let request = TakeWaitRequest { topic, max: 1, wait_ms: 600_000, ack_within_ms: 0 };
+        waiters.spawn(async move { queue.take_wait(request).await });
+    }
+
+    let first = in_time(waiters.join_next()).await;
+    let rejected = first.unwrap().unwrap().unwrap_err();
+    assert_eq!(rejected.code(), Code::ResourceExhausted);
+
+    let append = queue.append(AppendRequest { topic: "t".into(), messages: vec!["m".into()] });
+    in_time(append).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wait_handles_timeout_topic_deletion_and_member_loss() {
+    let mut cluster = Cluster::start(3).await;
+    let client = cluster.client(0);
+    client.create_topic("t").await.unwrap();
+
+    let begun = Instant::now();
+    let short = wait(&cluster, 0, Duration::from_millis(100));
+    assert_eq!(ended(short).await, Ok(vec![]));
+    assert!((100..150).contains(&begun.elapsed().as_millis()), "{:?}", begun.elapsed());
+
+    let stays = wait(&cluster, 1, Duration::from_secs(600));
+    sleep(ARRIVAL).await;
+    client.delete_topic("t").await.unwrap();
+    let error = ended(stays).await.unwrap_err();
+    assert_eq!(error.message(), Some("quorate: topic not found; create it first"));
+
+    // If its member dies, the consumer resumes waiting at another.
+    cluster.client(0).create_topic("t").await.unwrap();
+    let waiter = wait(&cluster, 2, Duration::from_secs(600));
+    sleep(ARRIVAL).await;
+    cluster.members[2].stop().await;
+    cluster.client(0).append("t", ["late"]).await.unwrap();
+    assert_eq!(ended(waiter).await, Ok(vec!["late".to_owned()]));
+}
