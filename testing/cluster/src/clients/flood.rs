@@ -96,7 +96,11 @@ impl Attacker {
 }
 
 /// Sends `first` at once, and `rest` at one byte per second. Returns when the stream ends.
-async fn send(stream: impl AsyncRead + AsyncWrite, first: &[u8], rest: &[u8]) -> io::Result<()> {
+pub async fn send(
+    stream: impl AsyncRead + AsyncWrite,
+    first: &[u8],
+    rest: &[u8],
+) -> io::Result<()> {
     let (mut reader, mut writer) = tokio::io::split(stream);
     let write = async {
         for part in [first].into_iter().chain(rest.chunks(1)) {

@@ -6,7 +6,6 @@
 
 #![cfg(test)]
 
-mod anonymous;
 mod backup;
 mod coordination;
 mod data;

@@ -2,12 +2,11 @@
 
 use quorate_client::{Client, CompactOptions, PutOptions};
 use quorate_cluster::process::WAIT_MAX;
+use quorate_cluster::quota::{RETAIN, is_no_space, wait_for_alarm};
 use quorate_cluster::{Cluster, Member, wait_for};
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use tonic::{Code, Status, Streaming};
-
-use crate::{RETAIN, is_no_space, wait_for_alarm};
 
 const VALUE_BYTES: usize = 1_000_000;
 
@@ -86,7 +85,7 @@ async fn a_backup_that_delays_no_compaction_continues_during_the_alarm() {
         }
         put.unwrap();
     }
-    wait_for_alarm(&cluster.members[0], true).await;
+    wait_for_alarm(&cluster.members[0].client_url(), true).await;
     finish(backup).await.unwrap();
 }
 

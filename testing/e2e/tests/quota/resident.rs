@@ -4,12 +4,11 @@ use std::fs;
 
 use quorate_client::{Client, CompactOptions, Error, Operation, PutOptions, Txn};
 use quorate_cluster::process::{Process, WAIT_MAX};
+use quorate_cluster::quota::{RETAIN, delete_and_compact, is_no_space, wait_for_alarm};
 use quorate_cluster::{Cluster, Member, Timing, wait_for};
 use quorate_proto::etcdserverpb::SnapshotRequest;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use rustix::process::Signal;
-
-use crate::{RETAIN, delete_and_compact, is_no_space, wait_for_alarm};
 
 const MIB: usize = 1 << 20;
 
@@ -96,6 +95,6 @@ async fn without_a_quota_the_alarm_precedes_the_limit_and_sparse_deletes_free_me
     }
     member.process().stderr.wait_for("memory is short");
     delete_and_compact(&client).await;
-    wait_for_alarm(member, false).await;
+    wait_for_alarm(&member.client_url(), false).await;
     wait_for("free memory", async || (memory(member, "RssAnon") < 56).then_some(())).await;
 }

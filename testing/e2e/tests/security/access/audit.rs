@@ -5,10 +5,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use quorate_cluster::clients::caller::PASSWORD;
+use quorate_cluster::tenants::{ANONYMOUS, DENIED, close_shop};
 use quorate_cluster::{Cluster, wait_for};
 use serde_json::{Value, json};
 
-use super::{ANONYMOUS, DENIED, PASSWORD, World};
+use super::World;
 
 /// Waits for a line that has all `fields`.
 async fn expect(path: &Path, fields: Value) {
@@ -42,7 +44,7 @@ async fn the_audit_log_names_user_address_call_keys_and_result() {
         _ = watch.watched() => {}
     }
     expect(&path, json!({"call": "/v3lockpb.Lock/Lock", "result": "Canceled"})).await;
-    world.close_shop().await;
+    close_shop(&world.root).await;
     let (put, long) = ("/etcdserverpb.KV/Put", "b".repeat(256) + "...");
     for fields in [
         json!({"user": "alice", "call": put, "keys": [{"key": r"shop/\n\xc3\xa9"}]}),

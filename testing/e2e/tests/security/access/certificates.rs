@@ -1,10 +1,11 @@
 //! The common name of a client certificate as the user.
 
 use quorate_cluster::Cluster;
+use quorate_cluster::clients::caller::Caller;
+use quorate_cluster::tenants::{ANONYMOUS, BAD_TOKEN, DENIED};
 use serde_json::json;
 
-use super::wire::Caller;
-use super::{ANONYMOUS, BAD_TOKEN, DENIED, World};
+use super::World;
 
 #[tokio::test]
 async fn a_certificate_names_the_user_except_in_the_gateway_and_for_other_sites() {

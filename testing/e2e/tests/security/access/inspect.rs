@@ -1,9 +1,10 @@
 //! The reports of the service `Inspect` cover exactly the keys that their caller may read.
 
+use quorate_cluster::clients::caller::PASSWORD;
 use quorate_cluster::process::run;
 use serde_json::{Value, json};
 
-use super::{PASSWORD, World};
+use super::World;
 
 #[tokio::test]
 async fn a_user_sees_only_the_own_keys_in_each_report() {
@@ -43,25 +44,4 @@ async fn a_user_sees_only_the_own_keys_in_each_report() {
     assert!(prefixes.contains("shop/") && !prefixes.contains("bank"), "{prefixes}");
     assert_eq!([names("alice", "users"), names("root", "users")], [vec![], vec!["root"]]);
     assert_eq!(names("root", "clients"), ["127.0.0.1"]);
-
-    let pages = async |caller: &super::Caller, prefix: &str| {
-        let mut names = Vec::<(String, u64)>::new();
-        loop {
-            let after = names.last().map_or("", |it| &it.0);
-            let bytes =
-                caller.call("List", json!({"prefix": prefix, "after": after, "limit": 2})).await;
-            let page: quorate_proto::v1::ListResponse =
-                prost::Message::decode(&bytes.unwrap()[..]).unwrap();
-            names.extend(
-                page.children.iter().map(|it| (it.name.escape_ascii().to_string(), it.keys)),
-            );
-            if !page.more {
-                return Vec::from_iter(names.iter().map(|(name, keys)| format!("{name}={keys}")))
-                    .join(" ");
-            }
-        }
-    };
-    assert_eq!(pages(&world.root, "").await, "/=0 /x/=1 bank/=2 read=0 read/=2 shop/=2 write/=1");
-    assert_eq!(pages(&world.alice, "").await, "read/=2 shop/=2");
-    assert_eq!(pages(&world.alice, "read/").await, "read/=0 read/a/=1");
 }

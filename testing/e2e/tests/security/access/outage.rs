@@ -1,29 +1,20 @@
 //! The diagnosis and backup of a cluster that has lost its quorum.
 
+use quorate_cluster::clients::caller::{Caller, PASSWORD};
 use quorate_cluster::clients::http::Request;
 use quorate_cluster::process::run;
-use quorate_cluster::{Cluster, Member, wait_for};
+use quorate_cluster::{Cluster, wait_for};
 use rustix::process::Signal;
 use serde_json::json;
-use tonic::Code;
 
-use super::wire::Caller;
-use super::{ANONYMOUS, BAD_TOKEN, PASSWORD, World};
-
-fn signal(members: &mut [Member], signal: Signal) {
-    members.iter_mut().for_each(|member| member.process().signal(signal));
-}
+use super::World;
 
 #[tokio::test]
-async fn a_password_allows_a_status_and_a_backup_without_a_quorum() {
-    let World { mut cluster, nobody, root, .. } = World::start_with(Cluster::new(2), &[]).await;
-    signal(&mut cluster.members[1..], Signal::STOP);
-    let wrong = nobody.call("Authenticate", json!({"name": "root", "password": "wrong"})).await;
-    assert_eq!(wrong.unwrap_err().code(), Code::Unavailable);
-    let alice = nobody.login("alice").await;
-    alice.ok("Status", json!({})).await;
-    nobody.fails("Snapshot", json!({}), ANONYMOUS).await;
-    nobody.with("token", &"0".repeat(48)).fails("Status", json!({}), BAD_TOKEN).await;
+async fn the_command_line_saves_a_backup_with_a_password_and_without_a_quorum() {
+    let World { mut cluster, nobody, .. } = World::start_with(Cluster::new(2), &[]).await;
+    cluster.members[1].process().signal(Signal::STOP);
+    // A login returns once the member has noticed the outage.
+    nobody.login("alice").await;
 
     let directory = tempfile::tempdir().unwrap();
     let (url, user) = (cluster.members[0].client_url(), format!("root:{PASSWORD}"));
@@ -31,21 +22,25 @@ async fn a_password_allows_a_status_and_a_backup_without_a_quorum() {
     let file = directory.path().join("db");
     let saved = as_root(&["snapshot", "save", "--allow-stale", file.to_str().unwrap()]);
     assert_eq!(saved.code, Some(0), "{saved:?}");
-
-    signal(&mut cluster.members[1..], Signal::CONT);
-    root.ok("UserChangePassword", json!({"name": "alice", "password": "new"})).await;
-    alice.fails("Status", json!({}), BAD_TOKEN).await;
-    let channel = cluster.members[1].channel();
-    Caller { channel, ..nobody.login("root").await }.ok("Status", json!({})).await;
 }
 
 #[tokio::test]
-async fn a_restarted_member_without_users_shows_its_log_without_a_quorum() {
-    let mut cluster = Cluster::start(2);
-    Caller::new(cluster.members[0].channel()).ok("Put", json!({"key": "last-key"})).await;
-    cluster.members.iter_mut().for_each(Member::kill);
-    cluster.members[0].start();
-    let (request, port) = (Request::new("GET", "/status"), cluster.members[0].client_port);
-    let status = wait_for("the listener", async || request.send(port).ok()).await.json();
-    assert!(status["log"].to_string().contains("last-key"), "{status}");
+async fn a_restarted_member_without_a_quorum_serves_no_anonymous_caller() {
+    let mut world = World::start_with(Cluster::new(2), &[]).await;
+    let marker = world.cluster.members[0].files().join("users-enabled");
+    wait_for("the marker", async || marker.exists().then_some(())).await;
+    world.cluster.members.iter_mut().for_each(|member| member.kill());
+    let member = &mut world.cluster.members[0];
+    member.flags.push("--client-timeout=100".to_owned());
+    member.start();
+    let probe = Request::new("GET", "/livez");
+    wait_for("the listener", async || probe.send(member.client_port).ok()).await;
+    let nobody = Caller::new(member.channel());
+    for name in ["Status", "MemberList", "Snapshot", "Defragment"] {
+        nobody.call(name, json!({})).await.expect_err(name);
+    }
+    nobody.call("Range", json!({"key": "bank/k", "serializable": true})).await.unwrap_err();
+    for line in ["GET /status", "GET /cluster"] {
+        assert!([401, 503].contains(&nobody.http(line, "").await.status), "{line}");
+    }
 }

@@ -10,7 +10,6 @@ use prost::Message;
 use prost_reflect::{
     DescriptorPool, DynamicMessage, Kind, MessageDescriptor, MethodDescriptor, Value as Field,
 };
-use quorate_cluster::process::WAIT_MAX;
 use quorate_proto::etcdserverpb::{AuthenticateResponse, WatchResponse};
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -19,8 +18,13 @@ use tonic::codegen::Service;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
+use crate::process::WAIT_MAX;
+
+/// The password with which a [`Caller`] logs in.
+pub const PASSWORD: &str = "correct-horse-battery";
+
 /// Returns all gRPC methods for clients.
-pub(super) fn methods() -> &'static [MethodDescriptor] {
+pub fn methods() -> &'static [MethodDescriptor] {
     static METHODS: LazyLock<Vec<MethodDescriptor>> = LazyLock::new(|| {
         let pool = DescriptorPool::decode(quorate_proto::DESCRIPTORS).unwrap();
         let services = pool.services().filter(|service| !service.full_name().contains(".peer."));
@@ -61,82 +65,95 @@ fn field(kind: &Kind, json: &mut Value) -> Field {
 }
 
 /// Encodes a request as a gRPC message with its prefix.
-pub(super) fn framed(name: &str, mut request: Value) -> Vec<u8> {
+pub fn framed(name: &str, mut request: Value) -> Vec<u8> {
     let bytes = message(&method(name).input(), &mut request).encode_to_vec();
     [&[0][..], &u32::try_from(bytes.len()).unwrap().to_be_bytes(), &bytes].concat()
 }
 
 /// Encodes a request for the gateway.
-pub(super) fn gateway_body(name: &str, mut request: Value) -> String {
+pub fn gateway_body(name: &str, mut request: Value) -> String {
     message(&method(name).input(), &mut request);
     request.to_string()
 }
 
-#[derive(Clone)]
-pub(super) struct Caller {
-    pub(super) channel: Channel,
-    pub(super) headers: Vec<(&'static str, String)>,
+/// A connection, and the headers for its requests.
+#[derive(Clone, Debug)]
+pub struct Caller {
+    /// The connection, which clones share.
+    pub channel: Channel,
+    /// The headers of each request.
+    pub headers: Vec<(&'static str, String)>,
 }
 
 impl Caller {
-    pub(super) fn new(channel: Channel) -> Self {
+    /// Creates a caller without credentials.
+    pub fn new(channel: Channel) -> Self {
         Self { channel, headers: Vec::new() }
     }
 
-    pub(super) fn with(&self, header: &'static str, value: &str) -> Self {
+    /// Returns a caller with one more header.
+    pub fn with(&self, header: &'static str, value: &str) -> Self {
         let headers = [self.headers.clone(), vec![(header, value.to_owned())]].concat();
         Self { channel: self.channel.clone(), headers }
     }
 
-    pub(super) async fn login(&self, name: &str) -> Self {
-        let reply = self.ok("Authenticate", json!({"name": name, "password": super::PASSWORD}));
+    /// Returns a caller with a new token of this user.
+    pub async fn login(&self, name: &str) -> Self {
+        let reply = self.ok("Authenticate", json!({"name": name, "password": PASSWORD}));
         let token = AuthenticateResponse::decode(reply.await).unwrap().token;
         self.with("authorization", &format!("Bearer {token}"))
     }
 
     /// Sends a request such as `GET /kv`.
-    pub(super) async fn send(&self, line: &str, body: Body) -> Reply {
+    pub async fn send(&self, line: &str, body: Body) -> Reply {
         let (method, path) = line.split_once(' ').unwrap();
         let request = hyper::Request::builder().method(method).uri(path);
         let request = self.headers.iter().fold(request, |all, it| all.header(it.0, &it.1));
+
         let mut channel = self.channel.clone();
         poll_fn(|context| channel.poll_ready(context)).await.unwrap();
         let response = timeout(WAIT_MAX, channel.call(request.body(body).unwrap())).await;
+
         let (head, body) = response.expect(line).unwrap().into_parts();
         let grpc = Status::from_header_map(&head.headers);
         Reply { status: head.status.as_u16(), grpc, body, unread: BytesMut::new() }
     }
 
-    pub(super) async fn http(&self, line: &str, body: impl AsRef<[u8]>) -> Reply {
+    /// Sends a request with a complete body.
+    pub async fn http(&self, line: &str, body: impl AsRef<[u8]>) -> Reply {
         self.send(line, Body::new(Full::new(Bytes::copy_from_slice(body.as_ref())))).await
     }
 
-    pub(super) async fn gateway(&self, name: &str, path: &str, request: Value) -> Reply {
+    /// Calls the method `name` through its `path` in the gateway.
+    pub async fn gateway(&self, name: &str, path: &str, request: Value) -> Reply {
         self.http(&format!("POST /v3/{path}"), gateway_body(name, request)).await
     }
 
-    pub(super) async fn open(&self, name: &str, requests: Vec<Value>) -> Reply {
+    /// Begins a gRPC call, and sends all its requests.
+    pub async fn open(&self, name: &str, requests: Vec<Value>) -> Reply {
         let body = Vec::from_iter(requests.into_iter().flat_map(|request| framed(name, request)));
         let line = format!("POST /{}/{name}", method(name).parent_service().full_name());
         self.with("content-type", "application/grpc").http(&line, body).await
     }
 
     /// Returns the first response of a gRPC call.
-    pub(super) async fn call(&self, name: &str, request: Value) -> Result<Bytes, Status> {
+    pub async fn call(&self, name: &str, request: Value) -> Result<Bytes, Status> {
         self.open(name, vec![request]).await.message().await
     }
 
-    pub(super) async fn ok(&self, name: &str, request: Value) -> Bytes {
+    /// Returns the first response of a gRPC call that must succeed.
+    pub async fn ok(&self, name: &str, request: Value) -> Bytes {
         self.call(name, request).await.expect(name)
     }
 
-    pub(super) async fn fails(&self, name: &str, request: Value, text: &str) {
+    /// Asserts that a gRPC call fails with this message.
+    pub async fn fails(&self, name: &str, request: Value, text: &str) {
         let error = self.call(name, request.clone()).await.err();
         assert_eq!(error.as_ref().map(Status::message), Some(text), "{name} {request}");
     }
 
     /// Opens a stream with one watcher for each key. Their ids begin with 0.
-    pub(super) async fn watch(&self, keys: &[&str]) -> Reply {
+    pub async fn watch(&self, keys: &[&str]) -> Reply {
         let requests = keys.iter().map(|key| json!({"create_request": {"key": key}}));
         let mut stream = self.open("Watch", requests.collect()).await;
         for key in keys {
@@ -147,8 +164,11 @@ impl Caller {
     }
 }
 
-pub(super) struct Reply {
-    pub(super) status: u16,
+/// A response whose body may still be arriving.
+#[derive(Debug)]
+pub struct Reply {
+    /// The HTTP status code.
+    pub status: u16,
     grpc: Option<Status>,
     body: Body,
     unread: BytesMut,
@@ -165,7 +185,8 @@ impl Reply {
         true
     }
 
-    pub(super) async fn message(&mut self) -> Result<Bytes, Status> {
+    /// Returns the next gRPC message, or the status at the end of the stream.
+    pub async fn message(&mut self) -> Result<Bytes, Status> {
         loop {
             let length = self.unread.get(1..5).map(|mut prefix| 5 + prefix.get_u32() as usize);
             if let Some(length) = length.filter(|length| *length <= self.unread.len()) {
@@ -177,26 +198,37 @@ impl Reply {
         }
     }
 
-    pub(super) async fn watched(&mut self) -> WatchResponse {
+    /// Discards the remaining gRPC messages, and returns the final status.
+    pub async fn end(mut self) -> Status {
+        loop {
+            if let Err(status) = self.message().await {
+                return status;
+            }
+        }
+    }
+
+    /// Returns the next response of a watch.
+    pub async fn watched(&mut self) -> WatchResponse {
         WatchResponse::decode(self.message().await.unwrap()).unwrap()
     }
 
     /// Returns the next line, which is empty at the end of the body.
-    pub(super) async fn line(&mut self) -> String {
+    pub async fn line(&mut self) -> String {
         while !self.unread.contains(&b'\n') && self.fill().await {}
         let end = self.unread.iter().position(|byte| *byte == b'\n');
         let line = self.unread.split_to(end.map_or(self.unread.len(), |end| end + 1));
         String::from_utf8_lossy(&line).into_owned()
     }
 
-    pub(super) async fn text(mut self) -> String {
+    /// Returns the rest of the body.
+    pub async fn text(mut self) -> String {
         while self.fill().await {}
         String::from_utf8_lossy(&self.unread).into_owned()
     }
 }
 
 /// Returns a request body that neither sends data nor ends.
-pub(super) fn silence() -> Body {
+pub fn silence() -> Body {
     let frames = futures_util::stream::pending::<Result<hyper::body::Frame<Bytes>, Status>>();
     Body::new(http_body_util::StreamBody::new(frames))
 }

@@ -3,9 +3,9 @@
 use futures_util::future::{join_all, try_join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use quorate_client::{DeleteOptions, Operation, PutOptions, RangeOptions, Txn};
-use quorate_cluster::clients::metrics::{Page, page_where};
-use quorate_cluster::process::{Process, WAIT_MAX};
-use quorate_cluster::{Cluster, Member};
+use quorate_cluster::process::WAIT_MAX;
+use quorate_cluster::quota::{NO_SPACE, is_no_space};
+use quorate_cluster::wait_for;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -16,7 +16,8 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::v3lockpb::lock_client::LockClient;
 use quorate_proto::v3lockpb::{LockRequest, UnlockRequest};
 
-use crate::{NO_SPACE, is_no_space};
+use super::wait_until_published;
+use crate::cluster::{Cluster, Member};
 
 const MIB: u64 = 1 << 20;
 
@@ -24,32 +25,39 @@ const MIB: u64 = 1 << 20;
 const LEASE_BYTES: u64 = 448;
 
 /// Starts one member for each memory limit and quota.
-fn start(limits: &[(u64, u64)]) -> Cluster {
+async fn start(limits: &[(u64, u64)]) -> Cluster {
     let mut cluster = Cluster::new(limits.len());
     for (member, (memory, quota)) in cluster.members.iter_mut().zip(limits) {
-        member.flags =
-            vec![format!("--quota-backend-bytes={quota}"), "--client-timeout=60000".into()];
-        let mut command = member.command();
-        command.env("QUORATE_MEMORY_LIMIT", memory.to_string());
-        member.process = Some(Process::spawn(&mut command));
+        member.flags.push(format!("--quota-backend-bytes={quota}"));
+        member.memory_limit = *memory;
     }
-    cluster.members.iter().for_each(Member::wait_until_ready);
+
+    cluster.start_all().await;
     cluster
 }
 
 /// Starts two members and stops the second, so that all proposals stay pending.
-fn start_without_quorum() -> Cluster {
-    let mut cluster = start(&[(512 * MIB, 160 * MIB); 2]);
-    cluster.members[0].process().stderr.wait_for("published");
-    cluster.members[1].kill();
+async fn start_without_quorum() -> Cluster {
+    let mut cluster = start(&[(512 * MIB, 160 * MIB); 2]).await;
+    wait_until_published(&cluster).await;
+    cluster.members[1].stop().await;
     cluster
+}
+
+/// Waits until a gauge has reached `value_min`, and returns its value.
+async fn wait_for_gauge(member: &Member, name: &str, value_min: f64) -> f64 {
+    let look = async || {
+        let value = member.metrics().await.value(name);
+        (value_min <= value).then_some(value)
+    };
+    wait_for(&format!("{name} reaches {value_min}"), look).await
 }
 
 /// Waits until `count` proposals are pending, and asserts that there are no more.
 async fn wait_for_pending(member: &Member, count: u32) {
-    let pending = |page: &Page| page.value("etcd_server_proposals_pending");
-    let page = page_where(member, "proposals pend", |page| f64::from(count) <= pending(page)).await;
-    assert!(pending(&page) <= f64::from(count), "{} proposals are pending", pending(&page));
+    let count = f64::from(count);
+    let pending = wait_for_gauge(member, "etcd_server_proposals_pending", count).await;
+    assert!(pending <= count, "{pending} proposals are pending");
 }
 
 fn put(key: &'static str) -> PutRequest {
@@ -63,7 +71,8 @@ fn costly_txn() -> Txn {
 
 /// Grants leases on a new connection until the member refuses one. Returns their number.
 async fn grant_all(member: &Member) -> u64 {
-    let (client, mut count) = (LeaseClient::new(member.channel()), 0);
+    let client = LeaseClient::new(member.channel());
+    let mut count = 0;
     let request = LeaseGrantRequest { id: 0, ttl: 600 };
     loop {
         let grants = (0..64).map(async |_| client.clone().lease_grant(request).await);
@@ -81,28 +90,30 @@ async fn has_alarm(member: &Member) -> bool {
     !member.status().await.unwrap().errors.is_empty()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn costly_transactions_wait_while_other_clients_propose() {
-    let mut cluster = start_without_quorum();
+    let mut cluster = start_without_quorum().await;
     let member = &cluster.members[0];
     let client = member.client(WAIT_MAX);
     let txns = tokio::spawn(async move {
         try_join_all((0..20).map(|_| client.txn(costly_txn()))).await.map(drop)
     });
     wait_for_pending(member, 1).await;
+
     let other = KvClient::new(member.channel());
     let puts = tokio::spawn(async move {
         try_join_all((0..1000).map(async |_| other.clone().put(put("k")).await)).await
     });
     wait_for_pending(member, 1001).await;
-    cluster.members[1].start();
+
+    cluster.members[1].start().await;
     txns.await.unwrap().unwrap();
     puts.await.unwrap().unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn hundreds_of_ranges_are_proposed_only_by_a_member_that_is_up_to_date() {
-    let mut cluster = start_without_quorum();
+    let mut cluster = start_without_quorum().await;
     let member = &cluster.members[0];
     let client = member.client(WAIT_MAX);
     let writes = tokio::spawn(async move {
@@ -111,27 +122,32 @@ async fn hundreds_of_ranges_are_proposed_only_by_a_member_that_is_up_to_date() {
         let txn = Txn::new().and_then(nested.chain([Operation::put("k", "", PutOptions::new())]));
         tokio::try_join!(client.txn(txn), client.put("k", "", PutOptions::new())).map(drop)
     });
-    let is_reading = |page: &Page| page.value("quorate_reads_waiting") > 0.0;
-    page_where(member, "the transaction waits for a read index", is_reading).await;
+
+    // The transaction waits for a read index.
+    wait_for_gauge(member, "quorate_reads_waiting", 1.0).await;
     wait_for_pending(member, 1).await;
-    cluster.members[1].start();
+
+    cluster.members[1].start().await;
     writes.await.unwrap().unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn one_connection_cannot_fill_the_quota_with_leases() {
     const QUOTA: u64 = 400_000;
-    let cluster = start(&[(512 * MIB, QUOTA)]);
+    let cluster = start(&[(512 * MIB, QUOTA)]).await;
     let member = &cluster.members[0];
     let used = LEASE_BYTES * grant_all(member).await;
     assert!((QUOTA * 45 / 100..QUOTA * 55 / 100).contains(&used), "{used}");
+
     // Another connection receives half of the rest. Its requests have a session.
-    let (client, mut count) = (member.client(WAIT_MAX), 0);
+    let client = member.client(WAIT_MAX);
+    let mut count = 0;
     while !is_no_space(&client.lease_grant(600).await) {
         count += 1;
         assert!(LEASE_BYTES * count < QUOTA * 30 / 100);
     }
     assert!(QUOTA * 15 / 100 < LEASE_BYTES * count && !has_alarm(member).await);
+
     // Leases with keys are data, so they may fill the rest.
     let client = member.client(WAIT_MAX);
     for key in 0.. {
@@ -157,18 +173,21 @@ async fn copy(member: &Member, count: usize) -> Result<(), tonic::Status> {
     KvClient::new(member.channel()).txn(txn).await.map(drop)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn members_with_different_limits_refuse_differently_and_stay_equal() {
-    let cluster = start(&[(256 * MIB, 12 * MIB), (512 * MIB, 16 * MIB), (8192 * MIB, 99 * MIB)]);
+    let cluster =
+        start(&[(256 * MIB, 12 * MIB), (512 * MIB, 16 * MIB), (8192 * MIB, 99 * MIB)]).await;
     let clients = cluster.clients(WAIT_MAX);
     for key in 0..40 {
         clients[0].put(format!("k{key}"), vec![7; 100_000], PutOptions::new()).await.unwrap();
     }
+
     // Three copies of all values would exceed the two smaller quotas by more than a quarter.
     copy(&cluster.members[2], 40).await.unwrap();
     for result in join_all(cluster.members[..2].iter().map(|member| copy(member, 40))).await {
         assert_eq!(result.unwrap_err().message(), NO_SPACE);
     }
+
     let load = cluster.members.iter().zip(&clients).map(async |(member, client)| {
         copy(member, 2).await.unwrap();
         let lease = client.lease_grant(600).await?.id;
@@ -178,6 +197,7 @@ async fn members_with_different_limits_refuse_differently_and_stay_equal() {
     });
     try_join_all(load).await.unwrap();
     assert!(1000 < grant_all(&cluster.members[0]).await);
+
     let mut states = Vec::new();
     for (member, client) in cluster.members.iter().zip(&clients) {
         assert!(!has_alarm(member).await);
@@ -192,16 +212,18 @@ async fn members_with_different_limits_refuse_differently_and_stay_equal() {
     assert_eq!(states, [states[0]; 3]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn waiters_that_exhaust_their_share_leave_the_holder_able_to_unlock() {
-    let cluster = start(&[(256 * MIB, 64 * MIB)]);
+    let cluster = start(&[(256 * MIB, 64 * MIB)]).await;
     let client = LockClient::new(cluster.members[0].channel());
     let request = LockRequest { name: vec![b'n'; 50_000].into(), lease: 0 };
     let lock = async || client.clone().lock(request.clone()).await;
     let key = lock().await.unwrap().into_inner().key;
+
     let mut waiters: FuturesUnordered<_> = (0..100).map(|_| lock()).collect();
     let refused = waiters.next().await.unwrap().unwrap_err();
     assert!(refused.message().contains("too many"), "{refused}");
+
     client.clone().unlock(UnlockRequest { key }).await.unwrap();
     while waiters.next().await.expect("a waiter acquires the lock").is_err() {}
 }

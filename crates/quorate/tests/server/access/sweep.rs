@@ -11,12 +11,13 @@ use bytes::Bytes;
 use futures_util::stream;
 use http_body_util::StreamBody;
 use hyper::body::Frame;
+use quorate_cluster::clients::caller::{Caller, PASSWORD, methods, silence};
+use quorate_cluster::tenants::{ANONYMOUS, BAD_TOKEN, BANK, DENIED, SHOP};
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use tonic::body::Body;
 
-use super::wire::{Caller, methods, silence};
-use super::{ANONYMOUS, BAD_TOKEN, BANK, DENIED, PASSWORD, SHOP, World};
+use super::World;
 
 /// The callers, the method, its path in the gateway, and the request.
 const GRPC: &str = r#"
@@ -59,9 +60,9 @@ owner Ack - {"topic":"$","deliveries":[1]}
 owner DeleteTopic - {"topic":"$"}
 owner CreateTopic - {"topic":"$"}
 user MemberList cluster/member/list {}
-root MemberAdd cluster/member/add {"peerURLs":["http://127.0.0.1:1"],"isLearner":true}
+root MemberAdd cluster/member/add {"peerURLs":["http://127.0.0.1:8"],"isLearner":true}
 root! MemberRemove cluster/member/remove {"ID":1}
-root! MemberUpdate cluster/member/update {"ID":1,"peerURLs":["http://127.0.0.1:2"]}
+root! MemberUpdate cluster/member/update {"ID":1,"peerURLs":["http://127.0.0.1:9"]}
 root! MemberPromote cluster/member/promote {"ID":1}
 user Status maintenance/status {}
 user Alarm maintenance/alarm {}
@@ -176,6 +177,7 @@ async fn sweep(
         }
         state
     };
+
     let before = state().await;
     for &case in cases.iter().filter(|case| case[0] != "all") {
         let others = [(nobody, ANONYMOUS), (&forger, BAD_TOKEN)].into_iter();
@@ -185,6 +187,7 @@ async fn sweep(
         }
     }
     assert_eq!(state().await, before);
+
     for case in cases {
         // This puts a foreign key among the recent log entries.
         root.ok("DeleteRange", json!({"key": "bank/recent"})).await;
@@ -194,6 +197,7 @@ async fn sweep(
             "owner" => (alice, SHOP),
             _ => (root, BANK),
         };
+
         let (is_ok, text) = send(caller, case, tenant).await;
         let is_denied = [ANONYMOUS, BAD_TOKEN, DENIED].iter().any(|error| text.contains(error));
         assert!(!is_denied && is_ok != case[0].ends_with('!'), "{case:?}: {text}");
@@ -201,22 +205,24 @@ async fn sweep(
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_user_reaches_nothing_else_through_grpc() {
     let covered = BTreeSet::from_iter(cases(GRPC).map(|case| case[1]));
     assert_eq!(covered, methods().iter().map(|method| method.name()).collect());
     assert_eq!(covered.len(), methods().len(), "two methods share a name");
-    sweep(&World::start().await, cases(GRPC).collect(), async |caller, case, tenant| match caller
-        .call(case[1], fill(case[3], tenant).parse().unwrap())
-        .await
-    {
-        Ok(bytes) => (true, String::from_utf8_lossy(&bytes).into_owned()),
-        Err(status) => (false, status.message().to_owned()),
+
+    let world = World::start().await;
+    sweep(&world, cases(GRPC).collect(), async |caller, [_, name, _, body], tenant| {
+        let request = fill(body, tenant).parse().unwrap();
+        match caller.call(name, request).await {
+            Ok(bytes) => (true, String::from_utf8_lossy(&bytes).into_owned()),
+            Err(status) => (false, status.message().to_owned()),
+        }
     })
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_user_reaches_nothing_else_through_the_gateway() {
     let cases = cases(GRPC).filter(|case| case[2] != "-").collect();
     sweep(&World::start().await, cases, async |caller, [_, name, path, body], tenant| {
@@ -226,7 +232,7 @@ async fn a_user_reaches_nothing_else_through_the_gateway() {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_user_reaches_nothing_else_through_rest() {
     let world = World::start().await;
     let document = world.nobody.http("GET /openapi.json", "").await.text().await;
@@ -238,24 +244,27 @@ async fn a_user_reaches_nothing_else_through_rest() {
             assert!(cases(REST).any(covers), "{method} {route} has no case");
         }
     }
+
     world.root.ok("Append", json!({"topic": "bank", "messages": ["m"]})).await;
     sweep(&world, cases(REST).collect(), async |caller, [_, method, path, body], tenant| {
         let line = format!("{method} {}", fill(path, tenant));
         let mut reply = caller.http(&line, fill(body, tenant)).await;
         let status = reply.status;
         let text = if path == "/metrics" { reply.text().await } else { reply.line().await };
+
         assert_eq!(status == 401, text.contains(ANONYMOUS) || text.contains(BAD_TOKEN), "{text}");
         assert_eq!(status == 403, text.contains(DENIED), "{line}: {text}");
         (status == 200, text)
     })
     .await;
+
     for line in ["GET /status", "GET /cluster"] {
         assert!(world.root.http(line, "").await.text().await.contains("bank/recent"), "{line}");
     }
     assert_eq!(world.root.http("GET /other", "").await.status, 403);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn rest_reveals_nothing_to_a_user_who_may_only_write() {
     let World { alice, root, cluster: _cluster, .. } = World::start().await;
     let body = r#"{"value":1}"#;
@@ -263,6 +272,7 @@ async fn rest_reveals_nothing_to_a_user_who_may_only_write() {
         let once = alice.with("idempotency-key", "0123456789abcdef");
         assert_eq!(once.http("PUT /kv/write/k?ttl=600", body).await.status, 200);
     }
+
     let leases = root.ok("LeaseLeases", json!({})).await;
     for (caller, line) in [
         (&alice.with("if-none-match", "*"), "PUT /kv/write/k?ttl=600"),
@@ -275,7 +285,7 @@ async fn rest_reveals_nothing_to_a_user_who_may_only_write() {
     assert_eq!(root.ok("LeaseLeases", json!({})).await, leases);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_a_user_who_may_read_and_write_takes_messages() {
     let World { alice, root, cluster: _cluster, .. } = World::start().await;
     let shop = || json!({"topic": "shop"});
@@ -284,7 +294,9 @@ async fn only_a_user_who_may_read_and_write_takes_messages() {
         let perm = json!({"permType": kind, "key": "/quorate/topics/shop"});
         root.ok("RoleGrantPermission", json!({"name": "shop", "perm": perm})).await;
     };
-    let (write, read) = (1, 0);
+
+    let read = 0;
+    let write = 1;
     for kind in [write, read] {
         permit(kind).await;
         alice.fails("Take", shop(), DENIED).await;
@@ -299,37 +311,43 @@ async fn only_a_user_who_may_read_and_write_takes_messages() {
     }
     alice.fails("Ack", json!({"topic": "shop", "deliveries": [1]}), DENIED).await;
     alice.ok("Peek", shop()).await;
+
     permit(2).await;
     assert_eq!(alice.http("GET /message/shop", "").await.status, 200);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_anonymous_call_is_rejected_before_its_body_arrives() {
     let world = World::start().await;
     let grpc = world.nobody.with("content-type", "application/grpc");
     let mut reply = grpc.send("POST /etcdserverpb.KV/Put", silence()).await;
     assert_eq!(reply.message().await.unwrap_err().message(), ANONYMOUS);
+
     for line in ["POST /v3/kv/put", "PUT /kv/a"] {
         assert!(world.nobody.send(line, silence()).await.line().await.contains(ANONYMOUS));
     }
+
     grpc.http("POST /grpc.health.v1.Health/Check", [0; 5]).await.message().await.unwrap();
 }
 
 /// An earlier response would reset the stream, and curl 7.88 would then print no error text.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_rejection_waits_for_a_short_body_of_a_known_length() {
     let world = World::start().await;
     let caller = world.nobody.with("content-length", "2");
+
     for line in ["POST /v3/kv/put", "PUT /kv/a"] {
         let (sender, receiver) = oneshot::channel();
         let body = Body::new(StreamBody::new(stream::once(receiver)));
         let mut reply = pin!(caller.send(line, body));
+
         // This later request has the same checks, and uses the same connection.
         tokio::select! {
             biased;
             _ = &mut reply => panic!("{line} was rejected before its body arrived"),
             _ = world.nobody.http(line, "{}") => {}
         }
+
         sender.send(Frame::data(Bytes::from("{}"))).unwrap();
         assert!(reply.await.line().await.contains(ANONYMOUS));
     }

@@ -1,7 +1,6 @@
 //! Clients share a member's memory for watchers.
 
 use futures_util::stream;
-use quorate_cluster::{Cluster, Member};
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{
@@ -9,6 +8,8 @@ use quorate_proto::etcdserverpb::{
 };
 use tokio::sync::mpsc;
 use tonic::Streaming;
+
+use crate::cluster::{Cluster, Member};
 
 /// A watch stream on its own connection.
 struct Stream(mpsc::Sender<WatchRequest>, Streaming<WatchResponse>);
@@ -33,16 +34,19 @@ impl Stream {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_with_too_many_watchers_leaves_memory_for_others() {
     let mut cluster = Cluster::new(1).with_memory_limit(512 << 20);
-    cluster.start_all();
+    cluster.start_all().await;
     let member = &cluster.members[0];
-    let (mut greedy, mut created) = (Stream::open(member).await, 0);
+
+    let mut greedy = Stream::open(member).await;
+    let mut created = 0;
     while greedy.create(0).await.is_empty() {
         created += 1;
         assert!(created < 400, "the watchers have no limit");
     }
+
     // Neither a cancelled nor an invalid watcher keeps its charge.
     greedy.call(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 0 })).await;
     assert!(greedy.create(-1).await.contains("compacted"));

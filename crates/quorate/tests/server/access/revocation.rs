@@ -1,13 +1,17 @@
 //! The effect of changed permissions on open calls, and on members that are behind.
 
-use quorate_cluster::{Cluster, wait_for};
-use rustix::process::Signal;
+use std::time::Duration;
+
+use quorate_cluster::clients::caller::{Caller, PASSWORD, silence};
+use quorate_cluster::tenants::{ANONYMOUS, DENIED, close_shop};
+use quorate_cluster::wait_for;
 use serde_json::json;
+use tokio::time::sleep;
 
-use super::wire::{Caller, silence};
-use super::{ANONYMOUS, DENIED, World};
+use super::World;
+use crate::cluster::Cluster;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_revocation_ends_only_the_streams_that_need_the_permission() {
     let world = World::start().await;
     let World { root, alice, .. } = &world;
@@ -18,11 +22,12 @@ async fn a_revocation_ends_only_the_streams_that_need_the_permission() {
     assert!(lines.line().await.contains("progress"));
     assert_eq!(alice.http("POST /logout", "").await.status, 200);
 
-    world.close_shop().await;
+    close_shop(&world.root).await;
     let response = watch.watched().await;
     assert!(response.watch_id == 1 && response.cancel_reason.ends_with(DENIED), "{response:?}");
     assert_eq!(observer.message().await.unwrap_err().message(), DENIED);
     assert!(lines.text().await.contains(DENIED));
+
     for key in ["shop/k", "read/k"] {
         root.ok("Put", json!({"key": key})).await;
     }
@@ -30,27 +35,30 @@ async fn a_revocation_ends_only_the_streams_that_need_the_permission() {
     assert_eq!((response.watch_id, response.events.len()), (0, 1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_new_password_a_deletion_and_enabling_end_all_streams() {
     let world = World::start().await;
-    let (root, nobody) = (&world.root, &world.nobody);
+    let World { root, nobody, .. } = &world;
     let ends = async |caller: &Caller, name, request, error| {
         let mut watch = caller.watch(&["shop/k"]).await;
         let grpc = caller.with("content-type", "application/grpc");
         let mut renewals = grpc.send("POST /etcdserverpb.Lease/LeaseKeepAlive", silence()).await;
+
         root.ok(name, request).await;
         assert!(watch.watched().await.cancel_reason.ends_with(error), "{name}");
         assert_eq!(renewals.message().await.unwrap_err().message(), error);
     };
-    let change = json!({"name": "alice", "password": super::PASSWORD});
+
+    let change = json!({"name": "alice", "password": PASSWORD});
     ends(&world.alice, "UserChangePassword", change, "etcdserver: revision of auth store is old")
         .await;
     ends(&nobody.login("alice").await, "UserDelete", json!({"name": "alice"}), DENIED).await;
+
     root.ok("AuthDisable", json!({})).await;
     ends(nobody, "AuthEnable", json!({}), ANONYMOUS).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_revocation_ends_waiting_calls_and_withdraws_their_claims() {
     let world = World::start().await;
     let World { root, alice, .. } = &world;
@@ -66,6 +74,7 @@ async fn a_revocation_ends_waiting_calls_and_withdraws_their_claims() {
         let status = root.http("GET /status", "").await.text().await;
         status.parse::<serde_json::Value>().unwrap()["applied_index"].as_u64().unwrap()
     };
+
     let before = index().await;
     let take = json!({"topic": "shop", "wait_ms": 600_000});
     tokio::join!(alice.fails("TakeWait", take, DENIED), async {
@@ -74,7 +83,7 @@ async fn a_revocation_ends_waiting_calls_and_withdraws_their_claims() {
     });
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_revocation_ends_downloads() {
     let world = World::start().await;
     let World { root, alice, .. } = &world;
@@ -82,36 +91,33 @@ async fn a_revocation_ends_downloads() {
     for key in 0..8 {
         root.ok("Put", json!({"key": format!("bank/{key}"), "value": "v".repeat(1 << 20)})).await;
     }
+
     let range = json!({"key": "bank/", "range_end": "bank0"});
     for (name, request) in [("RangeStream", range), ("Snapshot", json!({}))] {
         root.ok("UserGrantRole", json!({"user": "alice", "role": "root"})).await;
         let mut download = alice.open(name, vec![request]).await;
         download.message().await.unwrap();
+
         root.ok("UserRevokeRole", json!({"name": "alice", "role": "root"})).await;
-        let end = loop {
-            if let Err(status) = download.message().await {
-                break status;
-            }
-        };
-        assert_eq!(end.message(), DENIED, "{name}");
+        assert_eq!(download.end().await.message(), DENIED, "{name}");
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_follower_that_is_behind_uses_the_current_permissions() {
-    let mut world = World::start_with(Cluster::new(3), &[]).await;
-    let status = world.root.http("GET /status", "").await.text().await;
-    let is_first = status.contains(r#""role":"Follower""#);
-    let (paused, running) = if is_first { (0, 1) } else { (1, 0) };
-    world.root.channel = world.cluster.members[running].channel();
-    world.alice.channel = world.cluster.members[paused].channel();
+    let mut world = World::of(Cluster::start(3).await).await;
+    let leader = world.cluster.leader().await;
+    let follower = (leader + 1) % 3;
+    world.root.channel = world.cluster.members[leader].channel();
+    world.alice.channel = world.cluster.members[follower].channel();
     let mut watch = world.alice.watch(&["shop/k"]).await;
 
-    world.cluster.members[paused].process().signal(Signal::STOP);
-    world.close_shop().await;
+    world.cluster.partition(&[follower]);
+    close_shop(&world.root).await;
     world.root.ok("Put", json!({"key": "shop/k"})).await;
     let perm = json!({"permType": 2, "key": "new"});
     world.root.ok("RoleGrantPermission", json!({"name": "shop", "perm": perm})).await;
+
     tokio::join!(
         world.alice.fails("Range", json!({"key": "shop/k"}), DENIED),
         world.alice.fails("Put", json!({"key": "shop/k"}), DENIED),
@@ -119,32 +125,11 @@ async fn a_follower_that_is_behind_uses_the_current_permissions() {
         world.alice.ok("Put", json!({"key": "new"})),
         world.alice.watch(&["new"]),
         async {
-            // During this call, the other requests reach the paused member's socket.
-            world.root.ok("Range", json!({"key": "new"})).await;
-            world.cluster.members[paused].process().signal(Signal::CONT);
+            // Meanwhile, the requests reach the follower, which still has the old permissions.
+            sleep(Duration::from_millis(100)).await;
+            world.cluster.heal();
         }
     );
     let response = watch.watched().await;
     assert!(response.canceled && response.events.is_empty(), "{response:?}");
-}
-
-#[tokio::test]
-async fn a_restarted_member_without_a_quorum_serves_no_anonymous_caller() {
-    let mut world = World::start_with(Cluster::new(2), &[]).await;
-    let marker = world.cluster.members[0].files().join("users-enabled");
-    wait_for("the marker", async || marker.exists().then_some(())).await;
-    world.cluster.members.iter_mut().for_each(|member| member.kill());
-    let member = &mut world.cluster.members[0];
-    member.flags.push("--client-timeout=100".to_owned());
-    member.start();
-    let probe = quorate_cluster::clients::http::Request::new("GET", "/livez");
-    wait_for("the listener", async || probe.send(member.client_port).ok()).await;
-    let nobody = Caller::new(member.channel());
-    for name in ["Status", "MemberList", "Snapshot", "Defragment"] {
-        nobody.call(name, json!({})).await.expect_err(name);
-    }
-    nobody.call("Range", json!({"key": "bank/k", "serializable": true})).await.unwrap_err();
-    for line in ["GET /status", "GET /cluster"] {
-        assert!([401, 503].contains(&nobody.http(line, "").await.status), "{line}");
-    }
 }

@@ -1,0 +1,124 @@
+//! The behaviour of clusters with a small quota.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate_client::{Client, DeleteOptions, Operation, PutOptions, RangeOptions, Txn};
+use quorate_cluster::clients::http::Request;
+use quorate_cluster::process::WAIT_MAX;
+use quorate_cluster::quota::{RETAIN, delete_and_compact, fill, is_no_space, put, wait_for_alarm};
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
+use tokio::time::timeout;
+
+use super::wait_until_published;
+use crate::cluster::Cluster;
+
+const QUOTA: i64 = 30_000;
+
+/// Starts members with a small quota. Returns a client of the first.
+async fn start(count: usize) -> (Cluster, Client) {
+    let quota = format!("--quota-backend-bytes={QUOTA}");
+    let cluster = Cluster::start_with(count, &[&quota, RETAIN]).await;
+    let client = cluster.members[0].client(WAIT_MAX);
+    (cluster, client)
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_kind_of_growth_raises_the_alarm_and_its_removal_clears_it() {
+    let (cluster, client) = start(1).await;
+    let url = cluster.members[0].client_url();
+    let cleared = || wait_for_alarm(&url, false);
+
+    fill(async |n| client.put(format!("k{n}"), "", PutOptions::new()).await).await;
+    delete_and_compact(&client).await;
+    cleared().await;
+
+    fill(async |_| put(&client).await).await;
+    delete_and_compact(&client).await;
+    cleared().await;
+
+    for lease in fill(async |_| client.lease_grant(600).await).await {
+        client.lease_revoke(lease.id).await.unwrap();
+    }
+    cleared().await;
+
+    for n in 1..fill(async |n| client.create_topic(format!("t{n}")).await).await.len() {
+        client.delete_topic(format!("t{n}")).await.unwrap();
+    }
+    cleared().await;
+
+    fill(async |_| client.append("t0", ["m"; 10]).await).await;
+    let taken = client.take_with_ack("t0", 1000, WAIT_MAX, None).await.unwrap();
+    assert!(is_no_space(&put(&client).await));
+    client.ack("t0", taken.iter().map(|message| message.delivery)).await.unwrap();
+    cleared().await;
+    put(&client).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_writers_exceed_the_quota_by_one_request() {
+    let (cluster, client) = start(1).await;
+    let results = join_all((0..100).map(|_| put(&client))).await;
+    assert!(results.iter().all(|result| result.is_ok() || is_no_space(result)));
+
+    let status = cluster.members[0].status().await.unwrap();
+    assert!(results.iter().flatten().count() <= 7, "{status:?}");
+    assert!(QUOTA * 9 / 10 < status.db_size);
+    assert_eq!((status.db_size_in_use, status.db_size_quota), (status.db_size, QUOTA));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_activates_and_disarms_alarms() {
+    let (cluster, client) = start(1).await;
+    let member = &cluster.members[0];
+    let member_id = member.status().await.unwrap().header.unwrap().member_id;
+    let alarm = AlarmType::Nospace.into();
+    let call = async |action: AlarmAction| {
+        let request = AlarmRequest { action: action.into(), member_id, alarm };
+        MaintenanceClient::new(member.channel()).alarm(request).await.unwrap().into_inner().alarms
+    };
+
+    let own = [AlarmMember { member_id, alarm }];
+    assert_eq!(call(AlarmAction::Activate).await, own);
+    assert!(is_no_space(&put(&client).await));
+    assert_eq!(call(AlarmAction::Get).await, own);
+    assert_eq!(call(AlarmAction::Deactivate).await, own);
+    assert_eq!(call(AlarmAction::Deactivate).await, []);
+
+    fill(async |_| put(&client).await).await;
+    for _ in 0..5 {
+        let (written, _) = tokio::join!(put(&client), call(AlarmAction::Deactivate));
+        assert!(is_no_space(&written), "the member still exceeds its quota");
+
+        call(AlarmAction::Deactivate).await;
+        assert_eq!(call(AlarmAction::Get).await, [], "the alarm waits for the next write");
+        assert_eq!(member.send(&Request::new("GET", "/health")).await.status, 200);
+        assert!(is_no_space(&put(&client).await));
+        assert_eq!(call(AlarmAction::Get).await, own);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancelled_requests_keep_their_reservations_until_they_are_applied() {
+    const PENDING: &str = "etcd_server_proposals_pending";
+    let (mut cluster, client) = start(2).await;
+    let write = Txn::new().and_then([Operation::put("k", vec![0; 1000], PutOptions::new())]);
+    let reads = (0..127).map(|_| Operation::get("k", RangeOptions::new().prefix()));
+    let read = Txn::new().and_then(reads.chain([Operation::delete("a", DeleteOptions::new())]));
+    put(&client).await.unwrap();
+    wait_until_published(&cluster).await;
+
+    cluster.members[1].stop().await;
+    let member = &cluster.members[0];
+    for txn in [&write, &read].repeat(10) {
+        timeout(Duration::from_millis(30), client.txn(txn.clone())).await.unwrap_err();
+    }
+    let pending = member.metrics().await.value(PENDING);
+    assert!(pending <= 2.0, "each kind needs the whole capacity");
+
+    cluster.members[1].start().await;
+    client.txn(write).await.unwrap();
+    client.txn(read).await.unwrap();
+}

@@ -1,0 +1,17 @@
+//! The quota, its alarms, and the shares of clients (`docs/operating/quota.md`).
+
+mod admission;
+mod alarms;
+mod streams;
+mod watchers;
+
+use quorate_cluster::wait_for;
+
+use crate::cluster::{Cluster, logs};
+
+/// Waits until all members have published their URLs. They then have no proposal of their own.
+async fn wait_until_published(cluster: &Cluster) {
+    let count = || logs::text().matches("published").count();
+    let look = async || (cluster.members.len() <= count()).then_some(());
+    wait_for("all members have published their URLs", look).await;
+}
