@@ -365,7 +365,8 @@ mod tests {
         /// Returns a connection that belongs to no table.
         pub(crate) fn unlisted() -> Arc<Self> {
             let connections = Connections::new(100, FIRST_CALL_MAX);
-            let slot = connections.open(connections.slots.try_acquire().unwrap(), HOST);
+            let slot =
+                connections.open(connections.slots.clone().try_acquire_owned().unwrap(), HOST);
             slot.connection.clone()
         }
     }

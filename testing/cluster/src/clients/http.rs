@@ -1,9 +1,16 @@
 //! A minimal HTTP/1.1 client that can also send malformed requests.
 
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, Read, Write};
 use std::net::TcpStream;
+use std::pin::Pin;
+use std::task::{Context, Poll};
 use std::thread;
 use std::time::{Duration, Instant};
+
+use futures_util::FutureExt;
+use tokio::io::{
+    AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, ReadBuf,
+};
 
 /// An HTTP response.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,9 +92,18 @@ impl Request {
         answer.or_else(|error| sent.and(Err(error)))
     }
 
-    /// Sends the request without waiting for a response.
-    pub fn abandon(&self, port: u16) -> io::Result<()> {
-        connect(port, self.timeout)?.write_all(&self.bytes())
+    /// Sends the request over an open connection, without blocking the thread.
+    pub async fn send_over(
+        &self,
+        mut stream: impl AsyncRead + AsyncWrite + Send + Unpin,
+    ) -> io::Result<Answer> {
+        let exchange = async {
+            // As in `send`, a response explains a failed write.
+            let sent = stream.write_all(&self.bytes()).await;
+            let answer = receive_answer(&mut stream, self.head.starts_with("HEAD ")).await;
+            answer.or_else(|error| sent.and(Err(error)))
+        };
+        tokio::time::timeout(self.timeout, exchange).await?
     }
 
     /// Returns the encoded request.
@@ -128,34 +144,61 @@ pub fn connect(port: u16, timeout: Duration) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
+/// Like [`receive_answer`], but blocks the thread.
+pub fn read_answer(stream: &mut (impl Read + Send), is_bare: bool) -> io::Result<Answer> {
+    let answer = receive_answer(&mut Blocking(stream), is_bare).now_or_never();
+    answer.expect("a blocking read is never pending")
+}
+
+/// A blocking reader with the interface of an asynchronous one.
+struct Blocking<'a>(&'a mut (dyn Read + Send));
+
+impl AsyncRead for Blocking<'_> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        loop {
+            match self.0.read(buffer.initialize_unfilled()) {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                read => return Poll::Ready(read.map(|count| buffer.advance(count))),
+            }
+        }
+    }
+}
+
 /// Reads one response. `is_bare` means that it has no body, as for HEAD.
-pub fn read_answer(stream: &mut impl Read, is_bare: bool) -> io::Result<Answer> {
+pub async fn receive_answer(
+    stream: &mut (dyn AsyncRead + Send + Unpin),
+    is_bare: bool,
+) -> io::Result<Answer> {
     let other = |what: &str| io::Error::other(format!("invalid HTTP response: {what}"));
     let mut reader = BufReader::new(stream);
     let mut line = String::new();
-    reader.read_line(&mut line)?;
+    reader.read_line(&mut line).await?;
     let status = line.split(' ').nth(1).and_then(|status| status.parse().ok());
     let status = status.ok_or_else(|| other(&format!("{line:?}")))?;
     let mut headers = Vec::new();
     loop {
         line.clear();
-        reader.read_line(&mut line)?;
+        reader.read_line(&mut line).await?;
         let Some((name, value)) = line.trim_end().split_once(": ") else { break };
         headers.push((name.to_ascii_lowercase(), value.to_owned()));
     }
     let length = headers.iter().find(|(name, _)| name == "content-length");
     let length = length.and_then(|(_, length)| length.parse().ok()).filter(|_| !is_bare);
     let mut body = vec![0; length.unwrap_or(0)];
-    reader.read_exact(&mut body)?;
+    reader.read_exact(&mut body).await?;
     let has = |name: &str, value: &str| headers.iter().any(|it| it.0 == name && it.1 == value);
     let has_chunks = has("transfer-encoding", "chunked") && has("content-type", "application/json");
     // A stream of the gateway may never end, so only its first line is read.
     while has_chunks && !is_bare && !body.starts_with(br#"{"result":"#) {
         line.clear();
-        reader.read_line(&mut line)?;
+        reader.read_line(&mut line).await?;
         let length = u64::from_str_radix(line.trim_end(), 16).map_err(|_| other(&line))?;
-        reader.by_ref().take(length).read_to_end(&mut body)?;
-        reader.read_line(&mut line)?;
+        (&mut reader).take(length).read_to_end(&mut body).await?;
+        reader.read_line(&mut line).await?;
         if length == 0 {
             break;
         }

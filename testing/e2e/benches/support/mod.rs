@@ -104,8 +104,9 @@ impl Server {
         match self {
             Self::Quorate => {
                 let path = std::env::var_os("QUORATE_BENCH_BINARY");
-                member.server =
-                    Quorate(path.unwrap_or_else(|| quorate_cluster::programs::program().into()).into());
+                member.server = Quorate(
+                    path.unwrap_or_else(|| quorate_cluster::programs::program().into()).into(),
+                );
             }
             Self::Baseline(path) => member.server = Quorate(path.clone()),
             Self::Etcd(path) => {

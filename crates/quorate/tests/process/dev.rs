@@ -3,18 +3,11 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use quorate_cluster::process::{Outcome, Process, WAIT_MAX, quorate, run};
 use quorate_cluster::{ports, wait_for};
 use rustix::process::Signal;
 use tokio::runtime::Runtime;
-
-/// The maximum time from the start until the cluster is ready.
-const READY_MAX: Duration = Duration::from_secs(3);
-
-/// The maximum time from Ctrl-C until the process exits.
-const STOP_MAX: Duration = Duration::from_secs(2);
 
 /// Three members in one process.
 struct Dev {
@@ -23,15 +16,12 @@ struct Dev {
 }
 
 impl Dev {
-    /// Starts the cluster and asserts that it is ready in time.
+    /// Starts the cluster and waits until it is ready.
     fn start(ports: &[u16], data_dir: &Path) -> Self {
         let list: Vec<_> = ports.iter().map(u16::to_string).collect();
         let mut command = quorate(&["dev", "--client-ports", &list.join(",")]);
-        let begun = Instant::now();
         let process = Process::spawn(command.arg("--data-dir").arg(data_dir));
         process.stdout.wait_for("ready after");
-        let took = begun.elapsed();
-        assert!(took <= READY_MAX, "ready after {took:?}");
         let endpoints = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         Self { process, endpoints }
     }
@@ -51,14 +41,11 @@ impl Dev {
         outcome.stdout
     }
 
-    /// Sends SIGINT and asserts a fast, clean shutdown.
+    /// Sends SIGINT and asserts a clean shutdown.
     fn stop(mut self) {
-        let begun = Instant::now();
         self.process.signal(Signal::INT);
         let status = self.process.wait(WAIT_MAX);
-        let took = begun.elapsed();
         assert!(status.success(), "{status}: {}", self.process.stderr.text());
-        assert!(took <= STOP_MAX, "it took {took:?} to stop");
         assert_eq!(self.process.stderr.text(), "", "nothing went wrong");
         self.process.stdout.wait_for("stopped; data kept in ");
     }

@@ -1,0 +1,5 @@
+//! A few short tests of the real program. `testing/e2e` has the others.
+#![cfg(test)]
+
+mod crashes;
+mod dev;

@@ -1,0 +1,179 @@
+//! One server inside the test, and the ways to reach it.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::FromArgMatches;
+use quorate::settings::{Sources, serve_flags};
+use quorate_client::message::StatusResponse;
+use quorate_client::{Client, Endpoint, Error, Options};
+use quorate_cluster::clients::http::{Answer, Request};
+use quorate_cluster::clients::metrics::Page;
+use quorate_cluster::ports;
+use quorate_cluster::process::WAIT_MAX;
+use quorate_node::Halted;
+use quorate_node::testing::Network;
+use quorate_server::{Host, InitialMember, Memory, Server, ServerConfig};
+use quorate_tls::{Address, Connector};
+use tokio::net::UnixStream;
+use tokio::time::timeout;
+use tonic::transport::Channel;
+
+use super::TOKEN;
+
+/// The settings of a member, and its server while it runs. Changes apply at the next start.
+pub(crate) struct Member {
+    pub(crate) name: String,
+    pub(crate) id: u64,
+    /// The flags of `quorate serve`. A later flag overrides an earlier one.
+    pub(crate) flags: Vec<String>,
+    /// The memory limit in bytes.
+    pub(crate) memory_limit: u64,
+    /// The limit on file descriptors, from which the limit on connections follows.
+    pub(crate) descriptors: usize,
+    /// The path of the socket for clients.
+    pub(crate) socket: PathBuf,
+    network: Network,
+    server: Option<Server>,
+}
+
+impl Member {
+    pub(super) fn new(
+        founder: &InitialMember,
+        initial_cluster: &str,
+        directory: &Path,
+        network: &Network,
+    ) -> Self {
+        let data_dir = directory.join(&founder.name);
+        let socket = data_dir.with_extension("socket");
+        let flags = vec![
+            format!("--name={}", founder.name),
+            format!("--data-dir={}", data_dir.display()),
+            format!("--listen-client-urls=unix://{}", socket.display()),
+            format!("--listen-peer-urls={}", founder.peer_urls[0]),
+            format!("--initial-cluster={initial_cluster}"),
+            format!("--initial-cluster-token={TOKEN}"),
+            "--bcrypt-cost=4".to_owned(),
+        ];
+
+        Self {
+            name: founder.name.clone(),
+            id: founder.id,
+            flags,
+            memory_limit: 8 << 30,
+            descriptors: 20_000,
+            socket,
+            network: network.clone(),
+            server: None,
+        }
+    }
+
+    /// Adds a TCP listener for the next start, and returns its port. Send only small requests.
+    pub(crate) fn listen_on_loopback(&mut self) -> u16 {
+        let port = ports::free();
+        let urls = format!("{},http://127.0.0.1:{port}", self.client_url());
+        self.flags.push(format!("--listen-client-urls={urls}"));
+        port
+    }
+
+    /// Starts the member from its disk, without waiting until it is ready.
+    pub(crate) async fn start(&mut self) {
+        assert!(!self.is_running(), "{} runs already", self.name);
+        let memory = Memory::new(self.memory_limit).expect("the limit is at least 128 MiB");
+        let host = Host::in_memory(self.network.clone(), memory, self.descriptors);
+        self.server = Some(Server::start(self.config(), host).await.unwrap());
+    }
+
+    /// Reads the flags as `quorate serve` does, and binds the sockets for clients.
+    fn config(&self) -> ServerConfig {
+        // The variables in the environment of the test must not configure its members.
+        let command = serve_flags().mut_args(|flag| flag.env(None));
+        let command = command.no_binary_name(true).args_override_self(true);
+        let matches = command.try_get_matches_from(&self.flags).unwrap();
+        let settings = Sources::from_arg_matches(&matches).unwrap().read(&matches).unwrap();
+
+        let mut plan = settings.plan().unwrap();
+        plan.peer_urls.clear();
+        plan.bind().unwrap();
+        plan.load().unwrap()
+    }
+
+    /// Waits until the member has caught up and serves.
+    pub(crate) async fn wait_until_ready(&self) {
+        let is_ready = timeout(WAIT_MAX, self.server().ready()).await;
+        assert_eq!(is_ready, Ok(true), "{} is not ready", self.name);
+    }
+
+    /// Stops the member at once, without a transfer of its leadership. Its active calls fail.
+    pub(crate) async fn stop(&mut self) {
+        let server = self.server.take().expect("the member runs");
+        assert_eq!(server.stop().await, Halted::Requested);
+    }
+
+    pub(crate) fn server(&self) -> &Server {
+        self.server.as_ref().expect("the member runs")
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        self.server.is_some()
+    }
+
+    /// Returns true if the member is the leader, and a majority confirms that.
+    pub(super) async fn is_confirmed_leader(&self) -> bool {
+        let Some(server) = self.server.as_ref().filter(|server| server.is_leader()) else {
+            return false;
+        };
+        let is_ready = timeout(Duration::from_millis(100), server.ready()).await;
+        is_ready == Ok(true) && server.is_leader()
+    }
+
+    pub(crate) fn client_url(&self) -> String {
+        format!("unix://{}", self.socket.display())
+    }
+
+    pub(crate) fn endpoint(&self) -> Endpoint {
+        self.client_url().parse().unwrap()
+    }
+
+    /// Returns a client that connects only to this member.
+    pub(crate) fn client(&self, timeout: Duration) -> Client {
+        let options = Options::new().connect_timeout(timeout).request_timeout(timeout);
+        Client::connect([self.client_url()], options).unwrap()
+    }
+
+    /// Returns a gRPC channel with its own connection, for calls without retries.
+    pub(crate) fn channel(&self) -> Channel {
+        Channel::from_static("http://localhost").connect_with_connector_lazy(self.connector())
+    }
+
+    /// Returns a connector that reaches this member, whatever the URL.
+    pub(crate) fn connector(&self) -> Connector {
+        Connector::new(None).at(Address::Unix(self.socket.to_str().unwrap()))
+    }
+
+    /// Opens a connection for raw bytes.
+    pub(crate) async fn connect(&self) -> UnixStream {
+        UnixStream::connect(&self.socket).await.unwrap()
+    }
+
+    /// Sends an HTTP/1 request on a new connection, and returns the response.
+    pub(crate) async fn send(&self, request: &Request) -> Answer {
+        let answer = request.send_over(self.connect().await).await;
+        answer.unwrap_or_else(|error| panic!("{} sent no response: {error}", self.name))
+    }
+
+    pub(crate) async fn status(&self) -> Result<StatusResponse, Error> {
+        self.client(Duration::from_secs(1)).status(&self.endpoint()).await
+    }
+
+    pub(crate) async fn metrics(&self) -> Page {
+        let answer = self.send(&Request::new("GET", "/metrics")).await;
+        assert_eq!(answer.status, 200, "{answer:?}");
+        Page::parse(&answer.body)
+    }
+
+    /// Polls the metrics until a condition holds.
+    pub(crate) async fn metrics_where(&self, what: &str, holds: impl Fn(&Page) -> bool) -> Page {
+        quorate_cluster::wait_for(what, async || Some(self.metrics().await).filter(&holds)).await
+    }
+}

@@ -1,0 +1,14 @@
+//! Tests of whole servers that run inside the test, on a paused clock. See [`cluster`].
+#![cfg(test)]
+
+mod access;
+mod availability;
+mod cluster;
+mod coordination;
+mod gateway;
+mod metrics;
+mod queue;
+mod rest;
+mod hostile_clients;
+mod limits;
+mod timeouts;
