@@ -3,16 +3,16 @@
 //! The program aborts if any task panics. In a test, tokio would only end that task. A test of bad
 //! input could then take the closed connection for a rejection, and pass.
 
-use std::cell::Cell;
-use std::sync::Once;
+use std::sync::{Mutex, Once};
 use std::{panic, thread};
 
-thread_local! {
-    static HAS_PANICKED: Cell<bool> = const { Cell::new(false) };
-}
+use tokio::runtime::{Handle, Id};
 
-/// A guard that fails the test on drop if a task on its thread has panicked.
-pub(super) struct PanicCheck(());
+/// The runtimes in which a task has panicked. Each test has its own runtime.
+static PANICKED: Mutex<Vec<Id>> = Mutex::new(Vec::new());
+
+/// A guard that fails the test on drop if one of its tasks has panicked.
+pub(super) struct PanicCheck(Id);
 
 impl PanicCheck {
     pub(super) fn new() -> Self {
@@ -20,25 +20,27 @@ impl PanicCheck {
         HOOK.call_once(|| {
             let report = panic::take_hook();
             panic::set_hook(Box::new(move |info| {
-                HAS_PANICKED.set(true);
+                if let Ok(runtime) = Handle::try_current() {
+                    PANICKED.lock().unwrap().push(runtime.id());
+                }
                 report(info);
             }));
         });
 
-        HAS_PANICKED.set(false);
-        Self(())
+        Self(Handle::current().id())
     }
 }
 
 impl Drop for PanicCheck {
     fn drop(&mut self) {
-        assert!(thread::panicking() || !HAS_PANICKED.get(), "a task has panicked; see above");
+        let has_panicked = PANICKED.lock().unwrap().contains(&self.0);
+        assert!(thread::panicking() || !has_panicked, "a task has panicked; see above");
     }
 }
 
 #[tokio::test]
-async fn a_panic_in_a_task_fails_the_test() {
+async fn a_panic_fails_the_test_even_on_a_blocking_thread() {
     let check = PanicCheck::new();
-    tokio::spawn(async { panic!("a bug in the server") }).await.unwrap_err();
+    tokio::task::spawn_blocking(|| panic!("a bug in the server")).await.unwrap_err();
     panic::catch_unwind(|| drop(check)).unwrap_err();
 }

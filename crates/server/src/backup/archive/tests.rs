@@ -63,6 +63,8 @@ impl Source {
     fn new(history: u64, key: Key) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let location = Location::parse(directory.path().to_str().unwrap()).unwrap();
+        // These tests lose no power, and would spend most of their time in syncs.
+        let location = Location { store: Arc::new(LocalFileSystem::new()), ..location };
         let runtime = Builder::new_current_thread().build().unwrap();
         let (archive, (state, blocks, digests)) =
             (Archive::new(&location, history, key), Default::default());
