@@ -1,0 +1,16 @@
+//! End-to-end tests of the commands and of operating a cluster. They may run in parallel.
+
+#![cfg(test)]
+
+mod configuration;
+mod coordination;
+mod disaster;
+mod doctor;
+mod membership;
+mod metrics;
+mod move_leader;
+mod repl;
+mod reports;
+mod single_member;
+mod unread_responses;
+mod watch;

@@ -1,0 +1,137 @@
+//! Lints and renders the Helm chart. `compat/run suite chart` also installs it and runs its pods.
+
+use std::fs;
+use std::process::Command;
+
+use quorate_cluster::process::{Outcome, quorate, run_command};
+use quorate_cluster::programs::require;
+use yaml_rust2::{Yaml, YamlLoader};
+
+const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/helm/quorate");
+
+/// Runs helm in the folder of the chart.
+fn helm(line: &str) -> Outcome {
+    let program = require("QUORATE_TEST_HELM", &["helm"], "install it");
+    run_command(Command::new(program).args(line.split_whitespace()).current_dir(CHART))
+}
+
+fn render(flags: &str) -> Vec<Yaml> {
+    let outcome = helm(&format!("template quorate . --namespace test {flags}"));
+    assert_eq!(outcome.code, Some(0), "{}", outcome.stderr);
+    YamlLoader::load_from_str(&outcome.stdout).unwrap()
+}
+
+/// Returns the `spec` of the first object of a kind.
+fn spec<'a>(objects: &'a [Yaml], kind: &str) -> &'a Yaml {
+    &objects.iter().find(|object| object["kind"].as_str() == Some(kind)).expect(kind)["spec"]
+}
+
+#[test]
+fn the_chart_has_the_version_of_the_program() {
+    let text = fs::read_to_string(format!("{CHART}/Chart.yaml")).unwrap();
+    let chart = &YamlLoader::load_from_str(&text).unwrap()[0];
+    for key in ["version", "appVersion"] {
+        assert_eq!(chart[key].as_str(), Some(env!("CARGO_PKG_VERSION")), "{key}");
+    }
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn each_variant_passes_the_lint() {
+    for file in fs::read_dir(format!("{CHART}/ci")).unwrap() {
+        let name = file.unwrap().file_name();
+        let line = format!("lint --strict . --values ci/{}", name.display());
+        let outcome = helm(&line);
+        assert_eq!(outcome.code, Some(0), "{line}: {outcome:?}");
+    }
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn wrong_values_are_rejected() {
+    for (value, reason) in [
+        ("replicaCount=2", "replicaCount"),
+        ("replicas=3", "replicas"),
+        ("upgradeDelay=nevr", "upgradeDelay"),
+        ("persistence.enabled=false", "persistence"),
+        ("auth.client.useAutoTLS=true", "useAutoTLS"),
+        ("auth.client.enableAuthentication=true", "set auth.client.secureTransport"),
+        ("auth.peer.existingSecret=own", "set auth.peer.secureTransport"),
+        ("auth.certManager.enabled=true", "nothing to issue"),
+        ("auth.rbac.create=false,auth.rbac.rootPassword=secret", "has no effect"),
+        ("metrics.prometheusRule.enabled=true", "set metrics.serviceMonitor.enabled"),
+    ] {
+        let outcome = helm(&format!("template . --set {value}"));
+        assert!(outcome.code == Some(1) && outcome.stderr.contains(reason), "{value}: {outcome:?}");
+    }
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn the_values_of_a_parent_chart_have_an_effect() {
+    let objects = render(
+        "--set enabled=true,persistence.enabled=true,auth.rbac.existingSecretPasswordKey= \
+         --set global.imageRegistry=mirror,global.defaultStorageClass=fast \
+         --set global.imagePullSecrets[0]=first,global.imagePullSecrets[1].name=second",
+    );
+    let (members, hook) = (spec(&objects, "StatefulSet"), spec(&objects, "Job"));
+    let claim = &members["volumeClaimTemplates"][0]["spec"];
+    assert_eq!(claim["storageClassName"].as_str(), Some("fast"));
+    for pod in [members, hook].map(|owner| &owner["template"]["spec"]) {
+        let secrets = [0, 1].map(|at| pod["imagePullSecrets"][at]["name"].as_str());
+        assert_eq!(secrets, [Some("first"), Some("second")]);
+        assert!(pod["containers"][0]["image"].as_str().unwrap().starts_with("mirror/quorate:"));
+        assert!(format!("{pod:?}").contains("root-password"));
+    }
+}
+
+/// A member would ignore a variable that the chart misspells.
+#[test]
+#[ignore = "needs helm"]
+fn the_program_knows_each_variable() {
+    let objects = render("--values ci/custom-values.yaml");
+    for (kind, command) in [("StatefulSet", "serve --help"), ("Job", "options")] {
+        let help = run_command(&mut quorate(&Vec::from_iter(command.split(' ')))).stdout;
+        let words: Vec<_> = help.split([' ', '\n', '=', ']']).collect();
+        let variables = &spec(&objects, kind)["template"]["spec"]["containers"][0]["env"];
+        let names = variables.as_vec().unwrap().iter().map(|entry| entry["name"].as_str().unwrap());
+        for name in names.filter(|name| name.starts_with("QUORATE_")) {
+            assert!(words.contains(&name), "'quorate {command}' has no variable {name}");
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn scaling_restarts_no_pod() {
+    let three = render("");
+    let five = render("--set replicaCount=5");
+    let [three, five] = [&three, &five].map(|objects| spec(objects, "StatefulSet"));
+    assert_eq!([&three["replicas"], &five["replicas"]].map(Yaml::as_i64), [Some(3), Some(5)]);
+    assert_eq!(three["template"], five["template"]);
+}
+
+/// The tests with pods have neither evictions, nor network policies, nor Prometheus.
+#[test]
+#[ignore = "needs helm"]
+fn policies_and_monitoring_select_the_members() {
+    let objects = render("--values ci/cert-manager-values.yaml");
+    let members = &spec(&objects, "StatefulSet")["template"]["metadata"]["labels"];
+    assert_ne!(members, &spec(&objects, "Job")["template"]["metadata"]["labels"]);
+    let (policy, monitor) = (spec(&objects, "NetworkPolicy"), spec(&objects, "ServiceMonitor"));
+    assert_eq!(policy["ingress"][0]["ports"][0]["port"].as_i64(), Some(2380));
+    for selector in [
+        &spec(&objects, "PodDisruptionBudget")["selector"],
+        &policy["podSelector"],
+        &policy["ingress"][0]["from"][0]["podSelector"],
+        &monitor["selector"],
+    ] {
+        let labels = selector["matchLabels"].as_hash().unwrap();
+        assert_eq!(labels.len(), members.as_hash().unwrap().len());
+        assert!(labels.iter().all(|(key, value)| &members[key.as_str().unwrap()] == value));
+    }
+    let job = monitor["endpoints"][0]["relabelings"][0]["replacement"].as_str().unwrap();
+    for rule in spec(&objects, "PrometheusRule")["groups"][0]["rules"].as_vec().unwrap() {
+        assert!(rule["expr"].as_str().unwrap().contains(&format!("job=\"{job}\"")), "{rule:?}");
+    }
+}

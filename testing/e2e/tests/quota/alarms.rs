@@ -1,0 +1,135 @@
+//! The behaviour of clusters with a small quota.
+
+use quorate_client::{Client, DeleteOptions, Operation, PutOptions, RangeOptions, Txn};
+use quorate_cluster::clients::http::Request;
+use quorate_cluster::process::{Process, WAIT_MAX, run, run_command};
+use quorate_cluster::quota::{
+    NO_SPACE, RETAIN, delete_and_compact, fill, is_no_space, put, wait_for_alarm,
+};
+use quorate_cluster::{Cluster, Member, wait_for};
+use quorate_proto::etcdserverpb::PutRequest;
+use quorate_proto::etcdserverpb::kv_client::KvClient;
+
+const SMALL: i64 = 30_000;
+const LARGE: i64 = 10_000_000;
+
+fn set_quota(member: &mut Member, quota: i64) {
+    member.flags = vec![format!("--quota-backend-bytes={quota}"), RETAIN.into()];
+}
+
+/// Starts one member for each quota. Returns a client of the first.
+fn start(quotas: &[i64]) -> (Cluster, Client) {
+    let mut cluster = Cluster::new(quotas.len());
+    cluster.members.iter_mut().zip(quotas).for_each(|(member, quota)| set_quota(member, *quota));
+    cluster.start_all();
+    let client = cluster.members[0].client(WAIT_MAX);
+    (cluster, client)
+}
+
+#[tokio::test]
+async fn a_full_member_rejects_only_new_data_and_restarts() {
+    let (mut cluster, client) = start(&[SMALL]);
+    let member = &mut cluster.members[0];
+    let port = member.client_port;
+    let send =
+        |method, path: &str| Request::new(method, path).body(r#"{"value":1}"#).send(port).unwrap();
+    let once = |key| {
+        let request = Request::new("PUT", "/kv/a?ttl=600").header("Idempotency-Key", key);
+        request.body(r#"{"value":1}"#).send(port).unwrap()
+    };
+    let (first, lease) = (once("first"), client.lease_grant(600).await.unwrap().id);
+    fill(async |_| put(&client).await).await;
+    member.process().stderr.wait_for("or raise --quota-backend-bytes");
+    member.kill();
+    member.start();
+    member.wait_until_ready();
+
+    assert!(first.status < 300, "{first:?}");
+    assert_eq!(once("first").parts(), first.parts());
+    let lock = send("POST", &format!("/lock/l?lease={lease:x}"));
+    for answer in [once("second"), send("PUT", "/kv/b"), lock] {
+        assert!(answer.status == 507 && answer.body.contains(NO_SPACE), "{answer:?}");
+    }
+    let plain = PutRequest { key: "k".into(), ..PutRequest::default() };
+    assert_eq!(KvClient::new(member.channel()).put(plain).await.unwrap_err().message(), NO_SPACE);
+    let nested = Txn::new().or_else([Operation::put("k", "", PutOptions::new())]);
+    assert!(is_no_space(&client.txn(Txn::new().and_then([Operation::txn(nested)])).await));
+    client.txn(Txn::new().and_then([Operation::delete("a", DeleteOptions::new())])).await.unwrap();
+    assert_eq!(client.get("k", RangeOptions::new()).await.unwrap().count, 1);
+    let probe = |path| Request::new("GET", path).send(port).unwrap().status;
+    assert_eq!(["/health", "/health?exclude=NOSPACE", "/readyz"].map(probe), [503, 200, 200]);
+    let status = send("GET", "/status").json();
+    assert_eq!(status["availability"], "serving");
+    assert!(status["problems"].to_string().contains("n1 exceeds its quota"), "{status}");
+    let url = member.client_url();
+    let shown = run(&["status", "--endpoints", &url]);
+    let id = member.status().await.unwrap().header.unwrap().member_id;
+    let alarm = format!("member {id:x} has alarm NOSPACE: writes are rejected");
+    assert!(shown.stdout.contains(&alarm), "{shown:?}");
+    for advice in [shown.stderr, run(&["put", "k", "v", "--endpoints", &url]).stderr] {
+        for text in ["if a member's disk is full", "quorate compact", "--quota-backend-bytes"] {
+            assert!(advice.contains(text), "{advice}");
+        }
+    }
+    let json = run(&["status", "-w", "json", "--endpoints", &url]).stdout;
+    assert!(json.contains(&format!("memberID:{id} alarm:NOSPACE")), "{json}");
+
+    member.kill();
+    set_quota(member, LARGE);
+    member.start();
+    member.wait_until_ready();
+    wait_for_alarm(&member.client_url(), false).await;
+    put(&client).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_alarm_of_a_dead_or_removed_member_is_cleared() {
+    let (mut cluster, client) = start(&[LARGE, LARGE, SMALL]);
+    let id = cluster.members[2].status().await.unwrap().header.unwrap().member_id;
+    fill(async |_| put(&client).await).await;
+    cluster.members[2].kill();
+    assert!(is_no_space(&put(&client).await));
+    delete_and_compact(&client).await;
+    wait_for_alarm(&cluster.members[0].client_url(), false).await;
+
+    cluster.members[2].start();
+    cluster.members[2].wait_until_ready();
+    fill(async |_| put(&client).await).await;
+    wait_for("the member is removed", async || client.member_remove(id).await.ok()).await;
+    wait_for_alarm(&cluster.members[0].client_url(), false).await;
+    put(&client).await.unwrap();
+}
+
+#[tokio::test]
+async fn saved_replies_are_trimmed_and_sustain_no_alarm() {
+    let (cluster, client) = start(&[LARGE]);
+    let take = |key: u32| {
+        let request = Request::new("GET", "/message/t").header("Idempotency-Key", &key.to_string());
+        request.send(cluster.members[0].client_port).unwrap().status
+    };
+    client.create_topic("t").await.unwrap();
+    for key in 0..18 {
+        client.append("t", [vec![b'm'; 1_000_000]]).await.unwrap();
+        assert_eq!(take(key), 200);
+    }
+    wait_for("the oldest reply is evicted", async || (take(0) == 410).then_some(())).await;
+    assert_eq!(take(17), 200);
+    assert!(LARGE / 4 < cluster.members[0].status().await.unwrap().db_size);
+}
+
+#[tokio::test]
+async fn the_quota_follows_the_memory_limit() {
+    let mut cluster = Cluster::new(1);
+    let member = &mut cluster.members[0];
+    let refused = run_command(member.command().env("QUORATE_MEMORY_LIMIT", "512"));
+    assert!(refused.stderr.contains("use a number of bytes"), "{refused:?}");
+    for (quota, expected, warns) in [(0, 160 << 20, false), (1 << 30, 1 << 30, true)] {
+        set_quota(member, quota);
+        let process = Process::spawn(member.command().env("QUORATE_MEMORY_LIMIT", "536870912"));
+        member.process = Some(process);
+        member.wait_until_ready();
+        assert_eq!(member.status().await.unwrap().db_size_quota, expected);
+        assert_eq!(member.process().stderr.text().contains("does not fit"), warns);
+        member.kill();
+    }
+}

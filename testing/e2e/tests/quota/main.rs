@@ -1,0 +1,13 @@
+//! End-to-end tests of the quota and its alarms (`docs/operating/quota.md`).
+
+#![cfg(test)]
+
+mod alarms;
+mod backups;
+mod bodies;
+mod history;
+mod large_ranges;
+mod memory;
+mod requests;
+mod resident;
+mod responses;

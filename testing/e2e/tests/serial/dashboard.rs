@@ -1,0 +1,323 @@
+//! The dashboard at `/`: its HTTP responses, and its behaviour in a real browser during a failover.
+
+use std::io::Write;
+use std::net::TcpStream;
+use std::time::{Duration, Instant};
+
+use quorate_cluster::clients::browser::{Browser, Screenshots};
+use quorate_cluster::clients::http::Request;
+use quorate_cluster::clients::writer::Writer;
+use quorate_cluster::process::{Process, WAIT_MAX, quorate};
+use quorate_cluster::{Cluster, Member, exclusive, ports};
+use quorate_proto::etcdserverpb::LeaseGrantRequest;
+use quorate_proto::etcdserverpb::lease_client::LeaseClient;
+use rustix::process::Signal;
+use serde_json::Value;
+use tokio::runtime::Runtime;
+
+#[test]
+fn the_page_is_served_with_its_headers() {
+    let _guard = exclusive();
+    let cluster = Cluster::start(1);
+    let port = cluster.members[0].client_port;
+    for (path, kind) in [
+        ("/", "text/html; charset=utf-8"),
+        ("/dashboard/app.js", "text/javascript; charset=utf-8"),
+        ("/dashboard/model.js", "text/javascript; charset=utf-8"),
+        ("/dashboard/charts.js", "text/javascript; charset=utf-8"),
+        ("/dashboard/style.css", "text/css; charset=utf-8"),
+        ("/dashboard/icon.svg", "image/svg+xml"),
+    ] {
+        let answer = Request::new("GET", path).send(port).unwrap();
+        assert_eq!(answer.status, 200, "{path}");
+        assert_eq!(answer.header("content-type"), Some(kind), "{path}");
+        assert_eq!(answer.header("cache-control"), Some("no-cache"), "{path}");
+        assert_eq!(answer.header("x-content-type-options"), Some("nosniff"), "{path}");
+        let policy = answer.header("content-security-policy").unwrap();
+        assert!(policy.starts_with("default-src 'none'; script-src 'self';"), "{policy}");
+        assert!(policy.contains("frame-ancestors 'none'"), "{policy}");
+    }
+    let post = Request::new("POST", "/").body("").send(port).unwrap();
+    assert_eq!(post.status, 405);
+    let missing = Request::new("GET", "/dashboard/none.js").send(port).unwrap();
+    assert_eq!(missing.status, 404);
+}
+
+/// Waits until a member knows the names and URLs of all members. Each publishes its own when ready.
+fn wait_for_names(member: &Member) {
+    let begun = Instant::now();
+    let is_known = |member: &Value| member["name"] != "" && !member["status"].is_null();
+    while !cluster_at(member)["members"].as_array().unwrap().iter().all(is_known) {
+        assert!(begun.elapsed() < WAIT_MAX, "{}", cluster_at(member));
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+/// Returns a member's response to `GET /cluster`.
+fn cluster_at(member: &Member) -> Value {
+    let answer = Request::new("GET", "/cluster").send(member.client_port).unwrap();
+    assert_eq!(answer.status, 200, "{answer:?}");
+    assert_eq!(answer.header("content-type"), Some("application/json"));
+    answer.json()
+}
+
+#[test]
+fn a_member_collects_the_status_of_all_members() {
+    let _guard = exclusive();
+    let mut cluster = Cluster::start(3);
+    wait_for_names(&cluster.members[0]);
+    let seen = cluster_at(&cluster.members[0]);
+    let members = seen["members"].as_array().unwrap();
+    let names: Vec<_> = members.iter().map(|member| member["name"].as_str().unwrap()).collect();
+    assert_eq!(names, ["n1", "n2", "n3"]);
+    assert_eq!(seen["asked"], members[0]["id"]);
+    for (member, index) in members.iter().zip(0..) {
+        assert_eq!(member["status"]["id"], member["id"], "{member}");
+        assert_eq!(member["client_urls"][0], cluster.members[index].client_url());
+        assert!(member.get("error").is_none(), "{member}");
+    }
+    let leaders = members.iter().filter(|member| member["status"]["role"] == "Leader").count();
+    assert_eq!(leaders, 1, "{seen}");
+
+    // One member is killed and one hangs. The third must report both promptly.
+    cluster.members[1].kill();
+    cluster.members[2].process().signal(Signal::STOP);
+    let mut seen = cluster_at(&cluster.members[0]);
+    // The previous result is cached briefly, and the first cause is the lost connection.
+    let begun = Instant::now();
+    while !seen["members"][1]["error"].to_string().contains("Connection refused")
+        || !seen["members"][2]["error"].is_string()
+    {
+        assert!(begun.elapsed() < WAIT_MAX, "{seen}");
+        seen = cluster_at(&cluster.members[0]);
+    }
+    assert!([1, 2].iter().all(|index| seen["members"][index]["status"].is_null()), "{seen}");
+    assert_eq!(seen["members"][0]["status"]["name"], "n1");
+    cluster.members[2].process().signal(Signal::CONT);
+}
+
+/// The status includes keys from the log, so other origins must not read it.
+#[test]
+fn only_member_origins_may_read_the_status() {
+    let _guard = exclusive();
+    let cluster = Cluster::start(3);
+    wait_for_names(&cluster.members[0]);
+    let port = cluster.members[0].client_port;
+    for path in ["/cluster", "/status", "/health"] {
+        let allowed = |origin: &str| {
+            let answer = Request::new("GET", path).header("origin", origin).send(port).unwrap();
+            assert_eq!(answer.header("vary"), Some("origin"), "{path}");
+            answer.header("access-control-allow-origin").map(str::to_owned)
+        };
+        let sibling = cluster.members[2].client_url();
+        assert_eq!(allowed(&sibling), Some(sibling), "{path}");
+        assert_eq!(allowed("http://elsewhere.example"), None, "{path}");
+    }
+}
+
+/// A JavaScript expression for the roles in the table, in member order.
+const ROLES: &str = "[...document.querySelectorAll('#member-table tbody tr')] \
+                     .map((line) => line.dataset.role)";
+
+/// Returns a JavaScript expression for the text of an element.
+fn text_of(id: &str) -> String {
+    format!("document.getElementById('{id}').textContent")
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn the_page_follows_the_death_of_a_leader() {
+    let _guard = exclusive();
+    let mut browser = Browser::start();
+    let runtime = Runtime::new().unwrap();
+    let mut cluster = Cluster::start_slow(3);
+    wait_for_names(&cluster.members[0]);
+    let leader = runtime.block_on(cluster.leader());
+    let (queried, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let writer = Writer::start(&runtime, &cluster);
+    let screenshots = Screenshots::open();
+    browser.size(1200, 1700);
+    browser.open(&format!("{}/", cluster.members[queried].client_url()));
+
+    browser.wait_for(&format!(
+        "{ROLES}.length === 3 && {ROLES}.filter((role) => role === 'leader').length === 1 \
+         && {ROLES}[{leader}] === 'leader'"
+    ));
+    browser.wait_for(&format!("{} === 'Healthy'", text_of("health-word")));
+    browser
+        .wait_for("document.querySelector('#log-table tr[data-committed] td').textContent === '*'");
+    for plot in ["throughput", "latency"] {
+        browser.wait_for(&format!("document.querySelector('#{plot} .line')"));
+        browser.wait_for(&format!("parseFloat({}) > 0", text_of(&format!("{plot}-now"))));
+    }
+    let _watch = runtime.block_on(watch_and_grant_leases(&cluster.members[other]));
+    let cells = format!("document.querySelector('#watcher-table tbody').rows[{other}].cells");
+    browser
+        .wait_for(&format!("[...{cells}].slice(1).map((c) => c.textContent).join() === '1,0,0,2'"));
+    is_usable_by_keyboard(&mut browser);
+    screenshots.settle(50);
+    pictures(&screenshots, &mut browser, "before");
+
+    // Pause the leader first. After a kill, the failover would be too fast to observe.
+    cluster.members[leader].process().signal(Signal::STOP);
+    browser.wait_for(&format!("{ROLES}[{leader}] === 'down'"));
+    browser.wait_for(&format!("{} === 'No leader'", text_of("health-word")));
+    screenshots.settle(1);
+    pictures(&screenshots, &mut browser, "during");
+    cluster.members[leader].kill();
+    browser.wait_for(&format!(
+        "{ROLES}.filter((role) => role === 'leader').length === 1 && {ROLES}[{leader}] === 'down'"
+    ));
+    browser.wait_for(&format!("{} === 'Degraded'", text_of("health-word")));
+    let events = browser.text(&text_of("elections"));
+    assert!(events.contains("does not answer."), "{events}");
+    assert!(events.contains("without a leader."), "{events}");
+    // The event is also announced to screen readers.
+    let news = browser.text(&text_of("news"));
+    assert!(news.contains("leads in term"), "{news}");
+    screenshots.settle(8);
+    pictures(&screenshots, &mut browser, "after");
+
+    // If the member that served the page dies, the page polls the remaining member.
+    cluster.members[queried].kill();
+    browser.wait_for(&format!(
+        "{}.startsWith('seen by {},')",
+        text_of("seen-from"),
+        cluster.members[other].name
+    ));
+    browser.wait_for(&format!("{} === 'No leader'", text_of("health-word")));
+    cluster.members[other].kill();
+    browser.wait_for(&format!("{} === 'No member answers'", text_of("health-word")));
+    assert_eq!(browser.errors(), [""; 0]);
+    writer.stop(&runtime);
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn the_page_shows_an_alarm_instead_of_healthy() {
+    let _guard = exclusive();
+    let mut browser = Browser::start();
+    let mut cluster = Cluster::new(1);
+    cluster.members[0].flags.push("--quota-backend-bytes=100000".to_owned());
+    cluster.start_all();
+    let member = &cluster.members[0];
+    browser.open(&format!("{}/", member.client_url()));
+    browser.wait_for(&format!("{} === 'Healthy'", text_of("health-word")));
+    let value = format!("{{\"value\":\"{}\"}}", "x".repeat(60_000));
+    for key in ["/kv/a", "/kv/b", "/kv/c"] {
+        Request::new("PUT", key).body(value.clone()).send(member.client_port).unwrap();
+    }
+    browser.wait_for(&format!("{}.includes('n1 exceeds its quota')", text_of("problems")));
+    assert_eq!(browser.text(&text_of("health-word")), "Degraded");
+}
+
+/// Grants two leases, and returns the connection of one idle watcher.
+async fn watch_and_grant_leases(member: &Member) -> TcpStream {
+    let mut leases = LeaseClient::new(member.channel());
+    for id in [1, 2] {
+        leases.lease_grant(LeaseGrantRequest { id, ttl: 600 }).await.unwrap();
+    }
+    let mut watch = TcpStream::connect(("127.0.0.1", member.client_port)).unwrap();
+    watch.write_all(b"GET /watch?prefix=idle HTTP/1.1\r\nhost: test\r\n\r\n").unwrap();
+    watch
+}
+
+/// Asserts that the keyboard reaches every control in a logical order, with a visible focus.
+fn is_usable_by_keyboard(browser: &mut Browser) {
+    let mut path = Vec::new();
+    for _ in 0..17 {
+        browser.press("Tab");
+        let focused = "document.activeElement.id || document.activeElement.textContent";
+        path.push(browser.text(focused));
+    }
+    let expected = [
+        "Skip to the content",
+        "pause",
+        "Overview",
+        "Keys",
+        "Leases",
+        "Locks",
+        "Topics",
+        "Users",
+        "Usage",
+        "Alarms and backups",
+        "n1",
+        "n2",
+        "n3",
+        "elections",
+        "throughput",
+        "latency",
+        "/cluster",
+    ];
+    assert_eq!(path, expected);
+    let outline = "getComputedStyle(document.activeElement).outlineStyle";
+    assert_eq!(browser.text(outline), "solid", "the focus can be seen");
+
+    browser.value("document.querySelector('#member-table button').focus()");
+    for (key, name) in [("ArrowDown", "n2"), ("ArrowUp", "n1"), ("ArrowUp", "n3")] {
+        browser.press(key);
+        assert_eq!(browser.text("document.activeElement.textContent"), name, "{key}");
+        let title = browser.text(&text_of("log-title"));
+        assert_eq!(title, format!("Latest log entries on {name}"));
+    }
+    browser.value("document.getElementById('pause').focus()");
+    browser.press("Enter");
+    assert_eq!(browser.text(&text_of("pause")), "Resume");
+    browser.press("Enter");
+    browser.wait_for(&format!("{} === 'Pause'", text_of("pause")));
+    browser.value("document.activeElement.blur()");
+}
+
+/// Saves light and dark screenshots of the page, if they are enabled.
+fn pictures(screenshots: &Screenshots, browser: &mut Browser, moment: &str) {
+    if screenshots.folder().is_none() {
+        return;
+    }
+    for colours in ["light", "dark"] {
+        browser.colours(colours);
+        screenshots.keep(browser, &format!("dashboard-{moment}-{colours}"));
+    }
+    browser.colours("light");
+}
+
+#[test]
+fn serve_has_no_controls() {
+    let _guard = exclusive();
+    let status = Request::new("GET", "/status").send(Cluster::start(1).members[0].client_port);
+    assert_eq!(status.unwrap().json().get("controls_url"), None);
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn the_dashboard_of_dev_stops_starts_and_isolates_members() {
+    let _guard = exclusive();
+    let mut browser = Browser::start();
+    let (directory, ports) = (tempfile::tempdir().unwrap(), [(); 3].map(|()| ports::free_pair()));
+    let list = ports.map(|port| port.to_string()).join(",");
+    let mut command = quorate(&["dev", "--election-timeout=2s", "--client-ports", &list]);
+    let dev = Process::spawn(command.arg("--data-dir").arg(directory.path()));
+    dev.stdout.wait_for("ready after");
+    browser.open(&format!("http://127.0.0.1:{}/", ports[0]));
+    let set = |browser: &mut Browser, name: &str, state: &str| {
+        let button = format!("document.getElementById('{name}-{state}')");
+        browser.wait_for(&button);
+        browser.value(&format!("{button}.click()"));
+        browser.wait_for(&format!("{button}.ariaPressed === 'true'"));
+    };
+    let leader = "document.querySelector('tr[data-role=leader] button')?.textContent";
+    let health = |state| format!("document.getElementById('health').dataset.health === '{state}'");
+    browser.wait_for(&health("well"));
+    let first = browser.text(leader);
+    set(&mut browser, &first, "isolated");
+    browser.wait_for(&format!("![undefined, '{first}'].includes({leader})"));
+    browser.wait_for(&format!("{}.includes('{first} does not follow it')", text_of("health-why")));
+    ["dev2", "dev1", "dev3"].into_iter().for_each(|name| set(&mut browser, name, "stopped"));
+    assert!(ports.iter().all(|port| TcpStream::connect(("127.0.0.1", *port)).is_err()));
+    browser.wait_for(&health("lost"));
+    // This member did not serve the page, and cannot apply its log, which has the names.
+    set(&mut browser, "dev2", "running");
+    browser.wait_for(&format!("/dev\\d, dev\\d do not answer/.test({})", text_of("health-why")));
+    ["dev1", "dev3"].into_iter().for_each(|name| set(&mut browser, name, "running"));
+    browser.wait_for(&health("well"));
+    assert_eq!(browser.errors(), [""; 0]);
+}

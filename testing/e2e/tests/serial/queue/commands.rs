@@ -1,0 +1,118 @@
+//! Topics on the command line.
+
+use std::io::Write;
+use std::process::Stdio;
+
+use quorate_cluster::Cluster;
+use quorate_cluster::process::{Outcome, Process, quorate, run};
+
+use super::exclusive;
+
+struct Shell {
+    cluster: Cluster,
+}
+
+impl Shell {
+    fn at(&self, member: usize, arguments: &[&str]) -> Outcome {
+        let endpoint = self.cluster.members[member].client_url();
+        run(&[arguments, &["--endpoints", &endpoint]].concat())
+    }
+
+    /// Asserts that a command succeeds with this output.
+    #[track_caller]
+    fn prints(&self, member: usize, arguments: &[&str], expected: &str) {
+        let outcome = self.at(member, arguments);
+        assert_eq!((outcome.code, &*outcome.stderr), (Some(0), ""), "{arguments:?}: {outcome:?}");
+        assert_eq!(outcome.stdout, expected, "{arguments:?}");
+    }
+
+    /// Asserts that a command fails with one error line that contains `text`.
+    #[track_caller]
+    fn fails(&self, arguments: &[&str], text: &str) {
+        let Outcome { code, stdout, stderr } = self.at(1, arguments);
+        assert_eq!((code, &*stdout), (Some(1), ""), "{arguments:?}: {stderr}");
+        assert!(stderr.starts_with("Error: ") && stderr.lines().count() == 1, "{stderr}");
+        assert!(stderr.contains(text), "{arguments:?}: {stderr}");
+    }
+}
+
+#[test]
+fn topic_commands_and_their_errors() {
+    let _guard = exclusive();
+    let shell = Shell { cluster: Cluster::start(3) };
+    shell.prints(0, &["topic", "list"], "");
+    shell.prints(0, &["topic", "create", "jobs"], "OK\n");
+    shell.prints(1, &["topic", "create", "a", "-w", "json"], "{\"created\":2}\n");
+    shell.prints(2, &["topic", "list"], "jobs\na\n");
+    shell.fails(&["topic", "create", "jobs"], "the topic already exists (AlreadyExists); use it");
+    shell.fails(&["topic", "create", ""], "the topic name is empty; use 1 to 255 bytes");
+    shell.fails(&["topic", "create", &"x".repeat(256)], "the topic name is too long");
+    shell.fails(&["send", "other", "m"], "topic not found; create it first (NotFound)");
+    shell.fails(&["take", "other"], "topic not found");
+    shell.fails(&["peek", "other"], "topic not found");
+    shell.fails(&["topic", "len", "other"], "topic not found");
+    shell.fails(&["topic", "delete", "other"], "topic not found");
+    shell.fails(&["take", "jobs"], "there is no message in 'jobs'; wait for a message with --wait");
+    shell.fails(&["peek", "jobs"], "there is no message in 'jobs'");
+
+    shell.prints(0, &["send", "jobs", "first"], "1\n");
+    shell.prints(1, &["send", "jobs", "second", "", "fourth"], "2\n3\n4\n");
+    shell.prints(2, &["topic", "len", "jobs"], "4\n");
+    let table = "\
+        +-------+----------+-------+---------+-----------+\n\
+        | TOPIC | MESSAGES | BYTES | CREATED | IN FLIGHT |\n\
+        +-------+----------+-------+---------+-----------+\n\
+        | jobs  | 4        | 17    | 1       | 0         |\n\
+        | a     | 0        | 0     | 2       | 0         |\n\
+        +-------+----------+-------+---------+-----------+\n";
+    shell.prints(2, &["topic", "list", "-w", "table"], table);
+    shell.prints(2, &["peek", "jobs"], "first\n");
+    shell.prints(2, &["take", "jobs"], "first\n");
+    let json = "{\"messages\":[{\"id\":2,\"body\":\"c2Vjb25k\"},{\"id\":3,\"body\":\"\"}]}\n";
+    shell.prints(0, &["take", "jobs", "--max", "2", "-w", "json"], json);
+    shell.prints(1, &["take", "jobs", "--wait", "--max", "9"], "fourth\n");
+    shell.fails(&["take", "jobs", "--wait", "--timeout", "50ms"], "wait longer with --timeout");
+
+    shell.prints(0, &["send", "jobs", "left"], "5\n");
+    shell.prints(1, &["topic", "delete", "jobs"], "1\n");
+    shell.prints(1, &["topic", "create", "jobs"], "OK\n");
+    shell.prints(1, &["topic", "list"], "a\njobs\n");
+    shell.prints(1, &["topic", "len", "jobs"], "0\n");
+
+    shell.prints(0, &["send", "jobs", "x", "y"], "1\n2\n");
+    shell.fails(&["take", "jobs", "--ack-within", "25h"], "use 1 ms to 24 hours (InvalidArgument)");
+    shell.prints(1, &["take", "jobs", "--ack-within", "1h"], "1\nx\n");
+    let json =
+        "{\"messages\":[{\"id\":2,\"body\":\"eQ==\",\"delivery\":2,\"delivery_count\":1}]}\n";
+    shell.prints(2, &["take", "jobs", "--ack-within", "1h", "-w", "json"], json);
+    shell.fails(&["take", "jobs", "--ack-within", "1h"], "there is no message in 'jobs'");
+    shell.fails(&["ack", "other", "1"], "topic not found");
+    shell.fails(&["ack", "a", "1"], "the deliveries [1] are not in flight in 'a'");
+    shell.prints(0, &["ack", "jobs", "1"], "OK\n");
+    shell.fails(&["ack", "jobs", "1", "2"], "the deliveries [1] are not in flight in 'jobs'");
+    shell.prints(1, &["topic", "delete", "jobs"], "0\n");
+}
+
+#[test]
+fn a_message_from_stdin_reaches_a_waiting_consumer() {
+    let _guard = exclusive();
+    let shell = Shell { cluster: Cluster::start(1) };
+    let endpoint = shell.cluster.members[0].client_url();
+    shell.prints(0, &["topic", "create", "t"], "OK\n");
+    let take = ["take", "t", "--wait", "--timeout", "1m", "--endpoints", &endpoint];
+    let mut waits = Process::spawn(&mut quorate(&take));
+    let mut command = quorate(&["send", "t", "--endpoints", &endpoint]);
+    let mut send = command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
+    send.stdin.take().unwrap().write_all(b"two\nlines").unwrap();
+    assert!(send.wait().unwrap().success());
+    waits.stdout.wait_for("lines");
+    assert!(waits.wait(std::time::Duration::from_secs(20)).success());
+    assert_eq!(waits.stdout.text(), "two\nlines\n");
+
+    // A consumer also waits for the redelivery of a message that another has not acknowledged.
+    shell.prints(0, &["send", "t", "job"], "2\n");
+    shell.prints(0, &["take", "t", "--ack-within", "1s"], "1\njob\n");
+    let json = r#"{"messages":[{"id":2,"body":"am9i","delivery":2,"delivery_count":2}]}"#;
+    let take = ["take", "t", "--wait", "--ack-within", "1h", "-w", "json"];
+    shell.prints(0, &take, &format!("{json}\n"));
+}
