@@ -39,9 +39,9 @@ jobs:
         with:
           fetch-depth: 0
       - uses: ./.github/actions/setup
-      - name: Install the runtimes of the real clients
+      - name: Install PostgreSQL for the test of Patroni
         if: contains(matrix.steps, 'clients')
-        run: apt-get install -y -qq --no-install-recommends default-jdk-headless maven npm postgresql
+        run: apt-get install -y -qq --no-install-recommends postgresql
       - run: echo "$STEPS" | xargs .ci/nightly
         env:
           STEPS: ${{ matrix.steps }}
