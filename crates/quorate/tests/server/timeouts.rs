@@ -12,6 +12,17 @@ use tonic::Code;
 use crate::cluster::Cluster;
 
 #[tokio::test(start_paused = true)]
+async fn a_read_without_a_quorum_times_out() {
+    let cluster = Cluster::start(3).await;
+    cluster.partition(&[0]);
+
+    let begun = Instant::now();
+    let answer = cluster.members[0].send(&Request::new("GET", "/kv/k")).await;
+    assert_eq!(answer.status, 503);
+    assert_eq!(begun.elapsed().as_secs(), 7);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_put_without_a_quorum_times_out_after_seven_seconds() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;

@@ -4,7 +4,7 @@
 //! line `---`, and the expected output. To regenerate the outputs, run the command below and review
 //! the diff.
 //!
-//! `UPDATE_TRANSCRIPTS=1 cargo test -p quorate-raft transcripts`
+//! `UPDATE_TRANSCRIPTS=1 cargo test --test raft transcripts`
 //!
 //! `Script::command` lists the commands. Output lines for member 1 start with `1 <` (received
 //! message), `1 >` (sent message), `1 |` (event or result) or `1 #` (disk).

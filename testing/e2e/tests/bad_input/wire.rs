@@ -197,7 +197,19 @@ async fn a_client_that_misses_the_shutdown_learns_which_calls_it_may_repeat() {
 /// The file descriptors would suffice for all these connections.
 #[tokio::test]
 async fn the_memory_limit_bounds_the_number_of_connections() {
-    let mut cluster = Cluster::new(1).with_memory_limit(128 << 20);
+    assert_displaces_silent_connections(Cluster::new(1).with_memory_limit(128 << 20)).await;
+}
+
+#[tokio::test]
+async fn the_limit_on_file_descriptors_bounds_the_number_of_connections() {
+    let mut cluster = Cluster::new(1);
+    let wrapper = ["sh", "-c", "ulimit -n 300; exec \"$@\"", "sh"];
+    cluster.members[0].wrapper = wrapper.map(str::to_owned).to_vec();
+    assert_displaces_silent_connections(cluster).await;
+}
+
+/// Asserts that a member closes some of 400 silent connections, and so can serve a new client.
+async fn assert_displaces_silent_connections(mut cluster: Cluster) {
     cluster.start_all();
     let member = &cluster.members[0];
 
@@ -208,4 +220,6 @@ async fn the_memory_limit_bounds_the_number_of_connections() {
 
     assert_serves(&cluster.members[0].client(WAIT_MAX)).await;
     assert!(50.0 < Page::of(member).value("quorate_client_connections_displaced_total"));
+    let log = cluster.members[0].process().stderr.text();
+    assert!(!log.contains("Too many open files"), "{log}");
 }

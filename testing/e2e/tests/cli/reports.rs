@@ -189,17 +189,19 @@ fn a_misspelled_variable_causes_a_warning() {
 }
 
 #[test]
-fn the_version_of_a_release_build_names_the_commit() {
+fn the_version_names_the_commit_except_in_a_debug_build() {
     let version = quorate_cluster::process::run(&["--version"]).stdout;
     let prefix = concat!("quorate ", env!("CARGO_PKG_VERSION"), " (");
     let (commit, _) = version.strip_prefix(prefix).and_then(|rest| rest.split_once(")\n")).unwrap();
-    if cfg!(debug_assertions) && commit == "debug build" {
-        return;
-    }
 
+    let is_debug = quorate_cluster::programs::program().ends_with("/debug/quorate");
     // A copy of the sources may belong to no commit.
     let is_checkout = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../.git").exists();
-    assert!(!is_checkout || u64::from_str_radix(commit, 16).is_ok(), "{version}");
+    if is_debug && is_checkout {
+        assert_eq!(commit, "debug build");
+    } else {
+        assert!(!is_checkout || u64::from_str_radix(commit, 16).is_ok(), "{version}");
+    }
 }
 
 #[test]

@@ -13,12 +13,12 @@ use quorate_cluster::ports;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns the path of an example's binary, which Cargo builds with the tests.
+/// Returns the path of an example's binary. `cargo test` builds it, but not with `--test`.
 fn program(example: &str) -> PathBuf {
     let test = std::env::current_exe().expect("this program has a path");
     let target = test.parent().and_then(Path::parent).expect("it lies in target/…/deps");
     let program = target.join("examples").join(example);
-    assert!(program.exists(), "build it: cargo build -p quorate-embedding --examples");
+    assert!(program.exists(), "build it: cargo build --workspace --examples");
     program
 }
 

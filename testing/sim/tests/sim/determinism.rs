@@ -5,8 +5,8 @@
 //! would change with the code. Compare the builds by hand:
 //!
 //! ```text
-//! hunt="-p quorate-sim --example hunt -- --profile standard --seeds 20 --seconds 20 --verbose"
-//! diff <(cargo run $hunt) <(cargo run --profile mutants $hunt)
+//! run="run --seed 1 --seconds 20 --trace"
+//! cargo run -p quorate-sim -- $run a.txt && cargo sim $run b.txt && cmp a.txt b.txt
 //! ```
 
 use std::io;

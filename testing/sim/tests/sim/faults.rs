@@ -30,9 +30,8 @@ fn failure(profile: Profile, seed: u64, schedule: &Schedule) -> Option<String> {
     let (seconds, micros) = (failure.at / SECOND, failure.at % SECOND);
     let name = profile.name();
     Some(format!(
-        "{name}, seed {seed}: {} at {seconds}.{micros:06} s, event {}: {}\n  again: cargo run \
-         --profile mutants -p quorate-sim --example hunt -- --profile {name} --first {seed} \
-         --seeds 1 --seconds {SECONDS}",
+        "{name}, seed {seed}: {} at {seconds}.{micros:06} s, event {}: {}\n  again: cargo sim run \
+         --profile {name} --seed {seed} --seconds {SECONDS}",
         failure.checker, failure.event, failure.message
     ))
 }

@@ -13,6 +13,7 @@
 pub(crate) mod logs;
 mod member;
 mod panics;
+mod watchdog;
 
 use std::time::Duration;
 
@@ -27,6 +28,7 @@ use tokio::time::sleep;
 
 pub(crate) use self::member::Member;
 use self::panics::PanicCheck;
+use self::watchdog::Watchdog;
 
 /// The longest time that bytes stay in a socket before their receiver runs.
 const LATENCY: Duration = Duration::from_millis(1);
@@ -40,6 +42,7 @@ pub(crate) struct Cluster {
     network: Network,
     _clock: JoinSet<()>,
     _panics: PanicCheck,
+    _watchdog: Watchdog,
     /// The directory of the sockets, and of the marker files that a server keeps beside its log.
     _directory: TempDir,
 }
@@ -85,7 +88,14 @@ impl Cluster {
 
         let mut clock = JoinSet::new();
         clock.spawn(limit_clock_steps());
-        Self { members, network, _clock: clock, _panics: PanicCheck::new(), _directory: directory }
+        Self {
+            members,
+            network,
+            _clock: clock,
+            _panics: PanicCheck::new(),
+            _watchdog: Watchdog::start(),
+            _directory: directory,
+        }
     }
 
     /// Adds flags of `quorate serve` for the next start of each member.

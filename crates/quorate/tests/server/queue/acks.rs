@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use quorate_cluster::clients::http::{Answer, Request};
 use quorate_cluster::process::WAIT_MAX;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::bodies;
+use super::waits::ARRIVAL;
 use crate::cluster::{Cluster, Member};
 
 #[tokio::test(start_paused = true)]
@@ -26,6 +27,7 @@ async fn a_message_survives_its_consumer_and_the_leader() {
     let second = tokio::spawn(async move {
         consumer.take_with_ack("t", 1, Duration::from_hours(1), Some(WAIT_MAX)).await
     });
+    sleep(ARRIVAL).await;
     cluster.members[leader].stop().await;
     let second = second.await.unwrap().unwrap();
     assert!(begun.elapsed() >= Duration::from_secs(5), "the redelivery was early");

@@ -14,7 +14,7 @@ use super::bodies;
 use crate::cluster::Cluster;
 
 /// The time after which a new consumer waits at its member.
-const ARRIVAL: Duration = Duration::from_millis(100);
+pub(super) const ARRIVAL: Duration = Duration::from_millis(100);
 
 /// A task that waits for messages.
 type Waiter = JoinHandle<Result<Vec<String>, Error>>;

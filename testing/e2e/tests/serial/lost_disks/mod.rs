@@ -4,7 +4,7 @@
 //! A majority of the voters always has its data. No acknowledged write may be lost, and every
 //! member must regain its vote.
 //!
-//! `QUORATE_FAULT_ROUNDS=400 cargo test -p quorate-e2e --test serial lost_disks -- --nocapture` runs
+//! `QUORATE_FAULT_ROUNDS=400 cargo test --workspace --test serial lost_disks -- --nocapture` runs
 //! twenty clusters instead of one.
 
 mod backup;
