@@ -81,6 +81,7 @@ fn check(tree: &Tree) -> Vec<Finding> {
         crates::lints,
         layers::upward,
         words::forbidden,
+        words::ignored_tests,
         words::impure,
         names::identifiers,
         names::paths,

@@ -5,12 +5,11 @@ use super::source::code;
 use super::tree::Tree;
 
 /// The forbidden words and their fixes. Each word is split, so that this file passes the check.
-const FORBIDDEN: [(&str, &str); 6] = [
+const FORBIDDEN: [(&str, &str); 5] = [
     (concat!("FIX", "ME"), "fix it now, or document the limitation"),
     (concat!("XX", "X"), "fix it now, or document the limitation"),
     (concat!("to", "do!"), "write it, or return an error that says what is missing"),
     (concat!("unimpl", "emented!"), "write it, or return an error that says what is missing"),
-    (concat!("#[ig", "nore"), "make the test run always, or delete it"),
     (concat!("should_", "panic"), "call catch_unwind or test the check behind the panic"),
 ];
 
@@ -34,7 +33,7 @@ const PURE: [&str; 10] =
 const EXEMPT: [&str; 2] =
     ["testing/sim/src/check/cause.rs", "testing/sim/tests/sim/own_machine/typed.rs"];
 
-/// Finds unfinished work, disabled tests and machine-specific paths.
+/// Finds unfinished work and machine-specific paths.
 pub(super) fn forbidden(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (path, text) in tree.files().filter(|(path, _)| *path != "Cargo.lock") {
@@ -50,6 +49,26 @@ pub(super) fn forbidden(tree: &Tree) -> Vec<Finding> {
                 let fix = "write a path from the root of the repository";
                 findings.push(Finding::new(path, position + 1, cause, fix));
             }
+        }
+    }
+    findings
+}
+
+/// Finds ignored tests in the product, and others that do not name the tool that they need.
+pub(super) fn ignored_tests(tree: &Tree) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (path, text) in tree.ending(".rs") {
+        for (position, line) in text.lines().enumerate() {
+            let Some(reason) = line.trim_start().strip_prefix("#[ignore") else { continue };
+
+            let fix = if !path.starts_with("testing/") {
+                "make it run always, or move it to testing/"
+            } else if !reason.starts_with(" = \"needs ") {
+                "make it run always, or give a reason such as \"needs etcd\""
+            } else {
+                continue;
+            };
+            findings.push(Finding::new(path, position + 1, "the test is ignored", fix));
         }
     }
     findings
@@ -117,6 +136,14 @@ mod tests {
             assert_eq!(found.len(), 1, "{word}");
             assert!(found[0].starts_with("a.md:2: "), "{}", found[0]);
         }
+    }
+
+    #[test]
+    fn only_a_test_in_testing_that_names_its_tool_may_be_ignored() {
+        let needs_tool = "    #[ignore = \"needs etcd\"]";
+        assert_eq!(found(ignored_tests, "testing/e2e/a.rs", needs_tool).len(), 0);
+        assert_eq!(found(ignored_tests, "crates/log/a.rs", needs_tool).len(), 1);
+        assert_eq!(found(ignored_tests, "testing/e2e/a.rs", "#[ignore = \"flaky\"]").len(), 1);
     }
 
     #[test]

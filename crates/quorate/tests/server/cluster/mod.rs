@@ -60,7 +60,7 @@ impl Cluster {
         cluster
     }
 
-    /// Starts a member that also listens on a loopback port, where the rule for `Host` is strictest.
+    /// Starts a member that also listens on loopback, where the `Host` header is checked strictly.
     pub(crate) async fn start_on_loopback(flags: &[&str]) -> (Self, u16) {
         let mut cluster = Self::new(1).with_flags(flags);
         let port = cluster.members[0].listen_on_loopback();

@@ -1,4 +1,4 @@
-//! Tests of exported, unusual and forged files. `testing/e2e/tests/compat` compares with a real etcd.
+//! Tests of exported, unusual and forged files. `testing/e2e/tests/compat` compares with etcd.
 
 use std::collections::BTreeMap;
 use std::io::Cursor;
