@@ -3,7 +3,6 @@
 //! Each step is one command. To add a step, extend [`STEPS`].
 
 use std::path::Path;
-use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Context, bail};
@@ -122,10 +121,7 @@ impl Action {
             Self::Tidy => tidy::run(root),
             Self::Features => features::run(root),
             Self::Cargo { arguments, variable } => {
-                // Use the cargo that started this program, which may differ from the one on the
-                // PATH.
-                let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-                let mut command = Command::new(cargo);
+                let mut command = crate::cargo();
                 command.args(*arguments).current_dir(root);
                 if let Some((name, value)) = variable {
                     command.env(name, value);

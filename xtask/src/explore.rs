@@ -34,7 +34,7 @@ pub(crate) fn run(root: &Path, arguments: &[&str]) -> anyhow::Result<()> {
 
 /// Builds the check from the sources in `tree`, and returns the path of the program.
 fn build(tree: &Path, target: &Path) -> anyhow::Result<PathBuf> {
-    let output = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+    let output = crate::cargo()
         .args(["build", "--quiet", "--profile=mutants", "--package=quorate-explore"])
         .current_dir(tree)
         .env("CARGO_TARGET_DIR", target)

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use anyhow::{Context, ensure};
 
@@ -60,7 +60,7 @@ fn check_crates(tree: &str) -> anyhow::Result<()> {
 
 /// Runs cargo, and returns its standard output.
 fn cargo(root: &Path, arguments: &str) -> anyhow::Result<String> {
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    let mut command = crate::cargo();
     command.args(arguments.split(' ')).current_dir(root).stderr(Stdio::inherit());
     let output = command.output().context("cannot start cargo")?;
     ensure!(output.status.success(), "'cargo {arguments}' failed with {}", output.status);

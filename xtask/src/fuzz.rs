@@ -86,7 +86,7 @@ pub(crate) fn run(root: &Path, arguments: &[&str]) -> Result<()> {
 fn build(root: &Path) -> Result<PathBuf> {
     let host = Command::new("rustc").args(["--print", "host-tuple"]).output();
     let host = String::from_utf8(host.context("cannot start rustc")?.stdout)?;
-    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    let mut cargo = crate::cargo();
     cargo.args(["build", "--package=quorate-fuzz", "--features=libfuzzer", "--profile=fuzz"]);
     // With an explicit target, the flags do not apply to build scripts.
     cargo.args(["--target", host.trim(), "--target-dir", WORK]);

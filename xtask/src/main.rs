@@ -13,7 +13,7 @@ mod tidy;
 
 use std::io::Write;
 use std::path::PathBuf;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 
 const USAGE: &str = "\
 Usage: cargo xtask <COMMAND>
@@ -69,6 +69,12 @@ fn main() -> ExitCode {
 fn root() -> PathBuf {
     let package = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
     package.parent().map_or(package.clone(), PathBuf::from)
+}
+
+/// Returns a command for the cargo that started this program, which may differ from the one on the
+/// path.
+fn cargo() -> Command {
+    Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
 }
 
 /// Writes `text` to standard output and flushes it.

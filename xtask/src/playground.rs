@@ -3,7 +3,6 @@
 //! Each changed function gets a switch, as for [`crate::mutants`]. Each thread has its own.
 
 use std::collections::BTreeSet;
-use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -136,8 +135,7 @@ fn build(root: &Path, copy: &SourceCopy, target: Option<&str>) -> Result<PathBuf
 }
 
 fn cargo(directory: &Path, verb: &str) -> Command {
-    let mut command =
-        Command::new(std::env::var_os("CARGO").unwrap_or_else(|| OsString::from("cargo")));
+    let mut command = crate::cargo();
     command.arg(verb).current_dir(directory);
     command
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
@@ -17,7 +16,7 @@ const IMAGES: &str = "docs/images";
 pub(crate) fn run(root: &Path) -> Result<()> {
     let new = root.join("target/pictures");
     clear(&new)?;
-    let status = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+    let status = crate::cargo()
         .args(["test", "--workspace", "--test=serial", "--test=cli", "--test=page"])
         .args(["--", "--include-ignored", "follows_the_death"])
         .env("QUORATE_TEST_PICTURES", &new)

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{anyhow, bail};
 use serde_json::Value;
 
-use super::process::{Build, MEMORY_KIB_MAX, Runner, cargo, limited};
+use super::process::{Build, MEMORY_KIB_MAX, Runner, limited};
 use super::switches::ACTIVE_VARIABLE;
 
 /// The minimum timeout for one mutant. A mutant can hang the simulator.
@@ -114,7 +114,7 @@ impl Hunter {
     }
 
     pub(super) fn cargo(&self, arguments: &[&str]) -> Command {
-        let mut command = cargo();
+        let mut command = crate::cargo();
         command.args(arguments).current_dir(&self.tree).env("CARGO_PROFILE_DEV_DEBUG", "0");
         command.env("CARGO_TARGET_DIR", self.runner.folder.join("target"));
         command

@@ -129,11 +129,6 @@ impl Runner {
     }
 }
 
-/// Returns a command for the cargo that started this program.
-pub(crate) fn cargo() -> Command {
-    Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
-}
-
 /// Returns a command with limits on the processor time and the address space.
 pub(crate) fn limited(program: &Path, seconds: &str, memory_kib: usize) -> Command {
     let limits = format!("ulimit -c 0; ulimit -t {seconds}; ulimit -v {memory_kib}");

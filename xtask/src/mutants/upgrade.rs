@@ -35,8 +35,8 @@ impl<'a> Upgrade<'a> {
     pub(super) fn new(hunter: &'a Hunter) -> Result<Self> {
         print("building the test of an upgrade\n")?;
         let began = Instant::now();
-        let faults = build(hunter, &["--package=quorate-faults"])?;
-        let built = build(hunter, &["--package=quorate"])?;
+        let faults = build(hunter, &["--bin=quorate-faults"])?;
+        let built = build(hunter, &["--bin=quorate"])?;
         // The next build replaces this file.
         let old = built.with_extension("old");
         std::fs::copy(built, &old).context("cannot save the old binary")?;
@@ -73,7 +73,7 @@ impl<'a> Upgrade<'a> {
     }
 
     fn build_new(&self) -> Result<PathBuf> {
-        build(self.hunter, &["--package=quorate", "--features=next-release"])
+        build(self.hunter, &["--bin=quorate", "--features=quorate/next-release"])
     }
 
     /// Runs an upgrade without faults. Returns its failures, if it has any.
@@ -96,7 +96,9 @@ impl<'a> Upgrade<'a> {
 }
 
 fn build(hunter: &Hunter, arguments: &[&str]) -> Result<PathBuf> {
-    match hunter.runner.build(hunter.cargo(&["build"]).args(arguments))? {
+    // With the features of the whole workspace, the programs share their dependencies.
+    let mut cargo = hunter.cargo(&["build", "--workspace"]);
+    match hunter.runner.build(cargo.args(arguments))? {
         Build::Programs(mut programs) => programs.pop().context("cargo reported no executable"),
         Build::Errors(errors) => {
             let first = errors.first().and_then(|error| error["rendered"].as_str());

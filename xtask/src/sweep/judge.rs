@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 
 use super::arguments::Arguments;
-use crate::mutants::process::{Build, MEMORY_KIB_MAX, Runner, cargo, limited};
+use crate::mutants::process::{Build, MEMORY_KIB_MAX, Runner, limited};
 use crate::mutants::switches::{ACTIVE_VARIABLE, REACHED_VARIABLE};
 
 /// The limit on the processor time of a case, as a multiple of its duration without a mutant.
@@ -72,7 +72,7 @@ impl Harness<'_> {
     /// Builds the judge. The profile and the folder are those of `cargo xtask mutants`, so both
     /// commands share the dependencies and the simulator.
     pub(super) fn build(&self) -> Result<Build> {
-        let mut command = cargo();
+        let mut command = crate::cargo();
         match self.judge {
             Judge::Tests(name) => {
                 command.args(["test", "--no-run", "--tests", &format!("-pquorate-{name}")]);

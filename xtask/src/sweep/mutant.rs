@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::changes::Changes;
 use super::results::{hash, hash_folder};
-use crate::mutants::process::{Runner, cargo};
+use crate::mutants::process::Runner;
 use crate::mutants::switches::Change;
 use crate::print;
 
@@ -70,7 +70,7 @@ pub(super) fn install(root: &Path, runner: &Runner) -> Result<PathBuf> {
         }
     }
     print(&format!("installing cargo-mutants {VERSION} in {}\n", folder.display()))?;
-    let mut command = cargo();
+    let mut command = crate::cargo();
     command.args(["install", "--quiet", "--locked", "--debug"]);
     command.arg(format!("cargo-mutants@{VERSION}")).arg("--root").arg(&folder);
     // With a fixed build folder, an interrupted installation resumes.

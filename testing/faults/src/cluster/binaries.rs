@@ -30,7 +30,7 @@ pub(crate) fn prepare(options: &Options) -> Result<Vec<PathBuf>> {
     }];
     if options.upgrade {
         let mut next = cargo(&root, profile);
-        next.args(["--features=next-release", "--target-dir"]).arg(cache.join("next"));
+        next.args(["--features=quorate/next-release", "--target-dir"]).arg(cache.join("next"));
         binaries.push(options.upgrade_to.clone().map_or_else(|| build(&mut next), Ok)?);
     }
     for binary in &binaries {
@@ -74,8 +74,14 @@ fn check_out_last_release(root: &Path, cache: &Path) -> Result<PathBuf> {
 /// Returns the command that builds the binary of the workspace in `sources`.
 fn cargo(sources: &Path, profile: &str) -> Command {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    cargo.args(["build", "--package=quorate", "--message-format=json-render-diagnostics"]);
+    cargo.args(["build", "--bin=quorate", "--message-format=json-render-diagnostics"]);
     cargo.args(["--profile", profile]).current_dir(sources).stderr(Stdio::inherit());
+
+    // A debug build reuses that of the tests. An optimised one omits their features, as a release
+    // does.
+    if profile != "dev" {
+        cargo.arg("--package=quorate");
+    }
     cargo
 }
 
