@@ -1,3 +1,5 @@
+// The example of the README is a `standalone_crate`, so its test only checks the types. A merged
+// test would also generate the code of a whole node, which needs many seconds in each run.
 #![doc = include_str!("../README.md")]
 //!
 //! # Guarantees
