@@ -217,7 +217,8 @@ async fn four_gigabytes_of_overwrites_fit_into_two() {
         member.timing = None;
         member.wrapper = group.as_ref().map_or_else(
             || {
-                eprintln!("{}: no cgroup can be created, so only the peak is checked", member.name);
+                // The peak is still checked. `.ci/nightly` reports this text as a partial result.
+                eprintln!("SKIPPED the cgroup of {}: this host offers no cgroups", member.name);
                 vec!["env".into(), format!("QUORATE_MEMORY_LIMIT={LIMIT}")]
             },
             Cgroup::wrapper,
