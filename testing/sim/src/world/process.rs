@@ -3,7 +3,7 @@
 //! A crash may interrupt a disk write and leave any state that a real disk could leave.
 
 use quorate_log::{Choices, OpenError, identity};
-use quorate_raft::{Index, NodeId};
+use quorate_raft::{Index, NodeId, Raft, RoleName};
 use quorate_replica::{Members, Notice, Replica, Setup};
 
 use crate::checkers::{Durable, SafetyChecker, ensure};
@@ -345,10 +345,12 @@ impl<W: Workload> World<W> {
     pub(crate) fn stop(&mut self, member: usize, down: Time) {
         let local = self.local(member);
         let here = &mut self.members[member];
-        if here.is_leader() && here.replica.as_ref().is_some_and(|it| it.raft().is_blank()) {
-            // The last write could complete a founding, which the checkers would not see.
+        if here.replica.as_ref().is_some_and(|replica| is_founding(replica.raft())) {
+            // The last write could advance the founding, which the checkers would not see. It could
+            // elect a candidate, which then replaces its founding entry, or it could commit one.
             return self.die(member, down);
         }
+
         let Some(mut replica) = here.replica.take() else { return };
         if let Some(Job { job, covers, .. }) = here.job.take()
             && let Ok(synced) = job.run()
@@ -365,4 +367,9 @@ impl<W: Workload> World<W> {
         self.members[member].forget();
         self.after_death(member, down);
     }
+}
+
+/// Returns whether a member campaigns to found the cluster, or leads a founding that is incomplete.
+fn is_founding(raft: &Raft) -> bool {
+    raft.is_blank() && matches!(raft.status().role, RoleName::Candidate | RoleName::Leader)
 }

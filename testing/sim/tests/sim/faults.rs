@@ -105,3 +105,10 @@ fn a_healthy_leader_keeps_its_leadership_on_slow_links() {
 fn a_probe_after_the_offer_of_a_snapshot_is_expected() {
     assert_eq!(run(&Schedule::generate(&Profile::Standard, 858, None)).failure, None);
 }
+
+/// In this run, the only founder has stored a founding entry and crashed. It campaigns again, and
+/// is stopped while its slow disk syncs the vote. That sync elects it, so it replaces the entry.
+#[test]
+fn a_founder_may_stop_during_its_second_election() {
+    assert_eq!(run(&Schedule::generate(&Profile::Standard, 208_160_319, None)).failure, None);
+}
