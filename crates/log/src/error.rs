@@ -48,8 +48,9 @@ pub enum OpenError {
     /// Durable data is missing or has changed.
     #[error(
         "{file} is damaged at offset {offset} ({what}), in a part that was durable, so entries or \
-         a vote may be lost; restore the file from a backup, or start the member with an empty \
-         data directory: it then catches up from the other members"
+         a vote may be lost. Keep the data directory. If the cluster has other members, start this \
+         one while they serve, and it catches up from them. Otherwise restore a backup, or make \
+         one of the remaining data with 'quorate snapshot salvage'"
     )]
     Damaged {
         /// The path of the file.
@@ -142,8 +143,8 @@ pub enum ReadError {
     },
     /// The data on disk has changed since it was written.
     #[error(
-        "{file} is damaged at offset {offset} ({what}); stop this member, and restore the file \
-         from a backup or let the member join its cluster again with an empty directory"
+        "{file} is damaged at offset {offset} ({what}); check the disk, keep the data directory, \
+         and start this member again"
     )]
     Damaged {
         /// The path of the file.

@@ -53,6 +53,7 @@ pub use format::{IDENTITY_FILE, QUARANTINE_FILE};
 pub use log::{DiskSpace, Log, Sequence};
 pub use options::{Identity, Options};
 pub use recovery::open::{Note, Recovered, identity, remove_blank};
+pub use recovery::salvage::Salvage;
 pub use segments::read::ReadJob;
 pub use segments::sync::{SyncJob, Synced};
 pub use snapshot::directory::{

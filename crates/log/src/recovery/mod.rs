@@ -5,8 +5,10 @@
 //! interrupted a write there, and the rest of that write is dropped. `docs/internals/log-format.md`
 //! has the full decision table.
 
+mod anchor;
 pub(crate) mod open;
 mod quarantine;
+pub(crate) mod salvage;
 
 use std::io;
 
@@ -39,8 +41,10 @@ struct Recovery {
     incarnation: u32,
     /// The incarnation of the latest segment header. Records of earlier incarnations are stale.
     incarnation_min: u32,
-    /// The end offset of each segment that has been read.
+    /// The end offset of each segment that has been read, or 0 for one that was skipped.
     ends: Vec<u64>,
+    /// True if records were skipped, so that `hard_state` may lack a vote or a later term.
+    has_skipped: bool,
 }
 
 /// The reason why reading a segment stopped.
@@ -64,34 +68,60 @@ struct TailEvidence {
 impl Recovery {
     /// Reads a log whose segments have these numbers.
     fn run<D: Disk>(disk: &D, identity: Identity, segments: &[u32]) -> Result<Self, OpenError> {
+        let mut recovery = Self::begin(disk, segments)?;
+        recovery.read_all(disk, identity, segments)?;
+        Ok(recovery)
+    }
+
+    fn read_all<D: Disk>(
+        &mut self,
+        disk: &D,
+        identity: Identity,
+        segments: &[u32],
+    ) -> Result<(), OpenError> {
+        self.read_segments(disk, identity, segments, EndReason::End(FormatError::Missing))
+    }
+
+    /// Returns the state before the first segment.
+    fn begin<D: Disk>(disk: &D, segments: &[u32]) -> Result<Self, OpenError> {
         let first = segments.iter().copied().filter(|&number| number > 0).min().unwrap_or(1);
         if let Some(&number) = segments.iter().find(|&&number| SEGMENT_NUMBER_MAX < number) {
             return Err(out_of_range(disk, Position::new(number, 0)));
         }
         let mut recovery = Self::new(first);
         recovery.synced = recovery.synced.max(read_seal(disk)?);
-        let mut reason = EndReason::End(FormatError::Missing);
+        Ok(recovery)
+    }
+
+    /// Reads the remaining segments. `reason` is the end of the last segment that was read. After
+    /// an error, the state still describes the log up to the damage.
+    fn read_segments<D: Disk>(
+        &mut self,
+        disk: &D,
+        identity: Identity,
+        segments: &[u32],
+        mut reason: EndReason,
+    ) -> Result<(), OpenError> {
         let mut next = FormatError::Missing;
-        for number in first..=u32::MAX {
+        for number in (self.records.first_segment()..=u32::MAX).skip(self.ends.len()) {
             if !segments.contains(&number) {
                 next = FormatError::Missing;
                 break;
             }
             let file = open_segment(disk, number)?;
             let mut window = Window::new(&file);
-            match recovery.read_header(disk, identity, number, &mut window)? {
+            match self.read_header(disk, identity, number, &mut window)? {
                 Ok(()) => {}
                 Err(what) => {
                     next = what;
                     break;
                 }
             }
-            reason = recovery.read_records(disk, &mut window)?;
-            recovery.ends.push(recovery.tail.offset());
+            reason = self.read_records(disk, &mut window)?;
+            self.ends.push(self.tail.offset());
         }
-        recovery.check_numbers(disk)?;
-        recovery.classify_end(disk, identity, segments, &reason, next)?;
-        Ok(recovery)
+        self.check_numbers(disk)?;
+        self.classify_end(disk, identity, segments, &reason, next)
     }
 
     /// Rejects numbers that no member writes, and that would overflow later.
@@ -114,6 +144,7 @@ impl Recovery {
             incarnation: 0,
             incarnation_min: 0,
             ends: Vec::new(),
+            has_skipped: false,
         }
     }
 
@@ -151,7 +182,7 @@ impl Recovery {
     /// Persists the marker that ends the segment before the last one. An earlier process may have
     /// stopped before that step, and nothing else would reveal a later loss of the last segment.
     fn mark_finished_segment<D: Disk>(&self, disk: &D) -> Result<(), OpenError> {
-        let [.., end, _] = self.ends[..] else { return Ok(()) };
+        let [.., end @ 1..=u64::MAX, _] = self.ends[..] else { return Ok(()) };
         let position = Position::new(self.tail.segment() - 1, 0).plus(end);
         let blank = RecordHeader::blank(RecordKind::Marker, self.next_incarnation() - 1);
         let marker = RecordHeader { position, synced: self.tail, ..blank };
@@ -193,6 +224,9 @@ impl Recovery {
         }
         if header.previous_end != self.tail {
             return Ok(Err(FormatError::OutOfOrder));
+        }
+        if std::mem::take(&mut self.has_skipped) && self.hard_state.term <= header.hard_state.term {
+            self.hard_state = header.hard_state;
         }
         let is_consistent = header.last == self.records.last()
             && header.hard_state == self.hard_state

@@ -18,6 +18,7 @@ use crate::format::{
 };
 use crate::log::{InitialState, Log};
 use crate::options::{Identity, Options};
+use crate::recovery::anchor::Survey;
 use crate::recovery::{Recovery, has_been_used};
 use crate::segments::index::Records;
 use crate::segments::writer::Writer;
@@ -99,6 +100,42 @@ impl<D: Disk> Log<D> {
             }
             Self::create(&disk, identity, options, writer)
         }
+    }
+
+    /// Opens a log that [`Self::open`] found damaged, if the snapshot that ends at `covered`
+    /// replaces the damaged entries. Returns `None` if it does not.
+    ///
+    /// The log then begins near that snapshot. The last vote may be lost, so only the only voter of
+    /// a cluster may continue with the result.
+    ///
+    /// # Errors
+    /// Fails like [`Self::open`], except for damage.
+    pub fn open_after(
+        disk: D,
+        identity: Identity,
+        options: Options,
+        covered: EntryId,
+    ) -> Result<Option<(Self, Recovered)>, OpenError> {
+        options.check();
+        let lock = lock(&disk)?;
+        let names = disk.list().map_err(io_error(&disk, ""))?;
+        let segments: Vec<u32> = names.iter().filter_map(|name| segment_number(name)).collect();
+        if !names.iter().any(|name| name == IDENTITY_FILE) {
+            return Ok(None);
+        }
+        check_identity(&disk, IDENTITY_FILE, identity)?;
+
+        let survey = Survey::run(&disk, identity, &segments, covered.index)?;
+        let mut recovery = Recovery::begin(&disk, &segments)?;
+        match recovery.read_from_anchor(&disk, identity, &segments, (&survey, covered)) {
+            Ok(true) => {}
+            Ok(false) | Err(OpenError::Damaged { .. }) => return Ok(None),
+            Err(error) => return Err(error),
+        }
+
+        recovery.rewrite_tail(&disk)?;
+        recovery.mark_finished_segment(&disk)?;
+        Self::resume(identity, options, recovery, Writer::new(disk, lock, options)).map(Some)
     }
 
     /// Creates an empty log. The identity file is written last.

@@ -31,8 +31,8 @@ pub enum SnapshotError {
     },
     /// The snapshot belongs to another cluster.
     #[error(
-        "{file} belongs to cluster {found:x} (at offset 16), not to {expected:x}; remove the \
-         file, or correct the configured directory or peers"
+        "{file} belongs to cluster {found:x} (at offset 16), not to {expected:x}; move the \
+         file away, or correct the configured directory or peers"
     )]
     Foreign {
         /// The path of the file.
@@ -56,7 +56,7 @@ pub enum SnapshotError {
     /// The snapshot ends at an unexpected entry.
     #[error(
         "{file} ends at entry {found} (at offset 24), not at {expected} as announced; it was \
-         sent or renamed by mistake, so remove the file"
+         sent or renamed by mistake, so move the file away"
     )]
     Mismatch {
         /// The path of the file.
@@ -144,6 +144,6 @@ const fn remedy(is_removed: bool) -> &'static str {
     if is_removed {
         "it was removed and will be requested again"
     } else {
-        "remove the file: this member then uses an older snapshot and its log, or fetches a new one"
+        "keep the file and check the disk; a member uses an older snapshot or a peer's if it can"
     }
 }

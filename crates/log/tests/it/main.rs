@@ -4,6 +4,7 @@
 
 mod blocks;
 mod compaction;
+mod covered;
 mod crash;
 mod faults;
 mod memory;

@@ -1,0 +1,125 @@
+//! Recovery past damage, if a snapshot covers the damaged entries.
+//!
+//! The *anchor* is the last block that begins at or before the first entry after the snapshot. It
+//! replaces all earlier copies of its entries, so no earlier record matters, except for the term
+//! and the vote. Recovery can therefore begin at the anchor. Damage after it is still an error.
+//!
+//! **Invariant.** Nothing is repaired or moved. The damaged segment stays until it is compacted,
+//! and each start until then finds an anchor again. A crash therefore cannot make things worse.
+
+use quorate_raft::{EntryId, Index, Term};
+
+use super::{Recovery, Window, for_each_header, open_segment};
+use crate::disk::Disk;
+use crate::error::OpenError;
+use crate::format::{RecordHeader, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader, segment_name};
+use crate::options::Identity;
+use crate::recovery::open::io_error;
+use crate::segments::index::Records;
+
+/// The result of reading all valid record headers, whatever lies between them.
+#[derive(Debug, Default)]
+pub(super) struct Survey {
+    /// The header of the anchor, with the highest term that was seen up to it.
+    anchor: Option<(RecordHeader, Term)>,
+    /// The last entry of the last block that has a valid header.
+    pub(super) last_index: Index,
+    /// The highest term so far.
+    term: Term,
+    /// The highest incarnation so far. Records of earlier ones are left over from a torn write.
+    incarnation: u32,
+}
+
+impl Survey {
+    /// Searches the segments for the anchor of a snapshot that ends at `covered`.
+    pub(super) fn run<D: Disk>(
+        disk: &D,
+        identity: Identity,
+        segments: &[u32],
+        covered: Index,
+    ) -> Result<Self, OpenError> {
+        let mut numbers = segments.to_vec();
+        numbers.retain(|number| 0 < *number);
+        numbers.sort_unstable();
+
+        let mut survey = Self::default();
+        for number in numbers {
+            let (name, file) = (segment_name(number), open_segment(disk, number)?);
+            let mut window = Window::new(&file);
+            let bytes = window.bytes(0, SEGMENT_HEADER_BYTES).map_err(io_error(disk, &name))?;
+            if let Ok(header) = SegmentHeader::decode(bytes, number) {
+                if header.identity != identity {
+                    let (file, found) = (disk.path_of(&name), header.identity);
+                    return Err(OpenError::Foreign { file, found, expected: identity });
+                }
+                survey.term = survey.term.max(header.hard_state.term);
+            }
+
+            let visit = |header| {
+                survey.on_record(header, covered);
+                true
+            };
+            for_each_header(&mut window, number, 0, visit).map_err(io_error(disk, &name))?;
+        }
+        Ok(survey)
+    }
+
+    fn on_record(&mut self, header: RecordHeader, covered: Index) {
+        if header.incarnation < self.incarnation {
+            return;
+        }
+        self.incarnation = header.incarnation;
+        self.term = self.term.max(Term::new(header.term));
+
+        if header.kind == RecordKind::Block && 0 < header.first && 0 < header.count {
+            self.last_index = last_of(&header).index;
+            if Index::new(header.first) <= covered.next() {
+                self.anchor = Some((header, self.term));
+            }
+        }
+    }
+}
+
+impl Recovery {
+    /// Continues at the anchor, and reads the rest of the log. Returns false, without a change, if
+    /// there is no anchor. After an error, the state describes the log up to the damage.
+    pub(super) fn read_from_anchor<D: Disk>(
+        &mut self,
+        disk: &D,
+        identity: Identity,
+        segments: &[u32],
+        (survey, covered): (&Survey, EntryId),
+    ) -> Result<bool, OpenError> {
+        let Some((anchor, term)) = survey.anchor else { return Ok(false) };
+
+        // If the snapshot covers the whole anchor, even its body may be damaged.
+        let (base, tail) = match last_of(&anchor) {
+            last if last.index <= covered.index => (last, anchor.position.plus(anchor.bytes())),
+            _ => (covered, anchor.position),
+        };
+
+        // The skipped segments remain part of the log, so that a compaction removes them.
+        let (first, number) = (self.records.first_segment(), anchor.position.segment());
+        self.records = Records::new(first, base);
+        for skipped in first..number {
+            self.records.begin_segment(skipped + 1);
+            self.ends.push(0);
+        }
+        (self.tail, self.incarnation) = (tail, anchor.incarnation);
+        self.synced = self.synced.max(anchor.synced);
+        self.hard_state.term = term;
+        self.has_skipped = true;
+
+        let file = open_segment(disk, number)?;
+        let reason = self.read_records(disk, &mut Window::new(&file))?;
+        self.ends.push(self.tail.offset());
+        self.read_segments(disk, identity, segments, reason)?;
+        Ok(true)
+    }
+}
+
+/// Returns the last entry of a block, whose first index and count are not zero.
+fn last_of(block: &RecordHeader) -> EntryId {
+    let index = block.first.saturating_add(u64::from(block.count) - 1);
+    EntryId::new(Term::new(block.term), Index::new(index))
+}

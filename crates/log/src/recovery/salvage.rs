@@ -1,0 +1,87 @@
+//! Reading what is left of a stopped member's log, without changing it.
+
+use quorate_raft::{EntryId, Index};
+
+use super::Recovery;
+use super::anchor::Survey;
+use super::open::{io_error, lock};
+use crate::block::Block;
+use crate::disk::Disk;
+use crate::error::{OpenError, ReadError};
+use crate::format::segment_number;
+use crate::options::Identity;
+use crate::segments::index::Records;
+use crate::segments::read::ReadJob;
+
+/// The entries of a log that can still be read.
+#[derive(Debug)]
+pub struct Salvage<D: Disk> {
+    disk: D,
+    records: Records,
+    covered: EntryId,
+    /// The last index that any record mentions. It exceeds the readable entries after damage.
+    pub last_index: Index,
+    /// The damage at which the readable entries end, if any.
+    pub damage: Option<OpenError>,
+}
+
+impl<D: Disk> Salvage<D> {
+    /// Locks a directory, so that no member starts while the result exists.
+    ///
+    /// # Errors
+    /// Fails if a member is running, or if the disk fails.
+    pub fn lock(disk: &D) -> Result<D::Lock, OpenError> {
+        lock(disk)
+    }
+
+    /// Finds the entries that follow a snapshot that ends at `covered`.
+    ///
+    /// # Errors
+    /// Fails if the disk fails, or if a file belongs to another member or version. Damage is no
+    /// error.
+    pub fn open(disk: D, identity: Identity, covered: EntryId) -> Result<Self, OpenError> {
+        let names = disk.list().map_err(io_error(&disk, ""))?;
+        let segments: Vec<u32> = names.iter().filter_map(|name| segment_number(name)).collect();
+
+        let mut recovery = Recovery::begin(&disk, &segments)?;
+        let mut damage = only_damage(recovery.read_all(&disk, identity, &segments))?;
+        let mut last_index = recovery.records.last().index;
+        if damage.is_some() {
+            let survey = Survey::run(&disk, identity, &segments, covered.index)?;
+            last_index = last_index.max(survey.last_index);
+
+            let mut anchored = Recovery::begin(&disk, &segments)?;
+            match anchored.read_from_anchor(&disk, identity, &segments, (&survey, covered)) {
+                Ok(false) => {}
+                read => (damage, recovery) = (only_damage(read.map(drop))?, anchored),
+            }
+        }
+        Ok(Self { disk, records: recovery.records, covered, last_index, damage })
+    }
+
+    /// Returns the entry before the first readable one.
+    #[must_use]
+    pub const fn base(&self) -> EntryId {
+        self.records.base()
+    }
+
+    /// Reads the entries after the snapshot, one record at a time. There are none unless the log
+    /// contains the snapshot's last entry.
+    pub fn read(&self) -> impl Iterator<Item = Result<Vec<Block>, ReadError>> {
+        let continues = self.records.term_at(self.covered.index) == Some(self.covered.term);
+        let first = self.covered.index.next();
+        let records = if continues { self.records.from(first) } else { &[] };
+        records
+            .iter()
+            .map(move |record| ReadJob::of_record(self.disk.clone(), *record, first).run())
+    }
+}
+
+/// Separates damage from the other errors.
+fn only_damage(read: Result<(), OpenError>) -> Result<Option<OpenError>, OpenError> {
+    match read {
+        Ok(()) => Ok(None),
+        Err(damage @ OpenError::Damaged { .. }) => Ok(Some(damage)),
+        Err(error) => Err(error),
+    }
+}

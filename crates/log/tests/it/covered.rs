@@ -1,0 +1,91 @@
+//! A snapshot can replace the damaged part of a log, but damage after it is never overlooked.
+
+use quorate_log::{Disk, Log, MemDisk, Salvage};
+use quorate_raft::{EntryId, Index, Term};
+
+use crate::model::{Contents, IDENTITY, SMALL, block, open, state, sync};
+use crate::rot::{copy, segments};
+
+/// The last entry of the snapshot. It is in the middle of a block.
+const COVERED: EntryId = EntryId::new(Term::new(2), Index::new(23));
+
+/// Returns a closed log of several segments, and its contents after the snapshot.
+fn closed_log() -> (MemDisk, Contents) {
+    let disk = MemDisk::new();
+    let (mut log, _) = open(&disk).unwrap();
+    for number in 0..12 {
+        let term = 1 + number / 5;
+        log.append(Some(state(term, 1)), &[block(1 + 3 * number, term, 3, 100, number)]);
+        assert!(sync(&mut log));
+    }
+
+    let held = Contents::of(&log, u64::MAX).compacted_to(COVERED).unwrap();
+    log.close().unwrap();
+    assert!(3 <= segments(&disk).len());
+    (disk, held)
+}
+
+/// Returns copies of a disk with one flipped bit each, and the place of that bit.
+fn damaged_copies(disk: &MemDisk) -> impl Iterator<Item = (MemDisk, String)> {
+    segments(disk).into_iter().flat_map(move |name| {
+        let intact = disk.content(&name).unwrap();
+        (0..intact.len()).step_by(13).map(move |at| {
+            let (damaged, mut bytes) = (copy(disk), intact.clone());
+            bytes[at] ^= 1 << (at % 8);
+            damaged.set_content(&name, bytes);
+            (damaged, format!("{name}:{at}"))
+        })
+    })
+}
+
+fn open_after(disk: &MemDisk) -> Option<Log<MemDisk>> {
+    Some(Log::open_after(disk.clone(), IDENTITY, SMALL, COVERED).unwrap()?.0)
+}
+
+#[test]
+fn a_log_opens_after_its_snapshot_with_all_later_entries_or_not_at_all() {
+    let (disk, held) = closed_log();
+    let first = segments(&disk).remove(0);
+
+    let mut refused = 0;
+    for (damaged, place) in
+        damaged_copies(&disk).filter(|(damaged, _)| open(&copy(damaged)).is_err())
+    {
+        let Some(mut log) = open_after(&damaged) else {
+            assert!(!place.starts_with(&first), "{place} is covered");
+            refused += 1;
+            continue;
+        };
+        let found = Contents::of(&log, u64::MAX).compacted_to(COVERED).unwrap();
+        assert!(found.entries == held.entries, "{place}: entries went missing");
+        assert_eq!(found.hard_state.term, held.hard_state.term, "{place}");
+
+        // The damage stays on the disk, so the next start must get past it again.
+        log.append(Some(state(4, 1)), &[block(37, 4, 1, 10, 99)]);
+        assert!(sync(&mut log));
+        drop(log);
+        let reopened = open(&damaged).ok().map(|(log, _)| log).or_else(|| open_after(&damaged));
+        assert_eq!(reopened.map(|log| log.last().index), Some(Index::new(37)), "{place}");
+    }
+    assert!(50 < refused, "only {refused} copies were refused");
+}
+
+#[test]
+fn a_salvage_changes_nothing_and_reports_every_loss() {
+    let (disk, held) = closed_log();
+    let files =
+        |disk: &MemDisk| Vec::from_iter(disk.list().unwrap().iter().map(|it| disk.content(it)));
+
+    for (damaged, place) in damaged_copies(&disk) {
+        let before = files(&damaged);
+        let salvage = Salvage::open(damaged.clone(), IDENTITY, COVERED).unwrap();
+        let blocks: Vec<_> = salvage.read().map_while(Result::ok).flatten().collect();
+        let entries = blocks.iter().flat_map(|block| block.entries());
+        let found: Vec<_> = entries.map(|entry| (entry.id, entry.body.to_vec())).collect();
+
+        let expected = held.entries.iter().map(|(id, .., body)| (*id, body.clone()));
+        assert!(expected.take(found.len()).eq(found.iter().cloned()), "{place}");
+        assert!(found.len() == held.entries.len() || salvage.damage.is_some(), "{place}");
+        assert!(files(&damaged) == before, "{place}");
+    }
+}
