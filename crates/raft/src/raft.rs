@@ -14,8 +14,8 @@ use crate::replication::pending_writes::PendingWrites;
 use crate::roles::Role;
 use crate::roles::follower::Follower;
 use crate::{
-    ChangeError, Config, Envelope, Instant, MembershipChange, NodeId, ProposeError, Proposed,
-    ReadTicket, Ready, RestoreError, Restored, Sizes, Source, TransferError, invariants,
+    ChangeError, Config, Envelope, Index, Instant, MembershipChange, NodeId, ProposeError,
+    Proposed, ReadTicket, Ready, RestoreError, Restored, Sizes, Source, TransferError, invariants,
 };
 
 /// A member of a cluster: the Raft algorithm as a state machine over inputs.
@@ -41,8 +41,8 @@ pub struct Raft {
 
 impl Raft {
     /// Creates a follower from its restored state. A voter starts its first pre-vote within a
-    /// heartbeat interval, or immediately if it is the only voter. The only founder of a
-    /// cluster first waits for peers ([`Config::reconnect_time_max`]).
+    /// heartbeat interval. The only voter or founder of a cluster first waits for peers
+    /// ([`Config::reconnect_time_max`]).
     ///
     /// # Errors
     ///
@@ -69,13 +69,10 @@ impl Raft {
             rng,
             config,
         };
-        let is_only_voter = core.elects(|id| id == core.voter_id(core.id()));
         let election_due = if !core.can_campaign() {
             Instant::NEVER
-        } else if core.is_sole_founder() {
-            core.sole_founding_deadline()
-        } else if is_only_voter {
-            now
+        } else if core.is_only_voter() {
+            core.only_voter_deadline()
         } else {
             core.random_deadline(Duration::ZERO, core.config.heartbeat_interval)
         };
@@ -133,6 +130,27 @@ impl Raft {
         if let Role::Leader(leader) = &mut self.role {
             let last = self.core.log_terms.last_index();
             leader.on_awaited(&mut self.core, peer, last);
+        }
+    }
+
+    /// Returns the last entry that this follower has from its leader, unless that entry is durable.
+    /// If the disk is slow, pass it to the leader's [`Raft::on_received`].
+    #[must_use]
+    pub fn unsynced_index(&self) -> Option<Index> {
+        let Role::Follower(follower) = &self.role else { return None };
+        let pending_ack = follower.following.as_ref()?.pending_ack;
+        pending_ack.filter(|_| self.core.is_term_durable())
+    }
+
+    /// Reports that `peer` has received this term's appends up to `index`, but has not synced them.
+    ///
+    /// The leader then keeps sending entries and commit indexes, so that the peer can apply them
+    /// before its own sync. The entries still count towards [`Config::inflight_bytes_max`]. Safety
+    /// does not depend on this report: it commits nothing, and the peer verifies each commit index.
+    pub fn on_received(&mut self, now: Instant, peer: NodeId, index: Index) {
+        self.core.advance(now);
+        if let Role::Leader(leader) = &mut self.role {
+            leader.on_received(&mut self.core, peer, index);
         }
     }
 

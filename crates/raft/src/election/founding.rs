@@ -26,8 +26,8 @@ use crate::membership::quorum;
 use crate::{Config, Event, Instant, Membership, NodeId, Raft, Source};
 
 impl Config {
-    /// Returns the time within which a member must try again to reach a peer. A sole founder waits
-    /// a quarter longer before it founds a cluster.
+    /// Returns the time within which a member must try again to reach a peer. The only voter
+    /// waits a quarter longer before it elects itself.
     #[must_use]
     pub fn reconnect_time_max(election_timeout_min: Duration) -> Duration {
         election_timeout_min.min(Duration::from_secs(1))
@@ -51,14 +51,14 @@ impl Core {
         })
     }
 
-    /// Returns whether this member is about to found a cluster alone. That cluster may already
-    /// exist and have grown, and no vote would reveal that.
-    pub(crate) fn is_sole_founder(&self) -> bool {
-        self.is_blank() && self.founders.incoming.len() == 1
+    /// Returns whether this member elects itself, as a sole founder or the only voter. Its disk may
+    /// be empty or an old copy, although its cluster has grown, and no vote would reveal that.
+    pub(crate) fn is_only_voter(&self) -> bool {
+        self.elects(|id| id == self.voter_id(self.id()))
     }
 
-    /// Returns the time until which a sole founder waits for members of an existing cluster.
-    pub(crate) fn sole_founding_deadline(&self) -> Instant {
+    /// Returns the time until which the only voter waits for members of an existing cluster.
+    pub(crate) fn only_voter_deadline(&self) -> Instant {
         let time = Config::reconnect_time_max(self.config.election_timeout_min);
         self.now.after(time + time / 4)
     }

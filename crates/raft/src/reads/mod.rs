@@ -125,7 +125,7 @@ impl Leader {
     ) {
         self.on_awaited(core, to, index);
         if let Some(slot) = self.slot(to)
-            && self.peers[slot].sent_commit < index.min(self.peers[slot].match_index)
+            && self.peers[slot].sent_commit < index.min(self.peers[slot].held_index())
         {
             self.send_commit(core, slot);
         }

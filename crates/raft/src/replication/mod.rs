@@ -66,6 +66,12 @@ impl Leader {
                 if !window.is_empty() {
                     free_bytes = window_bytes.saturating_sub(in_flight);
                 }
+                if !peer.unsynced.is_empty() {
+                    // The peer reserves disk space for one full window, and no more.
+                    let unacknowledged = in_flight + peer.unsynced.bytes();
+                    let reserve = config.inflight_bytes_max.saturating_sub(unacknowledged);
+                    free_bytes = free_bytes.min(reserve);
+                }
                 bytes_max = bytes_max.min(peer.congestion.append_bytes()).min(free_bytes);
             }
             PeerState::Snapshot { .. } => unreachable!("the peer was offered a snapshot above"),
@@ -136,6 +142,13 @@ impl Leader {
         self.maybe_send_commit(core, slot);
     }
 
+    /// Handles a peer's report of entries that are not durable yet.
+    pub(crate) fn on_received(&mut self, core: &mut Core, from: NodeId, index: Index) {
+        let Some(slot) = self.slot(from) else { return };
+        self.peers[slot].on_received(&core.config, index, core.now);
+        self.maybe_send_commit(core, slot);
+    }
+
     /// Figure 2, Leaders: if AppendEntries fails because of a log inconsistency, decrement
     /// `next_index` and retry. `hint` lets each retry skip whole terms (end of §5.3).
     pub(crate) fn on_rejected(
@@ -191,7 +204,8 @@ impl Leader {
     pub(crate) fn maybe_probe_behind_appends(&mut self, core: &mut Core, slot: usize) {
         let peer = &mut self.peers[slot];
         let PeerState::Replicating(window) = &peer.state else { return };
-        let Some(oldest_at) = window.oldest_at() else { return };
+        // The acknowledgement of a received append can be lost too.
+        let Some(oldest_at) = peer.unsynced.oldest_at().or(window.oldest_at()) else { return };
         let config = &core.config;
         let timeout = (config.heartbeat_interval * 2).max(config.election_timeout_min / 2);
         if core.now.since(oldest_at.max(peer.advanced_at)) < timeout {

@@ -5,6 +5,10 @@
 //! A rejection or a stall returns the peer to probing. A peer that needs compacted entries receives
 //! no appends until it has a snapshot.
 //!
+//! A peer with a slow disk reports the appends that it has *received* but not yet synced. They then
+//! leave the window, so the peer keeps receiving and applying committed entries. Such a report
+//! never counts towards a commit.
+//!
 //! Invariant: `match_index < next_index <= last_index + 1`, and `match_index` never decreases
 //! within a term.
 
@@ -13,6 +17,10 @@ use core::time::Duration;
 
 use crate::reads::lease::Support;
 use crate::{Config, Index, Instant, NodeId};
+
+/// The number of appends that a peer may hold without a sync, as a multiple of the window's limit.
+/// Each of them needs a record in the peer's log, so their bytes alone are no sufficient limit.
+const UNSYNCED_WINDOWS_MAX: usize = 512;
 
 /// The leader's state for one peer.
 #[derive(Clone, Debug, Hash)]
@@ -30,9 +38,11 @@ pub(crate) struct Progress {
     /// The appends that a probe follows because they are overdue. Their acknowledgements still
     /// adjust `congestion`.
     overdue: Inflights,
+    /// The appends that the peer has received, but not acknowledged as durable.
+    pub(crate) unsynced: Inflights,
     /// The time of the peer's last message (thesis 6.2).
     pub(crate) heard_at: Instant,
-    /// The time at which `match_index` or `state` last changed.
+    /// The time at which `match_index`, `unsynced` or `state` last changed.
     pub(crate) advanced_at: Instant,
     /// The send time of the last heartbeat.
     pub(crate) heartbeat_at: Instant,
@@ -112,12 +122,18 @@ impl Inflights {
     /// Removes the appends that end at or before `match_index`, and returns the last of them.
     fn free(&mut self, match_index: Index) -> Option<Inflight> {
         let mut last = None;
-        while let Some(sent) = self.appends.pop_front_if(|sent| sent.last <= match_index) {
-            self.bytes -= sent.bytes;
+        while let Some(sent) = self.pop_through(match_index) {
             last = Some(sent);
         }
         assert!(!self.appends.is_empty() || self.bytes == 0, "an empty window holds no bytes");
         last
+    }
+
+    /// Removes the oldest append, if it ends at or before `index`.
+    fn pop_through(&mut self, index: Index) -> Option<Inflight> {
+        let sent = self.appends.pop_front_if(|sent| sent.last <= index)?;
+        self.bytes -= sent.bytes;
+        Some(sent)
     }
 }
 
@@ -141,6 +157,7 @@ impl Progress {
             state: PeerState::Probing(None),
             congestion: CongestionWindow::new(),
             overdue: Inflights::default(),
+            unsynced: Inflights::default(),
             heard_at: now,
             advanced_at: now,
             heartbeat_at: now,
@@ -188,6 +205,7 @@ impl Progress {
             self.match_index = match_index;
             self.advanced_at = now;
         }
+        self.unsynced.free(match_index);
         if let Some(sent) = self.overdue.free(match_index) {
             self.congestion.on_acknowledged(&sent, now, config);
         }
@@ -224,12 +242,51 @@ impl Progress {
         ack
     }
 
+    /// Handles a report that the peer has the entries up to `index`, at least in memory.
+    ///
+    /// The report is ignored once the peer holds too much, so that the window closes again.
+    pub(crate) fn on_received(&mut self, config: &Config, index: Index, now: Instant) {
+        let count_max = config.inflight_appends_max.saturating_mul(UNSYNCED_WINDOWS_MAX);
+        if count_max <= self.unsynced.count() || config.inflight_bytes_max <= self.unsynced.bytes {
+            return;
+        }
+
+        if let PeerState::Probing(Some(probe)) = self.state
+            && probe.last <= index
+        {
+            let mut window = core::mem::take(&mut self.overdue);
+            window.push(probe);
+            self.next_index = probe.last.next();
+            self.state = PeerState::Replicating(window);
+        }
+
+        let mut held = self.held_index();
+        let PeerState::Replicating(window) = &mut self.state else { return };
+        while let Some(sent) = window.pop_through(index) {
+            self.advanced_at = now;
+            if held < sent.last {
+                held = sent.last;
+                self.unsynced.push(sent);
+                self.congestion.on_acknowledged(&sent, now, config);
+            }
+        }
+    }
+
+    /// Returns the highest index that the peer has reported, whether it is durable or not.
+    pub(crate) fn held_index(&self) -> Index {
+        self.unsynced.appends.back().map_or(self.match_index, |sent| sent.last)
+    }
+
     /// Starts probing at `next_index`. Appends in flight before that index become overdue, unless
     /// they have no payload to measure.
     pub(crate) fn probe(&mut self, next_index: Index, now: Instant) {
         assert!(self.match_index < next_index, "entries that match are never sent again");
         let is_behind_appends = self.next_index == next_index;
         self.next_index = next_index;
+        if !is_behind_appends {
+            // The peer may have restarted, and lost the entries that it had not synced.
+            self.unsynced = Inflights::default();
+        }
         let before = core::mem::replace(&mut self.state, PeerState::Probing(None));
         self.overdue = match before {
             PeerState::Replicating(window) if is_behind_appends && 0 < window.bytes => window,

@@ -326,7 +326,7 @@ impl Follower {
 
     /// Brings the election forward if no leader is known and fast elections are in effect.
     pub(crate) fn on_connected(&mut self, core: &mut Core) {
-        if self.following.is_none() && core.can_campaign() && !core.is_sole_founder() {
+        if self.following.is_none() && core.can_campaign() && !core.is_only_voter() {
             self.election_due = self.election_due.min(deadline_after_connect(core));
         }
     }

@@ -192,7 +192,7 @@ impl Leader {
     /// Sends the highest committed index that the peer is known to have.
     pub(crate) fn send_commit(&mut self, core: &mut Core, slot: usize) {
         let peer = &mut self.peers[slot];
-        peer.sent_commit = core.commit_index.min(peer.match_index);
+        peer.sent_commit = core.commit_index.min(peer.held_index());
         // If the entry is compacted, the peer needs a snapshot instead.
         if let Some(term) = core.log_terms.term_at(peer.sent_commit) {
             core.send(peer.id, Message::Commit { last: EntryId::new(term, peer.sent_commit) });
@@ -202,7 +202,7 @@ impl Leader {
     /// Returns the time at which an idle peer needs the commit index. A busy peer will probably
     /// receive it with the next append, so it waits briefly, unless one of its clients waits too.
     fn commit_due(&self, core: &Core, peer: &Progress) -> Instant {
-        if core.commit_index.min(peer.match_index) <= peer.sent_commit
+        if core.commit_index.min(peer.held_index()) <= peer.sent_commit
             || !peer.is_idle(self.last_for(core, peer.id))
         {
             Instant::NEVER

@@ -140,7 +140,8 @@ fn a_follower_with_a_stalled_disk_deposes_no_leader() {
 fn a_single_voter_with_a_slow_disk_leads() {
     for seed in 0..20 {
         let mut slow = Slow::new(Cluster::new(1, seed), ms(1), ms(1_500));
-        assert!(slow.run_to_leader(ms(60_000)) <= ms(1_500), "seed {seed}");
+        let wait_for_callers = ms(1_250);
+        assert!(slow.run_to_leader(ms(60_000)) <= wait_for_callers + ms(1_500), "seed {seed}");
         assert_eq!(slow.cluster.raft(node(1)).term().value(), 1);
     }
 }
