@@ -267,7 +267,14 @@ impl NodeBuilder {
     /// Fails if the settings are invalid or the address is in use. Also fails if the data directory
     /// is damaged, is in use, or belongs to another member.
     pub async fn start<M: StateMachine>(self, machine: M) -> Result<Node<M>, StartError> {
-        self.start_raw(Sessions::new(Typed(machine))).await.map(Node)
+        self.start_typed(Typed::new(machine)).await
+    }
+
+    pub(crate) async fn start_typed<M: StateMachine>(
+        self,
+        machine: Typed<M>,
+    ) -> Result<Node<M>, StartError> {
+        self.start_raw(Sessions::new(machine)).await.map(Node)
     }
 
     /// Like [`Self::start`], for a state machine that applies batches of bytes.

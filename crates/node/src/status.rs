@@ -40,6 +40,9 @@ pub struct NodeStatus {
     pub last_index: u64,
     /// The kind of this member in the current membership: voter, learner or non-member.
     pub member_kind: MemberKind,
+    /// True if this member is meant to vote, but the vote of its present data directory does not
+    /// count yet. Until then, it does not help the cluster to survive a failure.
+    pub awaits_vote: bool,
     /// True if the local disk is full. Proposals are then rejected, but reads are still served.
     pub disk_full: bool,
     /// True if proposals are rejected because a disk is full: the local one, the leader's, or those
@@ -84,7 +87,8 @@ pub(crate) struct SharedStatus {
     applied_index: AtomicU64,
     last_term: AtomicU64,
     last_index: AtomicU64,
-    /// The position of the member kind in [`MEMBER_KINDS`].
+    /// The position of the member kind in [`MEMBER_KINDS`], combined with [`AWAITS_VOTE`]. One
+    /// value holds both, so that a new voter never appears to count too early.
     member_kind: AtomicU8,
     disk_full: AtomicBool,
     rejects_writes: AtomicBool,
@@ -118,8 +122,11 @@ const ROLES: [RoleName; 4] =
 const MEMBER_KINDS: [MemberKind; 3] =
     [MemberKind::Voter, MemberKind::Learner, MemberKind::NonMember];
 
+/// The bit for [`NodeStatus::awaits_vote`].
+const AWAITS_VOTE: u8 = 1 << 7;
+
 impl SharedStatus {
-    pub(crate) fn publish(&self, status: &Status, applied_index: u64) {
+    pub(crate) fn publish(&self, status: &Status, applied_index: u64, awaits_vote: bool) {
         self.role.store(status.role as u8, Ordering::Relaxed);
         self.term.store(status.term.value(), Ordering::Relaxed);
         let leader = status.leader.map_or(NO_LEADER, NodeId::value);
@@ -128,7 +135,8 @@ impl SharedStatus {
         self.applied_index.store(applied_index, Ordering::Relaxed);
         self.last_term.store(status.last.term.value(), Ordering::Relaxed);
         self.last_index.store(status.last.index.value(), Ordering::Relaxed);
-        self.member_kind.store(status.member_kind as u8, Ordering::Relaxed);
+        let flag = if awaits_vote { AWAITS_VOTE } else { 0 };
+        self.member_kind.store(status.member_kind as u8 | flag, Ordering::Relaxed);
     }
 
     /// Publishes the disk space, which rarely changes.
@@ -163,6 +171,7 @@ impl SharedStatus {
     /// Returns the published status. The fields may be from slightly different moments.
     pub(crate) fn read(&self) -> NodeStatus {
         let leader = self.leader.load(Ordering::Relaxed);
+        let member_kind = self.member_kind.load(Ordering::Relaxed);
         NodeStatus {
             role: ROLES[usize::from(self.role.load(Ordering::Relaxed))],
             term: self.term.load(Ordering::Relaxed),
@@ -171,7 +180,8 @@ impl SharedStatus {
             applied_index: self.applied_index.load(Ordering::Relaxed),
             last_term: self.last_term.load(Ordering::Relaxed),
             last_index: self.last_index.load(Ordering::Relaxed),
-            member_kind: MEMBER_KINDS[usize::from(self.member_kind.load(Ordering::Relaxed))],
+            member_kind: MEMBER_KINDS[usize::from(member_kind & !AWAITS_VOTE)],
+            awaits_vote: member_kind & AWAITS_VOTE != 0,
             disk_full: self.disk_full.load(Ordering::Relaxed),
             rejects_writes: self.rejects_writes.load(Ordering::Relaxed),
             cluster_version: Version::from_number(self.cluster_version.load(Ordering::Relaxed)),

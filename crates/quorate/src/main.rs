@@ -13,14 +13,14 @@ use std::num::NonZero;
 use std::panic;
 use std::path::{Path, PathBuf};
 use std::process::{self, ExitCode};
-use std::thread::available_parallelism;
+use std::thread::{self, available_parallelism};
 use std::{env, fs};
 
 use anyhow::{Context, Result};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use quorate::settings::etcd::{self, Invocation};
-use quorate::settings::{Logging, json_log, serve_flags};
-use quorate_server::ServerError;
+use quorate::settings::{Logging, json_log, log_output, serve_flags};
+use quorate_server::{ServerError, diagnostics};
 use tokio::runtime::Builder;
 
 const LONG_VERSION: &str =
@@ -77,7 +77,9 @@ fn main() -> ExitCode {
         return code;
     }
     allocator::configure();
-    run().unwrap_or_else(|error| {
+    let result = run();
+    log_output::flush();
+    result.unwrap_or_else(|error| {
         if let Some(usage) = error.downcast_ref::<clap::Error>() {
             usage.exit();
         }
@@ -133,7 +135,7 @@ fn run() -> Result<ExitCode> {
             Ok(ExitCode::FAILURE)
         }
         Command::Client(command) => {
-            logging.start("warn", &[])?;
+            logging.start_for_client()?;
             let runtime = Builder::new_current_thread().enable_all().build()?;
             Ok(runtime.block_on(cli::run(client, command)))
         }
@@ -170,7 +172,7 @@ fn report_failure(error: &anyhow::Error, is_fatal: bool, logging: &Logging, outp
     let is_shown = (outputs.is_empty() || outputs.iter().any(is_console))
         && (is_fatal || tracing::enabled!(tracing::Level::ERROR));
     if !logging.is_json() || !is_shown {
-        output::note(&format!("Error: {text}"));
+        log_output::note(&format!("Error: {text}"));
     }
 }
 
@@ -201,17 +203,32 @@ fn serve(command: impl Future<Output = Result<()>>) -> Result<ExitCode> {
         1 => Builder::new_current_thread().enable_all().build()?,
         _ => Builder::new_multi_thread().worker_threads(threads).enable_all().build()?,
     };
-    runtime.block_on(command)?;
+    runtime.block_on(async {
+        supervisor::ignore_harmless_signals()?;
+        command.await
+    })?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Installs a hook that reports a panic in any thread and then aborts the process.
 ///
 /// A member that has lost a thread may look alive but serve nothing. After an abort, the cluster
-/// fails over and the member recovers as from any crash.
+/// fails over and the member recovers as from any crash. A panic in diagnostics is only logged.
 fn abort_on_panic() {
     let report = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
+        if diagnostics::is_contained() {
+            return tracing::error!(panic = %info, "a diagnostic task failed; the member continues");
+        }
+
+        // The report waits for standard error, which may be blocked.
+        let abort_later = || {
+            thread::sleep(2 * log_output::FLUSH_TIMEOUT);
+            process::abort()
+        };
+        thread::Builder::new().spawn::<_, ()>(abort_later).ok();
+
+        log_output::flush();
         report(info);
         process::abort();
     }));
@@ -231,6 +248,7 @@ mod tests {
     fn a_panic_of_any_thread_ends_a_server() {
         if env::var_os(VICTIM).is_some() {
             super::abort_on_panic();
+            assert_eq!(super::diagnostics::contain(|| panic!("a metric is lost")), None::<()>);
             // Without the hook, this panic would be ignored.
             drop(thread::spawn(|| panic!("the thread is lost")).join());
             return;

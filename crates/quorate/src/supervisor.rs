@@ -6,11 +6,16 @@ use std::io;
 use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
+use std::time::Duration;
 
+use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// The variable in which a supervisor passes the path of its socket.
 const SOCKET: &str = "NOTIFY_SOCKET";
+
+/// The longest wait for room in the supervisor's socket.
+const NOTIFY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sends a state, such as `READY=1`, to the supervisor if there is one.
 pub(crate) fn notify(state: &str) {
@@ -22,12 +27,17 @@ pub(crate) fn notify(state: &str) {
 
 fn send(socket: &OsStr, state: &str) -> io::Result<()> {
     let address = quorate_os::socket_address(socket)?;
-    UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address).map(drop)
+    let socket = UnixDatagram::unbound()?;
+    // A supervisor that does not read must not block the member's clients for long.
+    socket.set_write_timeout(Some(NOTIFY_TIMEOUT))?;
+    socket.send_to_addr(state.as_bytes(), &address).map(drop)
 }
 
 /// Runs this program again with the same arguments. The process keeps its id, so a supervisor sees
 /// no exit. Returns only after a failure.
 pub(crate) fn restart() -> io::Error {
+    quorate::settings::log_output::flush();
+
     let mut arguments = env::args_os();
     // The program's name selects etcd's defaults.
     let name = arguments.next().unwrap_or_default();
@@ -37,12 +47,22 @@ pub(crate) fn restart() -> io::Error {
     }
 }
 
+/// Ignores the signals that etcd ignores, although they end a process by default. Scripts send the
+/// first two after a rotation of logs. The last one follows a write to an oversized log file.
+pub(crate) fn ignore_harmless_signals() -> io::Result<()> {
+    for harmless in [Signal::USR1, Signal::USR2, Signal::ALARM, Signal::XFSZ] {
+        // The handler outlives this stream.
+        drop(signal(SignalKind::from_raw(harmless.as_raw()))?);
+    }
+    Ok(())
+}
+
 /// Waits for SIGINT, SIGTERM or SIGHUP, and returns the name of the signal.
 pub(crate) async fn shutdown_signal() -> io::Result<&'static str> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     // `nohup` relies on the signal staying ignored.
-    let is_ignored = quorate_os::is_ignored(rustix::process::Signal::HUP);
+    let is_ignored = quorate_os::is_ignored(Signal::HUP);
     let mut hangup = (!is_ignored).then(|| signal(SignalKind::hangup())).transpose()?;
     Ok(tokio::select! {
         Some(()) = async { hangup.as_mut()?.recv().await } => "hangup",

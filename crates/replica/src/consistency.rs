@@ -18,7 +18,7 @@
 //!
 //! **Invariants**
 //! - A learner gets a vote only after it has reported the majority's digest. The check must have
-//!   begun after the promotion was requested.
+//!   begun after the promotion was requested. A learner whose state is too large reports nothing.
 //! - A report is resent until it appears in the log. If it appears twice, the first one is used.
 //!   Reports therefore need no sequence numbers for deduplication, and the numbers of client
 //!   proposals stay consecutive.
@@ -341,7 +341,12 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if self.checks.is_due(self.raft.term()) && self.may_append_check(now) {
             self.maybe_request_check(now);
         }
+
         let own = self.raft.id();
+        if self.is_machine_full && !self.raft.membership().is_voter(own) {
+            return;
+        }
+
         let pending = self.checks.pending_report(own, &self.membership.1.membership);
         let Some((index, digest)) = pending else { return };
         let Some(leader) = self.raft.leader() else { return };

@@ -72,7 +72,8 @@ pub struct Effects<D: Disk, M, R = <M as RawStateMachine>::Reply> {
     /// snapshot may contain them. Proposals up to this number receive no reply, unless it is in
     /// `replies`.
     pub unanswered: Option<u64>,
-    /// The replies to proposals, in ascending order of sequence number.
+    /// The replies to proposals, in ascending order of sequence number. They may include
+    /// abandoned ones.
     pub replies: Vec<(u64, R)>,
     /// The ticket up to which reads may be served from the current state.
     pub reads: Option<ReadTicket>,
@@ -113,6 +114,11 @@ pub enum Notice {
         reason: String,
         /// The directory that contains the quarantined files.
         directory: String,
+    },
+    /// The log of the only voter is damaged, but a snapshot covers the damaged entries.
+    DamageCovered {
+        /// A description of the damage.
+        reason: String,
     },
     /// A snapshot is unusable. If no other snapshot exists, the state is fetched from a peer.
     SnapshotUnusable {
@@ -251,6 +257,7 @@ impl Notice {
             Self::Taken { .. } | Self::Installed { .. } | Self::Upgraded { .. } => false,
             Self::Log(_)
             | Self::Quarantined { .. }
+            | Self::DamageCovered { .. }
             | Self::SnapshotUnusable { .. }
             | Self::StateMissing { .. }
             | Self::NewClusterForced { .. }
@@ -283,6 +290,11 @@ impl fmt::Display for Notice {
                 "{reason}: the log was quarantined in {directory} as *.damaged-*, and this member \
                  will catch up from its peers. Check the disk, and remove those files once the \
                  member has caught up"
+            ),
+            Self::DamageCovered { reason } => write!(
+                f,
+                "{reason}, but a snapshot covers those entries, so no data is lost. Check the \
+                 disk, and save a backup"
             ),
             Self::Rejoining { history } => write!(
                 f,
@@ -455,9 +467,9 @@ pub enum OpenError {
     /// The first entries of the log are gone, and no usable snapshot covers them.
     #[error(
         "the log begins after entry {base}, and no valid snapshot covers the earlier entries: \
-         {reason}. Restore the files from a copy of the data directory. Alternatively, if the \
-         cluster has other members, start this one with an empty data directory; otherwise restore \
-         a backup"
+         {reason}. Keep the data directory, and put the files back from a copy if you have one. If \
+         other members serve, move the directory away and start this member again; otherwise \
+         restore a backup"
     )]
     MissingSnapshot {
         /// The entry before the first entry of the log.
@@ -510,6 +522,12 @@ pub enum OpenError {
     /// The directory to bootstrap already contains data.
     #[error("{path} already contains a member's data; choose an empty directory")]
     NotEmpty {
+        /// The directory.
+        path: String,
+    },
+    /// The directory to salvage has no identity file.
+    #[error("{path} has no member's data; name the directory that the member used")]
+    NoData {
         /// The directory.
         path: String,
     },
@@ -591,6 +609,18 @@ pub enum Fatal {
         peer: NodeId,
         /// The peer's history.
         theirs: HistoryId,
+    },
+    /// This member founded a cluster alone, but a cluster of etcd with its id exists. A marker file
+    /// now prevents a restart.
+    #[error(
+        "this member founded its cluster alone, but the etcd member at {urls:?} still runs a \
+         cluster with the same id. It has stopped serving, so that clients do not see two stores. \
+         etcd's members cannot be replaced one at a time; move the data directory away, and follow \
+         docs/deploying/migration.md"
+    )]
+    SupersededByEtcd {
+        /// The peer URLs of the caller.
+        urls: String,
     },
     /// The log lacks an entry that this member has acknowledged. A marker file now makes each start
     /// treat the log as damaged.

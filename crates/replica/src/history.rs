@@ -147,6 +147,8 @@ pub(crate) struct HistoryState {
     followed: Option<NonZeroU64>,
     /// The last peer that had data, and its history.
     witness: Option<(NodeId, HistoryId)>,
+    /// The URLs of a member of etcd that has called with this cluster's id.
+    etcd_peer: Option<String>,
     notice: Retry,
 }
 
@@ -154,7 +156,7 @@ impl HistoryState {
     pub(crate) fn new(fork: Option<u64>, restored: Option<EntryId>, timeout: Duration) -> Self {
         let (fork, notice) =
             (fork.and_then(NonZeroU64::new), Retry::new(timeout * NOTICE_TIMEOUTS));
-        Self { fork, restored, followed: None, witness: None, notice }
+        Self { fork, restored, followed: None, witness: None, etcd_peer: None, notice }
     }
 }
 
@@ -193,6 +195,12 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         false
     }
 
+    /// Handles a call from an authenticated member of etcd with this cluster's id, and these URLs.
+    /// If this member founds or has founded its cluster alone, [`Self::poll`] fails.
+    pub fn contacted_by_etcd(&mut self, urls: String) {
+        self.history.etcd_peer = Some(urls);
+    }
+
     /// Binds an empty member to the history of its first leader, before that leader sends any data.
     pub(crate) fn maybe_follow_history(&mut self, from: NodeId, history: HistoryId) {
         if let HistoryId::Founded(id) = history
@@ -206,16 +214,21 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
     /// Fails if this member founded a cluster alone, although its cluster exists elsewhere.
     pub(crate) fn check_superseded(&mut self) -> Result<(), Fatal> {
-        let Some((peer, theirs)) = self.history.witness else { return Ok(()) };
-        let own = self.history();
         if self.raft.is_blank() {
             return Ok(());
         }
-        self.history.witness = None;
-        if own == theirs || !self.members().is_only_founder(self.raft.id()) {
+
+        let own = self.history();
+        let witness = self.history.witness.take().filter(|(_, theirs)| own != *theirs);
+        let fatal = match (witness, self.history.etcd_peer.take()) {
+            (Some((peer, theirs)), _) => Fatal::Superseded { own, peer, theirs },
+            (None, Some(urls)) => Fatal::SupersededByEtcd { urls },
+            (None, None) => return Ok(()),
+        };
+        if !self.members().is_only_founder(self.raft.id()) {
             return Ok(());
         }
-        let fatal = Fatal::Superseded { own, peer, theirs };
+
         Err(match marker::write(&self.snapshots.disk, SUPERSEDED, format!("{fatal}\n")) {
             Ok(()) => fatal,
             Err(error) => Fatal::Unmarked { cause: Box::new(fatal), error },

@@ -78,7 +78,10 @@
 //! };
 //! let now = Instant::new(Duration::ZERO);
 //! let (mut replica, _notices) = Replica::open(setup, MemDisk::new(), Bytecount(0), now)?;
-//! replica.timeout(now); // the only voter elects itself
+//!
+//! // The only voter waits briefly for other members, and then elects itself.
+//! let now = replica.deadline();
+//! replica.timeout(now);
 //! let sequence = replica.enqueue(now, [Bytes::from("hello")])?;
 //! let mut replies = Vec::new();
 //! while replies.is_empty() {
@@ -152,6 +155,7 @@ pub use snapshot::write::{CheckpointWrite, Written};
 pub use startup::bootstrap;
 pub use startup::fork::Fork;
 pub use startup::lost_entries::members_before_loss;
+pub use startup::salvage::{Salvaged, salvage};
 pub use startup::survivor::{Precedence, Survivor};
 pub use state_machine::{
     Base, Checkpoint, Command, DeltaReader, EncodeDelta, History, RawStateMachine, ReplyMode,

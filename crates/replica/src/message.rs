@@ -46,6 +46,7 @@ impl PeerMessage {
             Body::Append(_) | Body::Proposals(_) | Body::SnapshotChunk(_) => ConnectionClass::Data,
             Body::Raft(_)
             | Body::ProposalsRejected { .. }
+            | Body::Received { .. }
             | Body::Lag { .. }
             | Body::SnapshotRequest { .. }
             | Body::Digest { .. } => ConnectionClass::Control,
@@ -67,6 +68,11 @@ pub enum Body {
     ProposalsRejected {
         /// The cause, which determines how the receiver retries.
         reason: RejectReason,
+    },
+    /// A follower with a slow disk has received entries, but not synced them. Since release 0.3.
+    Received {
+        /// The last such entry. The follower's log matches the leader's up to it.
+        index: Index,
     },
     /// The time for which work waits at the sender. The message's term is ignored.
     Lag {

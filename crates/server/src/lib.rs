@@ -25,9 +25,9 @@ mod server;
 mod status;
 mod tasks;
 
-pub use common::data_dir;
 pub use common::duration::parse_duration;
 pub use common::initial_cluster::{Cluster, ClusterError, InitialMember, check_url};
+pub use common::{data_dir, diagnostics};
 pub use limits::memory::Memory;
 pub use member::auth::config::{AuthConfig, Password, TokenProvider};
 pub use net::cors::WebAccess;

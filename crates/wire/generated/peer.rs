@@ -12,7 +12,7 @@ pub struct History {
     #[prost(fixed64, tag = "3")]
     pub backup: u64,
 }
-/// A request or reply of the application.
+/// A request or reply of the application, or some bytes of a tunnel.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Payload {
     /// The bytes.
@@ -212,7 +212,7 @@ pub struct Append {
     #[prost(uint64, tag = "4")]
     pub commit_index: u64,
 }
-/// The last committed entry that the follower has acknowledged.
+/// The last committed entry that the follower has acknowledged or received.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Commit {
     /// The index of the entry.
@@ -281,7 +281,7 @@ pub struct AppendEntriesResponse {
     #[prost(fixed32, optional, tag = "15")]
     pub checksum: ::core::option::Option<u32>,
     /// The content of the frame.
-    #[prost(oneof = "append_entries_response::Body", tags = "3, 4, 5, 6, 7")]
+    #[prost(oneof = "append_entries_response::Body", tags = "3, 4, 5, 6, 7, 8")]
     pub body: ::core::option::Option<append_entries_response::Body>,
 }
 /// Nested message and enum types in `AppendEntriesResponse`.
@@ -304,6 +304,9 @@ pub mod append_entries_response {
         /// The follower's state digest, which the leader puts into the log for all members to compare.
         #[prost(message, tag = "7")]
         Digest(super::Digest),
+        /// The entries up to this index match the leader's, but wait for a slow disk. Since 0.3.
+        #[prost(uint64, tag = "8")]
+        Received(u64),
     }
 }
 /// The entry before the new ones is missing.

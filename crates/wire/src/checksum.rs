@@ -185,6 +185,7 @@ impl Checked for wire::AppendEntriesResponse {
                 let wire::Digest { index, digest } = report;
                 sum.numbers([7, *index, *digest])
             }
+            Some(append_entries_response::Body::Received(index)) => sum.numbers([8, *index]),
         };
         sum.finish(*history)
     }

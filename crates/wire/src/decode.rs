@@ -100,6 +100,9 @@ impl Incoming for wire::AppendEntriesResponse {
                     let (index, digest) = (Index::new(report.index), report.digest);
                     return Ok(Body::Digest { index, digest });
                 }
+                append_entries_response::Body::Received(index) => {
+                    return Ok(Body::Received { index: Index::new(index) });
+                }
                 append_entries_response::Body::Accepted(match_index) => {
                     Message::AppendAccepted { match_index: Index::new(match_index) }
                 }

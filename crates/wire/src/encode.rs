@@ -99,6 +99,9 @@ fn encode_body(term: u64, body: Body) -> Outgoing {
         Body::ProposalsRejected { reason: RejectReason::Overloaded } => {
             forward_reply(term, forward_response::Body::Overloaded(true))
         }
+        Body::Received { index } => {
+            append_reply(term, append_entries_response::Body::Received(index.value()))
+        }
         Body::Lag { lag, wants_reply } => forward_reply(
             term,
             forward_response::Body::Lag(wire::Lag { nanoseconds: nanoseconds(lag), wants_reply }),

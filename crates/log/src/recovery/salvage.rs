@@ -2,13 +2,13 @@
 
 use quorate_raft::{EntryId, Index};
 
-use super::Recovery;
 use super::anchor::Survey;
-use super::open::{io_error, lock};
+use super::open::{identity, io_error, lock};
+use super::{Recovery, open_segment};
 use crate::block::Block;
-use crate::disk::Disk;
+use crate::disk::{Disk, DiskFile};
 use crate::error::{OpenError, ReadError};
-use crate::format::segment_number;
+use crate::format::{SEGMENT_HEADER_BYTES, SegmentHeader, segment_number};
 use crate::options::Identity;
 use crate::segments::index::Records;
 use crate::segments::read::ReadJob;
@@ -32,6 +32,28 @@ impl<D: Disk> Salvage<D> {
     /// Fails if a member is running, or if the disk fails.
     pub fn lock(disk: &D) -> Result<D::Lock, OpenError> {
         lock(disk)
+    }
+
+    /// Returns the identity of a directory. If its file is damaged or missing, a segment has a copy.
+    ///
+    /// # Errors
+    /// Fails if the disk fails, or if only damaged copies exist.
+    pub fn identity(disk: &D) -> Result<Option<Identity>, OpenError> {
+        let from_file = identity(disk);
+        if !matches!(from_file, Ok(None) | Err(OpenError::Damaged { .. })) {
+            return from_file;
+        }
+
+        for name in disk.list().map_err(io_error(disk, ""))? {
+            let Some(number) = segment_number(&name) else { continue };
+            let mut bytes = [0; SEGMENT_HEADER_BYTES];
+            let read = open_segment(disk, number)?.read_at(&mut bytes, 0);
+            let read = read.map_err(io_error(disk, &name))?;
+            if let Ok(header) = SegmentHeader::decode(&bytes[..read], number) {
+                return Ok(Some(header.identity));
+            }
+        }
+        from_file
     }
 
     /// Finds the entries that follow a snapshot that ends at `covered`.

@@ -15,7 +15,7 @@ use quorate_replica::{
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-use super::pending::TransferWaiter;
+use super::pending::{Proposer, TransferWaiter};
 use super::replies::{Query, ReadWaiter, ReplyWaiter};
 use super::timeline::{RoundTimelines, Stages, Stopwatch, Timeline};
 use crate::Storage;
@@ -27,7 +27,9 @@ use crate::status::NodeDetail;
 /// An input of the driver.
 pub(crate) enum Event<M: RawStateMachine> {
     /// A client proposes a command.
-    Propose(Bytes, ReplyWaiter<M::Reply>),
+    Propose(Bytes, Proposer<M::Reply>),
+    /// A client no longer wants its command to be sent.
+    Abandon(ProposalTicket),
     /// A client wants a linearizable read.
     Read(ReadWaiter),
     /// A client wants a read with this maximum staleness.
@@ -61,6 +63,10 @@ pub(crate) enum Event<M: RawStateMachine> {
     Expected(NodeId, HistoryId, Vec<String>),
     /// An authenticated peer with these URLs has this history, but is no known member.
     Unlisted(NodeId, Vec<String>),
+    /// An authenticated member of etcd with these URLs called, and has this member's cluster id.
+    EtcdCalled(String),
+    /// The member cannot continue, for this reason.
+    Failed(String),
     /// A quorum confirmed these members, after the local membership entry at this index.
     Listed(Index, Box<Members>),
     /// A connection to a peer was made.
@@ -102,6 +108,10 @@ pub(crate) struct MembersView {
     pub(crate) leader: Option<NodeId>,
 }
 
+/// The name of a proposal before it has a sequence number. Tickets ascend in the order of events.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ProposalTicket(u64);
+
 /// The driver's event queue. Only a push to an empty queue needs to wake the driver.
 ///
 /// The queue needs no limit, because its sources are limited: the waiting requests, each peer's
@@ -109,18 +119,38 @@ pub(crate) struct MembersView {
 pub(crate) struct Inbox<M: RawStateMachine> {
     /// `None` after the driver has exited. Later events are dropped, which closes their reply
     /// channels.
-    events: Mutex<Option<(Vec<Event<M>>, RoundTimelines)>>,
+    queue: Mutex<Option<Queue<M>>>,
     wake: Notify,
+}
+
+struct Queue<M: RawStateMachine> {
+    events: Vec<Event<M>>,
+    timelines: RoundTimelines,
+    last_ticket: ProposalTicket,
+}
+
+impl<M: RawStateMachine> Queue<M> {
+    fn push_proposal(&mut self, command: Bytes, waiter: ReplyWaiter<M::Reply>) -> ProposalTicket {
+        self.last_ticket.0 += 1;
+        let ticket = self.last_ticket;
+        self.events.push(Event::Propose(command, Proposer { ticket, waiter }));
+        ticket
+    }
 }
 
 impl<M: RawStateMachine> Inbox<M> {
     pub(crate) fn new() -> Self {
-        Self { events: Mutex::new(Some(Default::default())), wake: Notify::new() }
+        let queue = Queue {
+            events: Vec::new(),
+            timelines: RoundTimelines::default(),
+            last_ticket: ProposalTicket::default(),
+        };
+        Self { queue: Mutex::new(Some(queue)), wake: Notify::new() }
     }
 
     /// Adds an event.
     pub(crate) fn push(&self, event: Event<M>) {
-        self.push_with(event, |_| ());
+        self.push_with(|queue| queue.events.push(event));
     }
 
     /// Adds an event that carries a reply channel. The reply fails if the driver drops the event.
@@ -133,35 +163,56 @@ impl<M: RawStateMachine> Inbox<M> {
         reply
     }
 
-    /// Adds a proposal or a read. Dropping the result passes the request's stages to `report`.
-    pub(crate) fn push_timed<F: FnMut(Stages)>(
+    /// Adds a proposal. Returns `None` if the driver has exited.
+    pub(crate) fn propose(
+        &self,
+        command: Bytes,
+        waiter: ReplyWaiter<M::Reply>,
+    ) -> Option<ProposalTicket> {
+        self.push_with(|queue| queue.push_proposal(command, waiter))
+    }
+
+    /// Like [`Self::propose`]. Dropping the stopwatch passes the proposal's stages to `report`.
+    pub(crate) fn propose_timed<F: FnMut(Stages)>(
+        &self,
+        command: Bytes,
+        waiter: ReplyWaiter<M::Reply>,
+        report: F,
+    ) -> Option<(ProposalTicket, Stopwatch<F>)> {
+        let begun = Instant::now();
+        self.push_with(|queue| {
+            let ticket = queue.push_proposal(command, waiter);
+            let shared = queue.timelines.writes.get_or_insert_with(|| Timeline::new(begun));
+            (ticket, Stopwatch { begun, timeline: shared.clone(), report })
+        })
+    }
+
+    /// Adds a read. Dropping the result passes the read's stages to `report`.
+    pub(crate) fn read_timed<F: FnMut(Stages)>(
         &self,
         event: Event<M>,
         report: F,
     ) -> Option<Stopwatch<F>> {
-        let (begun, is_write) = (Instant::now(), matches!(event, Event::Propose(..)));
-        self.push_with(event, |timelines| {
-            let shared = if is_write { &mut timelines.writes } else { &mut timelines.reads };
-            let timeline = shared.get_or_insert_with(|| Timeline::new(begun)).clone();
-            Stopwatch { begun, timeline, report }
+        let begun = Instant::now();
+        self.push_with(|queue| {
+            queue.events.push(event);
+            let shared = queue.timelines.reads.get_or_insert_with(|| Timeline::new(begun));
+            Stopwatch { begun, timeline: shared.clone(), report }
         })
     }
 
-    fn push_with<T>(
-        &self,
-        event: Event<M>,
-        join: impl FnOnce(&mut RoundTimelines) -> T,
-    ) -> Option<T> {
-        let mut queue = lock(&self.events);
-        let (events, timelines) = queue.as_mut()?;
-        let first = events.is_empty();
-        events.push(event);
-        let joined = join(timelines);
-        drop(queue);
-        if first {
+    /// Lets `push` add an event, and wakes the driver if necessary.
+    fn push_with<T>(&self, push: impl FnOnce(&mut Queue<M>) -> T) -> Option<T> {
+        let mut guard = lock(&self.queue);
+        let queue = guard.as_mut()?;
+        let was_empty = queue.events.is_empty();
+        let pushed = push(queue);
+        drop(guard);
+
+        if was_empty {
             self.wake.notify_one();
         }
-        Some(joined)
+        Some(pushed)
     }
 
     /// Wakes the driver for a round without an event.
@@ -177,14 +228,14 @@ impl<M: RawStateMachine> Inbox<M> {
     /// Swaps the queued events with `into`, which must be empty. Returns their timelines.
     pub(crate) fn take(&self, into: &mut Vec<Event<M>>) -> RoundTimelines {
         debug_assert!(into.is_empty(), "the previous batch was processed");
-        let mut queue = lock(&self.events);
-        let Some((events, timelines)) = queue.as_mut() else { return RoundTimelines::default() };
-        std::mem::swap(events, into);
-        std::mem::take(timelines)
+        let mut guard = lock(&self.queue);
+        let Some(queue) = guard.as_mut() else { return RoundTimelines::default() };
+        std::mem::swap(&mut queue.events, into);
+        std::mem::take(&mut queue.timelines)
     }
 
     /// Closes the queue and returns the remaining events.
     pub(crate) fn close(&self) -> Vec<Event<M>> {
-        lock(&self.events).take().unwrap_or_default().0
+        lock(&self.queue).take().map(|queue| queue.events).unwrap_or_default()
     }
 }

@@ -111,6 +111,12 @@ impl<M: Machine> Driver<M> {
         }
     }
 
+    /// Returns whether this member is meant to vote, but its vote does not count yet.
+    pub(super) fn awaits_vote(&self) -> bool {
+        let own = self.replica.raft().id().value();
+        self.replica.awaits_vote() || self.membership.to_promote.iter().any(|id| id.value() == own)
+    }
+
     /// Returns the answer to the survey of a member that is about to force a new cluster.
     pub(super) fn as_survivor(&self) -> Survivor {
         Survivor {
@@ -125,6 +131,11 @@ impl<M: Machine> Driver<M> {
 
     /// Starts a change, or redirects the caller to the leader.
     pub(super) fn on_change(&mut self, now: Instant, change: &Change, waiter: ChangeWaiter) {
+        // The caller may have timed out while this process was paused.
+        if waiter.is_closed() {
+            return;
+        }
+
         let members = self.membership.complete(self.replica.members());
         if !self.replica.raft().is_leader() {
             let leader = self.replica.raft().leader();
@@ -377,11 +388,11 @@ impl<M: Machine> Driver<M> {
     /// old copy of the only voter follows no leader, so no heartbeat reveals it.
     pub(super) fn check_only_voter(&mut self, peers: Vec<(NodeId, Vec<String>)>) {
         let since = self.replica.raft().membership_index();
-        // Until the membership is applied, a list may still show an earlier one.
-        if !self.can_check()
-            || !self.replica.is_only_voter()
-            || self.replica.applied().index < since
-        {
+        // During this leader's own change, a list may still show the earlier membership. Before its
+        // election, the check must not wait, because nothing is applied yet.
+        let is_changing = self.replica.raft().is_leader() && self.replica.applied().index < since;
+        let is_blank = self.replica.raft().is_blank();
+        if !self.can_check() || !self.replica.is_only_voter() || is_changing || is_blank {
             return;
         }
         let (local, inbox) = (self.transport.local().clone(), self.shared.inbox.clone());

@@ -1,5 +1,6 @@
 //! The driver: the thread that owns the replica, feeds it events and executes its effects.
 
+mod directory;
 pub(crate) mod inbox;
 mod io;
 mod leadership;
@@ -30,13 +31,13 @@ use tokio::sync::watch;
 use tokio::task::yield_now;
 use tokio::time::{Sleep, sleep};
 
-use self::inbox::{Event, Inbox};
+use self::inbox::{Event, Inbox, ProposalTicket};
 use self::io::Workers;
 use self::leadership::Leadership;
 use self::logging::PeerWarnings;
 use self::members::{MembershipState, voter};
-use self::pending::{PendingRequests, PendingTransfers};
-use self::replies::{Answers, Outbox, Reader, ReplyWaiter};
+use self::pending::{PendingRequests, PendingTransfers, Proposer};
+use self::replies::{Answers, Outbox, Reader};
 pub use self::start::new_directory_id;
 pub(crate) use self::start::start;
 #[cfg(feature = "testing")]
@@ -114,7 +115,8 @@ struct Driver<M: Machine> {
     /// This buffer and the following ones are reused between rounds.
     events: Vec<Event<M>>,
     commands: Vec<Bytes>,
-    proposers: Vec<ReplyWaiter<M::Reply>>,
+    proposers: Vec<Proposer<M::Reply>>,
+    abandoned: Vec<ProposalTicket>,
     readers: Vec<Reader<M>>,
     answers: Answers<M::Reply>,
 }
@@ -197,6 +199,7 @@ impl<M: Machine> Driver<M> {
             return Ok(NextRound::Never);
         }
         self.propose(now);
+        self.abandon();
         if sequence < self.pending.next() {
             self.timelines.writes.add(self.pending.next() - 1, timelines.writes);
         }
@@ -211,10 +214,11 @@ impl<M: Machine> Driver<M> {
 
     fn handle_event(&mut self, now: Instant, event: Event<M>) -> Result<(), Failure> {
         match event {
-            Event::Propose(command, waiter) => {
+            Event::Propose(command, proposer) => {
                 self.commands.push(command);
-                self.proposers.push(waiter);
+                self.proposers.push(proposer);
             }
+            Event::Abandon(ticket) => self.abandoned.push(ticket),
             Event::ReadWithin(staleness, waiter) if self.replica.is_fresh(now, staleness) => {
                 self.answers.reads.push((waiter, Ok(())));
             }
@@ -249,6 +253,8 @@ impl<M: Machine> Driver<M> {
             Event::Contacted(peer, history) => _ = self.replica.contacted(now, peer, history),
             Event::Expected(peer, history, urls) => self.on_expected(now, peer, history, &urls),
             Event::Unlisted(peer, urls) => self.check_only_voter(vec![(peer, urls)]),
+            Event::EtcdCalled(urls) => self.replica.contacted_by_etcd(urls),
+            Event::Failed(reason) => return Err(reason.into()),
             Event::Listed(since, current) => self.replica.check_only_voter(since, &current)?,
             Event::Connected(peer, greeting) => {
                 self.replica.greeted(now, peer, greeting);
@@ -312,8 +318,17 @@ impl<M: Machine> Driver<M> {
 
     fn reject(&mut self, rejected: EnqueueError) {
         self.commands.clear();
-        let rejections = self.proposers.drain(..).map(|waiter| (waiter, Err(rejected.into())));
+        let rejections = self.proposers.drain(..).map(|it| (it.waiter, Err(rejected.into())));
         self.answers.replies.extend(rejections);
+    }
+
+    /// Reports the abandoned commands of this round, which all have a sequence number by now.
+    fn abandon(&mut self) {
+        for ticket in self.abandoned.drain(..) {
+            if let Some(sequence) = self.pending.abandon(ticket) {
+                self.replica.abandon(sequence);
+            }
+        }
     }
 
     /// Requests one read index for all reads of this round.
@@ -395,14 +410,14 @@ impl<M: Machine> Driver<M> {
         }
         let (began, progress) =
             (self.clock.epoch + now.since_epoch(), self.replica.request_progress());
-        self.timelines.advance(began, progress, self.pending.answered(), reads);
+        self.timelines.advance(began, progress, reads);
         let applied = self.replica.applied().index.value();
         let status = self.replica.status();
         if !self.stopping {
             self.report_leadership(now, status.leader);
         }
         // Publish the status first, because a client may read it right after its reply.
-        self.shared.status.publish(&status, applied);
+        self.shared.status.publish(&status, applied, self.awaits_vote());
         publish(&self.shared.leadership, crate::Leadership::of(&status));
         publish(&self.shared.availability, self.replica.availability());
         self.publish_space(now);
@@ -410,7 +425,7 @@ impl<M: Machine> Driver<M> {
         self.publish_metrics(&status);
         self.answer_changes();
         self.transfers.answer(&status, self.replica.raft().transferring());
-        self.pending.answer_flushes();
+        self.pending.answer_flushes(progress.finished);
         self.shared.outbox.deliver(&mut self.answers);
         Ok(if more { NextRound::Now } else { NextRound::Later })
     }

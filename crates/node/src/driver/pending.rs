@@ -7,6 +7,7 @@ use quorate_replica::EnqueueError;
 use tokio::sync::oneshot;
 
 use super::Machine;
+use super::inbox::ProposalTicket;
 use super::replies::{Answers, Query, Reader, ReplyWaiter};
 use crate::error::{Error, LeadershipTransferError};
 use crate::transport::member_number;
@@ -14,10 +15,17 @@ use crate::transport::member_number;
 /// The maximum number of pending reads.
 const READS_MAX: usize = 64 * 1024;
 
+/// A caller that waits for the reply to a command.
+pub(crate) struct Proposer<R> {
+    pub(super) ticket: ProposalTicket,
+    pub(super) waiter: ReplyWaiter<R>,
+}
+
 pub(super) struct PendingRequests<M: Machine> {
-    /// The waiting proposers in sequence order, starting at sequence `first`.
-    proposers: VecDeque<Option<ReplyWaiter<M::Reply>>>,
-    first: u64,
+    /// The waiting proposers. Their tickets and their sequence numbers both ascend.
+    proposers: VecDeque<(u64, Proposer<M::Reply>)>,
+    /// The sequence number of the next command.
+    next: u64,
     /// The waiting readers, by ticket.
     readers: VecDeque<(ReadTicket, Vec<Reader<M>>)>,
     /// The queries that wait only for the state machine to finish a job.
@@ -33,7 +41,7 @@ impl<M: Machine> PendingRequests<M> {
     pub(super) fn new() -> Self {
         Self {
             proposers: VecDeque::new(),
-            first: 1,
+            next: 1,
             readers: VecDeque::new(),
             queries: Vec::new(),
             reads: 0,
@@ -42,23 +50,30 @@ impl<M: Machine> PendingRequests<M> {
     }
 
     /// Returns the sequence of the next command.
-    pub(super) fn next(&self) -> u64 {
-        self.first + self.proposers.len() as u64
-    }
-
-    /// Returns the sequence up to which all commands are answered.
-    pub(super) fn answered(&self) -> u64 {
-        self.first - 1
+    pub(super) const fn next(&self) -> u64 {
+        self.next
     }
 
     /// Registers the proposers of consecutive commands, starting at sequence `first`.
     pub(super) fn propose(
         &mut self,
         first: u64,
-        proposers: impl Iterator<Item = ReplyWaiter<M::Reply>>,
+        proposers: impl ExactSizeIterator<Item = Proposer<M::Reply>>,
     ) {
-        assert_eq!(first, self.next(), "sequences are handed out in order");
-        self.proposers.extend(proposers.map(Some));
+        assert_eq!(first, self.next, "sequences are handed out in order");
+        self.next += proposers.len() as u64;
+        self.proposers.extend((first..).zip(proposers));
+    }
+
+    /// Returns the sequence of an unanswered command, and forgets its caller if that has left.
+    pub(super) fn abandon(&mut self, ticket: ProposalTicket) -> Option<u64> {
+        let position = self.proposers.binary_search_by_key(&ticket, |(_, it)| it.ticket).ok()?;
+        let (sequence, proposer) = &self.proposers[position];
+        let sequence = *sequence;
+        if proposer.waiter.is_closed() {
+            self.proposers.remove(position);
+        }
+        Some(sequence)
     }
 
     pub(super) fn reply(
@@ -67,26 +82,18 @@ impl<M: Machine> PendingRequests<M> {
         reply: M::Reply,
         answers: &mut Answers<M::Reply>,
     ) {
-        let position = usize::try_from(sequence - self.first).expect("the offset fits into usize");
-        let waiter = self.proposers[position].take().expect("each command has one reply");
-        answers.replies.push((waiter, Ok(reply)));
-        self.pop_answered();
+        // Commands are applied in order, so an earlier one that still waits was cancelled.
+        self.fail_unknown(sequence - 1, answers);
+        if let Some((_, proposer)) = self.proposers.pop_front_if(|(first, _)| *first == sequence) {
+            answers.replies.push((proposer.waiter, Ok(reply)));
+        }
     }
 
     /// Fails the unanswered commands up to `through` with [`Error::Unknown`].
     pub(super) fn fail_unknown(&mut self, through: u64, answers: &mut Answers<M::Reply>) {
-        while self.first <= through
-            && let Some(waiter) = self.proposers.pop_front()
+        while let Some((_, proposer)) = self.proposers.pop_front_if(|(first, _)| *first <= through)
         {
-            self.first += 1;
-            answers.replies.extend(waiter.map(|waiter| (waiter, Err(Error::Unknown))));
-        }
-        self.pop_answered();
-    }
-
-    fn pop_answered(&mut self) {
-        while self.proposers.pop_front_if(|waiter| waiter.is_none()).is_some() {
-            self.first += 1;
+            answers.replies.push((proposer.waiter, Err(Error::Unknown)));
         }
     }
 
@@ -152,17 +159,17 @@ impl<M: Machine> PendingRequests<M> {
         self.flushes.push_back((self.next(), waiter));
     }
 
-    /// Answers the completed flushes.
-    pub(super) fn answer_flushes(&mut self) {
-        while let Some((_, waiter)) = self.flushes.pop_front_if(|(end, _)| *end <= self.first) {
+    /// Answers the flushes that wait for no command after `finished`.
+    pub(super) fn answer_flushes(&mut self, finished: u64) {
+        while let Some((_, waiter)) = self.flushes.pop_front_if(|(end, _)| *end <= finished + 1) {
             waiter.send(()).ok();
         }
     }
 
     /// Fails all proposals and reads with [`Error::Stopped`].
     pub(super) fn reject_all(self, answers: &mut Answers<M::Reply>) {
-        let proposers = self.proposers.into_iter().flatten();
-        answers.replies.extend(proposers.map(|waiter| (waiter, Err(Error::Stopped))));
+        let waiters = self.proposers.into_iter().map(|(_, proposer)| proposer.waiter);
+        answers.replies.extend(waiters.map(|waiter| (waiter, Err(Error::Stopped))));
         for reader in self.readers.into_iter().flat_map(|(_, readers)| readers) {
             reader.reject(Error::Stopped, answers);
         }

@@ -13,7 +13,7 @@ impl<M: Machine> Driver<M> {
     pub(super) fn halt(mut self, mut reason: Halted) -> Halted {
         for event in self.shared.inbox.close() {
             match event {
-                Event::Propose(_, waiter) => self.proposers.push(waiter),
+                Event::Propose(_, proposer) => self.proposers.push(proposer),
                 Event::Read(waiter) | Event::ReadWithin(_, waiter) => {
                     self.readers.push(Reader::Confirm(waiter));
                 }
@@ -26,10 +26,13 @@ impl<M: Machine> Driver<M> {
                     reason = Halted::Failed(failure.to_string());
                 }
                 Event::Message(_)
+                | Event::Abandon(_)
                 | Event::Contacted(..)
                 | Event::Expected(..)
                 | Event::Unlisted(..)
                 | Event::Listed(..)
+                | Event::EtcdCalled(_)
+                | Event::Failed(_)
                 | Event::Connected(..)
                 | Event::Disconnected(_)
                 | Event::Synced(_)
@@ -62,8 +65,8 @@ impl<M: Machine> Driver<M> {
             self.answers.queries.clear();
         }
         self.pending.reject_all(&mut self.answers);
-        for waiter in self.proposers {
-            self.answers.replies.push((waiter, Err(Error::Stopped)));
+        for proposer in self.proposers {
+            self.answers.replies.push((proposer.waiter, Err(Error::Stopped)));
         }
         for reader in self.readers {
             reader.reject(Error::Stopped, &mut self.answers);

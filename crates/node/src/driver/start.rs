@@ -13,6 +13,7 @@ use quorate_replica::{CheckPolicy, HistoryId, Members, Notice, Replica, Setup, S
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{oneshot, watch};
 
+use super::directory::IdentityFile;
 use super::io::Workers;
 use super::leadership::Leadership;
 use super::logging::PeerWarnings;
@@ -137,17 +138,21 @@ impl<M: Machine> Driver<M> {
     fn on_disk(config: NodeConfig, machine: M, shared: Shared<M>) -> Result<Self, StartError> {
         let above = config.data_dir.parent().unwrap_or(Path::new(""));
         let disk = std::fs::create_dir_all(above).and_then(|()| RealDisk::at(&config.data_dir));
-        let disk = disk.map_err(|error| StartError::DataDir {
-            path: config.data_dir.display().to_string(),
-            error,
-        })?;
-        warn_if_exposed(&config.data_dir);
+        let (data_dir, check_interval) = (config.data_dir.clone(), config.timing.election_timeout);
+        let unusable = |error| StartError::DataDir { path: data_dir.display().to_string(), error };
+        let disk = disk.map_err(unusable)?;
+        warn_if_exposed(&data_dir);
+
         let listeners = Listeners::of(&config);
         #[cfg(feature = "testing")]
         let disk = Storage::Real(disk);
-        Self::open(config, machine, shared, disk, |local, shared| {
+        let driver = Self::open(config, machine, shared, disk, |local, shared| {
             Transport::start(local, listeners, shared.peers.clone(), &shared.inbox)
-        })
+        })?;
+
+        let identity = IdentityFile::open(&data_dir).map_err(unusable)?;
+        tokio::spawn(identity.watch(driver.shared.inbox.clone(), check_interval));
+        Ok(driver)
     }
 
     fn open(
@@ -203,6 +208,7 @@ impl<M: Machine> Driver<M> {
             events: Vec::new(),
             commands: Vec::new(),
             proposers: Vec::new(),
+            abandoned: Vec::new(),
             readers: Vec::new(),
             answers: Answers::default(),
         };

@@ -97,13 +97,11 @@ pub(super) struct Timelines {
 }
 
 impl Timelines {
-    /// Records the progress of the round that began at `now`. `answered` is the last finished
-    /// write, and `released` the last finished read.
+    /// Records the progress of the round that began at `now`. `released` is the last finished read.
     pub(super) fn advance(
         &mut self,
         now: Instant,
         progress: RequestProgress,
-        answered: u64,
         released: Option<ReadTicket>,
     ) {
         let (term, sent) = progress.sent;
@@ -112,9 +110,9 @@ impl Timelines {
             self.writes.passed[Stage::Leader as usize] = self.writes.passed[Stage::Log as usize];
         }
         self.writes.pass(Stage::Leader, sent, || now);
-        self.writes.pass(Stage::Log, progress.committed.max(answered), || now);
+        self.writes.pass(Stage::Log, progress.committed.max(progress.finished), || now);
         // Short commands are applied during the round, so `now` is too early.
-        self.writes.pass(Stage::Apply, answered, Instant::now);
+        self.writes.pass(Stage::Apply, progress.finished, Instant::now);
         if let Some(ReadTicket(confirmed)) = progress.confirmed.max(released) {
             self.reads.pass(Stage::Leader, confirmed, || now);
             self.reads.pass(Stage::Log, confirmed, || now);
@@ -178,8 +176,9 @@ mod tests {
         timelines.writes.add(5, Some(second.clone()));
         timelines.reads.add(9, Some(read.clone()));
         let mut advance = |now, term, sent, committed, confirmed| {
-            let progress = RequestProgress { sent: (Term::new(term), sent), committed, confirmed };
-            timelines.advance(at(now), progress, 0, None);
+            let sent = (Term::new(term), sent);
+            let progress = RequestProgress { sent, committed, finished: 0, confirmed };
+            timelines.advance(at(now), progress, None);
         };
         advance(1, 1, 3, 0, None);
         assert_eq!([seconds(&first), seconds(&second)], [[1, 99, 0], [100, 0, 0]]);

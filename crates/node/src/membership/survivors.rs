@@ -24,8 +24,8 @@ use crate::transport::{Listeners, LocalIdentity, Peers, Transport, member_number
 /// The pause before a member is asked again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The number of maximum election timeouts for which a silent member is asked. It may be starting
-/// at the same moment.
+/// The number of maximum election timeouts for which each member is asked. It may be starting at
+/// the same moment, or may be about to elect a leader.
 const ELECTION_TIMEOUTS_MAX: u32 = 3;
 
 /// The refusal to force a new cluster, because another member should continue instead.
@@ -117,7 +117,7 @@ impl Survey<'_> {
         others.flat_map(|(_, urls)| self.local.dialer.select(&urls)).collect()
     }
 
-    /// Asks one member until its answer is final, or until the survey ends.
+    /// Asks one member until it takes precedence, or until the survey ends.
     async fn ask(&self, url: &str) -> Result<(), ForceError> {
         let mut failure = Some("it did not respond".to_owned());
         let asking = async {
@@ -126,10 +126,8 @@ impl Survey<'_> {
                     Ok(other) if other.member == member_number(self.own.member) => return Ok(()),
                     Ok(other) => {
                         self.compare(&other, url)?;
-                        // If its own survey has missed this member, it still forces a cluster.
-                        if !other.is_forcing {
-                            return Ok(());
-                        }
+                        // No answer is final. The other members may be in an election, or this
+                        // one may force a cluster because its own survey has missed this member.
                         failure = None;
                     }
                     Err(status) => failure = failure.take().map(|_| status.message().to_owned()),

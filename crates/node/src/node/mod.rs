@@ -2,6 +2,7 @@
 
 pub(crate) mod backup;
 pub(crate) mod client;
+mod proposal;
 pub(crate) mod typed;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,6 +24,7 @@ use quorate_replica::{
 use tokio::sync::{mpsc, oneshot, watch};
 
 use self::backup::BackupError;
+use self::proposal::Proposal;
 #[cfg(doc)]
 use crate::NodeBuilder;
 use crate::Storage;
@@ -145,32 +147,48 @@ where
     /// commands. On success, the command is synced on a majority and applied on this member.
     ///
     /// Concurrent proposals are batched. The call waits indefinitely while there is no leader, so
-    /// wrap it in a timeout. Dropping the future does not cancel the command, which may still be
-    /// applied.
+    /// wrap it in a timeout.
+    ///
+    /// Dropping the future abandons the command, which is then neither sent nor sent again. If it
+    /// was already sent to a leader, it may still be applied.
     ///
     /// # Errors
     /// A rejected command is never applied. After [`Error::Stopped`] or [`Error::Unknown`], the
     /// outcome is unknown.
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<M::Reply, Error> {
-        let (event, reply) = proposal(command.into())?;
+        let command = check_size(command.into())?;
         let attempt = Attempt::new(&self.inner.metrics.proposals_failed);
-        self.inner.inbox.push(event);
-        attempt.end(reply.await.unwrap_or(Err(Error::Stopped)))
+
+        let (waiter, reply) = oneshot::channel();
+        let ticket = self.inner.inbox.propose(command, waiter);
+        attempt.end(Proposal::new(&self.inner.inbox, ticket, reply).await)
     }
 
     /// Like [`Self::propose`], but calls `report` when the call ends or its future is dropped.
+    ///
+    /// Once `cancelled` completes, the command is abandoned, but the call still returns its reply
+    /// if it is applied. Use that to undo a command. Otherwise the call may never end.
     ///
     /// # Errors
     /// As [`Self::propose`].
     pub async fn propose_timed(
         &self,
         command: Bytes,
+        cancelled: impl Future<Output = ()>,
         report: impl FnMut(Stages),
     ) -> Result<M::Reply, Error> {
-        let (event, reply) = proposal(command)?;
+        let command = check_size(command)?;
         let attempt = Attempt::new(&self.inner.metrics.proposals_failed);
-        let _stopwatch = self.inner.inbox.push_timed(event, report);
-        attempt.end(reply.await.unwrap_or(Err(Error::Stopped)))
+
+        let (waiter, reply) = oneshot::channel();
+        let (ticket, _stopwatch) = self.inner.inbox.propose_timed(command, waiter, report).unzip();
+        let mut proposal = Proposal::new(&self.inner.inbox, ticket, reply);
+        tokio::select! {
+            biased;
+            reply = &mut proposal => return attempt.end(reply),
+            () = cancelled => proposal.abandon(),
+        }
+        attempt.end(proposal.await)
     }
 
     /// Runs a linearizable read on the state machine (§8, thesis 6.4). The state reflects every
@@ -259,7 +277,7 @@ where
             Some(staleness) => Event::ReadWithin(staleness, waiter),
             None => Event::Read(waiter),
         };
-        let _stopwatch = self.inner.inbox.push_timed(event, |stages| {
+        let _stopwatch = self.inner.inbox.read_timed(event, |stages| {
             self.inner.metrics.reads_slow.add((READ_SLOW < stages.leader).into());
             report(stages);
         });
@@ -327,8 +345,8 @@ where
     /// request to the leader. Returns once the change is complete and visible on this member,
     /// unless it removes this member.
     ///
-    /// The call waits while there is no leader, so wrap it in a timeout. Dropping the future does
-    /// not cancel the change.
+    /// The call waits while there is no leader, so wrap it in a timeout. Dropping the future ends
+    /// the attempts, but a change that a leader has begun may still complete.
     ///
     /// # Errors
     /// After an error the membership is unchanged, unless the kind is [`ChangeErrorKind::Unknown`]
@@ -340,8 +358,8 @@ where
             let error = match changed.await.map_err(|_| ChangeError::stopped())? {
                 ChangeReply::Done => return Ok(()),
                 ChangeReply::Redirect(None) => ChangeError::not_leader(),
-                ChangeReply::Redirect(Some((leader, urls))) => {
-                    match members::forward(local, leader, &urls, &change).await {
+                ChangeReply::Redirect(Some(leader)) => {
+                    match members::forward(local, &self.inner.peers, leader, &change).await {
                         Ok(()) => {
                             self.wait_until_applied(&change).await;
                             return Ok(());
@@ -451,8 +469,8 @@ where
         self.inner.peers.is_isolated.store(is_isolated, std::sync::atomic::Ordering::Relaxed);
     }
 
-    /// Waits until all earlier proposals at this member are answered, or the node has stopped. The
-    /// call keeps waiting while there is no leader.
+    /// Waits until all earlier proposals at this member are answered or dropped, or the node has
+    /// stopped. The call keeps waiting while there is no leader.
     pub async fn flush(&self) {
         self.inner.inbox.ask(Event::Flush).await.ok();
     }
@@ -650,6 +668,11 @@ where
         self.stopped().await
     }
 
+    /// Stops the node with [`Halted::Failed`], for a reason that only the application knows.
+    pub fn fail(&self, reason: impl Into<String>) {
+        self.inner.inbox.push(Event::Failed(reason.into()));
+    }
+
     /// Waits until the node has stopped, and returns the reason.
     pub async fn stopped(&self) -> Halted {
         let mut halted = self.inner.halted.clone();
@@ -660,14 +683,11 @@ where
     }
 }
 
-type Reply<R> = oneshot::Receiver<Result<R, Error>>;
-
-fn proposal<M: RawStateMachine>(command: Bytes) -> Result<(Event<M>, Reply<M::Reply>), Error> {
+fn check_size(command: Bytes) -> Result<Bytes, Error> {
     if command.len() > COMMAND_BYTES_MAX {
         return Err(Error::TooLarge { bytes: command.len() });
     }
-    let (waiter, reply) = oneshot::channel();
-    Ok((Event::Propose(command, waiter), reply))
+    Ok(command)
 }
 
 /// Returns the stop reason for a driver that exited without one.

@@ -49,7 +49,7 @@ impl<M: StateMachine> Node<M> {
         &self,
         query: impl FnOnce(&M) -> T + Send + 'static,
     ) -> Result<T, Error> {
-        self.0.read(|sessions| query(&sessions.machine().0)).await
+        self.0.read(|sessions| query(sessions.machine().machine())).await
     }
 
     /// Runs a short query on the local state, which may be stale. It needs no leader.
@@ -60,7 +60,7 @@ impl<M: StateMachine> Node<M> {
         &self,
         query: impl FnOnce(&M) -> T + Send + 'static,
     ) -> Result<T, Error> {
-        self.0.stale_read(|sessions| query(&sessions.machine().0)).await
+        self.0.stale_read(|sessions| query(sessions.machine().machine())).await
     }
 }
 

@@ -5,15 +5,17 @@
 //!
 //! With `#[tokio::test(start_paused = true)]`, elections take no real time.
 
+mod ledger;
 mod network;
 mod storage;
 
 use std::fmt;
 use std::time::Duration;
 
-use quorate_replica::typed::StateMachine;
+use quorate_replica::typed::{StateMachine, Typed};
 use tokio::time::{Instant, sleep, timeout};
 
+use self::ledger::Ledger;
 pub use self::network::Network;
 pub(crate) use self::network::Port;
 pub use self::storage::Storage;
@@ -26,8 +28,13 @@ const TIMING: Timing = Timing::new(Duration::from_millis(20), Duration::from_mil
 /// A cluster whose members a test can stop, restart and partition. Their ids start at 1.
 ///
 /// The methods panic if an id is unknown, if a member has failed, or after 30 s without a majority.
+///
+/// The test also fails if the members would diverge. They compare their replies, and each applies
+/// every command a second time, to a copy that it has restored from a snapshot. See
+/// [`Typed::audited`].
 pub struct Cluster<M: StateMachine> {
     network: Network,
+    ledger: Ledger,
     /// The client, which also holds the members.
     client: Client<M>,
     new: Box<dyn Fn() -> M + Send + Sync>,
@@ -38,13 +45,14 @@ impl<M: StateMachine> Cluster<M> {
     /// and is called at each start of a member.
     pub async fn start(size: u64, new: impl Fn() -> M + Send + Sync + 'static) -> Self {
         let (network, mut nodes) = (Network::new(size), Vec::new());
+        let ledger = Ledger::default();
         for id in 1..=size {
-            nodes.push(start(&network, id, new()).await);
+            nodes.push(start(&network, id, Typed::audited(new(), ledger.clone())).await);
         }
         for node in &nodes {
             node.linearize().await.expect("a new cluster serves");
         }
-        Self { network, client: Client::new(nodes), new: Box::new(new) }
+        Self { network, ledger, client: Client::new(nodes), new: Box::new(new) }
     }
 
     /// Returns a client that moves to another member if its member stops or does not reply. Its
@@ -95,7 +103,8 @@ impl<M: StateMachine> Cluster<M> {
     /// Starts a member from its disk. If the member is running, it is stopped first.
     pub async fn restart(&self, id: u64) {
         self.stop(id).await;
-        let node = start(&self.network, id, (self.new)()).await;
+        let machine = Typed::audited((self.new)(), self.ledger.clone());
+        let node = start(&self.network, id, machine).await;
         self.client.nodes()[self.network.position(id)] = node;
     }
 
@@ -110,14 +119,23 @@ impl<M: StateMachine> Cluster<M> {
     }
 }
 
+impl<M: StateMachine> Drop for Cluster<M> {
+    /// Fails the test after a divergence, which may have stopped only a member that it did not use.
+    fn drop(&mut self) {
+        if let Some(divergence) = self.ledger.divergence().filter(|_| !std::thread::panicking()) {
+            panic!("{divergence}");
+        }
+    }
+}
+
 impl<M: StateMachine> fmt::Debug for Cluster<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Cluster").field(&self.client.nodes()).finish()
     }
 }
 
-async fn start<M: StateMachine>(network: &Network, id: u64, machine: M) -> Node<M> {
-    let started = network.builder(id).start(machine).await;
+async fn start<M: StateMachine>(network: &Network, id: u64, machine: Typed<M>) -> Node<M> {
+    let started = network.builder(id).start_typed(machine).await;
     started.unwrap_or_else(|error| panic!("member {id} cannot start: {error}"))
 }
 

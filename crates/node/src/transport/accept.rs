@@ -10,6 +10,7 @@
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
+use std::net::Ipv4Addr;
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -22,7 +23,7 @@ use quorate_raft::NodeId;
 use quorate_tls::{
     Certificate, HANDSHAKE_RECORD, Incoming, Limiter, Listener, Permit, RemoteAddress, Tls,
 };
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::sync::{SetOnce, mpsc, oneshot};
@@ -88,7 +89,7 @@ impl Acceptor {
         dialer: &Dialer,
     ) -> io::Result<Sockets> {
         let _thread = self.handshakes.thread.enter();
-        let (ready, sockets) = mpsc::channel(READY_MAX);
+        let (ready, sockets) = Sockets::channel();
         let stage = FirstStage {
             tls: dialer.tls.clone(),
             requires_tls,
@@ -100,7 +101,7 @@ impl Acceptor {
             rejections: Rejections::default(),
         };
         tokio::spawn(Arc::new(stage).run(listener.incoming()?));
-        Ok(Sockets(sockets))
+        Ok(sockets)
     }
 }
 
@@ -205,7 +206,12 @@ impl FirstStage {
             Some(_) | None => (None, Box::new(stream)),
         };
         let Ok(slot) = self.ready.reserve().await else { return Ok(()) };
-        let caller = Arc::new(Caller { certificate, guest, ..Caller::at(address) });
+        let caller = Arc::new(Caller {
+            certificate,
+            is_tls: is_tls && self.tls.is_some(),
+            guest,
+            ..Caller::at(address)
+        });
         let permit = self.unidentified.admit_from(address.ip());
         let identified = Box::pin(caller.clone().identified(permit, self.identify_timeout));
         let limits = Some(Limits { identified, bytes_left: UNIDENTIFIED_BYTES_MAX });
@@ -219,6 +225,9 @@ pub(super) struct Caller {
     pub(super) address: RemoteAddress,
     /// The caller's certificate, if it was verified.
     pub(super) certificate: Option<Arc<Certificate>>,
+    pub(super) is_tls: bool,
+    /// The member to which this member has offered the connection, if it runs through a tunnel.
+    tunnel: Option<NodeId>,
     /// The invitation, if the caller uses clear text at a TLS port.
     guest: Option<Guest>,
     /// The member that the caller has proven to be.
@@ -232,7 +241,16 @@ impl Caller {
     /// Returns a caller that has proven nothing yet.
     pub(super) fn at(address: RemoteAddress) -> Self {
         let (member, verdict) = (SetOnce::new(), SetOnce::new());
-        Self { address, certificate: None, guest: None, member, verdict, calls: 0.into() }
+        Self {
+            address,
+            certificate: None,
+            is_tls: false,
+            tunnel: None,
+            guest: None,
+            member,
+            verdict,
+            calls: 0.into(),
+        }
     }
 
     /// Counts a call, and returns whether it is within the limit.
@@ -243,9 +261,10 @@ impl Caller {
         self.verdict.get() != Some(&false)
     }
 
-    /// Fails if the caller has the invitation of a member other than `from`.
+    /// Fails if the caller has the invitation or the tunnel of a member other than `from`.
     pub(super) fn check_invitation(&self, from: NodeId) -> Result<(), String> {
-        match self.guest.as_ref().is_some_and(|guest| guest.member != member_number(from)) {
+        let invited = self.guest.as_ref().map(|guest| guest.member).or(self.tunnel);
+        match invited.is_some_and(|invited| invited != member_number(from)) {
             true => Err("the caller has the invitation of another member".to_owned()),
             false => Ok(()),
         }
@@ -288,6 +307,14 @@ struct Limits {
 }
 
 impl Socket {
+    /// Returns the connection that `peer` has opened through a tunnel. This member has dialled the
+    /// peer, so the limits on unknown callers do not apply.
+    pub(super) fn of_tunnel(pipe: DuplexStream, peer: NodeId) -> Self {
+        let address = RemoteAddress::Tcp((Ipv4Addr::UNSPECIFIED, 0).into());
+        let caller = Arc::new(Caller { tunnel: Some(peer), ..Caller::at(address) });
+        Self { io: Box::new(pipe), caller, limits: None }
+    }
+
     /// Returns the stream, unless the caller has exceeded a limit.
     fn io(&mut self, context: &mut Context<'_>) -> io::Result<Pin<&mut dyn Io>> {
         if self.caller.guest.as_ref().is_some_and(|guest| !guest.is_invited()) {
@@ -362,6 +389,13 @@ impl Connected for Socket {
 
 /// Adapts a queue of connections to a tonic stream.
 pub(super) struct Sockets(mpsc::Receiver<Socket>);
+
+impl Sockets {
+    pub(super) fn channel() -> (mpsc::Sender<Socket>, Self) {
+        let (sender, receiver) = mpsc::channel(READY_MAX);
+        (sender, Self(receiver))
+    }
+}
 
 impl Stream for Sockets {
     type Item = io::Result<Socket>;

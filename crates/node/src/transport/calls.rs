@@ -86,11 +86,11 @@ async fn deliver(peers: &Peers, request: Bytes) -> Result<Bytes, Status> {
     replied.await.map_err(|_| unanswered())
 }
 
-fn with_checksum(body: Bytes) -> Payload {
+pub(super) fn with_checksum(body: Bytes) -> Payload {
     Payload { checksum: crc32c::crc32c(&body), body }
 }
 
-fn verify(Payload { body, checksum }: Payload) -> Result<Bytes, Status> {
+pub(super) fn verify(Payload { body, checksum }: Payload) -> Result<Bytes, Status> {
     let is_intact = crc32c::crc32c(&body) == checksum;
     is_intact.then_some(body).ok_or_else(|| Status::data_loss("the checksum is wrong"))
 }

@@ -87,6 +87,7 @@ impl Dialer {
     /// member.
     pub(super) fn dial(&self, peer: Option<NodeId>, url: Url<'_>, mut tcp: HttpConnector) -> Dial {
         tcp.set_local_address(self.local_address);
+        tcp.set_connect_timeout(Some(self.timeouts.silence_max));
         let connector = Connector::with_tcp(tcp, self.tls.clone()).at(url.address);
         let needs_invitation = url.is_tls && !self.has_tls();
         let preface = peer.filter(|_| needs_invitation).and_then(|it| self.invitations.preface(it));
@@ -106,15 +107,25 @@ pub(super) struct Dial {
 
 impl Dial {
     pub(super) async fn connect(&self, endpoint: Endpoint) -> Result<Channel, Status> {
+        self.try_connect(endpoint).await.map_err(|status| self.explain(status))
+    }
+
+    /// Like [`Self::connect`], but leaves a TLS failure to [`Self::take_refusal`].
+    pub(super) async fn try_connect(&self, endpoint: Endpoint) -> Result<Channel, Status> {
         let dial = self.clone();
         let connector = service_fn(move |uri: Uri| dial.clone().open(uri));
         let connected = endpoint.connect_with_connector(connector).await;
-        connected.map_err(|error| self.explain(Status::unavailable(causes(&error))))
+        connected.map_err(|error| Status::unavailable(causes(&error)))
+    }
+
+    /// Returns and clears the TLS failure of this connection, if any.
+    pub(super) fn take_refusal(&self) -> Option<String> {
+        self.connector.take_failure()
     }
 
     /// Replaces the error of a call with the TLS failure that caused it, if any.
     pub(super) fn explain(&self, status: Status) -> Status {
-        self.connector.take_failure().map_or(status, Status::unavailable)
+        self.take_refusal().map_or(status, Status::unavailable)
     }
 
     async fn open(self, uri: Uri) -> io::Result<TokioIo<Connection>> {

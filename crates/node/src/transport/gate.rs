@@ -27,7 +27,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 use tonic::body::Body;
-use tonic::codegen::http::{Request, Response};
+use tonic::codegen::http::{HeaderMap, Request, Response, StatusCode, Version};
 use tonic::codegen::{BoxFuture, Service};
 use tonic::metadata::MetadataMap;
 use tonic::service::Routes;
@@ -40,6 +40,9 @@ use crate::driver::inbox::{Event, Inbox};
 use crate::membership::{PeerUrls, peer_urls};
 
 pub(super) const PACKAGE: &str = "/quorate.peer.v1.";
+
+/// The start of the paths that the members of etcd request from each other.
+const ETCD_PREFIX: &str = "/raft";
 
 /// The lifetime of a fetched member list. It bounds the load that unknown callers cause.
 const LIST_AGE_MAX: Duration = Duration::from_millis(250);
@@ -56,6 +59,12 @@ pub(super) struct Admitted {
     /// True once the caller is known to be a member.
     pub(super) is_confirmed: Arc<AtomicBool>,
     caller: Arc<Caller>,
+}
+
+impl Admitted {
+    pub(super) fn is_tls(&self) -> bool {
+        self.caller.is_tls
+    }
 }
 
 pub(super) struct Gate<M: RawStateMachine> {
@@ -121,14 +130,18 @@ impl<M: Machine> Gate<M> {
         if let Some(conflict) = conflict {
             return Err(identity::other_history(route, conflict));
         }
-        let confirmed = self.confirm(caller, route.from, &urls).await;
-        let is_unlisted =
-            is_founded && own == history && confirmed == Err(not_a_member(route.from));
+
+        // An only voter must learn of such a caller before it elects itself. The confirmation below
+        // would wait for that election.
+        let is_known = lock(&self.states.members).contains_key(&member_number(route.from));
+        let is_unlisted = is_founded && own == history && !is_known;
         if is_unlisted && self.authenticate(caller, route.from, &urls).await.is_ok() {
             self.inbox.push(Event::Unlisted(route.from, urls.clone()));
         }
+
+        let confirmed = self.confirm(caller, route.from, &urls).await;
         let is_confirmed = confirmed.map_err(|mut reason| {
-            if is_unlisted {
+            if is_unlisted && reason == not_a_member(route.from) {
                 reason += ". It already has this cluster's data, so check whether the receiver \
                            runs from an old copy of its data directory";
             }
@@ -143,6 +156,25 @@ impl<M: Machine> Gate<M> {
         caller.lift_limits();
         let is_confirmed = Arc::new(is_confirmed.into());
         Ok(Some(Admitted { route, urls, is_confirmed, caller: caller.clone() }))
+    }
+
+    /// Handles a request that is no gRPC call. One of etcd's may prove that the cluster exists.
+    async fn on_foreign_request(&self, headers: &HeaderMap, caller: &Caller) {
+        let header = |name| headers.get(name)?.to_str().ok();
+        let cluster = header("x-etcd-cluster-id").and_then(|id| u64::from_str_radix(id, 16).ok());
+        if cluster != Some(self.local.cluster) {
+            return;
+        }
+
+        let urls = header("x-peerurls").unwrap_or_default();
+        let list: Vec<_> = urls.split(',').map(str::to_owned).collect();
+        if let Err(reason) = self.check_peer(caller, &list).await {
+            return self.rejections.log(Some(caller.address), &reason);
+        }
+        let reason = "the caller is a member of etcd with this cluster's id, but etcd and quorate \
+                      cannot form one cluster; see docs/deploying/migration.md";
+        self.rejections.log(Some(caller.address), reason);
+        self.inbox.push(Event::EtcdCalled(urls.to_owned()));
     }
 
     /// Returns true if the caller is the member `from`, and false if it is unconfirmed.
@@ -280,6 +312,12 @@ impl<M: Machine> Service<Request<Body>> for Gated<M> {
                 let text = "too many calls from a caller that is not a member";
                 return Ok(Status::resource_exhausted(text).into_http());
             };
+            if head.version != Version::HTTP_2 || head.uri.path().starts_with(ETCD_PREFIX) {
+                gate.on_foreign_request(&head.headers, &caller).await;
+                let mut response = Response::new(Body::empty());
+                *response.status_mut() = StatusCode::NOT_FOUND;
+                return Ok(response);
+            }
             let Some(method) = head.uri.path().strip_prefix(PACKAGE) else {
                 // Clients recognise an unknown service by the empty message.
                 return Ok(Status::unimplemented("").into_http());

@@ -23,6 +23,9 @@ pub(super) const INVITED: u8 = 1;
 
 const HEADER: &str = "quorate-invitation";
 
+/// An issued invitation. It admits its guest until it is dropped.
+pub(super) type Invitation = Arc<u128>;
+
 /// The invitations of one member.
 #[derive(Default)]
 pub(super) struct Invitations {
@@ -44,7 +47,7 @@ impl Guest {
 
 impl Invitations {
     /// Invites a peer until the result is dropped.
-    pub(super) fn issue(&self, peer: NodeId) -> Arc<u128> {
+    pub(super) fn issue(&self, peer: NodeId) -> Invitation {
         let (token, mut issued) = (Arc::new(crate::random_id()), lock(&self.issued));
         issued.retain(|_, token| 0 < token.strong_count());
         issued.insert(member_number(peer), Arc::downgrade(&token));

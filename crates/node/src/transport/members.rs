@@ -17,7 +17,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
 use super::dialer::Dial;
-use super::{Dialer, LocalIdentity, Timeouts, identity, outbound};
+use super::{Dialer, LocalIdentity, Peers, Timeouts, identity, outbound};
 use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox, MembersView};
 use crate::membership::change::{Change, ChangeError, ChangeErrorKind, ChangeReply};
@@ -119,25 +119,37 @@ fn stopped() -> Status {
 /// Forwards a change to `leader` and waits until it has finished.
 pub(crate) async fn forward(
     local: &LocalIdentity,
-    leader: NodeId,
-    urls: &[String],
+    peers: &Peers,
+    (leader, urls): (NodeId, Vec<String>),
     change: &Change,
 ) -> Result<(), ChangeError> {
-    for url in &local.dialer.select(urls) {
-        let Ok((mut client, dial)) = connect(&local.dialer, Some(leader), url).await else {
-            continue;
-        };
+    let send = async |mut client: MembersClient<Channel>, dial: Option<Dial>| {
         let mut request = Request::new(change.to_request());
         identity::introduce(&mut request, local, leader);
+
         // After an error, the change may have reached the leader's log.
         let response = client.change(request).await.map_err(|status| {
-            ChangeError::new(ChangeErrorKind::Unknown, dial.explain(status).message())
+            let refusal = dial.and_then(|dial| dial.take_refusal());
+            ChangeError::new(
+                ChangeErrorKind::Unknown,
+                refusal.as_deref().unwrap_or(status.message()),
+            )
         })?;
         let ChangeResponse { error, text } = response.into_inner();
-        return match error {
+        match error {
             0 => Ok(()),
             number => Err(ChangeError::new(ChangeErrorKind::of_number(number), text)),
-        };
+        }
+    };
+
+    if let Some(channel) = peers.tunnel_to(leader) {
+        return send(MembersClient::new(channel), None).await;
+    }
+    // A new connection proves that the leader runs. If it fails, the change is certainly unsent.
+    for url in &local.dialer.select(&urls) {
+        if let Ok((client, dial)) = connect(&local.dialer, Some(leader), url).await {
+            return send(client, Some(dial)).await;
+        }
     }
     Err(ChangeError::not_leader())
 }

@@ -15,6 +15,8 @@
 //! up; if one ends, both are replaced. If a stream is missing or its queue is full, the message is
 //! dropped. Raft tolerates loss, and a slow peer must not delay the others.
 //!
+//! If a member cannot dial its peer, it opens both connections through a [`tunnel`] in the peer's.
+//!
 //! A stream's metadata identifies the cluster, the sender's history, both members and their data
 //! directories. On a mismatch the stream is rejected, and both sides log the reason. A message is
 //! dropped if the connected peer has a different data directory than the addressee.
@@ -31,6 +33,7 @@ mod inbound;
 mod invitations;
 pub(crate) mod members;
 mod outbound;
+mod tunnel;
 
 /// The gRPC clients and servers, as generated from `peer.proto` in `quorate-proto`.
 #[allow(clippy::allow_attributes, reason = "the output of the generator varies")]
@@ -50,7 +53,7 @@ mod services {
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use prost::Message;
@@ -66,7 +69,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tonic::Status;
 
-use self::accept::{Acceptor, Rejections};
+use self::accept::{Acceptor, Rejections, Socket, Sockets};
 pub(crate) use self::dialer::Dialer;
 use self::gate::Gate;
 use self::inbound::shared_port::Mounted;
@@ -182,6 +185,8 @@ struct PeerState {
     requests: Mutex<Option<(NodeId, ByClass<Requests>)>>,
     /// The inbound streams.
     replies: Mutex<ByClass<Replies>>,
+    /// The unused tunnels that the peer has offered.
+    offers: Mutex<ByClass<Option<tunnel::Offer>>>,
     /// The URLs for the next connection to the peer.
     urls: Mutex<Vec<String>>,
     /// The URLs that the peer advertised when it last connected.
@@ -222,9 +227,19 @@ impl<T> ByClass<T> {
     }
 }
 
+/// The way in which a connection reaches a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Path {
+    /// This member has dialled the peer.
+    Direct,
+    /// The connection runs inside one that the peer has dialled.
+    Tunnel,
+}
+
 #[derive(Debug)]
 struct Requests {
     channel: tonic::transport::Channel,
+    path: Path,
     append: mpsc::Sender<AppendEntriesRequest>,
     vote: mpsc::Sender<RequestVoteRequest>,
     forward: mpsc::Sender<ForwardRequest>,
@@ -273,9 +288,11 @@ pub(crate) struct Peers {
     removed: RwLock<Removed>,
     /// The application's queue of calls, if it accepts them.
     calls: Mutex<Option<mpsc::Sender<calls::PeerCall>>>,
-    /// The network that carries those calls in a test cluster.
+    /// The queue of the connections that peers open through this member's tunnels.
+    tunnelled: OnceLock<mpsc::Sender<Socket>>,
+    /// The network that carries the application's calls in a test cluster.
     #[cfg(feature = "testing")]
-    pub(crate) network: std::sync::OnceLock<crate::testing::Network>,
+    pub(crate) network: OnceLock<crate::testing::Network>,
     /// True while all Raft messages from and to the peers are dropped.
     pub(crate) is_isolated: AtomicBool,
     names: Names,
@@ -343,6 +360,7 @@ impl Peers {
     fn close_inbound(&self) {
         for state in self.states.read().unwrap_or_else(PoisonError::into_inner).values() {
             *lock(&state.replies) = ByClass::default();
+            *lock(&state.offers) = ByClass::default();
         }
     }
 
@@ -359,6 +377,14 @@ impl Peers {
             received: state.received.clone(),
         });
         metrics.collect()
+    }
+
+    /// Returns the connection for small messages to a peer, if it runs through a tunnel.
+    fn tunnel_to(&self, id: NodeId) -> Option<tonic::transport::Channel> {
+        let state = self.get(id)?;
+        let requests = lock(&state.requests);
+        let (_, ByClass { control, .. }) = requests.as_ref()?;
+        (control.path == Path::Tunnel).then(|| control.channel.clone())
     }
 
     fn is_removed(&self, id: NodeId) -> bool {
@@ -417,6 +443,9 @@ impl<M: Machine> Transport<M> {
                 inbound::start(&gate, acceptor.listen(listener, requires_tls, &local.dialer)?);
             }
         }
+        let (tunnelled, sockets) = Sockets::channel();
+        states.tunnelled.get_or_init(|| tunnelled);
+        inbound::start(&gate, sockets);
         let mounted = listeners.shared.map(|port| port.mount(&gate)).transpose()?;
         Ok(Self { listeners: Some((acceptor, mounted)), ..Self::new(local, states, inbox) })
     }
@@ -496,7 +525,7 @@ impl<M: Machine> Transport<M> {
             *lock(&state.urls) = urls;
             self.links
                 .entry(id)
-                .or_insert_with(|| outbound::start(&self.local, state, &self.inbox));
+                .or_insert_with(|| outbound::start(&self.local, &self.states, state, &self.inbox));
         }
         self.states.tidy(|id| peers.contains_key(&id));
     }

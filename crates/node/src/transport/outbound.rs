@@ -1,7 +1,8 @@
 //! The two connections that this member opens to a peer, and their streams.
 
+use std::convert::Infallible;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::services::raft_client::RaftClient;
@@ -10,7 +11,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use prost::Message;
 use quorate_raft::NodeId;
 use quorate_replica::{ConnectionClass, Greeting, RawStateMachine};
-use quorate_tls::Url;
+use quorate_tls::{Url, is_tls_url};
 use quorate_wire::peer::{AppendEntriesResponse, ForwardResponse, RequestVoteResponse};
 use quorate_wire::{Incoming, Route};
 use tokio::sync::mpsc;
@@ -19,9 +20,12 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status, Streaming};
 
+use super::dialer::Dial;
+use super::invitations::Invitation;
+use super::tunnel::{self, Offer, RELEASE_WITH_TUNNELS};
 use super::{
-    ByClass, CONNECTION_WINDOW, LocalIdentity, MESSAGE_BYTES_MAX, PeerState, QUEUE_MAX, Requests,
-    STREAM_WINDOW, Timeouts, identity, lock,
+    ByClass, CONNECTION_WINDOW, LocalIdentity, MESSAGE_BYTES_MAX, Path, PeerState, QUEUE_MAX,
+    Requests, STREAM_WINDOW, SharedPeers, Timeouts, identity, lock,
 };
 use crate::driver::Machine;
 use crate::driver::inbox::{Event, Inbox};
@@ -33,14 +37,25 @@ const BACKOFF_MIN: Duration = Duration::from_millis(10);
 /// The backoff after this member was reported as removed. Each such report starts a removal check.
 const BACKOFF_REMOVED: Duration = Duration::from_secs(5);
 
+/// The time for which a direct connection is preferred to a tunnel, as a part of the timeout.
+const TUNNEL_DELAY_DIVISOR: u32 = 4;
+
 /// Spawns a task that keeps both connections to a peer open, and reconnects until the task is
 /// aborted.
 pub(super) fn start<M: Machine>(
     local: &LocalIdentity,
+    peers: &SharedPeers,
     state: Arc<PeerState>,
     inbox: &Arc<Inbox<M>>,
 ) -> JoinHandle<()> {
-    let link = Link { local: local.clone(), id: state.id, state, inbox: inbox.clone() };
+    let link = Link {
+        local: local.clone(),
+        id: state.id,
+        peers: peers.clone(),
+        state,
+        inbox: inbox.clone(),
+        is_refused: AtomicBool::new(false),
+    };
     tokio::spawn(link.maintain())
 }
 
@@ -48,78 +63,145 @@ struct Link<M: RawStateMachine> {
     local: LocalIdentity,
     /// The peer's member number, without a data directory id.
     id: NodeId,
+    peers: SharedPeers,
     state: Arc<PeerState>,
     inbox: Arc<Inbox<M>>,
+    /// True if the last attempt reached the peer, but either side refused the other. A tunnel must
+    /// not hide that.
+    is_refused: AtomicBool,
 }
 
-/// The reason why a connection ended.
-enum End {
-    /// The connection could not be established.
+/// The open streams of both connections.
+struct Streams {
+    requests: ByClass<Requests>,
+    replies: ByClass<Replies>,
+}
+
+/// Two connections that this member has dialled.
+struct Direct {
+    url: String,
+    dials: ByClass<Dial>,
+    streams: Streams,
+    /// The permission for the peer to call in clear text too, if `url` selects that.
+    invitation: Option<Invitation>,
+}
+
+/// The reason why an attempt to connect failed.
+enum Failure {
+    /// The peer is unreachable.
     Broken(Status),
-    /// An established connection was lost.
-    Lost(Status),
+    /// The TLS handshake failed.
+    Untrusted(Status),
     /// The peer rejected the connection.
     Rejected(Status),
 }
 
+impl Failure {
+    fn of(status: Status, dials: &ByClass<Dial>) -> Self {
+        if is_rejection(&status) {
+            return Self::Rejected(status);
+        }
+        match dials.control.take_refusal().or(dials.data.take_refusal()) {
+            Some(refusal) => Self::Untrusted(Status::unavailable(refusal)),
+            None => Self::Broken(status),
+        }
+    }
+}
+
 impl<M: Machine> Link<M> {
     async fn maintain(self) {
-        let (timeouts, mut backoff) = (self.local.dialer.timeouts, BACKOFF_MIN);
-        for attempt in 0.. {
+        loop {
+            let Direct { url, dials, streams, invitation } = tokio::select! {
+                direct = self.connect() => direct,
+                never = self.use_tunnels() => match never {},
+            };
+            tracing::info!(peer = %self.state.name(), "{}", log_texts::CONNECTED);
+            if invitation.is_some() && self.local.dialer.has_tls() {
+                let peer = self.state.name();
+                tracing::warn!(%peer, "a peer's URL selects clear text, so it needs no certificate");
+            }
+
+            let greeting = streams.replies.control.greeting;
+            let ByClass { control, data } = &streams.requests;
+            let (control, data) = (control.channel.clone(), data.channel.clone());
+            let ended = tokio::select! {
+                biased;
+                ended = self.serve(streams) => ended,
+                never = self.offer_tunnels(&url, greeting, control, ConnectionClass::Control) => match never {},
+                never = self.offer_tunnels(&url, greeting, data, ConnectionClass::Data) => match never {},
+            };
+
+            drop(invitation);
+            let ended = dials.control.explain(dials.data.explain(ended));
+            self.report("lost the connection to a peer", &url, &ended);
+            sleep(BACKOFF_MIN).await;
+        }
+    }
+
+    /// Dials the peer's URLs in turn, until both connections are open.
+    async fn connect(&self) -> Direct {
+        let (mut attempt, mut backoff) = (0, BACKOFF_MIN);
+        loop {
             let began = Instant::now();
             let urls = self.local.dialer.select(&lock(&self.state.urls));
             let url = &urls[attempt % urls.len()];
-            let (parsed, endpoints) = match endpoints(url, timeouts) {
-                Ok(found) => found,
-                Err(error) => {
-                    let peer = self.state.name();
-                    tracing::error!(%peer, url, %error, "the peer URL cannot be used");
-                    sleep(timeouts.silence_max).await;
-                    continue;
+            attempt += 1;
+
+            let dialled = self.dial(url).await;
+            let is_refused = matches!(dialled, Err(Failure::Untrusted(_) | Failure::Rejected(_)));
+            self.is_refused.store(is_refused, Ordering::Relaxed);
+            match dialled {
+                Ok(direct) => return direct,
+                Err(Failure::Broken(status) | Failure::Untrusted(status)) => {
+                    self.report("cannot connect to a peer", url, &status);
                 }
-            };
-            let [control, data] = [HttpConnector::new(), data_connector(timeouts)]
-                .map(|tcp| self.local.dialer.dial(Some(self.id), parsed, tcp));
-            let explain = |status| control.explain(data.explain(status));
-            let connected =
-                tokio::try_join!(control.connect(endpoints.control), data.connect(endpoints.data));
-            let end = match connected {
-                Ok((control, data)) => {
-                    let dialer = &self.local.dialer;
-                    let is_clear = !parsed.is_tls || !dialer.has_tls();
-                    let _invitation = is_clear.then(|| dialer.invitations.issue(self.id));
-                    let end = self.serve_streams(control, data, is_clear, &mut backoff).await;
-                    self.state.disconnects.increment();
-                    *lock(&self.state.requests) = None;
-                    end
-                }
-                Err(status) => End::Broken(status),
-            };
-            match end {
-                End::Lost(status) => {
-                    self.report("lost the connection to a peer", url, &explain(status));
-                }
-                End::Broken(status) => {
-                    self.report("cannot connect to a peer", url, &explain(status));
-                }
-                End::Rejected(status) => {
-                    let (peer, reason) = (self.state.name(), status.message());
-                    let last = lock(&self.state.failure).replace(reason.to_owned());
-                    if last.as_deref() != Some(reason) {
-                        let error = identity::is_other_cluster(&status)
-                            .then_some(log_texts::CLUSTER_MISMATCH);
-                        tracing::error!(%peer, url, reason, error, "a peer rejected this member");
-                    }
-                    if identity::is_removal(&status) {
-                        self.inbox.push(Event::Rejected);
-                        sleep(BACKOFF_REMOVED).await;
-                    }
-                }
+                Err(Failure::Rejected(status)) => self.on_rejected(url, &status).await,
             }
+
             // The backoff includes the attempt, and is shared among the peer's URLs.
             let count = u32::try_from(urls.len()).unwrap_or(u32::MAX);
             sleep_until((began + backoff / count).max(Instant::now() + BACKOFF_MIN)).await;
             backoff = (backoff * 2).min(self.local.dialer.backoff_max);
+        }
+    }
+
+    /// Makes one attempt to open both connections and their streams.
+    async fn dial(&self, url: &str) -> Result<Direct, Failure> {
+        let dialer = &self.local.dialer;
+        let (parsed, endpoints) = endpoints(url, dialer.timeouts).map_err(|error| {
+            Failure::Broken(Status::unavailable(format!("the URL cannot be used: {error}")))
+        })?;
+        let dials = ByClass {
+            control: dialer.dial(Some(self.id), parsed, HttpConnector::new()),
+            data: dialer.dial(Some(self.id), parsed, data_connector(dialer.timeouts)),
+        };
+
+        let connected = tokio::try_join!(
+            dials.control.try_connect(endpoints.control),
+            dials.data.try_connect(endpoints.data),
+        );
+        let (control, data) = connected.map_err(|status| Failure::of(status, &dials))?;
+
+        let is_clear = !parsed.is_tls || !dialer.has_tls();
+        let invitation = is_clear.then(|| dialer.invitations.issue(self.id));
+        let opened = self.open_streams(ByClass { control, data }, Path::Direct).await;
+        let streams = opened.map_err(|status| {
+            self.state.disconnects.increment();
+            Failure::of(status, &dials)
+        })?;
+        Ok(Direct { url: url.to_owned(), dials, streams, invitation })
+    }
+
+    async fn on_rejected(&self, url: &str, status: &Status) {
+        let (peer, reason) = (self.state.name(), status.message());
+        let last = lock(&self.state.failure).replace(reason.to_owned());
+        if last.as_deref() != Some(reason) {
+            let error = identity::is_other_cluster(status).then_some(log_texts::CLUSTER_MISMATCH);
+            tracing::error!(%peer, url, reason, error, "a peer rejected this member");
+        }
+        if identity::is_removal(status) {
+            self.inbox.push(Event::Rejected);
+            sleep(BACKOFF_REMOVED).await;
         }
     }
 
@@ -131,42 +213,108 @@ impl<M: Machine> Link<M> {
         }
     }
 
-    /// Opens the streams of both connections and serves them until one of them ends.
-    async fn serve_streams(
-        &self,
-        control: Channel,
-        data: Channel,
-        is_clear: bool,
-        backoff: &mut Duration,
-    ) -> End {
-        let opened = tokio::try_join!(
-            self.open(control, ConnectionClass::Control),
-            self.open(data, ConnectionClass::Data),
-        );
-        let ((control, control_replies), (data, data_replies)) = match opened {
-            Ok(((_, replies), (_, others))) if replies.from != others.from => {
-                return End::Broken(Status::unavailable("the peer restarted while connecting"));
-            }
-            Ok(opened) => opened,
-            Err(status) if is_rejection(&status) => return End::Rejected(status),
-            Err(status) => return End::Broken(status),
-        };
-        let peer = control_replies.from;
-        *lock(&self.state.requests) = Some((peer, ByClass { control, data }));
-        *backoff = BACKOFF_MIN;
-        tracing::info!(peer = %self.state.name(), "{}", log_texts::CONNECTED);
-        if is_clear && self.local.dialer.has_tls() {
-            let peer = self.state.name();
-            tracing::warn!(%peer, "a peer's URL selects clear text, so it needs no certificate");
+    /// Reaches the peer through the tunnels that it offers, until this future is dropped.
+    async fn use_tunnels(&self) -> Infallible {
+        let timeouts = self.local.dialer.timeouts;
+        loop {
+            sleep(timeouts.silence_max / TUNNEL_DELAY_DIVISOR).await;
+            let Some(offers) = self.take_offers() else { continue };
+
+            let endpoint = windowed(Endpoint::from_static("http://tunnel"));
+            let connected = tokio::try_join!(
+                offers.control.connect(with_pings(endpoint.clone(), timeouts)),
+                offers.data.connect(endpoint),
+            );
+            let Ok((control, data)) = connected else { continue };
+            let Ok(streams) = self.open_streams(ByClass { control, data }, Path::Tunnel).await
+            else {
+                continue;
+            };
+
+            tracing::warn!(
+                peer = %self.state.name(),
+                urls = lock(&self.state.urls).join(","),
+                "this member cannot dial a peer, and uses that peer's connections instead; check \
+                 the firewall, the name server and the peer's URL"
+            );
+            self.serve(streams).await;
         }
-        self.inbox.push(Event::Connected(peer, control_replies.greeting));
+    }
+
+    /// Returns the peer's offers, if it has made both and they may replace a direct connection.
+    fn take_offers(&self) -> Option<ByClass<Offer>> {
+        let has_tls_url = lock(&self.state.urls).iter().any(|url| is_tls_url(url));
+        let needs_tls = has_tls_url && self.local.dialer.has_tls();
+        let is_usable =
+            |offer: &Option<Offer>| offer.as_ref().is_some_and(|it| it.is_tls || !needs_tls);
+
+        let mut offers = lock(&self.state.offers);
+        let is_refused = self.is_refused.load(Ordering::Relaxed);
+        if is_refused || !is_usable(&offers.control) || !is_usable(&offers.data) {
+            return None;
+        }
+        Some(ByClass { control: offers.control.take()?, data: offers.data.take()? })
+    }
+
+    /// Keeps one tunnel on offer on the connection to `url`, until this future is dropped.
+    async fn offer_tunnels(
+        &self,
+        url: &str,
+        greeting: Greeting,
+        channel: Channel,
+        class: ConnectionClass,
+    ) -> Infallible {
+        loop {
+            // A member with an empty disk knows the cluster version only from its peer.
+            let version = self.local.greeting().cluster.highest(greeting.cluster);
+            let has_url = |urls: &Vec<String>| urls.iter().any(|listed| listed == url);
+            let is_member = lock(&self.peers.members).get(&self.id).is_some_and(has_url);
+
+            if is_member && RELEASE_WITH_TUNNELS <= version.release {
+                let introduce = |request| self.introduce(request, class);
+                let offered = tunnel::offer(&self.peers, self.id, channel.clone(), introduce);
+                if let Err(status) = offered.await {
+                    tracing::debug!(peer = %self.state.name(), %status, "a tunnel ended");
+                }
+            }
+            sleep(self.local.dialer.backoff_max.max(BACKOFF_MIN)).await;
+        }
+    }
+
+    /// Opens the streams of both connections.
+    async fn open_streams(
+        &self,
+        channels: ByClass<Channel>,
+        path: Path,
+    ) -> Result<Streams, Status> {
+        let ((control, control_replies), (data, data_replies)) = tokio::try_join!(
+            self.open(channels.control, ConnectionClass::Control, path),
+            self.open(channels.data, ConnectionClass::Data, path),
+        )?;
+        if control_replies.from != data_replies.from {
+            return Err(Status::unavailable("the peer restarted while connecting"));
+        }
+        Ok(Streams {
+            requests: ByClass { control, data },
+            replies: ByClass { control: control_replies, data: data_replies },
+        })
+    }
+
+    /// Passes messages on both connections, until one of their streams ends.
+    async fn serve(&self, Streams { requests, replies }: Streams) -> Status {
+        let peer = replies.control.from;
+        *lock(&self.state.requests) = Some((peer, requests));
+        self.inbox.push(Event::Connected(peer, replies.control.greeting));
+
         let ended = tokio::select! {
-            ended = self.receive_all(control_replies) => ended,
-            ended = self.receive_all(data_replies) => ended,
+            ended = self.receive_all(replies.control) => ended,
+            ended = self.receive_all(replies.data) => ended,
         };
+
         *lock(&self.state.requests) = None;
+        self.state.disconnects.increment();
         self.inbox.push(Event::Disconnected(peer));
-        End::Lost(ended)
+        ended
     }
 
     /// Opens the streams of one connection.
@@ -174,6 +322,7 @@ impl<M: Machine> Link<M> {
         &self,
         channel: Channel,
         class: ConnectionClass,
+        path: Path,
     ) -> Result<(Requests, Replies), Status> {
         let client = RaftClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let (append, appends) = mpsc::channel(QUEUE_MAX);
@@ -199,7 +348,7 @@ impl<M: Machine> Link<M> {
             votes: votes.into_inner(),
             forwards: forwards.into_inner(),
         };
-        Ok((Requests { channel, append, vote, forward }, replies))
+        Ok((Requests { channel, path, append, vote, forward }, replies))
     }
 
     /// Receives the replies of one connection until one of its streams ends.
@@ -236,13 +385,18 @@ impl<M: Machine> Link<M> {
         class: ConnectionClass,
     ) -> Request<impl Stream<Item = T> + Send + use<T, M>> {
         let (state, inbox) = (self.state.clone(), self.inbox.clone());
-        let mut request = Request::new(stream::poll_fn(move |context| {
+        let request = Request::new(stream::poll_fn(move |context| {
             let next = queue.poll_recv(context);
             if next.is_ready() && state.wants_capacity.swap(false, Ordering::Relaxed) {
                 inbox.poke();
             }
             next
         }));
+        self.introduce(request, class)
+    }
+
+    /// Adds the metadata that identifies both members and the connection.
+    fn introduce<T>(&self, mut request: Request<T>, class: ConnectionClass) -> Request<T> {
         identity::introduce(&mut request, &self.local, self.id);
         identity::name_connection(&mut request, class);
         if let Some(url) = lock(&self.state.urls).first() {
@@ -266,25 +420,33 @@ struct Replies {
 
 /// Returns the endpoint of a connection for small messages.
 pub(super) fn endpoint(url: Url<'_>, timeouts: Timeouts) -> Result<Endpoint, String> {
-    Ok(plain_endpoint(url, timeouts)?
-        .http2_keep_alive_interval(timeouts.silence_max)
-        .keep_alive_timeout(timeouts.silence_max)
-        .keep_alive_while_idle(true))
+    Ok(with_pings(plain_endpoint(url)?, timeouts))
 }
 
-fn plain_endpoint(url: Url<'_>, timeouts: Timeouts) -> Result<Endpoint, String> {
-    Ok(Endpoint::from_shared(url.http_url())
-        .map_err(|error| error.to_string())?
-        .connect_timeout(timeouts.silence_max)
+/// Returns an endpoint without a timeout, because that would include the lookup of the host. TCP
+/// and TLS have their own timeouts, so a slow name server only delays a connection.
+fn plain_endpoint(url: Url<'_>) -> Result<Endpoint, String> {
+    Endpoint::from_shared(url.http_url()).map(windowed).map_err(|error| error.to_string())
+}
+
+fn windowed(endpoint: Endpoint) -> Endpoint {
+    endpoint
         .initial_stream_window_size(STREAM_WINDOW)
-        .initial_connection_window_size(CONNECTION_WINDOW))
+        .initial_connection_window_size(CONNECTION_WINDOW)
+}
+
+fn with_pings(endpoint: Endpoint, timeouts: Timeouts) -> Endpoint {
+    endpoint
+        .http2_keep_alive_interval(timeouts.silence_max)
+        .keep_alive_timeout(timeouts.silence_max)
+        .keep_alive_while_idle(true)
 }
 
 /// Returns the endpoints of both connections. The data connection sends no HTTP/2 pings. On a slow
 /// link, a ping would wait behind megabytes of entries and time out.
 fn endpoints(url: &str, timeouts: Timeouts) -> Result<(Url<'_>, ByClass<Endpoint>), String> {
     let url = Url::parse(url)?;
-    Ok((url, ByClass { control: endpoint(url, timeouts)?, data: plain_endpoint(url, timeouts)? }))
+    Ok((url, ByClass { control: endpoint(url, timeouts)?, data: plain_endpoint(url)? }))
 }
 
 /// Returns the connector of the data connection. TCP closes the connection if the peer's host stops

@@ -1,5 +1,6 @@
 //! Integration tests of embedded nodes.
 
+mod audit;
 mod diverged;
 mod membership;
 mod node;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_cluster::ports;
 use quorate_node::{
     ChangeErrorKind, Command, Halted, MemberInfo, MemberKind, NodeBuilder, RawNode,
-    RawStateMachine, ReplyMode, SnapshotPolicy, Timing, Tls, TlsConfig, WriteSnapshot,
+    RawStateMachine, ReplyMode, RoleName, SnapshotPolicy, Timing, Tls, TlsConfig, WriteSnapshot,
 };
 use quorate_tls::pki::{Directory, LIFETIME};
 use tempfile::TempDir;
@@ -402,4 +402,26 @@ async fn members_join_and_leave_with_tls() {
     assert_eq!(timeout(TIMEOUT, first.stopped()).await.unwrap(), Halted::Removed);
     assert_eq!(text(&second).await, "a");
     assert_eq!(second.members().await.unwrap()[0].urls, [format!("https://{address}")]);
+}
+
+/// The first member listens at another address than the one that its peers know.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_nobody_can_dial_serves_and_leads() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut addresses, listeners): (Vec<_>, Vec<_>) = (0..3).map(|_| listener()).unzip();
+    addresses[0] = ports::free_address();
+
+    let mut nodes = Vec::new();
+    for (id, listener) in (1..).zip(listeners) {
+        let node = builder(&dir, id).members((1..).zip(addresses.clone())).listener(listener);
+        nodes.push(node.start_raw(Text::default()).await.expect("it starts"));
+    }
+    propose(&nodes[0], "a").await;
+
+    let leader = nodes[1..].iter().find(|node| node.status().role == RoleName::Leader);
+    if let Some(leader) = leader {
+        timeout(TIMEOUT, transfer(leader, 1)).await.expect("in time").expect("it leads");
+    }
+    propose(&nodes[1], "b").await;
+    assert_eq!(text(&nodes[2]).await, "ab");
 }

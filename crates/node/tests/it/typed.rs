@@ -256,3 +256,21 @@ async fn a_wrong_secret_and_missing_routes_are_reported() {
     timeout(TIMEOUT, rejected).await.unwrap();
     assert_eq!(second.status().leader, None);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_proposal_does_not_outlive_its_caller() {
+    let cluster = Cluster::start(3, List::default).await;
+    let follower = cluster.leader().await % 3 + 1;
+    let node = cluster.node(follower);
+    node.propose(Change::Push(1)).await.unwrap();
+
+    // The member forwards the first proposal in vain, and has no leader for the second one.
+    cluster.partition([follower]);
+    for number in [2, 3] {
+        timeout(Duration::from_secs(5), node.propose(Change::Push(number))).await.unwrap_err();
+    }
+
+    cluster.heal();
+    node.propose(Change::Push(4)).await.unwrap();
+    assert_eq!(list(&node).await, [1, 4]);
+}

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, bail, ensure};
-use quorate_server::data_dir::{WAL, files, is_vacant, wal_files};
+use quorate_server::data_dir::{WAL, files, is_vacant};
 
 use super::Settings;
 
@@ -27,12 +27,6 @@ pub(super) fn choose(settings: &Settings, name: &str) -> Result<(PathBuf, PathBu
     );
     let wal_dir = settings.etcd_wal_dir.clone().unwrap_or_else(|| data_dir.join(WAL));
     if is_vacant(&data_dir) {
-        ensure!(
-            files(&data_dir).exists() || wal_files(&wal_dir).unwrap_or_default().is_empty(),
-            "{path} has no data, but {} holds etcd's log; check --data-dir, or remove that log to \
-             start empty",
-            wal_dir.display()
-        );
         ensure!(
             !is_default || is_vacant(&other),
             "the default data directory {path} has no data, but {} does; select one with \

@@ -10,6 +10,7 @@ use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::writer::{BoxMakeWriter, MakeWriterExt};
 
 use super::json_log::{FATAL, JsonLog};
+use super::log_output::Output;
 
 /// The values of `--log-format`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -42,9 +43,24 @@ impl Logging {
         self.log_format == Format::Json
     }
 
-    /// Starts logging. `level` is the default for `--log-level`. If `outputs` is empty, the log
-    /// goes to standard error.
+    /// Starts the log of a member, which loses lines instead of waiting for an output. `level` is
+    /// the default for `--log-level`. If `outputs` is empty, the log goes to standard error.
+    ///
+    /// Call [`flush`](super::log_output::flush) before the process exits.
     pub fn start(&self, level: &str, outputs: &[String]) -> Result<()> {
+        let mut writer = log_writer(outputs.first().map_or("stderr", String::as_str))?;
+        for output in outputs.iter().skip(1) {
+            writer = BoxMakeWriter::new(writer.and(log_writer(output)?));
+        }
+        self.install(level, writer, outputs.is_empty())
+    }
+
+    /// Starts the log of a client command, whose lines must stay in order with its other output.
+    pub fn start_for_client(&self) -> Result<()> {
+        self.install("warn", BoxMakeWriter::new(io::stderr), true)
+    }
+
+    fn install(&self, level: &str, writer: BoxMakeWriter, is_stderr: bool) -> Result<()> {
         let level = match self.log_level.as_deref().unwrap_or(level) {
             // The filter would read these levels of etcd as module names.
             "dpanic" | "panic" | "fatal" => "error",
@@ -59,12 +75,13 @@ impl Logging {
         })?;
         // No level hides the reason for an exit.
         let filter = filter.add_directive(format!("{FATAL}=error").parse()?);
-        let writers =
-            outputs.iter().map(|output| log_writer(output)).collect::<Result<Vec<_>>>()?;
-        let writer = writers.into_iter().reduce(|all, next| BoxMakeWriter::new(all.and(next)));
-        let writer = writer.unwrap_or_else(|| BoxMakeWriter::new(io::stderr));
-        let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer);
-        let builder = builder.with_ansi(outputs.is_empty() && io::stderr().is_terminal());
+
+        let builder = tracing_subscriber::fmt()
+            .with_env_filter(filter)
+            .with_writer(writer)
+            .with_ansi(is_stderr && io::stderr().is_terminal())
+            // The subscriber would report a failed write on standard error, and panic if that fails.
+            .log_internal_errors(false);
         match self.log_format {
             Format::Text => builder.with_target(false).init(),
             Format::Json => builder.event_format(JsonLog).init(),
@@ -75,15 +92,17 @@ impl Logging {
 
 /// Opens an item of `--log-outputs`.
 fn log_writer(output: &str) -> Result<BoxMakeWriter> {
-    Ok(match output {
+    let started = match output {
         // Under systemd, standard error goes to the journal.
-        "stderr" | "default" | "systemd/journal" => BoxMakeWriter::new(io::stderr),
-        "stdout" => BoxMakeWriter::new(io::stdout),
+        "stderr" | "default" | "systemd/journal" => Output::stderr(),
+        "stdout" => Output::start(io::stdout()),
         path => {
             let file = File::options().create(true).append(true).open(path).map_err(|error| {
                 anyhow!("--log-outputs: cannot open {path}: {error}; choose a writable file")
             })?;
-            BoxMakeWriter::new(file)
+            Output::start(file)
         }
-    })
+    };
+    let started = started.context("cannot start the log's thread; raise the limit on threads")?;
+    Ok(BoxMakeWriter::new(started))
 }

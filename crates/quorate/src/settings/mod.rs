@@ -14,6 +14,7 @@ mod history;
 pub mod json_log;
 mod limits;
 mod listen;
+pub mod log_output;
 mod logging;
 mod security;
 mod web_access;

@@ -7,9 +7,14 @@ use futures_util::stream::{self, StreamExt};
 use prost::Message;
 use quorate_cluster::{in_time, wait_for};
 use quorate_proto::etcdserverpb::kv_client::KvClient;
+use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
-use quorate_proto::etcdserverpb::{PutRequest, RangeRequest};
-use tokio::time::{Instant, sleep};
+use quorate_proto::etcdserverpb::{
+    DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest,
+};
+use quorate_proto::v3lockpb::LockRequest;
+use quorate_proto::v3lockpb::lock_client::LockClient;
+use tokio::time::{Instant, sleep, timeout};
 use tonic::codegen::http;
 use tonic::{Request, Status};
 
@@ -101,5 +106,36 @@ async fn a_stopping_member_sends_its_clients_away_and_finishes_their_calls() {
             assert_eq!(reply.trailers().await.unwrap().unwrap()["grpc-status"], "0");
         };
         in_time(async { tokio::join!(shutdown, client) }).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deletion_or_a_lock_does_not_outlive_its_caller() {
+    for is_leader in [false, true] {
+        let cluster = Cluster::start(3).await;
+        let index = (cluster.leader().await + usize::from(!is_leader)) % 3;
+        let channel = cluster.members[index].channel();
+        let mut kv = KvClient::new(channel.clone());
+        let lease = LeaseGrantRequest { ttl: 600, id: 1 };
+        LeaseClient::new(channel.clone()).lease_grant(lease).await.unwrap();
+
+        cluster.partition(&[index]);
+        let (key, range_end) = (Bytes::from("a"), Bytes::from("b"));
+        let delete =
+            DeleteRangeRequest { key: key.clone(), range_end: range_end.clone(), prev_kv: false };
+        timeout(Duration::from_secs(2), kv.delete_range(delete)).await.unwrap_err();
+        let lock = LockRequest { name: "a/lock".into(), lease: 1 };
+        timeout(Duration::from_secs(2), LockClient::new(channel).lock(lock)).await.unwrap_err();
+
+        let put = |key: &'static str| PutRequest { key: key.into(), ..PutRequest::default() };
+        let other = &cluster.members[cluster.leader().await];
+        let newer = KvClient::new(other.channel()).put(put("a/newer")).await.unwrap().into_inner();
+        cluster.heal();
+
+        // A member's writes are applied in order, so this one would follow the abandoned ones.
+        let last = wait_for("a put", async || kv.put(put("a/last")).await.ok()).await.into_inner();
+        assert_eq!(last.header.unwrap().revision, newer.header.unwrap().revision + 1);
+        let range = RangeRequest { key, range_end, ..RangeRequest::default() };
+        assert_eq!(kv.range(range).await.unwrap().into_inner().count, 2);
     }
 }

@@ -218,6 +218,22 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         self.membership_history.current()
     }
 
+    /// Returns whether the cluster lists this member as a voter, but the vote of its present data
+    /// directory does not count yet.
+    ///
+    /// The vote counts once a committed membership has that directory in each of its halves. Until
+    /// then, the failure of another voter may cost the cluster its majority.
+    #[must_use]
+    pub fn awaits_vote(&self) -> bool {
+        let own = self.raft.id();
+        let current = &self.members().membership;
+        let Membership { incoming, outgoing, .. } = &self.members_applied().membership;
+
+        let is_listed = current.incoming.iter().any(|voter| voter.value() == own.value());
+        let counts = incoming.contains(&own) && (outgoing.is_empty() || outgoing.contains(&own));
+        is_listed && !(counts && current.incoming.contains(&own))
+    }
+
     /// Returns the members as of the last applied entry. This membership is never rolled back.
     #[must_use]
     pub fn members_applied(&self) -> &Members {

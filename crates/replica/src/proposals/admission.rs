@@ -184,6 +184,9 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if self.raft.leader() != Some(from) {
             return;
         }
+        if !matches!(reason, RejectReason::Gap { .. }) {
+            self.monitor.on_proposals_delayed();
+        }
         match reason {
             RejectReason::DiskFull { .. } => self.admission.disk_full_pause.start_for(term, now),
             RejectReason::Overloaded if !self.raft.is_leader() => {
@@ -195,8 +198,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
                 if self.admission.gap_resend.is_due_for(&through, now) =>
             {
                 self.admission.gap_resend.start_for(through, now);
-                self.own.on_gap(through);
-                self.resend_after(through);
+                self.own.on_gap(term, through);
             }
             RejectReason::Overloaded | RejectReason::Gap { .. } => {}
         }

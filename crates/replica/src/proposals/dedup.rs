@@ -9,9 +9,9 @@ use quorate_raft::{Index, NodeId, Term};
 /// a member's process).
 ///
 /// Forwarded batches may be lost, duplicated or delayed. A batch is accepted only directly after
-/// its predecessor. The proposals of an incarnation therefore enter the log in order, without gaps
-/// or duplicates. In each new term, the first batch has no predecessor. Within a term, an
-/// incarnation id belongs to the first member that uses it.
+/// its predecessor. The proposals of an incarnation therefore enter the log in order and without
+/// duplicates. Only abandoned ones may be missing. In each new term, the first batch has no
+/// predecessor. Within a term, an incarnation id belongs to the first member that uses it.
 #[derive(Debug, Default)]
 pub(crate) struct ForwardDedup {
     term: Term,
@@ -74,8 +74,9 @@ impl ForwardDedup {
 /// were applied. Every snapshot therefore stores this table, which identifies the proposals
 /// included in the snapshot. Consistency checks do not cover the table.
 ///
-/// The proposals of one incarnation are applied in order and without gaps, so one sequence number
-/// is enough. If the table is full, the least recently active incarnation is evicted.
+/// The proposals of one incarnation are applied in order, and only abandoned ones are skipped. One
+/// sequence number is therefore enough. If the table is full, the least recently active incarnation
+/// is evicted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AppliedProposals {
     /// The last applied sequence number of each incarnation, with its log index.
@@ -88,7 +89,7 @@ pub(crate) struct AppliedProposals {
 /// The outcome of an incarnation's proposals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ProposalOutcome {
-    /// Exactly the proposals up to this sequence number were applied. Zero means no proposal.
+    /// The last applied proposal has this sequence number. Zero means no proposal.
     AppliedThrough(u64),
     /// The incarnation may have been evicted from the table.
     Unknown,

@@ -17,6 +17,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Appends the queued proposals if this member is the leader, and otherwise forwards them.
     /// Without a leader they stay queued.
     pub(crate) fn send_proposals(&mut self, now: Instant) {
+        self.own.drop_abandoned();
+
         let term = self.raft.term();
         let Some(leader) = self.raft.leader() else { return };
         if leader != self.raft.id() {
@@ -63,7 +65,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         }
     }
 
-    /// Resends the unapplied batches of this term if the timer has expired. The leader ignores
+    /// Schedules a resend of the unapplied batches if the timer has expired. The leader ignores
     /// duplicates.
     ///
     /// The interval doubles each time. On a slow link the batches may still be in flight, and more
@@ -71,19 +73,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     pub(crate) fn maybe_resend(&mut self, now: Instant) {
         if self.resend.deadline().is_some_and(|due| due <= now) {
             self.resend.back_off(now);
-            self.resend_after(0);
-        }
-    }
-
-    /// Resends the batches of this term that end after sequence number `through`.
-    pub(crate) fn resend_after(&mut self, through: u64) {
-        let (term, incarnation) = (self.raft.term(), self.own.incarnation());
-        let Some(leader) = self.raft.leader().filter(|leader| *leader != self.raft.id()) else {
-            return;
-        };
-        let again = self.own.sent_after(term, through).map(|batch| forwarded(incarnation, batch));
-        for body in again.collect::<Vec<_>>() {
-            self.send(leader, Body::Proposals(body));
+            self.own.rewind();
         }
     }
 

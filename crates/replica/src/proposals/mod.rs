@@ -10,6 +10,16 @@
 //! - A leader accepts each batch only once in its term ([`dedup`]).
 //! - Batches are sent in order. [`OwnProposals::next_to_send`] sends nothing while a batch of an
 //!   earlier term is in flight.
+//!
+//! # Abandoned proposals
+//!
+//! A proposal is *abandoned* once its caller has left. **It is then neither sent nor sent again.**
+//! Otherwise a member that was cut off could overwrite newer data, minutes after a timeout. A copy
+//! that is already on its way may still be applied.
+//!
+//! Dropping a proposal leaves a hole in the sequence numbers. The leader accepts holes between
+//! batches, because each batch names its predecessor. A late copy of a dropped proposal then either
+//! arrives before its successors, or the leader rejects it.
 
 pub(crate) mod admission;
 pub(crate) mod dedup;
@@ -17,7 +27,8 @@ mod forward;
 pub(crate) mod progress;
 pub(crate) mod slow_disk;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
 
 use bytes::Bytes;
 use quorate_log::{Block, BlockBuilder, EntryKind};
@@ -39,27 +50,42 @@ pub(crate) struct OwnProposals {
     /// The batch that collects new proposals. It is closed when it is sent or full, so a backlog is
     /// sent in a few large batches.
     open: BlockBuilder,
-    /// The number of sent batches, which are at the front of `batches`.
+    /// The number of batches in flight, which are at the front of `batches`. A leader may have them.
     sent: usize,
-    /// The term and sequence number of the last proposal sent.
+    /// The position of the batch to send next. It is below `sent` during a resend.
+    cursor: usize,
+    /// The term and the highest sequence number that was sent in it.
     last_sent: (Term, u64),
+    /// The predecessor of the next queued batch, if that is sent in the term of `last_sent`.
+    next_previous: u64,
+    /// The number of proposals in `batches`.
+    count: u64,
     /// The payload bytes in `batches`.
     bytes: u64,
-    /// The sequence number up to which proposals were abandoned because a snapshot was installed.
-    abandoned_through: u64,
+    /// The abandoned proposals that are not dropped yet.
+    abandoned: BTreeSet<u64>,
+    /// The highest sequence number that was dropped while in flight. It may still be applied.
+    dropped_through: u64,
+    /// The sequence number of the last applied proposal.
+    applied_through: u64,
+    /// The sequence number up to which proposals get no reply, because a snapshot was installed.
+    unanswered_through: u64,
     limits: Limits,
 }
 
-/// The proposals for which a client of this member awaits a reply.
+/// The proposals for which the state machine must produce a reply.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Awaited {
     incarnation: u64,
-    abandoned_through: u64,
+    unanswered_through: u64,
 }
 
 impl Awaited {
+    /// No proposal needs a reply.
+    pub(crate) const NONE: Self = Self { incarnation: 0, unanswered_through: u64::MAX };
+
     pub(crate) fn contains(self, incarnation: u64, sequence: u64) -> bool {
-        incarnation == self.incarnation && self.abandoned_through < sequence
+        incarnation == self.incarnation && self.unanswered_through < sequence
     }
 }
 
@@ -72,30 +98,53 @@ pub(crate) struct Batch {
     applied: u32,
     /// The proposals. The block starts at index 1 until a leader assigns its log position.
     block: Block,
-    sent: Sent,
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-struct Sent {
-    /// The term in which the batch was last sent. Unused while the batch is queued.
-    term: Term,
-    /// The sequence number sent just before the batch in that term, or 0.
+    /// The sequence number that the leader must have accepted last, or 0. Unused while the batch
+    /// is queued.
     previous: u64,
 }
 
 impl Batch {
+    /// Returns the sequence number of the first unapplied proposal.
+    fn oldest(&self) -> u64 {
+        self.first + u64::from(self.applied)
+    }
+
     /// Returns the sequence number of the last proposal.
     pub(crate) fn last(&self) -> u64 {
         self.first + u64::from(self.block.count()) - 1
     }
 
-    /// Returns the sequence number sent just before this batch in the same term, or 0.
+    /// Returns the sequence number that precedes this batch in the leader's term, or 0.
     pub(crate) fn previous(&self) -> u64 {
-        self.sent.previous
+        self.previous
     }
 
     pub(crate) fn block(&self) -> &Block {
         &self.block
+    }
+
+    /// Returns a batch of the proposals with these sequence numbers.
+    fn slice(&self, sequences: Range<u64>, previous: u64) -> Self {
+        let index_of = |sequence: u64| Index::new(1).plus(sequence - self.first);
+        let block = self.block.slice(index_of(sequences.start), index_of(sequences.end));
+        let block = block.at(Index::new(1), Term::ZERO);
+        Self { first: sequences.start, applied: 0, block, previous }
+    }
+
+    /// Returns the unapplied proposals that are not in `dropped`, as a chain of batches.
+    fn without(&self, dropped: &BTreeSet<u64>) -> Vec<Self> {
+        let (mut start, end) = (self.oldest(), self.last() + 1);
+        let holes = dropped.range(start..end).copied();
+
+        let mut parts: Vec<Self> = Vec::new();
+        for hole in holes.chain([end]) {
+            if start < hole {
+                let previous = parts.last().map_or(self.previous, Self::last);
+                parts.push(self.slice(start..hole, previous));
+            }
+            start = hole + 1;
+        }
+        parts
     }
 }
 
@@ -107,9 +156,15 @@ impl OwnProposals {
             batches: VecDeque::new(),
             open: BlockBuilder::new(),
             sent: 0,
+            cursor: 0,
             last_sent: (Term::ZERO, 0),
+            next_previous: 0,
+            count: 0,
             bytes: 0,
-            abandoned_through: 0,
+            abandoned: BTreeSet::new(),
+            dropped_through: 0,
+            applied_through: 0,
+            unanswered_through: 0,
             limits,
         }
     }
@@ -119,12 +174,22 @@ impl OwnProposals {
     }
 
     pub(crate) fn awaited(&self) -> Awaited {
-        Awaited { incarnation: self.incarnation, abandoned_through: self.abandoned_through }
+        Awaited { incarnation: self.incarnation, unanswered_through: self.unanswered_through }
     }
 
     /// Returns the number of pending proposals.
     pub(crate) fn count(&self) -> u64 {
-        self.batches.front().map_or(u64::from(self.open.count()), |front| self.next - front.first)
+        self.count + u64::from(self.open.count())
+    }
+
+    /// Returns the sequence number of the oldest pending proposal, or else of the next one.
+    pub(crate) fn oldest(&self) -> u64 {
+        self.batches.front().map_or_else(|| self.open_first(), Batch::oldest)
+    }
+
+    /// Returns the sequence number at which the open batch begins.
+    fn open_first(&self) -> u64 {
+        self.next - u64::from(self.open.count())
     }
 
     /// Returns the payload bytes of all batches that are not fully applied.
@@ -149,79 +214,166 @@ impl OwnProposals {
         if self.open.is_empty() {
             return;
         }
-        let builder = std::mem::take(&mut self.open);
-        let first = self.next - u64::from(builder.count());
-        let block = builder.finish(Index::new(1), Term::ZERO);
-        self.bytes += block.bytes_len();
-        self.batches.push_back(Batch { first, applied: 0, block, sent: Sent::default() });
+        let first = self.open_first();
+        let block = std::mem::take(&mut self.open).finish(Index::new(1), Term::ZERO);
+        self.push_back(Batch { first, applied: 0, block, previous: 0 });
     }
 
-    /// Marks the next queued batch as sent in `term` and returns it. Returns `None` if the queue is
-    /// empty or a batch of another term is in flight.
+    fn push_back(&mut self, batch: Batch) {
+        self.count += u64::from(batch.block.count());
+        self.bytes += batch.block.bytes_len();
+        self.batches.push_back(batch);
+    }
+
+    /// Updates the totals for a batch that has left `batches`.
+    fn on_removed(&mut self, batch: &Batch) {
+        self.count -= u64::from(batch.block.count());
+        self.bytes -= batch.block.bytes_len();
+    }
+
+    /// Removes the oldest batch, which was applied completely.
+    fn pop_applied(&mut self) {
+        assert!(self.sent > 0, "an unsent proposal was applied");
+        let front = self.batches.pop_front().expect("a batch is in flight");
+        self.on_removed(&front);
+        self.sent -= 1;
+        self.cursor = self.cursor.saturating_sub(1);
+    }
+
+    /// Records that the caller of a proposal has left. See [`Self::drop_abandoned`].
+    pub(crate) fn abandon(&mut self, sequence: u64) {
+        if (self.oldest()..self.next).contains(&sequence) {
+            self.abandoned.insert(sequence);
+        }
+    }
+
+    /// Drops the abandoned proposals that would be sent next. Call this before each send.
+    ///
+    /// Those before the cursor stay until they are applied or due for a resend. They still count
+    /// towards the limits, so a caller gains no capacity by leaving.
+    pub(crate) fn drop_abandoned(&mut self) {
+        let kept_through = self.cursor.checked_sub(1).map_or(0, |last| self.batches[last].last());
+        let Some(&newest) = self.abandoned.last().filter(|newest| kept_through < **newest) else {
+            return;
+        };
+        let dropped = self.abandoned.split_off(&(kept_through + 1));
+        if self.open_first() <= newest {
+            self.close();
+        }
+
+        let mut in_flight = self.batches.split_off(self.cursor);
+        let queued = in_flight.split_off(self.sent - self.cursor);
+        if let Some(newest_sent) = in_flight.back()
+            && let Some(&sequence) = dropped.range(..=newest_sent.last()).next_back()
+        {
+            self.dropped_through = self.dropped_through.max(sequence);
+        }
+
+        self.put_back(in_flight, &dropped);
+        self.sent = self.batches.len();
+        self.put_back(queued, &dropped);
+    }
+
+    /// Returns batches to the end of `batches`, without the `dropped` proposals.
+    fn put_back(&mut self, batches: VecDeque<Batch>, dropped: &BTreeSet<u64>) {
+        for batch in batches {
+            if dropped.range(batch.oldest()..=batch.last()).next().is_none() {
+                self.batches.push_back(batch);
+                continue;
+            }
+            self.on_removed(&batch);
+            for part in batch.without(dropped) {
+                self.push_back(part);
+            }
+        }
+    }
+
+    /// Returns the next batch to send or resend in `term`, and marks it as sent. Returns `None` if
+    /// there is none, or if a batch of another term is in flight.
     pub(crate) fn next_to_send(&mut self, term: Term) -> Option<&Batch> {
+        if self.cursor < self.sent && self.last_sent.0 == term {
+            self.cursor += 1;
+            return self.batches.get(self.cursor - 1);
+        }
         if self.sent > 0 && self.last_sent.0 != term {
             return None;
         }
         if self.sent == self.batches.len() {
             self.close();
         }
-        let previous = if self.last_sent.0 == term { self.last_sent.1 } else { 0 };
+
         let batch = self.batches.get_mut(self.sent)?;
-        batch.sent = Sent { term, previous };
+        batch.previous = if self.last_sent.0 == term { self.next_previous } else { 0 };
         self.last_sent = (term, batch.last());
+        self.next_previous = batch.last();
         self.sent += 1;
+        self.cursor = self.sent;
         Some(batch)
     }
 
-    /// Returns the batches sent in `term` that end after sequence number `through`.
-    pub(crate) fn sent_after(&self, term: Term, through: u64) -> impl Iterator<Item = &Batch> {
-        self.batches
-            .iter()
-            .take(self.sent)
-            .filter(move |batch| batch.sent.term == term && batch.last() > through)
+    /// Schedules a resend of all batches in flight.
+    pub(crate) fn rewind(&mut self) {
+        self.cursor = 0;
     }
 
-    /// Handles the leader's report that it has accepted the proposals up to `through`.
+    /// Schedules a resend after the leader of `term` has reported `through` as its last proposal.
     ///
-    /// Abandoned proposals are never resent, and the leader may lack them. The batch after them
-    /// must then name the leader's last proposal as its predecessor.
-    pub(crate) fn on_gap(&mut self, through: u64) {
-        if let Some(front) = self.batches.front_mut()
-            && front.first == self.abandoned_through + 1
-            && through < front.first
-        {
-            front.sent.previous = through;
+    /// The leader may lack dropped proposals, which are never resent. The remaining batches
+    /// therefore form a new chain that begins at `through`.
+    pub(crate) fn on_gap(&mut self, term: Term, through: u64) {
+        // A late report would name a predecessor that the leader has passed. A report of 0 may be
+        // right, because the applied proposals may belong to earlier terms.
+        let is_late = through < self.applied_through && (0 < through || self.sent == 0);
+        if self.last_sent.0 != term || is_late {
+            return;
         }
+
+        let accepted = self.batches.range(..self.sent).take_while(|batch| batch.first <= through);
+        self.cursor = accepted.count();
+
+        let mut previous = through;
+        for batch in self.batches.range_mut(self.cursor..self.sent) {
+            batch.previous = previous;
+            previous = batch.last();
+        }
+        self.next_previous = previous;
     }
 
-    /// Returns the number of batches in flight.
+    /// Returns the number of batches in flight that are not due for a resend.
     pub(crate) fn sent_count(&self) -> usize {
-        self.sent
+        self.cursor
     }
 
     /// Returns the sequence number of the oldest proposal in flight.
     pub(crate) fn oldest_sent(&self) -> Option<u64> {
-        let front = self.batches.front().filter(|_| self.sent > 0)?;
-        Some(front.first + u64::from(front.applied))
+        (self.sent > 0).then(|| self.oldest())
     }
 
-    /// Returns false for an awaited proposal that is not the oldest one in flight.
+    /// Returns false for a proposal of this incarnation that is repeated, out of order or unsent.
     pub(crate) fn can_apply(&self, incarnation: u64, sequence: u64) -> bool {
-        !self.awaited().contains(incarnation, sequence) || self.oldest_sent() == Some(sequence)
+        !self.awaited().contains(incarnation, sequence)
+            || self.oldest_sent() == Some(sequence)
+            || self.may_be_late_copy(sequence)
+    }
+
+    /// Returns whether a proposal may have been dropped while it was in flight, and can be next.
+    fn may_be_late_copy(&self, sequence: u64) -> bool {
+        self.applied_through < sequence
+            && sequence <= self.dropped_through
+            && sequence < self.oldest()
     }
 
     /// Returns false if a snapshot contains a proposal after those in flight.
     pub(crate) fn can_have_outcome(&self, outcome: ProposalOutcome) -> bool {
         match outcome {
             ProposalOutcome::AppliedThrough(sequence) => {
-                let newest = self.batches.range(..self.sent).next_back();
-                newest.is_none_or(|newest| sequence <= newest.last())
+                self.sent == 0 || sequence <= self.last_sent.1
             }
             ProposalOutcome::Unknown => true,
         }
     }
 
-    /// Records an applied entry. Returns whether it is a pending proposal of this incarnation.
+    /// Records an applied entry. Returns whether the state machine has produced a reply for it.
     ///
     /// # Panics
     /// Panics if a proposal is applied twice or out of order, which is a safety violation.
@@ -229,33 +381,37 @@ impl OwnProposals {
         if !self.awaited().contains(incarnation, sequence) {
             return false;
         }
+        let is_late_copy = self.may_be_late_copy(sequence);
+        self.applied_through = sequence;
+        if is_late_copy {
+            return true;
+        }
+
         let front = self.batches.front_mut().expect("an unknown proposal was applied");
-        let expected = front.first + u64::from(front.applied);
-        assert_eq!(sequence, expected, "a proposal was applied twice or out of order");
+        assert_eq!(sequence, front.oldest(), "a proposal was applied twice or out of order");
         assert!(self.sent > 0, "an unsent proposal was applied");
         front.applied += 1;
         if front.applied == front.block.count() {
-            self.bytes -= front.block.bytes_len();
-            self.sent -= 1;
-            self.batches.pop_front();
+            self.pop_applied();
         }
+        self.abandoned.remove(&sequence);
         true
     }
 
-    /// Abandons the proposals that an installed snapshot may contain. `term` is the term of its
-    /// last entry. Returns the highest abandoned sequence number, if any.
+    /// Gives up on the proposals that an installed snapshot may contain. `term` is the term of its
+    /// last entry. Returns the highest sequence number that gets no reply, if any.
     pub(crate) fn on_snapshot(&mut self, outcome: ProposalOutcome, term: Term) -> Option<u64> {
         let oldest = self.oldest_sent()?;
         let through = match outcome {
             ProposalOutcome::AppliedThrough(sequence) => sequence,
             // The sent proposals may have been applied, so they must not be resent.
-            ProposalOutcome::Unknown => self.batches.get(self.sent - 1).map_or(0, Batch::last),
+            ProposalOutcome::Unknown => self.last_sent.1,
         };
-        self.abandoned_through = self.abandoned_through.max(through);
-        while let Some(front) = self.batches.pop_front_if(|front| front.last() <= through) {
-            assert!(self.sent > 0, "an unsent proposal was applied");
-            self.bytes -= front.block.bytes_len();
-            self.sent -= 1;
+        self.unanswered_through = self.unanswered_through.max(through);
+        self.abandoned.retain(|sequence| through < *sequence);
+
+        while self.batches.front().is_some_and(|front| front.last() <= through) {
+            self.pop_applied();
         }
         if let Some(front) = self.batches.front_mut()
             && front.first <= through
@@ -270,25 +426,16 @@ impl OwnProposals {
     /// Requeues the unapplied proposals that were sent in a term before `term`. Once an entry of
     /// `term` is applied, the copies sent in those terms can never be applied.
     pub(crate) fn on_term_applied(&mut self, term: Term) {
-        let first_lost =
-            self.batches.iter().take(self.sent).position(|batch| batch.sent.term < term);
-        let Some(first_lost) = first_lost else { return };
-        assert_eq!(first_lost, 0, "batches are sent in order of terms");
-        assert!(
-            self.last_sent.0 < term,
-            "nothing is sent while a batch of an earlier term is in flight"
-        );
-        self.sent = 0;
-        if let Some(front) = self.batches.front_mut()
-            && front.applied > 0
-        {
-            let from = Index::new(1).plus(u64::from(front.applied));
-            let rest = front.block.slice(from, front.block.last().index.next());
-            self.bytes -= front.block.bytes_len() - rest.bytes_len();
-            front.first += u64::from(front.applied);
-            front.applied = 0;
-            front.block = rest.at(Index::new(1), Term::ZERO);
+        if self.sent == 0 || term <= self.last_sent.0 {
+            return;
         }
+        (self.sent, self.cursor) = (0, 0);
+
+        let Some(front) = self.batches.pop_front_if(|front| front.applied > 0) else { return };
+        let rest = front.slice(front.oldest()..front.last() + 1, 0);
+        self.count -= u64::from(front.applied);
+        self.bytes -= front.block.bytes_len() - rest.block.bytes_len();
+        self.batches.push_front(rest);
     }
 }
 
@@ -390,30 +537,138 @@ mod tests {
         own.add(commands(1));
         assert_eq!(own.on_snapshot(ProposalOutcome::Unknown, Term::new(2)), Some(3));
         assert_eq!(own.next_to_send(Term::new(2)).map(Batch::last), Some(4));
-        assert!(!own.on_applied(9, 3), "an abandoned proposal may follow the snapshot");
+        assert!(!own.on_applied(9, 3), "an unanswered proposal may follow the snapshot");
         assert!(own.on_applied(9, 4));
         assert_eq!((own.count(), own.bytes()), (0, 0));
     }
 
+    /// Sends all due batches. Returns the predecessor, the first and the last number of each.
+    fn send(own: &mut OwnProposals, term: Term) -> Vec<[u64; 3]> {
+        own.drop_abandoned();
+        let next = || own.next_to_send(term).map(|it| [it.previous(), it.first, it.last()]);
+        std::iter::from_fn(next).collect()
+    }
+
     #[test]
-    fn abandoned_proposals_that_the_leader_lacks_do_not_block_later_ones() {
+    fn unanswered_proposals_that_the_leader_lacks_do_not_block_later_ones() {
         let (mut own, term) = (proposals(), Term::new(1));
-        let chain = |own: &OwnProposals| -> Vec<_> {
-            own.sent_after(term, 0).map(|batch| (batch.previous(), batch.last())).collect()
-        };
         own.add(commands(3));
-        own.next_to_send(term);
+        send(&mut own, term);
         own.on_snapshot(ProposalOutcome::Unknown, term);
-        for _ in 0..2 {
-            own.add(commands(1));
-            own.next_to_send(term);
+        own.add(commands(1));
+        assert_eq!(send(&mut own, term), [[3, 4, 4]]);
+
+        own.on_gap(term, 0);
+        assert_eq!(send(&mut own, term), [[0, 4, 4]]);
+    }
+
+    #[test]
+    fn an_abandoned_proposal_is_never_sent() {
+        let mut own = proposals();
+        own.add(commands(6));
+        for sequence in [1, 3, 4, 6] {
+            own.abandon(sequence);
         }
-        assert_eq!(chain(&own), [(3, 4), (4, 5)]);
-        own.on_gap(0);
-        assert_eq!(chain(&own), [(0, 4), (4, 5)]);
-        assert!(own.on_applied(9, 4));
-        own.on_gap(0);
-        assert_eq!(chain(&own), [(4, 5)], "a late rejection changes nothing");
+        own.drop_abandoned();
+        assert_eq!((own.count(), own.oldest()), (2, 2));
+        assert_eq!(send(&mut own, Term::new(1)), [[0, 2, 2], [2, 5, 5]]);
+
+        assert!(!own.can_apply(9, 1) && !own.can_apply(9, 5));
+        assert!(own.on_applied(9, 2) && own.on_applied(9, 5));
+        assert_eq!((own.count(), own.bytes(), own.oldest()), (0, 0, 7));
+    }
+
+    #[test]
+    fn an_abandoned_proposal_in_flight_counts_until_its_resend() {
+        let (mut own, term) = (proposals(), Term::new(1));
+        own.add(commands(3));
+        send(&mut own, term);
+        own.abandon(2);
+        assert_eq!((send(&mut own, term), own.count()), (vec![], 3));
+
+        own.rewind();
+        assert_eq!(send(&mut own, term), [[0, 1, 1], [1, 3, 3]]);
+
+        // The first copy has arrived after all.
+        for sequence in 1..=3 {
+            assert!(own.can_apply(9, sequence) && own.on_applied(9, sequence));
+            assert!(!own.can_apply(9, sequence), "it must not be applied twice");
+        }
+        assert_eq!((own.count(), own.bytes()), (0, 0));
+    }
+
+    #[test]
+    fn an_abandoned_proposal_is_not_sent_to_the_next_leader() {
+        let mut own = proposals();
+        own.add(commands(2));
+        send(&mut own, Term::new(1));
+        own.abandon(1);
+        own.on_term_applied(Term::new(2));
+        assert_eq!(send(&mut own, Term::new(2)), [[0, 2, 2]]);
+    }
+
+    /// Runs a proposer against a leader, over a network that loses, repeats and reorders.
+    #[test]
+    fn dropping_never_blocks_repeats_or_reorders_another_proposal() {
+        const FOLLOWER: quorate_raft::NodeId = quorate_raft::NodeId::new(2);
+        const STEPS: u64 = 200;
+
+        for seed in 0..300_u64 {
+            let (mut own, term) = (proposals(), Term::new(1));
+            let mut leader = dedup::ForwardDedup::default();
+            let (mut network, mut gaps) = (Vec::<[u64; 3]>::new(), Vec::new());
+            let (mut abandoned, mut applied) = (BTreeSet::new(), BTreeSet::new());
+
+            for step in 0..2 * STEPS {
+                let draw =
+                    quorate_codec::fnv1a([seed, step].into_iter().flat_map(u64::to_be_bytes));
+                let pick = |count: usize| usize::try_from(draw >> 40).unwrap() % count;
+                let is_healed = STEPS <= step;
+                let mut arrived = Vec::new();
+                match (draw >> 20) % 6 {
+                    _ if is_healed => {
+                        own.rewind();
+                        gaps.pop().into_iter().for_each(|through| own.on_gap(term, through));
+                        network.clear();
+                        gaps.clear();
+                    }
+                    0 => _ = own.add(commands(3)),
+                    1 => {
+                        let sequence = own.oldest() + pick(5) as u64;
+                        own.abandon(sequence);
+                        abandoned.extend((sequence < own.next).then_some(sequence));
+                    }
+                    2 => own.rewind(),
+                    3 if !gaps.is_empty() => own.on_gap(term, gaps[pick(gaps.len())]),
+                    _ if !network.is_empty() => arrived.push(network[pick(network.len())]),
+                    3.. => {}
+                }
+
+                for batch @ [_, first, last] in send(&mut own, term) {
+                    assert_eq!(abandoned.range(first..=last).next(), None, "seed {seed}");
+                    if is_healed { &mut arrived } else { &mut network }.push(batch);
+                }
+                for [previous, first, last] in arrived {
+                    match leader.classify(term, FOLLOWER, 9, previous, last) {
+                        dedup::BatchOrder::New => leader.accept(FOLLOWER, 9, last),
+                        dedup::BatchOrder::Gap { through } => {
+                            gaps.push(through);
+                            continue;
+                        }
+                        dedup::BatchOrder::Duplicate | dedup::BatchOrder::WrongSender => continue,
+                    }
+                    for sequence in first..=last {
+                        assert!(own.can_apply(9, sequence), "seed {seed}: {sequence}");
+                        assert!(own.on_applied(9, sequence) && applied.insert(sequence));
+                    }
+                }
+            }
+
+            let is_settled =
+                |sequence| applied.contains(&sequence) || abandoned.contains(&sequence);
+            assert!((1..own.next).all(is_settled), "seed {seed}");
+            assert_eq!((own.count(), own.bytes()), (0, 0), "seed {seed}");
+        }
     }
 
     #[test]

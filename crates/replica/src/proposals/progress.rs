@@ -1,4 +1,4 @@
-//! The progress of this member's requests. The driver measures it, and no decision depends on it.
+//! The progress of this member's requests, for the driver's measurements and flushes.
 
 use std::collections::VecDeque;
 
@@ -15,6 +15,8 @@ pub struct RequestProgress {
     pub sent: (Term, u64),
     /// The sequence number of the last committed proposal, or 0.
     pub committed: u64,
+    /// The sequence number up to which all proposals were applied, dropped or left unanswered.
+    pub finished: u64,
     /// The last confirmed read that waits until its read index is applied.
     pub confirmed: Option<ReadTicket>,
 }
@@ -26,6 +28,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         RequestProgress {
             sent: self.own.last_sent,
             committed: self.positions.sequence_at(self.raft.commit_index()),
+            finished: self.own.oldest() - 1,
             confirmed: self.reads.back().map(|read| read.ticket),
         }
     }
@@ -48,6 +51,11 @@ impl Positions {
                 self.0.push_back((block.last().index, last));
             }
         }
+    }
+
+    /// Returns the sequence number of this member's last proposal in the log, or 0 if unknown.
+    pub(crate) fn newest(&self) -> u64 {
+        self.0.back().map_or(0, |(_, sequence)| *sequence)
     }
 
     pub(crate) fn count(&self) -> usize {

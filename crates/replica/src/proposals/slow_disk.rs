@@ -1,4 +1,12 @@
-//! Transfers leadership away from a leader whose disk is much slower than its peers' disks.
+//! Keeps one slow disk from delaying clients.
+//!
+//! # Followers
+//!
+//! A follower may apply a committed entry before its own sync, because a majority already has that
+//! entry on disk. If its disk is slow, it therefore reports the entries that it has *received*, and
+//! the leader sends more. The core limits the unsynced entries to one window.
+//!
+//! # Leaders
 //!
 //! A quorum can commit entries that the leader has not persisted. The leader holds these entries in
 //! memory, up to a limit (`admission.rs`). At the limit, all clients wait for the leader's disk.
@@ -11,9 +19,11 @@
 use std::time::Duration;
 
 use quorate_log::Disk;
-use quorate_raft::{Index, Instant, PeerView, Term};
+use quorate_raft::{Index, Instant, NodeId, PeerView, Term};
 
 use crate::effects::Notice;
+use crate::membership::version::Release;
+use crate::message::Body;
 use crate::replica::Replica;
 use crate::replica::retry::Retry;
 use crate::state_machine::RawStateMachine;
@@ -24,6 +34,12 @@ const TIMES_SLOWER: u32 = 4;
 
 /// The minimum time between two transfer attempts, in election timeouts.
 const RETRY_TIMEOUTS: u32 = 8;
+
+/// A follower's disk is slow if a write needs the election timeout divided by this number.
+const SLOW_WRITE_DIVISOR: u32 = 10;
+
+/// The first release with [`Body::Received`].
+const RELEASE_WITH_RECEIVED: Release = Release { major: 0, minor: 3 };
 
 /// The comparison of the local disk's latency with the quorum's.
 #[derive(Debug)]
@@ -63,6 +79,18 @@ struct SlowWrite {
 }
 
 impl<D: Disk, M: RawStateMachine> Replica<D, M> {
+    /// Answers an append from `sender` before its sync, if this follower's disk is slow.
+    pub(crate) fn maybe_report_received(&mut self, now: Instant, sender: NodeId) {
+        let is_slow = self.election_timeout / SLOW_WRITE_DIVISOR <= self.monitor.write_time(now);
+        if is_slow
+            && self.raft.leader() == Some(sender)
+            && RELEASE_WITH_RECEIVED <= self.cluster_version().release
+            && let Some(index) = self.raft.unsynced_index()
+        {
+            self.send(sender, Body::Received { index });
+        }
+    }
+
     /// Transfers leadership if the local disk is too slow.
     pub(crate) fn maybe_transfer_from_slow_disk(&mut self, now: Instant) {
         let Some(slow) = self.find_slow_write(now).filter(|_| self.slow_disk.retry.is_due(now))
@@ -70,8 +98,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             return;
         };
         let SlowWrite { index, own, others } = slow;
-        self.slow_disk.retry.start(now);
         if self.transfer_to_eligible(now, |peer: &PeerView| index <= peer.match_index) {
+            self.slow_disk.retry.start(now);
             self.effects.notices.push(Notice::SlowDisk { own, others });
         }
     }

@@ -93,6 +93,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     pub fn apply_done(&mut self, now: Instant, done: ApplyDone<M>) -> Result<(), Fatal> {
         let ApplyDone { machine, outcome, has_digest, needs_maintenance, is_discarded } = done;
         self.retains_too_much = !is_discarded && machine.retains_too_much();
+        self.is_machine_full = !is_discarded && machine.is_full();
         (self.machine, self.is_discarded) = (Some(machine), is_discarded);
         (self.has_digest, self.needs_maintenance) = (has_digest, needs_maintenance);
         match outcome {

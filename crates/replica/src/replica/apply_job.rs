@@ -132,7 +132,7 @@ impl<D: Disk, M: RawStateMachine> ApplyJob<D, M> {
     }
 }
 
-fn apply<M: RawStateMachine>(
+pub(crate) fn apply<M: RawStateMachine>(
     machine: &mut M,
     blocks: Vec<Block>,
     awaited: Awaited,

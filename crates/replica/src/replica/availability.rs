@@ -2,14 +2,13 @@
 //!
 //! # Lag
 //!
-//! A member's *lag* is the time for which a log write or a committed entry has been waiting. The
-//! lag is unbounded if waiting cannot help, such as with a full disk. A member is *impaired* once
-//! its lag reaches [`IMPAIRED_TIMEOUTS`] election timeouts. It is also impaired from its start
-//! until it has caught up.
+//! A member's *delay* is the time for which its clients' work has been waiting: a committed entry
+//! for apply, a proposal for the log, or a read for its read index. The delay is unbounded if
+//! waiting cannot help, such as with a full disk or before the member has caught up.
 //!
-//! A disk can also be slow without any long wait. If its writes need half an election timeout, a
-//! call with several steps needs seconds. Such a member is impaired after the same time, but only
-//! if others are much faster.
+//! A member's *lag* also covers the wait of a log write. A slow disk alone delays no client,
+//! because a follower applies entries before its own sync (`proposals/slow_disk.rs`). A member is
+//! *impaired* once its lag reaches [`IMPAIRED_TIMEOUTS`] election timeouts.
 //!
 //! A member is also impaired if entries wait and none is committed for the same time. That wait is
 //! not part of the lag, because every member depends on the same quorum. It never causes draining.
@@ -17,12 +16,13 @@
 //! # Draining
 //!
 //! A lagging member reports its lag to its peers, which reply with their own. An impaired member
-//! *drains*, that is, sends its clients away, only if other members can serve them. Those members
-//! must have been several times faster for a whole election timeout, and must be able to commit.
-//! Overload, full disks and the loss of a quorum affect the peers too, so clients then stay.
+//! *drains*, that is, sends its clients away, only if they are delayed and other members can serve
+//! them. Those members must have been several times faster for a whole election timeout, and must
+//! be able to commit. Overload, full disks and the loss of a quorum affect the peers too, so
+//! clients then stay.
 //!
-//! A member recovers only after its lag has stayed low for some time. That time doubles if the
-//! member soon drains again.
+//! A draining member recovers only after its delay has stayed low for some time. That time doubles
+//! if the member soon drains again. If a peer is impaired too, the member recovers at once.
 //!
 //! # Leadership
 //!
@@ -35,11 +35,12 @@ use std::fmt;
 use std::time::Duration;
 
 use quorate_log::{Disk, DiskSpace, Sequence};
-use quorate_raft::{Index, Instant, Message, NodeId, PeerView, Term, TransferError};
+use quorate_raft::{Index, Instant, Message, NodeId, PeerView, ReadTicket, Term, TransferError};
 
 use crate::message::Body;
 use crate::replica::Replica;
 use crate::replica::retry::Retry;
+use crate::replica::stopwatch::{Stall, Stopwatch};
 use crate::state_machine::RawStateMachine;
 
 /// The lag at which a member is impaired, in election timeouts.
@@ -108,6 +109,10 @@ pub enum Impairment {
     DiskSlow,
     /// Committed entries are not applied yet.
     CatchingUp,
+    /// A leader is known, but this member's writes or reads do not reach it.
+    Stalled,
+    /// The cluster lists this member as a voter, but the vote of its present disk does not count.
+    AwaitingVote,
     /// A leader is known, but no quorum stores its entries.
     CannotCommit,
     /// No leader has been known for longer than an ordinary election.
@@ -124,6 +129,8 @@ impl fmt::Display for Impairment {
             Self::DiskFull => "its disk is full",
             Self::DiskSlow => "its disk is slow or hung",
             Self::CatchingUp => "it has not caught up with the log",
+            Self::Stalled => "its requests do not reach the leader",
+            Self::AwaitingVote => "its vote does not count yet",
             Self::CannotCommit => "the cluster cannot commit writes",
             Self::NoLeader => "it has no leader",
             Self::Stopping => "it is stopping",
@@ -143,11 +150,13 @@ pub(crate) struct Monitor {
     /// The last index of the log at the start. The commit index is unknown until a leader sends it.
     recovered: Index,
     disk: Stopwatch<Sequence>,
-    /// The first and the last time of the current period in which writes were slow.
-    slow_writes: Option<(Instant, Instant)>,
     /// The wait of the oldest uncommitted entry, while a leader is known.
     commit: Stopwatch<Index>,
     apply: Stopwatch<Index>,
+    /// The wait of proposals for the log. Progress is the last own proposal in the log.
+    proposals: Stall<u64>,
+    /// The wait of reads for their read index. Progress is the last confirmed read.
+    reads: Stall<Option<ReadTicket>>,
     /// The commit index of the leader's last append, which may exceed the local log.
     leader_commit: (Term, Index),
     leaderless_since: Option<Instant>,
@@ -159,11 +168,9 @@ pub(crate) struct Monitor {
     others_serve_since: Option<Instant>,
     /// The last time at which other members could serve.
     others_served_at: Instant,
-    /// The impairment that lasts until `recovery` is due, even if its cause has ended.
+    /// The reason for draining that lasts until `recovery` is due, even if it has ended.
     lingering: Option<Impairment>,
     recovery: Retry,
-    /// The last time at which the member was draining.
-    drained_at: Option<Instant>,
     report: Retry,
     transfer: Retry,
     /// The next time at which the availability may change without an input.
@@ -178,9 +185,10 @@ impl Monitor {
             has_caught_up: false,
             recovered,
             disk: Stopwatch::default(),
-            slow_writes: None,
             commit: Stopwatch::default(),
             apply: Stopwatch::default(),
+            proposals: Stall::default(),
+            reads: Stall::default(),
             leader_commit: Default::default(),
             leaderless_since: None,
             lag: UNBOUNDED,
@@ -189,7 +197,6 @@ impl Monitor {
             others_served_at: Instant::default(),
             lingering: None,
             recovery: Retry::new(election_timeout),
-            drained_at: None,
             report: Retry::new(election_timeout / REPORTS_PER_TIMEOUT),
             transfer: Retry::new(election_timeout * TRANSFER_TIMEOUTS),
             deadline: None,
@@ -202,7 +209,8 @@ impl Monitor {
 
     /// Returns whether this member has no fault of its own.
     fn is_healthy(&self) -> bool {
-        matches!(self.current.impairment(), None | Some(Impairment::CannotCommit))
+        let impairment = self.current.impairment();
+        matches!(impairment, None | Some(Impairment::CannotCommit | Impairment::AwaitingVote))
     }
 
     /// Returns whether other members have been able to serve for at least `duration`.
@@ -210,9 +218,26 @@ impl Monitor {
         self.others_serve_since.is_some_and(|since| duration <= now.since(since))
     }
 
-    /// Returns the start of the period of slow writes, if a write is slow now.
-    fn slow_since(&self, now: Instant) -> Option<Instant> {
-        self.slow_writes.filter(|(_, last)| *last == now).map(|(first, _)| first)
+    /// Returns the duration of the last log write, or of the current one if that is longer.
+    pub(crate) fn write_time(&self, now: Instant) -> Duration {
+        self.disk.last.max(self.disk.waited(now))
+    }
+
+    /// Records that the leader delays proposals on purpose. It would delay any member's.
+    pub(crate) fn on_proposals_delayed(&mut self) {
+        self.proposals.waiting = None;
+    }
+
+    /// Restarts the time until the recovery. It doubles if a new fault is a relapse.
+    fn linger(&mut self, now: Instant, reason: Impairment, is_new: bool, timeout: Duration) {
+        let is_relapse = |recovered_at| now.since(recovered_at) < timeout * RELAPSE_TIMEOUTS;
+        if is_new && self.recovery.deadline().is_some_and(is_relapse) {
+            self.recovery.back_off(now);
+        } else if is_new {
+            self.recovery.reset();
+        }
+        self.recovery.start(now);
+        self.lingering = Some(reason);
     }
 
     /// Records the commit index of an append.
@@ -221,41 +246,20 @@ impl Monitor {
     }
 }
 
-/// The waiting time in a queue, measured on one item at a time.
-#[derive(Debug, Default)]
-struct Stopwatch<T> {
-    /// The measured item, and the time at which it was the newest one.
-    sample: Option<(T, Instant)>,
-    /// The waiting time of the previous item, or zero if the queue has been empty since then.
-    previous: Duration,
-    /// The waiting time of the last item that finished, however long ago.
-    last: Duration,
+/// The result of a member's measurements.
+#[derive(Clone, Copy, Debug)]
+struct Diagnosis {
+    cause: Option<Impairment>,
+    /// The time for which the work of clients has been waiting.
+    delay: Duration,
+    /// The larger of `delay` and the wait of a log write.
+    lag: Duration,
 }
 
-impl<T: Copy> Stopwatch<T> {
-    /// Measures the `newest` item next, unless the measured one is still waiting.
-    fn update(&mut self, now: Instant, newest: Option<T>, is_waiting: impl Fn(T) -> bool) {
-        if let Some((_, since)) = self.sample.take_if(|(item, _)| !is_waiting(*item)) {
-            self.previous = now.since(since);
-            self.last = self.previous;
-        }
-        self.sample = self.sample.or(newest.map(|item| (item, now)));
-        if self.sample.is_none() {
-            self.previous = Duration::ZERO;
-        }
-    }
-
-    fn since(&self) -> Option<Instant> {
-        self.sample.map(|(_, since)| since)
-    }
-
-    /// Returns the waiting time of the measured item alone.
-    fn waited(&self, now: Instant) -> Duration {
-        self.since().map_or(Duration::ZERO, |since| now.since(since))
-    }
-
-    fn lag(&self, now: Instant) -> Duration {
-        self.since().map_or(Duration::ZERO, |since| self.previous.max(now.since(since)))
+impl Diagnosis {
+    /// Returns the diagnosis for a fault that no client can wait out.
+    const fn unbounded(cause: Impairment) -> Self {
+        Self { cause: Some(cause), delay: UNBOUNDED, lag: UNBOUNDED }
     }
 }
 
@@ -274,42 +278,40 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Updates the availability, and acts on it.
     pub(crate) fn poll_availability(&mut self, now: Instant) {
         self.measure(now);
+        self.measure_requests(now);
         let timeout = self.election_timeout;
-        let (cause, lag) = self.diagnose(now);
-        self.linger(now, cause, lag);
-        let impairment = cause.or(self.monitor.lingering);
-        self.monitor.lag = impairment.map_or(lag, |_| lag.max(timeout * IMPAIRED_TIMEOUTS));
-        let is_lagging = timeout / 2 <= self.monitor.lag;
+        let diagnosis = self.diagnose(now);
+
         // A lower lag must not end the draining, because the clients' absence may be its cause.
-        let own = if self.monitor.current.is_draining() { self.monitor.lag } else { lag };
-        if is_lagging && self.can_others_serve(now, own) {
+        let lag = match self.monitor.current.is_draining() {
+            true => diagnosis.lag.max(timeout * IMPAIRED_TIMEOUTS),
+            false => diagnosis.lag,
+        };
+        if timeout / 2 <= lag && self.can_others_serve(now, lag) {
             self.monitor.others_serve_since.get_or_insert(now);
             self.monitor.others_served_at = now;
         } else {
             self.monitor.others_serve_since = None;
         }
+
         let cannot_commit = timeout * IMPAIRED_TIMEOUTS <= self.monitor.commit.waited(now);
-        self.monitor.current = match impairment {
-            None if cannot_commit => Availability::Impaired(Impairment::CannotCommit),
-            None => Availability::Serving,
-            Some(impairment) if self.must_drain(now, cause) => Availability::Draining(impairment),
-            Some(impairment) => Availability::Impaired(impairment),
+        self.monitor.current = match (self.reason_to_drain(now, diagnosis), diagnosis.cause) {
+            (Some(reason), _) => Availability::Draining(reason),
+            (None, Some(cause)) => Availability::Impaired(cause),
+            (None, None) if cannot_commit => Availability::Impaired(Impairment::CannotCommit),
+            (None, None) => Availability::Serving,
         };
-        if self.monitor.current.is_draining() {
-            self.monitor.drained_at = Some(now);
+
+        let is_draining = self.monitor.current.is_draining();
+        self.monitor.lag = if is_draining { lag } else { diagnosis.lag };
+        if is_draining {
             self.maybe_yield_leadership(now);
         }
-        self.maybe_report_lag(now, is_lagging);
+        self.maybe_report_lag(now, timeout / 2 <= self.monitor.lag);
         self.monitor.deadline = self.next_change(now);
     }
 
     fn measure(&mut self, now: Instant) {
-        let Monitor { disk, slow_writes, .. } = &mut self.monitor;
-        // The period spans short pauses, in which the leader waits for an acknowledgement.
-        slow_writes.take_if(|(_, last)| self.election_timeout <= now.since(*last));
-        if self.election_timeout / 2 <= disk.lag(now) {
-            slow_writes.get_or_insert((now, now)).1 = now;
-        }
         let oldest = self.writes.front().map(|(sequence, _)| *sequence);
         let newest = self.writes.back().map(|(sequence, _)| *sequence);
         self.monitor.disk.update(now, newest, |write| oldest.is_some_and(|it| it <= write));
@@ -337,10 +339,27 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             && self.monitor.recovered.min(self.raft.last().index) <= applied
             && (newest.is_none() || is_prompt)
         {
-            // A start is no fault that could recur, so the member serves without a delay.
-            (self.monitor.has_caught_up, self.monitor.lingering) = (true, None);
-            self.monitor.drained_at = None;
+            self.monitor.has_caught_up = true;
         }
+    }
+
+    /// Measures the requests that wait for the leader, whatever the cause.
+    fn measure_requests(&mut self, now: Instant) {
+        let timeout = self.election_timeout;
+        let Monitor { proposals, reads, commit, .. } = &mut self.monitor;
+
+        // Without a leader or a quorum, the requests of all members wait.
+        if self.raft.leader().is_none() || timeout <= commit.waited(now) {
+            (proposals.waiting, reads.waiting) = (None, None);
+            return;
+        }
+
+        let in_log = self.positions.newest();
+        let is_proposing = 0 < self.own.count() && in_log < self.own.oldest();
+        proposals.update(now, in_log, is_proposing, timeout);
+
+        let confirmed = self.reads.back().map(|read| read.ticket).max(self.fresh.released());
+        reads.update(now, confirmed, confirmed < self.fresh.requested(), timeout);
     }
 
     /// Returns the highest index known to be committed, even if the local log lacks it.
@@ -353,52 +372,72 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         [appended, read, fetched].into_iter().flatten().fold(self.raft.commit_index(), Index::max)
     }
 
-    /// Returns the impairment that the current measurements show, and the lag.
-    fn diagnose(&self, now: Instant) -> (Option<Impairment>, Duration) {
+    /// Returns the impairment that the current measurements show.
+    fn diagnose(&self, now: Instant) -> Diagnosis {
         let (monitor, timeout) = (&self.monitor, self.election_timeout);
         let is_late = |since| timeout * LEADERLESS_TIMEOUTS <= now.since(since);
-        let (disk, apply) = (monitor.disk.lag(now), monitor.apply.lag(now));
-        let disk = monitor.slow_writes.map_or(disk, |_| disk.max(timeout / 2));
-        let lag = if monitor.has_caught_up { disk.max(apply) } else { UNBOUNDED };
-        // The first write had already waited for half a timeout when the period began.
-        let is_lasting = |since| timeout * IMPAIRED_TIMEOUTS <= now.since(since) + timeout / 2;
-        let stays_slow = monitor.slow_since(now).is_some_and(is_lasting)
-            && monitor.have_others_served(now, timeout);
-        if monitor.imposed.is_some() {
-            (monitor.imposed, UNBOUNDED)
+        if let Some(imposed) = monitor.imposed {
+            return Diagnosis::unbounded(imposed);
         } else if monitor.leaderless_since.is_some_and(is_late) {
-            (Some(Impairment::NoLeader), UNBOUNDED)
+            return Diagnosis::unbounded(Impairment::NoLeader);
         } else if self.log.disk_space() == DiskSpace::Full {
-            (Some(Impairment::DiskFull), UNBOUNDED)
-        } else if stays_slow || timeout * IMPAIRED_TIMEOUTS <= disk {
-            (Some(Impairment::DiskSlow), lag)
-        } else {
-            ((timeout * IMPAIRED_TIMEOUTS <= lag).then_some(Impairment::CatchingUp), lag)
+            return Diagnosis::unbounded(Impairment::DiskFull);
         }
+
+        let (disk, apply) = (monitor.disk.lag(now), monitor.apply.lag(now));
+        let is_impaired = |lag| timeout * IMPAIRED_TIMEOUTS <= lag;
+        if !monitor.has_caught_up {
+            let cause =
+                if is_impaired(disk) { Impairment::DiskSlow } else { Impairment::CatchingUp };
+            return Diagnosis::unbounded(cause);
+        } else if self.awaits_vote() {
+            return Diagnosis::unbounded(Impairment::AwaitingVote);
+        }
+
+        // A shorter stall is ordinary: a lost message is resent only after an election timeout.
+        let stall = monitor.proposals.duration().max(monitor.reads.duration());
+        let delay = if timeout <= stall { apply.max(stall) } else { apply };
+        let cause = if is_impaired(disk) {
+            Some(Impairment::DiskSlow)
+        } else if is_impaired(apply) {
+            Some(Impairment::CatchingUp)
+        } else {
+            is_impaired(stall).then_some(Impairment::Stalled)
+        };
+        Diagnosis { cause, delay, lag: delay.max(disk) }
     }
 
-    /// Keeps an impairment until the lag has been low for some time.
-    fn linger(&mut self, now: Instant, cause: Option<Impairment>, lag: Duration) {
-        let (monitor, timeout) = (&mut self.monitor, self.election_timeout);
-        // An unbounded lag has a definite end. A delay then helps only if clients have moved.
-        if cause.is_some() && (lag < UNBOUNDED || monitor.current.is_draining()) {
-            if monitor.lingering.is_none() {
-                let is_relapse = |at| now.since(at) < timeout * RELAPSE_TIMEOUTS;
-                match monitor.recovery.deadline().filter(|_| monitor.drained_at.is_some()) {
-                    Some(recovered_at) if is_relapse(recovered_at) => {
-                        monitor.recovery.back_off(now);
-                    }
-                    Some(_) | None => monitor.recovery.reset(),
-                }
+    /// Returns the reason why this member sends its clients away, if it does.
+    fn reason_to_drain(&mut self, now: Instant, diagnosis: Diagnosis) -> Option<Impairment> {
+        let timeout = self.election_timeout;
+        let lingering = self.monitor.lingering.take();
+        if self.monitor.imposed.is_some() {
+            return self.monitor.imposed;
+        }
+
+        let is_delayed = timeout <= diagnosis.delay;
+        let can_move = match self.monitor.current.is_draining() {
+            // Clients must not return during an election among the others.
+            true => now.since(self.monitor.others_served_at) < timeout * LEADERLESS_TIMEOUTS,
+            false => self.monitor.have_others_served(now, timeout),
+        };
+        if !can_move || diagnosis.cause == Some(Impairment::NoLeader) {
+            return None;
+        }
+
+        if is_delayed && let Some(reason) = diagnosis.cause.or(lingering) {
+            // A start is no fault that could recur, so the member then serves without a delay.
+            if self.monitor.has_caught_up && reason != Impairment::AwaitingVote {
+                self.monitor.linger(now, reason, lingering.is_none(), timeout);
             }
-            monitor.lingering = cause.filter(|cause| *cause != Impairment::NoLeader);
+            return Some(reason);
         }
-        let is_slow = monitor.current.is_draining() && monitor.slow_since(now).is_some();
-        if monitor.lingering.is_some() && (cause.is_some() || is_slow || timeout <= lag) {
-            monitor.recovery.start(now);
-        } else if monitor.recovery.is_due(now) {
-            monitor.lingering = None;
-        }
+
+        // The delay of a recovery must never leave the cluster without a ready member.
+        let is_needed = self.raft.peers().any(|peer| self.is_impaired(now, peer));
+        self.monitor.lingering =
+            lingering.filter(|_| !is_needed && !self.monitor.recovery.is_due(now));
+        self.monitor.lingering
     }
 
     /// Returns whether a peer has recently reported that it cannot serve.
@@ -421,26 +460,11 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Returns whether some voters have a much lower lag than `own`, and can commit entries.
     fn can_others_serve(&self, now: Instant, own: Duration) -> bool {
         // A member that only applies slowly still stores entries for the others.
-        let can_store =
-            self.log.disk_space() == DiskSpace::Enough && self.monitor.slow_writes.is_none();
+        let can_store = self.log.disk_space() == DiskSpace::Enough
+            && self.monitor.disk.lag(now) < self.election_timeout / 2;
         let is_faster = |voter| self.is_faster(now, voter, own);
         self.raft.membership().incoming.iter().copied().any(is_faster)
             && self.is_quorum(|voter| is_faster(voter) || (can_store && voter == self.raft.id()))
-    }
-
-    /// Returns whether an impaired member sends its clients away.
-    fn must_drain(&self, now: Instant, cause: Option<Impairment>) -> bool {
-        let (monitor, timeout) = (&self.monitor, self.election_timeout);
-        if monitor.imposed.is_some() {
-            true
-        } else if cause == Some(Impairment::NoLeader) {
-            false
-        } else if monitor.current.is_draining() {
-            // Clients must not return during an election among the others.
-            now.since(monitor.others_served_at) < timeout * LEADERLESS_TIMEOUTS
-        } else {
-            cause.is_some() && monitor.have_others_served(now, timeout)
-        }
     }
 
     /// Leaves the leadership to a faster member.

@@ -8,6 +8,7 @@ pub(crate) mod pull;
 pub(crate) mod reads;
 mod ready;
 pub(crate) mod retry;
+mod stopwatch;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -65,6 +66,8 @@ pub struct Replica<D: Disk, M: RawStateMachine> {
     pub(crate) machine: Option<Box<M>>,
     /// True once the state machine has returned a digest other than 0.
     pub(crate) has_digest: bool,
+    /// The result of [`RawStateMachine::is_full`] after the last job.
+    pub(crate) is_machine_full: bool,
     /// True if the state machine has deferred work.
     pub(crate) needs_maintenance: bool,
     /// The result of [`RawStateMachine::retains_too_much`] after the last job.
@@ -161,6 +164,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             log: parts.log,
             machine: Some(Box::new(parts.machine)),
             has_digest: false,
+            is_machine_full: false,
             needs_maintenance: false,
             retains_too_much: false,
             is_discarded: false,
@@ -261,7 +265,13 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
                 self.staged_members = split.members;
                 let message = Message::Append(split.core);
                 self.step(now, Envelope { from, to, term, message });
+                self.maybe_report_received(now, from);
             }
+            Body::Received { index } if term == self.raft.term() => {
+                self.raft.on_received(now, from, index);
+                self.process_ready();
+            }
+            Body::Received { .. } => {}
             Body::Proposals(proposals) => self.on_proposals(now, from, term, proposals),
             Body::ProposalsRejected { reason } => self.on_rejected(now, from, term, reason),
             Body::Lag { lag, wants_reply } => self.on_lag(now, from, lag, wants_reply),
@@ -294,7 +304,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         self.raft.step(now, Input::Connected(peer));
         self.process_ready();
         if self.raft.leader() == Some(peer) {
-            self.resend_after(0);
+            self.own.rewind();
         }
     }
 
@@ -330,8 +340,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// number.
     ///
     /// Commands wait while there is no leader, and are resent after a leader change. Each is
-    /// applied at most once. Unless this member stops, each gets a reply or is covered by
-    /// [`Effects::unanswered`].
+    /// applied at most once. Unless it is [abandoned](Self::abandon) or this member stops, each
+    /// gets a reply or is covered by [`Effects::unanswered`].
     ///
     /// # Errors
     /// Fails if this member or the leader is overloaded, or if disk space is lacking. No command is
@@ -353,6 +363,14 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             return Err(EnqueueError::DiskFull);
         }
         Ok(self.own.add(commands))
+    }
+
+    /// Reports that nobody wants a queued command any more, for example after a timeout.
+    ///
+    /// The command is then neither sent nor sent again. If a leader has it or is about to receive
+    /// it, it may still be applied, and then gets a reply. Unknown sequence numbers are ignored.
+    pub fn abandon(&mut self, sequence: u64) {
+        self.own.abandon(sequence);
     }
 
     /// Requests a linearizable read (thesis 6.4). One ticket covers all reads that are waiting now.

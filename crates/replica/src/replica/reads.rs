@@ -48,11 +48,23 @@ pub(crate) struct StateAge {
     pending: VecDeque<(ReadTicket, Instant)>,
     /// The state includes every write acknowledged before this time.
     since: Option<Instant>,
+    /// The last ticket that was released.
+    released: Option<ReadTicket>,
 }
 
 impl StateAge {
     pub(crate) fn pending_count(&self) -> usize {
         self.pending.len()
+    }
+
+    /// Returns the newest ticket, unless it is released.
+    pub(crate) fn requested(&self) -> Option<ReadTicket> {
+        self.pending.back().map(|(ticket, _)| *ticket)
+    }
+
+    /// Returns the last ticket that was released.
+    pub(crate) const fn released(&self) -> Option<ReadTicket> {
+        self.released
     }
 
     /// Records the time at which `ticket` was requested.
@@ -67,6 +79,7 @@ impl StateAge {
 
     /// Records that the reads up to `ticket` were released.
     pub(crate) fn on_released(&mut self, ticket: ReadTicket) {
+        self.released = self.released.max(Some(ticket));
         while let Some((_, at)) = self.pending.pop_front_if(|(pending, _)| *pending <= ticket) {
             self.since = self.since.max(Some(at));
         }

@@ -181,4 +181,8 @@ impl<M: RawStateMachine<Reply: SavedReply>> RawStateMachine for Sessions<M> {
     fn digest(&self) -> u64 {
         self.table.digest(self.machine.digest())
     }
+
+    fn is_full(&self) -> bool {
+        self.machine.is_full()
+    }
 }

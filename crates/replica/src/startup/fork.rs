@@ -31,7 +31,7 @@ const BYTES: usize = 24;
 
 /// The error for a damaged `fork` file. Removing the file is safe if the log is intact, because
 /// startup then rebuilds it.
-const DAMAGED: &str = "the file is damaged; if the log is intact, remove the file and restart";
+const DAMAGED: &str = "the file is damaged; if the log is intact, move the file away and restart";
 
 /// The point at which a cluster received a new id. Later forks compare as greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -15,6 +15,7 @@ pub(crate) mod fork;
 pub(crate) mod lost_entries;
 pub(crate) mod marker;
 mod replace_log;
+pub(crate) mod salvage;
 pub(crate) mod survivor;
 
 use bytes::Bytes;

@@ -5,11 +5,17 @@
 //! with the log. If other members had lost their logs too, the damaged files might be the last copy
 //! of committed entries. Local data cannot prove either condition, so the peers are queried
 //! (`Replica::open_or_replace`).
+//!
+//! The only voter of a cluster keeps its log, and starts if a snapshot covers the damage.
 
-use quorate_log::{Disk, FoundSnapshot, Log, OpenError as LogError, Recovered, SnapshotError};
-use quorate_raft::{EntryId, Index};
+use quorate_log::{
+    Disk, FoundSnapshot, Log, OpenError as LogError, Recovered, SnapshotError, snapshots,
+};
+use quorate_raft::{EntryId, Index, Term};
 
 use crate::effects::{Notice, OpenError, Setup};
+use crate::membership::Members;
+use crate::snapshot::meta::Meta;
 use crate::startup::lost_entries::marker_name;
 use crate::startup::marker;
 
@@ -26,11 +32,15 @@ pub(crate) struct LogOpener<'a, D> {
 impl<D: Disk> LogOpener<'_, D> {
     /// Opens the log, or replaces it if it is damaged or has lost acknowledged entries.
     pub(crate) fn open(&mut self) -> Result<(Log<D>, Recovered), OpenError> {
-        let opened = Log::open(self.disk.clone(), self.setup.identity, self.setup.log);
+        let mut opened = Log::open(self.disk.clone(), self.setup.identity, self.setup.log);
         if let Err(LogError::Damaged { file, offset, what }) = &opened {
             let reason = format!("{file} is damaged at offset {offset} ({what})");
             if let Some(next) = self.next_directory(&reason) {
                 return self.quarantine(reason, next);
+            }
+            if let Some(covered) = self.open_covered()? {
+                self.notices.push(Notice::DamageCovered { reason });
+                opened = Ok(covered);
             }
         }
         let (opened, name) = (opened?, marker_name(self.setup.identity));
@@ -44,6 +54,51 @@ impl<D: Disk> LogOpener<'_, D> {
         // The open log holds the directory lock.
         drop(opened);
         self.quarantine(reason, next)
+    }
+
+    /// Opens a damaged log after a snapshot that covers the damage, if this is the only voter.
+    ///
+    /// Such a member has no peer to catch up from. It has also promised its vote to no other
+    /// member, so a lost vote is harmless.
+    fn open_covered(&self) -> Result<Option<(Log<D>, Recovered)>, OpenError> {
+        let Setup { identity, log: options, .. } = *self.setup;
+        let is_only_voter = |members: &Members| {
+            let membership = &members.membership;
+            !membership.is_joint() && membership.incoming.iter().eq([&identity.node()])
+        };
+
+        // Each vote since an earlier start of this kind follows its anchor, so that start can be
+        // repeated although the cluster has grown.
+        let prefix = format!("covered-{:016x}-", identity.directory);
+        let names = self.disk.list().map_err(marker::failed(self.disk, ""))?;
+        for covered in names.iter().filter_map(|name| parse_entry(name.strip_prefix(&prefix)?)) {
+            if let Some(opened) = Log::open_after(self.disk.clone(), identity, options, covered)? {
+                return Ok(Some(opened));
+            }
+        }
+
+        let found = snapshots(self.disk, identity)?;
+        let newest = found.first().and_then(|it| Meta::decode(it.file.as_ref().ok()?.meta()));
+        if !newest.is_some_and(|meta| is_only_voter(&meta.membership.1)) {
+            return Ok(None);
+        }
+
+        // The oldest snapshot comes first, so that it remains a fallback if it covers the damage.
+        for snapshot in found.iter().rev() {
+            let covered = snapshot.last_included;
+            let opened = Log::open_after(self.disk.clone(), identity, options, covered)?;
+            let Some((log, recovered)) = opened else { continue };
+
+            let members = recovered.memberships.last().map(|(_, body)| Members::decode(body));
+            if !members.is_none_or(|it| it.as_ref().is_some_and(is_only_voter)) {
+                return Ok(None);
+            }
+
+            let name = format!("{prefix}{}-{}", covered.term.value(), covered.index.value());
+            marker::write(self.disk, &name, "").map_err(marker::failed(self.disk, &name))?;
+            return Ok(Some((log, recovered)));
+        }
+        Ok(None)
     }
 
     /// Replaces a log whose compacted entries up to `base` are in no usable snapshot. Fails unless
@@ -103,4 +158,11 @@ pub(crate) fn damage<D: Disk>(found: &[FoundSnapshot<D>], base: Index) -> Option
         }
     }
     damage
+}
+
+/// Parses the term and the index at the end of a marker's name.
+fn parse_entry(text: &str) -> Option<EntryId> {
+    let (term, index) = text.split_once('-')?;
+    let index = index.parse().ok().filter(|index| *index <= quorate_raft::NUMBER_MAX)?;
+    Some(EntryId::new(Term::new(term.parse().ok()?), Index::new(index)))
 }

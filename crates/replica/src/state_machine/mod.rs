@@ -1,5 +1,7 @@
 //! The traits that the application implements: bytes and batches here, and types in [`typed`].
 
+mod audit;
+mod fingerprint;
 pub mod typed;
 mod validate;
 
@@ -83,6 +85,12 @@ pub trait RawStateMachine {
     /// disables the checks.
     fn digest(&self) -> u64 {
         0
+    }
+
+    /// Returns whether the state is too large for this member. A full learner reports no digest, so
+    /// it gets no vote. As a voter, it would limit or stop the whole cluster.
+    fn is_full(&self) -> bool {
+        false
     }
 
     /// Returns whether `command` is certain to be applied in microseconds, without blocking.

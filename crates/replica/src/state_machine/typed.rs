@@ -3,24 +3,35 @@
 //! All values are encoded as MessagePack, with the names of their fields and variants. A later
 //! version can therefore add variants, reorder them, and add named fields with a default.
 //!
+//! MessagePack writes `Some(None)` like `None`. From release 0.3 on, a state with such a value is
+//! therefore saved in the slower text format RON. Commands and replies must not contain one.
+//!
 //! **Invariant.** A member never skips data that it does not understand. An unknown variant, an
 //! unknown field or a trailing byte stops it, because its state would otherwise diverge.
 //!
 //! **Invariant.** A command or snapshot is stored only after it was decoded once.
 
 use std::borrow::Borrow;
-use std::fmt::Display;
+use std::fmt::{self, Display};
 use std::io::{self, Read, Write};
 
 use bytes::Bytes;
 use rmp_serde::encode::write_named;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserializer, Serialize};
 
-use super::validate::validate;
+use super::audit::Audit;
+pub use super::audit::Witness;
+use super::validate::{DEPTH_MAX, NESTED_NIL, validate};
 use super::{Command, RawStateMachine, ReplyMode, WriteSnapshot};
-use crate::membership::version::Version;
+use crate::membership::version::{Release, Version};
 use crate::sessions::SavedReply;
+
+/// The start of a state in RON. MessagePack never uses the first byte.
+const RON_PREFIX: &[u8] = b"\xc1quorate-ron\n";
+
+/// The first release that reads a state in RON.
+const RELEASE_WITH_RON: Release = Release { major: 0, minor: 3 };
 
 /// A deterministic state machine, of which each member has a copy (§2).
 ///
@@ -77,19 +88,89 @@ pub trait Snapshot {
     /// # Errors
     /// Fails if `from` fails or has an unknown format. The state must then be unchanged.
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()>;
+
+    /// Returns the function that decodes a snapshot, if serde encodes this state. Tests use it to
+    /// compare a state with its restored copy.
+    #[doc(hidden)]
+    fn decoder() -> Option<Decoder<Self>>
+    where
+        Self: Sized,
+    {
+        None
+    }
 }
+
+/// A function that creates a state from its snapshot.
+#[doc(hidden)]
+pub type Decoder<T> = fn(&[u8]) -> Result<T, String>;
 
 impl<T: Clone + Serialize + DeserializeOwned + Send + 'static> Snapshot for T {
     fn snapshot(&self) -> WriteSnapshot {
         let state = self.clone();
-        Box::new(move |out| out.write_all(&encode_checked::<Self>(state).map_err(invalid_data)?))
+        Box::new(move |out| out.write_all(&encode_state(state).map_err(invalid_data)?))
     }
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
         let mut bytes = Vec::new();
         from.read_to_end(&mut bytes)?;
-        *self = decode(&bytes).map_err(invalid_data)?;
+        *self = decode_state(&bytes).map_err(invalid_data)?;
         Ok(())
+    }
+
+    fn decoder() -> Option<Decoder<Self>> {
+        Some(decode_state)
+    }
+}
+
+/// Encodes a state as MessagePack, or as RON if MessagePack would change it.
+fn encode_state<T: Serialize + DeserializeOwned>(state: T) -> Result<Vec<u8>, String> {
+    if !validate(&state).is_err_and(|reason| reason == NESTED_NIL) {
+        return encode_checked::<T>(state);
+    }
+
+    let text = ron_options().to_string(&state).map_err(|error| error.to_string())?;
+    drop(state);
+    let bytes = [RON_PREFIX, text.as_bytes()].concat();
+    decode_state::<T>(&bytes)?;
+    Ok(bytes)
+}
+
+fn decode_state<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    let Some(text) = ron_text(bytes) else { return decode(bytes) };
+    exactly_if_possible(|check| {
+        let from = ron::Deserializer::from_bytes_with_options(text, &ron_options());
+        let mut from = from.map_err(|error| error.to_string())?;
+        let state = check.deserialize(&mut from)?;
+        from.end().map_err(|_| TRAILING_BYTES)?;
+        Ok(state)
+    })
+}
+
+/// Returns the text of a state, if its format is RON.
+pub(super) fn ron_text(state: &[u8]) -> Option<&[u8]> {
+    state.strip_prefix(RON_PREFIX)
+}
+
+fn ron_options() -> ron::Options {
+    ron::Options::default().with_recursion_limit(DEPTH_MAX as usize)
+}
+
+/// A writer that rejects a state in RON, because members of an older release could not read it.
+struct WithoutRon<'a> {
+    out: &'a mut dyn Write,
+    has_begun: bool,
+}
+
+impl Write for WithoutRon<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if !std::mem::replace(&mut self.has_begun, true) && ron_text(bytes).is_some() {
+            return Err(invalid_data("Some(None) needs cluster version 0.3; finalize the upgrade"));
+        }
+        self.out.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
     }
 }
 
@@ -101,14 +182,42 @@ fn invalid_data(reason: impl Display) -> io::Error {
 }
 
 /// The adapter that runs a [`StateMachine`] as a [`RawStateMachine`].
-#[derive(Debug)]
-pub struct Typed<M>(pub M);
+pub struct Typed<M> {
+    machine: M,
+    version: Version,
+    audit: Option<Audit<M>>,
+}
+
+impl<M: fmt::Debug> fmt::Debug for Typed<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Typed").field(&self.machine).finish()
+    }
+}
 
 /// The reply of a [`Typed`] state machine, which sessions can cache.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reply<R>(pub R);
 
 impl<M: StateMachine> Typed<M> {
+    /// Wraps a state machine in its initial state.
+    pub const fn new(machine: M) -> Self {
+        Self { machine, version: Version::FIRST, audit: None }
+    }
+
+    /// Like [`Self::new`], for tests. Each command also runs on a copy that was restored from a
+    /// snapshot, and `witness` compares the replies with those of other members.
+    ///
+    /// Applying a command panics if a reply or the state differs. The order of elements is ignored,
+    /// so equal hash maps never differ. A state with its own [`Snapshot`] gets no copy.
+    pub fn audited(machine: M, witness: impl Witness) -> Self {
+        Self { audit: Some(Audit::new(witness)), ..Self::new(machine) }
+    }
+
+    /// Returns the state machine.
+    pub const fn machine(&self) -> &M {
+        &self.machine
+    }
+
     /// Encodes a command, and checks that it can be decoded.
     ///
     /// # Errors
@@ -123,13 +232,18 @@ impl<M: StateMachine> RawStateMachine for Typed<M> {
 
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Self::Reply>) {
         for Command { index, body, reply_mode, .. } in commands {
-            let command = decode(body).unwrap_or_else(|reason| {
-                panic!(
-                    "cannot decode the command at index {index} ({reason}); run a version of the \
-                     program that knows this command"
-                )
-            });
-            let reply = self.0.apply(command);
+            let command = || {
+                decode(body).unwrap_or_else(|reason| {
+                    panic!(
+                        "cannot decode the command at index {index} ({reason}); run a version of \
+                         the program that knows this command"
+                    )
+                })
+            };
+            let reply = match &mut self.audit {
+                None => self.machine.apply(command()),
+                Some(audit) => audit.apply(&mut self.machine, self.version, *index, command),
+            };
             if *reply_mode == ReplyMode::Reply {
                 replies.push(Reply(reply));
             }
@@ -137,15 +251,20 @@ impl<M: StateMachine> RawStateMachine for Typed<M> {
     }
 
     fn snapshot(&self) -> WriteSnapshot {
-        self.0.snapshot()
+        let write = self.machine.snapshot();
+        if RELEASE_WITH_RON <= self.version.release {
+            return write;
+        }
+        Box::new(move |out| write(&mut WithoutRon { out, has_begun: false }))
     }
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
-        self.0.restore(from)
+        self.audit.iter_mut().for_each(Audit::discard_copy);
+        self.machine.restore(from)
     }
 
     fn digest(&self) -> u64 {
-        self.0.digest()
+        self.machine.digest()
     }
 
     fn version(&self) -> u32 {
@@ -153,7 +272,9 @@ impl<M: StateMachine> RawStateMachine for Typed<M> {
     }
 
     fn set_version(&mut self, version: Version) {
-        self.0.set_version(version.machine);
+        self.audit.iter_mut().for_each(Audit::discard_copy);
+        self.version = version;
+        self.machine.set_version(version.machine);
     }
 
     fn is_short(&self, _: &Bytes) -> bool {
@@ -198,15 +319,53 @@ fn encoded_len(value: &impl Serialize) -> Result<usize, String> {
     Ok(length.0)
 }
 
-/// Decodes a value. Unlike serde, it fails at an unknown field.
-fn decode<T: DeserializeOwned>(mut bytes: &[u8]) -> Result<T, String> {
-    let (mut from, mut unknown) = (rmp_serde::Deserializer::new(&mut bytes), None);
-    let value = serde_ignored::deserialize(&mut from, |path| unknown = Some(path.to_string()));
-    if let Some(field) = unknown {
-        return Err(format!("unknown field `{field}`"));
+/// Decodes a value from MessagePack.
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    exactly_if_possible(|check| {
+        let mut rest = bytes;
+        let value = check.deserialize(&mut rmp_serde::Deserializer::new(&mut rest))?;
+        if rest.is_empty() { Ok(value) } else { Err(TRAILING_BYTES.to_owned()) }
+    })
+}
+
+/// The treatment of a field that the type does not have.
+#[derive(Clone, Copy)]
+enum UnknownFields {
+    Rejected,
+    /// This is serde's default.
+    Ignored,
+}
+
+impl UnknownFields {
+    fn deserialize<'de, T: DeserializeOwned>(
+        self,
+        from: impl Deserializer<'de>,
+    ) -> Result<T, String> {
+        let mut unknown = None;
+        let value = match self {
+            Self::Rejected => {
+                serde_ignored::deserialize(from, |path| unknown = Some(path.to_string()))
+            }
+            Self::Ignored => T::deserialize(from),
+        };
+        if let Some(field) = unknown {
+            return Err(format!("unknown field `{field}`"));
+        }
+        value.map_err(|error| error.to_string())
     }
-    let value = value.map_err(|error| error.to_string())?;
-    if bytes.is_empty() { Ok(value) } else { Err(TRAILING_BYTES.to_owned()) }
+}
+
+/// Decodes a value, and fails at an unknown field.
+///
+/// `serde_ignored` gives up at a map whose keys are tuples or structs. Such a value is decoded
+/// again without it, so the fields after that key are not checked.
+fn exactly_if_possible<T>(
+    decode: impl Fn(UnknownFields) -> Result<T, String>,
+) -> Result<T, String> {
+    match decode(UnknownFields::Rejected) {
+        Err(reason) if reason.ends_with("non-string key") => decode(UnknownFields::Ignored),
+        result => result,
+    }
 }
 
 /// A writer that keeps only the number of bytes.
@@ -271,6 +430,12 @@ mod tests {
         }
     }
 
+    #[test]
+    fn the_keys_of_a_map_may_be_tuples() {
+        let grid = std::collections::BTreeMap::from([((1_u8, 2_u8), 3_u8)]);
+        assert_eq!(decode(&encoded(&grid)), Ok(grid));
+    }
+
     #[derive(Clone, Serialize, Deserialize)]
     struct Nested(Vec<Self>);
 
@@ -280,14 +445,45 @@ mod tests {
         list: Vec<u8>,
     }
 
+    #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+    #[serde(rename_all = "kebab-case")]
+    struct Optional {
+        by_key: std::collections::BTreeMap<(u8, i128), Option<Option<String>>>,
+        last_change: Option<New>,
+        flag: Option<()>,
+    }
+
+    impl StateMachine for Optional {
+        type Command = ();
+        type Reply = ();
+
+        fn apply(&mut self, (): ()) {}
+    }
+
+    #[test]
+    fn a_state_with_some_none_gets_a_snapshot_once_all_members_can_read_it() {
+        let by_key =
+            [((1, i128::MIN), Some(None)), ((2, 0), None), ((3, 0), Some(Some("a".into())))];
+        let last_change = Some(New::Add { times: 1, amount: u64::MAX });
+        let state = Optional { by_key: by_key.into(), last_change, flag: Some(()) };
+        let mut typed = Typed::new(state.clone());
+        let error = RawStateMachine::snapshot(&typed)(&mut io::sink()).unwrap_err();
+        assert!(error.to_string().contains("finalize the upgrade"), "{error}");
+
+        typed.set_version(Version { release: Release::CURRENT, machine: 0 });
+        let (mut bytes, mut restored) = (Vec::new(), Optional::default());
+        RawStateMachine::snapshot(&typed)(&mut bytes).unwrap();
+        restored.restore(&mut &bytes[..]).unwrap();
+        assert_eq!(restored, state);
+    }
+
     #[test]
     fn a_state_that_would_not_be_restored_as_it_is_has_no_snapshot() {
         let write = |state: &dyn Snapshot| state.snapshot()(&mut io::sink());
         let nested = |depth| (0..depth).fold(Nested(Vec::new()), |inner, _| Nested(vec![inner]));
         for (state, reason) in [
             (&NoDefault { list: Vec::new() } as &dyn Snapshot, "missing field `list`"),
-            (&vec![(1, Some(None::<u8>))], "Some(None)"),
-            (&Ok::<_, ()>(Some(())), "Some(())"),
+            (&(Some(()), nested(129)), "recursion limit"),
             (&nested(129), "levels of nesting"),
         ] {
             let error = write(state).unwrap_err().to_string();

@@ -9,7 +9,11 @@ use serde::ser::{self, Error as _, Serializer};
 type Error = serde::de::value::Error;
 
 /// The maximum nesting of collections, structs, enums and options.
-const DEPTH_MAX: u32 = 256;
+pub(super) const DEPTH_MAX: u32 = 256;
+
+/// The error for an option whose value is written as nil.
+pub(super) const NESTED_NIL: &str =
+    "Some(None) and Some(()) are stored like None; use an enum or a bool";
 
 pub(super) fn validate(value: &impl Serialize) -> Result<(), String> {
     Validator { depth: 0 }.child(value).map(drop).map_err(|error| error.to_string())
@@ -71,8 +75,7 @@ impl Serializer for Validator {
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<bool, Error> {
         if self.child(value)? {
-            let text = "Some(None) and Some(()) are stored like None; use an enum or a bool";
-            return Err(Error::custom(text));
+            return Err(Error::custom(NESTED_NIL));
         }
         Ok(false)
     }

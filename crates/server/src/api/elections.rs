@@ -51,7 +51,7 @@ pub(crate) async fn try_lock(
     let _charge = has_wait.then(|| member.charge_waiter(locks::waiter_bytes(name))).transpose()?;
     let claim = match locks::find(member, name, lease).await? {
         Some(claim) => claim,
-        None => locks::enqueue(member, name, lease, value).await?,
+        None => locks::enqueue(member, name, lease, value, None).await?,
     };
     let held = async {
         tokio::select! {

@@ -1,6 +1,7 @@
 //! The reads, writes and waits of locks and elections (`docs/using/locks.md`). Their decisions are
 //! in [`quorate_state::locks`].
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -17,6 +18,7 @@ use crate::common::Error;
 use crate::limits::budget::Charge;
 use crate::member::LocalMember;
 use crate::member::auth::Caller;
+use crate::member::propose::Cancellation;
 use crate::member::watches::Watch;
 
 /// The number of copies of a lock's name in a waiting call, apart from those in its watchers.
@@ -43,9 +45,11 @@ pub(crate) async fn enqueue(
     name: &[u8],
     lease: i64,
     value: Bytes,
+    cancellation: Option<&Cancellation>,
 ) -> Result<Claim, Error> {
     authorize_queue(member, name).await?;
-    let response = member.propose(None, Claim::request(name, lease, value)).await?;
+    let request = Claim::request(name, lease, value);
+    let response = member.propose_cancellable(None, request, cancellation).await?;
     Ok(Claim::of_put(name, lease, response))
 }
 
@@ -95,13 +99,22 @@ pub(crate) async fn acquire(
     value: Bytes,
 ) -> Result<Option<(Claim, i64)>, Error> {
     let mut charge = member.charge_waiter(waiter_bytes(&name) + value.len())?;
-    let (sender, enqueued) = oneshot::channel();
+    let (mut sender, enqueued) = oneshot::channel();
     let (keep, is_kept) = oneshot::channel();
-    // A proposal cannot be cancelled, so its own task waits for it and then cleans up. That task
-    // outlives the call, so it holds the charge.
+    // A proposal that was already sent cannot be recalled, so its own task waits for it and then
+    // cleans up. That task outlives the call, so it holds the charge.
     let owner = member.clone();
     tokio::spawn(Caller::current().scope(async move {
-        let claim = enqueue(&owner, &name, lease, value).await;
+        let cancellation = Cancellation::new();
+        let mut proposal = pin!(enqueue(&owner, &name, lease, value, Some(&cancellation)));
+        let claim = tokio::select! {
+            claim = &mut proposal => claim,
+            () = sender.closed() => {
+                cancellation.set(()).ok();
+                proposal.await
+            }
+        };
+
         charge.shrink_to(waiter_bytes(&name));
         sender.send(claim.clone()).ok();
         if let (Ok(claim), Err(_)) = (claim, is_kept.await)

@@ -18,6 +18,7 @@ mod load;
 mod parallel;
 mod restore;
 pub(crate) mod restored;
+mod salvage;
 #[cfg(test)]
 mod tests;
 mod write;
@@ -29,6 +30,7 @@ pub use load::{Backup, HashCheck};
 pub(crate) use parallel::load_store;
 pub use quorate_store::Estimate;
 pub use restore::{RestoreError, RestoreOptions, restore_member};
+pub use salvage::{Salvage, SalvageError};
 pub use write::{BackupInfo, write};
 
 /// The name and version of the program that writes the backup.

@@ -1,6 +1,7 @@
 //! Definitions that all layers share.
 
 pub mod data_dir;
+pub mod diagnostics;
 pub(crate) mod duration;
 mod error;
 mod grpc_status;

@@ -135,7 +135,7 @@ fn serve_keep_alives(
     account: &Arc<Account>,
     bytes_max: usize,
 ) -> ResponseFuture {
-    let (interruption, counter) = (member.interruption(request.headers()), member.clone());
+    let (interruption, counter) = (member.renewal_interruption(request.headers()), member.clone());
     let requests = Requests::new(request.into_body(), account, member.metrics.clone(), bytes_max)
         .inspect_ok(move |_| counter.calls.on_streamed(KEEP_ALIVE));
     let delivery = member.delivery();

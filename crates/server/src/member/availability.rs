@@ -47,8 +47,22 @@ impl LocalMember {
 
     /// Returns the reason why this member cannot serve, as a sentence for operators.
     pub(crate) fn problem(&self) -> Option<String> {
-        let impairment = self.availability().impairment()?;
+        // The replica does not know that a learner awaits its promotion, and the copy of its
+        // availability may be late.
+        let vote = self.node.status().awaits_vote.then_some(Impairment::AwaitingVote);
+        let impairment = self.availability().impairment().or(vote)?;
         Some(format!("the member cannot serve, because {impairment}"))
+    }
+
+    /// Returns the reason why a probe fails without trying a read.
+    ///
+    /// If no other member is faster, lag alone is no such reason. An overloaded cluster would
+    /// otherwise have no ready member.
+    pub(crate) fn certain_problem(&self) -> Option<String> {
+        let is_only_late = self.availability() == Availability::Impaired(Impairment::CatchingUp)
+            && self.caught_up.initialized()
+            && !self.node.status().awaits_vote;
+        self.problem().filter(|_| !is_only_late)
     }
 
     /// Waits until the availability satisfies `holds`.
@@ -110,9 +124,34 @@ impl LocalMember {
     /// Returns a future like [`Self::drained`]. With etcd's `hasleader` metadata, it also completes
     /// once there has been no leader for longer than an ordinary election.
     pub(crate) fn interruption(&self, headers: &HeaderMap) -> BoxFuture<'static, Error> {
+        self.interruption_unless(headers, |_| false)
+    }
+
+    /// Like [`Self::interruption`], for a stream of keep-alives.
+    ///
+    /// A renewal only passes through this member, and needs no disk. The stream therefore outlasts
+    /// a fault of the disk, so that a client without another endpoint keeps its leases. With users,
+    /// each renewal needs current permissions, which this member may lack.
+    pub(crate) fn renewal_interruption(&self, headers: &HeaderMap) -> BoxFuture<'static, Error> {
+        let (auth, has_caught_up) = (self.auth.clone(), self.caught_up.initialized());
+        self.interruption_unless(headers, move |impairment| {
+            let is_disk = matches!(
+                impairment,
+                Impairment::DiskFull | Impairment::DiskSlow | Impairment::CatchingUp
+            );
+            is_disk && has_caught_up && !auth.is_enabled()
+        })
+    }
+
+    fn interruption_unless(
+        &self,
+        headers: &HeaderMap,
+        is_harmless: impl Fn(Impairment) -> bool + Send + 'static,
+    ) -> BoxFuture<'static, Error> {
         let requires_leader = requires_leader(headers);
         let leadership = self.node.leadership();
         Box::pin(first(self.availability.subscribe(), move |now| match now {
+            Availability::Draining(impairment) if is_harmless(impairment) => None,
             Availability::Draining(impairment) => Some(Error::CannotServe(impairment)),
             // The news of a leader may arrive before the availability changes.
             LEADERLESS if requires_leader && leadership.borrow().leader.is_none() => {

@@ -3,6 +3,7 @@
 
 use std::io::{self, Read};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -133,5 +134,9 @@ impl RawStateMachine for MeasuredState {
 
     fn digest(&self) -> u64 {
         self.state.digest()
+    }
+
+    fn is_full(&self) -> bool {
+        self.quota.usage().is_exceeded() && !self.quota.is_excess_harmless.load(Ordering::Relaxed)
     }
 }

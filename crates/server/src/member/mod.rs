@@ -5,7 +5,7 @@ pub(crate) mod auth;
 pub(crate) mod availability;
 pub(crate) mod hashes;
 pub(crate) mod machine;
-mod propose;
+pub(crate) mod propose;
 pub(crate) mod quota;
 mod read;
 pub(crate) mod timers;

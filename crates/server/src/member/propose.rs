@@ -3,6 +3,7 @@
 use quorate_proto::entry::LeasedTxn;
 use quorate_replica::sessions::RequestHeader;
 use quorate_state::{Entry, Error as Rejection, Operation, Principal, Reply, Request};
+use tokio::sync::SetOnce;
 
 use super::auth::Caller;
 use super::{LocalMember, admission, quota};
@@ -10,19 +11,36 @@ use crate::common::Error;
 use crate::common::duration::unix_seconds;
 use crate::metrics::slow;
 
+/// The signal that a write is no longer wanted, although its outcome is still needed.
+pub(crate) type Cancellation = SetOnce<()>;
+
 impl LocalMember {
     /// Proposes a request and waits until it is applied. In a session, the request is applied at
     /// most once across retries. The current caller is checked now, and again in apply.
-    pub(crate) async fn propose<R: Request>(
+    ///
+    /// Dropping the future abandons the request, as in [`quorate_node::RawNode::propose`].
+    pub(crate) fn propose<R: Request>(
         &self,
         session: Option<RequestHeader>,
         request: R,
+    ) -> impl Future<Output = Result<R::Response, Error>> {
+        self.propose_cancellable(session, request, None)
+    }
+
+    /// Like [`Self::propose`]. A cancelled request is abandoned, but still returns its response if
+    /// it is applied.
+    pub(crate) async fn propose_cancellable<R: Request>(
+        &self,
+        session: Option<RequestHeader>,
+        request: R,
+        cancellation: Option<&Cancellation>,
     ) -> Result<R::Response, Error> {
         let bytes = request.size();
         if self.request_bytes_max < bytes {
             return Err(Error::TooLarge);
         }
-        let reply = self.propose_for_caller(Entry { session, ..Entry::new(request) }).await?;
+        let entry = Entry { session, ..Entry::new(request) };
+        let reply = self.propose_for_caller(entry, cancellation).await?;
         self.record_load(true, bytes);
         reply.and_then(R::response).map_err(|rejection| Error::of_apply(rejection, session))
     }
@@ -34,17 +52,21 @@ impl LocalMember {
         request: R,
     ) -> Result<R::Response, Error> {
         let mut entry = Entry { principal: Principal::System, ..Entry::new(request) };
-        let reply = self.in_time(self.submit(&mut entry)).await??;
+        let reply = self.in_time(self.submit(&mut entry, None)).await??;
         reply.and_then(R::response).map_err(|rejection| Error::of_apply(rejection, None))
     }
 
-    async fn propose_for_caller(&self, mut entry: Entry) -> Result<Reply, Error> {
+    async fn propose_for_caller(
+        &self,
+        mut entry: Entry,
+        cancellation: Option<&Cancellation>,
+    ) -> Result<Reply, Error> {
         record_keys(&entry.operation);
         let mut has_retried = false;
         loop {
             let identity = self.authorize(entry.access()).await?;
             entry.principal = identity.map_or(Principal::Anonymous, Principal::User);
-            let reply = self.propose_entry(&mut entry).await?;
+            let reply = self.propose_entry(&mut entry, cancellation).await?;
             self.await_vote().await?;
             let Err(Rejection::Denied(error)) = reply else { return Ok(reply) };
             // If users were enabled after the check, the caller's credentials now matter.
@@ -55,10 +77,14 @@ impl LocalMember {
         }
     }
 
-    async fn propose_entry(&self, entry: &mut Entry) -> Result<Reply, Error> {
+    async fn propose_entry(
+        &self,
+        entry: &mut Entry,
+        cancellation: Option<&Cancellation>,
+    ) -> Result<Reply, Error> {
         let proposed = async {
             let pending = self.admission.guard(admission::admit(self, entry).await?);
-            let reply = self.submit(entry).await;
+            let reply = self.submit(entry, cancellation).await;
             if let Some(charge) = pending.finish(reply.as_ref().ok()) {
                 self.delivery().hold(charge);
             }
@@ -67,7 +93,15 @@ impl LocalMember {
         quota::in_time(self, proposed).await?
     }
 
-    async fn submit(&self, entry: &mut Entry) -> Result<Reply, Error> {
+    async fn submit(
+        &self,
+        entry: &mut Entry,
+        cancellation: Option<&Cancellation>,
+    ) -> Result<Reply, Error> {
+        if cancellation.is_some_and(Cancellation::initialized) {
+            return Err(Error::TimedOut);
+        }
+
         entry.time = self.has_times().then(unix_seconds);
         let entry = &*entry;
         let propose = || {
@@ -78,13 +112,22 @@ impl LocalMember {
                 self.id,
                 self.node.status().cluster_version,
             );
-            self.node.propose_timed(body, slow::record_stages)
+            self.node.propose_timed(body, cancelled(cancellation), slow::record_stages)
         };
         Ok(Self::until_accepted(propose).await?)
     }
 
     fn has_times(&self) -> bool {
         quorate_state::RELEASE_WITH_TIMES <= self.node.status().cluster_version.release
+    }
+}
+
+/// Completes once a write is cancelled.
+async fn cancelled(cancellation: Option<&Cancellation>) {
+    match cancellation {
+        // The box keeps the future of every other write small.
+        Some(cancellation) => *Box::pin(cancellation.wait()).await,
+        None => std::future::pending().await,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use quorate_state::tasks::{PAUSE, Usage};
@@ -27,6 +27,8 @@ pub(crate) struct Quota {
     pub(crate) ceiling: AtomicU64,
     /// True from the discard of the state until a peer's snapshot is loaded.
     pub(crate) is_loading: watch::Sender<bool>,
+    /// True if this member may get a vote despite an exceeded quota, because a voter is as small.
+    pub(crate) is_excess_harmless: AtomicBool,
     data_bytes: AtomicU64,
     session_bytes: AtomicU64,
     history_bytes: AtomicU64,
@@ -40,7 +42,7 @@ pub(crate) struct Quota {
     /// The field of [`Usage`].
     write_waits: AtomicU64,
     pub(crate) alarms: watch::Sender<Alarms>,
-    /// The published quotas of the current members.
+    /// The published quotas of the current voters.
     pub(crate) published: watch::Sender<Arc<[u64]>>,
     /// The signal that an alarm or a trim of the sessions is due.
     pub(crate) exceeded: Notify,
@@ -52,6 +54,7 @@ impl Quota {
             limit,
             ceiling: u64::MAX.into(),
             is_loading: watch::Sender::default(),
+            is_excess_harmless: false.into(),
             data_bytes: 0.into(),
             session_bytes: 0.into(),
             history_bytes: 0.into(),

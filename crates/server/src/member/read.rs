@@ -15,7 +15,7 @@ use quorate_auth::Access;
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use quorate_store::{Cost, Reader};
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::LocalMember;
 use crate::common::Error;
@@ -23,6 +23,9 @@ use crate::limits::budget::Owner;
 use crate::limits::delivery::{Delivery, PREPAID_BYTES, Retained, bytes_of_pairs};
 use crate::metrics::ServerMetrics;
 use crate::metrics::slow::{self, Part, Span};
+
+/// The pause between two checks whether a new voter counts.
+const VOTE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Returns the size of the keys and values in a response.
 fn bytes_of(response: &RangeResponse) -> usize {
@@ -46,13 +49,23 @@ impl LocalMember {
         }
     }
 
-    /// Delays the answer of a new voter until it votes. Scripts rely on that vote once the member
-    /// answers, and may then stop another one. Call this once the member has applied the log.
+    /// Delays the answer of a new or replaced voter until its vote counts. Scripts rely on that
+    /// vote once the member answers, and may then stop another one. Call this once the member has
+    /// applied the log.
     pub(super) async fn await_vote(&self) -> Result<(), Error> {
-        if !self.caught_up.initialized() && Box::pin(self.awaits_promotion(self.id)).await {
-            return self.catch_up().await;
+        if !self.node.status().awaits_vote {
+            return Ok(());
         }
-        Ok(())
+        // The box keeps the future of every other request small.
+        Box::pin(self.in_time(self.until_vote_counts())).await?;
+        self.catch_up().await
+    }
+
+    /// Waits while this member is meant to vote, but its vote does not count yet.
+    pub(crate) async fn until_vote_counts(&self) {
+        while self.node.status().awaits_vote {
+            sleep(VOTE_CHECK_INTERVAL).await;
+        }
     }
 
     async fn confirm(&self, staleness: Option<Duration>) -> Result<(), Error> {

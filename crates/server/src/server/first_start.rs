@@ -1,6 +1,9 @@
-//! The first start of a restored data directory.
+//! The first start of a data directory.
 //!
-//! The restore defines the members, and `--initial-cluster` has no effect afterwards. If each host
+//! A member without data founds an empty cluster. It must not do so beside the remains of a restore
+//! or of etcd, because its clients would then see an empty store in place of the real one.
+//!
+//! A restore defines the members, and `--initial-cluster` has no effect afterwards. If each host
 //! of a cluster were restored as a single member, each would silently become its own cluster. The
 //! first start therefore compares its settings with those of the restore.
 //!
@@ -15,13 +18,30 @@ use quorate_node::{Change, NodeId};
 
 use super::ServerConfig;
 use crate::backup::restored::Restored;
-use crate::common::data_dir::files;
+use crate::common::data_dir::{ORIGINAL, PARTIAL, files, is_vacant, wal_files};
 use crate::common::initial_cluster::{Cluster, InitialMember};
 use crate::member::LocalMember;
 
-/// The reason why a restored data directory does not start.
+/// The advice for a member that finds the remains of other data.
+const WITHOUT_REMAINS: &str = "If other members have the data, start with --initial-cluster-state \
+                               existing. To start an empty cluster, move those files away";
+
+/// The reason why an empty or restored data directory does not start.
 #[derive(Debug, thiserror::Error)]
 pub enum FirstStartError {
+    /// A restore has begun, but not finished.
+    #[error(
+        "{0} is a restore that was interrupted or still runs, so this member has no data yet. \
+         Repeat 'quorate snapshot restore'. {WITHOUT_REMAINS}"
+    )]
+    UnfinishedRestore(PathBuf),
+    /// Files of etcd exist, but not a database that could be imported.
+    #[error(
+        "{0} is a file of etcd, but this member has no data, and no database to import. Put \
+         member/snap/db back, or restore a backup with 'quorate snapshot restore'. \
+         {WITHOUT_REMAINS}"
+    )]
+    EtcdRemains(PathBuf),
     /// The settings list members that the restore lacks.
     #[error(
         "--initial-cluster lists {missing}, but the data directory was restored with only \
@@ -68,6 +88,8 @@ impl FirstStart {
     /// Compares the settings with those of the restore. Returns `None` unless this is the first
     /// start of a restored directory.
     pub(crate) fn check(config: &ServerConfig) -> Result<Option<Self>, FirstStartError> {
+        check_remains(config)?;
+
         let path = files(&config.data_dir).join(Restored::FILE);
         let Restored { name, id, cluster: restored } = match Restored::read(&path) {
             Ok(found) => found,
@@ -112,6 +134,24 @@ impl FirstStart {
             tracing::warn!(%error, "cannot remove {}; remove it manually", self.path.display());
         }
     }
+}
+
+/// Fails if the member would found an empty cluster, although other files show that data exists.
+fn check_remains(config: &ServerConfig) -> Result<(), FirstStartError> {
+    let data_dir = &config.data_dir;
+    let joins = config.joins || !quorate_node::rejoin_urls(&files(data_dir)).is_empty();
+    if joins || !is_vacant(data_dir) {
+        return Ok(());
+    }
+
+    let partial = data_dir.join(PARTIAL);
+    if partial.exists() {
+        return Err(FirstStartError::UnfinishedRestore(partial));
+    }
+
+    let database = Some(data_dir.join(ORIGINAL)).filter(|path| path.exists());
+    let log = wal_files(&config.etcd_wal_dir).unwrap_or_default().pop();
+    database.or(log).map_or(Ok(()), |path| Err(FirstStartError::EtcdRemains(path)))
 }
 
 /// Returns the names of the other configured members that the restore lacks. A restored member

@@ -509,9 +509,6 @@ fn names(attributes: &Attributes, cluster: &Cluster) -> Names {
 /// The pause before retrying to publish this member's attributes.
 const PUBLISH_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The pause between two checks whether a new member has its vote.
-const PROMOTION_INTERVAL: Duration = Duration::from_millis(20);
-
 /// Waits until the member has caught up, then publishes its attributes if they changed.
 async fn publish_attributes(
     member: Arc<LocalMember>,
@@ -522,11 +519,9 @@ async fn publish_attributes(
     if member.node.linearize().await.is_err() {
         return;
     }
-    if member.awaits_promotion(member.id).await {
+    if member.node.status().awaits_vote {
         tracing::info!("waiting to become a voter before serving clients");
-    }
-    while member.awaits_promotion(member.id).await {
-        tokio::time::sleep(PROMOTION_INTERVAL).await;
+        member.until_vote_counts().await;
     }
     if let Some(first_start) = first_start {
         first_start.finish(&member).await;

@@ -58,12 +58,16 @@ pub(crate) async fn health(State(shared): State<Arc<Shared>>, uri: Uri) -> Respo
     }
     // The alarm above covers a full disk, unless that is excluded and the clients stay.
     if member.availability() != Availability::Impaired(Impairment::DiskFull)
-        && let Some(reason) = member.problem()
+        && let Some(reason) = member.certain_problem()
     {
         return unhealthy(&reason);
     }
     if let Err(error) = member.linearize().await {
         return unhealthy(&error.to_string());
+    }
+    // The read may have revealed that this member is about to become a voter.
+    if member.node.status().awaits_vote {
+        return unhealthy(&Impairment::AwaitingVote.to_string());
     }
     answer(StatusCode::OK, "true", "")
 }
@@ -142,7 +146,7 @@ async fn failure(member: &LocalMember, condition: Condition) -> Option<String> {
             let is_stuck = member.availability().impairment() == Some(Impairment::Unresponsive);
             stopped.or_else(|| member.problem().filter(|_| is_stuck))
         }
-        Condition::Serving => member.problem(),
+        Condition::Serving => member.certain_problem(),
         // A member that detects damage or a diverged state stops, instead of raising an alarm.
         Condition::Intact => stopped.filter(|_| matches!(halted, Some(Halted::Failed(_)))),
         Condition::CaughtUp => stopped
@@ -150,11 +154,12 @@ async fn failure(member: &LocalMember, condition: Condition) -> Option<String> {
             .or(fail_if(*member.quota.is_loading.borrow(), "a snapshot is being loaded")),
         Condition::Quorum if status.leader.is_none() => Some(no_leader(member)),
         // The read would wait until it times out.
-        Condition::Quorum if member.problem().is_some() => member.problem(),
+        Condition::Quorum if member.certain_problem().is_some() => member.certain_problem(),
         Condition::Quorum => {
             let error = member.linearize().await.err()?;
             Some(error.to_string())
         }
+        Condition::Voter if status.awaits_vote => Some(Impairment::AwaitingVote.to_string()),
         Condition::Voter => {
             fail_if(status.member_kind != MemberKind::Voter, "the member is not a voter")
         }

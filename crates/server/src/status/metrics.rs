@@ -7,6 +7,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::UNIX_EPOCH;
 
 use axum::response::{IntoResponse, Response};
@@ -21,6 +22,7 @@ use quorate_tls::Tls;
 use super::scrapes::Scrapes;
 use crate::API_VERSION;
 use crate::backup::archive::progress::Uploads;
+use crate::common::diagnostics::LOST_LOG_LINES;
 use crate::common::initial_cluster::hex_id;
 use crate::common::security::Security;
 use crate::member::LocalMember;
@@ -330,6 +332,11 @@ fn logs(page: &mut Page, member: &LocalMember) {
         "quorate_slow_requests_total",
         "The number of slow requests, including those whose log line was suppressed.",
         member.slow_log.total(),
+    );
+    page.counter(
+        "quorate_log_lines_lost_total",
+        "The number of log lines that were lost, because an output was full, closed or blocked.",
+        LOST_LOG_LINES.load(Ordering::Relaxed),
     );
     page.counter(
         "quorate_audit_lines_lost_total",

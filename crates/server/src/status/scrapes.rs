@@ -12,6 +12,7 @@ use tokio::sync::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
+use crate::common::diagnostics::contain;
 use crate::limits::delivery::Guarded;
 
 /// The number of pages in memory at which a recent page is reused.
@@ -52,7 +53,8 @@ impl Scrapes {
         // The task owns the lock, so a cancelled scrape cannot start a second rendering.
         let task = spawn_blocking(move || {
             let begun = Instant::now();
-            let text = Bytes::from_owner(Guarded(render()?.into(), counted));
+            let rendered = contain(render).ok_or("the metrics cannot be rendered; see the log")?;
+            let text = Bytes::from_owner(Guarded(rendered?.into(), counted));
             *latest = Some(Page { text: text.clone(), begun, ended: Instant::now() });
             Ok(text)
         });

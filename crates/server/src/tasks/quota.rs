@@ -1,10 +1,12 @@
-//! The local work for the quota: freeing abandoned charges, and reporting the alarms and the
-//! real retention.
+//! The local work for the quota: freeing abandoned charges, stopping a learner that is too small,
+//! and reporting the alarms and the real retention.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use quorate_node::{MemberInfo, MemberKind};
 use quorate_state::{Alarms, Cause};
 use tokio::time::{Instant, sleep};
 
@@ -16,10 +18,52 @@ const SAMPLES_MAX: usize = 8192;
 /// The minimum time between two warnings about a shortened retention.
 const WARNING_INTERVAL: Duration = Duration::from_mins(5);
 
+/// The time between two checks of a learner's usage. A full learner gets no vote in between.
+const LEARNER_INTERVAL: Duration = Duration::from_millis(20);
+
 /// Runs until the task is aborted.
 pub(crate) async fn run(member: Arc<LocalMember>) {
-    let reclaim = member.admission.reclaim(|| member.node.flush());
-    tokio::join!(log_alarms(&member), report_retention(&member), reclaim);
+    let reclaim = member.admission.reclaim(|| async {
+        member.node.flush().await;
+        // The node forgets an abandoned proposal at its resend, although it may be committed.
+        member.node.linearize().await.ok();
+    });
+    tokio::join!(log_alarms(&member), report_retention(&member), check_learner(&member), reclaim);
+}
+
+/// Returns the quotas that the voters among `members` have published.
+pub(super) fn voter_quotas(member: &LocalMember, members: &[MemberInfo]) -> Vec<u64> {
+    let attributes = member.attributes.read().unwrap_or_else(PoisonError::into_inner);
+    let voters = members.iter().filter(|it| it.is_voter);
+    voters.filter_map(|voter| attributes.get(&voter.id)?.quota).collect()
+}
+
+/// Stops this member if it cannot hold the data. Returns once it is a voter.
+async fn check_learner(member: &LocalMember) {
+    let is_voter = || member.node.status().member_kind == MemberKind::Voter;
+    while !(member.caught_up.initialized() && is_voter()) {
+        sleep(LEARNER_INTERVAL).await;
+        let (usage, quota) = (member.quota.usage(), member.quota.limit());
+        if !usage.is_exceeded() {
+            continue;
+        }
+
+        // The cluster already respects the quota of a voter that only replaces its disk.
+        let Ok(members) = member.node.members().await else { return };
+        let is_learner = !members.iter().any(|it| it.id == member.id && it.is_voter);
+        let quotas = voter_quotas(member, &members);
+        let is_harmless = !is_learner || quotas.iter().any(|voter| *voter <= quota);
+        member.quota.is_excess_harmless.store(is_harmless, Ordering::Relaxed);
+
+        if is_learner && usage.outgrows_learner(quota, &quotas) {
+            return member.node.fail(format!(
+                "this learner cannot hold the cluster's data, which exceeds its quota of {} bytes. \
+                 The other members are not affected. Give it their memory and their \
+                 --quota-backend-bytes, or run 'quorate member remove {:x}'",
+                usage.limit, member.id
+            ));
+        }
+    }
 }
 
 /// Measures the age of the oldest readable revision once a second.

@@ -1,9 +1,9 @@
 //! The runner of the tasks whose decisions are in [`quorate_state::tasks`].
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_node::MemberInfo;
+use quorate_node::{MemberInfo, MemberKind};
 use quorate_proto::etcdserverpb::CompactionRequest;
 use quorate_state::Operation;
 use quorate_state::tasks::{
@@ -14,10 +14,11 @@ use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
+use super::quota::voter_quotas;
 use crate::common::Error;
 use crate::member::LocalMember;
 
-/// The time between two updates of the members' quotas.
+/// The time between two updates of the voters' quotas.
 const QUOTAS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs the expiry of leases, the redelivery, the quota's check and the automatic compaction.
@@ -37,14 +38,10 @@ pub(crate) async fn run_all(member: Arc<LocalMember>, compaction: Option<AutoCom
     tokio::join!(expiry, redelivery, quota, compaction, follow_quotas(member));
 }
 
-/// Updates the list of the members' quotas. The attributes also include removed members.
+/// Updates the list of the voters' quotas.
 async fn follow_quotas(member: &LocalMember) {
     while let Ok(members) = member.node.members().await {
-        let quotas = {
-            let known = member.attributes.read().unwrap_or_else(PoisonError::into_inner);
-            members.iter().filter_map(|it| known.get(&it.id)?.quota).collect()
-        };
-        member.quota.published.send_replace(quotas);
+        member.quota.published.send_replace(voter_quotas(member, &members).into());
         sleep(QUOTAS_INTERVAL).await;
     }
 }
@@ -68,6 +65,7 @@ async fn run(member: &LocalMember, mut task: impl Task, wake: &Notify) {
                 alarms: &member.quota.alarms(),
                 usage: member.quota.usage(),
                 quotas: &quotas,
+                is_learner: member.node.status().member_kind != MemberKind::Voter,
             },
         );
         let interrupted = if matches!(step, Step::Sleep(_)) { Event::Woken } else { Event::Failed };

@@ -46,8 +46,10 @@ pub struct Context<'a> {
     pub alarms: &'a Alarms,
     /// The member's quota and usage.
     pub usage: Usage,
-    /// The published quotas of all members, including those that are down.
+    /// The published quotas of all voters, including those that are down.
     pub quotas: &'a [u64],
+    /// True if this member is a learner, whose quota must not affect the cluster.
+    pub is_learner: bool,
 }
 
 impl fmt::Debug for Context<'_> {
@@ -112,6 +114,7 @@ mod fixture {
         pub(super) leader_term: Option<u64>,
         pub(super) usage: Usage,
         pub(super) quotas: Vec<u64>,
+        pub(super) is_learner: bool,
     }
 
     impl Member {
@@ -119,7 +122,14 @@ mod fixture {
         pub(super) fn leader() -> Self {
             let usage = Usage { limit: u64::MAX, ..Usage::default() };
             let (state, quotas) = Default::default();
-            Self { state, now: Duration::ZERO, leader_term: Some(1), usage, quotas }
+            Self {
+                state,
+                now: Duration::ZERO,
+                leader_term: Some(1),
+                usage,
+                quotas,
+                is_learner: false,
+            }
         }
 
         pub(super) fn lessor(&self) -> Lessor {
@@ -136,6 +146,7 @@ mod fixture {
                 alarms: self.state.alarms(),
                 usage: self.usage,
                 quotas: &self.quotas,
+                is_learner: self.is_learner,
             };
             task.step(event, &context)
         }

@@ -3,6 +3,8 @@
 //! A member that exceeds its quota raises the alarm only if it can free nothing. Until then, it
 //! compacts the history if the retention allows that, and asks all members to delay new data.
 //!
+//! A learner proposes nothing, so that adding one is harmless. If it cannot hold the data, it stops.
+//!
 //! As in etcd, a disarmed alarm returns only with the next attempt to add data.
 //!
 //! Every proposal follows a linearizable read. A member that lags or replays its log would
@@ -98,6 +100,18 @@ impl Usage {
         self.limit.saturating_add(OVERSHOOT_BYTES_MIN.max(self.limit / 8)) < self.used()
     }
 
+    /// Returns whether a learner must stop, because it cannot hold the data. `quota` is its
+    /// configured quota, and `voter_quotas` are those that the voters have published.
+    ///
+    /// If a voter's quota is no larger, that voter frees memory or raises the alarm in time.
+    #[must_use]
+    pub fn outgrows_learner(self, quota: u64, voter_quotas: &[u64]) -> bool {
+        match voter_quotas.iter().min() {
+            Some(smallest) => quota < *smallest && self.is_exceeded(),
+            None => self.is_far_exceeded(),
+        }
+    }
+
     /// Returns the request that trims the sessions, if they exceed their share.
     #[must_use]
     pub fn trim(self) -> Option<TrimSessions> {
@@ -149,6 +163,10 @@ pub struct QuotaCheck {
 
 impl Task for QuotaCheck {
     fn step(&mut self, event: Event, context: &Context<'_>) -> Step {
+        if context.is_learner {
+            return self.finish_check(context);
+        }
+
         let Context { usage, alarms, .. } = *context;
         let was_freeing = std::mem::take(&mut self.is_freeing);
         self.waiting.take_if(|(freed, _)| *freed < usage.freed || !usage.is_exceeded());
@@ -327,6 +345,18 @@ mod tests {
         let (member, mut task) = member_using(QUOTA + 1);
         assert_eq!(check(&member, &mut task), Step::Propose(raise(1)));
         assert_eq!(member.step(&mut task, Event::Failed), sleep_until(100));
+    }
+
+    #[test]
+    fn a_full_learner_proposes_nothing_and_stops_only_if_the_voters_are_larger() {
+        let (mut member, mut task) = member_using(QUOTA + 1);
+        member.is_learner = true;
+        assert_eq!(member.step(&mut task, Event::Woken), sleep_until(100));
+
+        assert!(member.usage.outgrows_learner(QUOTA, &[2 * QUOTA, 3 * QUOTA]));
+        assert!(!member.usage.outgrows_learner(QUOTA, &[QUOTA, 3 * QUOTA]));
+        assert!(!member.usage.outgrows_learner(QUOTA, &[]));
+        assert!(!member_using(QUOTA).0.usage.outgrows_learner(QUOTA, &[2 * QUOTA]));
     }
 
     /// A follower whose usage is measured, and whose task's proposals are applied.

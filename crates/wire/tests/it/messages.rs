@@ -90,7 +90,7 @@ impl Random {
 }
 
 /// The number of message kinds.
-pub(crate) const KINDS: usize = 23;
+pub(crate) const KINDS: usize = 24;
 
 /// Returns the kind of a message, numbered from 0. A new kind also needs a case in [`sample`].
 pub(crate) fn kind(message: &PeerMessage) -> Option<usize> {
@@ -121,6 +121,7 @@ pub(crate) fn kind(message: &PeerMessage) -> Option<usize> {
         Body::Digest { .. } => Some(19),
         Body::ProposalsRejected { reason: RejectReason::Overloaded } => Some(20),
         Body::Lag { .. } => Some(21),
+        Body::Received { .. } => Some(23),
     }
 }
 
@@ -145,6 +146,7 @@ pub(crate) fn sample(kind: usize, random: &mut Random, body_bytes_max: usize) ->
         }
         2 => Body::ProposalsRejected { reason: RejectReason::Gap { through: random.number() } },
         3 => Body::ProposalsRejected { reason: RejectReason::DiskFull { is_full: random.flag() } },
+        23 => Body::Received { index: random.index() },
         20 => Body::ProposalsRejected { reason: RejectReason::Overloaded },
         21 => Body::Lag { lag: Duration::from_nanos(random.number()), wants_reply: random.flag() },
         4 => Body::Raft(Message::AppendAccepted { match_index: random.index() }),

@@ -174,10 +174,7 @@ fn with_damage_before_the_end() {
         fs::write(&segment, bytes).unwrap();
         let file = segment.display().to_string();
         let offset = format!("is damaged at offset {}", record.offset);
-        rejects(
-            &cluster,
-            &[&file, &offset, "a checksum is wrong", "restore the file from a backup"],
-        );
+        rejects(&cluster, &[&file, &offset, "a checksum is wrong", "quorate snapshot salvage"]);
     }
 }
 

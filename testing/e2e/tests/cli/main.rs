@@ -6,6 +6,7 @@ mod configuration;
 mod coordination;
 mod disaster;
 mod doctor;
+mod hosts;
 mod membership;
 mod metrics;
 mod move_leader;

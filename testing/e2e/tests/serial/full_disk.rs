@@ -19,7 +19,7 @@ use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb::{
-    AlarmMember, AlarmRequest, AlarmType, LeaseGrantRequest, PutRequest,
+    AlarmMember, AlarmRequest, AlarmType, LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest,
 };
 use quorate_proto::v3lockpb::LockRequest;
 use quorate_proto::v3lockpb::lock_client::LockClient;
@@ -88,7 +88,7 @@ fn a_member_with_a_full_disk_does_not_sustain_its_quota_alarm() {
 
 #[test]
 #[ignore = "needs user namespaces"]
-fn a_full_member_ends_its_streams_and_frees_the_locks_of_its_waiters() {
+fn a_full_member_ends_its_watches_and_frees_the_locks_of_its_waiters_but_renews_leases() {
     on_small_disk(&[], async |full, other, _| {
         let lock = async |member: &Member, lease| {
             let grant = LeaseGrantRequest { id: lease, ttl: 600 };
@@ -100,7 +100,9 @@ fn a_full_member_ends_its_streams_and_frees_the_locks_of_its_waiters() {
             async || !client.get("job/2", RangeOptions::new()).await.unwrap().kvs.is_empty();
         lock(other, 1).await.unwrap();
         let watch = WatchClient::new(full.channel()).watch(stream::pending()).await;
-        let renewals = LeaseClient::new(full.channel()).lease_keep_alive(stream::pending()).await;
+        let (renew, renewal_due) = tokio::sync::oneshot::channel();
+        let renewal = stream::once(async { renewal_due.await.unwrap() });
+        let renewals = LeaseClient::new(full.channel()).lease_keep_alive(renewal).await;
         let mut rest_watch = connect(full.client_port, WAIT_MAX).unwrap();
         rest_watch.write_all(&Request::new("GET", "/watch?prefix=none").bytes()).unwrap();
         rest_watch.read_exact(&mut [0]).unwrap();
@@ -110,8 +112,7 @@ fn a_full_member_ends_its_streams_and_frees_the_locks_of_its_waiters() {
             fill_until_draining(full, other).await;
         });
         let watch = watch.unwrap().into_inner().next().await.unwrap();
-        let renewal = renewals.unwrap().into_inner().next().await.unwrap();
-        for status in [waiter.unwrap_err(), watch.unwrap_err(), renewal.unwrap_err()] {
+        for status in [waiter.unwrap_err(), watch.unwrap_err()] {
             assert_eq!(status.code(), Code::Unavailable, "{status}");
             assert!(status.message().contains("its disk is full"), "{status}");
         }
@@ -119,6 +120,11 @@ fn a_full_member_ends_its_streams_and_frees_the_locks_of_its_waiters() {
         rest_watch.read_to_string(&mut lines).unwrap();
         assert!(lines.contains("its disk is full"), "{lines}");
         wait_for("the claim is withdrawn", async || (!is_queued().await).then_some(())).await;
+
+        // A renewal needs no disk, so a client without another endpoint keeps its lease.
+        renew.send(LeaseKeepAliveRequest { id: 1 }).unwrap();
+        let renewed = renewals.unwrap().into_inner().next().await.unwrap();
+        assert_eq!(renewed.unwrap().ttl, 600);
     });
 }
 

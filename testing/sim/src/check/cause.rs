@@ -75,7 +75,7 @@ fn experiment<W: Workload>(mut workload: W, schedule: &Schedule) -> Option<Strin
     None
 }
 
-fn apply<M: RawStateMachine>(
+pub(super) fn apply<M: RawStateMachine>(
     machine: &mut M,
     operation: usize,
     command: &(impl Clone + Into<bytes::Bytes>),

@@ -5,17 +5,21 @@ use std::fmt::{self, Debug};
 use bytes::Bytes;
 use quorate_replica::sessions::SavedReply;
 use quorate_replica::typed::{Reply, StateMachine, Typed};
+use quorate_replica::{RawStateMachine, Release, Version};
 
-use super::{Options, check};
+use super::{Options, cause, check};
 use crate::runner::Summary;
 use crate::schedule::Random;
 use crate::workload::{History, Outcome, Request, Response, Turn, Workload};
+
+/// The number of commands that are applied both to the state and to its restored copy.
+const AUDITED_COMMANDS: usize = 500;
 
 /// Runs a state machine through crashes, partitions and damaged disks, with five seeds.
 ///
 /// `new` returns the initial state, and `command` generates a command. `query` returns the part of
 /// the state that your program reads. [`check`] lists the checks, and [`Options::simulate`] runs
-/// more seeds.
+/// more seeds. In addition, the whole state is [compared](Typed::audited) with a restored copy.
 ///
 /// If [`StateMachine::VERSION`] is above 0, some seeds also upgrade from the previous version.
 ///
@@ -68,7 +72,10 @@ impl Options {
         M: StateMachine<Command: Debug, Reply: Clone + Debug + PartialEq> + Debug,
         A: Clone + Debug + PartialEq,
     {
-        check(Closures { new: &new, command: &command, query: &query }, self)
+        let closures = Closures { new: &new, command: &command, query: &query };
+        let summary = check(closures.clone(), self);
+        closures.audit();
+        summary
     }
 }
 
@@ -76,6 +83,20 @@ struct Closures<'a, M: StateMachine, A> {
     new: &'a (dyn Fn() -> M + Sync),
     command: &'a (dyn Fn(&mut Random) -> M::Command + Sync),
     query: &'a (dyn Fn(&M) -> A + Sync),
+}
+
+impl<M: StateMachine<Command: Debug>, A> Closures<'_, M, A> {
+    /// Panics if the state diverges from its restored copy, even where no reply or query shows it.
+    fn audit(&self) {
+        let mut machine = Typed::audited((self.new)(), ());
+        machine.set_version(Version { release: Release::CURRENT, machine: M::VERSION });
+
+        let mut random = Random::new(0, 0);
+        for operation in 0..AUDITED_COMMANDS {
+            let command = Encoded::of::<M>(&(self.command)(&mut random));
+            cause::apply(&mut machine, operation, &command);
+        }
+    }
 }
 
 impl<M, A> Workload for Closures<'_, M, A>
@@ -89,7 +110,7 @@ where
     type Answer = A;
 
     fn machine(&self) -> Typed<M> {
-        Typed((self.new)())
+        Typed::new((self.new)())
     }
 
     fn next(&mut self, turn: Turn<'_>) -> Request<Encoded, ()> {
@@ -101,14 +122,11 @@ where
             // A member would reject the proposal.
             return Request::Query(());
         }
-        let bytes = Typed::<M>::encode(&command).unwrap_or_else(|reason| {
-            panic!("{command:?} cannot be encoded and decoded ({reason}); change its type")
-        });
-        Request::Command(Encoded { bytes, text: format!("{command:?}") })
+        Request::Command(Encoded::of::<M>(&command))
     }
 
     fn query(&self, machine: &Typed<M>, (): &()) -> A {
-        (self.query)(&machine.0)
+        (self.query)(machine.machine())
     }
 
     /// Checks that a retry would receive each reply unchanged.
@@ -133,7 +151,7 @@ where
     }
 
     fn describe(&self, machine: &Typed<M>) -> String {
-        format!("{:#?}", machine.0)
+        format!("{:#?}", machine.machine())
     }
 }
 
@@ -154,6 +172,15 @@ impl<M: StateMachine, A> Debug for Closures<'_, M, A> {
 struct Encoded {
     bytes: Bytes,
     text: String,
+}
+
+impl Encoded {
+    fn of<M: StateMachine<Command: Debug>>(command: &M::Command) -> Self {
+        let bytes = Typed::<M>::encode(command).unwrap_or_else(|reason| {
+            panic!("{command:?} cannot be encoded and decoded ({reason}); change its type")
+        });
+        Self { bytes, text: format!("{command:?}") }
+    }
 }
 
 impl From<Encoded> for Bytes {

@@ -55,6 +55,10 @@ named! {
         Linearizability = "linearizability",
         /// a command is applied at most once, and only its proposer receives the reply
         AtMostOnce = "at most once",
+        /// a proposal whose client has left is neither sent nor sent again
+        Abandonment = "abandonment",
+        /// a voter serves only once the vote of its present data directory counts
+        Readiness = "readiness",
         /// the history passes the workload's own checks
         Workload = "workload",
         /// a watcher receives each event once, in order and without a gap

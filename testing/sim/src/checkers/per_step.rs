@@ -2,10 +2,10 @@
 
 use quorate_log::{Choices, DiskSpace, Log};
 use quorate_raft::{
-    CampaignCause, EntryId, Event as CoreEvent, IgnoreReason, Index, ProbeCause, Refusal, Run,
-    StepDownCause, invariants,
+    CampaignCause, EntryId, Event as CoreEvent, IgnoreReason, Index, NodeId, ProbeCause, Refusal,
+    Run, StepDownCause, invariants,
 };
-use quorate_replica::Notice;
+use quorate_replica::{Availability, Notice};
 
 use crate::checkers::{Checker, Party, Promises, Timers, ensure, violated};
 use crate::runner::Mark;
@@ -52,6 +52,7 @@ impl<W: Workload> World<W> {
         for key in new_memberships {
             self.on_membership_committed(key);
         }
+        self.check_readiness(member);
         if changes.of_earlier_term {
             self.marks.hit(Mark::EarlierTermCommitted);
         }
@@ -64,6 +65,32 @@ impl<W: Workload> World<W> {
         } else if behind == 0 && std::mem::take(&mut self.members[member].is_behind) {
             self.marks.hit(Mark::CaughtUp);
         }
+    }
+
+    /// Checks that a member that serves as a voter has a vote in a committed membership, in each
+    /// of its halves. A rolling replacement relies on that before it stops the next member.
+    fn check_readiness(&mut self, member: usize) {
+        let here = &self.members[member];
+        let Some(replica) = &here.replica else { return };
+        let committed = &self.safety.memberships.last_committed().membership;
+        let has_vote = committed.incoming.contains(&here.id)
+            && (!committed.is_joint() || committed.outgoing.contains(&here.id));
+        if has_vote {
+            self.members[member].voted_as = Some(here.id);
+            return;
+        }
+
+        // A member that has lost its vote may not know that yet.
+        let is_new = here.voted_as != Some(here.id);
+        let is_listed = |voter: &NodeId| voter.value() == here.id.value();
+        let is_voter = replica.raft().membership().incoming.iter().any(is_listed);
+        ensure!(
+            !(is_new && is_voter && replica.availability() == Availability::Serving),
+            Readiness,
+            "member {} serves as the voter {}, but the committed membership is {committed:?}",
+            member + 1,
+            here.id
+        );
     }
 
     /// Checks that a leader limits the entries of its term that it holds in memory. It holds an

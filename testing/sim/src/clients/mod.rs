@@ -5,6 +5,7 @@
 //! answered. All other requests are sent once. An operation without an answer may or may not have
 //! been applied.
 
+mod abandon;
 pub(crate) mod requests;
 pub(crate) mod sessions;
 
@@ -17,6 +18,7 @@ use crate::schedule::{Random, Settings};
 use crate::workload::{Operation, Outcome, Reply, Request, Response, Turn, Workload};
 use crate::world::Time;
 
+pub(crate) use abandon::Abandoned;
 pub(crate) use requests::RedundantRetry;
 pub(crate) use sessions::{
     BYTES_ENOUGH, ClientSessions, SESSIONS_ENOUGH, TOKEN_BYTES_END, Ticket, Token, limits,

@@ -217,8 +217,17 @@ impl Tasks<'_> {
             let State { store, topics, lessor, alarms, usage } = self.server.state();
             let (clock, leader_term, usage) = (&|| self.clock, self.process.leader_term, *usage);
             let quotas = &[];
-            let context =
-                Context { clock, leader_term, store, topics, lessor, alarms, usage, quotas };
+            let context = Context {
+                is_learner: false,
+                clock,
+                leader_term,
+                store,
+                topics,
+                lessor,
+                alarms,
+                usage,
+                quotas,
+            };
             let step = runner.task.step(event, &context);
             (runner.wait, runner.leader_term) = (self.begin(step), leader_term);
             runner.stalled_until = self.cluster.now.at + self.cluster.delay() / 4;

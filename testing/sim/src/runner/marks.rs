@@ -78,6 +78,7 @@ marks! {
     CommittedByOthers = "an entry was committed before the leader's own disk had it",
     AppliedUnsynced = "a member applied an entry before its own disk had it",
     CaughtUp = "a member that was far behind was brought up to date",
+    ReceivedUnsynced = "a follower with a slow disk reported entries before their sync",
     // Proposals and reads.
     Forwarded = "a follower forwarded proposals",
     ForwardedAgain = "forwarded proposals were sent again",
@@ -95,6 +96,8 @@ marks! {
     SwapFailed = "a compare-and-set failed",
     DeletedNothing = "a deletion found nothing",
     ClientGaveUp = "a client gave up waiting",
+    Abandoned = "a pending proposal was abandoned",
+    AbandonedApplied = "an abandoned proposal was applied, because it was already in flight",
     UnknownDone = "a write that timed out was applied",
     UnknownNotDone = "a write that timed out was never applied",
     AnswerTooLate = "an answer came after its client had given up",

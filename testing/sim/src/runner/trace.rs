@@ -198,6 +198,7 @@ impl fmt::Display for MessageSummary<'_> {
             Body::ProposalsRejected { reason } => {
                 write!(f, "t{} ProposalsRejected {reason:?}", message.term)
             }
+            Body::Received { index } => write!(f, "t{} Received {index}", message.term),
             Body::Lag { lag, wants_reply } => {
                 write!(f, "Lag {{ {lag:?}, wants a reply: {wants_reply} }}")
             }

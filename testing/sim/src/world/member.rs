@@ -12,6 +12,7 @@ use quorate_replica::{
 };
 
 use crate::checkers::{Durable, SnapshotRecord};
+use crate::clients::Abandoned;
 use crate::faults::{Greetings, founders};
 use crate::schedule::{Settings, mix};
 use crate::world::{Clock, Machine, Tested, Time};
@@ -26,6 +27,8 @@ pub(crate) const CHECKS: CheckPolicy = CheckPolicy { entries: 30, bytes: 16 << 1
 pub(crate) struct Member<M: Tested> {
     /// The member's number and current data directory.
     pub(crate) id: NodeId,
+    /// The last data directory whose vote has counted in a committed membership.
+    pub(crate) voted_as: Option<NodeId>,
     /// The number of data directories used.
     directories: u64,
     /// The process, while it runs.
@@ -68,6 +71,8 @@ pub(crate) struct Member<M: Tested> {
     /// The client attempts that wait for their proposals to be applied, by the proposal's sequence
     /// number. Each has the size of its command.
     pub(crate) proposed: BTreeMap<u64, (usize, u64)>,
+    /// The proposals whose clients have left, by sequence number.
+    pub(crate) abandoned: BTreeMap<u64, Abandoned>,
     /// The attempts that wait for a linearizable read, in ticket order.
     pub(crate) readers: Vec<Reader>,
     /// A linearizable read issued at startup, which completes when the member has caught up. `None`
@@ -162,6 +167,7 @@ impl<M: Tested> Member<M> {
     pub(crate) fn new(slot: usize) -> Self {
         Self {
             id: id(slot).in_directory(1),
+            voted_as: None,
             directories: 1,
             replica: None,
             incarnation: 0,
@@ -187,6 +193,7 @@ impl<M: Tested> Member<M> {
             disk_factor: 1,
             disk_until: 0,
             proposed: BTreeMap::new(),
+            abandoned: BTreeMap::new(),
             readers: Vec::new(),
             catching_up: None,
             local_readers: Vec::new(),
@@ -218,6 +225,7 @@ impl<M: Tested> Member<M> {
         self.timer_at = None;
         self.crash_in = None;
         self.proposed.clear();
+        self.abandoned.clear();
         self.readers.clear();
         self.catching_up = None;
         self.local_readers.clear();

@@ -375,6 +375,7 @@ impl<W: Workload> World<W> {
             Event::GiveUp { operation } => {
                 if self.clients.give_up(operation) {
                     self.marks.hit(Mark::ClientGaveUp);
+                    self.abandon(operation);
                 }
             }
             Event::Inspect { .. } => unreachable!("inspections are handled by the caller"),

@@ -260,6 +260,7 @@ impl<W: Workload> World<W> {
             Notice::Replaced { .. }
             | Notice::Rejoining { .. }
             | Notice::Quarantined { .. }
+            | Notice::DamageCovered { .. }
             | Notice::NewClusterForced { .. }
             | Notice::NewClusterAlreadyForced => return,
             Notice::OtherHistory { .. } => return self.on_other_history(member, note),

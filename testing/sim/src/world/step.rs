@@ -196,6 +196,7 @@ impl<W: Workload> World<W> {
             Body::Raft(Message::TimeoutNow) => self.on_timeout_now(member),
             Body::Proposals(proposals) => {
                 self.marks.hit(Mark::Forwarded);
+                self.check_forwarded(member, proposals);
                 let sent = (message.term, proposals.last);
                 let before = &mut self.members[member].forwarded;
                 if sent <= *before {
@@ -209,6 +210,7 @@ impl<W: Workload> World<W> {
             Body::ProposalsRejected { reason: RejectReason::DiskFull { .. } } => {
                 self.marks.hit(Mark::DiskFullReported)
             }
+            Body::Received { .. } => self.marks.hit(Mark::ReceivedUnsynced),
             Body::SnapshotChunk(chunk) if 0 < chunk.offset => {
                 self.on_snapshot_part(member, slot_of(message.to.value()));
             }
@@ -339,7 +341,8 @@ impl<W: Workload> World<W> {
     fn reply(&mut self, member: usize, sequence: u64, response: CommandResponse) {
         let here = &mut self.members[member];
         // Removing the proposal ensures that a second reply is detected.
-        let Some((attempt, _)) = here.proposed.remove(&sequence) else {
+        let pending = here.proposed.remove(&sequence).map(|(attempt, _)| attempt);
+        let Some(attempt) = pending.or_else(|| self.on_abandoned_applied(member, sequence)) else {
             violated(
                 Checker::AtMostOnce,
                 format!(

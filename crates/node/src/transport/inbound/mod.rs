@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::services::application_server::ApplicationServer;
 use super::services::members_server::MembersServer;
 use super::services::raft_server::{Raft, RaftServer};
+use super::services::tunnel_server::TunnelServer;
 use futures_util::{StreamExt, stream};
 use prost::Message;
 use quorate_raft::{Message as RaftMessage, NodeId};
@@ -28,6 +29,7 @@ use super::accept::Sockets;
 use super::calls::CallService;
 use super::gate::{Admitted, Gate, Gated};
 use super::members::MembersService;
+use super::tunnel::TunnelService;
 use super::{
     CONNECTION_WINDOW, MESSAGE_BYTES_MAX, PeerState, QUEUE_MAX, Replies, STREAM_WINDOW, identity,
     lock,
@@ -55,6 +57,7 @@ fn service<M: Machine>(gate: &Arc<Gate<M>>) -> Gated<M> {
     let raft = RaftServer::new(Service(gate.clone()));
     let routes = Routes::new(raft.max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(ApplicationServer::new(CallService { states: gate.states.clone() }))
+        .add_service(TunnelServer::new(TunnelService { states: gate.states.clone() }))
         .add_service(MembersServer::new(members).max_decoding_message_size(MEMBERS_REQUEST_MAX));
     Gated(gate.clone(), routes.prepare())
 }
@@ -63,6 +66,8 @@ fn service<M: Machine>(gate: &Arc<Gate<M>>) -> Gated<M> {
 pub(super) fn start<M: Machine>(gate: &Arc<Gate<M>>, sockets: Sockets) {
     let service = service(gate);
     let server = Server::builder()
+        // The members of etcd call with HTTP/1.1, and the gate must recognise them.
+        .accept_http1(true)
         .http2_keepalive_interval(Some(gate.timeouts.silence_max))
         .http2_keepalive_timeout(Some(PING_TIMEOUT))
         .max_concurrent_streams(CALLS_MAX)
@@ -169,6 +174,7 @@ const fn needs_member(body: &Body) -> bool {
         Body::Raft(message) => matches!(message, RaftMessage::ReadIndex { .. }),
         Body::Proposals(_)
         | Body::ProposalsRejected { .. }
+        | Body::Received { .. }
         | Body::Lag { .. }
         | Body::SnapshotRequest { .. }
         | Body::SnapshotChunk(_)

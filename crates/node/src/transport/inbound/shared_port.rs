@@ -53,9 +53,12 @@ impl SharedPort {
     pub fn routes<S: Clone + Send + Sync + 'static>(&self) -> Router<S> {
         let port = self.clone();
         let service = service_fn(move |request| port.clone().call(request));
-        ["Raft", "Members", "Application"].into_iter().fold(Router::new(), |router, name| {
-            router.route_service(&format!("{PACKAGE}{name}/{{method}}"), service.clone())
-        })
+        ["Raft", "Members", "Application", "Tunnel"].into_iter().fold(
+            Router::new(),
+            |router, name| {
+                router.route_service(&format!("{PACKAGE}{name}/{{method}}"), service.clone())
+            },
+        )
     }
 
     async fn call(self, mut request: Request) -> Result<Response<Body>, Infallible> {

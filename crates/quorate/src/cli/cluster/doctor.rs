@@ -166,7 +166,10 @@ fn examine(seen: &[Seen]) -> Vec<Finding> {
         let state = match state {
             Ok(state) => state,
             Err(cause) => {
-                let text = format!("{name} does not respond ({cause}). Start it, or replace it.");
+                let text = format!(
+                    "{name} does not respond ({cause}). Start it. Replace it only while a majority \
+                     serves."
+                );
                 add(Check::Members, Level::Warning, text);
                 continue;
             }

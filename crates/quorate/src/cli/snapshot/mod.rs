@@ -1,7 +1,9 @@
 //! `snapshot`: backup and restore.
 
 pub(super) mod archive;
+mod part;
 mod restore;
+mod salvage;
 mod save;
 mod status;
 
@@ -24,6 +26,8 @@ pub(crate) enum Snapshot {
     Status(WithOptions<BackupFile>),
     /// Replay a continuous backup, and list the periods that it can restore
     Verify(WithOptions<archive::Verify>),
+    /// Make a backup from the data directory of a stopped member, even a damaged one
+    Salvage(WithOptions<salvage::Salvage>),
     /// Restore a backup into a data directory for a new cluster
     Restore(Box<WithOptions<restore::Restore>>),
 }
@@ -61,6 +65,7 @@ impl Snapshot {
             Self::Save(it) => it.command.run(&it.options.or(before).connect()?).await,
             Self::Status(it) => it.options.or(before).printer().print(&status::run(&it.command)?),
             Self::Restore(it) => it.options.or(before).printer().print(&it.command.run().await?),
+            Self::Salvage(it) => it.command.run(&it.options.or(before).printer()),
             Self::Verify(it) => it.command.run(it.options.or(before).printer()).await,
         }
     }

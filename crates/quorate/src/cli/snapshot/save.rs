@@ -1,18 +1,14 @@
 //! `snapshot save`: downloads a backup from one member.
-//!
-//! The data is written to `FILE.part`, which is verified, synced and then renamed. `FILE` therefore
-//! never holds a partial backup.
 
-use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_client::{Endpoint, Error, SnapshotFormat, SnapshotStream};
 use sha2::{Digest, Sha256};
 
+use super::part::PartFile;
 use crate::cli::Session;
 use crate::cli::cluster::status::{State, cause, fetch_statuses, size};
 use crate::cli::failure::Failure;
@@ -84,23 +80,12 @@ impl Save {
             note(String::from_utf8_lossy(&session.printer.render(&saved, None)).trim_end());
             return Ok(());
         }
-        if !self.force && file.symlink_metadata().is_ok() {
-            let file = file.display();
-            return Err(Failure::new(format!(
-                "{file} already exists; choose another name, or use --force to overwrite it"
-            )));
-        }
-        let mut name = file.file_name().map(ToOwned::to_owned).ok_or_else(|| {
-            Failure::new(format!("{} does not end in a file name", file.display()))
-        })?;
-        name.push(".part");
-        let part = file.with_file_name(name);
-        let saved = save(start().await?, format, &part, file).await;
-        if saved.is_err() {
-            // The partial file is useless. If the removal fails, the original error matters more.
-            fs::remove_file(&part).ok();
-        }
-        session.print(&saved?)
+
+        let part = PartFile::create(file, self.force)?;
+        let (name, failed) = (file.display().to_string(), |error| part.failure(&error));
+        let saved = download(start().await?, format, &mut part.file(), failed, &name).await?;
+        part.finish()?;
+        session.print(&saved)
     }
 }
 
@@ -135,35 +120,11 @@ async fn choose_endpoint(session: &Session, allow_stale: bool) -> Result<Endpoin
     let State { endpoint, .. } = newest.ok_or_else(|| {
         Failure::new(
             "no endpoint can send a backup; if a member has restarted without a quorum, stop it \
-             and copy its data directory",
+             and run 'quorate snapshot salvage'",
         )
     })?;
     note(&format!("Warning: {endpoint} may be behind, so the backup may lack writes"));
     Ok(endpoint)
-}
-
-/// Downloads the snapshot to `part`, verifies it, and renames it to `file`.
-async fn save(
-    snapshot: SnapshotStream,
-    format: SnapshotFormat,
-    part: &Path,
-    file: &Path,
-) -> Result<Outcome, Failure> {
-    let failed = |error: io::Error| {
-        let part = part.display();
-        Failure::new(format!("cannot write {part}: {error}; check the path and the disk"))
-    };
-    // An existing file or link could be readable for other users.
-    fs::remove_file(part).ok();
-    let mut options = File::options();
-    options.write(true).create_new(true).mode(0o600);
-    let mut out = options.open(part).map_err(failed)?;
-    let saved = download(snapshot, format, &mut out, failed, &file.display().to_string()).await?;
-    out.sync_all().map_err(failed)?;
-    fs::rename(part, file).map_err(failed)?;
-    let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
-    File::open(folder.unwrap_or(Path::new("."))).and_then(|it| it.sync_all()).map_err(failed)?;
-    Ok(saved)
 }
 
 /// Writes the snapshot to `out`, and verifies it. `file` is only its name.

@@ -22,8 +22,9 @@ use ledger::{Ledger, NEVER, values};
 
 const STEP: Duration = Duration::from_millis(2);
 
-/// The number of forwarded batches that fit into a peer stream.
-const FORWARDS_MAX: usize = 8;
+/// The number of forwarded batches that fit into a peer stream. One poll may resend all batches in
+/// flight, and send as many new ones.
+const FORWARDS_MAX: usize = 16;
 
 /// The default limits on the number and bytes of pending proposals.
 const PROPOSALS_MAX: (u64, u64) = (100, 100_000);

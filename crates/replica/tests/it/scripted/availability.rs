@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use quorate_log::{EntryKind, MemDisk};
-use quorate_raft::{Index, Message, RoleName, Term, TransferError, VoteResult};
+use quorate_raft::{Index, Membership, Message, RoleName, Term, TransferError, VoteResult};
 use quorate_replica::Availability::{self, Draining, Impaired, Serving};
 use quorate_replica::Impairment::{
-    CannotCommit, CatchingUp, DiskFull, DiskSlow, NoLeader, Stopping,
+    AwaitingVote, CannotCommit, CatchingUp, DiskFull, DiskSlow, NoLeader, Stalled, Stopping,
 };
-use quorate_replica::{Append, Body};
+use quorate_replica::{Append, Body, Members};
 
 use super::admission::tight;
 use super::{Journal, Member, PEER_INCARNATION, commands, internal, millis, node, three};
@@ -39,14 +39,20 @@ impl Member {
         }
     }
 
+    /// Stalls the disk until the leader's window is full, so that a committed entry is missing.
     fn hang(&mut self) {
         self.is_stalled = true;
-        self.commit("a");
+        let append = self.append_of(&commands(PEER_INCARNATION, self.last(), &["a"]));
+        self.receive(
+            2,
+            Body::Append(Append { commit_index: append.commit_index.next(), ..append }),
+        );
     }
 
     fn resume(&mut self) {
         self.is_stalled = false;
         self.settle();
+        self.commit("b");
     }
 
     fn lags_sent(&mut self) -> Vec<(u64, (Duration, bool))> {
@@ -82,29 +88,17 @@ fn a_hung_disk_drains_the_member_and_each_relapse_doubles_its_recovery() {
 }
 
 #[test]
-fn a_disk_that_stays_slow_does_not_flap() {
-    let mut member = Member::follower(three());
-    member.hang();
-    assert_eq!(member.changes(250, FAST), [(200, Draining(DiskSlow))]);
-    for _ in 0..5 {
-        member.commit("a");
-        member.sync();
-        assert_eq!(member.changes(120, FAST), []);
-    }
-}
-
-#[test]
-fn a_moderately_slow_disk_drains_for_good_unless_the_others_are_as_slow() {
-    let slow = [(2, millis(40)), (3, millis(40))];
-    for (lags, expected) in [(FAST, vec![Draining(DiskSlow)]), (&slow[..], vec![])] {
+fn a_slow_disk_that_delays_no_client_sends_nobody_away() {
+    for (sync_time, expected) in [(60, vec![]), (250, vec![Impaired(DiskSlow)])] {
         let mut member = Member::follower(three());
+        member.is_stalled = true;
+        member.commit("a");
+
         let mut changes = Vec::new();
-        for _ in 0..20 {
-            member.hang();
-            changes.extend(member.changes(60, lags));
-            // The next entry arrives only after the acknowledgement.
-            member.resume();
-            changes.extend(member.changes(2, lags));
+        for _ in 0..10 {
+            member.commit("a");
+            changes.extend(member.changes(sync_time, FAST));
+            member.sync();
         }
         assert_eq!(changes.into_iter().map(|(_, it)| it).collect::<Vec<_>>(), expected);
     }
@@ -143,7 +137,7 @@ fn clients_stay_if_the_others_finish_a_long_command_a_little_earlier() {
     assert_eq!(member.changes(300, &busy), [(200, Impaired(CatchingUp))]);
     assert_eq!(member.changes(90, FAST), []);
     member.release_apply_job();
-    assert_eq!(member.changes(300, FAST), [(100, Serving)]);
+    assert_eq!(member.replica.availability(), Serving);
 }
 
 #[test]
@@ -195,9 +189,6 @@ fn only_a_lagging_member_reports_and_its_peers_reply() {
     assert_eq!(member.replica.deadline(), member.now.after(millis(50)));
     assert_eq!(member.times(80, |member| !member.lags_sent().is_empty()), [50, 63, 76]);
     member.resume();
-    member.wait(99);
-    member.messages.clear();
-    member.wait(1);
     assert_eq!(member.lags_sent(), [2, 3].map(|peer| (peer, (Duration::ZERO, false))));
 }
 
@@ -322,4 +313,61 @@ fn a_follower_is_impaired_only_while_the_commit_index_stands_still() {
     assert_eq!(member.changes(200, FAST), [(200, Impaired(CannotCommit))]);
     member.receive(2, Body::Raft(Message::TimeoutNow));
     assert_eq!(member.replica.status().role, RoleName::Candidate);
+}
+
+#[test]
+fn a_member_whose_requests_do_not_reach_the_leader_sends_its_clients_away() {
+    let requests: [fn(&mut Member); 2] =
+        [|member| _ = member.propose(&["a"]), |member| _ = member.replica.read(member.now)];
+    for request in requests {
+        let mut member = Member::follower(three());
+        request(&mut member);
+        member.settle();
+        assert_eq!(member.changes(400, FAST), [(200, Draining(Stalled))]);
+    }
+}
+
+#[test]
+fn impatient_clients_do_not_hide_a_stall() {
+    let mut member = Member::follower(three());
+    for _ in 0..10 {
+        let sequence = member.propose(&["a"]).unwrap();
+        member.wait(30);
+        member.replica.abandon(sequence);
+    }
+    assert_eq!(member.replica.availability(), Impaired(Stalled));
+
+    // Without requests, nothing shows that the fault has ended, so the member must try again.
+    assert!(member.time_until(|member| member.replica.availability() == Serving).is_some());
+}
+
+#[test]
+fn a_voter_with_a_new_disk_serves_only_once_its_vote_counts() {
+    let (lost, own) = (node(1).in_directory(9), node(1));
+    let mut member = Member::follower(three());
+    let mut commit = |incoming, outgoing: Option<_>, learner: Option<_>| {
+        let with_peers = |voter| [voter, node(2), node(3)];
+        let mut membership = Membership::of_voters(with_peers(incoming));
+        membership.outgoing = outgoing.into_iter().flat_map(with_peers).collect();
+        membership.learners = learner.into_iter().collect();
+
+        let members = Members { membership, ..member.replica.members().clone() };
+        member.append(&internal(EntryKind::Membership, &members.encode()));
+        member.replica.availability()
+    };
+
+    assert_eq!(commit(lost, None, Some(own)), Impaired(AwaitingVote));
+    assert_eq!(commit(own, Some(lost), None), Impaired(AwaitingVote));
+    assert_eq!(commit(own, None, None), Serving);
+}
+
+#[test]
+fn a_recovered_member_serves_at_once_if_a_peer_is_impaired() {
+    let mut member = Member::follower(three());
+    member.hang();
+    assert_eq!(member.changes(400, FAST).last().map(|it| it.1), Some(Draining(DiskSlow)));
+
+    member.resume();
+    member.report(&[(2, UNBOUNDED)]);
+    assert_eq!(member.replica.availability(), Serving);
 }

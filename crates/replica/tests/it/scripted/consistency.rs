@@ -6,7 +6,7 @@ use quorate_replica::{
     Body, ChangeRejected, CheckOutcome, CheckPolicy, Fatal, HistoryId, Notice, PeerMessage, Setup,
 };
 
-use super::{FULL, Member, internal, millis, node, three};
+use super::{FULL, Journal, Member, internal, millis, node, three};
 
 const REQUEST: &[u8] = &[1, 0];
 
@@ -129,6 +129,19 @@ fn a_learner_reports_even_after_the_outcome_and_stops_if_it_differs() {
     let mut member = checked(setup);
     member.commit_report(2, 7);
     assert!(matches!(member.fatal, Some(Fatal::Diverged { own: 1, majority: 7, .. })));
+}
+
+#[test]
+fn a_full_member_reports_only_as_a_voter() {
+    let learner = Membership { learners: [node(1)].into(), ..Membership::of_voters([node(2)]) };
+    for (setup, reports) in [(Setup { bootstrap: learner.into(), ..three() }, 0), (three(), 1)] {
+        let mut journal = Journal::default();
+        journal.is_full = true;
+        let mut member = Member::follower_with(setup, journal);
+        member.commit("a");
+        member.append(&internal(EntryKind::Check, REQUEST));
+        assert_eq!(member.digests().len(), reports);
+    }
 }
 
 #[test]

@@ -239,3 +239,57 @@ fn proposals_wait_until_a_leadership_transfer_has_failed() {
     member.acknowledge(&[2]);
     assert_eq!((member.last(), &member.replies[..]), (2, &[(1, 1)][..]));
 }
+
+#[test]
+fn an_abandoned_proposal_is_never_sent_to_a_later_leader() {
+    let mut member = forwarding(1);
+    member.responsive.clear();
+    member.time_until(|member| member.replica.raft().leader().is_none());
+    member.propose(&["a"; 3]).unwrap();
+    for sequence in [1, 3] {
+        member.replica.abandon(sequence);
+    }
+
+    member.messages.clear();
+    member.follow(3, 2);
+    member.append(&internal(EntryKind::NoOp, &[]));
+    assert_eq!(member.batches(), [(0, 2), (2, 4)]);
+}
+
+#[test]
+fn an_abandoned_proposal_is_not_resent_and_does_not_block_its_successor() {
+    let mut member = forwarding(2);
+    member.replica.abandon(1);
+    member.wait(100);
+    assert_eq!(member.batches(), [(1, 2)]);
+
+    // The leader has never received the first proposal.
+    member.receive(2, rejection(RejectReason::Gap { through: 0 }));
+    assert_eq!(member.batches(), [(0, 2)]);
+    member.commit_own(2);
+    assert_eq!((&member.replies[..], member.replica.pending_proposals()), (&[(2, 1)][..], 0));
+}
+
+#[test]
+fn a_late_copy_of_a_dropped_proposal_is_applied_like_any_command() {
+    let mut member = forwarding(2);
+    member.replica.abandon(1);
+    member.wait(100);
+
+    member.commit_own(1);
+    member.commit_own(2);
+    assert_eq!((member.replies.last(), member.replica.pending_proposals()), (Some(&(2, 2)), 0));
+}
+
+#[test]
+fn a_late_report_of_a_gap_does_not_change_the_next_batch() {
+    for through in [0, 1] {
+        let mut member = forwarding(2);
+        member.commit_own(1);
+        member.commit_own(2);
+
+        member.receive(2, rejection(RejectReason::Gap { through }));
+        member.propose(&["a"]).unwrap();
+        assert_eq!(member.batches(), [(2, 3)]);
+    }
+}

@@ -28,6 +28,7 @@ pub(super) struct Journal {
     pub(super) failures: u32,
     /// True if the journal frees its commands before a restore.
     pub(super) discards: bool,
+    pub(super) is_full: bool,
 }
 
 impl Journal {
@@ -102,6 +103,10 @@ impl RawStateMachine for Journal {
 
     fn digest(&self) -> u64 {
         self.revision
+    }
+
+    fn is_full(&self) -> bool {
+        self.is_full
     }
 
     fn is_short(&self, command: &Bytes) -> bool {

@@ -1,8 +1,8 @@
-//! Tests of a leader whose disk is slower than its peers' disks.
+//! Tests of a member whose disk is slower than its peers' disks.
 
-use quorate_replica::{Notice, Setup};
+use quorate_replica::{Body, Notice, Setup};
 
-use super::{FULL, Member, three};
+use super::{FULL, Member, node, three};
 
 /// Returns a stalled leader whose peers stored one command after `latency` milliseconds.
 fn stalled(setup: Setup, latency: u64) -> Member {
@@ -91,4 +91,22 @@ fn a_follower_with_a_slow_disk_reports_nothing() {
     member.is_stalled = true;
     member.commit("a");
     assert_eq!(member.await_transfer(), None);
+}
+
+#[test]
+fn a_report_of_unsynced_entries_opens_the_window_but_commits_nothing() {
+    let mut member = Member::leader(three());
+    let committed = member.replica.raft().commit_index();
+    let send_one = |member: &mut Member| {
+        member.propose(&["a"]).unwrap();
+        member.replica.pull_blocking(member.now, node(2)).unwrap().is_some()
+    };
+    while send_one(&mut member) {}
+
+    for _ in 0..20 {
+        let index = member.replica.raft().last().index;
+        member.receive(2, Body::Received { index });
+        assert!(send_one(&mut member));
+    }
+    assert_eq!(member.replica.raft().commit_index(), committed);
 }

@@ -68,7 +68,11 @@ fn is_stalled(availability: &Availability) -> bool {
         // A short delay is no reason to use old passwords.
         Availability::Serving
         | Availability::Impaired(
-            Impairment::CatchingUp | Impairment::DiskSlow | Impairment::CannotCommit,
+            Impairment::CatchingUp
+            | Impairment::DiskSlow
+            | Impairment::CannotCommit
+            | Impairment::Stalled
+            | Impairment::AwaitingVote,
         )
         | Availability::Draining(Impairment::Stopping) => false,
         Availability::Impaired(_) | Availability::Draining(_) => true,

@@ -96,7 +96,7 @@ fn tls_flags_that_contradict_the_urls_start_with_a_warning() {
 #[test]
 fn a_directory_with_the_data_of_etcd_never_starts_empty() {
     for (file, text) in
-        [("member/snap/db", "--skip-hash-check"), ("member/wal/0.wal", "holds etcd's log")]
+        [("member/snap/db", "--skip-hash-check"), ("member/wal/0.wal", "is a file of etcd")]
     {
         let site = Site::quorate();
         let data_dir = site.home("host").join("default.etcd");
@@ -196,7 +196,7 @@ fn data_at_another_path_prevents_an_empty_start() {
         fs::write(file, "data").unwrap();
     }
     assert!(refusal(&site, "etcd --data-dir flat").contains("move them to flat/member/snap/db"));
-    assert!(run(&site, "etcd --data-dir empty --wal-dir wal").stderr.contains("holds etcd's log"));
+    assert!(run(&site, "etcd --data-dir empty --wal-dir wal").stderr.contains("is a file of etcd"));
     assert!(refusal(&site, "etcd serve").contains("but default.etcd does"));
 }
 

@@ -153,6 +153,10 @@ impl Promises {
             Body::Digest { index, .. } => {
                 keeps!(message, *index <= seen.applied, "it has applied {}", seen.applied);
             }
+            Body::Received { index } => {
+                keeps!(message, raft.leader() == Some(to), "its leader is {:?}", raft.leader());
+                keeps!(message, *index <= raft.last().index, "its log ends at {}", raft.last());
+            }
             Body::ProposalsRejected { .. } | Body::Lag { .. } | Body::SnapshotRequest { .. } => {}
         }
     }
@@ -269,7 +273,7 @@ pub(crate) fn needs_term(message: &PeerMessage) -> bool {
         | Body::SnapshotRequest { .. }
         | Body::SnapshotChunk(_)
         | Body::Digest { .. } => false,
-        Body::Raft(_) | Body::Append(_) => true,
+        Body::Raft(_) | Body::Append(_) | Body::Received { .. } => true,
     }
 }
 

@@ -119,7 +119,7 @@ impl<W: Workload> World<W> {
             }
             Body::Raft(body) => matches!(body, Message::AppendRejected { .. }) && !may_probe,
             Body::Lag { .. } | Body::SnapshotRequest { .. } | Body::SnapshotChunk(_) => return,
-            Body::Digest { .. } => false,
+            Body::Digest { .. } | Body::Received { .. } => false,
         };
         link.messages += 1;
         // Timers cannot distinguish a slow disk from a lost message.

@@ -359,6 +359,8 @@ fn describe(PeerMessage { term, body, .. }: &PeerMessage) -> (&'static str, Stri
         Body::ProposalsRejected { .. } => plain("client", "✗", "a forwarded command is rejected"),
         Body::SnapshotRequest { .. } => plain("snapshot", "?", "request for a part of a snapshot"),
         Body::SnapshotChunk(_) => plain("snapshot", "S", "a part of a snapshot"),
-        Body::Lag { .. } | Body::Digest { .. } => plain("routine", "", "a check of health"),
+        Body::Lag { .. } | Body::Received { .. } | Body::Digest { .. } => {
+            plain("routine", "", "a check of health")
+        }
     }
 }

@@ -122,6 +122,7 @@ fn entries_that_were_read_in_an_earlier_term_are_not_sent() {
         };
         job.run()
     };
+    let now = replica.deadline();
     let read = elect_and_read(&mut replica, now);
     let body = Body::Raft(Message::HigherTerm);
     replica.receive(

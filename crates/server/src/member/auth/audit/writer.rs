@@ -19,6 +19,7 @@ use time::format_description::well_known::Rfc3339;
 use tokio::sync::oneshot;
 
 use super::Record;
+use crate::common::diagnostics::contain;
 
 /// The maximum number of unwritten lines.
 const QUEUED_MAX: usize = 16_384;
@@ -48,7 +49,7 @@ impl AuditLog {
         open(path)?;
         let (log, mut writer) = Self::new(path, QUEUED_MAX);
         let builder = thread::Builder::new().name("quorate-audit".into());
-        builder.spawn(move || while writer.step() {})?;
+        builder.spawn(move || while contain(|| writer.step()).unwrap_or(true) {})?;
         Ok(log)
     }
 

@@ -373,6 +373,7 @@ impl Narrator<'_> {
             Body::Proposals(_)
             | Body::ProposalsRejected { .. }
             | Body::Lag { .. }
+            | Body::Received { .. }
             | Body::Digest { .. } => {}
         }
     }

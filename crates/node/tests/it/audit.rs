@@ -1,0 +1,91 @@
+//! A test cluster notices a state machine that would diverge, and only such a one.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use quorate_node::StateMachine;
+use quorate_node::testing::Cluster;
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+/// Proposes some numbers, until the members stop.
+async fn exercise<M: StateMachine<Command = u64> + Default>() {
+    let cluster = Cluster::start(3, M::default).await;
+    let client = cluster.client();
+    for number in 0..30 {
+        if !matches!(timeout(Duration::from_secs(5), client.propose(number)).await, Ok(Ok(_))) {
+            break;
+        }
+    }
+}
+
+/// Hands out slots. Its snapshot omits the list of free slots, like a slab.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Slots {
+    count: u64,
+    #[serde(skip)]
+    free: Vec<u64>,
+}
+
+impl StateMachine for Slots {
+    type Command = u64;
+    type Reply = u64;
+
+    fn apply(&mut self, number: u64) -> u64 {
+        if number % 3 == 2 {
+            self.free.push(self.count);
+            return 0;
+        }
+        self.free.pop().unwrap_or_else(|| {
+            self.count += 1;
+            self.count
+        })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[should_panic(expected = "a copy that was restored from a snapshot has a different reply")]
+async fn a_state_that_behaves_differently_after_a_snapshot_fails_the_test() {
+    exercise::<Slots>().await;
+}
+
+/// Stores a value from outside, and never shows it in a reply.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Stamped(u64);
+
+impl StateMachine for Stamped {
+    type Command = u64;
+    type Reply = ();
+
+    fn apply(&mut self, _: u64) {
+        static CLOCK: AtomicU64 = AtomicU64::new(0);
+        self.0 = CLOCK.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+#[should_panic(expected = "the members would diverge")]
+async fn a_state_that_reads_a_clock_fails_the_test() {
+    exercise::<Stamped>().await;
+}
+
+/// A deterministic state whose encoding differs between members.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Groups(HashMap<u64, HashSet<u64>>);
+
+impl StateMachine for Groups {
+    type Command = u64;
+    type Reply = HashSet<u64>;
+
+    fn apply(&mut self, number: u64) -> HashSet<u64> {
+        let group = self.0.entry(number % 4).or_default();
+        group.insert(number);
+        group.clone()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn equal_states_with_different_encodings_pass() {
+    exercise::<Groups>().await;
+}

@@ -1,0 +1,74 @@
+//! The file of a backup that is being written.
+//!
+//! The data is written to `FILE.part`, which is synced and then renamed. `FILE` therefore never
+//! holds a partial backup.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use crate::cli::failure::Failure;
+
+/// A partial backup. Dropping it without [`Self::finish`] removes its file.
+#[derive(Debug)]
+pub(super) struct PartFile {
+    file: File,
+    part: PathBuf,
+    target: PathBuf,
+}
+
+impl PartFile {
+    /// Creates the partial file for `target`, which may exist only with `overwrites`.
+    pub(super) fn create(target: &Path, overwrites: bool) -> Result<Self, Failure> {
+        let shown = target.display();
+        if !overwrites && target.symlink_metadata().is_ok() {
+            return Err(Failure::new(format!(
+                "{shown} already exists; choose another name, or use --force to overwrite it"
+            )));
+        }
+
+        let name = target.file_name().map(ToOwned::to_owned);
+        let mut name =
+            name.ok_or_else(|| Failure::new(format!("{shown} does not end in a file name")))?;
+        name.push(".part");
+        let part = target.with_file_name(name);
+
+        // An existing file or link could be readable for other users.
+        fs::remove_file(&part).ok();
+        let file = File::options().write(true).create_new(true).mode(0o600).open(&part);
+        let file = file.map_err(|error| failure(&part, &error))?;
+        Ok(Self { file, part, target: target.to_owned() })
+    }
+
+    pub(super) const fn file(&self) -> &File {
+        &self.file
+    }
+
+    /// Describes a failed write.
+    pub(super) fn failure(&self, error: &io::Error) -> Failure {
+        failure(&self.part, error)
+    }
+
+    /// Makes the backup durable under its final name.
+    pub(super) fn finish(self) -> Result<(), Failure> {
+        let folder = self.target.parent().filter(|folder| !folder.as_os_str().is_empty());
+        let finish = || {
+            self.file.sync_all()?;
+            fs::rename(&self.part, &self.target)?;
+            File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
+        };
+        finish().map_err(|error| self.failure(&error))
+    }
+}
+
+impl Drop for PartFile {
+    fn drop(&mut self) {
+        // After a rename, the file no longer exists. After an error, that error matters more.
+        fs::remove_file(&self.part).ok();
+    }
+}
+
+fn failure(part: &Path, error: &io::Error) -> Failure {
+    Failure::new(format!("cannot write {}: {error}; check the path and the disk", part.display()))
+}

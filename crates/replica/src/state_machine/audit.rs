@@ -1,0 +1,132 @@
+//! The checks with which tests notice that members would diverge.
+//!
+//! A member applies each command twice: to its state, and to a *copy* that it has restored from a
+//! recent snapshot. The copy stands for a member that has restarted. It differs if `apply` is not
+//! deterministic, or if the snapshot omits something that `apply` uses.
+//!
+//! **Invariant.** Equal values never count as different, whatever their encodings. A [`Fingerprint`]
+//! ignores the order of elements. If a value's fingerprint still changes between round trips, its
+//! encoding is unstable, and a difference proves nothing.
+
+use quorate_raft::Index;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::fingerprint::Fingerprint;
+use super::typed::{StateMachine, decode};
+use crate::membership::version::Version;
+
+/// The size of the state that each command pays for. A larger state is copied less often.
+const BYTES_PER_COMMAND: usize = 1024;
+
+/// The number of round trips that must leave a fingerprint unchanged, before a difference counts.
+const ROUND_TRIPS: usize = 40;
+
+/// The observer of an [audited](super::typed::Typed::audited) state machine.
+pub trait Witness: Send + 'static {
+    /// Records the hash of the reply at `index`. Returns false if another member had another hash.
+    fn agrees(&mut self, _index: Index, _reply: u64) -> bool {
+        true
+    }
+
+    /// Receives the description of a divergence, just before the state machine panics with it.
+    fn on_divergence(&mut self, _description: &str) {}
+}
+
+/// The witness for a single state machine.
+impl Witness for () {}
+
+pub(super) struct Audit<M> {
+    witness: Box<dyn Witness>,
+    /// The restored copy, with the number of commands until the states are compared.
+    copy: Option<(M, usize)>,
+}
+
+impl<M: StateMachine> Audit<M> {
+    pub(super) fn new(witness: impl Witness) -> Self {
+        Self { witness: Box::new(witness), copy: None }
+    }
+
+    /// Discards the copy, because the state has changed without a command.
+    pub(super) fn discard_copy(&mut self) {
+        self.copy = None;
+    }
+
+    /// Applies a command to `machine` and to the copy, and panics if they differ.
+    pub(super) fn apply(
+        &mut self,
+        machine: &mut M,
+        version: Version,
+        index: Index,
+        command: impl Fn() -> M::Command,
+    ) -> M::Reply {
+        let copy = self.copy.take().or_else(|| restored_copy(machine, version));
+        let reply = machine.apply(command());
+
+        let fingerprint = fingerprint_of_reply(&reply);
+        let agrees = fingerprint.is_none_or(|Fingerprint(hash)| self.witness.agrees(index, hash));
+        if !agrees && is_stable(&reply) {
+            self.fail(index, "two members have different replies");
+        }
+
+        let Some((mut copy, commands_left)) = copy else { return reply };
+        let other = copy.apply(command());
+        if fingerprint_of_reply(&other) != fingerprint && is_stable(&reply) {
+            self.fail(index, "a copy that was restored from a snapshot has a different reply");
+        }
+        if 0 < commands_left {
+            self.copy = Some((copy, commands_left - 1));
+        } else if states_differ(machine, &copy) {
+            self.fail(index, "a copy that was restored from a snapshot has a different state");
+        }
+        reply
+    }
+
+    fn fail(&mut self, index: Index, finding: &str) -> ! {
+        let description = format!(
+            "the members would diverge: after the command at index {index}, {finding}. Either \
+             `apply` is not deterministic, or it uses something that the snapshot omits. Look for \
+             a clock, randomness, a loop over a HashMap, a skipped field, or a free list"
+        );
+        self.witness.on_divergence(&description);
+        panic!("{description}");
+    }
+}
+
+/// Returns a restored copy, with the number of commands to apply before the next one is made.
+fn restored_copy<M: StateMachine>(machine: &M, version: Version) -> Option<(M, usize)> {
+    let decode = M::decoder()?;
+    let snapshot = snapshot_of(machine)?;
+    let mut copy = decode(&snapshot).ok()?;
+    copy.set_version(version.machine);
+    Some((copy, snapshot.len() / BYTES_PER_COMMAND))
+}
+
+fn snapshot_of(machine: &impl StateMachine) -> Option<Vec<u8>> {
+    let mut bytes = Vec::new();
+    machine.snapshot()(&mut bytes).ok()?;
+    Some(bytes)
+}
+
+fn states_differ<M: StateMachine>(machine: &M, copy: &M) -> bool {
+    let plain = |state: &M| Fingerprint::of(&snapshot_of(state)?);
+    if plain(machine) == plain(copy) {
+        return false;
+    }
+
+    // A snapshot may contain values that a restore ignores, such as statistics.
+    let restored = |state: &M| plain(&M::decoder()?(&snapshot_of(state)?).ok()?);
+    let own = restored(machine);
+    own != restored(copy) && (0..ROUND_TRIPS).all(|_| restored(machine) == own)
+}
+
+fn fingerprint_of_reply(reply: &impl Serialize) -> Option<Fingerprint> {
+    Fingerprint::of(&rmp_serde::to_vec_named(reply).ok()?)
+}
+
+/// Returns whether all round trips of a reply keep its fingerprint.
+fn is_stable<R: Serialize + DeserializeOwned>(reply: &R) -> bool {
+    let Ok(bytes) = rmp_serde::to_vec_named(reply) else { return false };
+    let is_kept = |copy: R| fingerprint_of_reply(&copy) == Fingerprint::of(&bytes);
+    (0..ROUND_TRIPS).all(|_| decode(&bytes).is_ok_and(is_kept))
+}
