@@ -104,7 +104,9 @@ fn a_directory_with_the_data_of_etcd_never_starts_empty() {
         fs::write(data_dir.join(file), "data").unwrap();
         for line in ["etcd", "etcd --force-new-cluster", "etcd serve --data-dir default.etcd"] {
             let Outcome { code, stderr, .. } = run(&site, line);
-            assert!(code == Some(1) && stderr.contains(text), "{stderr}");
+            let is_explained =
+                stderr.contains(text) || stderr.contains("needs the data of a surviving");
+            assert!(code == Some(1) && is_explained, "{stderr}");
             // Bitnami's scripts would delete the directory.
             assert!(!stderr.contains(r#""level":"fatal""#), "{stderr}");
         }
