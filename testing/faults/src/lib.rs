@@ -9,6 +9,7 @@ pub mod scenario;
 mod check;
 mod cluster;
 mod failover;
+mod hosts;
 mod inject;
 mod load;
 mod report;
@@ -20,11 +21,11 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Result, ensure};
-use clap::{Parser, value_parser};
+use clap::{Parser, Subcommand, value_parser};
 use tokio::task::LocalSet;
 
 use crate::cluster::{binaries, disk, launch};
-use crate::report::{Skipped, Verdict};
+use crate::report::Skipped;
 use crate::schedule::{Kind, Step};
 
 const EXAMPLES: &str = "\
@@ -34,6 +35,7 @@ Examples:
   cargo xtask faults --kinds pause,isolate -- --lease-duration 200
   cargo xtask faults --upgrade --profile release
   cargo xtask faults --upgrade --binary old/quorate --upgrade-to new/quorate
+  cargo xtask faults hosts --etcd target/etcd/etcd
 
 Exit status: 0 passed, 1 failed, 2 could not run, 130 interrupted.";
 
@@ -42,7 +44,11 @@ Exit status: 0 passed, 1 failed, 2 could not run, 130 interrupted.";
 /// (docs/testing/fault-tests.md).
 #[derive(Debug, Parser)]
 #[command(bin_name = "cargo xtask faults", after_help = EXAMPLES)]
+#[command(args_conflicts_with_subcommands = true)]
 struct Options {
+    #[command(subcommand)]
+    command: Option<Command>,
+
     /// The quorate binary to test [default: builds this tree; with --upgrade, the last release]
     #[arg(long, value_name = "PATH")]
     binary: Option<PathBuf>,
@@ -108,6 +114,13 @@ struct Options {
     flags: Vec<String>,
 }
 
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Injects the faults of hosts and networks, with TLS, users and a backup. Prints the share of
+    /// successful requests, also for etcd (docs/testing/host-faults.md)
+    Hosts(hosts::Options),
+}
+
 /// The settings of a run, after this machine was examined.
 #[derive(Debug)]
 struct Plan {
@@ -129,6 +142,10 @@ pub fn main() -> ExitCode {
 }
 
 fn execute(options: Options) -> Result<ExitCode> {
+    if let Some(Command::Hosts(options)) = options.command {
+        return hosts::execute(options);
+    }
+
     let seed = options.seed.unwrap_or_else(|| fastrand::u64(..1_000_000_000));
     let members = options.members.into();
     let mut steps = schedule::faults(seed, options.faults.into(), &options.kinds, members);
@@ -156,11 +173,7 @@ fn execute(options: Options) -> Result<ExitCode> {
         true => writeln!(io::stdout().lock(), "{}", serde_json::to_string_pretty(&report)?)?,
         false => write!(io::stdout().lock(), "{report}")?,
     }
-    Ok(match report.verdict {
-        Verdict::Passed => ExitCode::SUCCESS,
-        Verdict::Failed => ExitCode::FAILURE,
-        Verdict::Interrupted => ExitCode::from(130),
-    })
+    Ok(report.verdict.exit_code())
 }
 
 /// Removes the faults that this machine cannot inject, and returns the reasons.

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::io::{self, Write};
 use std::path::PathBuf;
+use std::process::ExitCode;
 
 use serde::Serialize;
 
@@ -67,6 +68,26 @@ pub(crate) struct Totals {
     pub(crate) watch_events: usize,
 }
 
+impl Verdict {
+    pub(crate) fn exit_code(self) -> ExitCode {
+        match self {
+            Self::Passed => ExitCode::SUCCESS,
+            Self::Failed => ExitCode::FAILURE,
+            Self::Interrupted => ExitCode::from(130),
+        }
+    }
+}
+
+impl fmt::Display for Verdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Passed => "passed",
+            Self::Failed => "FAILED",
+            Self::Interrupted => "was interrupted",
+        })
+    }
+}
+
 impl fmt::Display for Skipped {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "SKIPPED {}: {}", self.name, self.reason)
@@ -75,12 +96,7 @@ impl fmt::Display for Skipped {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { seed, seconds, totals, .. } = self;
-        let verdict = match self.verdict {
-            Verdict::Passed => "passed",
-            Verdict::Failed => "FAILED",
-            Verdict::Interrupted => "was interrupted",
-        };
+        let Self { verdict, seed, seconds, totals, .. } = self;
         writeln!(f, "seed {seed} {verdict} after {} steps in {seconds:.1} s", self.steps.len())?;
         writeln!(
             f,

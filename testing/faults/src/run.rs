@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::Plan;
 use crate::cluster::{Cluster, name};
 use crate::load::history::Ack;
-use crate::load::services::Counts;
+use crate::load::services::{Counts, Topics};
 use crate::load::{Credentials, Load};
 use crate::report::{Completed, Report, Verdict, progress};
 use crate::schedule::Step;
@@ -33,10 +33,7 @@ pub(crate) struct Run<'a> {
 
 /// Runs a plan. Only the directory of a failed run remains afterwards.
 pub(crate) async fn run(plan: &Plan) -> Result<Report> {
-    let kinds = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
-    let mut signals = kinds.map(signal).into_iter().collect::<Result<Vec<_>, _>>()?;
-    let interrupted =
-        futures_util::future::select_all(signals.iter_mut().map(|it| Box::pin(it.recv())));
+    let interrupted = interrupted()?;
     let mut directory = tempfile::Builder::new().prefix("quorate-faults-").tempdir()?;
     let cluster = Cluster::new(plan, directory.path()).await?;
     let ports: Vec<_> = cluster.members.iter().map(|member| member.client_port).collect();
@@ -49,7 +46,7 @@ pub(crate) async fn run(plan: &Plan) -> Result<Report> {
         failures = run.run_and_check() => {
             (if failures.is_empty() { Verdict::Passed } else { Verdict::Failed }, failures)
         }
-        _ = interrupted => (Verdict::Interrupted, Vec::new()),
+        () = interrupted => (Verdict::Interrupted, Vec::new()),
     };
     let report = Report {
         verdict,
@@ -73,6 +70,15 @@ pub(crate) async fn run(plan: &Plan) -> Result<Report> {
         }
     }
     Ok(report)
+}
+
+/// Returns a future that ends at the next signal to stop this program.
+pub(crate) fn interrupted() -> Result<impl Future<Output = ()>> {
+    let kinds = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
+    let mut signals = kinds.map(signal).into_iter().collect::<Result<Vec<_>, _>>()?;
+    Ok(async move {
+        futures_util::future::select_all(signals.iter_mut().map(|it| Box::pin(it.recv()))).await;
+    })
 }
 
 impl Run<'_> {
@@ -102,7 +108,7 @@ impl Run<'_> {
         let mut clients = self.load.start_clients(&mut random, plan.options.rate);
         let mut watchers = self.load.start_watchers(&mut random);
         if plan.options.upgrade {
-            self.load.start_services(&mut clients);
+            self.load.start_services(&mut clients, Topics::Used);
         }
         self.recover().await.context("the cluster did not start")?;
         self.run_steps(steps).await?;

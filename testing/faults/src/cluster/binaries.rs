@@ -18,7 +18,7 @@ const COMMIT_LEN: usize = 40;
 
 /// Returns the binary that the members start with, followed by that of an upgrade.
 pub(crate) fn prepare(options: &Options) -> Result<Vec<PathBuf>> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let root = root();
     let (cache, profile) = (root.join("target/upgrade"), &options.profile);
     let mut binaries = vec![match &options.binary {
         Some(binary) => binary.clone(),
@@ -33,11 +33,27 @@ pub(crate) fn prepare(options: &Options) -> Result<Vec<PathBuf>> {
         next.args(["--features=quorate/next-release", "--target-dir"]).arg(cache.join("next"));
         binaries.push(options.upgrade_to.clone().map_or_else(|| build(&mut next), Ok)?);
     }
-    for binary in &binaries {
-        launch::execute(Command::new(binary).arg("--version"))
-            .with_context(|| format!("cannot run {}; pass a quorate binary", binary.display()))?;
-    }
+    binaries.iter().try_for_each(|binary| check(binary))?;
     Ok(binaries)
+}
+
+/// Returns `binary`, or else a build of this tree.
+pub(crate) fn given_or_built(binary: Option<&Path>) -> Result<PathBuf> {
+    let binary = match binary {
+        Some(binary) => binary.to_owned(),
+        None => build(&mut cargo(&root(), "dev"))?,
+    };
+    check(&binary)?;
+    Ok(binary)
+}
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+}
+
+fn check(binary: &Path) -> Result<()> {
+    launch::execute(Command::new(binary).arg("--version"))
+        .with_context(|| format!("cannot run {}; pass a quorate binary", binary.display()))
 }
 
 /// Returns a directory in `cache` with the sources of the newest release in the changelog.

@@ -1,16 +1,18 @@
 //! Disks that are full, slow, hung or failing.
 //!
 //! A full disk is a small tmpfs. It is mounted in a private namespace, which the kernel removes
-//! with its last process. strace delays or fails the system calls of a running member.
+//! with its last process. A disk that can lose its power is an image with ext4.
+//! strace delays or fails the system calls of a running member.
 
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use quorate_cluster::process::Process;
-use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use rustix::fs::{FallocateFlags, fallocate, major, stat, statvfs};
 use rustix::io::Errno;
 use rustix::process::Pid;
 
@@ -19,8 +21,20 @@ use super::launch::{self, execute};
 /// The variable that is set after this program has entered its own mount namespace.
 const IN_NAMESPACE: &str = "QUORATE_FAULTS_IN_NAMESPACE";
 
-/// The arguments of `mount`. The size leaves space for several log segments and checkpoints.
-const TMPFS: [&str; 5] = ["-t", "tmpfs", "-o", "size=256m", "tmpfs"];
+/// The arguments of `mount` for a tmpfs.
+const TMPFS: [&str; 3] = ["-t", "tmpfs", "tmpfs"];
+
+/// The system calls that a slow disk delays.
+pub(crate) const SYNCS: &str = "fdatasync,fsync";
+
+/// The system calls that a hung disk blocks.
+pub(crate) const WRITES: &str = "fdatasync,fsync,pwrite64,fallocate";
+
+/// The delay of a hung disk. It is longer than any step.
+pub(crate) const HANG: Duration = Duration::from_hours(1);
+
+/// The major number of Linux's loop devices.
+const LOOP_DEVICES: u32 = 7;
 
 /// Restarts this program in a private mount namespace, unless it already has one.
 pub(crate) fn enter_namespace() -> Result<()> {
@@ -43,14 +57,53 @@ pub(crate) fn check_strace() -> Result<()> {
         .context("cannot trace a process; install strace, and allow ptrace in a container")
 }
 
+/// Checks that a volume can lose its power. This program must have its own mount namespace.
+pub(crate) fn check_power_loss() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let path = directory.path().join("probe");
+    fs::create_dir(&path)?;
+
+    let cut = Volume::mount_image(&path, 16).and_then(|volume| volume.cut_power());
+    cut.context("cannot cut the power of a disk; install e2fsprogs and xfsprogs, and run as root")
+}
+
 /// A small file system, which is unmounted on drop.
 #[derive(Debug)]
 pub(crate) struct Volume(PathBuf);
 
 impl Volume {
-    pub(crate) fn mount(path: &Path) -> Result<Self> {
-        execute(Command::new("mount").args(TMPFS).arg(path))?;
+    pub(crate) fn mount(path: &Path, megabytes: u64) -> Result<Self> {
+        let size = format!("size={megabytes}m");
+        execute(Command::new("mount").args(["-o", &size]).args(TMPFS).arg(path))?;
         Ok(Self(path.to_owned()))
+    }
+
+    /// Mounts a new ext4, whose image is a file beside `path`.
+    pub(crate) fn mount_image(path: &Path, megabytes: u64) -> Result<Self> {
+        let image = path.with_extension("img");
+        File::create(&image)?.set_len(megabytes << 20)?;
+        execute(Command::new("mkfs.ext4").args(["-q", "-m", "0", "-b", "4096"]).arg(&image))?;
+
+        execute(Command::new("mount").args(["-o", "loop"]).arg(image).arg(path))?;
+        Ok(Self(path.to_owned()))
+    }
+
+    /// Shuts an image down, and writes neither its cached data nor its journal.
+    pub(crate) fn cut_power(&self) -> Result<()> {
+        // Without its mount, the path would belong to a file system of this machine.
+        let (own, parent) = (stat(&self.0)?.st_dev, stat(self.0.join(".."))?.st_dev);
+        ensure!(major(own) == LOOP_DEVICES && own != parent, "{self:?} is no mounted image");
+
+        execute(Command::new("xfs_io").args(["-x", "-c", "shutdown"]).arg(&self.0))?;
+        ensure!(File::create(self.0.join("probe")).is_err(), "{self:?} still accepts writes");
+        Ok(())
+    }
+
+    /// Mounts an image again after [`Self::cut_power`]. No process may use it.
+    pub(crate) fn restore_power(&self) -> Result<()> {
+        execute(Command::new("umount").arg(&self.0))?;
+        let image = self.0.with_extension("img");
+        execute(Command::new("mount").args(["-o", "loop"]).arg(image).arg(&self.0))
     }
 
     /// Allocates all free space.

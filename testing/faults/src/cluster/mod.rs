@@ -45,6 +45,9 @@ const UPGRADE_SETTINGS: [(&str, &str); 3] = [
 /// The warning about digests that differ. Without a majority for one of them, no member stops.
 const STATES_DIFFER: &str = "the members' states differ";
 
+/// The size of a volume. It leaves space for several log segments and checkpoints.
+const VOLUME_MB: u64 = 256;
+
 /// The number of log lines in an error message.
 const EXCERPT_LINES: usize = 4;
 
@@ -56,6 +59,18 @@ pub(crate) fn name(member: usize) -> String {
 /// Returns the URL of a local port.
 pub(crate) fn url(port: u16) -> String {
     format!("http://127.0.0.1:{port}")
+}
+
+/// Returns the last lines of a log, as the end of an error message.
+pub(crate) fn excerpt(log: &Path) -> String {
+    let log = fs::read(log).unwrap_or_default();
+    let log = String::from_utf8_lossy(&log);
+
+    // Every fault causes slow requests, so these lines explain nothing.
+    let is_telling = |line: &&str| !line.is_empty() && !line.contains("slow request");
+    let lines: Vec<_> = log.lines().filter(is_telling).collect();
+    let last = &lines[lines.len().saturating_sub(EXCERPT_LINES)..];
+    format!("; its log ends with:\n{}", last.join("\n"))
 }
 
 /// All members. Dropping the cluster ends its processes and mounts.
@@ -83,7 +98,9 @@ impl Cluster {
             member.peer_listener_port = ports::free();
             proxies.spawn_local(network.clone().serve(listener, index, member.peer_listener_port));
             fs::create_dir(&member.data_dir)?;
-            volumes.extend(has_volumes.then(|| Volume::mount(&member.data_dir)).transpose()?);
+            if has_volumes {
+                volumes.push(Volume::mount(&member.data_dir, VOLUME_MB)?);
+            }
             member.data_dir.push("data");
             member.server = Server::Quorate(plan.binaries[0].clone());
             member.timing = None;
@@ -166,12 +183,7 @@ impl Cluster {
 
     /// Returns the last lines of a log, as the end of an error message.
     pub(crate) fn excerpt(&self, member: usize) -> String {
-        let log = fs::read(self.log(member)).unwrap_or_default();
-        let log = String::from_utf8_lossy(&log);
-        // Every fault causes slow requests, so these lines explain nothing.
-        let lines: Vec<_> = log.lines().filter(|line| !line.contains("slow request")).collect();
-        let last = &lines[lines.len().saturating_sub(EXCERPT_LINES)..];
-        format!("; its log ends with:\n{}", last.join("\n"))
+        excerpt(&self.log(member))
     }
 
     /// Returns the newest segment of the Raft log.

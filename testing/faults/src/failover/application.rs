@@ -20,6 +20,7 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::v3lockpb::lock_client::LockClient;
 use quorate_proto::v3lockpb::{LockRequest, UnlockRequest};
+use quorate_tls::Connector;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -27,6 +28,7 @@ use tonic::{Status, Streaming};
 
 use super::client::{Client, RETRY_DELAY, Retry, is_unavailable};
 use crate::check::failover::{Activity, Call};
+use crate::cluster::url;
 
 /// The time between two calls of an activity.
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -67,10 +69,11 @@ impl Application {
         key: Bytes,
         tasks: &mut JoinSet<()>,
     ) -> Rc<Self> {
+        let urls: Vec<_> = ports.iter().copied().map(url).collect();
         let application = Rc::new(Self {
             calls: RefCell::default(),
             wrong: RefCell::default(),
-            client: Client::start(ports, tasks),
+            client: Client::start(&urls, &Connector::new(None), tasks),
             begun: Instant::now(),
             key,
             progress: watch::Sender::new(Progress {

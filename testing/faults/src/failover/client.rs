@@ -7,21 +7,18 @@ use std::cell::{Cell, RefCell};
 use std::error::Error;
 use std::future::ready;
 use std::io;
-use std::net::Ipv4Addr;
 use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
-use tokio::net::TcpStream;
+use quorate_tls::Connector;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-use tonic::transport::Channel;
+use tonic::transport::{Channel, Uri};
 use tonic::{Code, ConnectError, Status};
-
-use crate::cluster::url;
 
 /// The first delay after a failed connection attempt, and its growth. These are gRPC's defaults.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
@@ -39,7 +36,7 @@ const GOAWAY: u8 = 7;
 
 /// The errors after which a call is repeated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Retry {
+pub(crate) enum Retry {
     /// Those that prove that the member has not received the call. Writes use this policy.
     Unsent,
     /// Also `Unavailable`. Reads use this policy.
@@ -47,7 +44,7 @@ pub(super) enum Retry {
 }
 
 #[derive(Debug)]
-pub(super) struct Client {
+pub(crate) struct Client {
     /// The connection to each member, while it is up.
     channels: RefCell<Vec<Option<Channel>>>,
     connected: Notify,
@@ -63,19 +60,27 @@ enum State {
 }
 
 impl Client {
-    /// Returns a client that connects to the local `ports` until `tasks` is dropped.
-    pub(super) fn start(ports: &[u16], tasks: &mut JoinSet<()>) -> Rc<Self> {
-        let channels = RefCell::new(vec![None; ports.len()]);
+    /// Returns a client that connects to `urls` until `tasks` is dropped.
+    pub(crate) fn start(
+        urls: &[String],
+        connector: &Connector,
+        tasks: &mut JoinSet<()>,
+    ) -> Rc<Self> {
+        let channels = RefCell::new(vec![None; urls.len()]);
         let client = Rc::new(Self { channels, connected: Notify::new(), next: Cell::new(0) });
-        for (member, port) in ports.iter().enumerate() {
-            tasks.spawn_local(client.clone().stay_connected(member, *port));
+        for (member, url) in urls.iter().enumerate() {
+            tasks.spawn_local(client.clone().stay_connected(
+                member,
+                url.clone(),
+                connector.clone(),
+            ));
         }
         client
     }
 
     /// Waits until the connection to `member` is up. Without a member, returns the next connection
     /// that is up.
-    pub(super) async fn pick(&self, member: Option<usize>) -> Channel {
+    pub(crate) async fn pick(&self, member: Option<usize>) -> Channel {
         loop {
             let channel = match member {
                 Some(member) => self.channels.borrow()[member].clone(),
@@ -89,7 +94,7 @@ impl Client {
     }
 
     /// Makes a call, without a deadline. Only the first attempt goes to the member `first`.
-    pub(super) async fn call<T>(
+    pub(crate) async fn call<T>(
         &self,
         retry: Retry,
         mut first: Option<usize>,
@@ -114,10 +119,10 @@ impl Client {
         channels[member].clone()
     }
 
-    async fn stay_connected(self: Rc<Self>, member: usize, port: u16) {
+    async fn stay_connected(self: Rc<Self>, member: usize, url: String, connector: Connector) {
         let mut delay = RECONNECT_DELAY;
         loop {
-            let Ok((channel, mut state)) = connect(port).await else {
+            let Ok((channel, mut state)) = connect(&url, &connector).await else {
                 sleep(delay).await;
                 delay = delay.mul_f32(RECONNECT_GROWTH);
                 continue;
@@ -150,16 +155,16 @@ fn is_unsent(status: &Status) -> bool {
 }
 
 /// Opens one connection, and waits for the member's settings. The channel never reconnects.
-async fn connect(port: u16) -> Result<(Channel, watch::Receiver<State>)> {
-    let socket = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
-    socket.set_nodelay(true)?;
+async fn connect(url: &str, connector: &Connector) -> Result<(Channel, watch::Receiver<State>)> {
+    let uri: Uri = url.parse()?;
+    let socket = connector.connect(uri.clone()).await?;
     let (near, far) = tokio::io::duplex(1 << 16);
     let (sender, mut state) = watch::channel(State::Connecting);
     tokio::spawn(relay(socket, far, sender));
     let mut near = Some(TokioIo::new(near));
     let closed = || io::Error::from(io::ErrorKind::NotConnected);
     let connector = tower::service_fn(move |_| ready(near.take().ok_or_else(closed)));
-    let channel = Channel::from_shared(url(port))?.connect_with_connector(connector).await?;
+    let channel = Channel::builder(uri).connect_with_connector(connector).await?;
     let first = *state.wait_for(|state| *state != State::Connecting).await?;
     ensure!(first == State::Up, "the member refused the connection");
     Ok((channel, state))
@@ -168,11 +173,11 @@ async fn connect(port: u16) -> Result<(Channel, watch::Receiver<State>)> {
 /// Passes the bytes of a connection on, and reports its state. A channel would reveal a GOAWAY
 /// frame only by failing the next call.
 async fn relay(
-    mut socket: TcpStream,
+    socket: impl AsyncRead + AsyncWrite,
     channel: DuplexStream,
     state: watch::Sender<State>,
 ) -> io::Result<()> {
-    let (mut from_member, mut to_member) = socket.split();
+    let (mut from_member, mut to_member) = tokio::io::split(socket);
     let (mut from_channel, mut to_channel) = tokio::io::split(channel);
     let receive = async {
         loop {
@@ -197,7 +202,9 @@ async fn relay(
 
 #[cfg(test)]
 mod tests {
-    use tokio::net::TcpListener;
+    use std::net::Ipv4Addr;
+
+    use tokio::net::{TcpListener, TcpStream};
     use tokio::task::{LocalSet, yield_now};
 
     use super::*;
@@ -219,9 +226,9 @@ mod tests {
             for _ in 0..3 {
                 listeners.push(TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap());
             }
-            let ports: Vec<_> =
-                listeners.iter().map(|it| it.local_addr().unwrap().port()).collect();
-            let client = Client::start(&ports, &mut tasks);
+            let url = |it: &TcpListener| format!("http://{}", it.local_addr().unwrap());
+            let urls: Vec<_> = listeners.iter().map(url).collect();
+            let client = Client::start(&urls, &Connector::new(None), &mut tasks);
             for (member, listener) in listeners.iter().enumerate() {
                 sockets.push(listener.accept().await.unwrap().0);
                 sockets[member].write_all(&SETTINGS_FRAME).await.unwrap();

@@ -5,7 +5,7 @@
 //! cannot explain.
 
 mod application;
-mod client;
+pub(crate) mod client;
 
 use std::fmt::Write;
 use std::fs;

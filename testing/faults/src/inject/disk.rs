@@ -7,16 +7,10 @@ use rustix::process::Signal;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::{Active, SYNCS};
-use crate::cluster::disk::{Tracer, Volume};
+use super::Active;
+use crate::cluster::disk::{HANG, SYNCS, Tracer, Volume, WRITES};
 use crate::run::Run;
 use crate::schedule::Kind;
-
-/// The system calls that a hung disk blocks.
-const WRITES: &str = "fdatasync,fsync,pwrite64,fallocate";
-
-/// The delay of a hung disk. It is longer than any step.
-const HANG: Duration = Duration::from_hours(1);
 
 /// The time between two requests that fill the log.
 const PAD_INTERVAL: Duration = Duration::from_millis(10);

@@ -17,7 +17,7 @@ use quorate_cluster::process::Process;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
 
-use crate::cluster::disk::Tracer;
+use crate::cluster::disk::{SYNCS, Tracer};
 use crate::cluster::launch::is_stopped;
 use crate::cluster::name;
 use crate::cluster::network::Condition;
@@ -25,7 +25,6 @@ use crate::load::history::Ack;
 use crate::run::Run;
 use crate::schedule::{Fault, Kind};
 
-const SYNCS: &str = "fdatasync,fsync";
 const SNAPSHOTS_INSTALLED: &str = "quorate_snapshots_installed_total";
 
 /// The time for which a slow process runs between two stops.

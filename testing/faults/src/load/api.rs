@@ -55,8 +55,8 @@ impl Interceptor for Credentials {
 }
 
 /// Returns a connection to a local port, which opens on demand.
-pub(super) fn connect(port: u16, credentials: Credentials) -> anyhow::Result<Connection> {
-    Ok(Connection::new(Channel::from_shared(url(port))?.connect_lazy(), credentials))
+pub(super) fn connect(port: u16) -> anyhow::Result<Channel> {
+    Ok(Channel::from_shared(url(port))?.connect_lazy())
 }
 
 /// Returns true for an answer to a request, as opposed to the effect of a fault.
@@ -238,7 +238,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_request_without_effect_is_rejected() {
-        let closed = connect(quorate_cluster::ports::free(), Credentials::Anonymous).unwrap();
+        let closed = connect(quorate_cluster::ports::free()).unwrap();
+        let closed = Connection::new(closed, Credentials::Anonymous);
         let unsent = send(closed, &Request::Put { key: 0, value: 1 }).await;
         assert!(matches!(unsent, Err(Failure::Rejected(_))), "{unsent:?}");
         assert!(matches!(Status::resource_exhausted(NO_SPACE).into(), Failure::Rejected(_)));

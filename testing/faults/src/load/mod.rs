@@ -23,11 +23,12 @@ use quorate_sim::history::{Key, Request, Response};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
+use tonic::transport::Channel;
 
 use self::api::{Connection, Failure};
 pub(crate) use self::api::{Credentials, ROOT_PASSWORD};
 use self::history::{Ack, History};
-use self::services::Services;
+use self::services::{Services, Topics};
 use crate::check::{self, DELETED_KEYS, KEYS, Stream};
 
 /// The time after which a client abandons a request.
@@ -57,15 +58,24 @@ pub(crate) struct Load {
 
 impl Load {
     pub(crate) fn new(ports: &[u16], credentials: Credentials) -> Result<Rc<Self>> {
-        let connections = ports.iter().map(|port| api::connect(*port, credentials));
-        Ok(Rc::new(Self {
-            history: RefCell::new(History::new(ports.len())),
+        let channels = ports.iter().map(|port| api::connect(*port)).collect::<Result<Vec<_>>>()?;
+        Ok(Self::over(channels.into_iter(), credentials))
+    }
+
+    /// Returns the clients of the members behind `channels`.
+    pub(crate) fn over(
+        channels: impl Iterator<Item = Channel>,
+        credentials: Credentials,
+    ) -> Rc<Self> {
+        let connections: Vec<_> = channels.map(|it| Connection::new(it, credentials)).collect();
+        Rc::new(Self {
+            history: RefCell::new(History::new(connections.len())),
             services: Services::default(),
-            connections: connections.collect::<Result<_>>()?,
+            connections,
             begun: Instant::now(),
             resolved: Cell::new(1),
             modified: RefCell::default(),
-        }))
+        })
     }
 
     /// Starts `rate` requests per second. They stop when the result is dropped.
@@ -92,8 +102,8 @@ impl Load {
     }
 
     /// Adds the clients of leases, topics, sessions and users to `tasks`.
-    pub(crate) fn start_services(self: &Rc<Self>, tasks: &mut JoinSet<()>) {
-        tasks.spawn_local(self.clone().use_services());
+    pub(crate) fn start_services(self: &Rc<Self>, tasks: &mut JoinSet<()>, topics: Topics) {
+        tasks.spawn_local(self.clone().use_services(topics));
     }
 
     pub(crate) const fn members(&self) -> usize {

@@ -49,6 +49,13 @@ const USERS: u64 = 10;
 /// The name of the topic, of the role, and of the key that the role may read.
 const NAME: &str = "services";
 
+/// Whether the server has topics. etcd has none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Topics {
+    Used,
+    Absent,
+}
+
 /// The results of these clients.
 #[derive(Debug, Default)]
 pub(crate) struct Services {
@@ -74,11 +81,16 @@ impl Services {
 
 impl Load {
     /// Runs the clients until one of them fails.
-    pub(super) async fn use_services(self: Rc<Self>) {
+    pub(super) async fn use_services(self: Rc<Self>, topics: Topics) {
         let leases = try_join_all(TTLS.map(|ttl| self.use_leases(ttl)));
         let result = tokio::try_join!(
             async { leases.await.context("the check of the leases failed") },
-            async { self.use_topic().await.context("the check of the topic failed") },
+            async {
+                match topics {
+                    Topics::Used => self.use_topic().await.context("the check of the topic failed"),
+                    Topics::Absent => Ok(()),
+                }
+            },
             async { self.use_users().await.context("the check of the users failed") },
         );
         self.services.failure.replace(result.err().map(|error| format!("{error:#}")));
