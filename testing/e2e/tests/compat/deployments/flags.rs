@@ -180,8 +180,12 @@ fn the_log_is_appended_to_every_output() {
     let site = Site::quorate();
     for (flags, is_json) in [("", true), ("--log-format console", false)] {
         let line = format!("etcd --log-outputs etcd.log,stdout {flags}");
-        let member = site.start("host", &line, &DEFAULT_URLS);
+        let mut member = site.start("host", &line, &DEFAULT_URLS);
         assert_eq!(member.stdout.wait_for(READY).starts_with('{'), is_json);
+
+        // Each output has its own queue, which a clean stop empties.
+        member.signal(rustix::process::Signal::TERM);
+        member.wait(quorate_cluster::process::WAIT_MAX);
         assert_eq!(member.stderr.text(), "");
     }
     let log = fs::read_to_string(site.home("host").join("etcd.log")).unwrap();
