@@ -11,7 +11,7 @@ const ANY_CHECKER: &str = "any";
 const EARLY_CHECKERS: [&str; 2] = ["promise", "steady state"];
 
 /// The simulator's checkers, which a header may name.
-const CHECKERS: [&str; 24] = [
+const CHECKERS: [&str; 26] = [
     ANY_CHECKER,
     "election safety",
     "leader append-only",
@@ -25,6 +25,8 @@ const CHECKERS: [&str; 24] = [
     "disk equals memory",
     "linearizability",
     "at most once",
+    "abandonment",
+    "readiness",
     "workload",
     "watch",
     "lease",
