@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use quorate_client::{PutOptions, RangeOptions};
 use quorate_cluster::clients::metrics::{Page, page_where};
-use quorate_cluster::process::{WAIT_MAX, run_command};
+use quorate_cluster::process::{Process, WAIT_MAX};
 use quorate_cluster::programs::require;
 use quorate_cluster::{Cluster, Member};
 use serde_json::{Value, json};
@@ -163,8 +163,13 @@ impl Promtool {
         std::fs::write(directory.path().join("alerts.yml"), ALERTS).unwrap();
         std::fs::write(directory.path().join("test.yml"), format!("{file:#}")).unwrap();
         let mut command = Command::new(&self.0);
-        let outcome =
-            run_command(command.args(["test", "rules"]).arg(directory.path().join("test.yml")));
-        if outcome.code == Some(0) { Ok(()) } else { Err(outcome.stdout + &outcome.stderr) }
+        command.args(["test", "rules"]).arg(directory.path().join("test.yml"));
+
+        // The evaluation needs about ten seconds of a processor, so it is no short command.
+        let mut promtool = Process::spawn(&mut command);
+        match promtool.wait(3 * WAIT_MAX).success() {
+            true => Ok(()),
+            false => Err(promtool.stdout.text() + &promtool.stderr.text()),
+        }
     }
 }
