@@ -37,7 +37,7 @@ const ARROWS: [(&str, &[&str]); 26] = [
     ("embedding", &[]),
     ("cluster", &["client", "proto", "tls"]),
     ("playground", &["sim"]),
-    ("faults", &["sim", "proto", "cluster"]),
+    ("faults", &["sim", "proto", "cluster", "tls"]),
 ];
 
 /// The crates that may depend on an asynchronous runtime.

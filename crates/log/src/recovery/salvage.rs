@@ -34,7 +34,7 @@ impl<D: Disk> Salvage<D> {
         lock(disk)
     }
 
-    /// Returns the identity of a directory. If its file is damaged or missing, a segment has a copy.
+    /// Returns the identity of a directory. If its file is unusable, a segment has a copy.
     ///
     /// # Errors
     /// Fails if the disk fails, or if only damaged copies exist.

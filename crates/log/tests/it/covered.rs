@@ -25,7 +25,7 @@ fn closed_log() -> (MemDisk, Contents) {
     (disk, held)
 }
 
-/// Returns copies of a disk with one flipped bit each, and the place of that bit.
+/// Returns copies of a disk with one flipped bit each, and the position of that bit.
 fn damaged_copies(disk: &MemDisk) -> impl Iterator<Item = (MemDisk, String)> {
     segments(disk).into_iter().flat_map(move |name| {
         let intact = disk.content(&name).unwrap();
@@ -48,24 +48,24 @@ fn a_log_opens_after_its_snapshot_with_all_later_entries_or_not_at_all() {
     let first = segments(&disk).remove(0);
 
     let mut refused = 0;
-    for (damaged, place) in
+    for (damaged, position) in
         damaged_copies(&disk).filter(|(damaged, _)| open(&copy(damaged)).is_err())
     {
         let Some(mut log) = open_after(&damaged) else {
-            assert!(!place.starts_with(&first), "{place} is covered");
+            assert!(!position.starts_with(&first), "{position} is covered");
             refused += 1;
             continue;
         };
         let found = Contents::of(&log, u64::MAX).compacted_to(COVERED).unwrap();
-        assert!(found.entries == held.entries, "{place}: entries went missing");
-        assert_eq!(found.hard_state.term, held.hard_state.term, "{place}");
+        assert!(found.entries == held.entries, "{position}: entries went missing");
+        assert_eq!(found.hard_state.term, held.hard_state.term, "{position}");
 
         // The damage stays on the disk, so the next start must get past it again.
         log.append(Some(state(4, 1)), &[block(37, 4, 1, 10, 99)]);
         assert!(sync(&mut log));
         drop(log);
         let reopened = open(&damaged).ok().map(|(log, _)| log).or_else(|| open_after(&damaged));
-        assert_eq!(reopened.map(|log| log.last().index), Some(Index::new(37)), "{place}");
+        assert_eq!(reopened.map(|log| log.last().index), Some(Index::new(37)), "{position}");
     }
     assert!(50 < refused, "only {refused} copies were refused");
 }
@@ -76,7 +76,7 @@ fn a_salvage_changes_nothing_and_reports_every_loss() {
     let files =
         |disk: &MemDisk| Vec::from_iter(disk.list().unwrap().iter().map(|it| disk.content(it)));
 
-    for (damaged, place) in damaged_copies(&disk) {
+    for (damaged, position) in damaged_copies(&disk) {
         let before = files(&damaged);
         let salvage = Salvage::open(damaged.clone(), IDENTITY, COVERED).unwrap();
         let blocks: Vec<_> = salvage.read().map_while(Result::ok).flatten().collect();
@@ -84,8 +84,8 @@ fn a_salvage_changes_nothing_and_reports_every_loss() {
         let found: Vec<_> = entries.map(|entry| (entry.id, entry.body.to_vec())).collect();
 
         let expected = held.entries.iter().map(|(id, .., body)| (*id, body.clone()));
-        assert!(expected.take(found.len()).eq(found.iter().cloned()), "{place}");
-        assert!(found.len() == held.entries.len() || salvage.damage.is_some(), "{place}");
-        assert!(files(&damaged) == before, "{place}");
+        assert!(expected.take(found.len()).eq(found.iter().cloned()), "{position}");
+        assert!(found.len() == held.entries.len() || salvage.damage.is_some(), "{position}");
+        assert!(files(&damaged) == before, "{position}");
     }
 }

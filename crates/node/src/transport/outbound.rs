@@ -118,17 +118,21 @@ impl<M: Machine> Link<M> {
             tracing::info!(peer = %self.state.name(), "{}", log_texts::CONNECTED);
             if invitation.is_some() && self.local.dialer.has_tls() {
                 let peer = self.state.name();
-                tracing::warn!(%peer, "a peer's URL selects clear text, so it needs no certificate");
+                tracing::warn!(
+                    %peer,
+                    "a peer's URL selects clear text, so it needs no certificate"
+                );
             }
 
             let greeting = streams.replies.control.greeting;
             let ByClass { control, data } = &streams.requests;
             let (control, data) = (control.channel.clone(), data.channel.clone());
+            let offer = |channel, class| self.offer_tunnels(&url, greeting, channel, class);
             let ended = tokio::select! {
                 biased;
                 ended = self.serve(streams) => ended,
-                never = self.offer_tunnels(&url, greeting, control, ConnectionClass::Control) => match never {},
-                never = self.offer_tunnels(&url, greeting, data, ConnectionClass::Data) => match never {},
+                never = offer(control, ConnectionClass::Control) => match never {},
+                never = offer(data, ConnectionClass::Data) => match never {},
             };
 
             drop(invitation);

@@ -1,9 +1,11 @@
 //! A test cluster notices a state machine that would diverge, and only such a one.
 
 use std::collections::{HashMap, HashSet};
+use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use quorate_node::StateMachine;
 use quorate_node::testing::Cluster;
 use serde::{Deserialize, Serialize};
@@ -18,6 +20,12 @@ async fn exercise<M: StateMachine<Command = u64> + Default>() {
             break;
         }
     }
+}
+
+/// Returns the message with which [`exercise`] fails its test.
+async fn failure_of<M: StateMachine<Command = u64> + Default>() -> String {
+    let outcome = AssertUnwindSafe(exercise::<M>()).catch_unwind().await;
+    *outcome.expect_err("the test fails").downcast().expect("the panic has a text")
 }
 
 /// Hands out slots. Its snapshot omits the list of free slots, like a slab.
@@ -45,9 +53,9 @@ impl StateMachine for Slots {
 }
 
 #[tokio::test(start_paused = true)]
-#[should_panic(expected = "a copy that was restored from a snapshot has a different reply")]
 async fn a_state_that_behaves_differently_after_a_snapshot_fails_the_test() {
-    exercise::<Slots>().await;
+    let failure = failure_of::<Slots>().await;
+    assert!(failure.contains("restored from a snapshot has a different reply"), "{failure}");
 }
 
 /// Stores a value from outside, and never shows it in a reply.
@@ -65,9 +73,9 @@ impl StateMachine for Stamped {
 }
 
 #[tokio::test(start_paused = true)]
-#[should_panic(expected = "the members would diverge")]
 async fn a_state_that_reads_a_clock_fails_the_test() {
-    exercise::<Stamped>().await;
+    let failure = failure_of::<Stamped>().await;
+    assert!(failure.contains("the members would diverge"), "{failure}");
 }
 
 /// A deterministic state whose encoding differs between members.

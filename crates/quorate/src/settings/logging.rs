@@ -80,7 +80,7 @@ impl Logging {
             .with_env_filter(filter)
             .with_writer(writer)
             .with_ansi(is_stderr && io::stderr().is_terminal())
-            // The subscriber would report a failed write on standard error, and panic if that fails.
+            // The subscriber would report a failed write on stderr, and panic if that fails.
             .log_internal_errors(false);
         match self.log_format {
             Format::Text => builder.with_target(false).init(),

@@ -50,7 +50,7 @@ pub(crate) struct OwnProposals {
     /// The batch that collects new proposals. It is closed when it is sent or full, so a backlog is
     /// sent in a few large batches.
     open: BlockBuilder,
-    /// The number of batches in flight, which are at the front of `batches`. A leader may have them.
+    /// The number of batches in flight, at the front of `batches`. A leader may have them.
     sent: usize,
     /// The position of the batch to send next. It is below `sent` during a resend.
     cursor: usize,

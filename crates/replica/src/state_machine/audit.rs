@@ -4,7 +4,7 @@
 //! recent snapshot. The copy stands for a member that has restarted. It differs if `apply` is not
 //! deterministic, or if the snapshot omits something that `apply` uses.
 //!
-//! **Invariant.** Equal values never count as different, whatever their encodings. A [`Fingerprint`]
+//! **Invariant.** Equal values never differ here, whatever their encodings. A [`Fingerprint`]
 //! ignores the order of elements. If a value's fingerprint still changes between round trips, its
 //! encoding is unstable, and a difference proves nothing.
 
@@ -86,7 +86,7 @@ impl<M: StateMachine> Audit<M> {
         let description = format!(
             "the members would diverge: after the command at index {index}, {finding}. Either \
              `apply` is not deterministic, or it uses something that the snapshot omits. Look for \
-             a clock, randomness, a loop over a HashMap, a skipped field, or a free list"
+             a clock, randomness, a loop over a hash map, a skipped field, or a free list"
         );
         self.witness.on_divergence(&description);
         panic!("{description}");

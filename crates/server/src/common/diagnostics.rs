@@ -1,7 +1,7 @@
 //! The containment of diagnostics, which must never stop a member.
 //!
 //! The program aborts after a panic, because a member that has lost a task may look alive and
-//! serve nothing. Metrics and the audit log serve no client, so their panics only lose their output.
+//! serve nothing. Metrics and the audit log serve no client, so their panics only lose output.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -3,7 +3,7 @@
 //! A member that exceeds its quota raises the alarm only if it can free nothing. Until then, it
 //! compacts the history if the retention allows that, and asks all members to delay new data.
 //!
-//! A learner proposes nothing, so that adding one is harmless. If it cannot hold the data, it stops.
+//! A learner proposes nothing, so adding one is harmless. If it cannot hold the data, it stops.
 //!
 //! As in etcd, a disarmed alarm returns only with the next attempt to add data.
 //!

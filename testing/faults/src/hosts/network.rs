@@ -101,7 +101,7 @@ impl Network {
     /// Silently drops the packets between members that match one of the nftables expressions.
     pub(super) fn drop_packets(&self, matches: &[String]) -> Result<()> {
         let mut rules = vec!["type filter hook forward priority 0".to_owned()];
-        rules.extend(matches.iter().map(|matched| format!("{matched} counter drop")));
+        rules.extend(matches.iter().map(|packets| format!("{packets} counter drop")));
 
         let file = self.directory.path().join("rules");
         let rules = rules.join("\n");
