@@ -44,13 +44,17 @@ impl Survey {
 
         let mut survey = Self::default();
         for number in numbers {
-            let (name, file) = (segment_name(number), open_segment(disk, number)?);
+            let name = segment_name(number);
+            let file = open_segment(disk, number)?;
             let mut window = Window::new(&file);
             let bytes = window.bytes(0, SEGMENT_HEADER_BYTES).map_err(io_error(disk, &name))?;
             if let Ok(header) = SegmentHeader::decode(bytes, number) {
                 if header.identity != identity {
-                    let (file, found) = (disk.path_of(&name), header.identity);
-                    return Err(OpenError::Foreign { file, found, expected: identity });
+                    return Err(OpenError::Foreign {
+                        file: disk.path_of(&name),
+                        found: header.identity,
+                        expected: identity,
+                    });
                 }
                 survey.term = survey.term.max(header.hard_state.term);
             }
@@ -99,13 +103,15 @@ impl Recovery {
         };
 
         // The skipped segments remain part of the log, so that a compaction removes them.
-        let (first, number) = (self.records.first_segment(), anchor.position.segment());
+        let first = self.records.first_segment();
+        let number = anchor.position.segment();
         self.records = Records::new(first, base);
         for skipped in first..number {
             self.records.begin_segment(skipped + 1);
             self.ends.push(0);
         }
-        (self.tail, self.incarnation) = (tail, anchor.incarnation);
+        self.tail = tail;
+        self.incarnation = anchor.incarnation;
         self.synced = self.synced.max(anchor.synced);
         self.hard_state.term = term;
         self.has_skipped = true;

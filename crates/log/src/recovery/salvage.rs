@@ -87,7 +87,7 @@ impl<D: Disk> Salvage<D> {
         self.records.base()
     }
 
-    /// Reads the entries after the snapshot, one record at a time. There are none unless the log
+    /// Reads the entries after the snapshot, one record at a time. It yields nothing unless the log
     /// contains the snapshot's last entry.
     pub fn read(&self) -> impl Iterator<Item = Result<Vec<Block>, ReadError>> {
         let continues = self.records.term_at(self.covered.index) == Some(self.covered.term);

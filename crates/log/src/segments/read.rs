@@ -128,7 +128,8 @@ impl<D: Disk> Log<D> {
 impl<D: Disk> ReadJob<D> {
     /// Prepares a read of one record, without the entries before `first`.
     pub(crate) fn of_record(disk: D, record: Record, first: Index) -> Self {
-        let (from, to) = (record.first.max(first), record.next());
+        let from = record.first.max(first);
+        let to = record.next();
         Self { disk, stored: vec![record], cached: Vec::new(), from, to, bytes_max: u64::MAX }
     }
 

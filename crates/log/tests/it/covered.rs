@@ -30,7 +30,8 @@ fn damaged_copies(disk: &MemDisk) -> impl Iterator<Item = (MemDisk, String)> {
     segments(disk).into_iter().flat_map(move |name| {
         let intact = disk.content(&name).unwrap();
         (0..intact.len()).step_by(13).map(move |at| {
-            let (damaged, mut bytes) = (copy(disk), intact.clone());
+            let damaged = copy(disk);
+            let mut bytes = intact.clone();
             bytes[at] ^= 1 << (at % 8);
             damaged.set_content(&name, bytes);
             (damaged, format!("{name}:{at}"))

@@ -138,7 +138,8 @@ impl<M: Machine> Driver<M> {
     fn on_disk(config: NodeConfig, machine: M, shared: Shared<M>) -> Result<Self, StartError> {
         let above = config.data_dir.parent().unwrap_or(Path::new(""));
         let disk = std::fs::create_dir_all(above).and_then(|()| RealDisk::at(&config.data_dir));
-        let (data_dir, check_interval) = (config.data_dir.clone(), config.timing.election_timeout);
+        let data_dir = config.data_dir.clone();
+        let check_interval = config.timing.election_timeout;
         let unusable = |error| StartError::DataDir { path: data_dir.display().to_string(), error };
         let disk = disk.map_err(unusable)?;
         warn_if_exposed(&data_dir);
