@@ -211,9 +211,14 @@ impl Lines {
 
     /// Waits for a line with one of `texts` in it, and returns it.
     pub fn wait_for_any(&self, texts: &[&str]) -> String {
+        self.wait_after(0, texts)
+    }
+
+    /// Like [`Self::wait_for_any`], but ignores the first `skipped` lines.
+    pub fn wait_after(&self, skipped: usize, texts: &[&str]) -> String {
         let find = |output: &Captured| {
             let has = |line: &&String| texts.iter().any(|text| line.contains(text));
-            output.lines.iter().find(has).cloned()
+            output.lines.iter().skip(skipped).find(has).cloned()
         };
         let until = |output: &Captured| output.ended || find(output).is_some();
         let output = self.wait_until(WAIT_MAX, until);

@@ -21,19 +21,24 @@ fn a_lost_quorum_is_in_the_log() {
     let log = cluster.members[survivor].process().stderr.clone();
     log.wait_for(&format!("following {lost}"));
 
+    // A slow start may have logged the same texts already. This line follows all of those.
+    log.wait_for("published local member");
+    let skipped = log.lines().len();
+    let wait_for = |text| log.wait_after(skipped, &[text]);
+
     cluster.members[other].kill();
     let dead = format!("peer={}", cluster.members[other].name);
-    let line = log.wait_for("lost the connection to a peer");
+    let line = wait_for("lost the connection to a peer");
     assert!(line.contains(&dead), "{line}");
     cluster.members[leader].kill();
-    let line = log.wait_for("lost the leader");
+    let line = wait_for("lost the leader");
     assert!(line.contains("WARN") && line.contains(&format!("lost the leader {lost}")), "{line}");
-    let line = log.wait_for("no leader for");
+    let line = wait_for("no leader for");
     let reach = "1 of 3 voters reachable, 2 needed; writes and linearizable reads time out";
     assert!(line.contains("WARN") && line.contains(reach), "{line}");
 
     cluster.members[other].start();
-    let line = log.wait_for("without a leader");
+    let line = wait_for("without a leader");
     assert!(line.contains("INFO") && line.contains(" leads, after "), "{line}");
 }
 
