@@ -129,6 +129,12 @@ impl<M: Machine> Driver<M> {
                  for their leader. If they cannot form a majority, see 'When a majority is lost' \
                  in docs/operating/backup.md"
             ),
+            Some(Report::Missing(missing))
+                if self.replica.raft().membership().incoming.is_empty() =>
+            {
+                let missing = HumanDuration(missing);
+                tracing::warn!("no leader for {missing}: this member has no data yet");
+            }
             Some(Report::Missing(missing)) => {
                 let own = self.replica.raft().id();
                 let is_linked = !self.transport.is_isolated();
