@@ -89,6 +89,22 @@ struct Seen {
     backup: Option<Backup>,
 }
 
+impl Seen {
+    /// Returns true if the member has a vote, and a majority has confirmed a read through it.
+    fn serves(&self) -> bool {
+        self.state.is_ok() && self.unready.is_none() && !self.lacks_vote()
+    }
+
+    fn lacks_vote(&self) -> bool {
+        self.state.as_ref().is_ok_and(|state| state.status.is_learner)
+    }
+
+    /// A member publishes its client URLs at its first start.
+    fn has_never_started(&self) -> bool {
+        self.state.is_err() && self.member.client_ur_ls.is_empty()
+    }
+}
+
 /// The metrics of a member's continuous backup.
 #[derive(Clone, Copy)]
 struct Backup {
@@ -230,11 +246,19 @@ fn examine(seen: &[Seen]) -> Vec<Finding> {
 /// Returns the number of further failures that the voters tolerate.
 fn quorum(seen: &[Seen]) -> Finding {
     let voters = || seen.iter().filter(|it| !it.member.is_learner);
-    // A new voter is listed before it has its vote. A missing one is therefore treated as failed.
-    let serves = |it: &&Seen| {
-        it.unready.is_none() && it.state.as_ref().is_ok_and(|state| !state.status.is_learner)
-    };
-    let (serving, all) = (voters().filter(serves).count(), voters().count());
+    let serving = voters().filter(|it| it.serves()).count();
+
+    // An added member is listed as a voter before it has its vote. One that has never started
+    // cannot have it. One that is catching up may replace a voter's disk, and then counts as
+    // failed, unless a majority has confirmed a read without it.
+    let mut all = voters().count();
+    if 0 < serving {
+        all -= voters().filter(|it| it.has_never_started()).count();
+    }
+    if 0 < serving && serving <= all / 2 {
+        all -= voters().filter(|it| it.lacks_vote()).count();
+    }
+
     let (level, advice) = match serving.checked_sub(all / 2 + 1) {
         None => (Level::Failure, "That is no majority. Start or repair the others.".to_owned()),
         Some(0) if serving == all => {
@@ -370,6 +394,23 @@ mod tests {
             let mut seen = healthy();
             seen[1].backup = Some(Backup { target, is_failing });
             assert!(backup(&seen).text.contains(text), "{text}");
+        }
+    }
+
+    #[test]
+    fn an_added_member_counts_only_once_it_votes() {
+        let [_, mut absent, mut learning] = healthy();
+        absent.state = Err("it has not started".to_owned());
+        learning.state.as_mut().unwrap().status.is_learner = true;
+
+        for added in [absent, learning] {
+            let [first, ..] = healthy();
+            let mut seen = [first, added];
+            assert!(quorum(&seen).text.starts_with("1 of 1 voters serve."));
+
+            // Without a confirmed read, the second member may be a voter that has lost its disk.
+            seen[0].unready = Some("no leader".to_owned());
+            assert!(quorum(&seen).text.starts_with("0 of 2 voters serve. That is no majority."));
         }
     }
 
