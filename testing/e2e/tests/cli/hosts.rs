@@ -8,7 +8,7 @@ use std::process::Stdio;
 use quorate_client::{PutOptions, RangeOptions};
 use quorate_cluster::clients::http::Request;
 use quorate_cluster::process::{Process, WAIT_MAX, run, run_command};
-use quorate_cluster::{Cluster, Member, wait_for};
+use quorate_cluster::{Cluster, Member, Timing, wait_for};
 use rustix::process::Signal;
 
 async fn put(member: &Member, key: &str, bytes: usize) {
@@ -111,6 +111,31 @@ async fn a_sole_founder_stops_for_good_when_an_etcd_member_of_its_cluster_calls(
     member.process().stderr.wait_for("still runs a cluster with the same id");
     assert_eq!(member.ended().code(), Some(1));
     assert_eq!(run_command(&mut member.command()).code, Some(1));
+}
+
+#[tokio::test]
+async fn a_cluster_that_is_in_an_election_is_not_forced() {
+    let mut cluster = Cluster::start(3);
+    let leader = cluster.leader().await;
+
+    // The leader ends last, so no other member has a newer log.
+    let mut forced = cluster.members.remove(leader);
+    cluster.members.iter_mut().for_each(Member::kill);
+    forced.kill();
+
+    // The second member starts during the survey, so both respond before they elect a leader.
+    for member in cluster.members.iter_mut().chain([&mut forced]) {
+        member.timing = Some(Timing::SLOW);
+    }
+    cluster.members[0].start();
+    cluster.members[0].process().stderr.wait_for("member started");
+    forced.flags.push("--force-new-cluster".into());
+    forced.start();
+    forced.process().stderr.wait_for("asking the other members");
+    cluster.members[1].start();
+
+    forced.process().stderr.wait_for("cannot force a new cluster");
+    assert_eq!(forced.ended().code(), Some(1));
 }
 
 #[test]

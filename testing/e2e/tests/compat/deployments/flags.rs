@@ -104,9 +104,12 @@ fn a_directory_with_the_data_of_etcd_never_starts_empty() {
         fs::write(data_dir.join(file), "data").unwrap();
         for line in ["etcd", "etcd --force-new-cluster", "etcd serve --data-dir default.etcd"] {
             let Outcome { code, stderr, .. } = run(&site, line);
-            let is_explained =
-                stderr.contains(text) || stderr.contains("needs the data of a surviving");
-            assert!(code == Some(1) && is_explained, "{stderr}");
+
+            // The flag has its own refusal for a directory without a log that it could continue.
+            let is_forced = line.contains("--force-new-cluster");
+            let lacks_log = is_forced && stderr.contains("needs the data of a surviving");
+            assert!(code == Some(1) && (stderr.contains(text) || lacks_log), "{stderr}");
+
             // Bitnami's scripts would delete the directory.
             assert!(!stderr.contains(r#""level":"fatal""#), "{stderr}");
         }
