@@ -27,6 +27,9 @@ use crate::schedule::{Fault, Kind};
 
 const SNAPSHOTS_INSTALLED: &str = "quorate_snapshots_installed_total";
 
+/// The number of writes of 1 MiB after which a compaction is due. They fill four log segments.
+const COMPACTION_PADS: usize = 128;
+
 /// The time for which a slow process runs between two stops.
 const RUN_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -115,25 +118,41 @@ impl Run<'_> {
     }
 
     async fn fall_behind(&mut self, active: Active) -> Result<String> {
-        let Active { member, other, .. } = active;
+        let member = active.member;
         let count = async |run: &mut Self| run.cluster.metric(member, SNAPSHOTS_INSTALLED).await;
         let before = self.wait_for("the metrics", async |run| count(run).await.map(Some)).await?;
         self.cluster.network.set(Condition::Isolated(member));
         self.wait_for_others(member).await?;
-        let others = (0..self.load.members()).filter(|other| *other != member);
-        let segments =
-            others.map(|it| self.cluster.newest_segment(it)).collect::<Result<Vec<_>>>()?;
-        let pad = async |run: &mut Self| {
-            run.load.pad(other).await;
-            Ok(segments.iter().all(|segment| !segment.exists()).then_some(()))
-        };
-        self.wait_for("the others to compact their logs", pad).await?;
+        self.compact_other_logs(active).await?;
         self.hold(active).await?;
         self.cluster.network.set(Condition::Healthy);
         self.wait_for_ack(member, self.load.now()).await?;
         let installed = async |run: &mut Self| Ok((before < count(run).await?).then_some(()));
         self.wait_for("the member to install a snapshot", installed).await?;
         Ok("installed a snapshot".to_owned())
+    }
+
+    /// Writes until the other members have deleted their present log segments.
+    async fn compact_other_logs(&mut self, active: Active) -> Result<()> {
+        let others = (0..self.load.members()).filter(|other| *other != active.member);
+        let segments = others.map(|other| self.cluster.newest_segment(other));
+        let segments = segments.collect::<Result<Vec<_>>>()?;
+        let is_compacted = || segments.iter().all(|segment| !segment.exists());
+
+        // A compaction depends on bytes, not on time. So each write has its own timeout.
+        for _ in 0..COMPACTION_PADS {
+            if is_compacted() {
+                return Ok(());
+            }
+            let pad = async |run: &mut Self| Ok(run.load.pad(active.other).await.then_some(()));
+            self.wait_for("a write of 1 MiB", pad).await?;
+        }
+
+        let pad = async |run: &mut Self| {
+            run.load.pad(active.other).await;
+            Ok(is_compacted().then_some(()))
+        };
+        self.wait_for("the others to compact their logs", pad).await
     }
 
     async fn slow_process(&mut self, active: Active) -> Result<String> {
