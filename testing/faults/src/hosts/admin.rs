@@ -63,7 +63,8 @@ impl Admin {
 
     /// Returns the number of complete megabytes that [`Self::store_megabyte`] has stored.
     pub(super) async fn megabytes(&self) -> Result<i64> {
-        let (key, range_end) = ("data/".into(), "data0".into());
+        let key = "data/".into();
+        let range_end = "data0".into();
         let range = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
         let count = call(KvClient::new(self.0.clone()).range(range)).await?.count;
         Ok(count / i64::from(VALUES_PER_MB))
@@ -76,7 +77,8 @@ impl Admin {
 
     /// Returns the keys that the clients have written.
     pub(super) async fn keys(&self) -> Result<BTreeSet<Bytes>> {
-        let (key, range_end) = (KEYS.into(), KEYS_END.into());
+        let key = KEYS.into();
+        let range_end = KEYS_END.into();
         let range = RangeRequest { key, range_end, keys_only: true, ..RangeRequest::default() };
         let found = call(KvClient::new(self.0.clone()).range(range)).await?;
         Ok(found.kvs.into_iter().map(|pair| pair.key).collect())

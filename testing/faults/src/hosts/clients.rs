@@ -4,7 +4,7 @@
 //! These requests make up the shares. Each client also watches all keys, and contends for a lock.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -47,6 +47,10 @@ const INTERVAL: Duration = Duration::from_millis(50);
 /// The time between two attempts of a watcher or a contender.
 const PAUSE: Duration = Duration::from_millis(250);
 
+/// The error with which etcd rejects a request that overlaps a change of the users. No fault causes
+/// it, so the request is repeated.
+const USERS_CHANGED: &str = "etcdserver: revision of auth store is old";
+
 /// Every tenth value is larger than a packet.
 const LARGE_VALUE: &[u8] = &[b'v'; 4096];
 
@@ -73,6 +77,8 @@ pub(super) struct Call {
 pub(super) struct Clients {
     clients: Vec<ClientState>,
     pub(super) calls: RefCell<Vec<Call>>,
+    /// The number of failed requests of the client with all endpoints, by their error.
+    pub(super) errors: RefCell<BTreeMap<String, u32>>,
     /// The keys whose puts were acknowledged, and that the run has not deleted.
     pub(super) acknowledged: RefCell<BTreeSet<Bytes>>,
     /// The highest revision of an acknowledged put.
@@ -114,6 +120,7 @@ impl Clients {
         let clients = Rc::new(Self {
             clients: states.collect(),
             calls: RefCell::default(),
+            errors: RefCell::default(),
             acknowledged: RefCell::default(),
             revision: Cell::new(0),
             violation: RefCell::default(),
@@ -168,14 +175,27 @@ impl Clients {
     async fn send(self: Rc<Self>, client: usize, method: Method) {
         let begun = Instant::now();
         let request = async {
-            match method {
-                Method::Put => self.put(client).await,
-                Method::Get => self.get(client).await,
-                Method::Renew => self.renew(client).await,
+            loop {
+                let result = match method {
+                    Method::Put => self.put(client).await,
+                    Method::Get => self.get(client).await,
+                    Method::Renew => self.renew(client).await,
+                };
+                if !result.as_ref().is_err_and(|status| status.message() == USERS_CHANGED) {
+                    return result;
+                }
             }
         };
-        let succeeded = matches!(timeout(REQUEST_TIMEOUT, request).await, Ok(Ok(())));
-        self.calls.borrow_mut().push(Call { client, method, begun, succeeded });
+        let result = timeout(REQUEST_TIMEOUT, request).await;
+        let result = result.unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out")));
+        self.calls.borrow_mut().push(Call { client, method, begun, succeeded: result.is_ok() });
+
+        if let Err(status) = result
+            && client == MEMBERS
+        {
+            let error = format!("{method:?}: {}", status.message());
+            *self.errors.borrow_mut().entry(error).or_default() += 1;
+        }
     }
 
     async fn put(&self, client: usize) -> Result<(), Status> {

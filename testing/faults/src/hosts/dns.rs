@@ -39,7 +39,8 @@ impl NameServer {
             let Some(reply) = self.reply(&query[..length]) else { continue };
             self.questions.update(|count| count + 1);
 
-            let (socket, delay) = (socket.clone(), self.delay.get());
+            let socket = socket.clone();
+            let delay = self.delay.get();
             replies.spawn_local(async move {
                 sleep(delay).await;
                 drop(socket.send_to(&reply, caller).await);

@@ -28,9 +28,11 @@ const PIPE_BYTES: usize = 128 << 10;
 
 impl Run<'_> {
     pub(super) async fn inject(&mut self, kind: Kind, member: usize) -> Result<String> {
-        let (own, other) = (address(member), address((member + 1) % MEMBERS));
-        let (from, to) = (format!("ip saddr {own}"), format!("ip daddr {own}"));
-        let (request, reply) = (format!("tcp dport {PEER_PORT}"), format!("tcp sport {PEER_PORT}"));
+        // These are the nftables expressions for the packets that a fault drops.
+        let from = format!("ip saddr {}", address(member));
+        let to = format!("ip daddr {}", address(member));
+        let request = format!("tcp dport {PEER_PORT}");
+        let reply = format!("tcp sport {PEER_PORT}");
         let large = format!("meta length > {PACKET_BYTES_MAX}");
 
         let effect = match kind {
@@ -40,8 +42,10 @@ impl Run<'_> {
             Kind::Pause => self.pause(member).await,
             Kind::Isolate => self.drop_packets([from, to]).await,
             Kind::CutLink => {
-                let (there, back) = (format!("ip daddr {other}"), format!("ip saddr {other}"));
-                self.drop_packets([format!("{from} {there}"), format!("{back} {to}")]).await
+                let other = address((member + 1) % MEMBERS);
+                let there = format!("{from} ip daddr {other}");
+                let back = format!("ip saddr {other} {to}");
+                self.drop_packets([there, back]).await
             }
             Kind::ClosedPort => {
                 self.drop_packets([format!("{to} {request}"), format!("{from} {reply}")]).await
@@ -119,14 +123,22 @@ impl Run<'_> {
         // A certificate is valid from an hour before its creation, so both clocks allow TLS.
         self.hosts[member].set_clock(24 * 3600)?;
         self.pass(self.duration() / 2).await?;
-        let response = probe(member).await.unwrap_or_default().to_lowercase();
+
+        // The header `Date` shows the member's clock. It begins with the day of the week.
+        let differs = async |_: &mut Self| {
+            let wrong = weekday(member).await?;
+            let right = weekday((member + 1) % MEMBERS).await?;
+            ensure!(wrong != right, "the fault had no effect: both members answered on {right}");
+            Ok(())
+        };
+        if !self.is_etcd() {
+            self.wait_for("the wrong date", differs).await?;
+        }
 
         self.hosts[member].set_clock(-1800)?;
         self.pass(self.duration() / 2).await?;
         self.hosts[member].set_clock(0)?;
-
-        let date = response.lines().find_map(|line| line.strip_prefix("date: "));
-        Ok(format!("answered a probe with the date {}", date.unwrap_or("unknown")))
+        Ok("had a wrong clock".to_owned())
     }
 
     async fn blocked_log(&mut self, member: usize) -> Result<String> {
@@ -152,10 +164,12 @@ impl Run<'_> {
         let none = Rlimit { current: Some(3), ..getrlimit(Resource::Nofile) };
         let usual = prlimit(Some(pid), Resource::Nofile, none)?;
         self.pass(self.duration()).await?;
+        let has_accepted = probe(member).await.is_some();
 
         // etcd may have exited, and its next process has the usual limit.
         if self.hosts[member].process()?.pid() == pid {
             prlimit(Some(pid), Resource::Nofile, usual)?;
+            ensure!(!has_accepted, "the fault had no effect: the member accepted a connection");
         }
         Ok("could open no file or socket".to_owned())
     }
@@ -203,7 +217,8 @@ impl Run<'_> {
 
     /// Replaces disks as a rolling update does, which waits only for `/readyz`.
     async fn replace_disks(&mut self) -> Result<String> {
-        let (begun, count) = (Instant::now(), self.site.plan.options.replacements);
+        let begun = Instant::now();
+        let count = self.site.plan.options.replacements;
         for _ in 0..count {
             let member = self.random.usize(..MEMBERS);
             self.hosts[member].kill();
@@ -221,4 +236,12 @@ impl Run<'_> {
         }
         Ok(format!("{count} disks were replaced in {:.1?}", begun.elapsed()))
     }
+}
+
+/// Returns the day of the week by the clock of a member, such as `mon`.
+async fn weekday(member: usize) -> Result<String> {
+    let response = probe(member).await.context("a probe had no response")?.to_lowercase();
+    let date = response.lines().find_map(|line| line.strip_prefix("date: "));
+    let (weekday, _) = date.and_then(|date| date.split_once(',')).context("a probe had no date")?;
+    Ok(weekday.to_owned())
 }

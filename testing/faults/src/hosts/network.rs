@@ -135,7 +135,8 @@ impl Network {
         File::create(&namespace)?;
         execute(Command::new("unshare").arg(format!("--net={}", namespace.display())).arg("true"))?;
 
-        let (link, router) = (name(member), in_subnet(member, 1));
+        let link = name(member);
+        let router = in_subnet(member, 1);
         let mut add_link = Command::new("ip");
         add_link.args(["link", "add", "name", &link, "type", "veth", "peer", "name", "eth0"]);
         execute(add_link.arg("netns").arg(namespace))?;

@@ -145,7 +145,8 @@ impl<'a> Run<'a> {
 
     async fn run_step(&mut self, traffic: &Traffic, step: Step) -> Result<Shares> {
         let member = (self.leader().await? + step.target) % MEMBERS;
-        traffic.clients.calls.borrow_mut().clear();
+        traffic.clients.calls.take();
+        traffic.clients.errors.take();
 
         let begun = Instant::now();
         let effect = self.inject(step.kind, member).await?;
@@ -158,6 +159,9 @@ impl<'a> Run<'a> {
         let counted = calls.iter().copied().filter(|call| (begun..ended).contains(&call.begun));
         let shares = Shares::of(counted, step.kind.has_target().then_some(member));
         progress(format_args!("    {effect}; {shares}"));
+        for (error, count) in traffic.clients.errors.take() {
+            progress(format_args!("        {count} times with all endpoints: {error}"));
+        }
 
         self.recover(traffic).await?;
         let violation = traffic.clients.violation.take().map(|violation| anyhow!(violation));
@@ -172,7 +176,8 @@ impl<'a> Run<'a> {
 
     /// Waits until all clients work, and checks that each member has all acknowledged keys.
     async fn recover(&mut self, Traffic { clients, .. }: &Traffic) -> Result<()> {
-        let (since, revision) = (Instant::now(), clients.revision.get());
+        let since = Instant::now();
+        let revision = clients.revision.get();
         let are_recovered = async |_: &mut Self| match clients.unrecovered(since, revision) {
             Some(missing) => bail!("still waiting for {missing}"),
             None => Ok(()),
