@@ -42,7 +42,8 @@ pub(crate) fn segment_name(number: u32) -> String {
 }
 
 /// Returns the number of the segment named `name`, or `None` for other files.
-pub(crate) fn segment_number(name: &str) -> Option<u32> {
+#[must_use]
+pub fn segment_number(name: &str) -> Option<u32> {
     let digits = name.strip_prefix("log-")?.strip_suffix(".seg")?;
     let number = u32::from_str_radix(digits, 16).ok()?;
     (segment_name(number) == name).then_some(number)

@@ -49,7 +49,7 @@ pub use disk::memory::{
 pub use disk::real::{RealDisk, RealFile, RealLock};
 pub use disk::{Disk, DiskFile};
 pub use error::{CloseError, FormatError, OpenError, ReadError, SyncFailure, is_full};
-pub use format::{IDENTITY_FILE, QUARANTINE_FILE};
+pub use format::{IDENTITY_FILE, QUARANTINE_FILE, segment_number};
 pub use log::{DiskSpace, Log, Sequence};
 pub use options::{Identity, Options};
 pub use recovery::open::{Note, Recovered, identity, remove_blank};

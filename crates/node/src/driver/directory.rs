@@ -3,14 +3,15 @@
 //! Open files outlive their deletion. Without this check, a member would keep acknowledging writes
 //! that its next start cannot find.
 
-use std::fs::{self, DirEntry, File};
+use std::collections::BTreeSet;
+use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_log::IDENTITY_FILE;
+use quorate_log::{IDENTITY_FILE, segment_number};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
@@ -27,24 +28,25 @@ pub(super) struct IdentityFile {
 
 impl IdentityFile {
     pub(super) fn open(data_dir: &Path) -> io::Result<Self> {
-        let path = std::path::absolute(data_dir.join(IDENTITY_FILE))?;
+        let path = data_dir.join(IDENTITY_FILE);
         Ok(Self { file: File::open(&path)?, path })
     }
 
-    /// Stops the member once the file is no longer at its path.
+    /// Stops the member once the file is no longer at its path, or a segment is lost.
     pub(super) async fn watch<M: Machine>(self, inbox: Arc<Inbox<M>>, interval: Duration) {
         let identity = Arc::new(self);
+        let mut known = BTreeSet::new();
         loop {
-            sleep(interval).await;
-
             // A hung disk must not block the driver.
             let checked = identity.clone();
-            if spawn_blocking(move || checked.is_gone() || checked.has_lost_log())
-                .await
-                .unwrap_or(false)
-            {
+            let check = spawn_blocking(move || (checked.is_gone(), checked.segments()));
+            let (is_gone, segments) = check.await.unwrap_or_default();
+
+            if is_gone || segments.as_ref().is_some_and(|now| has_lost_segment(&known, now)) {
                 break;
             }
+            known = segments.unwrap_or(known);
+            sleep(interval).await;
         }
 
         inbox.push(Event::Failed(format!(
@@ -55,17 +57,17 @@ impl IdentityFile {
         )));
     }
 
-    /// Returns true if no segment is left. A listing may miss a file that is just being created, so
-    /// two of them must agree.
-    fn has_lost_log(&self) -> bool {
-        let Some(directory) = self.path.parent() else { return false };
-        let is_segment = |entry: DirEntry| entry.path().extension().is_some_and(|it| it == "seg");
-        let lacks_segments = || {
-            fs::read_dir(directory).is_ok_and(|mut entries| {
-                entries.all(|entry| entry.is_ok_and(|entry| !is_segment(entry)))
-            })
+    /// Returns the numbers of the log's segments, or `None` if they are uncertain. A listing is not
+    /// atomic, so two of them must agree.
+    fn segments(&self) -> Option<BTreeSet<u32>> {
+        let list = || {
+            let mut numbers = BTreeSet::new();
+            for entry in fs::read_dir(self.path.parent()?).ok()? {
+                numbers.extend(entry.ok()?.file_name().to_str().and_then(segment_number));
+            }
+            Some(numbers)
         };
-        lacks_segments() && lacks_segments()
+        list().filter(|first| list().as_ref() == Some(first))
     }
 
     /// Returns true only with proof. Any other error may be temporary, and the log reports it.
@@ -78,9 +80,28 @@ impl IdentityFile {
     }
 }
 
+/// Returns true if a segment has disappeared that no compaction can have removed. A compaction
+/// removes the oldest segments first, and never the last one.
+fn has_lost_segment(before: &BTreeSet<u32>, now: &BTreeSet<u32>) -> bool {
+    let is_compacted = |gone: &u32| now.first().is_some_and(|oldest| gone < oldest);
+    !before.difference(now).all(is_compacted)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_oldest_segments_may_disappear() {
+        let is_lost =
+            |now: &[u32]| has_lost_segment(&[1, 2, 3].into(), &now.iter().copied().collect());
+        for now in [&[1, 2, 3, 4][..], &[2, 3], &[3], &[5, 6]] {
+            assert!(!is_lost(now), "{now:?}");
+        }
+        for now in [&[][..], &[1, 2], &[1, 3], &[2, 4]] {
+            assert!(is_lost(now), "{now:?}");
+        }
+    }
 
     #[test]
     fn a_deleted_or_replaced_file_is_noticed() {
@@ -90,9 +111,8 @@ mod tests {
         let identity = IdentityFile::open(directory.path()).unwrap();
         assert!(!identity.is_gone());
 
-        assert!(identity.has_lost_log());
-        fs::write(directory.path().join("log-0000000000000001.seg"), "").unwrap();
-        assert!(!identity.has_lost_log());
+        fs::write(directory.path().join(format!("log-{:016x}.seg", 7)), "").unwrap();
+        assert_eq!(identity.segments(), Some([7].into()));
 
         fs::remove_file(&path).unwrap();
         assert!(identity.is_gone());
