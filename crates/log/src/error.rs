@@ -48,9 +48,10 @@ pub enum OpenError {
     /// Durable data is missing or has changed.
     #[error(
         "{file} is damaged at offset {offset} ({what}), in a part that was durable, so entries or \
-         a vote may be lost. Keep the data directory. If the cluster has other members, start this \
-         one while they serve, and it catches up from them. Otherwise restore a backup, or make \
-         one of the remaining data with 'quorate snapshot salvage'"
+         a vote may be lost. Keep the data directory. If the cluster has other members, list them in \
+         --initial-cluster, and start this one while they serve; it then catches up from them. \
+         Otherwise restore a backup, or make one of the remaining data with 'quorate snapshot \
+         salvage'"
     )]
     Damaged {
         /// The path of the file.

@@ -18,6 +18,7 @@ use crate::format::{narrow, wide};
 pub struct RealDisk {
     path: Arc<Path>,
     directory: Arc<File>,
+    is_writable: bool,
 }
 
 impl RealDisk {
@@ -35,12 +36,19 @@ impl RealDisk {
             Err(error) => return Err(error),
         }
         let directory = Arc::new(File::open(&path)?);
-        Ok(Self { path: path.into(), directory })
+        Ok(Self { path: path.into(), directory, is_writable: true })
+    }
+
+    /// Opens an existing directory whose files are only read, such as one on a read-only mount.
+    pub fn read_only(path: impl Into<PathBuf>) -> io::Result<Self> {
+        let path = path.into();
+        let directory = Arc::new(File::open(&path)?);
+        Ok(Self { path: path.into(), directory, is_writable: false })
     }
 
     fn open_with(&self, name: &str, options: &mut OpenOptions) -> io::Result<RealFile> {
-        let file = options.read(true).write(true).mode(0o600).open(self.path.join(name))?;
-        Ok(RealFile(file))
+        options.read(true).write(self.is_writable).mode(0o600);
+        Ok(RealFile(options.open(self.path.join(name))?))
     }
 }
 
@@ -49,13 +57,15 @@ impl Disk for RealDisk {
     type Lock = RealLock;
 
     fn lock(&self) -> io::Result<RealLock> {
-        let file = OpenOptions::new()
-            .create(true)
-            .truncate(false)
-            .read(true)
-            .write(true)
-            .mode(0o600)
-            .open(self.path.join("lock"))?;
+        let mut options = OpenOptions::new();
+        let file = match self.open_with("lock", options.create(self.is_writable).truncate(false)) {
+            Ok(RealFile(file)) => file,
+            // A running member would have created the file.
+            Err(error) if !self.is_writable && error.kind() == io::ErrorKind::NotFound => {
+                File::open(&self.path)?
+            }
+            Err(error) => return Err(error),
+        };
         rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)?;
         Ok(RealLock { _file: file })
     }
@@ -89,7 +99,7 @@ impl Disk for RealDisk {
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        self.directory.sync_all()
+        if self.is_writable { self.directory.sync_all() } else { Ok(()) }
     }
 
     fn path_of(&self, name: &str) -> String {

@@ -12,6 +12,7 @@ use crate::format::{SEGMENT_HEADER_BYTES, SegmentHeader, segment_number};
 use crate::options::Identity;
 use crate::segments::index::Records;
 use crate::segments::read::ReadJob;
+use crate::snapshot::reader::SnapshotFile;
 
 /// The entries of a log that can still be read.
 #[derive(Debug)]
@@ -35,6 +36,7 @@ impl<D: Disk> Salvage<D> {
     }
 
     /// Returns the identity of a directory. If its file is unusable, a segment has a copy.
+    /// Without one, a snapshot provides the cluster's id, and the other ids are 0.
     ///
     /// # Errors
     /// Fails if the disk fails, or if only damaged copies exist.
@@ -44,16 +46,21 @@ impl<D: Disk> Salvage<D> {
             return from_file;
         }
 
-        for name in disk.list().map_err(io_error(disk, ""))? {
-            let Some(number) = segment_number(&name) else { continue };
+        let names = disk.list().map_err(io_error(disk, ""))?;
+        for name in &names {
+            let Some(number) = segment_number(name) else { continue };
             let mut bytes = [0; SEGMENT_HEADER_BYTES];
             let read = open_segment(disk, number)?.read_at(&mut bytes, 0);
-            let read = read.map_err(io_error(disk, &name))?;
+            let read = read.map_err(io_error(disk, name))?;
             if let Ok(header) = SegmentHeader::decode(&bytes[..read], number) {
                 return Ok(Some(header.identity));
             }
         }
-        from_file
+
+        match names.iter().rev().find_map(|name| SnapshotFile::open_any(disk, name).ok()) {
+            Some(file) => Ok(Some(Identity { cluster: file.cluster(), member: 0, directory: 0 })),
+            None => from_file,
+        }
     }
 
     /// Finds the entries that follow a snapshot that ends at `covered`.

@@ -87,6 +87,11 @@ impl<D: Disk> SnapshotFile<D> {
         Self { path: disk.path_of(&name), name, ..self }
     }
 
+    /// Returns the id of the cluster that has written the snapshot.
+    pub(crate) const fn cluster(&self) -> u64 {
+        self.head.header.cluster
+    }
+
     /// Returns the last entry that the snapshot covers.
     #[must_use]
     pub const fn last_included(&self) -> EntryId {

@@ -145,6 +145,8 @@ impl Salvaged {
             Some(format!("{file} is damaged at offset {offset} ({what})"))
         } else if self.last.index < log.base().index {
             Some("the log no longer has the entries after the usable checkpoint".to_owned())
+        } else if log.last_index < self.last.index {
+            Some("the log ends before the checkpoint, so its end may be lost".to_owned())
         } else if !self.skipped.is_empty() && self.last.index < self.last_index_seen {
             Some("only an unusable checkpoint has the later entries".to_owned())
         } else {

@@ -52,7 +52,8 @@ impl Salvage {
         if !path.is_dir() {
             return Err(SalvageError::NoData(data_dir.to_owned()));
         }
-        let disk = RealDisk::at(&path).map_err(|error| SalvageError::Directory(path, error))?;
+        let disk =
+            RealDisk::read_only(&path).map_err(|error| SalvageError::Directory(path, error))?;
 
         let mut state = ServerState::default().with_loader(load_store);
         let salvaged = quorate_replica::salvage(&disk, &mut state, quorate_state::RELEASE);

@@ -46,9 +46,13 @@ impl Salvage {
     fn check_file(&self) -> Result<(), Failure> {
         let folder = std::path::absolute(&self.file).ok();
         let folder = folder.and_then(|file| file.parent()?.canonicalize().ok());
-        let data = self.data_dir.join("member").canonicalize().ok();
 
-        let problem = if folder.zip(data).is_some_and(|(folder, data)| folder.starts_with(data)) {
+        // Each of these folders may be a link to another disk.
+        let own = ["member", "member/snap", "member/snap/db"].iter();
+        let mut own = own.filter_map(|name| self.data_dir.join(name).canonicalize().ok());
+        let is_own = folder.is_some_and(|folder| own.any(|own| folder.starts_with(own)));
+
+        let problem = if is_own {
             "is among the member's own files"
         } else if self.file.is_dir() {
             "is a directory"
