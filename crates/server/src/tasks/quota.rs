@@ -7,8 +7,9 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use quorate_node::{MemberInfo, MemberKind};
+use quorate_state::tasks::Usage;
 use quorate_state::{Alarms, Cause};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::member::LocalMember;
 
@@ -20,6 +21,9 @@ const WARNING_INTERVAL: Duration = Duration::from_mins(5);
 
 /// The time between two checks of a learner's usage. A full learner gets no vote in between.
 const LEARNER_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The longest wait of a full learner for a read, after which it checks its memory again.
+const LEARNER_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs until the task is aborted.
 pub(crate) async fn run(member: Arc<LocalMember>) {
@@ -43,26 +47,65 @@ async fn check_learner(member: &LocalMember) {
     let is_voter = || member.node.status().member_kind == MemberKind::Voter;
     while !(member.caught_up.initialized() && is_voter()) {
         sleep(LEARNER_INTERVAL).await;
-        let (usage, quota) = (member.quota.usage(), member.quota.limit());
-        if !usage.is_exceeded() {
+        if !member.quota.is_exceeded() {
             continue;
         }
 
-        // The cluster already respects the quota of a voter that only replaces its disk.
+        let read = timeout(LEARNER_READ_TIMEOUT, member.node.linearize()).await;
         let Ok(members) = member.node.members().await else { return };
-        let is_learner = !members.iter().any(|it| it.id == member.id && it.is_voter);
-        let quotas = voter_quotas(member, &members);
-        let is_harmless = !is_learner || quotas.iter().any(|voter| *voter <= quota);
-        member.quota.is_excess_harmless.store(is_harmless, Ordering::Relaxed);
+        let fit = judge_learner(member, &members, matches!(read, Ok(Ok(()))));
+        member.quota.is_excess_harmless.store(fit == Fit::Harmless, Ordering::Relaxed);
 
-        if is_learner && usage.outgrows_learner(quota, &quotas) {
+        if fit == Fit::TooSmall {
             return member.node.fail(format!(
-                "this learner cannot hold the cluster's data, which exceeds its quota of {} bytes. \
-                 The other members are not affected. Give it their memory and their \
-                 --quota-backend-bytes, or run 'quorate member remove {:x}'",
-                usage.limit, member.id
+                "this learner cannot hold the cluster's data, which exceeds the {} bytes that its \
+                 quota and its memory allow. The other members are not affected. Give it their \
+                 memory and their --quota-backend-bytes, or run 'quorate member remove {:x}'",
+                member.quota.usage().limit,
+                member.id
             ));
         }
+    }
+}
+
+/// The judgement on a member without a vote whose quota is exceeded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fit {
+    /// Its vote would not limit the cluster any further.
+    Harmless,
+    /// It gets no vote while the excess lasts, but may still fit.
+    Unknown,
+    TooSmall,
+}
+
+/// Judges a member. `is_current` is true if a read has just confirmed that it has caught up.
+fn judge_learner(member: &LocalMember, members: &[MemberInfo], is_current: bool) -> Fit {
+    // The cluster already respects the quota of a voter that only replaces its disk.
+    if members.iter().any(|it| it.id == member.id && it.is_voter) {
+        return Fit::Harmless;
+    }
+
+    let mut usage = member.quota.usage();
+    if !usage.is_exceeded() {
+        // The wait for the read has ended the excess. A later one needs a new judgement.
+        return Fit::Unknown;
+    }
+
+    // A replay of the log passes old states, which may be larger than the present one. Such a state
+    // matters only if it exhausts the memory.
+    if !is_current || usage.freed < member.reader.compacted() {
+        let in_memory = Usage { limit: member.quota.ceiling.load(Ordering::Relaxed), ..usage };
+        return if in_memory.is_far_exceeded() { Fit::TooSmall } else { Fit::Unknown };
+    }
+
+    // The voters publish only their configured quotas. During an alarm, they may be as short of
+    // memory as this member.
+    if member.quota.has_alarm() {
+        usage.limit = member.quota.limit();
+    }
+    match usage.outgrows_learner(&voter_quotas(member, members)) {
+        true => Fit::TooSmall,
+        false => Fit::Harmless,
     }
 }
 

@@ -120,15 +120,23 @@ impl Compaction {
 /// The live data leaves a part of the quota as free space. The history may fill three
 /// quarters of it, and is then cut to five eighths. The rest takes new data until the old is freed.
 ///
+/// A delete turns live data into history, but needs no space. So the three quarters apply to the
+/// space that `live_peak` leaves, which includes the deleted data. A mistaken delete can then be
+/// reverted until writes need the space.
+///
 /// The result assumes that all revisions free equally much. The caller repeats the call once the
 /// usage shows the real effect.
-pub(super) fn early_target(usage: Usage, store: &Status) -> Option<i64> {
+pub(super) fn early_target(usage: Usage, live_peak: u64, store: &Status) -> Option<i64> {
     let Usage { limit, history, freed, .. } = usage;
-    let space = limit.saturating_sub(usage.used().saturating_sub(history));
+    let space = limit.saturating_sub(usage.live());
+    let space_at_peak = limit.saturating_sub(live_peak);
+    let is_crowded = space / 4 * 3 < history && limit - space_at_peak / 4 < usage.used();
+
     let oldest = store.compacted.max(FIRST_REVISION);
-    if history <= space / 4 * 3 || freed < store.compacted || store.revision <= oldest {
+    if !is_crowded || freed < store.compacted || store.revision <= oldest {
         return None;
     }
+
     let excess = u128::from(history - space / 8 * 5);
     let revisions = (u128::from(store.revision.abs_diff(oldest)) * excess).div_ceil(history.into());
     Some(oldest + i64::try_from(revisions).expect("the excess is a part of the history"))

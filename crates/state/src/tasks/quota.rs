@@ -87,6 +87,11 @@ impl Usage {
         EMPTY_BYTES + self.data + self.sessions.min(self.limit / SESSIONS_DIVISOR)
     }
 
+    /// Returns the part of [`Self::used`] that no compaction frees.
+    pub(super) fn live(self) -> u64 {
+        self.used().saturating_sub(self.history)
+    }
+
     /// Returns whether the state exceeds the quota.
     #[must_use]
     pub fn is_exceeded(self) -> bool {
@@ -100,14 +105,14 @@ impl Usage {
         self.limit.saturating_add(OVERSHOOT_BYTES_MIN.max(self.limit / 8)) < self.used()
     }
 
-    /// Returns whether a learner must stop, because it cannot hold the data. `quota` is its
-    /// configured quota, and `voter_quotas` are those that the voters have published.
+    /// Returns whether a learner with this usage would harm the cluster as a voter. `voter_quotas`
+    /// are the quotas that the voters have published.
     ///
     /// If a voter's quota is no larger, that voter frees memory or raises the alarm in time.
     #[must_use]
-    pub fn outgrows_learner(self, quota: u64, voter_quotas: &[u64]) -> bool {
+    pub fn outgrows_learner(self, voter_quotas: &[u64]) -> bool {
         match voter_quotas.iter().min() {
-            Some(smallest) => quota < *smallest && self.is_exceeded(),
+            Some(smallest) => self.limit < *smallest && self.is_exceeded(),
             None => self.is_far_exceeded(),
         }
     }
@@ -149,6 +154,9 @@ pub struct QuotaCheck {
     silence_max: Duration,
     /// True if the history gives way to new data.
     compacts_early: bool,
+    /// The size of the live data, plus that of deleted data which the history may still have.
+    /// The deletions before the first step are unknown, so it begins at the whole usage.
+    live_peak: u64,
     /// The freed revision and the time at which writes began to wait for a later one.
     waiting: Option<(i64, Duration)>,
     /// The usage at the last step with this member's alarm, until new data is wanted or fits.
@@ -168,6 +176,8 @@ impl Task for QuotaCheck {
         }
 
         let Context { usage, alarms, .. } = *context;
+        self.live_peak = self.live_peak.clamp(usage.live(), usage.used());
+
         let was_freeing = std::mem::take(&mut self.is_freeing);
         self.waiting.take_if(|(freed, _)| *freed < usage.freed || !usage.is_exceeded());
         self.alarmed.take_if(|then| {
@@ -206,6 +216,7 @@ impl QuotaCheck {
             member,
             silence_max: SILENCE_MAX * election_timeout,
             compacts_early: matches!(mode, Some(AutoCompaction::UpTo(_))),
+            live_peak: u64::MAX,
             waiting: None,
             alarmed: None,
             repeat_at: Duration::ZERO,
@@ -218,6 +229,7 @@ impl QuotaCheck {
         let Context { usage, alarms, store, .. } = *context;
         if let Some(revision) = self.early_target(context) {
             self.is_freeing = true;
+            self.live_peak = usage.live();
             return Some(Step::CompactEarly(revision));
         }
         if usage.is_exceeded()
@@ -243,10 +255,10 @@ impl QuotaCheck {
             Cause::Quota(quota) => Some(clear_below(quota)),
             Cause::Operator => None,
         });
-        let live = context.usage.used().saturating_sub(context.usage.history);
+        let live = context.usage.live();
         let limits = limits.chain(context.quotas.iter().copied().filter(|quota| live < *quota));
         let usage = Usage { limit: limits.fold(context.usage.limit, u64::min), ..context.usage };
-        early_target(usage, &context.store.status()).filter(|_| self.compacts_early)
+        early_target(usage, self.live_peak, &context.store.status()).filter(|_| self.compacts_early)
     }
 
     fn check_alarms(&mut self, context: &Context<'_>) -> Option<Step> {
@@ -353,10 +365,10 @@ mod tests {
         member.is_learner = true;
         assert_eq!(member.step(&mut task, Event::Woken), sleep_until(100));
 
-        assert!(member.usage.outgrows_learner(QUOTA, &[2 * QUOTA, 3 * QUOTA]));
-        assert!(!member.usage.outgrows_learner(QUOTA, &[QUOTA, 3 * QUOTA]));
-        assert!(!member.usage.outgrows_learner(QUOTA, &[]));
-        assert!(!member_using(QUOTA).0.usage.outgrows_learner(QUOTA, &[2 * QUOTA]));
+        assert!(member.usage.outgrows_learner(&[2 * QUOTA, 3 * QUOTA]));
+        assert!(!member.usage.outgrows_learner(&[QUOTA, 3 * QUOTA]));
+        assert!(!member.usage.outgrows_learner(&[]));
+        assert!(!member_using(QUOTA).0.usage.outgrows_learner(&[2 * QUOTA]));
     }
 
     /// A follower whose usage is measured, and whose task's proposals are applied.
@@ -419,6 +431,7 @@ mod tests {
     fn the_history_keeps_most_of_the_space_that_the_live_data_leaves() {
         for keys in [1, 30, 60] {
             let mut follower = Follower::new(AutoCompaction::default());
+            follower.check();
             (0..keys).for_each(|key| follower.put(key));
             let space = QUOTA - follower.0.usage.used() + follower.0.usage.history;
             let mut compactions = 0;
@@ -430,6 +443,38 @@ mod tests {
                 assert!(compactions == 0 || space / 2 <= history, "{history} of {space}");
             }
             assert!(follower.0.state.alarms().is_empty() && 0 < compactions);
+        }
+    }
+
+    #[test]
+    fn deleted_data_stays_in_the_history_until_writes_need_the_space() {
+        for restarts in [false, true] {
+            let mut follower = Follower::new(AutoCompaction::default());
+            for key in 0.. {
+                follower.put(key);
+                assert_eq!(follower.check(), []);
+                if QUOTA / 5 * 4 < follower.0.usage.used() {
+                    break;
+                }
+            }
+
+            let all = DeleteRangeRequest { key: "0".into(), range_end: "a".into(), prev_kv: false };
+            follower.apply(Operation::DeleteRange(all));
+            assert!(QUOTA / 4 * 3 < follower.0.usage.history);
+            if restarts {
+                follower.1 = Follower::new(AutoCompaction::default()).1;
+            }
+
+            while follower.0.usage.used() < QUOTA / 10 * 9 {
+                assert_eq!(follower.check(), []);
+                follower.put(0);
+            }
+            for _ in 0..50 {
+                follower.put(0);
+                follower.check();
+                assert!(!follower.0.usage.is_exceeded());
+            }
+            assert!(follower.0.usage.history <= QUOTA / 4 * 3, "the usual limit applies again");
         }
     }
 

@@ -2,10 +2,11 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use quorate_client::{PutOptions, RangeOptions};
+use quorate_client::{CompactOptions, DeleteOptions, PutOptions, RangeOptions};
 use quorate_cluster::clients::http::Request;
 use quorate_cluster::process::{Process, WAIT_MAX, run, run_command};
 use quorate_cluster::{Cluster, Member, Timing, wait_for};
@@ -180,6 +181,23 @@ async fn a_learner_that_is_too_small_stops_and_harms_nobody() {
     put(voter, "key/later", 100_000).await;
 }
 
+#[tokio::test]
+async fn a_learner_joins_although_an_old_state_exceeds_its_quota() {
+    let cluster = Cluster::start(1);
+    let voter = &cluster.members[0];
+    for number in 0..100 {
+        put(voter, &format!("key/{number}"), 100_000).await;
+    }
+    let client = voter.client(WAIT_MAX);
+    let deleted = client.delete("key/", DeleteOptions::new().prefix()).await.unwrap();
+    client.compact(deleted.header.unwrap().revision, CompactOptions::new()).await.unwrap();
+
+    let mut learner = added_to(voter);
+    learner.flags.push("--quota-backend-bytes=1000000".into());
+    learner.start();
+    wait_for("/readyz", async || is_ready(&learner).then_some(())).await;
+}
+
 /// Returns a stopped member with 40 keys, and the only segment of its log. A checkpoint has the
 /// first 30 keys or fewer.
 async fn stopped_member() -> (Cluster, PathBuf) {
@@ -274,4 +292,32 @@ async fn a_salvage_saves_the_keys_before_the_damage_and_says_that_others_are_mis
     member.start();
     member.wait_until_ready();
     assert_eq!(count(member).await, 35);
+}
+
+#[tokio::test]
+async fn a_salvage_needs_only_a_checkpoint_and_never_replaces_a_linked_file() {
+    let (cluster, segment) = stopped_member().await;
+    let member = &cluster.members[0];
+    let directory = member.data_dir.display().to_string();
+    let salvage = |file: &Path| {
+        run(&["snapshot", "salvage", file.to_str().unwrap(), "--force", "--data-dir", &directory])
+    };
+
+    let other_disk = member.data_dir.with_extension("disk");
+    fs::rename(member.files(), &other_disk).unwrap();
+    symlink(&other_disk, member.files()).unwrap();
+    let mistake = salvage(&segment);
+    assert!(mistake.stderr.contains("is among the member's own files"), "{mistake:?}");
+
+    for entry in fs::read_dir(&other_disk).unwrap() {
+        let path = entry.unwrap().path();
+        if path.extension().is_none_or(|extension| extension == "seg") {
+            fs::remove_file(path).unwrap();
+        }
+    }
+    let remains = fs::read_dir(&other_disk).unwrap().count();
+
+    let partial = salvage(&member.data_dir.with_extension("snap"));
+    assert!(partial.code == Some(3) && partial.stdout.contains("Snapshot saved"), "{partial:?}");
+    assert_eq!(fs::read_dir(&other_disk).unwrap().count(), remains, "a salvage writes nothing");
 }
