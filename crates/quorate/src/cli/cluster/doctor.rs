@@ -98,11 +98,6 @@ impl Seen {
     fn lacks_vote(&self) -> bool {
         self.state.as_ref().is_ok_and(|state| state.status.is_learner)
     }
-
-    /// A member publishes its client URLs at its first start.
-    fn has_never_started(&self) -> bool {
-        self.state.is_err() && self.member.client_ur_ls.is_empty()
-    }
 }
 
 /// The metrics of a member's continuous backup.
@@ -247,19 +242,19 @@ fn examine(seen: &[Seen]) -> Vec<Finding> {
 fn quorum(seen: &[Seen]) -> Finding {
     let voters = || seen.iter().filter(|it| !it.member.is_learner);
     let serving = voters().filter(|it| it.serves()).count();
+    let all = voters().count();
 
-    // An added member is listed as a voter before it has its vote. One that has never started
-    // cannot have it. One that is catching up may replace a voter's disk, and then counts as
-    // failed, unless a majority has confirmed a read without it.
-    let mut all = voters().count();
-    if 0 < serving {
-        all -= voters().filter(|it| it.has_never_started()).count();
-    }
-    if 0 < serving && serving <= all / 2 {
-        all -= voters().filter(|it| it.lacks_vote()).count();
-    }
+    // A member that does not respond may still vote, and an added one is listed before it has its
+    // vote. Both count as failed, but a confirmed read disproves a lost majority.
+    let uncertain = voters().filter(|it| it.state.is_err() || it.lacks_vote()).count();
+    let has_majority = 0 < serving && all / 2 < serving + uncertain;
 
     let (level, advice) = match serving.checked_sub(all / 2 + 1) {
+        None if has_majority => {
+            let text = "A majority still confirms reads, so others are unreachable only from here, \
+                        or were added and have no vote yet.";
+            (Level::Warning, text.to_owned())
+        }
         None => (Level::Failure, "That is no majority. Start or repair the others.".to_owned()),
         Some(0) if serving == all => {
             (Level::Warning, "One failure stops the cluster. Grow it to three voters.".to_owned())
@@ -398,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn an_added_member_counts_only_once_it_votes() {
+    fn a_confirmed_read_disproves_a_lost_majority() {
         let [_, mut absent, mut learning] = healthy();
         absent.state = Err("it has not started".to_owned());
         learning.state.as_mut().unwrap().status.is_learner = true;
@@ -406,11 +401,11 @@ mod tests {
         for added in [absent, learning] {
             let [first, ..] = healthy();
             let mut seen = [first, added];
-            assert!(quorum(&seen).text.starts_with("1 of 1 voters serve."));
+            assert_eq!(quorum(&seen).level, Level::Warning);
 
             // Without a confirmed read, the second member may be a voter that has lost its disk.
             seen[0].unready = Some("no leader".to_owned());
-            assert!(quorum(&seen).text.starts_with("0 of 2 voters serve. That is no majority."));
+            assert_eq!(quorum(&seen).level, Level::Failure);
         }
     }
 
