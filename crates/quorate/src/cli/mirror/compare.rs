@@ -1,16 +1,11 @@
 //! The comparison of both sides at fixed revisions, with one page of each side in memory.
 
-use std::cmp::Ordering;
-use std::collections::VecDeque;
 use std::fmt;
 
-use bytes::Bytes;
-use quorate_client::message::KeyValue;
-
-use super::side::{Side, is_transient};
-use super::write::Change;
+use super::side::Side;
 use super::{OWNER_KEY, Revisions, Stop};
-use crate::cli::kv::bulk::pager::Pager;
+use crate::cli::kv::bulk::change::Change;
+use crate::cli::kv::bulk::pairs::{Comparison, Pairs, ReadError, Versions};
 
 /// The keys and fields that the mirror keeps equal.
 #[derive(Clone, Copy)]
@@ -39,84 +34,63 @@ impl fmt::Display for Difference {
     }
 }
 
-/// A pass over both sides in key order.
-pub(super) struct Comparison<'a> {
-    source: Pages<'a>,
-    target: Pages<'a>,
+/// A pass over both sides that finds their differences. It retries while a side is unavailable.
+pub(super) struct Differences<'a> {
+    source: &'a Side,
+    target: &'a Side,
+    scope: Scope<'a>,
+    comparison: Comparison<'a>,
     /// The number of the source's keys that have been compared.
     pub(super) keys: u64,
 }
 
-impl<'a> Comparison<'a> {
-    pub(super) fn new(source: Pages<'a>, target: Pages<'a>) -> Self {
-        Self { source, target, keys: 0 }
+impl<'a> Differences<'a> {
+    /// Compares each side at its revision.
+    pub(super) fn new(
+        (source, source_revision): (&'a Side, i64),
+        (target, target_revision): (&'a Side, i64),
+        scope: Scope<'a>,
+    ) -> Self {
+        let prefix = scope.prefix.as_bytes();
+        let comparison = Comparison {
+            source: Pairs::of_prefix(&source.client, prefix, source_revision),
+            target: Pairs::of_prefix(&target.client, prefix, target_revision),
+        };
+        Self { source, target, scope, comparison, keys: 0 }
+    }
+
+    /// Compares the target with an empty source, so that each of its keys is a difference.
+    pub(super) fn without_source(mut self) -> Self {
+        self.comparison.source = Pairs::loaded(&self.source.client, Vec::new());
+        self
     }
 
     pub(super) async fn next(&mut self) -> Result<Option<Difference>, Stop> {
         loop {
-            let order = match (self.source.peek().await?, self.target.peek().await?) {
-                (None, None) => return Ok(None),
-                (Some(_), None) => Ordering::Less,
-                (None, Some(_)) => Ordering::Greater,
-                (Some(source), Some(target)) => source.key.cmp(&target.key),
-            };
-            let source = self.source.page.pop_front_if(|_| order.is_le());
-            let target = self.target.page.pop_front_if(|_| order.is_ge());
-            let Some(source) = source else {
-                let problem = "exists only in the target";
-                return Ok(target.map(|kv| Difference { problem, repair: Change::Delete(kv.key) }));
-            };
-            self.keys += 1;
-            let has_revisions = self.source.scope.revisions == Revisions::Identical;
-            let problem = match target {
-                None => "is missing in the target",
-                Some(target) if target.value != source.value => "has another value",
-                Some(target) if target.lease != source.lease => "has another lease",
-                Some(target) if has_revisions && target != source => "has other revisions",
-                Some(_) => continue,
-            };
-            // The copies keep a pending repair from holding its whole page in memory.
-            let [key, value] = [source.key, source.value].map(|b| Bytes::copy_from_slice(&b));
-            let repair = Change::Put { key, value, lease: source.lease };
-            return Ok(Some(Difference { problem, repair }));
-        }
-    }
-}
-
-/// The keys of one side at one revision.
-pub(super) struct Pages<'a> {
-    side: &'a Side,
-    revision: i64,
-    scope: Scope<'a>,
-    page: VecDeque<KeyValue>,
-    pager: Pager,
-}
-
-impl<'a> Pages<'a> {
-    pub(super) fn new(side: &'a Side, revision: i64, scope: Scope<'a>) -> Self {
-        let pager = Pager::new(scope.prefix.as_bytes());
-        Self { side, revision, scope, page: VecDeque::new(), pager }
-    }
-
-    pub(super) async fn peek(&mut self) -> Result<Option<&KeyValue>, Stop> {
-        while self.page.is_empty()
-            && let Some((start, options)) = self.pager.request()
-        {
-            match self.side.client.get(start, options.revision(self.revision)).await {
-                Ok(response) => {
-                    self.pager.on_page(&response);
-                    self.page = response.kvs.into();
-                    self.page.retain(|kv| self.scope.contains(&kv.key));
+            match self.comparison.next().await {
+                Ok(None) => return Ok(None),
+                Ok(Some(versions)) if !self.scope.contains(versions.key()) => {}
+                Ok(Some(versions)) => {
+                    self.keys += u64::from(versions.source.is_some());
+                    if let Some(problem) = self.problem(&versions) {
+                        return Ok(Some(Difference { problem, repair: versions.repair() }));
+                    }
                 }
-                Err(error) if self.pager.is_too_large(&error) => self.pager.shrink(),
-                Err(error) if is_transient(&error) => {
-                    // The page may have been too large for the timeout.
-                    self.pager.shrink();
-                    self.side.back_off(&error).await;
-                }
-                Err(error) => return Err(self.side.stop(error)),
+                Err(ReadError::Source(error)) => self.source.prepare_retry(error).await?,
+                Err(ReadError::Target(error)) => self.target.prepare_retry(error).await?,
             }
         }
-        Ok(self.page.front())
+    }
+
+    fn problem(&self, Versions { source, target }: &Versions) -> Option<&'static str> {
+        let Some(source) = source else { return Some("exists only in the target") };
+        let has_revisions = self.scope.revisions == Revisions::Identical;
+        match target {
+            None => Some("is missing in the target"),
+            Some(target) if target.value != source.value => Some("has another value"),
+            Some(target) if target.lease != source.lease => Some("has another lease"),
+            Some(target) if has_revisions && target != source => Some("has other revisions"),
+            Some(_) => None,
+        }
     }
 }

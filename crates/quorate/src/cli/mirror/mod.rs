@@ -6,6 +6,7 @@
 
 mod compare;
 mod leases;
+mod owner;
 mod renewals;
 mod report;
 mod run;
@@ -116,6 +117,8 @@ enum Revisions {
 enum Stop {
     /// A compaction has discarded a revision that the step needs.
     Compacted,
+    /// A side lacks a revision that it had, so it has lost data.
+    FutureRevision(Failure),
     Failed(Failure),
 }
 
@@ -142,7 +145,7 @@ impl From<Stop> for Failure {
             Stop::Compacted => {
                 Stop::different("a compaction has discarded revisions that the target needs").into()
             }
-            Stop::Failed(failure) => failure,
+            Stop::FutureRevision(failure) | Stop::Failed(failure) => failure,
         }
     }
 }

@@ -7,13 +7,15 @@ use std::time::Duration;
 use quorate_client::{RangeOptions, Watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::compare::{Comparison, Pages, Scope};
+use super::compare::{Differences, Scope};
 use super::leases::Leases;
+use super::owner::Owner;
 use super::report::{Progress, State};
 use super::side::Side;
-use super::write::{Change, OPERATIONS_MAX};
+use super::write::OPERATIONS_MAX;
 use super::writer::{WINDOW_MAX, Writer};
 use super::{Failure, Mirror, OWNER_KEY, Revisions, Session, Stop};
+use crate::cli::kv::bulk::change::Change;
 
 /// The time between two checks of the lag, the leases and the target's revision.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -37,40 +39,54 @@ pub(super) async fn run(
     source: &Side,
     target: &Side,
 ) -> Result<(), Stop> {
-    let source_id = source.header().await?.cluster_id;
-    if source.has_users().await {
-        tracing::warn!(
-            "the source has users, and the mirror does not copy users or roles; before the switch, \
-             check 'quorate auth status' and 'quorate user list' on the target"
-        );
-    }
+    let owner = observe(source, arguments).await?;
+    warn_of_omissions(source).await;
+
     // This test passes through the target's log, so it also awaits the writes of a killed mirror.
     reject_same_cluster(source, target).await?;
     let header = target.header().await?;
-    let value = format!("{source_id:x} {}", arguments.prefix).into();
     let mut job = Job {
         arguments,
         session,
         source,
         target,
         writer: Writer::new(target, Leases::new(source, target), header.revision),
-        owner: Change::Put { key: OWNER_KEY.into(), value, lease: 0 },
+        owner,
         applied: header.revision,
         printed: None,
     };
-    if job.inspect().await? == Revisions::Identical {
-        job.print(State::Started)?;
-        match job.follow().await {
-            Err(Stop::Compacted) if arguments.overwrite => job.print(State::Compacted)?,
-            result => return result,
-        }
+
+    let result = job.run().await;
+    if matches!(result, Err(Stop::FutureRevision(_))) {
+        job.check_source().await?;
     }
-    job.writer.owner = Some(job.owner.clone());
-    loop {
-        match job.copy_and_follow().await {
-            Err(Stop::Compacted) => job.print(State::Compacted)?,
-            result => return result,
-        }
+    result
+}
+
+/// Returns the present state of the source.
+async fn observe(source: &Side, arguments: &Mirror) -> Result<Owner, Stop> {
+    let header = source.header().await?;
+    Ok(Owner {
+        cluster: header.cluster_id,
+        history: source.history().await,
+        revision: header.revision,
+        prefix: arguments.prefix.clone(),
+    })
+}
+
+/// Names the data of the source that will stay behind.
+async fn warn_of_omissions(source: &Side) {
+    if source.has_users().await {
+        tracing::warn!(
+            "the source has users, and the mirror does not copy users or roles; before the switch, \
+             check 'quorate auth status' and 'quorate user list' on the target"
+        );
+    }
+    if 0 < source.topics().await {
+        tracing::warn!(
+            "the source has topics, and the mirror does not copy topics or their messages; before \
+             the switch, let the consumers empty them, and check 'quorate topic list' on the source"
+        );
     }
 }
 
@@ -93,37 +109,61 @@ struct Job<'a> {
     source: &'a Side,
     target: &'a Side,
     writer: Writer<'a>,
-    /// The put of [`OWNER_KEY`] for this source and prefix.
-    owner: Change,
+    /// The latest known state of the source.
+    owner: Owner,
     /// The source's revision that corresponds to the writer's revision.
     applied: i64,
     printed: Option<(Progress, Instant)>,
 }
 
 impl<'a> Job<'a> {
+    async fn run(&mut self) -> Result<(), Stop> {
+        if self.inspect().await? == Revisions::Identical {
+            self.print(State::Started)?;
+            match self.follow().await {
+                Err(Stop::Compacted) if self.arguments.overwrite => self.print(State::Compacted)?,
+                result => return result,
+            }
+        }
+
+        self.writer.owner = Some(self.owner.put());
+        loop {
+            match self.copy_and_follow().await {
+                Err(Stop::Compacted) => self.print(State::Compacted)?,
+                result => return result,
+            }
+        }
+    }
+
     /// Decides how to continue from the target's data. It fails if that data must not be replaced.
     async fn inspect(&mut self) -> Result<Revisions, Stop> {
         let leases = self.writer.leases.refresh().await?;
         let revision = self.writer.revision;
         let read = self.target.call(async |to| to.get(OWNER_KEY, RangeOptions::new()).await);
-        let owner = read.await?.kvs.pop().filter(|kv| kv.mod_revision == revision);
-        let owner = owner.map(|kv| Change::Put { key: kv.key, value: kv.value, lease: kv.lease });
-        if owner.as_ref() == Some(&self.owner) {
-            return Ok(Revisions::Different);
+        let marker = read.await?.kvs.pop().filter(|kv| kv.mod_revision == revision);
+        let copied = marker.and_then(|kv| Owner::parse(&kv.value));
+        if let Some(copied) = copied.filter(|it| it.names_same_keys(&self.owner)) {
+            // The writes of a killed mirror may be newer than the first look at the source.
+            self.owner = observe(self.source, self.arguments).await?;
+            return match copied.loss(&self.owner) {
+                Some(loss) if !self.arguments.overwrite => Err(self.refuse(loss).await),
+                Some(_) | None => Ok(Revisions::Different),
+            };
         }
+
         let reason = if revision == 1 || !self.arguments.prefix.is_empty() {
             "it has its own keys or leases".to_owned()
         } else if revision > self.source.header().await?.revision {
             format!("its revision {revision} is ahead of the source")
         } else {
-            match self.comparison().next().await {
+            match self.differences().next().await {
                 Ok(None) => return Ok(Revisions::Identical),
                 Ok(Some(difference)) => format!("{difference} at revision {revision}"),
                 Err(Stop::Compacted) => format!("the source has compacted revision {revision}"),
-                Err(failed @ Stop::Failed(_)) => return Err(failed),
+                Err(failed) => return Err(failed),
             }
         };
-        let is_empty = Pages::new(self.target, revision, self.scope()).peek().await?.is_none()
+        let is_empty = self.differences().without_source().next().await?.is_none()
             && leases.is_subset(&self.source.leases().await?);
         if is_empty || self.arguments.overwrite {
             return Ok(Revisions::Different);
@@ -131,24 +171,63 @@ impl<'a> Job<'a> {
         Err(Stop::different(&format!("the target is not empty and cannot follow: {reason}")))
     }
 
+    /// Returns the error for a source that has lost writes, and removes the owner key. A restart
+    /// then refuses too, even once the source has passed the copied revision.
+    async fn refuse(&mut self, loss: &str) -> Stop {
+        self.writer.owner = None;
+        let removal = self.writer.apply(vec![vec![Change::Delete(OWNER_KEY.into())]]).await;
+        if let Err(stop) = removal {
+            let error = Failure::from(stop);
+            tracing::warn!(%error, "cannot delete the key {OWNER_KEY} in the target; delete it");
+        }
+        Stop::different(&format!("{loss}, so the target may have the only copy of some writes"))
+    }
+
+    /// Records the source's present state. Fails if it may lack writes that the target has.
+    async fn check_source(&mut self) -> Result<(), Stop> {
+        let now = observe(self.source, self.arguments).await?;
+        match self.owner.loss(&now) {
+            Some(loss) if self.writer.owner.is_some() => Err(self.refuse(loss).await),
+            Some(loss) => Err(Stop::different(loss)),
+            None => {
+                self.owner.revision = now.revision;
+                if now.history != 0 {
+                    self.owner.history = now.history;
+                }
+                Ok(())
+            }
+        }
+    }
+
+    /// Applies writes that the source has at `revision`.
+    async fn apply(&mut self, writes: Vec<Vec<Change>>, revision: i64) -> Result<(), Stop> {
+        self.owner.revision = self.owner.revision.max(revision);
+        if self.writer.owner.is_some() {
+            self.writer.owner = Some(self.owner.put());
+        }
+        self.writer.apply(writes).await
+    }
+
     /// Writes the differences to the source's current revision, and follows from there.
     async fn copy_and_follow(&mut self) -> Result<(), Stop> {
         self.writer.check().await?;
-        self.applied = self.source.header().await?.revision;
+        self.check_source().await?;
+        self.applied = self.owner.revision;
         self.print(State::Started)?;
-        let mut comparison = self.comparison();
+
+        let mut differences = self.differences();
         let (mut batch, mut bytes) = (Vec::new(), 0);
-        while let Some(difference) = comparison.next().await? {
+        while let Some(difference) = differences.next().await? {
             bytes += difference.repair.bytes();
             // The owner key is one more operation.
             if batch.len() + 1 >= OPERATIONS_MAX || bytes > BATCH_BYTES {
-                self.writer.apply(vec![take(&mut batch)]).await?;
-                self.print(State::Copying { keys: comparison.keys })?;
+                self.apply(vec![take(&mut batch)], self.applied).await?;
+                self.print(State::Copying { keys: differences.keys })?;
                 bytes = difference.repair.bytes();
             }
             batch.push(difference.repair);
         }
-        self.writer.apply(vec![batch]).await?;
+        self.apply(vec![batch], self.applied).await?;
         self.follow().await
     }
 
@@ -222,13 +301,12 @@ impl<'a> Job<'a> {
     /// Follows the source for one interval. Returns its revision, and whether the leases are equal.
     async fn check(&mut self, watch: &mut Watch) -> Result<(i64, bool), Stop> {
         self.replay(watch, Instant::now() + CHECK_INTERVAL).await?;
+
+        // A source that has lost its data has no leases. Revoking them would delete their keys.
+        self.check_source().await?;
         let has_equal_leases = self.writer.leases.reconcile(self.applied).await?;
         self.writer.check().await?;
-        let head = self.source.header().await?.revision;
-        if head < self.applied {
-            return Err(Stop::different("the source has returned to an earlier revision"));
-        }
-        Ok((head, has_equal_leases))
+        Ok((self.source.header().await?.revision, has_equal_leases))
     }
 
     /// Applies the source's revisions until the deadline.
@@ -256,7 +334,7 @@ impl<'a> Job<'a> {
                     until = Instant::now() + BATCH_DELAY;
                 }
             }
-            self.writer.apply(writes).await?;
+            self.apply(writes, revision).await?;
             self.applied = revision;
         }
         Ok(())
@@ -264,15 +342,15 @@ impl<'a> Job<'a> {
 
     /// Compares all keys. Returns false if a compaction has interrupted the comparison.
     async fn verify(&mut self) -> Result<bool, Stop> {
-        let mut comparison = self.comparison();
-        match comparison.next().await {
-            Ok(None) => self.print(State::Verified { keys: comparison.keys }).map(|()| true),
+        let mut differences = self.differences();
+        match differences.next().await {
+            Ok(None) => self.print(State::Verified { keys: differences.keys }).map(|()| true),
             Ok(Some(difference)) => Err(Stop::different(&format!(
                 "the target differs from the source's revision {}: {difference}",
                 self.applied
             ))),
             Err(Stop::Compacted) => Ok(false),
-            Err(failed @ Stop::Failed(_)) => Err(failed),
+            Err(failed) => Err(failed),
         }
     }
 
@@ -291,11 +369,9 @@ impl<'a> Job<'a> {
         Scope { prefix: &self.arguments.prefix, revisions }
     }
 
-    fn comparison(&self) -> Comparison<'a> {
-        Comparison::new(
-            Pages::new(self.source, self.applied, self.scope()),
-            Pages::new(self.target, self.writer.revision, self.scope()),
-        )
+    fn differences(&self) -> Differences<'a> {
+        let source = (self.source, self.applied);
+        Differences::new(source, (self.target, self.writer.revision), self.scope())
     }
 
     fn progress(&self, state: State) -> Progress {

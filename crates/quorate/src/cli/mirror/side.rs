@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures_util::future::select_ok;
 use quorate_client::message::ResponseHeader;
 use quorate_client::{Client, Code, Error, RangeOptions, Watch, WatchOptions};
 use tokio::time::{Instant, sleep};
@@ -46,6 +47,15 @@ impl Side {
         self.retry(request).await.map_err(|error| self.stop(error))
     }
 
+    /// Waits before a request is repeated. Fails if the error would recur.
+    pub(super) async fn prepare_retry(&self, error: Error) -> Result<(), Stop> {
+        if !is_transient(&error) {
+            return Err(self.stop(error));
+        }
+        self.back_off(&error).await;
+        Ok(())
+    }
+
     pub(super) async fn back_off(&self, error: &Error) {
         if self.warned_at.get().is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
             self.warned_at.set(Some(Instant::now()));
@@ -62,8 +72,11 @@ impl Side {
         }
         let is_target_denied = self.name == "target" && error.is_access_denied();
         let note = if is_target_denied { " (the target's flags begin with --dest-)" } else { "" };
+        let is_future = has_text(&error, "is a future revision");
+
         let cause = Failure::from(error);
-        Failure::new(format!("a request to the {} failed: {cause}{note}", self.name)).into()
+        let failure = Failure::new(format!("a request to the {} failed: {cause}{note}", self.name));
+        if is_future { Stop::FutureRevision(failure) } else { Stop::Failed(failure) }
     }
 
     /// Returns whether the cluster has users. A denial proves that it has some.
@@ -72,6 +85,20 @@ impl Side {
             Ok(list) => !list.users.is_empty(),
             Err(error) => error.is_access_denied(),
         }
+    }
+
+    /// Returns the number of topics. It is 0 for etcd, and if the user may not list them.
+    pub(super) async fn topics(&self) -> usize {
+        self.retry(Client::topics).await.map_or(0, |topics| topics.len())
+    }
+
+    /// Returns the id that changes with each founding and each restore. It is 0 if it is unknown,
+    /// as for etcd.
+    pub(super) async fn history(&self) -> u64 {
+        // All members are asked at once, so that a frozen one delays nothing.
+        let ask = |endpoint| Box::pin(self.client.status(endpoint));
+        let first = select_ok(self.client.endpoints().map(ask)).await;
+        first.map_or(0, |(status, _)| status.quorate_history)
     }
 
     /// Returns the header of a linearizable read.

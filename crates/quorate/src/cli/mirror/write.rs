@@ -1,69 +1,17 @@
 //! The request that creates one revision of the target.
 
 use bytes::Bytes;
-use quorate_client::message::{Event, EventType};
-use quorate_client::{
-    Condition, DeleteOptions, Operand, Operation, PutOptions, RangeOptions, Relation, Txn,
-};
+use quorate_client::{Condition, DeleteOptions, Operand, Operation, RangeOptions, Relation, Txn};
 
 use super::Stop;
 use super::side::Side;
+use crate::cli::kv::bulk::change::Change;
 use crate::cli::kv::bulk::pager::key_after;
 
 /// The default limit of etcd and quorate on the operations or conditions of a transaction.
 pub(super) const OPERATIONS_MAX: usize = 128;
 /// The largest range that is deleted under conditions. quorate limits the work of a transaction.
 const TXN_RANGE_KEYS_MAX: usize = 100_000;
-
-/// An event without its revisions.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Change {
-    Put { key: Bytes, value: Bytes, lease: i64 },
-    Delete(Bytes),
-}
-
-impl Change {
-    pub(super) fn of(event: Event) -> Self {
-        let kind = event.r#type();
-        let kv = event.kv.unwrap_or_default();
-        match kind {
-            EventType::Put => Self::Put { key: kv.key, value: kv.value, lease: kv.lease },
-            EventType::Delete => Self::Delete(kv.key),
-        }
-    }
-
-    pub(super) fn key(&self) -> &Bytes {
-        let (Self::Put { key, .. } | Self::Delete(key)) = self;
-        key
-    }
-
-    pub(super) fn is_put(&self) -> bool {
-        matches!(self, Self::Put { .. })
-    }
-
-    pub(super) fn lease(&self) -> Option<i64> {
-        match self {
-            Self::Put { lease: 0, .. } | Self::Delete(_) => None,
-            Self::Put { lease, .. } => Some(*lease),
-        }
-    }
-
-    pub(super) fn bytes(&self) -> usize {
-        match self {
-            Self::Put { key, value, .. } => key.len() + value.len(),
-            Self::Delete(key) => key.len(),
-        }
-    }
-
-    pub(super) fn operation(&self) -> Operation {
-        match self.clone() {
-            Self::Put { key, value, lease } => {
-                Operation::put(key, value, PutOptions::new().lease(lease))
-            }
-            Self::Delete(key) => Operation::delete(key, DeleteOptions::new()),
-        }
-    }
-}
 
 /// Returns a transaction with the conditions for applying `changes` after the target's `revision`.
 ///

@@ -12,15 +12,12 @@ use quorate_client::{Code, DeleteOptions, Error};
 
 use super::leases::Leases;
 use super::side::{Side, has_text, is_transient};
-use super::write::{Bulk, Change, OPERATIONS_MAX, guard};
+use super::write::{Bulk, OPERATIONS_MAX, guard};
 use super::{Failure, Stop};
+use crate::cli::kv::bulk::change::{Change, exceeds_limit};
 
 /// The maximum number of writes in flight.
 pub(super) const WINDOW_MAX: usize = 64;
-
-/// The parts of error messages which mean that smaller transactions would succeed.
-const LIMIT_ERRORS: [&str; 4] =
-    ["too many operations", "too large", "larger than max", "duplicate key"];
 
 pub(super) struct Writer<'a> {
     target: &'a Side,
@@ -148,7 +145,7 @@ impl<'a> Writer<'a> {
     }
 
     async fn on_error(&mut self, error: Error) -> Result<(), Stop> {
-        if LIMIT_ERRORS.iter().any(|text| has_text(&error, text)) {
+        if exceeds_limit(&error) || has_text(&error, "duplicate key") {
             self.split(&error)
         } else if is_transient(&error) {
             self.target.back_off(&error).await;
@@ -195,7 +192,7 @@ impl<'a> Writer<'a> {
                 let problem = format!("the target's revision {next} is unverified and compacted");
                 return Err(Stop::different(&problem));
             }
-            Err(failed @ Stop::Failed(_)) => return Err(failed),
+            Err(failed) => return Err(failed),
         };
         match found.first() {
             Some(change) if found != write => Err(Stop::different(&format!(

@@ -4,7 +4,7 @@ pub(super) mod archive;
 mod part;
 mod restore;
 mod salvage;
-mod save;
+pub(super) mod save;
 mod status;
 
 use std::path::PathBuf;

@@ -1,7 +1,7 @@
 //! `snapshot save`: downloads a backup from one member.
 
 use std::io::{self, IsTerminal, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -81,12 +81,34 @@ impl Save {
             return Ok(());
         }
 
-        let part = PartFile::create(file, self.force)?;
-        let (name, failed) = (file.display().to_string(), |error| part.failure(&error));
-        let saved = download(start().await?, format, &mut part.file(), failed, &name).await?;
-        part.finish()?;
-        session.print(&saved)
+        session.print(&write_file(file, self.force, format, start()).await?)
     }
+}
+
+/// Saves a current backup to a new file, for another command.
+pub(in crate::cli) async fn to_file(session: &Session, file: &Path) -> Result<(), Failure> {
+    let format = SnapshotFormat::Native;
+    let start = async {
+        let endpoint = choose_endpoint(session, false).await?;
+        Ok(session.client.snapshot(&endpoint, format).await?)
+    };
+    write_file(file, false, format, start).await.map(drop)
+}
+
+/// Creates the file, and only then starts the download.
+async fn write_file(
+    file: &Path,
+    overwrites: bool,
+    format: SnapshotFormat,
+    start: impl Future<Output = Result<SnapshotStream, Failure>>,
+) -> Result<Outcome, Failure> {
+    let part = PartFile::create(file, overwrites)?;
+    let name = file.display().to_string();
+    let failed = |error| part.failure(&error);
+
+    let saved = download(start.await?, format, &mut part.file(), failed, &name).await?;
+    part.finish()?;
+    Ok(saved)
 }
 
 /// Returns the first endpoint whose state a quorum confirms. Otherwise `allow_stale` selects

@@ -5,7 +5,7 @@ use std::fs;
 use quorate_client::{Client, DeleteOptions, Operation, PutOptions, RangeOptions, Txn};
 use quorate_cluster::Cluster;
 use quorate_cluster::clients::screen::Screen;
-use quorate_cluster::process::{Outcome, WAIT_MAX, quorate, run};
+use quorate_cluster::process::{Outcome, WAIT_MAX, quorate, run, run_command};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
@@ -207,6 +207,51 @@ fn many_keys_return_from_a_piped_backup_despite_low_limits() {
 }
 
 #[test]
+fn a_revert_restores_the_largest_value_that_a_put_accepts() {
+    let store = Store::start(&["--max-request-bytes=10000"]);
+    let accepts = |bytes: &usize| {
+        let put = store.client.put("app/big", vec![b'v'; *bytes], PutOptions::new());
+        store.runtime.block_on(put).is_ok()
+    };
+    assert!(!accepts(&10_000));
+    (0..10_000).rev().find(accepts).unwrap();
+    let good = store.put(&[("app/small", "1")], 0);
+    let before = store.all();
+
+    store.succeeds("del --prefix app/");
+    store.succeeds(&format!("revert --prefix app/ --to {good} --yes"));
+    assert_eq!(store.all(), before);
+}
+
+#[test]
+fn a_revert_saves_the_history_that_its_writes_compact() {
+    let store = Store::start(&["--quota-backend-bytes=8000000"]);
+    let mut good = 0;
+    for number in 0..32 {
+        let value = vec![b'v'; 100_000];
+        good = store.put(&[(format!("a/{number}"), &value), (format!("b/{number}"), &value)], 0);
+    }
+    let before = store.all();
+    store.succeeds("del --prefix a/");
+    store.succeeds("del --prefix b/");
+
+    let revert = format!("revert --to {good} --yes --prefix");
+    store.fails(&format!("{revert} a/ --backup /missing/file"), 1, "nothing was changed");
+    assert_eq!(store.all(), []);
+
+    let directory = tempfile::tempdir().unwrap();
+    let line = store.line(&format!("{revert} a/"));
+    let outcome = run_command(quorate(&Vec::from_iter(line.split(' '))).current_dir(&directory));
+    assert_eq!(outcome.code, Some(0), "{outcome:?}");
+
+    // The quota cannot hold both the history and the restored keys.
+    store.fails(&format!("{revert} b/"), 1, "has been compacted");
+    let backup = directory.path().join(format!("before-revert-{}.snap", good + 2));
+    store.succeeds(&format!("{revert} b/ --from {}", backup.display()));
+    assert_eq!(store.all(), before);
+}
+
+#[test]
 fn an_export_is_readable_and_an_import_overwrites_only_on_request() {
     let (store, directory) = (Store::start(&[]), tempfile::tempdir().unwrap());
     assert_eq!(store.succeeds("export"), "[\n]\n");
@@ -250,7 +295,7 @@ fn an_export_is_readable_and_an_import_overwrites_only_on_request() {
 }
 
 #[test]
-fn a_denied_import_names_the_forbidden_key() {
+fn an_import_lists_a_forbidden_key_and_writes_the_others() {
     let (store, directory) = (Store::start(&[]), tempfile::tempdir().unwrap());
     for line in [
         "user add root:secret",
@@ -263,12 +308,11 @@ fn a_denied_import_names_the_forbidden_key() {
         store.succeeds(line);
     }
     let file = directory.path().join("keys.json");
-    fs::write(&file, r#"[{"key":"app/a","value":"1"},{"key":"other","value":"1"}]"#).unwrap();
-    store.fails(
-        &format!("import {} --user app:secret", file.display()),
-        1,
-        "'other', after 1 of 2",
-    );
+    fs::write(&file, r#"[{"key":"a","value":"1"},{"key":"app/a","value":"1"}]"#).unwrap();
+
+    let import = format!("import {} --user app:secret", file.display());
+    store.fails(&import, 1, "the cluster refused 1 key, first 'a'");
+    assert_eq!(store.succeeds("get app/a --user app:secret"), "app/a\n1\n");
 }
 
 #[test]

@@ -210,6 +210,47 @@ async fn a_copy_of_a_prefix_survives_a_compaction_and_low_limits() {
 }
 
 #[tokio::test]
+async fn a_source_that_has_lost_its_data_never_empties_the_copy() {
+    for runs_during_loss in [true, false] {
+        let mut source = Cluster::start(1);
+        let target = Cluster::start(1);
+        let to = client(&target);
+        put(&client(&source), "only copy", "").await;
+        let mut process = mirror(&source, &target, &[]);
+        printed(&process.stdout, "in sync", 1).await;
+        if !runs_during_loss {
+            process.kill();
+        }
+
+        source.members[0].kill();
+        std::fs::remove_dir_all(&source.members[0].data_dir).unwrap();
+        source.start_all();
+        if runs_during_loss {
+            fails(process, 3, "the target may have the only copy");
+        }
+
+        // The new source passes the revision of the copy.
+        fill(&client(&source), "new", 0).await;
+        put(&client(&source), "newer", "").await;
+        for _ in 0..2 {
+            fails(mirror(&source, &target, &[]), 3, "--overwrite");
+            assert!(pairs(&to).await.contains_key("only copy"));
+        }
+
+        finish(&source, &target, &["--overwrite"]);
+        assert_equal_data(&client(&source), &to).await;
+    }
+}
+
+#[tokio::test]
+async fn the_topics_that_stay_behind_are_mentioned() {
+    let source = Cluster::start(1);
+    let target = Cluster::start(1);
+    client(&source).create_topic("jobs").await.unwrap();
+    printed(&mirror(&source, &target, &[]).stderr, "does not copy topics", 1).await;
+}
+
+#[tokio::test]
 #[ignore = "needs etcd"]
 async fn a_compaction_ends_identical_revisions() {
     for flags in [&[][..], &["--overwrite"]] {

@@ -12,8 +12,10 @@ use bytes::Bytes;
 use clap::Args;
 use serde::Deserialize;
 
+use super::change::Change;
+use super::pairs::Pairs;
 use super::write::{self, Write};
-use super::{Pairs, keys, progress};
+use super::{keys, progress};
 use crate::cli::failure::Failure;
 use crate::cli::output::is_control;
 use crate::cli::output::json::Object;
@@ -146,11 +148,11 @@ impl Import {
                 "{name}: {cause}; nothing was imported. See 'quorate export --help'"
             ))
         })?;
-        let conflicts = write::apply(&session.client, &writes).await?;
-        let imported = writes.len() - conflicts.len();
+        let skipped = write::apply(&session.client, &writes).await?;
+        let imported = writes.len() - skipped.count();
         let outcome = Outcome::new(None, [format!("Imported {}", keys(imported))]);
-        session.print(&outcome.field("imported", imported).field("skipped", conflicts.len()))?;
-        write::check(&conflicts, "with another value in the store; to replace it, add --overwrite")
+        session.print(&outcome.field("imported", imported).field("skipped", skipped.count()))?;
+        skipped.check("with another value in the store; to replace it, add --overwrite")
     }
 
     fn parse(&self, text: &[u8]) -> Result<Vec<Write>, String> {
@@ -171,14 +173,14 @@ impl Import {
             if key.is_empty() {
                 return Err(format!("pair {number} has an empty key, which needs --prefix"));
             }
-            let value = Some(field("value", pair.value, pair.value_base64)?);
-            let expected = (!self.overwrite).then_some(0);
-            writes.push(Write { key: key.into(), value, lease: 0, expected });
+            let value = field("value", pair.value, pair.value_base64)?;
+            let change = Change::Put { key: key.into(), value, lease: 0 };
+            writes.push(Write { change, expected: (!self.overwrite).then_some(0) });
         }
-        writes.sort_by(|first, second| first.key.cmp(&second.key));
-        match writes.windows(2).find(|two| two[0].key == two[1].key) {
+        writes.sort_by(|first, second| first.key().cmp(second.key()));
+        match writes.windows(2).find(|two| two[0].key() == two[1].key()) {
             Some(two) => {
-                Err(format!("the key '{}' appears twice", cell(&two[0].key, Style::Plain)))
+                Err(format!("the key '{}' appears twice", cell(two[0].key(), Style::Plain)))
             }
             None => Ok(writes),
         }

@@ -15,24 +15,24 @@ const PAGE_KEYS_MAX: i64 = 1024;
 const PAGE_KEYS_FIRST: i64 = 16;
 
 /// The requests of one pass over a prefix.
-pub(in crate::cli) struct Pager {
+pub(super) struct Pager {
     /// The range of the next page, if there is one.
     next: Option<Cursor>,
     limit: i64,
 }
 
 impl Pager {
-    pub(in crate::cli) fn new(prefix: &[u8]) -> Self {
+    pub(super) fn new(prefix: &[u8]) -> Self {
         Self { next: Some(Cursor::new(prefix)), limit: PAGE_KEYS_FIRST }
     }
 
     /// Returns the first key and the options of the next request, unless the pass is complete.
-    pub(in crate::cli) fn request(&self) -> Option<(Bytes, RangeOptions)> {
+    pub(super) fn request(&self) -> Option<(Bytes, RangeOptions)> {
         let cursor = self.next.as_ref()?;
         Some((cursor.start.clone(), RangeOptions::new().until(cursor.end()).limit(self.limit)))
     }
 
-    pub(in crate::cli) fn on_page(&mut self, RangeResponse { kvs, more, .. }: &RangeResponse) {
+    pub(super) fn on_page(&mut self, RangeResponse { kvs, more, .. }: &RangeResponse) {
         let bytes: usize = kvs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
         if PAGE_BYTES <= bytes {
             self.limit = (self.limit / 2).max(1);
@@ -44,11 +44,11 @@ impl Pager {
     }
 
     /// Returns whether a member has rejected a page that can become smaller.
-    pub(in crate::cli) fn is_too_large(&self, error: &Error) -> bool {
+    pub(super) fn is_too_large(&self, error: &Error) -> bool {
         1 < self.limit && error.message().is_some_and(|text| text.contains("read in pages"))
     }
 
-    pub(in crate::cli) fn shrink(&mut self) {
+    pub(super) fn shrink(&mut self) {
         self.limit = 1;
     }
 }

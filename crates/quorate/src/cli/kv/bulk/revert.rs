@@ -1,28 +1,31 @@
 //! `revert`: returns keys to their state at an earlier revision, or in a backup.
 //!
 //! The command first compares both states, and keeps the differences in memory. A compaction
-//! therefore cannot interrupt the writes.
+//! therefore cannot interrupt the writes. But large writes may cause that compaction, after which
+//! the command could not be repeated. It saves a backup before such writes.
 
-use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use clap::Args;
-use quorate_client::message::KeyValue;
+use quorate_client::message::{KeyValue, StatusResponse};
 use quorate_client::{Client, RangeOptions, prefix_end};
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_server::backup::archive::Restored;
 use quorate_server::backup::{Backup, HashCheck};
 
+use super::change::Change;
+use super::pairs::{Comparison, Pairs, ReadError, Versions};
 use super::write::{self, LISTED_MAX, Write};
-use super::{Pairs, keys, progress};
+use super::{keys, progress};
 use crate::cli::failure::Failure;
 use crate::cli::kv::moment::Moment;
 use crate::cli::output::json::Object;
 use crate::cli::output::{Outcome, Style, cell, confirm};
 use crate::cli::snapshot::archive::KeyFile;
+use crate::cli::snapshot::save;
 use crate::cli::{Session, kv};
 use crate::output::note;
 
@@ -39,7 +42,13 @@ Examples:
 The old values are written at new revisions, in batches. If a key changes during the command, it
 is skipped. Keys with a lease are ignored by default, because they may be locks.
 
+If the writes need much of the quota, the cluster may compact its history for them. The command
+then first saves a backup, from which --from can still read the old state.
+
 Exit status: 0 on success, 3 if keys were skipped because they changed, and 1 after an error.";
+
+/// A generous estimate of the memory that a version needs beside its key and value.
+const VERSION_BYTES: usize = 256;
 
 /// Return keys to their state at an earlier revision, or in a backup
 #[derive(Args, Debug)]
@@ -73,6 +82,15 @@ pub(crate) struct Revert {
     #[arg(long)]
     with_leased: bool,
 
+    /// Save a backup to this file before the first write [default if the writes may cause a
+    /// compaction: before-revert-REVISION.snap]
+    #[arg(long, value_name = "FILE")]
+    backup: Option<PathBuf>,
+
+    /// Save no backup, even if the writes may cause a compaction
+    #[arg(long, conflicts_with = "backup")]
+    no_backup: bool,
+
     /// List all changes, but write nothing
     #[arg(long)]
     dry_run: bool,
@@ -90,13 +108,27 @@ struct Plan {
     ignored: Vec<Bytes>,
 }
 
+impl Plan {
+    /// Returns whether a member with this status may compact early because of the writes.
+    fn may_cause_compaction(&self, status: &StatusResponse) -> bool {
+        let bytes: usize = self.writes.iter().map(|it| it.change.bytes() + VERSION_BYTES).sum();
+        let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
+        let quota = status.db_size_quota;
+
+        // etcd never compacts early, and quorate not below three quarters of its quota. A small
+        // revert is no greater risk than any other write.
+        let is_quorate = !status.quorate_version.is_empty();
+        is_quorate && quota / 100 < bytes && quota / 4 * 3 < status.db_size.saturating_add(bytes)
+    }
+}
+
 impl Revert {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
         let plan = self.plan(&session.client).await?;
         let count = |name| plan.writes.iter().filter(|write| action(write) == name).count();
         let [restored, overwritten, deleted] = ["restore", "overwrite", "delete"].map(count);
         let line =
-            |write: &Write| format!("{:<10} {}", action(write), cell(&write.key, Style::Plain));
+            |write: &Write| format!("{:<10} {}", action(write), cell(write.key(), Style::Plain));
         let parts = [
             ("restore", restored, ""),
             ("overwrite", overwritten, " that changed later"),
@@ -125,22 +157,52 @@ impl Revert {
         if self.dry_run {
             let lines = plan.writes.iter().map(line).chain([format!("Would {summary}")]);
             let change =
-                |it: &Write| Object::new().field("action", action(it)).bytes("key", &it.key);
+                |it: &Write| Object::new().field("action", action(it)).bytes("key", it.key());
             let changes = Vec::from_iter(plan.writes.iter().map(change));
             return session.print(&outcome(lines.collect()).field("changes", changes));
         }
+
         plan.writes.iter().take(LISTED_MAX).for_each(|write| note(&line(write)));
         if LISTED_MAX < plan.writes.len() {
             note(&format!("and {} more, which --dry-run lists", plan.writes.len() - LISTED_MAX));
         }
         note(&format!("This will {summary}."));
+        let backup = self.backup_file(&session.client, &plan).await;
         if !self.yes {
             confirm("Continue?")?;
         }
-        let conflicts = write::apply(&session.client, &plan.writes).await?;
-        let done = format!("Reverted {}", keys(plan.writes.len() - conflicts.len()));
-        session.print(&outcome(vec![done]).field("skipped", conflicts.len()))?;
-        write::check(&conflicts, "which changed during the command; repeat it to compare again")
+
+        if let Some(file) = backup {
+            save_backup(session, &file).await?;
+        }
+        let skipped = write::apply(&session.client, &plan.writes).await?;
+        let done = format!("Reverted {}", keys(plan.writes.len() - skipped.count()));
+        session.print(&outcome(vec![done]).field("skipped", skipped.count()))?;
+        skipped.check("which changed during the command; repeat it to compare again")
+    }
+
+    /// Returns the file for a backup, if one is wanted or the history is at risk.
+    async fn backup_file(&self, client: &Client, plan: &Plan) -> Option<PathBuf> {
+        // A revert from a backup does not need the history.
+        if self.backup.is_some() || self.no_backup || self.from.is_some() {
+            return self.backup.clone();
+        }
+
+        for endpoint in client.endpoints() {
+            let Ok(status) = client.status(endpoint).await else { continue };
+            if !plan.may_cause_compaction(&status) {
+                return None;
+            }
+
+            let revision = status.header.unwrap_or_default().revision;
+            let file = format!("before-revert-{revision}.snap");
+            note(&format!(
+                "The cluster may compact its history for these writes, so it is first saved to \
+                 {file}."
+            ));
+            return Some(file.into());
+        }
+        None
     }
 
     fn list_ignored(&self, ignored: &[Bytes]) {
@@ -165,36 +227,38 @@ impl Revert {
         if 0 < revision && matches!(self.to, Some(Moment::Time(_))) {
             note(&format!("That time has revision {revision}."));
         }
-        let mut old = match &self.from {
+        let source = match &self.from {
             Some(from) => Pairs::loaded(client, self.read_backup(from, &key).await?),
             None => self.read(client, &key, revision).await.map_err(|it| explain(it, revision))?,
         };
-        let mut now = self.read(client, &key, 0).await?;
-        let (bar, mut plan, mut leases) = (progress("compared"), Plan::default(), BTreeMap::new());
-        loop {
-            let first = old.peek().await.map_err(|error| explain(error, revision))?;
-            let order = match (first, now.peek().await?) {
-                (None, None) => break,
-                (Some(_), None) => Ordering::Less,
-                (None, Some(_)) => Ordering::Greater,
-                (Some(old), Some(now)) => old.key.cmp(&now.key),
-            };
+        let mut comparison = Comparison { source, target: self.read(client, &key, 0).await? };
+        let failure = |error| match error {
+            ReadError::Source(error) => explain(error, revision),
+            ReadError::Target(error) => error.into(),
+        };
+
+        let bar = progress("compared");
+        let mut plan = Plan::default();
+        let mut leases = BTreeMap::new();
+        while let Some(versions) = comparison.next().await.map_err(failure)? {
             bar.inc(1);
-            let old = old.page.pop_front_if(|_| order.is_le());
-            let now = now.page.pop_front_if(|_| order.is_ge());
-            let has_lease = old.iter().chain(&now).any(|kv| kv.lease != 0);
-            let Some(write) = difference(old, now).filter(|_| order.is_lt() || !self.only_deleted)
-            else {
+            let Versions { source: old, target: now } = &versions;
+            if versions.are_equal() || (self.only_deleted && now.is_some()) {
                 continue;
-            };
-            if self.with_leased && write.lease != 0 && !leases.contains_key(&write.lease) {
-                let ttl = client.lease_time_to_live(write.lease, false).await?.ttl;
-                leases.insert(write.lease, 0 <= ttl);
             }
-            // Without its lease, a lock or a registration would never end.
-            match has_lease && !self.with_leased || leases.get(&write.lease) == Some(&false) {
-                true => plan.ignored.push(write.key),
-                false => plan.writes.push(write),
+
+            let change = versions.repair();
+            let is_ignored = match change.lease() {
+                _ if !self.with_leased => old.iter().chain(now).any(|pair| pair.lease != 0),
+                // Without its lease, a lock or a registration would never end.
+                Some(lease) => !is_alive(client, lease, &mut leases).await?,
+                None => false,
+            };
+            if is_ignored {
+                plan.ignored.push(change.key().clone());
+            } else {
+                let expected = Some(now.as_ref().map_or(0, |pair| pair.mod_revision));
+                plan.writes.push(Write { change, expected });
             }
         }
         bar.finish_and_clear();
@@ -249,24 +313,39 @@ impl Revert {
     }
 }
 
-/// Returns the write that turns `now` into `old`, unless they are equal.
-fn difference(old: Option<KeyValue>, now: Option<KeyValue>) -> Option<Write> {
-    let [before, after] = [&old, &now].map(|kv| kv.as_ref().map(|kv| (&kv.value, kv.lease)));
-    let key = &old.as_ref().or(now.as_ref())?.key;
-    // The copies keep a write from holding its whole page in memory.
-    (before != after).then(|| Write {
-        key: Bytes::copy_from_slice(key),
-        value: before.map(|(value, _)| Bytes::copy_from_slice(value)),
-        lease: before.map_or(0, |(_, lease)| lease),
-        expected: Some(now.as_ref().map_or(0, |kv| kv.mod_revision)),
-    })
+/// Returns whether a lease exists. `known` has the earlier answers.
+async fn is_alive(
+    client: &Client,
+    lease: i64,
+    known: &mut BTreeMap<i64, bool>,
+) -> Result<bool, Failure> {
+    if let Some(is_alive) = known.get(&lease) {
+        return Ok(*is_alive);
+    }
+    let is_alive = 0 <= client.lease_time_to_live(lease, false).await?.ttl;
+    known.insert(lease, is_alive);
+    Ok(is_alive)
+}
+
+async fn save_backup(session: &Session, file: &Path) -> Result<(), Failure> {
+    save::to_file(session, file).await.map_err(|cause| {
+        Failure::new(format!(
+            "nothing was changed, because the backup failed: {cause}. Choose another file with \
+             --backup, or continue without one with --no-backup"
+        ))
+    })?;
+    note(&format!(
+        "Saved the backup. If a later revert finds its revision compacted, add --from {}",
+        file.display()
+    ));
+    Ok(())
 }
 
 fn action(write: &Write) -> &'static str {
-    match (&write.value, write.expected) {
-        (None, _) => "delete",
-        (Some(_), Some(0)) => "restore",
-        (Some(_), _) => "overwrite",
+    match (&write.change, write.expected) {
+        (Change::Delete(_), _) => "delete",
+        (Change::Put { .. }, Some(0)) => "restore",
+        (Change::Put { .. }, _) => "overwrite",
     }
 }
 

@@ -1,7 +1,8 @@
 //! Writes many keys in batches.
 //!
 //! **Invariant:** a key is written only if it is still in the state that the caller has seen. Each
-//! key has its own condition, so one conflict does not prevent the other writes.
+//! key has its own condition, so one conflict does not prevent the other writes. If a value leaves
+//! no room for its condition in a request, the key is checked just before its put instead.
 
 use bytes::Bytes;
 use quorate_client::message::response_op::Response;
@@ -10,6 +11,7 @@ use quorate_client::{
     Client, Code, Condition, DeleteOptions, Error, Operation, PutOptions, RangeOptions, Txn,
 };
 
+use super::change::{Change, exceeds_limit};
 use super::{keys, progress};
 use crate::cli::failure::Failure;
 use crate::cli::output::{Style, cell};
@@ -22,113 +24,183 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of keys that a command lists on stderr.
 pub(super) const LISTED_MAX: usize = 20;
 
-/// A change to one key.
+/// The exit status if keys were skipped, but nothing failed.
+const EXIT_CONFLICT: u8 = 3;
+
+/// A change with its condition.
 pub(super) struct Write {
-    pub(super) key: Bytes,
-    /// The new value, or `None` for a deletion.
-    pub(super) value: Option<Bytes>,
-    pub(super) lease: i64,
+    pub(super) change: Change,
     /// The revision of the key's last change, or 0 if it must be missing. `None` accepts any state.
     pub(super) expected: Option<i64>,
 }
 
 impl Write {
+    pub(super) fn key(&self) -> &Bytes {
+        self.change.key()
+    }
+
     fn bytes(&self) -> usize {
-        // The condition and both branches name the key.
-        3 * self.key.len() + self.value.as_ref().map_or(0, Bytes::len)
+        // The condition and the second branch also name the key.
+        self.change.bytes() + 2 * self.key().len()
     }
 
     fn operation(&self) -> Operation {
-        let key = || self.key.clone();
-        let write = match self.value.clone() {
-            Some(value) => Operation::put(key(), value, PutOptions::new().lease(self.lease)),
-            None => Operation::delete(key(), DeleteOptions::new()),
-        };
+        let write = self.change.operation();
         let Some(revision) = self.expected else { return write };
-        let guarded = Txn::new().when([Condition::mod_revision_is(key(), revision)]);
-        Operation::txn(
-            guarded.and_then([write]).or_else([Operation::get(key(), RangeOptions::new())]),
-        )
+
+        let is_unchanged = Condition::mod_revision_is(self.key().clone(), revision);
+        let read = Operation::get(self.key().clone(), RangeOptions::new());
+        Operation::txn(Txn::new().when([is_unchanged]).and_then([write]).or_else([read]))
     }
 
     /// Returns whether the key has this write's value after the operation.
     fn is_done(&self, response: &ResponseOp) -> bool {
         let Some(Response::ResponseTxn(txn)) = &response.response else { return true };
-        let is_equal = |found: Option<&KeyValue>| found.map(|kv| &kv.value) == self.value.as_ref();
         let read = txn.responses.first().and_then(|read| read.response.as_ref());
         txn.succeeded
-            || matches!(read, Some(Response::ResponseRange(it)) if is_equal(it.kvs.first()))
+            || matches!(read, Some(Response::ResponseRange(it)) if self.is_needless(it.kvs.first()))
+    }
+
+    fn is_needless(&self, found: Option<&KeyValue>) -> bool {
+        match &self.change {
+            Change::Put { value, .. } => found.is_some_and(|found| found.value == value),
+            Change::Delete(_) => found.is_none(),
+        }
     }
 }
 
-/// Applies the writes in order. Returns the keys that were not written because of a conflict.
-pub(super) async fn apply(client: &Client, writes: &[Write]) -> Result<Vec<Bytes>, Failure> {
-    let (bar, mut conflicts) = (progress("wrote"), Vec::new());
-    let (mut rest, mut keys_max) = (writes, BATCH_KEYS_MAX);
-    while !rest.is_empty() {
-        let mut bytes = 0;
-        let fits = |write: &&Write| {
-            bytes += write.bytes();
-            bytes <= BATCH_BYTES_MAX
+/// The keys that were not written.
+#[derive(Default)]
+pub(super) struct Skipped {
+    /// The keys that were not in the expected state, or whose lease has ended.
+    conflicts: Vec<Bytes>,
+    /// The keys that the cluster refused, such as for a missing permission.
+    refusals: Vec<(Bytes, Failure)>,
+}
+
+impl Skipped {
+    pub(super) fn count(&self) -> usize {
+        self.conflicts.len() + self.refusals.len()
+    }
+
+    /// Lists the keys on stderr, and fails if there are any. `reason` explains a conflict.
+    pub(super) fn check(self, reason: &str) -> Result<(), Failure> {
+        for key in self.conflicts.iter().take(LISTED_MAX) {
+            note(&format!("skipped  {}", cell(key, Style::Plain)));
+        }
+        for (key, _) in self.refusals.iter().take(LISTED_MAX) {
+            note(&format!("refused  {}", cell(key, Style::Plain)));
+        }
+
+        let conflicts = format!("skipped {}, {reason}", keys(self.conflicts.len()));
+        let Some((key, cause)) = self.refusals.first() else {
+            return match self.conflicts.len() {
+                0 => Ok(()),
+                _ => Err(Failure::new(conflicts).with_code(EXIT_CONFLICT)),
+            };
         };
-        let (batch, later) =
-            rest.split_at(rest.iter().take(keys_max).take_while(fits).count().max(1));
-        match client.txn(Txn::new().and_then(batch.iter().map(Write::operation))).await {
-            Ok(txn) => {
-                let failed = batch.iter().zip(&txn.responses).filter(|(it, op)| !it.is_done(op));
-                conflicts.extend(failed.map(|(write, _)| write.key.clone()));
-                rest = later;
+        if !self.conflicts.is_empty() {
+            note(&format!("Also {conflicts}."));
+        }
+        Err(Failure::new(format!(
+            "the cluster refused {}, first '{}': {cause}. Once that is fixed, repeat the command",
+            keys(self.refusals.len()),
+            cell(key, Style::Plain)
+        )))
+    }
+}
+
+/// Applies the writes in order. An error that concerns only one key does not stop the others.
+pub(super) async fn apply(client: &Client, writes: &[Write]) -> Result<Skipped, Failure> {
+    let bar = progress("wrote");
+    let mut skipped = Skipped::default();
+    let mut rest = writes;
+    let mut keys_max = BATCH_KEYS_MAX;
+
+    while let Some(first) = rest.first() {
+        let (batch, later) = rest.split_at(batch_length(rest, keys_max));
+        match send(client, batch).await {
+            Ok(conflicts) => {
+                skipped.conflicts.extend(conflicts);
                 keys_max = BATCH_KEYS_MAX.min(keys_max + 1);
-                bar.inc(batch.len().try_into().unwrap_or(0));
             }
-            Err(error) if 1 < batch.len() && needs_smaller_batch(&error) => {
-                keys_max = batch.len() / 2
-            }
-            Err(error) if has_lease_ended(&error) => {
-                conflicts.push(batch[0].key.clone());
-                rest = later;
-            }
-            Err(error) => {
+            Err(error) if !may_concern_one_key(&error) => {
                 bar.finish_and_clear();
-                let (done, key) = (writes.len() - rest.len(), cell(&batch[0].key, Style::Plain));
                 return Err(Failure::new(format!(
-                    "stopped at the key '{key}', after {done} of {}: {}. Once that is fixed, \
-                     repeat the command",
+                    "stopped at the key '{}', after {} of {}: {}. Once that is fixed, repeat the \
+                     command",
+                    cell(first.key(), Style::Plain),
+                    writes.len() - rest.len(),
                     keys(writes.len()),
                     Failure::from(error)
                 )));
             }
+            Err(_) if 1 < batch.len() => {
+                keys_max = batch.len() / 2;
+                continue;
+            }
+            Err(error) if has_lease_ended(&error) => skipped.conflicts.push(first.key().clone()),
+            Err(error) => skipped.refusals.push((first.key().clone(), error.into())),
         }
+
+        rest = later;
+        bar.inc(batch.len().try_into().unwrap_or(0));
     }
     bar.finish_and_clear();
-    Ok(conflicts)
+    Ok(skipped)
 }
 
-fn is_denied(error: &Error) -> bool {
-    error.code() == Some(Code::PermissionDenied)
+/// Returns the number of leading writes that fit into one request, and at least 1.
+fn batch_length(writes: &[Write], keys_max: usize) -> usize {
+    let mut bytes = 0;
+    let fits = |write: &&Write| {
+        bytes += write.bytes();
+        bytes <= BATCH_BYTES_MAX
+    };
+    writes.iter().take(keys_max).take_while(fits).count().max(1)
+}
+
+/// Sends one batch, and returns the keys that have a conflict.
+async fn send(client: &Client, batch: &[Write]) -> Result<Vec<Bytes>, Error> {
+    let result = client.txn(Txn::new().and_then(batch.iter().map(Write::operation))).await;
+    let txn = match (result, batch) {
+        (Err(error), [write]) if exceeds_limit(&error) => return send_bare(client, write).await,
+        (result, _) => result?,
+    };
+
+    let results = batch.iter().zip(&txn.responses);
+    let conflicts = results.filter(|(write, response)| !write.is_done(response));
+    Ok(conflicts.map(|(write, _)| write.key().clone()).collect())
+}
+
+/// Like [`send`], but without a transaction. The request is then as small as the original one.
+async fn send_bare(client: &Client, write: &Write) -> Result<Vec<Bytes>, Error> {
+    if let Some(expected) = write.expected {
+        let found = client.get(write.key().clone(), RangeOptions::new()).await?.kvs.pop();
+        if write.is_needless(found.as_ref()) {
+            return Ok(Vec::new());
+        }
+        if found.map_or(0, |found| found.mod_revision) != expected {
+            return Ok(vec![write.key().clone()]);
+        }
+    }
+
+    match write.change.clone() {
+        Change::Put { key, value, lease } => {
+            client.put(key, value, PutOptions::new().lease(lease)).await?;
+        }
+        Change::Delete(key) => {
+            client.delete(key, DeleteOptions::new()).await?;
+        }
+    }
+    Ok(Vec::new())
+}
+
+/// Returns whether one key may be the cause, or a member has lower limits than the default.
+fn may_concern_one_key(error: &Error) -> bool {
+    error.code() == Some(Code::PermissionDenied) || has_lease_ended(error) || exceeds_limit(error)
 }
 
 fn has_lease_ended(error: &Error) -> bool {
     error.message().is_some_and(|text| text.ends_with("requested lease not found"))
-}
-
-/// Returns whether one key may be the cause, or a member has lower limits than the default.
-fn needs_smaller_batch(error: &Error) -> bool {
-    let is_limit = |text: &str| {
-        ["too many operations", "too large", "larger than"].map(|it| text.contains(it))
-    };
-    is_denied(error)
-        || has_lease_ended(error)
-        || error.message().is_some_and(|text| is_limit(text).contains(&true))
-}
-
-/// Lists the conflicts on stderr, and fails with the exit status 3 if there are any.
-pub(super) fn check(conflicts: &[Bytes], reason: &str) -> Result<(), Failure> {
-    for key in conflicts.iter().take(LISTED_MAX) {
-        note(&format!("skipped  {}", cell(key, Style::Plain)));
-    }
-    match conflicts.len() {
-        0 => Ok(()),
-        count => Err(Failure::new(format!("skipped {}, {reason}", keys(count))).with_code(3)),
-    }
 }

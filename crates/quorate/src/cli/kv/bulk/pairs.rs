@@ -1,0 +1,123 @@
+//! The paged reading of a prefix, and the comparison of two such passes.
+//!
+//! After an error, a call may be repeated. The pass then continues without a gap.
+
+use std::cmp::Ordering;
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use quorate_client::message::KeyValue;
+use quorate_client::{Client, Error};
+
+use super::change::Change;
+use super::pager::Pager;
+
+/// The keys of a prefix at one revision, in key order. Only one page is in memory.
+pub(in crate::cli) struct Pairs<'a> {
+    client: &'a Client,
+    /// The revision. If it is 0, the first page sets it to the current one.
+    pub(super) revision: i64,
+    pager: Option<Pager>,
+    page: VecDeque<KeyValue>,
+}
+
+impl<'a> Pairs<'a> {
+    pub(in crate::cli) fn of_prefix(client: &'a Client, prefix: &[u8], revision: i64) -> Self {
+        Self { client, revision, pager: Some(Pager::new(prefix)), page: VecDeque::new() }
+    }
+
+    /// Returns pairs that have already been read.
+    pub(in crate::cli) fn loaded(client: &'a Client, pairs: Vec<KeyValue>) -> Self {
+        Self { client, revision: 0, pager: None, page: pairs.into() }
+    }
+
+    pub(super) async fn next(&mut self) -> Result<Option<KeyValue>, Error> {
+        self.peek().await?;
+        Ok(self.page.pop_front())
+    }
+
+    async fn peek(&mut self) -> Result<Option<&KeyValue>, Error> {
+        while self.page.is_empty()
+            && let Some(pager) = &mut self.pager
+            && let Some((start, options)) = pager.request()
+        {
+            match self.client.get(start, options.revision(self.revision)).await {
+                Ok(response) => {
+                    if self.revision == 0 {
+                        self.revision = response.header.unwrap_or_default().revision;
+                    }
+                    pager.on_page(&response);
+                    self.page = response.kvs.into();
+                }
+                Err(error) if pager.is_too_large(&error) => pager.shrink(),
+                Err(error) => {
+                    // The page may have been too large for the timeout.
+                    pager.shrink();
+                    return Err(error);
+                }
+            }
+        }
+        Ok(self.page.front())
+    }
+}
+
+/// A pass over two states in key order. The target is the state that should equal the source.
+pub(in crate::cli) struct Comparison<'a> {
+    pub(in crate::cli) source: Pairs<'a>,
+    pub(in crate::cli) target: Pairs<'a>,
+}
+
+/// One key in both states. At least one of them has it.
+pub(in crate::cli) struct Versions {
+    pub(in crate::cli) source: Option<KeyValue>,
+    pub(in crate::cli) target: Option<KeyValue>,
+}
+
+/// A failed read of a comparison.
+pub(in crate::cli) enum ReadError {
+    Source(Error),
+    Target(Error),
+}
+
+impl Comparison<'_> {
+    /// Returns the next key, whether or not it differs.
+    pub(in crate::cli) async fn next(&mut self) -> Result<Option<Versions>, ReadError> {
+        let source = self.source.peek().await.map_err(ReadError::Source)?;
+        let target = self.target.peek().await.map_err(ReadError::Target)?;
+        let order = match (source, target) {
+            (None, None) => return Ok(None),
+            (Some(_), None) => Ordering::Less,
+            (None, Some(_)) => Ordering::Greater,
+            (Some(source), Some(target)) => source.key.cmp(&target.key),
+        };
+
+        Ok(Some(Versions {
+            source: self.source.page.pop_front_if(|_| order.is_le()),
+            target: self.target.page.pop_front_if(|_| order.is_ge()),
+        }))
+    }
+}
+
+impl Versions {
+    pub(in crate::cli) fn key(&self) -> &[u8] {
+        self.source.as_ref().or(self.target.as_ref()).map_or(&[], |pair| &pair.key)
+    }
+
+    /// Returns true if both states have the key with the same value and lease.
+    pub(in crate::cli) fn are_equal(&self) -> bool {
+        let (Some(source), Some(target)) = (&self.source, &self.target) else { return false };
+        source.value == target.value && source.lease == target.lease
+    }
+
+    /// Returns the change that makes the target's key equal to the source's.
+    pub(in crate::cli) fn repair(&self) -> Change {
+        // The copies keep a pending change from holding its whole page in memory.
+        let key = Bytes::copy_from_slice(self.key());
+        match &self.source {
+            Some(KeyValue { value, lease, .. }) => {
+                Change::Put { key, value: Bytes::copy_from_slice(value), lease: *lease }
+            }
+            None => Change::Delete(key),
+        }
+    }
+}
