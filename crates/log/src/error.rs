@@ -48,8 +48,8 @@ pub enum OpenError {
     /// Durable data is missing or has changed.
     #[error(
         "{file} is damaged at offset {offset} ({what}), in a part that was durable, so entries or \
-         a vote may be lost. Keep the data directory. If the cluster has other members, list them in \
-         --initial-cluster, and start this one while they serve; it then catches up from them. \
+         a vote may be lost. Keep the data directory. If the cluster has other members, list them \
+         in --initial-cluster, and start this one while they serve; it then catches up from them. \
          Otherwise restore a backup, or make one of the remaining data with 'quorate snapshot \
          salvage'"
     )]

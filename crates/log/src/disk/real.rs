@@ -185,6 +185,36 @@ const ZEROS_BYTES_MAX: u64 = 256 << 10;
 mod tests {
     use super::*;
 
+    #[test]
+    fn a_read_only_disk_changes_nothing_and_respects_the_lock() {
+        let directory = tempfile::tempdir().unwrap();
+        let writable = RealDisk::at(directory.path()).unwrap();
+        let read_only = RealDisk::read_only(directory.path()).unwrap();
+        writable.create("file").unwrap().write_at(b"data", 0).unwrap();
+
+        let file = read_only.open("file").unwrap();
+        assert_eq!(file.read_at(&mut [0; 8], 0).unwrap(), 4);
+        assert!(file.write_at(b"other", 0).is_err() && read_only.create("new").is_err());
+
+        drop(read_only.lock().unwrap());
+        assert_eq!(read_only.list().unwrap(), ["file"]);
+        let _held = writable.lock().unwrap();
+        assert_eq!(read_only.lock().unwrap_err().kind(), io::ErrorKind::WouldBlock);
+    }
+
+    #[test]
+    fn only_a_read_only_disk_may_lack_its_lock_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let lock = directory.path().join("lock");
+        std::os::unix::fs::symlink("missing/lock", &lock).unwrap();
+        assert!(RealDisk::at(directory.path()).unwrap().lock().is_err());
+
+        // A link to itself is an error other than a missing file.
+        std::fs::remove_file(&lock).unwrap();
+        std::os::unix::fs::symlink("lock", &lock).unwrap();
+        assert!(RealDisk::read_only(directory.path()).unwrap().lock().is_err());
+    }
+
     /// Most file systems support `fallocate`, so the test calls the fallback directly.
     #[test]
     fn zeros_extend_a_file_to_the_exact_length() {

@@ -1,6 +1,6 @@
 //! A snapshot can replace the damaged part of a log, but damage after it is never overlooked.
 
-use quorate_log::{Disk, Log, MemDisk, Salvage};
+use quorate_log::{Disk, IDENTITY_FILE, Identity, Log, MemDisk, Salvage, SnapshotWriter};
 use quorate_raft::{EntryId, Index, Term};
 
 use crate::model::{Contents, IDENTITY, SMALL, block, open, state, sync};
@@ -89,4 +89,20 @@ fn a_salvage_changes_nothing_and_reports_every_loss() {
         assert!(found.len() == held.entries.len() || salvage.damage.is_some(), "{position}");
         assert!(files(&damaged) == before, "{position}");
     }
+}
+
+#[test]
+fn a_salvage_takes_the_identity_from_a_segment_or_else_from_a_snapshot() {
+    let (disk, _) = closed_log();
+    disk.remove(IDENTITY_FILE).unwrap();
+    assert_eq!(Salvage::identity(&disk).unwrap(), Some(IDENTITY));
+
+    for name in segments(&disk) {
+        disk.remove(&name).unwrap();
+    }
+    assert_eq!(Salvage::identity(&disk).unwrap(), None);
+
+    SnapshotWriter::create(&disk, IDENTITY, COVERED, &[]).unwrap().finish().unwrap();
+    let only_cluster = Identity { member: 0, directory: 0, ..IDENTITY };
+    assert_eq!(Salvage::identity(&disk).unwrap(), Some(only_cluster));
 }

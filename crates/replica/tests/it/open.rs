@@ -9,8 +9,8 @@ use quorate_raft::{
     EntryId, HardState, Index, Instant, MemberKind, Membership, Message, NodeId, Term,
 };
 use quorate_replica::{
-    Body, Command, HistoryId, Members, Notice, OpenError, PeerMessage, RawStateMachine, Replica,
-    Setup, SnapshotChunk, SnapshotPolicy, WriteSnapshot, bootstrap,
+    Body, Command, HistoryId, Members, Notice, OpenError, PeerMessage, RawStateMachine, Release,
+    Replica, Setup, SnapshotChunk, SnapshotPolicy, WriteSnapshot, bootstrap, salvage,
 };
 
 use crate::{IDENTITY, Stateless, options};
@@ -141,6 +141,21 @@ fn snapshotted(last_included: EntryId, membership: Membership) -> MemDisk {
 
 fn sole_voter() -> Membership {
     Membership::of_voters([NodeId::new(1)])
+}
+
+#[test]
+fn a_salvage_reports_a_log_that_ends_before_its_checkpoint() {
+    for (index, is_complete) in [(10, true), (20, true), (21, false)] {
+        let disk = written();
+        let from = snapshotted(EntryId::new(Term::new(1), Index::new(index)), sole_voter());
+        let (name, _) = from.files().into_iter().find(|(name, _)| name.ends_with(".snap")).unwrap();
+        disk.set_content(&name, from.content(&name).expect("it is there"));
+
+        let salvaged =
+            salvage(&disk, &mut Stateless, Release::CURRENT).expect("nothing is damaged");
+        assert_eq!(salvaged.last.index, Index::new(index.max(20)));
+        assert_eq!(salvaged.loss.is_none(), is_complete, "{salvaged:?}");
+    }
 }
 
 /// The member stopped after receiving a snapshot but before resetting its log. The log either ends

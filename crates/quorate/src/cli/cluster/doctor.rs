@@ -245,7 +245,7 @@ fn quorum(seen: &[Seen]) -> Finding {
     let all = voters().count();
 
     // A member that does not respond may still vote, and an added one is listed before it has its
-    // vote. Both count as failed, but a confirmed read disproves a lost majority.
+    // vote. Both are treated as failed, but a confirmed read disproves a lost majority.
     let uncertain = voters().filter(|it| it.state.is_err() || it.lacks_vote()).count();
     let has_majority = 0 < serving && all / 2 < serving + uncertain;
 
