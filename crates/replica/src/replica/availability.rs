@@ -459,6 +459,12 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
     /// Returns whether some voters have a much lower lag than `own`, and can commit entries.
     fn can_others_serve(&self, now: Instant, own: Duration) -> bool {
+        // A new member knows no peer to ask until it has the data, which may take minutes. But it
+        // has no vote, so its leader does not need it.
+        if !self.monitor.has_caught_up && !self.raft.membership().is_voter(self.raft.id()) {
+            return self.raft.leader().is_some();
+        }
+
         // A member that only applies slowly still stores entries for the others.
         let can_store = self.log.disk_space() == DiskSpace::Enough
             && self.monitor.disk.lag(now) < self.election_timeout / 2;

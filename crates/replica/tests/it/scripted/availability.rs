@@ -169,6 +169,15 @@ fn a_replaying_member_drains_to_one_peer_and_serves_once_it_has_caught_up() {
 }
 
 #[test]
+fn a_new_member_drains_while_it_waits_for_the_data_although_it_knows_no_peer() {
+    let mut member = Member::open(crate::setup([]), MemDisk::new(), Journal::default());
+    assert_eq!(member.changes(150, &[]), []);
+
+    member.follow(2, 1);
+    assert_eq!(member.changes(300, &[]), [(100, Draining(CatchingUp))]);
+}
+
+#[test]
 fn a_member_without_a_leader_keeps_its_clients() {
     let mut member = Member::follower(three());
     member.responsive.clear();
