@@ -175,6 +175,9 @@ fn a_new_member_drains_while_it_waits_for_the_data_although_it_knows_no_peer() {
 
     member.follow(2, 1);
     assert_eq!(member.changes(300, &[]), [(100, Draining(CatchingUp))]);
+
+    // The leader may need a voter that has restarted, so that one waits for the peers' reports.
+    assert_eq!(replaying().changes(300, &[]), []);
 }
 
 #[test]
