@@ -324,7 +324,9 @@ impl OwnProposals {
         // A late report would name a predecessor that the leader has passed. A report of 0 may be
         // right, because the applied proposals may belong to earlier terms.
         let is_late = through < self.applied_through && (0 < through || self.sent == 0);
-        if self.last_sent.0 != term || is_late {
+        // A report does not name its incarnation, so it may concern the one before a restart.
+        let is_foreign = self.last_sent.1 < through;
+        if self.last_sent.0 != term || is_late || is_foreign {
             return;
         }
 

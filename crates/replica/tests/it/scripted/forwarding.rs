@@ -283,7 +283,8 @@ fn a_late_copy_of_a_dropped_proposal_is_applied_like_any_command() {
 
 #[test]
 fn a_late_report_of_a_gap_does_not_change_the_next_batch() {
-    for through in [0, 1] {
+    // The last report was meant for an earlier incarnation.
+    for through in [0, 1, 50] {
         let mut member = forwarding(2);
         member.commit_own(1);
         member.commit_own(2);
