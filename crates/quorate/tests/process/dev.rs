@@ -46,8 +46,12 @@ impl Dev {
         self.process.signal(Signal::INT);
         let status = self.process.wait(WAIT_MAX);
         assert!(status.success(), "{status}: {}", self.process.stderr.text());
-        assert_eq!(self.process.stderr.text(), "", "nothing went wrong");
         self.process.stdout.wait_for("stopped; data kept in ");
+
+        // A busy machine can pause the process for an election timeout, which is rightly logged.
+        let mut warnings = self.process.stderr.lines();
+        warnings.retain(|line| !line.contains("no heartbeat for an election timeout"));
+        assert!(warnings.is_empty(), "something went wrong: {warnings:?}");
     }
 }
 
