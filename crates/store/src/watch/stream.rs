@@ -344,7 +344,10 @@ impl Stream {
         if watcher.is_synced() {
             return;
         }
-        if hub.head < watcher.next && watcher.hits.is_none() {
+
+        // A compaction may be ahead of the dispatch. Only a turn cancels a watcher that it passed.
+        let is_compacted = watcher.next < watcher.filter.compacted;
+        if hub.head < watcher.next && watcher.hits.is_none() && !is_compacted {
             (watcher.hits, watcher.is_dense) = (Some(Vec::new()), false);
             // During a round, the index may already have been searched for the next changes.
             if hub.head + 1 < watcher.next || hub.is_dispatching() {
@@ -387,6 +390,19 @@ const EXISTS: &str = "a cancelled watcher leaves the index and the queues";
 mod tests {
     use super::*;
     use crate::Store;
+
+    #[test]
+    fn a_compacted_watcher_is_cancelled_although_its_start_is_not_dispatched() {
+        let store = Store::new();
+        let mut stream = store.reader().watch();
+        let status = Status { revision: 12, compacted: 10, ..store.status() };
+        let request =
+            WatchCreateRequest { key: "a".into(), start_revision: 5, ..Default::default() };
+        stream.with(|it, hub| it.create(hub, &request, &status)).unwrap();
+
+        let step = stream.step(Waker::noop());
+        assert!(matches!(step, WatchStep::Send(Notification::Compacted { .. })));
+    }
 
     #[test]
     fn a_watcher_with_too_many_unread_events_leaves_the_index() {
