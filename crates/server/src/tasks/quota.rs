@@ -103,10 +103,9 @@ fn judge_learner(member: &LocalMember, members: &[MemberInfo], is_current: bool)
     if member.quota.has_alarm() {
         usage.limit = member.quota.limit();
     }
-    match usage.outgrows_learner(&voter_quotas(member, members)) {
-        true => Fit::TooSmall,
-        false => Fit::Harmless,
-    }
+
+    let quotas = voter_quotas(member, members);
+    if usage.outgrows_learner(&quotas) { Fit::TooSmall } else { Fit::Harmless }
 }
 
 /// Measures the age of the oldest readable revision once a second.
