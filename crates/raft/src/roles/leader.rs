@@ -202,11 +202,14 @@ impl Leader {
     /// Returns the time at which an idle peer needs the commit index. A busy peer will probably
     /// receive it with the next append, so it waits briefly, unless one of its clients waits too.
     fn commit_due(&self, core: &Core, peer: &Progress) -> Instant {
+        // A peer repeats its proposals to a new leader only after that leader's first commit.
+        let awaited = peer.awaited.max(self.term_start);
+
         if core.commit_index.min(peer.held_index()) <= peer.sent_commit
             || !peer.is_idle(self.last_for(core, peer.id))
         {
             Instant::NEVER
-        } else if peer.is_busy && peer.awaited <= peer.sent_commit {
+        } else if peer.is_busy && awaited <= peer.sent_commit {
             peer.advanced_at.after(core.config.linger)
         } else {
             core.now
