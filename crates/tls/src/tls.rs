@@ -52,6 +52,13 @@ impl Tls {
         &self.0.config
     }
 
+    /// Returns the current configuration for connections to `host`, for a library that opens them
+    /// itself. It verifies that host, whichever name the library passes.
+    pub fn client_config(&self, host: &str) -> ClientConfig {
+        let (config, _) = self.0.state().client_for(host);
+        Arc::unwrap_or_clone(config)
+    }
+
     /// Returns whether incoming connections need a certificate.
     pub fn requires_client_certificate(&self) -> bool {
         self.config().trusted_ca_file.is_some()
