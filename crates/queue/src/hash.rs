@@ -62,6 +62,11 @@ impl StateHash {
         self.numbers(KIND_REDELIVER, delivery);
     }
 
+    /// Hashes delivery numbers that are left out.
+    pub(crate) fn skip_deliveries(&mut self, count: u64) {
+        self.numbers(KIND_SKIP, count);
+    }
+
     fn message(&mut self, kind: u64, created: u64, id: u64, message: &[u8]) {
         self.numbers(kind, created);
         self.numbers(id, 0);
@@ -84,6 +89,7 @@ const KIND_TAKE: u64 = 4;
 const KIND_DELIVER: u64 = 5;
 const KIND_ACK: u64 = 6;
 const KIND_REDELIVER: u64 = 7;
+const KIND_SKIP: u64 = 8;
 
 #[cfg(test)]
 mod tests {

@@ -145,6 +145,20 @@ impl Topics {
         self.shared.write().ack(request)
     }
 
+    /// Returns the number of the latest delivery, or 0.
+    #[must_use]
+    pub fn last_delivery(&self) -> u64 {
+        self.shared.read().last_delivery
+    }
+
+    /// Leaves out `count` delivery numbers. Use this after a restore, because a consumer may still
+    /// acknowledge a delivery that the backup lacks.
+    pub fn skip_deliveries(&mut self, count: u64) {
+        let mut state = self.shared.write();
+        state.last_delivery += count;
+        state.hash.skip_deliveries(count);
+    }
+
     /// Returns messages that are in flight to their topics.
     pub fn redeliver(&mut self, deliveries: &[u64]) {
         let moved = self.shared.write().redeliver(deliveries);
