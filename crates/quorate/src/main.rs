@@ -218,7 +218,7 @@ fn abort_on_panic() {
     let report = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
         if diagnostics::is_contained() {
-            return tracing::error!(panic = %info, "a diagnostic task failed; the member continues");
+            return tracing::error!(panic = %info, "a background task failed; the member continues");
         }
 
         // The report waits for standard error, which may be blocked.

@@ -37,7 +37,9 @@ pub use net::fuzzing;
 pub use net::listen::{ClientListener, Scope};
 #[doc(hidden)]
 pub use net::listing::Route;
+pub use quorate_backup::Problem as BackupProblem;
 pub use quorate_state::tasks::AutoCompaction;
+pub use quorate_state::time::CLOCK_TOLERANCE;
 pub use server::first_start::FirstStartError;
 pub use server::host::Host;
 pub use server::{Server, ServerConfig, ServerError};

@@ -59,6 +59,10 @@ impl Entry {
             | Operation::ClearAlarm(_)
             | Operation::ActivateAlarm(_)
             | Operation::DeactivateAlarm(_)
+            | Operation::ClockJump(_)
+            | Operation::BackupSettings(_)
+            | Operation::BackupProgress(_)
+            | Operation::BumpRevision(_)
             | Operation::PauseWrites(_)
             | Operation::TrimSessions(_) => 0,
         }

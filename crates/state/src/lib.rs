@@ -24,25 +24,27 @@ mod alarms;
 mod authorize;
 mod entry;
 mod growth;
-mod lineage;
 pub mod locks;
 mod machine;
 #[cfg(feature = "next-release")]
 pub mod next_release;
+mod recovery;
 pub mod snapshot;
 pub mod tasks;
-mod times;
+pub mod time;
 
 pub use alarms::{ALARMS_MAX, Alarms, Cause};
 pub use entry::reply::{Error, Reply, Saved};
 pub use entry::request::{Request, TakeWait};
 pub use entry::{Entry, Principal};
 pub use growth::{REQUEST_BYTES_MAX, can_copy, can_grant, is_too_slow};
-pub use lineage::{Lineage, RELEASE_WITH_LINEAGE};
 pub use machine::{Attributes, Changes, ServerState};
 pub use quorate_proto::entry::entry::Operation;
 pub use quorate_proto::entry::reply::Response;
-pub use times::{RELEASE_WITH_TIMES, Times};
+pub use recovery::{
+    Backups, Lineage, RELEASE_WITH_BUMP, RELEASE_WITH_LINEAGE, REVISION_BUMP, Span, bump_at,
+};
+pub use time::{RELEASE_WITH_TIMES, Times};
 
 /// The newest release whose entries and checkpoints the server supports.
 pub const RELEASE: quorate_replica::Release = std::cfg_select! {

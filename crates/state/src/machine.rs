@@ -6,7 +6,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
 use quorate_auth::Auth;
-use quorate_proto::entry::{AuthCommand, Empty, Publish};
+use quorate_proto::entry::{AuthCommand, BumpRevision, Empty, Publish};
 use quorate_queue::Topics;
 use quorate_raft::Term;
 use quorate_replica::sessions::{Limits, SessionTable};
@@ -18,10 +18,11 @@ use quorate_store::Store;
 
 use crate::authorize::{Decision, authorize};
 use crate::entry::reply::Saved;
+use crate::recovery::apply_bump;
 use crate::snapshot::{self, Head, LoadStore};
 use crate::{
-    Alarms, Entry, Error, Lineage, Operation, RELEASE_WITH_LINEAGE, RELEASE_WITH_TIMES, Reply,
-    Response, Times, entry,
+    Alarms, Backups, Entry, Error, Lineage, Operation, RELEASE_WITH_LINEAGE, RELEASE_WITH_TIMES,
+    Reply, Response, Times, entry,
 };
 
 /// The response to an operation that returns no data.
@@ -59,6 +60,8 @@ pub struct Changes {
     pub alarms: bool,
     /// True if a member has asked to delay new data. Only admission reacts, and apply never does.
     pub pause: bool,
+    /// True if the knowledge of the continuous backup may have changed.
+    pub backups: bool,
 }
 
 /// The state on which operations act. A session runs an operation, so the sessions are separate.
@@ -69,6 +72,9 @@ struct Data {
     auth: Auth,
     alarms: Alarms,
     attributes: Attributes,
+    backups: Backups,
+    /// True from a restore until its revision is raised.
+    awaits_bump: bool,
     changes: Changes,
 }
 
@@ -76,9 +82,18 @@ impl ServerState {
     /// Combines the parts into one state machine. It has no alarms and no sessions.
     #[must_use]
     pub fn new(store: Store, topics: Topics, auth: Auth, attributes: Attributes) -> Self {
-        let (alarms, changes) = Default::default();
+        let data = Data {
+            store,
+            topics,
+            auth,
+            alarms: Alarms::default(),
+            attributes,
+            backups: Backups::default(),
+            awaits_bump: false,
+            changes: Changes::default(),
+        };
         Self {
-            data: Data { store, topics, auth, alarms, attributes, changes },
+            data,
             sessions: SessionTable::new(Limits::STANDARD),
             times: Times::default(),
             lineage: Lineage::default(),
@@ -130,6 +145,22 @@ impl ServerState {
         &self.lineage
     }
 
+    /// Returns the knowledge of the continuous backup.
+    pub fn backups(&self) -> &Backups {
+        &self.data.backups
+    }
+
+    /// Returns true if the state was restored, and needs [`Operation::BumpRevision`] before a
+    /// client may see it.
+    pub fn awaits_bump(&self) -> bool {
+        self.data.awaits_bump
+    }
+
+    /// Marks a restored state, so that its cluster raises the revision when it starts.
+    pub fn await_bump(&mut self) {
+        self.data.awaits_bump = true;
+    }
+
     /// Returns the cluster version as of the last applied entry.
     pub fn cluster_version(&self) -> Version {
         self.version
@@ -151,33 +182,49 @@ impl ServerState {
         std::mem::take(&mut self.data.changes)
     }
 
-    /// Applies one entry. Returns its reply if a client of this member waits for it.
-    fn apply_entry(&mut self, command: &Command) -> Option<Reply> {
+    /// Applies one command. Returns its reply if a client of this member waits for it.
+    ///
+    /// # Errors
+    /// Returns [`Error::Unknown`] if this release does not know the command. The state must then
+    /// apply no later one.
+    pub fn try_apply(&mut self, command: &Command) -> Result<Option<Reply>, Error> {
+        if RELEASE_WITH_LINEAGE <= self.version.release {
+            self.lineage.record(command);
+        }
+
         #[cfg(feature = "next-release")]
         let command = &self.proposers.apply(command, self.version);
-        let is_wanted = command.reply_mode == ReplyMode::Reply;
-        let entry = match Entry::decode(&command.body) {
-            Ok(entry) => entry,
-            // Other members may know the entry, so skipping it would make the states diverge.
-            Err(Error::Unknown) => panic!(
-                "entry {} has a command that cluster version {} does not know, so it was not \
-                 applied. Start this member with the newest release that any member has run, \
-                 which must be later than quorate {}",
-                command.index,
-                self.version,
-                env!("CARGO_PKG_VERSION")
-            ),
-            Err(error) => return is_wanted.then_some(Err(error)),
+        let reply = match Entry::decode(&command.body) {
+            Ok(entry) if RELEASE_WITH_TIMES <= self.version.release => {
+                self.run_timed_entry(command, entry)
+            }
+            Ok(entry) => self.run_entry(command, entry),
+            Err(Error::Unknown) => return Err(Error::Unknown),
+            Err(error) => (command.reply_mode == ReplyMode::Reply).then_some(Err(error)),
         };
-        let has_times = RELEASE_WITH_TIMES <= self.version.release;
-        let Some(time) = entry.time.filter(|time| has_times && self.times.is_new(*time)) else {
+
+        self.data.store.free_step();
+        Ok(reply)
+    }
+
+    /// Runs an entry, and records its time.
+    fn run_timed_entry(&mut self, command: &Command, entry: Entry) -> Option<Reply> {
+        let index = command.index.value();
+        if let Operation::ClockJump(jump) = entry.operation {
+            self.times.on_jump(index, self.data.store.status().revision, jump);
             return self.run_entry(command, entry);
-        };
+        }
+
+        // Most entries share the mark of their second, and need not read the store's status.
+        if !self.times.on_command(index, entry.time) {
+            return self.run_entry(command, entry);
+        }
+
         let before = self.store().status().revision;
         let reply = self.run_entry(command, entry);
         let after = self.store().status();
         if before < after.revision {
-            self.times.record(before + 1, time, after.compacted);
+            self.times.add_mark(before + 1, after.compacted);
         }
         reply
     }
@@ -224,6 +271,8 @@ impl ServerState {
         let (alarms, times) = (self.alarms().clone(), self.times.clone());
         let (auth, topics) = (self.auth().view(), self.topics().snapshot());
         let lineage = self.lineage.clone();
+        let backups = self.backups().clone();
+        let awaits_bump = self.awaits_bump();
         #[cfg(feature = "next-release")]
         let proposers = self.proposers.section(self.version);
         self.sessions.followed_by(Box::new(move |out| {
@@ -232,6 +281,8 @@ impl ServerState {
                 alarms,
                 times,
                 lineage,
+                backups,
+                awaits_bump,
                 auth: &auth,
                 topics: &topics,
                 #[cfg(feature = "next-release")]
@@ -298,12 +349,33 @@ impl Data {
             Operation::DeactivateAlarm(alarm) => {
                 self.change_alarms(|all| all.deactivate(alarm.member))
             }
-            Operation::TrimSessions(_) => DONE,
+            // The caller has handled these, because their state is not part of the data.
+            Operation::TrimSessions(_) | Operation::ClockJump(_) => DONE,
             Operation::PauseWrites(_) => {
                 self.changes.pause = true;
                 DONE
             }
+
+            Operation::BackupSettings(new) => self.change_backups(|all| all.set_settings(new)),
+            Operation::BackupProgress(new) => {
+                self.change_backups(|all| all.set_progress(term, &new))
+            }
+            Operation::BumpRevision(bump) => self.bump_revision(bump),
         })
+    }
+
+    fn change_backups(&mut self, change: impl FnOnce(&mut Backups)) -> Response {
+        change(&mut self.backups);
+        self.changes.backups = true;
+        DONE
+    }
+
+    /// Raises the numbers of a restored state. Each member proposes this, and the first one wins.
+    fn bump_revision(&mut self, bump: BumpRevision) -> Response {
+        if std::mem::take(&mut self.awaits_bump) {
+            apply_bump(bump, &mut self.store, &mut self.topics);
+        }
+        DONE
     }
 
     fn change_alarms(&mut self, change: impl FnOnce(&mut Alarms)) -> Response {
@@ -328,11 +400,18 @@ impl RawStateMachine for ServerState {
     fn apply(&mut self, commands: &[Command], replies: &mut Vec<Reply>) {
         assert!(!self.store().status().is_discarded, "a discarded state applies nothing");
         for command in commands {
-            if RELEASE_WITH_LINEAGE <= self.version.release {
-                self.lineage.record(command);
-            }
-            replies.extend(self.apply_entry(command));
-            self.data.store.free_step();
+            // Other members may know the entry, so skipping it would make the states diverge.
+            let Ok(reply) = self.try_apply(command) else {
+                panic!(
+                    "entry {} has a command that cluster version {} does not know, so it was not \
+                     applied. Start this member with the newest release that any member has run, \
+                     which must be later than quorate {}",
+                    command.index,
+                    self.version,
+                    env!("CARGO_PKG_VERSION")
+                )
+            };
+            replies.extend(reply);
         }
     }
 
@@ -388,7 +467,9 @@ impl RawStateMachine for ServerState {
         data.topics.replace(loaded.topics);
         data.alarms = loaded.alarms;
         *data.attributes.write().unwrap_or_else(PoisonError::into_inner) = loaded.members;
-        data.changes = Changes { auth: true, alarms: true, pause: false };
+        data.backups = loaded.backups;
+        data.awaits_bump = loaded.awaits_bump;
+        data.changes = Changes { auth: true, alarms: true, pause: false, backups: true };
         (self.sessions, self.times, self.lineage) = (sessions, loaded.times, loaded.lineage);
         #[cfg(feature = "next-release")]
         {
@@ -407,6 +488,7 @@ impl RawStateMachine for ServerState {
 
     fn digest(&self) -> u64 {
         let data = self.store().state_hash() ^ self.topics().state_hash() ^ self.times.digest();
+        let data = data ^ u64::from(self.awaits_bump());
         #[cfg(feature = "next-release")]
         let data = data ^ self.proposers.digest();
         self.sessions.digest(data ^ self.alarms().digest() ^ self.auth().view().state_hash())

@@ -6,6 +6,7 @@
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 pub mod clients;
+pub mod clock;
 pub mod directory;
 pub mod pki;
 pub mod ports;

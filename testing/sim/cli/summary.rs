@@ -89,6 +89,7 @@ impl BatchReport<'_> {
             | Profile::Leases
             | Profile::LeaseDrift
             | Profile::Coordination
+            | Profile::Backup
             | Profile::Only(_) => "not covered:\n",
         };
         for mark in missing {

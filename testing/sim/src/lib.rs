@@ -5,6 +5,7 @@
 
 pub mod workload;
 
+mod backups;
 mod check;
 mod checkers;
 mod clients;

@@ -41,7 +41,7 @@ const CHECKERS: [&str; 26] = [
 ];
 
 /// The groups that a header may name.
-const GROUPS: [&str; 14] = [
+const GROUPS: [&str; 15] = [
     "election",
     "replication",
     "membership",
@@ -54,6 +54,7 @@ const GROUPS: [&str; 14] = [
     "queue",
     "users",
     "alarms",
+    "backup",
     "upgrade",
     "canary",
 ];

@@ -5,7 +5,7 @@ use super::manifest::{Dependency, Role, dependencies, entries};
 use super::tree::Tree;
 
 /// The workspace crates that each crate may depend on; `*` allows all. Tests may use more.
-const ARROWS: [(&str, &[&str]); 26] = [
+const ARROWS: [(&str, &[&str]); 27] = [
     ("codec", &[]),
     ("raft", &[]),
     ("explore", &["raft"]),
@@ -15,6 +15,7 @@ const ARROWS: [(&str, &[&str]); 26] = [
     ("queue", &["proto", "codec"]),
     ("auth", &["proto", "codec"]),
     ("state", &["codec", "raft", "replica", "store", "queue", "auth", "proto"]),
+    ("backup", &["codec", "raft", "log", "replica", "state", "proto"]),
     ("tls", &[]),
     ("proto", &[]),
     ("wire", &["raft", "log", "replica"]),
@@ -25,11 +26,14 @@ const ARROWS: [(&str, &[&str]); 26] = [
         "server",
         &[
             "codec", "raft", "log", "replica", "node", "store", "queue", "auth", "state", "tls",
-            "proto", "command", "os",
+            "proto", "command", "os", "backup",
         ],
     ),
     ("client", &["proto", "tls"]),
-    ("sim", &["raft", "log", "replica", "wire", "store", "queue", "auth", "state", "proto"]),
+    (
+        "sim",
+        &["raft", "log", "replica", "wire", "store", "queue", "auth", "state", "backup", "proto"],
+    ),
     ("quorate", &["*"]),
     ("fuzz", &["*"]),
     ("features", &["*"]),

@@ -335,7 +335,7 @@ pub struct Settings {
     pub audit_log: Option<PathBuf>,
 
     /// Directory, or s3://BUCKET/PATH, to which the leader uploads each change. Use the same one on
-    /// all members. The AWS_… variables configure S3
+    /// all members. The AWS_… variables configure S3. 'none' ends a backup that the cluster had
     #[arg(long, value_name = "URL", env = "QUORATE_BACKUP_URL", help_heading = BACKUP)]
     pub backup_url: Option<String>,
 
@@ -343,7 +343,8 @@ pub struct Settings {
     #[arg(long, value_name = "FILE", env = "QUORATE_BACKUP_KEY_FILE", help_heading = BACKUP)]
     pub backup_key_file: Option<PathBuf>,
 
-    /// Period within which every point stays restorable, such as 36h [default: 7d]
+    /// Period within which every point stays restorable, such as 36h. The longest one of all
+    /// members counts [default: the cluster's last one, or 7d]
     #[arg(long, value_name = "DURATION", env = "QUORATE_BACKUP_RETENTION", help_heading = BACKUP)]
     pub backup_retention: Option<String>,
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::ValueEnum;
-use quorate_server::backup::archive::{ArchiveConfig, Key, Location};
+use quorate_server::backup::archive::{ArchiveConfig, BackupConfig, Key, Location};
 use quorate_server::{AutoCompaction, ServerConfig};
 use serde::Deserialize;
 
@@ -81,25 +81,31 @@ pub(super) fn auto_compaction(
     })
 }
 
-/// Returns the continuous backup, if it is enabled. Its key is loaded with the other secrets.
-pub(super) fn backup(settings: &Settings) -> Result<Option<ArchiveConfig>> {
+/// Returns the setting of the continuous backup. Its key is loaded with the other secrets.
+pub(super) fn backup(settings: &Settings) -> Result<BackupConfig> {
     let Settings { backup_url, backup_key_file, backup_retention, .. } = settings;
-    let Some(url) = backup_url else {
-        ensure!(
-            backup_key_file.is_none() && backup_retention.is_none(),
-            "--backup-key-file and --backup-retention have no effect; set --backup-url too"
-        );
-        return Ok(None);
+    let url = match backup_url.as_deref() {
+        None => {
+            ensure!(
+                backup_key_file.is_none() && backup_retention.is_none(),
+                "--backup-key-file and --backup-retention have no effect; set --backup-url too"
+            );
+            return Ok(BackupConfig::Unset);
+        }
+        Some("none") => return Ok(BackupConfig::Off),
+        Some(url) => url,
     };
-    let text = backup_retention.as_deref().unwrap_or("7d");
-    let retention = humantime::parse_duration(text).ok().filter(|it| 0 < it.as_secs());
-    let invalid =
-        || format!("--backup-retention '{text}' is invalid; use a period such as 36h or 7d");
-    let location = Location::parse(url).context("--backup-url")?;
-    Ok(Some(ArchiveConfig {
-        location,
+
+    let parse = |text: &String| {
+        let retention = humantime::parse_duration(text).ok().filter(|it| 0 < it.as_secs());
+        retention.with_context(|| {
+            format!("--backup-retention '{text}' is invalid; use a period such as 36h or 7d")
+        })
+    };
+    Ok(BackupConfig::On(ArchiveConfig {
+        location: Location::parse(url).context("--backup-url")?,
         key: Key::default(),
-        retention: retention.with_context(invalid)?,
+        retention: backup_retention.as_ref().map(parse).transpose()?,
     }))
 }
 

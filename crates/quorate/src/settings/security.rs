@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use quorate_server::backup::archive::Key;
+use quorate_server::backup::archive::{BackupConfig, Key};
 use quorate_server::data_dir::is_vacant;
 use quorate_server::{AuthConfig, Password, ServerConfig};
 use quorate_tls::{Tls, TlsConfig, Url, Version, is_tls_url};
@@ -92,7 +92,11 @@ impl Security {
     pub(super) fn load(&self, config: &mut ServerConfig) -> [Result<()>; 5] {
         let key = Key::load(self.settings.backup_key_file.as_deref()).context("--backup-key-file");
         [
-            key.map(|key| config.backup.iter_mut().for_each(|backup| backup.key = key.clone())),
+            key.map(|key| {
+                if let BackupConfig::On(archive) = &mut config.backup {
+                    archive.key = key;
+                }
+            }),
             self.check_folder(&config.name),
             self.load_auth().map(|auth| config.auth = auth),
             self.client.load(&config.data_dir).map(|tls| config.client_tls = tls),

@@ -47,13 +47,14 @@ impl Content {
         let stored = deltas.map_or(0, Deltas::revision).cast_signed();
         let copies = deltas.map(Deltas::readers).unwrap_or_default();
         let keys = |out: &mut dyn Write| self.store.write_after(stored, out);
-        // The members, the alarms, the times and the lineage belong to the old cluster.
-        let (members, alarms, times, lineage) = Default::default();
+        // The empty parts belong to the old cluster.
         Head {
-            members,
-            alarms,
-            times,
-            lineage,
+            members: Default::default(),
+            alarms: Default::default(),
+            times: Default::default(),
+            lineage: Default::default(),
+            backups: Default::default(),
+            awaits_bump: false,
             auth: &self.auth,
             topics: &self.topics,
             #[cfg(feature = "next-release")]

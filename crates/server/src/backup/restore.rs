@@ -17,7 +17,7 @@ use quorate_node::{Peer, new_directory_id};
 use quorate_proto::entry::Publish;
 use quorate_raft::{EntryId, Index, NodeId, Term};
 use quorate_replica::{Members, RawStateMachine, WriteSnapshot};
-use quorate_state::{Attributes, ServerState};
+use quorate_state::{Attributes, RELEASE_WITH_BUMP, REVISION_BUMP, ServerState};
 use quorate_store::{AdvanceError, Status};
 
 use super::Backup;
@@ -35,13 +35,10 @@ pub struct RestoreOptions {
     /// The data directory, which must hold no member's data. Missing parents are created.
     pub data_dir: PathBuf,
     /// The amount to add to the revision. With 0, the revision and all history are kept.
-    pub revision_bump: i64,
-}
-
-impl RestoreOptions {
-    /// The default revision bump. It is meant to exceed the number of writes that the old cluster
-    /// accepted after the backup.
-    pub const REVISION_BUMP: i64 = 1_000_000_000;
+    ///
+    /// With `None`, the cluster chooses a revision and delivery numbers when it starts, above those
+    /// of all earlier restores. A backup of cluster version 0.2 receives a fixed amount instead.
+    pub revision_bump: Option<i64>,
 }
 
 /// An error from restoring a backup. A failed restore removes its temporary files.
@@ -74,6 +71,14 @@ pub enum RestoreError {
         /// The I/O error.
         error: io::Error,
     },
+}
+
+impl RestoreOptions {
+    /// Returns true if the cluster that is restored from `backup` chooses its revision itself.
+    #[must_use]
+    pub fn defers_bump(&self, backup: &Backup) -> bool {
+        self.revision_bump.is_none() && RELEASE_WITH_BUMP <= backup.version.release
+    }
 }
 
 /// Restores a backup into the data directory of a member of a new cluster. Returns the status of
@@ -118,9 +123,13 @@ pub(super) fn write_member(
     if fs::read_dir(files(data_dir)).is_ok_and(|mut entries| entries.next().is_some()) {
         return Err(RestoreError::NotEmpty { path: data_dir.clone() });
     }
+    let awaits_bump = options.defers_bump(&backup);
     let mut store = backup.store;
-    if *revision_bump != 0 {
-        store.advance(*revision_bump)?;
+
+    // Any bump compacts the history, so even a read before the cluster's own bump reuses nothing.
+    let bump = revision_bump.unwrap_or(if awaits_bump { 1 } else { REVISION_BUMP });
+    if bump != 0 {
+        store.advance(bump)?;
     }
     let status = store.status();
     let mut auth = quorate_auth::Auth::new();
@@ -129,6 +138,9 @@ pub(super) fn write_member(
     let mut machine = ServerState::new(store, backup.topics, auth, names(cluster));
     // A newer program restores like the backup's release, so that a restore finalizes no upgrade.
     machine.set_version(backup.version);
+    if awaits_bump {
+        machine.await_bump();
+    }
     let state = [machine.digest(), status.revision.cast_unsigned()];
     let body = machine.snapshot();
     let identity =

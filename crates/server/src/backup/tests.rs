@@ -257,7 +257,7 @@ fn options(directory: &TempDir, token: &str) -> RestoreOptions {
         name: "n1".into(),
         cluster: Cluster::parse("n1=http://a:1,n2=http://b:1", token).unwrap(),
         data_dir: directory.path().join("data"),
-        revision_bump: RestoreOptions::REVISION_BUMP,
+        revision_bump: Some(quorate_state::REVISION_BUMP),
     }
 }
 
@@ -321,7 +321,7 @@ fn a_directory_that_exists_stays_the_same_one() {
 #[test]
 fn a_restore_without_a_bump_keeps_the_history() {
     let (directory, path) = file(&bytes(&store(1_500)));
-    let options = RestoreOptions { revision_bump: 0, ..options(&directory, "new") };
+    let options = RestoreOptions { revision_bump: Some(0), ..options(&directory, "new") };
     let status = write_member(load_valid(&path), &options, true, |_, _, _, _| Ok(())).unwrap();
     assert_eq!((status.revision, status.compacted, status.versions), (1_501, -1, 1_500));
 }
@@ -339,7 +339,7 @@ fn a_rejected_restore_changes_nothing() {
     };
     let unknown_name = RestoreOptions { name: "n3".into(), ..options(&directory, "new") };
     assert!(matches!(rejected(&unknown_name), RestoreError::Cluster(_)));
-    for revision_bump in [-1, i64::MAX] {
+    for revision_bump in [Some(-1), Some(i64::MAX)] {
         let error = rejected(&RestoreOptions { revision_bump, ..options(&directory, "new") });
         assert!(
             error.to_string().contains("--bump-revision: cannot advance revision 4"),

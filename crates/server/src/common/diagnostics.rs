@@ -1,7 +1,8 @@
 //! The containment of diagnostics, which must never stop a member.
 //!
 //! The program aborts after a panic, because a member that has lost a task may look alive and
-//! serve nothing. Metrics and the audit log serve no client, so their panics only lose output.
+//! serve nothing. Metrics, the audit log and the backup's uploads serve no client, so their panics
+//! are only reported.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -20,6 +21,11 @@ pub fn contain<T>(work: impl FnOnce() -> T) -> Option<T> {
     let result = catch_unwind(AssertUnwindSafe(work));
     IS_CONTAINED.set(was_contained);
     result.ok()
+}
+
+/// Marks the whole current thread as work that serving does not need.
+pub(crate) fn contain_thread() {
+    IS_CONTAINED.set(true);
 }
 
 /// Returns whether the current thread is inside [`contain`]. A panic hook must then not abort.

@@ -1,11 +1,6 @@
-//! Durations in etcd's settings, and the wall clock.
+//! Durations in etcd's settings.
 
-use std::time::{Duration, UNIX_EPOCH};
-
-/// Returns the number of seconds since 1970.
-pub(crate) fn unix_seconds() -> u64 {
-    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
-}
+use std::time::Duration;
 
 /// Parses a duration in Go's syntax, such as `1m30s`.
 #[must_use]

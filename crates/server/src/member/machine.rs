@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quorate_replica::{Checkpoint, Command, DeltaReader, RawStateMachine, Version, WriteSnapshot};
 use quorate_state::tasks::Usage;
-use quorate_state::{Changes, Reply, ServerState};
+use quorate_state::{Backups, Changes, Reply, ServerState};
 use tokio::sync::{Notify, watch};
 
 use super::quota::Quota;
@@ -27,6 +27,8 @@ pub(crate) struct MeasuredState {
     pub(crate) quota: Arc<Quota>,
     /// The signal that a caller may have lost a permission.
     pub(crate) auth_changes: watch::Sender<()>,
+    /// The knowledge of the continuous backup.
+    pub(crate) backups: watch::Sender<Backups>,
     /// The signal that follows each batch while a watch stream is open.
     pub(crate) applied: Arc<Notify>,
     /// True while compacted versions are being freed.
@@ -38,13 +40,17 @@ impl MeasuredState {
     pub(crate) fn new(state: ServerState, quota_bytes: u64) -> Self {
         let (auth_changes, applied, is_freeing, compaction) = Default::default();
         let quota = Arc::new(Quota::new(quota_bytes));
-        Self { state, quota, auth_changes, applied, is_freeing, compaction }
+        let backups = watch::Sender::default();
+        Self { state, quota, auth_changes, backups, applied, is_freeing, compaction }
     }
 
     fn signal_changes(&mut self) {
-        let Changes { auth, alarms, pause } = self.state.take_changes();
+        let Changes { auth, alarms, pause, backups } = self.state.take_changes();
         if auth {
             self.auth_changes.send_replace(());
+        }
+        if backups {
+            self.backups.send_replace(self.state.backups().clone());
         }
         if pause {
             self.quota.pause();

@@ -3,6 +3,8 @@
 pub(crate) mod admission;
 pub(crate) mod auth;
 pub(crate) mod availability;
+pub(crate) mod backup;
+pub(crate) mod clock;
 pub(crate) mod hashes;
 pub(crate) mod machine;
 pub(crate) mod propose;
@@ -26,7 +28,6 @@ use quorate_store::Reader;
 use tokio::sync::{SetOnce, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::backup::archive::progress::Uploads;
 use crate::common::Error;
 use crate::common::security::Security;
 use crate::limits::budget::{Budgets, Charge, Owner};
@@ -111,7 +112,8 @@ pub(crate) struct LocalMember {
     pub(crate) slow_log: Arc<SlowLog>,
     pub(crate) load: LoadMeter,
     /// The continuous backup, if it is enabled.
-    pub(crate) uploads: Option<Uploads>,
+    pub(crate) backup: backup::BackupState,
+    pub(crate) clock: clock::SharedClock,
     /// See [`crate::ServerConfig::controls_url`].
     pub(crate) controls_url: Option<String>,
 }

@@ -8,7 +8,6 @@ use tokio::sync::SetOnce;
 use super::auth::Caller;
 use super::{LocalMember, admission, quota};
 use crate::common::Error;
-use crate::common::duration::unix_seconds;
 use crate::metrics::slow;
 
 /// The signal that a write is no longer wanted, although its outcome is still needed.
@@ -102,7 +101,8 @@ impl LocalMember {
             return Err(Error::TimedOut);
         }
 
-        entry.time = self.has_times().then(unix_seconds);
+        // The time is unknown below cluster version 0.3, whose entries have none.
+        entry.time = self.clock.now().map(|time| time.as_secs());
         let entry = &*entry;
         let propose = || {
             let body = entry.encode();
@@ -117,7 +117,7 @@ impl LocalMember {
         Ok(Self::until_accepted(propose).await?)
     }
 
-    fn has_times(&self) -> bool {
+    pub(super) fn has_times(&self) -> bool {
         quorate_state::RELEASE_WITH_TIMES <= self.node.status().cluster_version.release
     }
 }

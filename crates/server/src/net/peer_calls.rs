@@ -1,4 +1,5 @@
-//! The task that answers the calls of other members about the status, users, locks and leases.
+//! The task that answers the calls of other members about the status, clocks, users, locks and
+//! leases.
 
 use std::sync::Arc;
 
@@ -8,6 +9,7 @@ use quorate_node::PeerCall;
 use crate::api::locks::{self, WITHDRAW_CALL};
 use crate::member::LocalMember;
 use crate::member::auth::barrier::NO_USERS_CALL;
+use crate::member::clock::CLOCK_CALL;
 use crate::status::cluster::{STATUS_CALL, own_status};
 
 pub(crate) async fn run(member: Arc<LocalMember>) {
@@ -29,6 +31,9 @@ pub(crate) async fn run(member: Arc<LocalMember>) {
 async fn answer(member: &LocalMember, request: Bytes) -> Option<Bytes> {
     if request == STATUS_CALL {
         return Some(own_status(member).await.ok()?.get().to_owned().into());
+    }
+    if request == CLOCK_CALL {
+        return Some(member.clock.answer());
     }
     if request == NO_USERS_CALL {
         return member.confirm_no_users().await;

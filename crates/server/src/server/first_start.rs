@@ -13,8 +13,12 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use quorate_node::{Change, NodeId};
+
+use quorate_state::bump_at;
+use tokio::time::sleep;
 
 use super::ServerConfig;
 use crate::backup::restored::Restored;
@@ -196,6 +200,34 @@ fn warn_of_other_urls(restored: &Cluster, configured: &Cluster) {
             );
         }
     }
+}
+
+/// Raises the revision of a restored cluster, before any client can see the old one. Returns false
+/// if the member stops first.
+pub(super) async fn bump_revision(member: &LocalMember) -> bool {
+    /// The number of further comparisons after which a member proceeds without the cluster's time.
+    const COMPARISONS_MAX: u32 = 10;
+    const PAUSE: Duration = Duration::from_millis(200);
+
+    for attempt in 0.. {
+        match member.node.stale_read(|machine| machine.state.awaits_bump()).await {
+            Ok(true) => {}
+            Ok(false) => break,
+            Err(_) => return false,
+        }
+
+        let time = member.clock.now();
+        if time.is_none() && attempt < COMPARISONS_MAX {
+            sleep(PAUSE).await;
+            member.compare_clocks().await;
+        } else if member.propose_as_system(bump_at(time)).await.is_ok() {
+            let revision = member.reader.revision();
+            tracing::info!(revision, "raised the revision above those before the restore");
+        } else {
+            sleep(PAUSE).await;
+        }
+    }
+    true
 }
 
 #[cfg(test)]

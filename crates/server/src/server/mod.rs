@@ -32,8 +32,7 @@ use self::first_start::{FirstStart, FirstStartError};
 use self::host::Host;
 use self::node::{node_config, prepare_data_dir};
 use crate::backup::ImportError;
-use crate::backup::archive::ArchiveConfig;
-use crate::backup::archive::progress::Uploads;
+use crate::backup::archive::BackupConfig;
 use crate::common::data_dir::files;
 use crate::common::initial_cluster::{Cluster, ClusterError, InitialMember};
 use crate::common::security::Security;
@@ -46,6 +45,8 @@ use crate::member::auth::passwords::Passwords;
 use crate::member::auth::tokens::Tokens;
 use crate::member::auth::{login, marker};
 use crate::member::availability;
+use crate::member::backup::BackupState;
+use crate::member::clock::SharedClock;
 use crate::member::machine::MeasuredState;
 use crate::member::timers::LeaseTimers;
 use crate::member::waiters::Waiters;
@@ -138,8 +139,8 @@ pub struct ServerConfig {
     pub auth: AuthConfig,
     /// The file to which the audit log is appended, if it is enabled.
     pub audit_log: Option<PathBuf>,
-    /// The continuous backup, if it is enabled.
-    pub backup: Option<ArchiveConfig>,
+    /// The continuous backup.
+    pub backup: BackupConfig,
 }
 
 impl ServerConfig {
@@ -266,6 +267,7 @@ impl Server {
             (machine.state.auth().reader(), machine.auth_changes.subscribe());
         let (quota, metrics) = (machine.quota.clone(), machine.compaction.metrics.clone());
         let (applied, is_freeing) = (machine.applied.clone(), machine.is_freeing.subscribe());
+        let backup = BackupState::new(config.backup.clone(), machine.backups.subscribe());
         let node = host.start_node(node, machine).await?;
         let (cluster, id) = (node.cluster(), id.value());
         let mut tasks = JoinSet::new();
@@ -315,7 +317,8 @@ impl Server {
             slow_log: SlowLog::new(config.slow_request_threshold),
             load: LoadMeter::new(),
             controls_url: config.controls_url.take(),
-            uploads: config.backup.take().map(Uploads::new),
+            backup,
+            clock: SharedClock::new(),
         });
         tasks.spawn(member.clone().supervise_responses());
         Self::serve(member, tasks, config, host, first_start).await
@@ -350,6 +353,7 @@ impl Server {
         tasks.spawn(crate::tasks::runner::run_all(member.clone(), config.auto_compaction));
         tasks.spawn(crate::tasks::quota::run(member.clone()));
         tasks.spawn(crate::tasks::root_reset::run(member.clone(), files(&config.data_dir)));
+        tasks.spawn(crate::tasks::backup::announce_settings(member.clone()));
         crate::tasks::backup::start(&member, files(&config.data_dir))
             .map_err(ServerError::Backup)?;
         let (reporter, _) = tonic_health::server::health_reporter();
@@ -443,10 +447,7 @@ impl Server {
     /// Waits until the continuous backup has the applied writes, for at most an election timeout.
     /// It returns at once if this member does not upload.
     pub async fn flush_backup(&self) {
-        if let Some(uploads) = &self.member.uploads {
-            let index = self.member.node.status().applied_index;
-            timeout(self.stop_step_timeout, uploads.flush(index)).await.ok();
-        }
+        timeout(self.stop_step_timeout, self.member.backup.flush()).await.ok();
     }
 
     /// See [`quorate_node::RawNode::set_isolated`].
@@ -525,6 +526,10 @@ async fn publish_attributes(
     }
     if let Some(first_start) = first_start {
         first_start.finish(&member).await;
+    }
+    member.compare_clocks().await;
+    if !first_start::bump_revision(&member).await {
+        return;
     }
     // Clients wait for `caught_up`, so none is served before users are enabled.
     if let Some(password) = root_password

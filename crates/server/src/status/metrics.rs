@@ -21,7 +21,7 @@ use quorate_tls::Tls;
 
 use super::scrapes::Scrapes;
 use crate::API_VERSION;
-use crate::backup::archive::progress::Uploads;
+use crate::backup::archive::ArchiveConfig;
 use crate::common::diagnostics::LOST_LOG_LINES;
 use crate::common::initial_cluster::hex_id;
 use crate::common::security::Security;
@@ -232,23 +232,38 @@ fn topics(page: &mut Page, member: &LocalMember) {
 
 /// Adds the metrics of the continuous backup. Only the uploader has ages other than 0.
 fn backup(page: &mut Page, member: &LocalMember) {
-    let status = member.uploads.as_ref().map(Uploads::status);
-    let status = status.as_ref();
+    let is_leader = member.node.status().leader == Some(member.id);
+    let status = member.backup.status(&member.name, is_leader).unwrap_or_default();
+    let config = member.backup.archive();
+    let problems = member.backup.problems();
+
     let seconds = |millis: Option<u64>| Sample::Gauge(millis.unwrap_or(0) as f64 / 1e3);
     let mut add = |name, help, sample| page.add(name, help, &[], sample);
-    add("quorate_backup_enabled", "1 if this member has a --backup-url.", gauge(status.is_some()));
-    let hash = Sample::Gauge(member.uploads.as_ref().map_or(0, Uploads::target_hash).into());
+    add("quorate_backup_enabled", "1 if this member has a --backup-url.", gauge(config.is_some()));
+
+    // A gauge is exact only up to 53 bits.
+    let hash = gauge(config.map_or(0, ArchiveConfig::target_hash) >> u32::BITS);
     add("quorate_backup_target_hash", "A hash of this member's backup URL and key.", hash);
-    let is_failing = gauge(status.is_some_and(|it| it.error.is_some()));
-    add("quorate_backup_failing", "1 if this member's uploads fail or are late.", is_failing);
+
+    let is_failing = gauge(problems.iter().any(|problem| problem.is_failure(is_leader)));
+    add("quorate_backup_failing", "1 if this member knows a failure of the backup.", is_failing);
+
     let help = "The time since the archive last had all applied entries. Leader only.";
-    add("quorate_backup_age_seconds", help, seconds(status.and_then(|it| it.age_ms)));
-    let age = seconds(status.and_then(|it| it.checkpoint_age_ms));
-    add(
-        "quorate_backup_checkpoint_age_seconds",
-        "The age of the newest checkpoint. Leader only.",
-        age,
-    );
+    add("quorate_backup_age_seconds", help, seconds(status.age_ms));
+    let help = "The age of the newest checkpoint. Leader only.";
+    add("quorate_backup_checkpoint_age_seconds", help, seconds(status.checkpoint_age_ms));
+    let revision = gauge(status.revision.unwrap_or(0).unsigned_abs());
+    add("quorate_backup_revision", "The latest revision that can be restored.", revision);
+
+    for problem in quorate_backup::Problem::ALL {
+        let help = "1 if this member knows that problem of the backup.";
+        let is_known = gauge(problems.contains(&problem));
+        page.add("quorate_backup_problem", help, &[("problem", problem.name())], is_known);
+    }
+
+    let help = "The time by which this host's clock is ahead of the cluster's time.";
+    let offset = Sample::Gauge(member.clock.deviation_ms() as f64 / 1e3);
+    page.add("quorate_clock_offset_seconds", help, &[], offset);
 }
 
 fn watches(page: &mut Page, member: &LocalMember) {

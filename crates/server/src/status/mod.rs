@@ -29,10 +29,10 @@ use tokio::time::timeout;
 use self::log_entries::Entry;
 use self::scrapes::Scrapes;
 use crate::API_VERSION;
-use crate::backup::archive::progress::{UploadStatus, Uploads};
 use crate::common::Error;
 use crate::common::initial_cluster::hex_id;
 use crate::member::LocalMember;
+use crate::member::backup::BackupStatus;
 use crate::rest::error::ApiError;
 use crate::rest::response;
 
@@ -111,7 +111,8 @@ pub(crate) struct Body {
     etcd_version: &'static str,
     availability: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
-    backup: Option<UploadStatus>,
+    backup: Option<BackupStatus>,
+    clock_offset_ms: i64,
     #[serde(skip_serializing_if = "Option::is_none")]
     controls_url: Option<String>,
     problems: Vec<String>,
@@ -177,6 +178,7 @@ pub(crate) async fn body(member: &LocalMember) -> Result<Body, ApiError> {
     let is_hidden = redaction::may_lack_permissions(member, &detail.entries);
     let entries = if is_hidden { &[] } else { &detail.entries[..] };
     let is_current = member.caught_up.initialized();
+    let is_leader = detail.role == RoleName::Leader;
     Ok(Body {
         role: role(detail.role),
         term: detail.term,
@@ -211,16 +213,17 @@ pub(crate) async fn body(member: &LocalMember) -> Result<Body, ApiError> {
             Availability::Impaired(_) => "impaired",
             Availability::Draining(_) => "draining",
         },
-        backup: member.uploads.as_ref().map(Uploads::status),
+        backup: member.backup.status(&member.name, is_leader),
+        clock_offset_ms: member.clock.deviation_ms(),
         controls_url: member.controls_url.clone(),
-        problems: problems(member),
+        problems: problems(member, is_leader),
         warnings: member.security.warnings(),
     })
 }
 
 /// Returns the reasons why the cluster is not healthy, as far as this member knows. Each sentence
 /// names its member, so that a dashboard can merge the lists of all members.
-fn problems(member: &LocalMember) -> Vec<String> {
+fn problems(member: &LocalMember, is_leader: bool) -> Vec<String> {
     let (name, availability) = (&member.name, member.availability());
     let own = availability.impairment().map(|it| format!("{name} cannot serve, because {it}."));
     let mut problems = Vec::from_iter(own);
@@ -237,9 +240,10 @@ fn problems(member: &LocalMember) -> Vec<String> {
         }));
     }
     problems.extend(member.security.expiry_warnings().iter().map(|it| format!("{name}: {it}.")));
-    if member.uploads.as_ref().is_some_and(|uploads| uploads.status().error.is_some()) {
-        problems.push(format!("The backup is failing; read the log of {name}."));
-    }
+    problems.extend(member.clock.warning().map(|it| format!("{name}: {it}.")));
+
+    let failure = member.backup.problems().into_iter().find(|it| it.is_failure(is_leader));
+    problems.extend(failure.map(|it| format!("The backup is failing. {}", it.describe(name))));
     problems
 }
 

@@ -1,4 +1,5 @@
-//! The removal of keys and topics from a status, which may come from another member or a cache.
+//! The removal of keys, topics and the backup's target from a status, which may come from another
+//! member or a cache.
 
 use axum::http::StatusCode;
 use axum::response::Response;
@@ -11,6 +12,18 @@ use serde_json::Value;
 use crate::member::LocalMember;
 use crate::rest::error::ApiError;
 use crate::rest::response;
+
+/// The fields of the backup's status that every user may see.
+const BACKUP: [&str; 8] = [
+    "is_encrypted",
+    "is_uploader",
+    "age_ms",
+    "first_revision",
+    "revision",
+    "retention_ms",
+    "checkpoint_age_ms",
+    "problems",
+];
 
 /// Returns the response to `/status` or `/cluster` without the parts that the caller may not see.
 pub(crate) async fn redact(member: &LocalMember, body: Bytes) -> Result<Response, ApiError> {
@@ -44,7 +57,7 @@ fn involves_users(detail: &EntryDetail) -> bool {
         })
 }
 
-/// Removes log entries and topics from one status, and returns their number.
+/// Removes the parts of one status that the caller may not see, and returns their number.
 fn remove(member: &LocalMember, status: &mut Value) -> usize {
     // A member that is behind cannot decide who may see newer data.
     let is_current = status["auth_revision"].as_u64() <= member.auth_revision();
@@ -52,6 +65,17 @@ fn remove(member: &LocalMember, status: &mut Value) -> usize {
         let Some(Value::Array(items)) = status.get_mut(list) else { return 0 };
         items.extract_if(.., |item| !(is_current && member.is_allowed(access(item)))).count()
     };
-    filter("log", |_| Access::Admin)
-        + filter("topics", |item| item["topic"].as_str().map_or(Access::Admin, Access::ReadTopic))
+    let mut removed = filter("log", |_| Access::Admin)
+        + filter("topics", |item| item["topic"].as_str().map_or(Access::Admin, Access::ReadTopic));
+
+    if let Some(Value::Object(backup)) = status.get_mut("backup")
+        && !(is_current && member.is_allowed(Access::Admin))
+    {
+        // The list names the public fields, so that a new one is private.
+        for (_, value) in backup.iter_mut().filter(|(name, _)| !BACKUP.contains(&name.as_str())) {
+            *value = Value::Null;
+            removed += 1;
+        }
+    }
+    removed
 }

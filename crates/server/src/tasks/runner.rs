@@ -21,7 +21,8 @@ use crate::member::LocalMember;
 /// The time between two updates of the voters' quotas.
 const QUOTAS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs the expiry of leases, the redelivery, the quota's check and the automatic compaction.
+/// Runs the expiry of leases, the redelivery, the quota's check, the automatic compaction and the
+/// comparison of the clocks.
 pub(crate) async fn run_all(member: Arc<LocalMember>, compaction: Option<AutoCompaction>) {
     let (member, never) = (&*member, &Notify::new());
     let expiry = run(member, LeaseExpiry::default(), never);
@@ -35,7 +36,14 @@ pub(crate) async fn run_all(member: Arc<LocalMember>, compaction: Option<AutoCom
         let Some(mode) = compaction else { return };
         run(member, Compaction::new(mode), never).await;
     };
-    tokio::join!(expiry, redelivery, quota, compaction, follow_quotas(member));
+    tokio::join!(
+        expiry,
+        redelivery,
+        quota,
+        compaction,
+        follow_quotas(member),
+        member.follow_clocks()
+    );
 }
 
 /// Updates the list of the voters' quotas.

@@ -37,7 +37,7 @@ pub struct Entry {
     /// True if the proposer's quota has no room for a request in a session. Apply then rejects the
     /// request as during an alarm, so a retry still receives its saved reply.
     pub is_over_quota: bool,
-    /// The proposer's clock in seconds since 1970, if the cluster version has times.
+    /// The cluster's time in seconds since 1970, if the version has times and the proposer knows it.
     pub time: Option<u64>,
     /// The change itself.
     pub operation: Operation,
@@ -159,6 +159,10 @@ impl Entry {
             | Operation::Publish(_)
             | Operation::RaiseAlarm(_)
             | Operation::ClearAlarm(_)
+            | Operation::ClockJump(_)
+            | Operation::BackupSettings(_)
+            | Operation::BackupProgress(_)
+            | Operation::BumpRevision(_)
             | Operation::PauseWrites(_)
             | Operation::TrimSessions(_) => Access::Public,
         }

@@ -88,6 +88,10 @@ requests! {
     ActivateAlarm(entry::ActivateAlarm);
     DeactivateAlarm(entry::DeactivateAlarm);
     TrimSessions(entry::TrimSessions);
+    ClockJump(entry::ClockJump);
+    BackupSettings(entry::BackupSettings);
+    BackupProgress(entry::BackupProgress);
+    BumpRevision(entry::BumpRevision);
 }
 
 /// Any operation, for a proposer that chooses it at run time.

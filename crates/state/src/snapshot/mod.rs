@@ -13,7 +13,7 @@ use quorate_store::Delta;
 use self::sections::{Label, Section, array, expect_end};
 #[cfg(feature = "next-release")]
 use crate::next_release::Proposers;
-use crate::{Alarms, Lineage, Times};
+use crate::{Alarms, Backups, Lineage, Times};
 
 /// The published attributes of the members.
 const MEMBERS: Label<'_> = ("members", 2);
@@ -22,6 +22,10 @@ const ALARMS: Label<'_> = ("alarms", 2);
 const TIMES: Label<'_> = ("times", 1);
 /// The summary of the log. Only cluster versions from 0.3 on have one.
 const LINEAGE: Label<'_> = ("lineage", 1);
+/// The knowledge of the continuous backup. Only cluster versions from 0.3 on have any.
+const BACKUPS: Label<'_> = ("backups", 1);
+/// An empty section, which a restored state has until its revision is raised. It needs 0.3.
+const AWAITS_BUMP: Label<'_> = ("awaits-bump", 1);
 const AUTH: Label<'_> = ("auth", 1);
 const TOPICS: Label<'_> = ("topics", 1);
 #[cfg(feature = "next-release")]
@@ -52,6 +56,10 @@ pub struct Head<'a> {
     pub times: Times,
     /// The summary of the applied log.
     pub lineage: Lineage,
+    /// The knowledge of the continuous backup.
+    pub backups: Backups,
+    /// True from a restore until its revision is raised.
+    pub awaits_bump: bool,
     /// The users and roles.
     pub auth: &'a quorate_auth::View,
     /// The topics.
@@ -80,6 +88,12 @@ impl Head<'_> {
         }
         if !auth.is_untouched() {
             sections::write(out, AUTH, |out| out.write_all(&auth.encode()))?;
+        }
+        if self.awaits_bump {
+            sections::write(out, AWAITS_BUMP, |_| Ok(()))?;
+        }
+        if !self.backups.is_empty() {
+            sections::write(out, BACKUPS, |out| out.write_all(&self.backups.encode()))?;
         }
         if !lineage.is_empty() {
             sections::write(out, LINEAGE, |out| out.write_all(&lineage.encode()))?;
@@ -149,6 +163,10 @@ pub struct Loaded {
     pub times: Times,
     /// The summary of the applied log.
     pub lineage: Lineage,
+    /// The knowledge of the continuous backup.
+    pub backups: Backups,
+    /// True from a restore until its revision is raised.
+    pub awaits_bump: bool,
     /// The users and roles.
     pub auth: quorate_auth::View,
     /// The topics.
@@ -174,6 +192,8 @@ pub fn read(
     }
     let (mut members, mut alarms, mut times, mut auth, mut topics) = Default::default();
     let (mut lineage, mut store) = (Lineage::default(), None);
+    let mut backups = Backups::default();
+    let mut awaits_bump = false;
     #[cfg(feature = "next-release")]
     let mut proposers = Proposers::default();
     while let Some(mut section) = Section::next(from)? {
@@ -183,6 +203,8 @@ pub fn read(
                 alarms = decoded.ok_or_else(|| invalid("the section of the alarms is invalid"))?;
             }
             AUTH => auth = quorate_auth::View::decode(&bytes(&mut section)?).map_err(invalid)?,
+            AWAITS_BUMP => awaits_bump = true,
+            BACKUPS => backups = Backups::decode(&bytes(&mut section)?).map_err(invalid)?,
             LINEAGE => {
                 let decoded = Lineage::decode(&bytes(&mut section)?);
                 lineage =
@@ -215,6 +237,8 @@ pub fn read(
         alarms,
         times,
         lineage,
+        backups,
+        awaits_bump,
         auth,
         topics,
         store,

@@ -338,6 +338,22 @@ fn the_lineage_follows_the_cluster_version_and_outlives_a_snapshot() {
 }
 
 #[test]
+fn a_restored_state_is_bumped_once_even_after_a_snapshot() {
+    let mut state = ServerState::default();
+    state.await_bump();
+    assert_ne!(state.digest(), ServerState::default().digest());
+
+    let mut state = restored(&state);
+    let bump = |floor| plain(quorate_proto::entry::BumpRevision { floor });
+    apply(&mut state, &[bump(500), bump(900)]);
+
+    let state = restored(&state);
+    assert!(!state.awaits_bump());
+    assert_eq!(state.store().status().revision, 500);
+    assert_eq!(state.topics().last_delivery(), 500);
+}
+
+#[test]
 fn the_estimate_of_a_take_covers_any_of_its_messages() {
     let state = with_messages(vec!["a".into(), vec![7; 100].into(), "b".into()]);
     let estimates = [0, 2, 9].map(|max| state.topics().reader().take_size_max("t", max));

@@ -8,8 +8,9 @@ use std::fmt::Write;
 use quorate_auth::{Command as Users, PasswordHash};
 use quorate_proto::authpb::Permission;
 use quorate_proto::entry::{
-    ActivateAlarm, ClearAlarm, DeactivateAlarm, Empty, LeasedTxn, LeasedTxnResponse, NewLease,
-    Publish, RaiseAlarm, TrimSessions,
+    ActivateAlarm, BackupProgress, BackupSettings, BumpRevision, ClearAlarm, ClockJump,
+    DeactivateAlarm, Empty, LeasedTxn, LeasedTxnResponse, NewLease, Publish, RaiseAlarm,
+    TrimSessions,
 };
 use quorate_proto::etcdserverpb::{self as etcd, ResponseHeader};
 use quorate_proto::lessor::Expiry;
@@ -84,6 +85,13 @@ pub(crate) fn entries() -> Vec<(Entry, &'static str)> {
         (Entry::new(DeactivateAlarm { member: 7 }), "e20202 0807"),
         (Entry::new(TrimSessions { bytes_max: 9 }), "ea0202 0809"),
         (quorate_state::Operation::PauseWrites(Empty {}).into(), "f20200"),
+        (Entry::new(ClockJump { from: 1, to: 2 }), "fa0204 0801 1002"),
+        (Entry::new(BackupSettings { member: 7, ..Default::default() }), "820302 0807"),
+        (
+            Entry::new(BackupProgress { term: 7, ..Default::default() }),
+            "8a031e 0807 121a 090000000000000000 110000000000000000 1800 2000 2800 3800",
+        ),
+        (Entry::new(BumpRevision { floor: 7 }), "920302 0807"),
     ]
 }
 

@@ -77,6 +77,10 @@ named! {
         /// no entry crosses from one history into another, and an empty sole founder yields to its
         /// cluster
         History = "history",
+        /// a restore gives exactly the state of its point, and a time selects the right revision
+        Restore = "restore",
+        /// each point that a backup promises can be restored, or its loss is reported in time
+        Backup = "backup",
         /// a member limits its pending entries, and frees memory and files that it no longer needs
         Memory = "memory",
         /// a healthy cluster keeps its leader, answers quickly and sends nothing twice

@@ -174,6 +174,7 @@ fn settings(profile: &Profile, random: &mut Random) -> Settings {
         slow_jobs: 0,
         slow_writes: 0,
         histories: matches!(profile, Profile::Standard | Profile::Mixed),
+        backups: matches!(profile, Profile::Standard | Profile::Backup),
         upgrade_delay: 0,
         limits: Limits::STANDARD,
     }

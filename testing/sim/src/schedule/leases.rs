@@ -107,6 +107,7 @@ pub(crate) fn draw_lease(
         | Profile::Calm
         | Profile::Storm
         | Profile::Coordination
+        | Profile::Backup
         | Profile::Only(_) => {
             return Clocks::Any;
         }

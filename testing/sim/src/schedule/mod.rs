@@ -157,6 +157,9 @@ pub struct Settings {
     pub slow_writes: Time,
     /// If true, a small simulation with directories of several histories runs first.
     pub histories: bool,
+    /// If true, a small simulation of a continuous backup runs first.
+    #[serde(default)]
+    pub backups: bool,
     /// The time after a member's start before which no leader raises the cluster version by itself.
     /// With 0, only the operator raises it.
     #[serde(default)]

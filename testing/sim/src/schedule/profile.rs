@@ -26,6 +26,9 @@ pub enum Profile {
     /// Every run has watches, leases and locks, which only some runs of `Standard` have. Leaders
     /// also change more often.
     Coordination,
+    /// The simulation of a continuous backup, with which each run of `Standard` also begins. The
+    /// main simulation is calm and short.
+    Backup,
     /// One kind of fault at its maximum frequency.
     Only(Kind),
 }
@@ -47,7 +50,7 @@ impl Profile {
     #[must_use]
     pub fn names() -> Vec<&'static str> {
         let kinds = Kind::ALL.iter().map(|kind| kind.name());
-        ["standard", "mixed", "calm", "storm", "leases", "lease-drift", "coordination"]
+        ["standard", "mixed", "calm", "storm", "leases", "lease-drift", "coordination", "backup"]
             .into_iter()
             .chain(kinds)
             .collect()
@@ -64,6 +67,7 @@ impl Profile {
             Self::Leases => "leases".to_owned(),
             Self::LeaseDrift => "lease-drift".to_owned(),
             Self::Coordination => "coordination".to_owned(),
+            Self::Backup => "backup".to_owned(),
             Self::Only(kind) => kind.name().to_owned(),
         }
     }
@@ -99,7 +103,7 @@ impl Profile {
                 random.between(20, 100)
             }
             Self::Coordination => Self::Standard.intensity(kind, random),
-            Self::Calm => 0,
+            Self::Calm | Self::Backup => 0,
             Self::Storm => 100,
             Self::Leases | Self::LeaseDrift => leases::intensity(kind, random),
             Self::Only(only) if *only == kind => 100,
@@ -128,6 +132,7 @@ impl Profile {
             | Self::Coordination
             | Self::Only(_) => 5,
             Self::Mixed => 1 + random.index(7),
+            Self::Backup => 3,
         }
     }
 
@@ -142,6 +147,7 @@ impl Profile {
             | Self::LeaseDrift
             | Self::Coordination
             | Self::Only(_) => 60 * SECOND,
+            Self::Backup => SECOND,
         }
     }
 }
@@ -157,6 +163,7 @@ impl FromStr for Profile {
             "storm" => Ok(Self::Storm),
             "leases" => Ok(Self::Leases),
             "lease-drift" => Ok(Self::LeaseDrift),
+            "backup" => Ok(Self::Backup),
             "coordination" => Ok(Self::Coordination),
             _ => match name.parse() {
                 Ok(kind) => Ok(Self::Only(kind)),

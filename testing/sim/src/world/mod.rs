@@ -256,12 +256,20 @@ impl<W: Workload> World<W> {
 
     /// Runs to the end. Panics if a checker or an assertion in the code under test fails.
     pub(crate) fn run(&mut self) {
+        self.run_small_simulations();
+        self.run_until(Time::MAX);
+        self.finish();
+    }
+
+    /// Runs the simulations that precede the main one, because they need clusters of their own.
+    pub(crate) fn run_small_simulations(&mut self) {
         let Schedule { settings, seed, .. } = &self.schedule;
         if settings.histories {
             crate::histories::run(settings, *seed, &mut self.marks, &mut self.trace);
         }
-        self.run_until(Time::MAX);
-        self.finish();
+        if settings.backups {
+            crate::backups::run(*seed, &mut self.marks, &mut self.trace);
+        }
     }
 
     /// Runs until the time `end`, or until the run is over.

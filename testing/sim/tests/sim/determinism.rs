@@ -35,6 +35,7 @@ fn schedules() -> impl Iterator<Item = Schedule> {
         "membership",
         "wipe",
         "coordination",
+        "backup",
     ];
     profiles.into_iter().zip(1..).flat_map(|(name, number)| {
         let profile = Profile::from_str(name).expect("a profile");

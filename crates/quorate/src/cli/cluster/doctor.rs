@@ -6,6 +6,7 @@ use clap::{Args, ValueEnum};
 use futures_util::future::join_all;
 use quorate_client::message::{Member, StatusResponse};
 use quorate_client::{Client, Endpoint, MemberListOptions};
+use quorate_server::{BackupProblem, CLOCK_TOLERANCE};
 use serde::Serialize;
 
 use super::status::{State, cause, describe, size};
@@ -30,7 +31,7 @@ const LAG_MAX: u64 = 5000;
 const QUOTA_PERCENT_MAX: u64 = 90;
 /// The histogram of the syncs, and its bucket of the fast ones.
 const SYNCS: &str = "etcd_disk_wal_fsync_duration_seconds";
-const FAST_BUCKET: &str = r#"_bucket{le="0.128"} "#;
+const FAST_BUCKET: &str = r#"_bucket{le="0.128"}"#;
 /// The number of slow syncs that never cause a finding.
 const SLOW_SYNCS_IGNORED: u64 = 10;
 
@@ -58,6 +59,7 @@ enum Check {
     Versions,
     Certificates,
     Ports,
+    Clocks,
     Backup,
 }
 
@@ -71,7 +73,7 @@ enum Level {
     Failure,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 struct Finding {
     check: Check,
     level: Level,
@@ -87,6 +89,8 @@ struct Seen {
     /// The numbers of fast syncs and of all syncs since its start.
     syncs: Option<[u64; 2]>,
     backup: Option<Backup>,
+    /// The seconds by which its clock is ahead of the cluster's time.
+    clock_offset: Option<f64>,
 }
 
 impl Seen {
@@ -101,11 +105,26 @@ impl Seen {
 }
 
 /// The metrics of a member's continuous backup.
-#[derive(Clone, Copy)]
 struct Backup {
-    /// A hash of the URL and the key, or 0 without a backup.
-    target: u64,
-    is_failing: bool,
+    is_enabled: bool,
+    problems: Vec<BackupProblem>,
+}
+
+impl Backup {
+    fn of(metrics: &str) -> Option<Self> {
+        let is_set = |name: &str| Some(sample::<u64>(metrics, name)? != 0);
+        let has = |problem: &BackupProblem| {
+            is_set(&format!(r#"quorate_backup_problem{{problem="{}"}}"#, problem.name()))
+                == Some(true)
+        };
+        let problems = BackupProblem::ALL.into_iter().filter(has).collect();
+        Some(Self { is_enabled: is_set("quorate_backup_enabled")?, problems })
+    }
+}
+
+/// Returns the value of a sample on a page of metrics. `name` includes the labels.
+fn sample<T: std::str::FromStr>(metrics: &str, name: &str) -> Option<T> {
+    metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
 }
 
 impl Doctor {
@@ -146,7 +165,8 @@ async fn ask(client: &Client, mut member: Member) -> Seen {
             break;
         }
     }
-    let (mut unready, mut syncs, mut backup) = (None, None, None);
+    let mut unready = None;
+    let mut metrics = String::new();
     if let Ok(State { endpoint, status }) = &state {
         unready = status.errors.iter().find(|error| !error.contains("alarm:")).cloned();
         if unready.is_none() && !status.is_learner {
@@ -155,23 +175,25 @@ async fn ask(client: &Client, mut member: Member) -> Seen {
             unready = error.filter(|it| !it.is_access_denied()).map(|it| it.to_string());
         }
         let page = client.fetch(endpoint, "/metrics").await.unwrap_or_default();
-        let page = String::from_utf8_lossy(&page);
-        let value = |family: &str, name: &str| {
-            let mut lines = page.lines().filter_map(|line| line.strip_prefix(family));
-            lines.find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok())
-        };
-        syncs = value(SYNCS, FAST_BUCKET).zip(value(SYNCS, "_count ")).map(Into::into);
-        let [target, failing] = ["target_hash ", "failing "].map(|it| value("quorate_backup_", it));
-        backup = target.map(|target| Backup { target, is_failing: failing != Some(0) });
+        metrics = String::from_utf8_lossy(&page).into_owned();
     }
-    Seen { member, state, unready, syncs, backup }
+
+    let syncs_of = |suffix| sample::<u64>(&metrics, &format!("{SYNCS}{suffix}"));
+    Seen {
+        member,
+        state,
+        unready,
+        syncs: syncs_of(FAST_BUCKET).zip(syncs_of("_count")).map(Into::into),
+        backup: Backup::of(&metrics),
+        clock_offset: sample(&metrics, "quorate_clock_offset_seconds"),
+    }
 }
 
 /// Returns the findings in the order of the checks. A check without a problem has one finding.
 fn examine(seen: &[Seen]) -> Vec<Finding> {
     let states = Vec::from_iter(seen.iter().filter_map(|it| it.state.as_ref().ok()));
     let commit = states.iter().map(|it| it.status.raft_index).max().unwrap_or(0);
-    let mut findings = vec![quorum(seen), backup(seen)];
+    let mut findings = [vec![quorum(seen)], clocks(seen), backup(seen)].concat();
     let mut add = |check, level, text| findings.push(Finding { check, level, text });
     for Seen { member: Member { name, .. }, state, unready, syncs, .. } in seen {
         let state = match state {
@@ -271,34 +293,53 @@ fn quorum(seen: &[Seen]) -> Finding {
     }
 }
 
-/// Checks that the leader uploads, and that each other member would.
-fn backup(seen: &[Seen]) -> Finding {
-    let backups = || seen.iter().filter_map(|it| Some((&it.member.name, it.backup?)));
-    let failing = backups().find(|(_, it)| it.is_failing);
-    let (set, unset) = backups().partition::<Vec<_>, _>(|(_, it)| it.target != 0);
-    let other = set.iter().find(|(_, it)| it.target != set[0].1.target);
-    let leader = seen.iter().find(|it| it.state.as_ref().is_ok_and(State::is_leader));
-    let (level, text) = match (failing, set.first(), unset.first(), other) {
-        (Some((name, _)), ..) => {
-            (Level::Failure, format!("The uploads fail. Read the log of {name}."))
+/// Checks that each member's clock agrees with the cluster's time.
+fn clocks(seen: &[Seen]) -> Vec<Finding> {
+    let finding = |level, text| Finding { check: Check::Clocks, level, text };
+
+    let mut findings = Vec::new();
+    for Seen { member: Member { name, .. }, clock_offset, .. } in seen {
+        if let Some(offset) = clock_offset.filter(|it| CLOCK_TOLERANCE.as_secs_f64() < it.abs()) {
+            let direction = if offset < 0.0 { "behind" } else { "ahead of" };
+            let text = format!(
+                "The clock of {name} is {:.0} s {direction} the cluster's time. Synchronize it.",
+                offset.abs()
+            );
+            findings.push(finding(Level::Warning, text));
         }
-        (None, Some((one, _)), _, Some((other, _))) => (
-            Level::Warning,
-            format!("{one} and {other} differ in --backup-url or in the key. Make them equal."),
-        ),
-        (None, Some(_), Some((name, _)), None) => {
-            (Level::Warning, format!("{name} uploads nothing as the leader. Set its --backup-url."))
+    }
+
+    if findings.is_empty() && seen.iter().any(|it| it.clock_offset.is_some()) {
+        findings.push(finding(Level::Ok, "The responding members' clocks agree.".to_owned()));
+    }
+    findings
+}
+
+/// Checks that the archive can restore the cluster, whichever member leads.
+fn backup(seen: &[Seen]) -> Vec<Finding> {
+    let finding = |level, text| Finding { check: Check::Backup, level, text };
+    let is_leader = |it: &Seen| it.state.as_ref().is_ok_and(State::is_leader);
+
+    let mut findings = Vec::new();
+    for it in seen {
+        for problem in it.backup.iter().flat_map(|backup| &backup.problems) {
+            let is_failure = problem.is_failure(is_leader(it));
+            let level = if is_failure { Level::Failure } else { Level::Warning };
+            findings.push(finding(level, problem.describe(&it.member.name)));
         }
-        (None, None, Some(_), _) => (
-            Level::Unknown,
-            "There is no --backup-url. Set it, or check your own backups.".to_owned(),
-        ),
-        _ if leader.is_some_and(|it| it.backup.is_some()) => {
-            (Level::Ok, "The leader uploads each change.".to_owned())
-        }
-        _ => (Level::Unknown, "No leader reports the state of the backup.".to_owned()),
+    }
+    if !findings.is_empty() {
+        findings.sort_by_key(|finding| std::cmp::Reverse(finding.level));
+        return findings;
+    }
+
+    let leader = seen.iter().find(|it| is_leader(it)).and_then(|it| it.backup.as_ref());
+    let (level, text) = match leader {
+        Some(Backup { is_enabled: true, .. }) => (Level::Ok, "The leader uploads each change."),
+        Some(_) => (Level::Unknown, "There is no --backup-url. Set it, or check your own backups."),
+        None => (Level::Unknown, "No leader reports the state of the backup."),
     };
-    Finding { check: Check::Backup, level, text }
+    vec![finding(level, text.to_owned())]
 }
 
 /// Returns the warnings about one member, each as the rest of a sentence after its name.
@@ -358,7 +399,8 @@ mod tests {
             };
             let state = Ok(State { endpoint: "h:1".parse().unwrap(), status });
             Seen {
-                backup: Some(Backup { target: 7, is_failing: false }),
+                backup: Some(Backup { is_enabled: true, problems: Vec::new() }),
+                clock_offset: Some(0.1),
                 member: Member::default(),
                 state,
                 unready: None,
@@ -379,17 +421,24 @@ mod tests {
     }
 
     #[test]
-    fn all_members_need_the_same_backup() {
-        for (target, is_failing, text) in [
-            (7, false, "uploads each change"),
-            (7, true, "The uploads fail"),
-            (8, false, "differ in --backup-url or in the key"),
-            (0, false, "uploads nothing as the leader"),
-        ] {
+    fn a_missing_backup_url_is_a_failure_only_on_the_leader() {
+        let metrics = "quorate_backup_enabled 0\nquorate_backup_problem{problem=\"unset\"} 1\n";
+        for (member, level) in [(0, Level::Warning), (2, Level::Failure)] {
             let mut seen = healthy();
-            seen[1].backup = Some(Backup { target, is_failing });
-            assert!(backup(&seen).text.contains(text), "{text}");
+            assert_eq!(backup(&seen)[0].level, Level::Ok);
+
+            seen[member].backup = Backup::of(metrics);
+            let [finding] = &backup(&seen)[..] else { panic!("one finding is expected") };
+            assert!(finding.level == level && finding.text.contains("--backup-url"), "{finding:?}");
         }
+    }
+
+    #[test]
+    fn a_wrong_clock_is_a_warning() {
+        let mut seen = healthy();
+        seen[1].clock_offset = Some(-30.2);
+        let [finding] = &clocks(&seen)[..] else { panic!("one finding is expected") };
+        assert!(finding.level == Level::Warning && finding.text.contains("30 s behind"));
     }
 
     #[test]

@@ -1,9 +1,11 @@
 //! A point in the past, as a revision or as a time.
 
+use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use quorate_client::Client;
-use quorate_server::backup::archive::{Target, format_time};
+use quorate_server::CLOCK_TOLERANCE;
+use quorate_server::backup::archive::{self, format_time};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -26,7 +28,7 @@ impl FromStr for Moment {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        Self::parse(text, OffsetDateTime::now_utc().unix_timestamp().unsigned_abs())
+        Self::parse(text, unix_seconds())
     }
 }
 
@@ -56,7 +58,31 @@ impl Moment {
             Self::Revision(revision) => return Ok(revision),
             Self::Time(time) => time,
         };
-        match client.times(Vec::new(), time * 1000).await?.revision {
+        let asked_at = unix_seconds();
+        let found = client.times(Vec::new(), time * 1000).await?;
+        if let [lowest, highest] = found.candidates[..] {
+            let cause = "the clock jumped, or the recorded times are too coarse there";
+            return Err(ambiguous(time, cause, lowest, highest));
+        }
+
+        // If this host and the cluster disagree about the time, either of them may be right.
+        if let Some(skew) = skew(found.now_unix_ms / 1000, asked_at..=unix_seconds()) {
+            let shifted = time.saturating_add_signed(skew).max(1);
+            let other = client.times(Vec::new(), shifted * 1000).await?;
+            if other.revision != found.revision {
+                let oldest = found.compact_revision.max(1);
+                let mut all = [vec![found.revision, other.revision], other.candidates].concat();
+                all.retain(|revision| *revision != 0);
+                all.sort_unstable();
+
+                let cause =
+                    format!("this host's clock and the cluster's differ by {} s", skew.abs());
+                let lowest = if 1 < all.len() { all[0] } else { oldest };
+                return Err(ambiguous(time, &cause, lowest, all.pop().unwrap_or(oldest)));
+            }
+        }
+
+        match found.revision {
             0 => Err(Failure::new(format!(
                 "the history does not reach back to {}: it is compacted, or older than cluster \
                  version 0.3; use a later time, a revision, or a backup ('revert --from')",
@@ -71,18 +97,43 @@ impl Moment {
         }
     }
 
-    pub(in crate::cli) fn target(moment: Option<Self>) -> Target {
-        match moment {
-            None => Target::Latest,
-            Some(Self::Revision(revision)) => Target::Revision(revision),
-            Some(Self::Time(time)) => Target::Time(time),
+    pub(in crate::cli) fn in_archive(self) -> archive::Moment {
+        match self {
+            Self::Revision(revision) => archive::Moment::Revision(revision),
+            Self::Time(time) => archive::Moment::Time(time),
         }
     }
+}
+
+fn unix_seconds() -> u64 {
+    OffsetDateTime::now_utc().unix_timestamp().unsigned_abs()
+}
+
+/// Returns the seconds by which the cluster's time is ahead of this host's, unless the two agree.
+/// The cluster read its time, or else 0, while this host's clock ran through `call`.
+fn skew(cluster: u64, call: RangeInclusive<u64>) -> Option<i64> {
+    let nearest = cluster.max(*call.start()).min(*call.end());
+    let skew = cluster.checked_signed_diff(nearest)?;
+    (cluster != 0 && CLOCK_TOLERANCE.as_secs() < skew.unsigned_abs()).then_some(skew)
+}
+
+fn ambiguous(time: u64, cause: &str, lowest: i64, highest: i64) -> Failure {
+    Failure::new(format!(
+        "the state at {} is ambiguous, because {cause}. It lies between revision {lowest} and \
+         revision {highest}; compare them with 'quorate history', and pass a revision",
+        format_time(time)
+    ))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_slow_call_is_no_difference_between_the_clocks() {
+        let found = [0, 70, 98, 105, 112, 7310].map(|cluster| skew(cluster, 100..=110));
+        assert_eq!(found, [None, Some(-30), None, None, None, Some(7200)]);
+    }
 
     #[test]
     fn a_moment_is_a_revision_an_age_or_a_time_with_its_zone() {

@@ -40,7 +40,7 @@ pub(super) async fn check(
     match Cluster::parse(&list, token) {
         Ok(cluster) => {
             let data_dir = directory.path().to_owned();
-            let options = RestoreOptions { name, cluster, data_dir, revision_bump: 0 };
+            let options = RestoreOptions { name, cluster, data_dir, revision_bump: Some(0) };
             restore_member(Backup::default(), &options)?;
         }
         Err(error) => report.add(Refused, "cluster", error),

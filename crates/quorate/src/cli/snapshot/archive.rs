@@ -1,9 +1,10 @@
 //! `snapshot verify`, and the replay of a continuous backup for other commands.
 
 use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
 
 use clap::Args;
-use quorate_server::backup::archive::{self, ArchiveError, Key, Location, Point, Restored};
+use quorate_server::backup::archive::{self, ArchiveError, Key, Point, Progress, Restored};
 use tokio::task::spawn_blocking;
 
 use super::progress_bar;
@@ -16,8 +17,10 @@ const EXAMPLES: &str = "\
 Examples:
   quorate snapshot verify /mnt/backups/quorate
   quorate snapshot verify s3://backups/quorate --key-file backup.key
+  quorate snapshot verify /mnt/backups/quorate --max-age 15m    for a cron job
 
 Reads every object, replays the log, and compares the states with the digests that the cluster had.
+If the URL has several archives with this key, the command verifies the newest one.
 It needs up to twice the memory of a member. The AWS_… variables configure S3.
 
 Exit status: 0 if the archive is intact, 1 if it is not.";
@@ -31,6 +34,10 @@ pub(crate) struct Verify {
 
     #[command(flatten)]
     key: KeyFile,
+
+    /// Fail if the last point is older, such as 15m. An idle cluster adds one every five minutes
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    max_age: Option<Duration>,
 }
 
 #[derive(Args, Debug)]
@@ -48,14 +55,14 @@ impl KeyFile {
         url: &str,
         at: Option<Moment>,
     ) -> Result<Restored, Failure> {
-        let target = Moment::target(at);
-        self.read(url, move |url, key, progress| archive::restore(url, key, target, progress)).await
+        let at = at.map(Moment::in_archive);
+        self.read(url, move |url, key, progress| archive::restore(url, key, at, progress)).await
     }
 
     /// Runs a function that reads an archive, and shows its progress.
     async fn read<T: Send + 'static, F>(&self, url: &str, read: F) -> Result<T, Failure>
     where
-        F: FnOnce(&Location, Key, &dyn Fn(u64, u64)) -> Result<T, ArchiveError> + Send + 'static,
+        F: FnOnce(&str, &Key, Progress<'_>) -> Result<T, ArchiveError> + Send + 'static,
     {
         if Path::new(url).is_file() {
             return Err(Failure::new(format!(
@@ -63,11 +70,11 @@ impl KeyFile {
                  without --from"
             )));
         }
-        let location = Location::parse(url).map_err(Failure::new)?;
+        let url = url.to_owned();
         let key = Key::load(self.key_file.as_deref()).map_err(Failure::new)?;
         let run = move || {
             let bar = progress_bar();
-            let result = read(&location, key, &|done, total| {
+            let result = read(&url, &key, &|done, total| {
                 bar.set_length(total);
                 bar.set_position(done);
             });
@@ -80,7 +87,13 @@ impl KeyFile {
 
 impl Verify {
     pub(super) async fn run(self, printer: Printer) -> Result<(), Failure> {
-        let found = self.key.read(&self.url, archive::verify).await?;
+        // The verification may take long, and the archive's end is that of its start.
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        let mut found = self.key.read(&self.url, archive::verify).await?;
+        if let (Some(max_age), Some([_, last])) = (self.max_age, found.periods.last()) {
+            found.errors.extend(check_age(last, now, max_age).err());
+        }
+
         let mut lines = vec![format!("Archive {}", found.url)];
         lines.extend(
             found.periods.iter().map(|[from, to]| format!("Restorable from {from} to {to}")),
@@ -102,6 +115,36 @@ impl Verify {
     }
 }
 
+/// Fails unless the last point of an archive is recent. `now` is in seconds since 1970.
+fn check_age(last: &Point, now: u64, max_age: Duration) -> Result<(), String> {
+    let limit = humantime::format_duration(max_age);
+    match last.time {
+        Some(time) if time.abs_diff(now) <= max_age.as_secs() => Ok(()),
+        Some(time) if time < now => Err(format!(
+            "the last point is {last}, which is over {limit} old; check the cluster with \
+             'quorate doctor'"
+        )),
+        // A time in the future would pass the test until it has come.
+        Some(_) | None => Err(format!("the age of {last} is unknown; check the members' clocks")),
+    }
+}
+
 pub(super) fn json(point: &Point) -> Object {
-    Object::new().field("revision", point.revision).field("time", archive::format_time(point.time))
+    let time = point.time.map(archive::format_time);
+    Object::new().field("revision", point.revision).field("time", time)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_recent_point_passes_the_maximum_age() {
+        let passes = |time| {
+            let point = Point { index: 1, revision: 1, time };
+            check_age(&point, 1000, Duration::from_mins(1)).is_ok()
+        };
+        let times = [Some(939), Some(940), Some(1001), Some(9000), None];
+        assert_eq!(times.map(passes), [false, true, true, false, false]);
+    }
 }

@@ -30,8 +30,8 @@ Examples:
     quorate snapshot restore etcd.db --data-dir new --bump-revision 0
 
 Then start `quorate serve` on all hosts, with the same name and directory. The result is a new
-cluster, which rejects members of the old one. The revision is increased and the earlier history is
-compacted, so clients never see a revision reused. If the file is damaged, nothing is written.
+cluster, which rejects members of the old one. It raises its revision when it starts, and the
+earlier history is compacted, so no revision is reused. If the file is damaged, nothing is written.
 Use --bump-revision 0 only if the old cluster accepted no write after the backup, or if
 `quorate mirror` will copy those writes.
 
@@ -85,9 +85,10 @@ pub(crate) struct Restore {
     #[arg(long, hide = true)]
     wal_dir: Option<String>,
 
-    /// Amount to add to the revision; 0 keeps the revision and the history
-    #[arg(long, value_name = "COUNT", default_value_t = RestoreOptions::REVISION_BUMP)]
-    bump_revision: i64,
+    /// Amount to add to the revision; 0 keeps the revision and the history [default: the cluster
+    /// chooses a revision above all earlier ones when it starts]
+    #[arg(long, value_name = "COUNT")]
+    bump_revision: Option<i64>,
 
     /// Compact the history before the new revision; implied by a --bump-revision above 0
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
@@ -97,7 +98,7 @@ pub(crate) struct Restore {
 
 impl Restore {
     pub(super) async fn run(self) -> Result<Outcome, Failure> {
-        if self.mark_compacted == Some(true) && self.bump_revision == 0 {
+        if self.mark_compacted == Some(true) && self.bump_revision == Some(0) {
             let text = "--mark-compacted requires a --bump-revision above 0; remove one of them";
             return Err(Failure::new(text));
         }
@@ -119,6 +120,7 @@ impl Restore {
             data_dir,
             revision_bump: self.bump_revision,
         };
+        let defers_bump = options.defers_bump(&backup);
         let status = backup::restore_member(backup, &options).map_err(Failure::new)?;
         let data_dir = options.data_dir.display().to_string();
         let cluster = format!("{:x}", options.cluster.id);
@@ -128,12 +130,16 @@ impl Restore {
             format!("Snapshot restored to {data_dir}"),
             format!("{keys} {noun}, revision {revision}, new cluster {cluster}"),
         ];
+        if defers_bump {
+            lines.push("The cluster raises the revision further when it starts".to_owned());
+        }
         lines.extend(point.map(|point| format!("The state is that of {point} in the archive")));
         lines.extend(warnings.iter().map(|warning| format!("Warning: {warning}")));
         Ok(Outcome::new(None, lines)
             .field("dataDir", data_dir)
             .field("cluster", cluster)
             .field("revision", revision)
+            .field("raisesRevision", defers_bump)
             .field("totalKey", keys)
             .optional("point", point.as_ref().map(archive::json))
             .field("warnings", warnings))
@@ -157,7 +163,7 @@ impl Restore {
     fn warnings(&self, backup: &Backup) -> Vec<String> {
         let mut warnings = backup.warnings.clone();
         let is_etcd = backup.source.is_none() && self.from.is_none();
-        if is_etcd && self.bump_revision != 0 && self.mark_compacted != Some(true) {
+        if is_etcd && self.bump_revision != Some(0) && self.mark_compacted != Some(true) {
             let text = "the revision was increased and the history compacted; if etcd accepted no \
                         write after this snapshot, --bump-revision 0 keeps both";
             warnings.push(text.into());

@@ -14,6 +14,7 @@ use quorate_proto::v1::{
     Child, Claim, ListRequest, ListResponse, Lock, LocksRequest, LocksResponse, PrefixUsage,
     SlowWatcher, TimesRequest, TimesResponse, TopRequest, TopResponse, UsageRequest, UsageResponse,
 };
+use quorate_state::time::Selection;
 use quorate_store::{KeySummary, Lag, View};
 use tokio::time::Instant;
 
@@ -223,16 +224,30 @@ pub(crate) async fn times(
     }
     member.await_read(None, false).await?;
     member.authorize_read(Access::AnyUser).await?;
+    let now = member.clock.now().unwrap_or_default();
     let convert = member.node.stale_read(move |machine| {
         let (times, status) = (machine.state.times(), machine.state.store().status());
         let time_of = |it: &i64| times.time_of(*it).filter(|_| *it <= status.revision);
-        let revision = times.revision_at(request.unix_ms / 1000, status.revision);
-        let revision = revision.filter(|it| request.unix_ms != 0 && status.compacted <= *it);
+        let selection = match request.unix_ms {
+            0 => Selection::Unknown,
+            unix_ms => times.revision_at(unix_ms / 1000, status.revision),
+        };
+        let (revision, candidates) = match selection {
+            Selection::Exact(revision) if status.compacted <= revision => (revision, Vec::new()),
+            Selection::Ambiguous { lowest, highest } if status.compacted <= highest => {
+                (0, vec![lowest, highest])
+            }
+            Selection::Exact(_) | Selection::Ambiguous { .. } | Selection::Unknown => {
+                (0, Vec::new())
+            }
+        };
         let unix_ms =
             request.revisions.iter().map(|it| time_of(it).unwrap_or(0).saturating_mul(1000));
         TimesResponse {
             unix_ms: unix_ms.collect(),
-            revision: revision.unwrap_or(0),
+            revision,
+            candidates,
+            now_unix_ms: u64::try_from(now.as_millis()).unwrap_or(0),
             compact_revision: status.compacted.max(0),
         }
     });

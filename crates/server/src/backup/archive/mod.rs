@@ -1,95 +1,79 @@
-//! The archive of a continuous backup: checkpoints and the committed log, as objects in a directory
-//! or an S3 bucket (`docs/internals/archive.md`).
+//! The targets and the key of a continuous backup (`docs/internals/archive.md`).
 //!
-//! The leader writes it (`tasks/backup.rs`). [`restore`] and [`verify`] replay it.
+//! The crate `quorate_backup` decides what is written, read and deleted. This module performs those
+//! steps in a directory or an S3 bucket. The leader's runner is `tasks/backup.rs`.
 //!
-//! Invariants:
-//! - Each history and key has a folder of its own. A cluster touches no other folder.
-//! - An object is immutable. Committed entries are equal on all members, so overlaps are harmless.
-//! - No byte of an object is used before it is authenticated, together with its name and folder.
+//! **Invariant:** the target is untrusted. Each answer has a bound on its size, and no error
+//! contains a part of an answer or a secret.
 
-mod objects;
-pub(crate) mod progress;
-mod replay;
-mod seal;
-#[cfg(test)]
-mod tests;
+mod directory;
+mod key;
+mod s3;
 
-use std::collections::BTreeSet;
-use std::fs::DirBuilder;
-use std::io::{self, Read, Write};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use bytes::{Buf, Bytes};
-use futures_util::{StreamExt, TryStreamExt, stream};
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::local::LocalFileSystem;
-use object_store::path::Path;
-use object_store::{BackoffConfig, ClientConfigKey, ObjectStore, ObjectStoreExt, RetryConfig};
-use quorate_log::Block;
-use quorate_raft::{Index, Term};
-use quorate_replica::{Version, WriteSnapshot};
-use quorate_state::Lineage;
+use bytes::Bytes;
+use quorate_backup::{Entry, Error, Executor, Reader, Source, Target, is_archive_name};
+pub use quorate_backup::{Moment, Point, Verified, format_time};
+use quorate_state::ServerState;
+use tokio::runtime::{Builder, Runtime};
 
-pub(crate) use self::objects::{Kind, Listing, Object};
-pub use self::replay::{Point, Restored, Target, Verified, restore, verify};
-pub use self::seal::Key;
-use self::seal::{FIRST_CHUNK_END, Opener, Sealer};
-
-/// The size of the parts in which a checkpoint is transferred. It is the minimum of S3.
-const PART_BYTES: u64 = 5 << 20;
-
-/// The name of the file with which a leader announces its uploads.
-const CLAIM: &str = "claim";
+use self::directory::Directory;
+pub use self::key::Key;
+use self::s3::Bucket;
+use super::{Backup, load_store};
 
 /// An error from using an archive.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct ArchiveError(String);
+pub type ArchiveError = Error;
 
-impl From<object_store::Error> for ArchiveError {
-    fn from(error: object_store::Error) -> Self {
-        if let object_store::Error::InvalidPath { source } = &error {
-            // Such a name ends a listing, so the file cannot be ignored.
-            let text = source.to_string().replace('"', "");
-            return Self(format!("{}; delete that file, which is no object", text.escape_debug()));
-        }
-        // Only the innermost cause names a refused connection or an unknown certificate.
-        let causes =
-            std::iter::successors(Some(&error as &dyn std::error::Error), |it| it.source());
-        let (text, cause) = (error.to_string(), causes.last().map(ToString::to_string));
-        let cause = cause.filter(|cause| !text.contains(cause)).map(|it| format!(" ({it})"));
-        Self(text.replace(char::is_control, " ") + &cause.unwrap_or_default())
-    }
-}
-
-impl From<io::Error> for ArchiveError {
-    fn from(error: io::Error) -> Self {
-        Self(error.to_string())
-    }
+/// A member's setting for the continuous backup.
+#[derive(Clone, Debug, Default)]
+pub enum BackupConfig {
+    /// The member has no setting. That is a fault if its cluster has a backup.
+    #[default]
+    Unset,
+    /// The member tells its cluster that it no longer wants a backup.
+    Off,
+    /// The member uploads whenever it leads.
+    On(ArchiveConfig),
 }
 
 /// The settings of a continuous backup.
 #[derive(Clone, Debug)]
 pub struct ArchiveConfig {
-    /// The directory or bucket that receives the cluster's folder.
+    /// The directory or bucket that receives the cluster's archive.
     pub location: Location,
     /// The key that encrypts the objects.
     pub key: Key,
-    /// The period within which every point must stay restorable.
-    pub retention: Duration,
+    /// The period within which every point must stay restorable. The longest one of all members
+    /// counts. If none has one, the cluster keeps its last one, or else seven days.
+    pub retention: Option<Duration>,
+}
+
+impl ArchiveConfig {
+    /// Returns a number that is equal on members with the same URL and key, but reveals neither.
+    pub(crate) fn target_hash(&self) -> u64 {
+        let target = match &self.location.storage {
+            Storage::Directory(directory) => directory.path().display().to_string(),
+            Storage::Bucket(_) => self.location.url.clone(),
+        };
+        quorate_backup::Key::tag(&self.key, &format!("the target {target}"))
+    }
 }
 
 /// A directory, or a path in an S3 bucket.
 #[derive(Clone, Debug)]
 pub struct Location {
     url: String,
-    store: Arc<dyn ObjectStore>,
-    path: Path,
-    directory: Option<PathBuf>,
+    storage: Storage,
+}
+
+#[derive(Clone, Debug)]
+enum Storage {
+    Directory(Directory),
+    Bucket(Arc<Bucket>),
 }
 
 impl Location {
@@ -97,308 +81,187 @@ impl Location {
     /// `AWS_…` variables configure S3.
     ///
     /// # Errors
-    /// Fails if the URL or those variables are invalid.
+    /// Fails if the URL or one of those variables is invalid. The error names it.
     pub fn parse(url: &str) -> Result<Self, ArchiveError> {
-        let invalid = |reason: &dyn std::fmt::Display| {
-            ArchiveError(format!(
+        let invalid = |reason: &str| {
+            Error::new(format!(
                 "'{url}' is invalid: {reason}; use a directory, or s3://BUCKET/PATH"
             ))
         };
-        let (store, path, directory): (Arc<dyn ObjectStore>, _, _) = match url.split_once("://") {
-            Some(("s3", rest)) => {
-                let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
-                if bucket.is_empty() || rest.contains(['?', '#']) || bucket.contains(['@', ':']) {
-                    let text = "an S3 URL has only a bucket and a path, as in s3://BUCKET/PATH; \
-                                set the server and the credentials with the AWS_… variables";
-                    return Err(ArchiveError(text.into()));
-                }
-                (Arc::new(s3(bucket)?), Path::parse(path), None)
-            }
+
+        let storage = match url.split_once("://") {
+            Some(("s3", rest)) => Storage::Bucket(Bucket::new(rest, s3::variables())?.into()),
             Some(("file", path)) if !path.starts_with('/') => {
-                return Err(invalid(&"its path is not absolute"));
+                return Err(invalid("its path is not absolute"));
             }
             None if url.starts_with("s3:") || url.starts_with("file:") => {
-                return Err(invalid(&"a scheme needs two slashes"));
+                return Err(invalid("a scheme needs two slashes"));
             }
             Some(("file", _)) | None => {
-                let path = url.strip_prefix("file://").unwrap_or(url);
-                // An object's path cannot contain `..`.
-                let resolve =
-                    if path.contains("..") { std::fs::canonicalize } else { std::path::absolute };
-                let directory = resolve(path).map_err(|error| invalid(&error))?;
-                let store = LocalFileSystem::new().with_fsync(true);
-                (Arc::new(store), Path::from_absolute_path(&directory), Some(directory))
+                let path = std::path::absolute(url.strip_prefix("file://").unwrap_or(url));
+                let path = path.map_err(|error| invalid(&error.to_string()))?;
+
+                // A final slash must not change the hash of the target.
+                Storage::Directory(Directory::new(PathBuf::from_iter(&path)))
             }
-            Some(_) => return Err(invalid(&"its scheme is unknown")),
+            Some(_) => return Err(invalid("its scheme is unknown")),
         };
-        let path = path.map_err(|error| invalid(&error))?;
-        Ok(Self { url: url.trim_end_matches('/').to_owned(), store, path, directory })
+        Ok(Self { url: url.trim_end_matches('/').to_owned(), storage })
     }
 
-    /// Returns the URL, as the user wrote it.
-    #[must_use]
-    pub fn url(&self) -> &str {
+    /// Returns the time between two checks of the leader. Only the requests to S3 cost money.
+    pub(crate) fn check_interval(&self) -> Duration {
+        match self.storage {
+            Storage::Directory(_) => Duration::from_secs(2),
+            Storage::Bucket(_) => Duration::from_mins(1),
+        }
+    }
+}
+
+impl Target for Location {
+    fn url(&self) -> &str {
         &self.url
     }
 
-    /// Returns the ids of the archives that `history` has begun with this key, the last one first.
-    pub(crate) async fn archives(&self, history: u64, key: &Key) -> Result<Vec<u64>, ArchiveError> {
-        let (listed, suffix) = (self.store.list_with_delimiter(Some(&self.path)).await?, key.id());
-        let distances = listed.common_prefixes.iter().filter_map(|path| {
-            let (id, _) = path.filename()?.split_once('-').filter(|(_, key)| *key == suffix)?;
-            // The ids of other histories are random, and therefore far away.
-            u32::try_from(u64::from_str_radix(id, 16).ok()?.wrapping_sub(history)).ok()
-        });
-        let distances = BTreeSet::from_iter(distances).into_iter().rev();
-        Ok(distances.map(|distance| history.wrapping_add(distance.into())).collect())
+    async fn create(&self, archive: &str) -> Result<(), Error> {
+        match &self.storage {
+            Storage::Directory(it) => it.run(archive, Directory::create).await,
+            Storage::Bucket(_) => Ok(()),
+        }
     }
 
-    fn join(&self, name: &str) -> Self {
-        Self {
-            url: format!("{}/{name}", self.url),
-            store: self.store.clone(),
-            path: self.path.clone().join(name),
-            directory: self.directory.as_ref().map(|directory| directory.join(name)),
+    async fn list(&self, folder: &str) -> Result<Vec<Entry>, Error> {
+        match &self.storage {
+            Storage::Directory(it) => it.run(folder, Directory::list).await,
+            Storage::Bucket(it) => it.list(folder).await,
+        }
+    }
+
+    async fn get(&self, path: &str, bytes_max: u64) -> Result<Option<Vec<u8>>, Error> {
+        match &self.storage {
+            Storage::Directory(it) => it.run(path, move |it, path| it.get(path, bytes_max)).await,
+            Storage::Bucket(it) => it.get(path, bytes_max).await,
+        }
+    }
+
+    async fn put(&self, path: &str, content: Bytes) -> Result<(), Error> {
+        match &self.storage {
+            Storage::Directory(it) => it.run(path, move |it, path| it.put(path, &content)).await,
+            Storage::Bucket(it) => it.put(path, content).await,
+        }
+    }
+
+    async fn delete(&self, path: &str) -> Result<(), Error> {
+        match &self.storage {
+            Storage::Directory(it) => it.run(path, Directory::delete).await,
+            Storage::Bucket(it) => it.delete(path).await,
         }
     }
 }
 
-/// Returns a client that resumes within a second once its server is back.
-fn s3(bucket: &str) -> object_store::Result<AmazonS3> {
-    let backoff = BackoffConfig { max_backoff: Duration::from_secs(1), ..BackoffConfig::default() };
-    let retry = RetryConfig { backoff, max_retries: 5, retry_timeout: Duration::from_mins(1) };
-    let builder = AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry);
-    let mut endpoints = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint].iter();
-    let endpoint = endpoints.find_map(|key| builder.get_config_value(key));
-    if !endpoint.is_some_and(|url| url.starts_with("http://")) {
-        return builder.build();
-    }
-    // Without TLS, the system needs no CA certificates.
-    let no_certificates = AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates);
-    let builder = builder.with_allow_http(true);
-    builder.clone().build().or_else(|_| builder.with_config(no_certificates, "true").build())
+/// The result of [`restore`].
+#[derive(Debug)]
+pub struct Restored {
+    /// The state.
+    pub backup: Backup,
+    /// The point of that state.
+    pub point: Point,
 }
 
-/// The content of a log object.
-pub(crate) struct Log {
-    object: Object,
-    /// The index of a command, and the digest of the leader's state after it.
-    digest: (u64, u64),
-    blocks: Vec<Block>,
+/// A function that receives the bytes that have been read, and the most that will be.
+pub type Progress<'a> = &'a dyn Fn(u64, u64);
+
+/// Reproduces the state at a moment, or at the end of an archive. `url` is that of the members, of
+/// one archive, or of one branch. The function blocks, so call it outside of an asynchronous task.
+///
+/// # Errors
+/// Fails if the archive cannot reproduce that state. The error names the nearest point that it can.
+pub fn restore(
+    url: &str,
+    key: &Key,
+    at: Option<Moment>,
+    progress: Progress<'_>,
+) -> Result<Restored, ArchiveError> {
+    let restored = read(url, key, progress, |reader, source| reader.restore(source, at))?;
+    let quorate_backup::Restored { state, point, warnings } = restored;
+
+    let version = state.cluster_version();
+    let (store, topics, auth) = state.into_data();
+    let backup = Backup { version, warnings, store, topics, auth, ..Backup::default() };
+    Ok(Restored { backup, point })
 }
 
-/// The folder of one history and one key.
-#[derive(Clone, Debug)]
-pub(crate) struct Archive {
-    location: Location,
-    key: Key,
+/// Reads every object of the newest archive at `url`, replays the log, and compares the digests.
+/// The function blocks, like [`restore`].
+///
+/// # Errors
+/// Fails if the archive cannot be found or read. Its faults are part of the result.
+pub fn verify(url: &str, key: &Key, progress: Progress<'_>) -> Result<Verified, ArchiveError> {
+    read(url, key, progress, |reader, source| reader.verify(source))
 }
 
-impl Archive {
-    pub(crate) fn new(parent: &Location, history: u64, key: Key) -> Self {
-        Self { location: parent.join(&format!("{history:016x}-{}", key.id())), key }
-    }
+fn read<T>(
+    url: &str,
+    key: &Key,
+    progress: Progress<'_>,
+    work: impl FnOnce(&Reader<'_, Location, Blocking>, &Source) -> Result<T, Error>,
+) -> Result<T, Error> {
+    let (parent, source) = split_source(url);
+    let location = Location::parse(parent)?;
+    let executor =
+        Blocking(Builder::new_current_thread().enable_all().build().map_err(Error::new)?);
 
-    pub(crate) fn url(&self) -> &str {
-        &self.location.url
-    }
+    let new_state = || ServerState::default().with_loader(load_store);
+    let reader = Reader::new(&location, &executor, key, new_state).with_progress(progress);
+    work(&reader, &source)
+}
 
-    /// Lists the checkpoints. Also lists the log, either whole or the part that a leader inspects.
-    /// Objects with entries after `index_max` are omitted.
-    pub(crate) async fn list(
-        &self,
-        is_whole: bool,
-        index_max: u64,
-    ) -> Result<Listing, ArchiveError> {
-        let (Location { store, path, .. }, mut listing) = (&self.location, Listing::default());
-        for kind in [Kind::Checkpoint, Kind::Log] {
-            let folder = path.clone().join(kind.folder());
-            let mut objects = match listing.inspected_from().filter(|_| !is_whole) {
-                Some(start) => {
-                    store.list_with_offset(Some(&folder), &folder.clone().join(start.offset()))
-                }
-                None => store.list(Some(&folder)),
-            };
-            while let Some(meta) = objects.try_next().await? {
-                let name = meta.location.as_ref().get(folder.as_ref().len() + 1..).unwrap_or("");
-                listing.add(kind, name, meta.size, index_max);
-            }
-            listing.sort();
+/// Separates the names of an archive and of a branch from the end of a URL.
+fn split_source(url: &str) -> (&str, Source) {
+    fn split_last(url: &str) -> (&str, &str) {
+        match url.trim_end_matches('/').rsplit_once('/') {
+            Some(("", name)) => ("/", name),
+            Some(parts) => parts,
+            None => (".", url.trim_end_matches('/')),
         }
-        Ok(listing)
     }
 
-    /// Uploads consecutive blocks. `digest` is the state's digest after the command at an index.
-    pub(crate) async fn put_log(
-        &self,
-        object: Object,
-        lineage: &Lineage,
-        blocks: &[Block],
-        (index, digest): (u64, u64),
-    ) -> Result<(), ArchiveError> {
-        let bytes: usize = blocks.iter().map(|block| block.bytes().len() + 20).sum();
-        let mut out = self.sealer(object, lineage, Vec::with_capacity(bytes + 1024))?;
-        out.write_all([index, digest].map(u64::to_le_bytes).as_flattened())?;
-        for block in blocks {
-            out.write_all(&block.term().value().to_le_bytes())?;
-            out.write_all(&block.count().to_le_bytes())?;
-            out.write_all(&block.bytes_len().to_le_bytes())?;
-            out.write_all(block.bytes())?;
-        }
-        self.location.store.put(&self.path(object), out.finish()?.into()).await?;
-        Ok(())
+    let (rest, last) = split_last(url);
+    let term = u64::from_str_radix(last, 16).ok().filter(|_| last.len() == 16);
+    let (parent, archive) = if term.is_some() { split_last(rest) } else { (rest, last) };
+    if !is_archive_name(archive) {
+        return (url, Source::default());
     }
+    (parent, Source { archive: Some(archive.to_owned()), term })
+}
 
-    /// Authenticates and parses the output of [`Self::put_log`].
-    pub(crate) fn decode(&self, object: Object, sealed: &[u8]) -> io::Result<Log> {
-        let mut bytes = Vec::with_capacity(sealed.len());
-        self.opener(object, sealed)?.1.read_to_end(&mut bytes)?;
-        let (mut bytes, mut blocks, mut next) = (Bytes::from(bytes), Vec::new(), object.first);
-        let digest = (bytes.try_get_u64_le()?, bytes.try_get_u64_le()?);
-        while !bytes.is_empty() {
-            let (term, count) = (Term::new(bytes.try_get_u64_le()?), bytes.try_get_u32_le()?);
-            let length = usize::try_from(bytes.try_get_u64_le()?).map_err(io::Error::other)?;
-            let body = bytes.split_to(length.min(bytes.len()));
-            let block = Block::parse(Index::new(next), term, count, body);
-            blocks.push(block.map_err(io::Error::other)?);
-            next += u64::from(count);
-        }
-        Ok(Log { object, digest, blocks })
-    }
+struct Blocking(Runtime);
 
-    /// Downloads an object.
-    pub(crate) async fn get(&self, object: Object) -> Result<Bytes, ArchiveError> {
-        Ok(self.location.store.get(&self.path(object)).await?.bytes().await?)
-    }
-
-    pub(crate) async fn contains(&self, object: Object) -> Result<bool, ArchiveError> {
-        Ok(found(self.location.store.head(&self.path(object)).await)?.is_some())
-    }
-
-    /// Downloads only the lineage of an object. Returns `None` if the object is damaged or gone.
-    async fn lineage(&self, object: Object) -> Result<Option<Lineage>, ArchiveError> {
-        let (path, range) = (self.path(object), 0..object.bytes.min(FIRST_CHUNK_END));
-        if range.is_empty() {
-            return Ok(None);
-        }
-        let start = found(self.location.store.get_range(&path, range).await)?;
-        Ok(start.and_then(|start| Some(self.opener(object, &start[..]).ok()?.0)))
-    }
-
-    /// Replaces the claim, so that each other leader inspects the archive.
-    pub(crate) async fn claim(&self, token: [u8; 8]) -> Result<(), ArchiveError> {
-        self.create()?;
-        let path = self.location.path.clone().join(CLAIM);
-        let result = self.location.store.put(&path, token.to_vec().into()).await;
-        let failed = |error| format!("cannot write '{CLAIM}': {}", ArchiveError::from(error));
-        result.map(drop).map_err(|error| ArchiveError(failed(error)))
-    }
-
-    pub(crate) async fn is_claimed_by(&self, token: [u8; 8]) -> Result<bool, ArchiveError> {
-        let claim = found(self.location.store.get(&self.location.path.clone().join(CLAIM)).await)?;
-        let Some(claim) = claim.filter(|it| it.meta.size == 8) else { return Ok(false) };
-        Ok(claim.bytes().await? == token[..])
-    }
-
-    /// Writes the content of a checkpoint to `out`.
-    pub(crate) fn write_checkpoint<W: Write>(
-        &self,
-        object: Object,
-        lineage: &Lineage,
-        (version, state): (Version, WriteSnapshot),
-        out: W,
-    ) -> io::Result<W> {
-        let mut out = self.sealer(object, lineage, out)?;
-        out.write_all(&version.to_number().to_le_bytes())?;
-        state(&mut out)?;
-        out.finish()
-    }
-
-    /// Uploads the output of [`Self::write_checkpoint`].
-    pub(crate) async fn put_checkpoint(
-        &self,
-        object: Object,
-        mut content: impl Read,
-    ) -> Result<(), ArchiveError> {
-        let mut next = || {
-            let mut part = Vec::new();
-            content.by_ref().take(PART_BYTES).read_to_end(&mut part).map(|_| part)
-        };
-        let (store, path, mut part) = (&self.location.store, self.path(object), next()?);
-        if (part.len() as u64) < PART_BYTES {
-            return Ok(store.put(&path, part.into()).await.map(drop)?);
-        }
-        let mut upload = store.put_multipart(&path).await?;
-        let sent = async {
-            while !part.is_empty() {
-                upload.put_part(part.into()).await?;
-                part = next()?;
-            }
-            Ok(upload.complete().await.map(drop)?)
-        };
-        let sent: Result<(), ArchiveError> = sent.await;
-        if sent.is_err() {
-            upload.abort().await.ok();
-        }
-        sent
-    }
-
-    pub(crate) async fn delete(&self, objects: &[Object]) -> Result<(), ArchiveError> {
-        let paths = Vec::from_iter(objects.iter().map(|object| Ok(self.path(*object))));
-        let mut results = self.location.store.delete_stream(stream::iter(paths).boxed());
-        while let Some(result) = results.next().await {
-            found(result)?;
-        }
-        Ok(())
-    }
-
-    /// Creates the folder of a local archive, so that only this user can read it.
-    pub(crate) fn create(&self) -> Result<(), ArchiveError> {
-        let Some(directory) = &self.location.directory else { return Ok(()) };
-        let created = DirBuilder::new().recursive(true).mode(0o700).create(directory);
-        created.map_err(|error| ArchiveError(format!("cannot create the directory: {error}")))
-    }
-
-    fn path(&self, object: Object) -> Path {
-        self.location.path.clone().join(object.kind.folder()).join(object.name())
-    }
-
-    /// Returns the text that binds an object to its name and its folder.
-    fn label(&self, object: Object) -> String {
-        format!("{}/{object}", self.location.path.filename().unwrap_or_default())
-    }
-
-    /// Begins an object with its lineage, which always fits into the first chunk.
-    fn sealer<W: Write>(&self, object: Object, lineage: &Lineage, out: W) -> io::Result<Sealer<W>> {
-        let (mut out, bytes) =
-            (Sealer::new(&self.key, &self.label(object), out)?, lineage.encode());
-        out.write_all(&(bytes.len() as u64).to_le_bytes())?;
-        out.write_all(&bytes).map(|()| out)
-    }
-
-    /// Returns the lineage of an object, and a reader of the rest.
-    fn opener<R: Read>(&self, object: Object, from: R) -> io::Result<(Lineage, Opener<R>)> {
-        let mut from = Opener::new(&self.key, &self.label(object), from)?;
-        let (mut length, mut bytes) = ([0; 8], Vec::new());
-        from.read_exact(&mut length)?;
-        from.by_ref().take(u64::from_le_bytes(length)).read_to_end(&mut bytes)?;
-        let invalid = || io::Error::new(io::ErrorKind::InvalidData, "its lineage is invalid");
-        Ok((Lineage::decode(&bytes).ok_or_else(invalid)?, from))
+impl Executor for Blocking {
+    fn block_on<F: Future>(&self, future: F) -> F::Output {
+        self.0.block_on(future)
     }
 }
 
-/// Turns the absence of an object into `None`.
-fn found<T>(result: object_store::Result<T>) -> object_store::Result<Option<T>> {
-    match result {
-        Err(object_store::Error::NotFound { .. }) => Ok(None),
-        result => result.map(Some),
-    }
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// Formats a time in seconds since 1970 as UTC, such as `2027-01-15T08:00:00Z`.
-#[must_use]
-pub fn format_time(seconds: u64) -> String {
-    const YEAR_9999: u64 = 253_402_300_799;
-    let time = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds.min(YEAR_9999));
-    humantime::format_rfc3339_seconds(time).to_string()
+    #[test]
+    fn a_url_may_end_with_an_archive_and_a_branch() {
+        let archive = "00000000000000aa-plain";
+        for (url, parent, term) in [
+            (format!("s3://b/p/{archive}/"), "s3://b/p", None),
+            (format!("s3://b/{archive}/00000000000000ff"), "s3://b", Some(255)),
+            (format!("/{archive}"), "/", None),
+            (archive.to_owned(), ".", None),
+        ] {
+            let source = Source { archive: Some(archive.to_owned()), term };
+            assert_eq!(split_source(&url), (parent, source));
+        }
+
+        for url in ["backups", "s3://b/00000000000000ff", "/"] {
+            assert_eq!(split_source(url), (url, Source::default()));
+        }
+    }
 }

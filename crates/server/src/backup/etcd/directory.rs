@@ -118,7 +118,8 @@ pub(crate) fn import_directory(
     let cluster = Cluster { id: wal.cluster, token: 0, members };
     // If the restore had a list, the operator has chosen the members, so the settings may differ.
     let checks_settings = !has_run && cluster.list() == DEFAULT_CLUSTER;
-    let options = RestoreOptions { name, cluster, data_dir: data_dir.to_owned(), revision_bump: 0 };
+    let options =
+        RestoreOptions { name, cluster, data_dir: data_dir.to_owned(), revision_bump: Some(0) };
     let status = write_member(backup, &options, checks_settings, |disk, id, members, body| {
         bootstrap(disk, id, if has_run { members.continued() } else { members }, body)
     })?;

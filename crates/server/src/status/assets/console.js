@@ -215,7 +215,8 @@ async function backups() {
   if (!leader) return element("p.error", {}, words);
   const { url, error, revision, checkpoint_age_ms: age, is_encrypted } = leader.status.backup;
   const checkpoint = age === null ? "none yet" : `${duration(age)} ago`;
-  const row = [code(encode(url)), leader.name, number(revision), checkpoint];
+  // Only administrators see the target and its errors.
+  const row = [url === null ? "hidden" : code(encode(url)), leader.name, number(revision), checkpoint];
   return [
     error && element("p.error", {}, `The backup is failing: ${error}`),
     element("p", {}, words, is_encrypted ? " It is encrypted." : " It is not encrypted."),

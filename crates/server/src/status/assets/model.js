@@ -108,12 +108,13 @@ export class Model {
     if (!this.answered || !this.view.members.some((member) => member.status?.backup)) return null;
     const leader = Model.leaderOf(this.view);
     const backup = leader?.status.backup;
-    if (!backup) {
+    if (!backup || backup.problems.includes("unset")) {
       const cause = leader ? `the leader ${leader.name} lacks --backup-url` : "there is no leader";
       return { words: `The backup has stopped, because ${cause}.`, isStopped: true };
     }
     const age = `The backup was last up to date ${duration(backup.age_ms)} ago.`;
-    return { words: backup.revision === null ? "No upload is complete yet." : age, leader };
+    const isPending = backup.revision === null || backup.age_ms === null;
+    return { words: isPending ? "No upload is complete yet." : age, leader };
   }
 
   /** Returns the leader's description of a pending upgrade, or an empty text. */

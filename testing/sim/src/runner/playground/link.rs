@@ -124,6 +124,7 @@ fn settings(members: usize) -> Settings {
         slow_jobs: 0,
         slow_writes: 0,
         histories: false,
+        backups: false,
         upgrade_delay: 0,
         limits: Limits::STANDARD,
     }

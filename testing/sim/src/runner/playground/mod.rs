@@ -199,10 +199,7 @@ impl Run {
         }
         NOW.set(0);
         // As in `World::run`, so that both have the same trace.
-        if world.schedule.settings.histories {
-            let (settings, seed) = (&world.schedule.settings, setup.seed);
-            crate::histories::run(settings, seed, &mut world.marks, &mut world.trace);
-        }
+        world.run_small_simulations();
         let (actions, requests, attempts, sendings, steps, routine) = Default::default();
         let (elections, violation, warned, stored) = Default::default();
         Self {

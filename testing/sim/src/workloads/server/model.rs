@@ -145,7 +145,12 @@ impl Model {
             }
             // If a trim keeps some sessions, the clients never retry.
             Operation::TrimSessions(_) => self.saved.clear(),
-            Operation::Publish(_) | Operation::PauseWrites(_) => {}
+            Operation::Publish(_)
+            | Operation::ClockJump(_)
+            | Operation::BackupSettings(_)
+            | Operation::BackupProgress(_)
+            | Operation::BumpRevision(_)
+            | Operation::PauseWrites(_) => {}
         }
         Some(Ok(Response::Done(Empty {})))
     }
@@ -183,6 +188,10 @@ impl Model {
             | Operation::Publish(_)
             | Operation::RaiseAlarm(_)
             | Operation::ClearAlarm(_)
+            | Operation::ClockJump(_)
+            | Operation::BackupSettings(_)
+            | Operation::BackupProgress(_)
+            | Operation::BumpRevision(_)
             | Operation::PauseWrites(_)
             | Operation::TrimSessions(_) => return Need::Admin,
         })

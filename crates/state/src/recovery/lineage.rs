@@ -4,8 +4,8 @@
 //! Those therefore cannot show whether an archive has the same log (`docs/internals/archive.md`).
 //! The lineage gives each term an id, from the random incarnation of its first command.
 //!
-//! **Invariant:** if two lineages have the same id for an index, their logs are equal up to it.
-//! Both have that term from the same leader, so the Log Matching Property applies (§5.3).
+//! **Invariant:** if two lineages have the same id, their logs are equal as far as both have its
+//! term. Both have it from the same leader, so the Log Matching Property applies (§5.3).
 
 use quorate_raft::{Index, Term};
 use quorate_replica::{Command, Release};
@@ -22,10 +22,13 @@ pub struct Lineage(Vec<Span>);
 
 /// The commands of one term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Span {
-    term: Term,
-    id: u64,
-    last: Index,
+pub struct Span {
+    /// The term.
+    pub term: Term,
+    /// The random id that this term has only in this log and its copies.
+    pub id: u64,
+    /// The index of the term's last command.
+    pub last: Index,
 }
 
 impl Lineage {
@@ -35,20 +38,16 @@ impl Lineage {
         self.0.last().map_or(Index::ZERO, |span| span.last)
     }
 
-    /// Returns the id of the first term that has a command at or after `index`.
+    /// Returns the terms, oldest first.
     #[must_use]
-    pub fn id_at(&self, index: Index) -> Option<u64> {
-        Some(self.terms_since(index).first()?.id)
+    pub fn spans(&self) -> &[Span] {
+        &self.0
     }
 
-    /// Returns the part that has the ids for `index` and all later indexes.
+    /// Returns the term with an id, if this log has it.
     #[must_use]
-    pub fn since(&self, index: Index) -> Self {
-        Self(self.terms_since(index).to_vec())
-    }
-
-    fn terms_since(&self, index: Index) -> &[Span] {
-        &self.0[self.0.partition_point(|span| span.last < index)..]
+    pub fn span(&self, id: u64) -> Option<Span> {
+        self.0.iter().rfind(|span| span.id == id).copied()
     }
 
     pub(crate) fn record(&mut self, &Command { index, term, incarnation, .. }: &Command) {
@@ -107,6 +106,11 @@ mod tests {
         lineage
     }
 
+    /// Returns the id of the first term that has a command at or after `index`.
+    fn id_at(lineage: &Lineage, index: Index) -> Option<u64> {
+        Some(lineage.spans().iter().find(|span| index <= span.last)?.id)
+    }
+
     /// Returns `log` with each sequence of up to `steps` elections, commands and other entries.
     fn continuations(log: &[Entry], incarnation: u64, steps: usize) -> Vec<Vec<Entry>> {
         let mut all = vec![log.to_vec()];
@@ -134,7 +138,7 @@ mod tests {
                             break;
                         };
                         let at = Index::new(index as u64);
-                        let is_equal = ours.id_at(at) == theirs.id_at(at);
+                        let is_equal = id_at(&ours, at) == id_at(&theirs, at);
                         let is_shared = |end| own.get(..end) == archived.get(..end);
                         assert!(!is_equal || is_shared(index), "{index}: {archived:?} {own:?}");
                         assert!(is_equal || !is_shared(command), "{index}: {archived:?} {own:?}");
@@ -148,7 +152,7 @@ mod tests {
     fn the_oldest_terms_are_dropped_and_then_match_no_longer() {
         let log = Vec::from_iter((1..=TERMS_MAX as u64 + 1).map(|term| (term, Some(7))));
         let (old, new) = (lineage(&log[..2]), lineage(&log));
-        assert_eq!([1, 2].map(Index::new).map(|it| old.id_at(it) == new.id_at(it)), [false, true]);
+        assert_eq!([0, 1].map(|it| new.span(old.spans()[it].id).is_some()), [false, true]);
         let bytes = new.encode();
         assert_eq!(Lineage::decode(&bytes), Some(new));
         for invalid in [&bytes[1..], &bytes[8..], &bytes.repeat(2)] {

@@ -1,0 +1,160 @@
+//! The verdict on a member's part in the backup. The status, the metrics and `doctor` show it.
+
+use std::time::Duration;
+
+use quorate_proto::entry::ArchiveRecord;
+use quorate_state::Backups;
+
+use crate::archive::Archive;
+use crate::archive::names::archive_name;
+use crate::{Error, Key, Progress, Target};
+
+/// The age above which the archive is late, even without an error.
+const AGE_MAX: Duration = Duration::from_mins(1);
+
+/// A reason why the backup may not restore the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Problem {
+    /// The cluster has a backup, but this member lacks the setting.
+    Unset,
+    /// This member cannot use the target.
+    Target,
+    /// The key file no longer has the key that this member uses.
+    KeyReplaced,
+    /// Another member has another URL or key than this leader.
+    Differs,
+    /// Objects have disappeared or are damaged, and are not replaced yet.
+    Lost,
+    /// The archive lacks writes that are over a minute old.
+    Late,
+    /// This leader cannot promise any point yet.
+    Pending,
+    /// Some points within the retention are not in the archive.
+    Gap,
+}
+
+impl Problem {
+    /// All problems.
+    pub const ALL: [Self; 8] = [
+        Self::Unset,
+        Self::Target,
+        Self::KeyReplaced,
+        Self::Differs,
+        Self::Lost,
+        Self::Late,
+        Self::Pending,
+        Self::Gap,
+    ];
+
+    /// Returns the name in the status and in the metrics.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Unset => "unset",
+            Self::Target => "target",
+            Self::KeyReplaced => "key_replaced",
+            Self::Differs => "differs",
+            Self::Lost => "lost",
+            Self::Late => "late",
+            Self::Pending => "pending",
+            Self::Gap => "gap",
+        }
+    }
+
+    /// Returns true for a failure, and false for a warning.
+    #[must_use]
+    pub fn is_failure(self, is_leader: bool) -> bool {
+        match self {
+            Self::Unset => is_leader,
+            Self::Target | Self::KeyReplaced | Self::Differs | Self::Lost | Self::Late => true,
+            Self::Pending | Self::Gap => false,
+        }
+    }
+
+    /// Returns the cause and the remedy. They reveal nothing about the target.
+    #[must_use]
+    pub fn describe(self, member: &str) -> String {
+        match self {
+            Self::Unset => format!(
+                "{member} uploads nothing as the leader. Set its --backup-url, or turn the backup \
+                 off with --backup-url=none on all members."
+            ),
+            Self::Target => format!("{member} cannot use the backup's target. Read its log."),
+            Self::KeyReplaced => format!(
+                "The --backup-key-file of {member} no longer has the archive's key. Put that key \
+                 back, or restart all members to begin a new archive."
+            ),
+            Self::Differs => format!(
+                "{member} and another member differ in --backup-url or in the key. Make them equal."
+            ),
+            Self::Lost => format!(
+                "The archive has lost objects, and {member} is replacing them. Read its log, and \
+                 check who else changes the target."
+            ),
+            Self::Late => format!("The uploads of {member} are over a minute late. Read its log."),
+            Self::Pending => format!("{member} has not completed its first upload yet."),
+            Self::Gap => format!(
+                "The archive does not reach back over the whole retention. Read the log of \
+                 {member}; 'quorate snapshot verify' lists the periods that remain."
+            ),
+        }
+    }
+}
+
+/// The facts that one member has about the backup.
+#[derive(Clone, Copy, Debug)]
+pub struct Observations<'a> {
+    /// The replicated knowledge.
+    pub backups: &'a Backups,
+    /// The hash of this member's URL and key, if it has a backup.
+    pub target: Option<u64>,
+    /// The progress of the uploads, if this member performs them.
+    pub progress: Option<&'a Progress>,
+    /// True if this member's last look at the target failed.
+    pub cannot_see_archive: bool,
+    /// True if the key file differs from the key in use.
+    pub is_key_replaced: bool,
+    /// The monotonic clock of the runner.
+    pub now: Duration,
+}
+
+impl Observations<'_> {
+    /// Returns the problems, in the order of [`Problem::ALL`].
+    #[must_use]
+    pub fn problems(&self) -> Vec<Problem> {
+        Problem::ALL.into_iter().filter(|problem| self.has(*problem)).collect()
+    }
+
+    fn has(&self, problem: Problem) -> bool {
+        let settings = self.backups.settings();
+        let leader = |has: &dyn Fn(&Progress) -> bool| self.progress.is_some_and(has);
+
+        match problem {
+            Problem::Unset => self.target.is_none() && !settings.is_empty(),
+            Problem::Target => self.cannot_see_archive || leader(&|it| !it.errors.is_empty()),
+            Problem::KeyReplaced => self.is_key_replaced,
+            Problem::Differs => leader(&|_| settings.iter().any(|it| it.target != self.target)),
+            Problem::Lost => leader(&|it| it.has_lost_objects),
+            Problem::Late => leader(&|it| AGE_MAX < it.age(self.now)),
+            Problem::Pending => leader(&|it| it.promise.is_none()),
+            Problem::Gap => leader(&|it| it.has_gap),
+        }
+    }
+}
+
+/// Checks that a follower sees the archive of a record, which must have a period.
+///
+/// # Errors
+/// Fails if the target does, or if it lacks that archive.
+pub async fn probe(
+    target: &impl Target,
+    key: &dyn Key,
+    record: ArchiveRecord,
+) -> Result<(), Error> {
+    let archive = Archive::new(target, key, archive_name(record.id, key));
+    if archive.list().await?.checkpoints.is_empty() {
+        let advice = "check that all members use the same server or share";
+        return Err(Error::new(format!("{} has no checkpoint; {advice}", archive.url())));
+    }
+    Ok(())
+}

@@ -1,0 +1,28 @@
+//! The decisions of a continuous backup (`docs/internals/archive.md`).
+//!
+//! A leader runs [`lead`], which uploads the log and checkpoints to an *archive*, checks them, and
+//! deletes the expired ones. A [`Reader`] restores a point from an archive, or verifies it.
+//!
+//! This crate has no I/O, no clock and no runtime. Each step is a method of [`Target`], [`Key`] or
+//! [`Member`], which its runner implements. The server has one runner, and the simulator another.
+//!
+//! # Invariants
+//!
+//! - A leader writes only into folders that have the id of its own term, so two logs cannot mix.
+//! - A cluster leaves an archive in which another log has written, and deletes nothing more there.
+//! - A name is used only if its tag is authentic, and the size of each download is known before.
+//! - An object is deleted only after the checkpoint that replaces it was read and authenticated.
+//! - No wall clock alone makes an object expire.
+
+mod archive;
+mod health;
+mod restore;
+mod target;
+mod upload;
+
+pub use archive::names::is_archive_name;
+pub use health::{Observations, Problem, probe};
+pub use restore::{Executor, Moment, Point, Reader, Restored, Source, Verified, format_time};
+pub use target::{Entry, Error, Key, LISTING_MAX, Target};
+pub use upload::lead;
+pub use upload::member::{Limits, Member, Notice, Progress, Settings, Task, View};

@@ -1,0 +1,316 @@
+//! The choice of an archive, and of one log in it.
+//!
+//! The terms of an archive form a tree, because a copy of the cluster may have continued any of
+//! them. A *branch* is the path to one term. A *tip* is a term that no other one continues to its
+//! end. An archive with one writer has one tip.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::join_all;
+use quorate_state::Lineage;
+
+use super::download::DOWNLOADS_MAX;
+use super::replay::Goal;
+use super::{Executor, Point, Reader, Source};
+use crate::archive::content::{Checkpoint, Summary};
+use crate::archive::names::{Folder, LogObject, key_of};
+use crate::archive::{Archive, Listing};
+use crate::{Error, Target};
+
+/// The maximum number of log objects in an archive. A busy cluster uploads that many in a year.
+const LOG_OBJECTS_MAX: usize = 32 << 20;
+
+/// The number of log objects at the end of a branch that are tried for its summary.
+const SUMMARY_ATTEMPTS_MAX: usize = 16;
+
+/// The objects of one log.
+pub(super) struct Branch<'a, T> {
+    pub(super) archive: Archive<'a, T>,
+    /// The URL with which a user selects this branch.
+    pub(super) url: String,
+    /// The complete checkpoints, oldest first.
+    pub(super) checkpoints: Vec<StoredCheckpoint>,
+    /// The log objects, in the order of their first entries.
+    pub(super) logs: Vec<LogObject>,
+    /// The latest state that an intact object describes.
+    pub(super) end: Summary,
+    pub(super) unknown: Vec<String>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct StoredCheckpoint {
+    pub(super) folder: Folder,
+    /// The content of the manifest, unless that is damaged.
+    pub(super) manifest: Option<Checkpoint>,
+}
+
+impl StoredCheckpoint {
+    pub(super) fn point(&self) -> Point {
+        let time = self.manifest.as_ref().and_then(|manifest| manifest.state.time);
+        Point { index: self.folder.index, revision: self.folder.revision, time }
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.manifest.as_ref().map_or(0, |manifest| manifest.bytes)
+    }
+}
+
+impl<T> Branch<'_, T> {
+    pub(super) fn last_index(&self) -> u64 {
+        let checkpoints = self.checkpoints.iter().map(|it| it.folder.index);
+        checkpoints.chain(self.logs.iter().map(|log| log.last)).max().unwrap_or(0)
+    }
+
+    /// Returns the log objects that have an entry after `start`, up to `end`.
+    pub(super) fn logs_between(&self, start: u64, end: u64) -> Vec<LogObject> {
+        self.logs.iter().filter(|log| start < log.last && log.first <= end).copied().collect()
+    }
+
+    /// Returns an upper bound on the downloads of a replay.
+    pub(super) fn bytes_between(&self, start: &StoredCheckpoint, goal: Goal) -> u64 {
+        let next = self.checkpoints.iter().find(|it| !goal.follows(it.folder));
+        let logs =
+            self.logs_between(start.folder.index, next.map_or(u64::MAX, |it| it.folder.index));
+        logs.iter().fold(start.bytes(), |sum, log| sum.saturating_add(log.bytes))
+    }
+
+    /// Returns the URL, and the end of the branch.
+    pub(super) fn describe(&self) -> String {
+        let Summary { index, revision, time, .. } = self.end;
+        format!("{} (to {})", self.url, Point { index, revision, time })
+    }
+}
+
+/// The branches that a source names.
+pub(super) struct Found<'a, T> {
+    /// One or more branches. The one with the latest entry is last.
+    pub(super) branches: Vec<Branch<'a, T>>,
+    /// The notes about archives that were left out.
+    pub(super) notes: Vec<String>,
+}
+
+/// All objects of an archive.
+struct Tree {
+    listing: Listing,
+    checkpoints: Vec<StoredCheckpoint>,
+    logs: Vec<LogObject>,
+    terms: BTreeMap<u64, TermInfo>,
+}
+
+/// A term that has uploaded a log object or a checkpoint.
+#[derive(Default)]
+struct TermInfo {
+    /// The last entry that it has uploaded.
+    last: u64,
+    /// The last command of each earlier term in its log, if that term is in the archive.
+    ancestors: BTreeMap<u64, u64>,
+}
+
+impl Tree {
+    fn tips(&self) -> Vec<u64> {
+        let is_continued = |id: &u64, term: &TermInfo| {
+            self.terms.values().any(|other| Some(&term.last) <= other.ancestors.get(id))
+        };
+        self.terms.iter().filter(|(id, term)| !is_continued(id, term)).map(|(id, _)| *id).collect()
+    }
+}
+
+impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
+    /// Returns the branch that a restore uses, and warnings about the archives that it ignores.
+    pub(super) fn only_branch(
+        &self,
+        source: &Source,
+    ) -> Result<(Branch<'a, T>, Vec<String>), Error> {
+        let Found { mut branches, mut notes } = self.find(source)?;
+
+        // An archive without a checkpoint offers no point, so it is no choice.
+        let restorable = branches.iter().filter(|branch| !branch.checkpoints.is_empty());
+        let usable = BTreeSet::from_iter(restorable.map(|it| it.archive.name().to_owned()));
+        for empty in branches.extract_if(.., |branch| !usable.contains(branch.archive.name())) {
+            notes.push(format!("{} has no checkpoint", empty.describe()));
+        }
+
+        if 1 < branches.len() {
+            let choices = Vec::from_iter(branches.iter().map(Branch::describe)).join(" or ");
+            let what = if usable.len() == 1 { "branches" } else { "archives" };
+            return Err(Error::new(format!(
+                "{} has several {what}; use {choices}; a running leader names its own in GET /status",
+                self.target.url()
+            )));
+        }
+
+        match branches.pop() {
+            Some(branch) => Ok((branch, notes)),
+            None => Err(Error::new(format!("no point can be restored: {}", notes.join("; ")))),
+        }
+    }
+
+    /// Finds the branches that `source` names, and that have this reader's key.
+    pub(super) fn find(&self, source: &Source) -> Result<Found<'a, T>, Error> {
+        let url = self.target.url();
+        let mut names = Vec::from_iter(source.archive.clone());
+        if names.is_empty() {
+            let entries = self.executor.block_on(self.target.list(""))?;
+            names.extend(entries.into_iter().map(|it| it.name).filter(|it| key_of(it).is_some()));
+            names.sort();
+        }
+
+        let mut found = Found { branches: Vec::new(), notes: Vec::new() };
+        for name in names {
+            match self.key_mismatch(&name) {
+                Some(mismatch) => found.notes.push(format!("{url}/{name} {mismatch}")),
+                None => {
+                    let archive = Archive::new(self.target, self.key, name);
+                    found.branches.extend(self.branches(&archive, source.term)?);
+                }
+            }
+        }
+
+        if found.branches.is_empty() {
+            found.notes.push(format!("{url} has no archive here; use the members' --backup-url"));
+            return Err(Error::new(&found.notes[0]));
+        }
+        found.branches.sort_by_key(|branch| (branch.end.time, branch.end.index));
+        Ok(found)
+    }
+
+    /// Describes the difference between this reader's key and that of an archive.
+    fn key_mismatch(&self, archive: &str) -> Option<&'static str> {
+        match (key_of(archive)?, self.key.id()) {
+            (theirs, own) if theirs == own => None,
+            ("plain", _) => Some("is not encrypted; to read it, omit --key-file"),
+            (_, "plain") => Some("is encrypted; pass the members' --backup-key-file as --key-file"),
+            _ => Some("has another key; to read it, pass that key as --key-file"),
+        }
+    }
+
+    /// Returns the branch that ends with `term`, or else the branch of each tip.
+    fn branches(
+        &self,
+        archive: &Archive<'a, T>,
+        term: Option<u64>,
+    ) -> Result<Vec<Branch<'a, T>>, Error> {
+        let tree = self.read_tree(archive)?;
+        let tips = term.map_or_else(|| tree.tips(), |term| vec![term]);
+
+        let mut branches = Vec::new();
+        for &tip in &tips {
+            let Some(TermInfo { ancestors, .. }) = tree.terms.get(&tip) else { continue };
+            let has = |term, index| term == tip || Some(&index) <= ancestors.get(&term);
+
+            let mut checkpoints = tree.checkpoints.clone();
+            checkpoints.retain(|it| has(it.folder.term, it.folder.index));
+            let mut logs = tree.logs.clone();
+            logs.retain(|log| has(log.segment.term, log.last));
+
+            let is_whole_archive = term.is_none() && tips.len() == 1;
+            let suffix = if is_whole_archive { String::new() } else { format!("/{tip:016x}") };
+            branches.push(Branch {
+                archive: archive.clone(),
+                url: archive.url() + &suffix,
+                end: self.read_end(archive, &checkpoints, &logs)?,
+                checkpoints,
+                logs,
+                unknown: tree.listing.unknown.clone(),
+            });
+        }
+        Ok(branches)
+    }
+
+    fn read_tree(&self, archive: &Archive<'a, T>) -> Result<Tree, Error> {
+        let listing = self.executor.block_on(archive.list())?;
+        let logs = self.list_logs(archive, &listing.segments)?;
+
+        let mut checkpoints = Vec::new();
+        for &folder in &listing.checkpoints {
+            let manifest = self.executor.block_on(archive.get_checkpoint(folder))?;
+            checkpoints.push(StoredCheckpoint { folder, manifest });
+        }
+
+        let mut terms = BTreeMap::<u64, TermInfo>::new();
+        let ends = listing.checkpoints.iter().map(|folder| (folder.term, folder.index));
+        for (id, last) in ends.chain(logs.iter().map(|log| (log.segment.term, log.last))) {
+            let term = terms.entry(id).or_default();
+            term.last = term.last.max(last);
+        }
+
+        let ids = BTreeSet::from_iter(terms.keys().copied());
+        for (&id, term) in &mut terms {
+            let lineage = self.read_lineage(archive, &listing, id)?;
+            let earlier = lineage.spans().iter().filter(|it| it.id != id && ids.contains(&it.id));
+            term.ancestors = earlier.map(|span| (span.id, span.last.value())).collect();
+        }
+        Ok(Tree { listing, checkpoints, logs, terms })
+    }
+
+    fn list_logs(
+        &self,
+        archive: &Archive<'a, T>,
+        segments: &[Folder],
+    ) -> Result<Vec<LogObject>, Error> {
+        let mut logs = Vec::new();
+        for batch in segments.chunks(DOWNLOADS_MAX) {
+            let lists = join_all(batch.iter().map(|segment| list_settled(archive, *segment)));
+            for objects in self.executor.block_on(lists) {
+                logs.extend(objects?);
+            }
+
+            if LOG_OBJECTS_MAX < logs.len() {
+                let url = archive.url();
+                return Err(Error::new(format!("{url} has over {LOG_OBJECTS_MAX} log objects")));
+            }
+        }
+
+        logs.sort();
+        Ok(logs)
+    }
+
+    /// Returns the lineage of a term. It is empty if all manifests of that term are damaged.
+    fn read_lineage(
+        &self,
+        archive: &Archive<'a, T>,
+        listing: &Listing,
+        term: u64,
+    ) -> Result<Lineage, Error> {
+        for folder in listing.folders().filter(|folder| folder.term == term) {
+            if let Some(manifest) = self.executor.block_on(archive.get_manifest(folder))? {
+                return Ok(manifest.lineage);
+            }
+        }
+        Ok(Lineage::default())
+    }
+
+    /// Returns the latest state that an intact object describes.
+    fn read_end(
+        &self,
+        archive: &Archive<'a, T>,
+        checkpoints: &[StoredCheckpoint],
+        logs: &[LogObject],
+    ) -> Result<Summary, Error> {
+        let manifest = checkpoints.iter().rev().find_map(|it| it.manifest.as_ref());
+        let checkpoint = manifest.map(|manifest| manifest.state.clone()).unwrap_or_default();
+
+        for &object in logs.iter().rev().take(SUMMARY_ATTEMPTS_MAX) {
+            if let Some(log) = self.executor.block_on(self.get_log(archive, object))? {
+                return Ok(if checkpoint.index < log.state.index { log.state } else { checkpoint });
+            }
+        }
+        Ok(checkpoint)
+    }
+}
+
+/// Lists a segment, to which its leader may be adding objects.
+async fn list_settled(
+    archive: &Archive<'_, impl Target>,
+    segment: Folder,
+) -> Result<Vec<LogObject>, Error> {
+    let mut listed = archive.list_segment(segment).await?;
+
+    // A listing can miss an object that is added meanwhile, and yet include a later one.
+    if listed.windows(2).any(|pair| pair[0].object.last + 1 < pair[1].object.first) {
+        let last = listed.iter().map(|it| it.object.last).max();
+        listed = archive.list_segment(segment).await?;
+        listed.retain(|it| Some(it.object.last) <= last);
+    }
+    Ok(listed.into_iter().map(|it| it.object).collect())
+}

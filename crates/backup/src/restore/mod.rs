@@ -1,0 +1,238 @@
+//! Reading an archive: a checkpoint is loaded, and the later entries are applied to it.
+//!
+//! **Invariant:** a restore returns exactly the state of the requested point, or an error.
+
+mod branch;
+mod download;
+mod replay;
+mod time;
+mod verify;
+
+use std::cell::Cell;
+use std::fmt;
+use std::time::{Duration, UNIX_EPOCH};
+
+use quorate_state::ServerState;
+
+use self::branch::Branch;
+use self::replay::{Fault, Goal, Replay};
+pub use self::verify::Verified;
+use crate::{Error, Key, Target};
+
+/// The part of a target that a user has named.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Source {
+    /// The name of one archive.
+    pub archive: Option<String>,
+    /// The id of a term, which selects the branch that ends with that term.
+    pub term: Option<u64>,
+}
+
+/// A point in the past.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Moment {
+    /// The state directly after the write that created this revision.
+    Revision(i64),
+    /// The state at the start of this second since 1970.
+    Time(u64),
+}
+
+/// A point that can be restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Point {
+    /// The index of the last entry.
+    pub index: u64,
+    /// The revision.
+    pub revision: i64,
+    /// The time of the last entry that had one, in seconds since 1970.
+    pub time: Option<u64>,
+}
+
+impl fmt::Display for Point {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let time = self.time.map_or_else(|| "time unknown".to_owned(), format_time);
+        write!(f, "revision {} ({time})", self.revision)
+    }
+}
+
+/// The result of [`Reader::restore`].
+#[derive(Debug)]
+pub struct Restored {
+    /// The state.
+    pub state: ServerState,
+    /// The point of that state.
+    pub point: Point,
+    /// The faults that the restore has bypassed, and the limits of its result.
+    pub warnings: Vec<String>,
+}
+
+/// A way to wait for the target, because a state is loaded from a blocking reader.
+pub trait Executor {
+    /// Runs a future to its end.
+    fn block_on<F: Future>(&self, future: F) -> F::Output;
+}
+
+/// The reader of the archives in a target. Each file of this module has some of its methods.
+pub struct Reader<'a, T, E> {
+    target: &'a T,
+    executor: &'a E,
+    key: &'a dyn Key,
+    new_state: fn() -> ServerState,
+    on_progress: &'a dyn Fn(u64, u64),
+    /// The bytes that were downloaded, and the most that will be.
+    done: Cell<u64>,
+    total: Cell<u64>,
+}
+
+impl<T: Target, E> fmt::Debug for Reader<'_, T, E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Reader").field(&self.target.url()).finish()
+    }
+}
+
+impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
+    /// Creates a reader. `new_state` returns the empty state into which a checkpoint is loaded.
+    pub fn new(
+        target: &'a T,
+        executor: &'a E,
+        key: &'a dyn Key,
+        new_state: fn() -> ServerState,
+    ) -> Self {
+        let on_progress = &|_, _| {};
+        Self { target, executor, key, new_state, on_progress, done: 0.into(), total: 0.into() }
+    }
+
+    /// Sets the function that receives the bytes that were downloaded, and the most that will be.
+    #[must_use]
+    pub fn with_progress(self, on_progress: &'a dyn Fn(u64, u64)) -> Self {
+        Self { on_progress, ..self }
+    }
+
+    /// Reproduces the state at a moment, or at the end of the archive.
+    ///
+    /// # Errors
+    /// Fails if `source` has several archives or branches, if a time is ambiguous, or if the
+    /// archive cannot reproduce that state. The error names what can be restored instead.
+    pub fn restore(&self, source: &Source, at: Option<Moment>) -> Result<Restored, Error> {
+        let (branch, mut warnings) = self.only_branch(source)?;
+        let in_branch = |error| Error::new(format!("{}: {error}", branch.url));
+
+        let replayed = match at {
+            None => self.replay(&branch, Goal::Index(branch.last_index())),
+            Some(Moment::Revision(revision)) => self.replay_revision(&branch, revision),
+            Some(Moment::Time(time)) => self.replay_time(&branch, time),
+        };
+        let mut restored =
+            self.confirm(&branch, replayed.map_err(in_branch)?).map_err(in_branch)?;
+
+        restored.warnings.append(&mut warnings);
+        Ok(restored)
+    }
+
+    fn replay_revision(&self, branch: &Branch<'a, T>, revision: i64) -> Result<Replay, Error> {
+        // Topics and users change without a revision, so a checkpoint with it can be too late.
+        let replayed = self.replay(branch, Goal::Revision(revision));
+        let checkpoint = branch.checkpoints.iter().find(|it| it.folder.revision == revision);
+        let replay = match (replayed, checkpoint) {
+            (Ok(replay), _) => replay,
+            (Err(error), None) => return Err(error),
+            (Err(_), Some(checkpoint)) => {
+                let mut replay = self.replay(branch, Goal::Index(checkpoint.folder.index))?;
+                if 1 < revision {
+                    replay.warnings.push(format!(
+                        "only a checkpoint has revision {revision}, so topics, leases and users \
+                         may be newer than that write"
+                    ));
+                }
+                replay
+            }
+        };
+
+        let point = replay.point();
+        if point.revision < revision {
+            return Err(unreachable_point(&format!("it ends before revision {revision}"), point));
+        }
+        if revision < point.revision {
+            return Err(Error::new(format!("a restore has skipped revision {revision}")));
+        }
+        Ok(replay)
+    }
+
+    /// Loads the newest intact checkpoint before `goal`, and applies the log up to there.
+    fn replay(&self, branch: &Branch<'a, T>, goal: Goal) -> Result<Replay, Error> {
+        let mut damage = Vec::new();
+        for checkpoint in branch.checkpoints.iter().rev().filter(|it| goal.follows(it.folder)) {
+            self.expect_downloads(branch.bytes_between(checkpoint, goal));
+            let mut replay = match self.load(branch, checkpoint)? {
+                Ok(replay) => replay,
+                Err(fault) => {
+                    damage.push(fault.to_string());
+                    continue;
+                }
+            };
+
+            if let Err(fault) = self.advance(branch, &mut replay, goal)? {
+                let last = replay.last_good_point(&fault);
+                damage.push(fault.to_string());
+                return Err(unreachable_point(&damage.join("; "), last));
+            }
+            replay.warnings.append(&mut damage);
+            return Ok(replay);
+        }
+
+        let later = branch.checkpoints.iter().find(|it| !goal.follows(it.folder));
+        damage
+            .push(later.map_or("no point can be restored".to_owned(), |it| too_early(it.point())));
+        Err(Error::new(damage.join("; ")))
+    }
+
+    /// Continues a replay until the next digest of the leader has confirmed it.
+    fn confirm(&self, branch: &Branch<'a, T>, mut replay: Replay) -> Result<Restored, Error> {
+        let point = replay.point();
+        let mut warnings = std::mem::take(&mut replay.warnings);
+        let Some(index) = replay.unconfirmed_until() else {
+            return Ok(Restored { state: replay.into_state(), point, warnings });
+        };
+
+        // Only a later state has a digest, so the wanted one is saved meanwhile.
+        let saved = replay.save()?;
+        match self.advance(branch, &mut replay, Goal::Index(index))? {
+            Ok(()) => {}
+            Err(fault @ Fault::Differs(_)) => {
+                return Err(unreachable_point(&fault.to_string(), replay.last_good_point(&fault)));
+            }
+            Err(fault) => warnings.push(format!("no digest confirms this state: {fault}")),
+        }
+
+        drop(replay);
+        let state = saved.load((self.new_state)())?;
+        Ok(Restored { state, point, warnings })
+    }
+
+    fn expect_downloads(&self, bytes: u64) {
+        self.done.set(0);
+        self.total.set(bytes);
+    }
+
+    fn on_download(&self, bytes: u64) {
+        let done = self.done.get().saturating_add(bytes);
+        self.done.set(done);
+        (self.on_progress)(done, self.total.get().max(done));
+    }
+}
+
+fn unreachable_point(cause: &str, last: Point) -> Error {
+    Error::new(format!("{cause}; the last point that can be restored is {last}"))
+}
+
+fn too_early(first: Point) -> String {
+    format!("no checkpoint precedes that point; the first one that can be restored is {first}")
+}
+
+/// Formats a time in seconds since 1970 as UTC, such as `2027-01-15T08:00:00Z`.
+#[must_use]
+pub fn format_time(seconds: u64) -> String {
+    const YEAR_9999: u64 = 253_402_300_799;
+    let time = UNIX_EPOCH + Duration::from_secs(seconds.min(YEAR_9999));
+    humantime::format_rfc3339_seconds(time).to_string()
+}

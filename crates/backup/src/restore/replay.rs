@@ -1,0 +1,275 @@
+//! Applying the log of a branch to one of its checkpoints.
+//!
+//! The methods return two results. The outer one fails if the target does, which ends the command.
+//! The inner one has a [`Fault`] of the archive, which another checkpoint may bypass.
+
+use std::io::Read;
+
+use quorate_log::{Block, Entry, EntryKind};
+use quorate_replica::{Command, Members, RawStateMachine, ReplyMode, Version};
+use quorate_state::{RELEASE, ServerState};
+
+use super::branch::{Branch, StoredCheckpoint};
+use super::download::{Logs, Parts};
+use super::{Executor, Point, Reader};
+use crate::archive::content::Log;
+use crate::archive::names::Folder;
+use crate::{Error, Target};
+
+/// The point at which a replay ends.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Goal {
+    /// This entry.
+    Index(u64),
+    /// The entry that creates this revision, or else the end of the log.
+    Revision(i64),
+}
+
+impl Goal {
+    /// Returns true if a replay can begin at this checkpoint.
+    pub(super) fn follows(self, checkpoint: Folder) -> bool {
+        match self {
+            Self::Index(index) => checkpoint.index <= index,
+            Self::Revision(revision) => checkpoint.revision < revision,
+        }
+    }
+}
+
+/// A reason why a replay cannot continue.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Fault {
+    #[error("the log has a gap after entry {0}")]
+    Gap(u64),
+    #[error("the replay differs from the digest in {0}")]
+    Differs(String),
+    #[error("{path} is unusable: {cause}")]
+    Unusable { path: String, cause: String },
+}
+
+impl Fault {
+    fn damaged(path: String) -> Self {
+        Self::Unusable { path, cause: "it is missing, truncated, damaged or forged".to_owned() }
+    }
+}
+
+/// A state, and its position in the log.
+pub(super) struct Replay {
+    state: ServerState,
+    index: u64,
+    time: Option<u64>,
+    /// The last point at which a digest matched.
+    confirmed: Point,
+    /// The next digest, if commands were applied after that point.
+    expected: Option<Digest>,
+    /// The number of digests that have matched.
+    pub(super) digests: u64,
+    pub(super) warnings: Vec<String>,
+}
+
+/// The digest of the leader's state after the command at an index, and the object that has it.
+struct Digest {
+    index: u64,
+    value: u64,
+    path: String,
+}
+
+/// The encoding of a state.
+pub(super) struct Saved {
+    version: Version,
+    bytes: Vec<u8>,
+}
+
+impl Saved {
+    pub(super) fn load(self, empty: ServerState) -> Result<ServerState, Error> {
+        load_state(empty, self.version, &mut &self.bytes[..]).map_err(Error::new)
+    }
+}
+
+impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
+    pub(super) fn load(
+        &self,
+        branch: &Branch<'a, T>,
+        checkpoint: &StoredCheckpoint,
+    ) -> Result<Result<Replay, Fault>, Error> {
+        let path = branch.archive.folder_path(checkpoint.folder);
+        let Some(manifest) = &checkpoint.manifest else { return Ok(Err(Fault::damaged(path))) };
+
+        let mut parts = Parts::new(self, &branch.archive, checkpoint.folder, manifest);
+        let loaded = load_state((self.new_state)(), manifest.version, &mut parts);
+        if let Some(error) = parts.failure {
+            return Err(error);
+        }
+
+        let point = checkpoint.point();
+        Ok(match loaded {
+            Err(cause) => Err(Fault::Unusable { path, cause }),
+            Ok(state) if state.digest() != manifest.state.digest => Err(Fault::Differs(path)),
+            Ok(state) => Ok(Replay {
+                state,
+                index: point.index,
+                time: point.time,
+                confirmed: point,
+                expected: None,
+                digests: 1,
+                warnings: Vec::new(),
+            }),
+        })
+    }
+
+    /// Applies the log until the replay has reached `goal`.
+    pub(super) fn advance(
+        &self,
+        branch: &Branch<'a, T>,
+        replay: &mut Replay,
+        goal: Goal,
+    ) -> Result<Result<(), Fault>, Error> {
+        let end = match goal {
+            Goal::Index(index) => index,
+            Goal::Revision(_) => branch.last_index(),
+        };
+
+        // Objects may overlap, so a damaged one is a fault only if no other has its entries.
+        let mut damaged = Vec::new();
+        let mut logs = Logs::new(self, &branch.archive, branch.logs_between(replay.index, end));
+        while !replay.has_reached(goal)
+            && let Some((object, log)) = logs.next()?
+            && object.first <= replay.index + 1
+        {
+            let Some(log) = log else {
+                damaged.push(object);
+                continue;
+            };
+            if let Err(fault) = replay.apply(&log, &branch.archive.log_path(object), goal) {
+                return Ok(Err(fault));
+            }
+        }
+
+        let is_done = replay.has_reached(goal) || end <= replay.index;
+        for object in damaged {
+            let fault = Fault::damaged(branch.archive.log_path(object));
+            if !is_done && replay.index < object.last {
+                return Ok(Err(fault));
+            }
+            replay.warnings.push(format!("{fault}, but another object has its entries"));
+        }
+        Ok(if is_done { Ok(()) } else { Err(Fault::Gap(replay.index)) })
+    }
+}
+
+impl Replay {
+    pub(super) fn point(&self) -> Point {
+        Point { index: self.index, revision: self.state.store().status().revision, time: self.time }
+    }
+
+    /// Returns the last point that a fault does not put in doubt.
+    pub(super) fn last_good_point(&self, fault: &Fault) -> Point {
+        match fault {
+            Fault::Differs(_) => self.confirmed,
+            Fault::Gap(_) | Fault::Unusable { .. } => self.point(),
+        }
+    }
+
+    pub(super) fn digest(&self) -> u64 {
+        self.state.digest()
+    }
+
+    /// Returns the index of the next digest, if no digest has confirmed the current state.
+    pub(super) fn unconfirmed_until(&self) -> Option<u64> {
+        self.expected.as_ref().map(|digest| digest.index)
+    }
+
+    pub(super) fn save(&self) -> Result<Saved, Error> {
+        let mut bytes = Vec::new();
+        self.state.snapshot()(&mut bytes).map_err(Error::new)?;
+        Ok(Saved { version: self.state.cluster_version(), bytes })
+    }
+
+    pub(super) fn into_state(self) -> ServerState {
+        self.state
+    }
+
+    fn has_reached(&self, goal: Goal) -> bool {
+        match goal {
+            Goal::Index(index) => index <= self.index,
+            Goal::Revision(revision) => revision <= self.point().revision,
+        }
+    }
+
+    /// Applies the new entries of the object at `path`, up to `goal`.
+    fn apply(&mut self, log: &Log, path: &str, goal: Goal) -> Result<(), Fault> {
+        for entry in log.blocks.iter().flat_map(Block::entries) {
+            let index = entry.id.index.value();
+            if self.has_reached(goal) {
+                break;
+            }
+            if index <= self.index {
+                continue;
+            }
+
+            let unusable = |cause| Fault::Unusable { path: path.to_owned(), cause };
+            self.apply_entry(entry).map_err(unusable)?;
+            self.index = index;
+
+            // Of two digests ahead, the nearer one confirms this entry sooner.
+            if self.unconfirmed_until().is_none_or(|known| log.state.index < known) {
+                let value = log.state.digest;
+                self.expected =
+                    Some(Digest { index: log.state.index, value, path: path.to_owned() });
+            }
+            self.compare_digest()?;
+        }
+
+        while self.state.maintain() {}
+        Ok(())
+    }
+
+    fn apply_entry(&mut self, entry: Entry) -> Result<(), String> {
+        if entry.kind == EntryKind::Membership {
+            let members = Members::decode(&entry.body).ok_or("a membership is invalid")?;
+            self.state.set_version(supported(members.version)?);
+        } else if entry.kind == EntryKind::Command {
+            let command = Command {
+                index: entry.id.index,
+                term: entry.id.term,
+                incarnation: entry.incarnation,
+                body: entry.body,
+                reply_mode: ReplyMode::NoReply,
+            };
+            let unknown = |_| format!("entry {} has a command that is unknown", command.index);
+            self.state.try_apply(&command).map_err(unknown)?;
+            self.time = self.state.times().current().or(self.time);
+        }
+        Ok(())
+    }
+
+    fn compare_digest(&mut self) -> Result<(), Fault> {
+        let Some(digest) = self.expected.take_if(|it| it.index <= self.index) else {
+            return Ok(());
+        };
+        if self.state.digest() != digest.value {
+            return Err(Fault::Differs(digest.path));
+        }
+
+        self.confirmed = self.point();
+        self.digests += 1;
+        Ok(())
+    }
+}
+
+fn load_state(
+    mut state: ServerState,
+    version: Version,
+    from: &mut dyn Read,
+) -> Result<ServerState, String> {
+    let version = supported(version)?;
+    state.restore(from).map_err(|error| error.to_string())?;
+    state.set_version(version);
+    Ok(state)
+}
+
+fn supported(version: Version) -> Result<Version, String> {
+    if (Version { release: RELEASE, machine: 0 }).covers(version) {
+        return Ok(version);
+    }
+    Err(format!("it needs quorate {version} or later, which is newer than this program"))
+}

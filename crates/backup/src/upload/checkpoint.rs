@@ -1,0 +1,133 @@
+//! The upload of a checkpoint: its parts, and then its manifest.
+
+use std::io::Read;
+use std::time::Duration;
+
+use super::log::Volume;
+use super::member::{Member, Notice};
+use super::retention::age;
+use super::{Interrupt, Uploader};
+use crate::archive::content::{Checkpoint, Manifest, Summary};
+use crate::archive::names::{Folder, Kind};
+use crate::{Error, Target};
+
+/// The age above which a checkpoint is renewed, if the data has changed.
+const AGE_MAX: Duration = Duration::from_hours(6);
+
+/// The number of log objects above which even an idle cluster adds a checkpoint. It bounds the
+/// requests of a restore.
+const LOG_OBJECTS_MAX: u64 = 25_000;
+
+/// The newest checkpoint, which is not known to be damaged.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Newest {
+    pub(super) folder: Folder,
+    bytes: u64,
+    digest: u64,
+}
+
+impl Newest {
+    pub(super) fn new(folder: Folder, checkpoint: &Checkpoint) -> Self {
+        Self { folder, bytes: checkpoint.bytes, digest: checkpoint.state.digest }
+    }
+}
+
+impl<M: Member, T: Target> Uploader<'_, M, T> {
+    /// Returns true if no period has begun, or if the log after the newest checkpoint is too long.
+    pub(super) fn needs_checkpoint(&self) -> bool {
+        let age_max = AGE_MAX.min(self.retention() / 4);
+        let state = self.state.borrow();
+        let (Some(_), Some(newest)) = (state.record.period, state.newest) else { return true };
+
+        let Volume { bytes, objects } = state.log.since_checkpoint;
+        let bytes_max = self.settings.limits.log_bytes_min.max(newest.bytes.saturating_mul(2));
+        let is_long = bytes_max < bytes || LOG_OBJECTS_MAX < objects;
+
+        let has_changed = state.log.digest.is_some_and(|digest| digest != newest.digest);
+        is_long || (has_changed && age_max <= age(&state.record, newest.folder))
+    }
+
+    pub(super) async fn add_checkpoint(&self) -> Result<(), Interrupt> {
+        self.delete_incomplete().await?;
+        let uploaded = self.upload_checkpoint().await;
+
+        // On a full target, the parts would leave no room for the log.
+        if let Err(Interrupt::Failed(_)) = uploaded {
+            self.delete_incomplete().await.ok();
+        }
+        uploaded
+    }
+
+    /// Deletes the parts of uploads that a failure or an election has interrupted.
+    async fn delete_incomplete(&self) -> Result<(), Interrupt> {
+        let (listing, _) = self.list().await?;
+        for folder in listing.incomplete {
+            // A target that forbids deletions must still receive checkpoints.
+            self.archive().delete_folder(folder).await.ok();
+        }
+        Ok(())
+    }
+
+    async fn upload_checkpoint(&self) -> Result<(), Interrupt> {
+        let archive = self.archive();
+        let covered = self.state.borrow().log.since_checkpoint;
+        let (view, content) = self.member.capture().await?;
+        let folder = self.new_folder(Kind::Checkpoint, view.index(), &view)?;
+
+        let checkpoint = Checkpoint {
+            bytes: self.upload_parts(folder, content).await?,
+            part_bytes: self.settings.limits.part_bytes,
+            version: view.version,
+            begins_period: self.period().is_none(),
+            state: Summary::of(&view),
+        };
+        let newest = Newest::new(folder, &checkpoint);
+        let manifest = Manifest { lineage: view.lineage, checkpoint: Some(checkpoint) };
+        archive.put_manifest(folder, &manifest).await?;
+
+        // The upload may have taken hours, in which the target was replaced or got another writer.
+        self.list().await?;
+        if !archive.has_all_parts(folder).await? {
+            archive.delete_manifest(folder).await?;
+            let text = "a checkpoint lost parts during its upload; check who changes the target";
+            return Err(Error::new(text).into());
+        }
+
+        self.on_uploaded(newest, covered);
+        self.publish();
+        self.record().await?;
+        Ok(())
+    }
+
+    /// Uploads a snapshot, one part at a time. Returns its size.
+    async fn upload_parts(&self, folder: Folder, mut content: impl Read) -> Result<u64, Error> {
+        let mut total = 0;
+        for number in 0.. {
+            let mut part = Vec::new();
+            let read =
+                content.by_ref().take(self.settings.limits.part_bytes).read_to_end(&mut part);
+            let unreadable = |error| Error::new(format!("cannot read the checkpoint: {error}"));
+            if read.map_err(unreadable)? == 0 {
+                break;
+            }
+
+            total += part.len() as u64;
+            self.archive().put_part(folder, number, part).await?;
+        }
+        Ok(total)
+    }
+
+    /// Adopts a checkpoint. `covered` is the part of the log that it replaces.
+    fn on_uploaded(&self, newest: Newest, covered: Volume) {
+        let mut state = self.state.borrow_mut();
+        state.newest = Some(newest);
+        state.log.since_checkpoint.bytes -= covered.bytes;
+        state.log.since_checkpoint.objects -= covered.objects;
+
+        // If the log has a new gap after this checkpoint, the period needs yet another one.
+        if state.record.period.is_none() && state.log.skipped <= newest.folder.index {
+            state.begin_period_at(newest.folder);
+        }
+        self.member.notice(Notice::UploadedCheckpoint(newest.folder.revision));
+    }
+}

@@ -1,0 +1,339 @@
+//! The work of a leader.
+//!
+//! Two loops run side by side, so that a large checkpoint never delays the log. One uploads the
+//! applied entries (`log.rs`). The other checks the archive (`audit.rs`), deletes expired objects
+//! (`retention.rs`), and adds checkpoints (`checkpoint.rs`). If either finds a loss or another
+//! writer, both end, and the leader opens the archive again (`open.rs`).
+
+mod audit;
+mod checkpoint;
+mod log;
+pub(crate) mod member;
+mod open;
+mod retention;
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::future::select;
+use quorate_proto::entry::{ArchiveRecord, RestorablePeriod};
+
+use self::audit::Audit;
+use self::member::{Member, Notice, Progress, Settings, Task, View};
+use self::retention::Uptime;
+use crate::archive::Archive;
+use crate::archive::names::{Folder, Kind, LogObject, archive_name};
+use crate::{Error, Key, Target};
+
+/// The time between two uploads of the log, and the shortest pause of any other work.
+const UPLOAD_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The longest pause before a leader tries again to open the archive.
+const OPEN_PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// Maintains the archive of the cluster in `target`. The runner drops the future when the term ends.
+///
+/// The cluster version must be 0.3 or later.
+pub async fn lead(
+    member: &impl Member,
+    target: &impl Target,
+    key: &dyn Key,
+    settings: Settings,
+) -> Infallible {
+    let mut state = State::default();
+    state.progress.started_at = member.now();
+    let uploader = Uploader { member, target, key, settings, state: RefCell::new(state) };
+    uploader.publish();
+
+    let mut audit = Audit::default();
+    let mut pause = UPLOAD_INTERVAL;
+    loop {
+        let interrupt = match uploader.open().await {
+            Ok(()) => {
+                pause = UPLOAD_INTERVAL;
+                uploader.run(&mut audit).await
+            }
+            Err(interrupt) => interrupt,
+        };
+        uploader.on_interrupt(interrupt);
+        audit.on_interrupt();
+
+        member.sleep(pause).await;
+        pause = (2 * pause).min(OPEN_PAUSE_MAX).min(settings.check_interval);
+    }
+}
+
+/// A reason why a piece of work has ended early.
+#[derive(Debug)]
+enum Interrupt {
+    /// The target or the member has failed. The work can be repeated.
+    Failed(Error),
+    /// The archive lacks the entry after this index.
+    LostLog { after: u64 },
+    /// The archive lacks the checkpoint with which the period begins.
+    LostPeriod,
+    /// Another copy of the cluster has written to the archive.
+    Forked,
+}
+
+impl From<Error> for Interrupt {
+    fn from(error: Error) -> Self {
+        Self::Failed(error)
+    }
+}
+
+/// The uploads of one term. Each file of this module has some of the methods.
+struct Uploader<'a, M, T> {
+    member: &'a M,
+    target: &'a T,
+    key: &'a dyn Key,
+    settings: Settings,
+    /// The state of both loops. It is never borrowed during a step.
+    state: RefCell<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The archive. It is ahead of the replicated record, which no other member can change now.
+    record: ArchiveRecord,
+    /// The source of `record.uptime_ms`. It is absent until the record is loaded.
+    uptime: Option<Uptime>,
+    /// The last time at which the record was committed. It is absent if the next step needs that.
+    recorded_at: Option<Duration>,
+    log: log::Position,
+    newest: Option<checkpoint::Newest>,
+    /// The objects that were found damaged. Listings still show them.
+    damaged_logs: BTreeSet<LogObject>,
+    damaged_checkpoints: BTreeSet<Folder>,
+    /// The index after which the next opening uploads the log again.
+    lost_after: Option<u64>,
+    progress: Progress,
+}
+
+impl State {
+    /// Begins the period at a checkpoint, or moves its beginning there.
+    fn begin_period_at(&mut self, checkpoint: Folder) {
+        let Folder { index, revision, nonce, .. } = checkpoint;
+        let reached = self.record.period.filter(|period| index < period.last_index);
+        self.record.period = Some(RestorablePeriod {
+            checkpoint: nonce,
+            first_index: index,
+            first_revision: revision,
+            last_index: reached.map_or(index, |period| period.last_index),
+            last_revision: reached.map_or(revision, |period| period.last_revision),
+        });
+
+        // The entries up to the checkpoint are no longer needed.
+        self.log.uploaded = self.log.uploaded.max(index);
+        self.damaged_logs.retain(|object| index < object.last);
+    }
+
+    /// Withdraws the promise. The next checkpoint begins a new period.
+    fn end_period(&mut self) {
+        self.record.has_gap |= self.record.period.take().is_some();
+    }
+}
+
+impl<'a, M: Member, T: Target> Uploader<'a, M, T> {
+    /// Runs both loops until one is interrupted.
+    async fn run(&self, audit: &mut Audit) -> Interrupt {
+        let log = pin!(self.keep_log());
+        let maintenance = pin!(self.maintain(audit));
+        let (Err(interrupt), _) = select(log, maintenance).await.factor_first();
+        interrupt
+    }
+
+    /// Checks the archive, deletes expired objects, and adds checkpoints.
+    async fn maintain(&self, audit: &mut Audit) -> Result<Infallible, Interrupt> {
+        let mut check = Schedule::default();
+        let mut checkpoint = Schedule::default();
+        let mut expired_before = None;
+
+        loop {
+            // Deletions come first, because a full target needs them to accept anything.
+            if check.is_due(self.member.now()) {
+                let checked = self.check(audit).await;
+                let listing = self.settle(Task::Check, checked)?;
+                if let Some(listing) = &listing {
+                    let expired = self.expire(listing, &mut expired_before).await;
+                    self.settle(Task::Retention, expired)?;
+                }
+
+                let interval = self.check_interval(listing.as_ref());
+                match listing {
+                    Some(_) => check.on_success(self.member.now() + interval),
+                    None => check.on_failure(self.member.now(), interval),
+                }
+            }
+
+            if !self.needs_checkpoint() {
+                self.settle(Task::Checkpoint, Ok(()))?;
+            } else if checkpoint.is_due(self.member.now()) {
+                let begun = self.member.now();
+                let added = self.add_checkpoint().await;
+                let now = self.member.now();
+                match self.settle(Task::Checkpoint, added)? {
+                    Some(()) => checkpoint.on_success(now),
+                    // A large state is expensive to capture, so at most half the time goes to that.
+                    None => checkpoint.on_failure(now + (now - begun), self.check_interval(None)),
+                }
+            }
+
+            self.member.sleep(UPLOAD_INTERVAL).await;
+        }
+    }
+
+    /// Reports the outcome of a task. Returns `None` after a failure, and passes on all else.
+    fn settle<R>(&self, task: Task, outcome: Result<R, Interrupt>) -> Result<Option<R>, Interrupt> {
+        let mut state = self.state.borrow_mut();
+        let result = match outcome {
+            Ok(result) => {
+                state.progress.errors.remove(&task);
+                Some(result)
+            }
+            Err(Interrupt::Failed(error)) => {
+                state.progress.errors.insert(task, error);
+                None
+            }
+            Err(other) => return Err(other),
+        };
+
+        drop(state);
+        self.publish();
+        Ok(result)
+    }
+
+    /// Prepares the next opening of the archive.
+    fn on_interrupt(&self, interrupt: Interrupt) {
+        let mut state = self.state.borrow_mut();
+        state.log.complete_at = None;
+
+        // A new entry gives this term a new segment, even if the target has lost all of them.
+        if !matches!(interrupt, Interrupt::Failed(_)) {
+            state.recorded_at = None;
+        }
+
+        match interrupt {
+            Interrupt::Failed(error) => _ = state.progress.errors.insert(Task::Check, error),
+            Interrupt::LostLog { after } => {
+                state.progress.has_lost_objects = true;
+                state.lost_after = Some(after);
+                if let Some(period) = &mut state.record.period {
+                    period.last_index = period.last_index.min(after).max(period.first_index);
+                    period.last_revision = period.first_revision;
+                }
+            }
+            Interrupt::LostPeriod => {
+                state.progress.has_lost_objects = true;
+                state.end_period();
+            }
+            Interrupt::Forked => {
+                self.member.notice(Notice::Forked);
+                let new = self.new_record(state.record.retention);
+                state.record = ArchiveRecord { has_gap: true, ..new };
+                state.lost_after = None;
+                state.damaged_logs.clear();
+                state.damaged_checkpoints.clear();
+            }
+        }
+
+        drop(state);
+        self.publish();
+    }
+
+    /// Derives the progress from the state, and reports it.
+    fn publish(&self) {
+        let mut state = self.state.borrow_mut();
+        let State { record, uptime, log, newest, progress, .. } = &mut *state;
+
+        // A leader promises nothing until it has seen the log reach its state once.
+        progress.promise = record.period.filter(|_| log.complete_at.is_some());
+        if progress.promise.is_some() {
+            progress.complete_at = log.complete_at;
+            progress.has_lost_objects = false;
+        }
+
+        if uptime.is_some() {
+            progress.archive = Some(archive_name(record.id, self.key));
+            progress.retention = Some(Duration::from_secs(record.retention));
+        }
+        progress.has_gap = record.has_gap;
+        progress.checkpoint_age = newest.map(|newest| retention::age(record, newest.folder));
+        self.member.report(progress);
+    }
+
+    /// Commits the record. Its success proves that this member was still the leader.
+    async fn record(&self) -> Result<View, Error> {
+        self.advance_uptime();
+        let record = self.state.borrow().record;
+        self.member.record(record).await?;
+
+        let view = self.view().await?;
+        self.state.borrow_mut().recorded_at = Some(self.member.now());
+        Ok(view)
+    }
+
+    /// Describes the local state, whose last command must be of this leader's term.
+    async fn view(&self) -> Result<View, Error> {
+        let view = self.member.view().await?;
+        self.term_id(&view)?;
+        Ok(view)
+    }
+
+    fn term_id(&self, view: &View) -> Result<u64, Error> {
+        let own =
+            view.lineage.spans().last().filter(|span| span.term.value() == self.settings.term);
+        own.map(|span| span.id).ok_or_else(|| Error::new("another member has become the leader"))
+    }
+
+    /// Names a new folder of this term.
+    fn new_folder(&self, kind: Kind, index: u64, view: &View) -> Result<Folder, Error> {
+        self.advance_uptime();
+        Ok(Folder {
+            index,
+            uptime_ms: self.state.borrow().record.uptime_ms,
+            kind,
+            term: self.term_id(view)?,
+            revision: view.revision,
+            nonce: u32::try_from(self.member.random() >> u32::BITS).expect("half of the bits fit"),
+        })
+    }
+
+    fn new_record(&self, retention: u64) -> ArchiveRecord {
+        let id = self.member.random();
+        ArchiveRecord { target: self.settings.target, id, retention, ..ArchiveRecord::default() }
+    }
+
+    fn archive(&self) -> Archive<'a, T> {
+        Archive::new(self.target, self.key, archive_name(self.state.borrow().record.id, self.key))
+    }
+
+    fn period(&self) -> Option<RestorablePeriod> {
+        self.state.borrow().record.period
+    }
+}
+
+/// The time of the next attempt at some work. The pauses after failures double.
+#[derive(Debug, Default)]
+struct Schedule {
+    due_at: Duration,
+    pause: Duration,
+}
+
+impl Schedule {
+    fn is_due(&self, now: Duration) -> bool {
+        self.due_at <= now
+    }
+
+    fn on_success(&mut self, due_at: Duration) {
+        *self = Self { due_at, pause: Duration::ZERO };
+    }
+
+    fn on_failure(&mut self, now: Duration, pause_max: Duration) {
+        self.pause = (2 * self.pause).max(UPLOAD_INTERVAL).min(pause_max);
+        self.due_at = now + self.pause;
+    }
+}

@@ -1,0 +1,173 @@
+//! Opening the archive, and the listings that reveal another writer.
+//!
+//! A copy of the cluster has the same record, and so finds the same archive. Its terms have other
+//! ids, so its objects never replace ours. But either copy could delete what the other needs. A
+//! cluster therefore leaves an archive as soon as it lists an object that its own log lacks.
+
+use std::cmp::Reverse;
+
+use quorate_state::Lineage;
+
+use super::checkpoint::Newest;
+use super::log::Position;
+use super::member::{Member, Notice, Task, View};
+use super::retention::{RETENTION_DEFAULT, Uptime};
+use super::{Interrupt, Uploader};
+use crate::archive::Listing;
+use crate::archive::coverage::Coverage;
+use crate::archive::names::{Folder, LogObject};
+use crate::{Error, Target};
+
+impl<M: Member, T: Target> Uploader<'_, M, T> {
+    /// Finds the entry after which the uploads resume.
+    pub(super) async fn open(&self) -> Result<(), Interrupt> {
+        if self.state.borrow().uptime.is_none() {
+            self.load_record().await?;
+        }
+
+        // The first command gives this term its id.
+        if self.state.borrow().recorded_at.is_none() {
+            self.record().await?;
+        }
+
+        let archive = self.archive();
+        if !self.state.borrow().record.is_created {
+            archive.create().await?;
+            self.state.borrow_mut().record.is_created = true;
+            self.record().await?;
+        }
+
+        let (listing, view) = self.list().await?;
+        self.check_first_checkpoint(&listing)?;
+        let newest = self.find_newest(&listing).await?;
+        let log = self.find_position(&listing, &view).await?;
+
+        let mut state = self.state.borrow_mut();
+        state.newest = newest;
+        state.log = log;
+        state.lost_after = None;
+        state.progress.term_id = Some(self.term_id(&view)?);
+        state.progress.errors.remove(&Task::Check);
+
+        self.member.notice(Notice::Opened(archive.url()));
+        if let Some(name) = listing.unknown.first() {
+            self.member.notice(Notice::UnknownName(name.clone()));
+        }
+        Ok(())
+    }
+
+    /// Continues the cluster's archive in this target, or chooses the id of a new one.
+    async fn load_record(&self) -> Result<(), Error> {
+        self.member.linearize().await?;
+        let view = self.member.view().await?;
+
+        let inherited = view.backups.latest().map(|other| other.retention);
+        let new = || self.new_record(inherited.unwrap_or(RETENTION_DEFAULT.as_secs()));
+        let record = view.backups.archive(self.settings.target).unwrap_or_else(new);
+
+        self.state.borrow_mut().record = record;
+        self.state.borrow_mut().uptime = Some(Uptime::start(self.member));
+        self.follow_retention(&view);
+        Ok(())
+    }
+
+    /// Lists the archive, and fails if another log has written to it.
+    pub(super) async fn list(&self) -> Result<(Listing, View), Interrupt> {
+        let listing = self.archive().list().await?;
+        let view = self.view().await?;
+        if listing.folders().all(|folder| has(&view.lineage, folder.term, folder.index)) {
+            return Ok((listing, view));
+        }
+
+        // The folder may be that of a successor, of whom this member has not heard yet.
+        self.member.linearize().await?;
+        self.view().await?;
+        Err(Interrupt::Forked)
+    }
+
+    /// Lists the objects of a segment that are not known to be damaged. Fails if the segment has
+    /// entries that this log lacks, because its leader has continued in another copy.
+    pub(super) async fn list_segment(&self, segment: Folder) -> Result<Vec<LogObject>, Interrupt> {
+        let listed = self.archive().list_segment(segment).await?;
+        let view = self.view().await?;
+        if !listed.iter().all(|it| has(&view.lineage, segment.term, it.object.last)) {
+            return Err(Interrupt::Forked);
+        }
+
+        let damaged = &self.state.borrow().damaged_logs;
+        let usable = listed.into_iter().filter(|it| it.has_its_size).map(|it| it.object);
+        Ok(usable.filter(|object| !damaged.contains(object)).collect())
+    }
+
+    /// Fails if the checkpoint with which the period begins has no manifest.
+    pub(super) fn check_first_checkpoint(&self, listing: &Listing) -> Result<(), Interrupt> {
+        let Some(period) = self.period() else { return Ok(()) };
+        if listing.checkpoints.iter().any(|folder| folder.begins(&period)) {
+            return Ok(());
+        }
+
+        let revision = period.first_revision;
+        self.member.notice(Notice::Lost(format!("the checkpoint of revision {revision}")));
+        Err(Interrupt::LostPeriod)
+    }
+
+    /// Reads the description of the newest checkpoint. Returns `None` if a new one is needed.
+    async fn find_newest(&self, listing: &Listing) -> Result<Option<Newest>, Error> {
+        let Some(&folder) = listing.checkpoints.last() else { return Ok(None) };
+        if self.state.borrow().damaged_checkpoints.contains(&folder) {
+            return Ok(None);
+        }
+
+        let checkpoint = self.archive().get_checkpoint(folder).await?;
+        Ok(checkpoint.map(|checkpoint| Newest::new(folder, &checkpoint)))
+    }
+
+    /// Finds the end of the archive's log.
+    async fn find_position(&self, listing: &Listing, view: &View) -> Result<Position, Interrupt> {
+        let mut position = Position::default();
+        let checkpoint = listing.checkpoints.last().map(|folder| folder.index);
+        let promised = self.period().map(|period| period.last_index);
+
+        // The log is whole up to the promise, or else the audit finds the hole. The part after the
+        // newest checkpoint is listed as well, because its size decides the next checkpoint.
+        let start = checkpoint.into_iter().chain(promised).min().unwrap_or(0);
+        let mut coverage = Coverage::default();
+        for segment in newest_first(&listing.segments, &view.lineage) {
+            let objects = self.list_segment(segment).await?;
+            for object in &objects {
+                coverage.add(object.entries());
+                if checkpoint < Some(object.last) {
+                    position.since_checkpoint.add(*object);
+                }
+            }
+
+            if objects.iter().any(|object| object.first <= start + 1 && start <= object.last) {
+                break;
+            }
+        }
+
+        let end = if checkpoint.is_some() { coverage.end_after(start) } else { view.index() };
+        if Some(end) < promised {
+            self.member.notice(Notice::Lost(format!("the log after entry {end}")));
+            return Err(Interrupt::LostLog { after: end });
+        }
+
+        position.uploaded = self.state.borrow().lost_after.map_or(end, |after| after.min(end));
+        Ok(position)
+    }
+}
+
+/// Returns true if this log has a term, and that term's entry at `index`.
+fn has(lineage: &Lineage, term: u64, index: u64) -> bool {
+    lineage.span(term).is_some_and(|span| index <= span.last.value())
+}
+
+/// Orders segments by their creation. After a loss, a later segment has earlier entries.
+fn newest_first(segments: &[Folder], lineage: &Lineage) -> Vec<Folder> {
+    let mut segments = segments.to_vec();
+    segments.sort_by_cached_key(|segment| {
+        let term = lineage.span(segment.term).map(|span| span.term);
+        Reverse((term, segment.uptime_ms, segment.index))
+    });
+    segments
+}

@@ -1,0 +1,164 @@
+//! The deletion of expired objects.
+//!
+//! The *base* is the newest intact checkpoint that is older than the retention. No point within the
+//! retention needs an object before it. The base itself stays, so some point can always be restored.
+//!
+//! Ages are measured in *uptime*: the time for which leaders have maintained the archive. It runs
+//! only as fast as the slower of a leader's two clocks, and stands still while the cluster is down.
+
+use std::time::Duration;
+
+use quorate_proto::entry::ArchiveRecord;
+
+use super::member::{Member, Notice, View};
+use super::{Interrupt, Uploader};
+use crate::archive::Listing;
+use crate::archive::names::Folder;
+use crate::{Error, Target};
+
+/// The retention of a cluster in which no member has ever had that setting.
+pub(super) const RETENTION_DEFAULT: Duration = Duration::from_hours(7 * 24);
+
+/// The clocks in milliseconds, at the last time that was added to the uptime.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Uptime {
+    monotonic: u128,
+    wall: u128,
+}
+
+impl Uptime {
+    pub(super) fn start(member: &impl Member) -> Self {
+        Self { monotonic: member.now().as_millis(), wall: member.wall().as_millis() }
+    }
+
+    /// Returns the milliseconds that both clocks confirm since the last call.
+    fn advance(&mut self, member: &impl Member) -> u64 {
+        let previous = std::mem::replace(self, Self::start(member));
+        let monotonic = self.monotonic.saturating_sub(previous.monotonic);
+        let wall = self.wall.saturating_sub(previous.wall);
+        u64::try_from(monotonic.min(wall)).unwrap_or(0)
+    }
+}
+
+/// Returns the uptime since the creation of a folder.
+pub(super) fn age(record: &ArchiveRecord, folder: Folder) -> Duration {
+    Duration::from_millis(record.uptime_ms.saturating_sub(folder.uptime_ms))
+}
+
+impl<M: Member, T: Target> Uploader<'_, M, T> {
+    pub(super) fn advance_uptime(&self) {
+        let mut state = self.state.borrow_mut();
+        let elapsed = state.uptime.as_mut().map_or(0, |uptime| uptime.advance(self.member));
+        state.record.uptime_ms += elapsed;
+    }
+
+    pub(super) fn retention(&self) -> Duration {
+        Duration::from_secs(self.state.borrow().record.retention)
+    }
+
+    /// Adopts the longest retention of all members. If none has the setting, the last one stays, so
+    /// that a forgotten flag deletes nothing.
+    pub(super) fn follow_retention(&self, view: &View) {
+        if let Some(longest) = view.backups.retention().max(self.settings.retention) {
+            self.state.borrow_mut().record.retention = longest.as_secs();
+        }
+    }
+
+    /// Deletes the objects before the base. `finished` is the base for which that is done.
+    pub(super) async fn expire(
+        &self,
+        listing: &Listing,
+        finished: &mut Option<Folder>,
+    ) -> Result<(), Interrupt> {
+        self.maybe_forget_gap(listing);
+
+        for &base in listing.checkpoints.iter().rev().filter(|it| self.is_expired(**it)) {
+            // The parts of old checkpoints are deleted last, so they show an unfinished deletion.
+            let mut checkpoints = listing.checkpoints.iter().chain(&listing.incomplete);
+            if *finished == Some(base) || checkpoints.all(|other| base.index <= other.index) {
+                break;
+            }
+            if !self.read_back(base).await? {
+                self.on_damaged_checkpoint(base)?;
+                continue;
+            }
+
+            self.shorten_promise(base).await?;
+            self.delete_before(base).await?;
+            *finished = Some(base);
+            self.member.notice(Notice::Expired(base.revision));
+            break;
+        }
+        Ok(())
+    }
+
+    fn is_expired(&self, checkpoint: Folder) -> bool {
+        self.retention() < age(&self.state.borrow().record, checkpoint)
+    }
+
+    /// Ends the report of a gap once the period covers the whole retention.
+    fn maybe_forget_gap(&self, listing: &Listing) {
+        let Some(period) = self.period() else { return };
+        if listing.checkpoints.iter().any(|it| it.begins(&period) && self.is_expired(*it)) {
+            self.state.borrow_mut().record.has_gap = false;
+        }
+    }
+
+    /// Downloads a whole checkpoint. Returns true if all of it is authentic.
+    async fn read_back(&self, folder: Folder) -> Result<bool, Error> {
+        if self.state.borrow().damaged_checkpoints.contains(&folder) {
+            return Ok(false);
+        }
+
+        let archive = self.archive();
+        let Some(checkpoint) = archive.get_checkpoint(folder).await? else { return Ok(false) };
+        for part in 0..checkpoint.parts() {
+            if archive.get_part(folder, &checkpoint, part).await?.is_none() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Makes sure that neither this leader nor a later one promises a point before `base`.
+    async fn shorten_promise(&self, base: Folder) -> Result<(), Error> {
+        if self.period().is_some_and(|period| period.first_index < base.index) {
+            self.state.borrow_mut().begin_period_at(base);
+            self.publish();
+        }
+        self.record().await.map(drop)
+    }
+
+    async fn delete_before(&self, base: Folder) -> Result<(), Interrupt> {
+        // Reading the base may have taken long, and another copy may have joined meanwhile.
+        let (listing, _) = self.list().await?;
+        let archive = self.archive();
+        let is_earlier = |folder: &&Folder| folder.index < base.index;
+
+        // Without its manifest, no restore selects a checkpoint whose log is disappearing.
+        for &folder in listing.checkpoints.iter().filter(is_earlier) {
+            archive.delete_manifest(folder).await?;
+        }
+
+        for &segment in listing.segments.iter().filter(|it| it.index <= base.index) {
+            let is_open = self.state.borrow().log.segment.is_some_and(|it| it.folder == segment);
+            let objects = self.list_segment(segment).await?;
+
+            // A late object of a former leader may still arrive, but its successor has those entries.
+            if !is_open && objects.iter().all(|object| object.last <= base.index) {
+                archive.delete_folder(segment).await?;
+                archive.delete_manifest(segment).await?;
+            } else {
+                let expired = objects.into_iter().filter(|object| object.last <= base.index);
+                archive.delete_logs(&Vec::from_iter(expired)).await?;
+            }
+        }
+
+        for &folder in listing.checkpoints.iter().chain(&listing.incomplete).filter(is_earlier) {
+            archive.delete_folder(folder).await?;
+        }
+
+        self.state.borrow_mut().damaged_checkpoints.retain(|it| base.index <= it.index);
+        Ok(())
+    }
+}

@@ -1,0 +1,261 @@
+//! A target in a directory, which is usually a network share.
+//!
+//! **Invariants**
+//! - Only a new archive creates its folder. If the share is not mounted later, no member mistakes
+//!   its own disk for an empty target.
+//! - No symbolic link within an archive is followed. Otherwise, anyone who can write to the share
+//!   could make the retention delete the member's own files.
+
+use std::fs::{DirBuilder, File};
+use std::io::{self, ErrorKind, Read, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use quorate_backup::{Entry, Error, LISTING_MAX};
+use rustix::fs::{
+    AtFlags, Dir, FileType, Mode, OFlags, mkdirat, openat, renameat, statat, unlinkat,
+};
+use rustix::io::Errno;
+use tokio::task::spawn_blocking;
+
+#[derive(Clone, Debug)]
+pub(super) struct Directory(Arc<Path>);
+
+/// An open folder.
+struct Folder(File);
+
+impl Directory {
+    pub(super) fn new(path: PathBuf) -> Self {
+        Self(path.into())
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.0
+    }
+
+    /// Runs one of the other methods on a thread, because a share can block for any time.
+    pub(super) async fn run<T: Send + 'static>(
+        &self,
+        path: &str,
+        work: impl FnOnce(&Self, &str) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, Error> {
+        let directory = self.clone();
+        let relative = path.to_owned();
+        let result = spawn_blocking(move || work(&directory, &relative)).await;
+
+        let shown = PathBuf::from_iter(&self.0.join(path));
+        let failed = |error| Error::new(format!("{}: {error}", shown.display()));
+        result.map_err(io::Error::from).flatten().map_err(failed)
+    }
+
+    /// Creates an archive. Of the URL, it creates at most the last folder.
+    pub(super) fn create(&self, archive: &str) -> io::Result<()> {
+        for path in [self.0.to_path_buf(), self.0.join(archive)] {
+            let parent = path.parent().unwrap_or(&path);
+            match DirBuilder::new().mode(0o700).create(&path) {
+                Ok(()) => File::open(parent)?.sync_all()?,
+                Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
+                Err(error) if error.kind() == ErrorKind::NotFound => {
+                    let text = "is missing; mount the share, or create that directory";
+                    return Err(io::Error::other(format!("{} {text}", parent.display())));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn list(&self, folder: &str) -> io::Result<Vec<Entry>> {
+        let Some(Folder(folder)) = self.open(folder)? else { return Ok(Vec::new()) };
+
+        let mut entries = Vec::new();
+        for (count, entry) in Dir::read_from(&folder)?.enumerate() {
+            if LISTING_MAX < count {
+                let text = "entries; remove the files that are no part of the backup";
+                return Err(io::Error::other(format!("it has over {LISTING_MAX} {text}")));
+            }
+
+            let entry = entry?;
+            let Ok(name) = entry.file_name().to_str() else { continue };
+            if matches!(name, "." | "..") {
+                continue;
+            }
+
+            // The retention may delete a file during the listing.
+            let Some(status) = found(statat(&folder, name, AtFlags::SYMLINK_NOFOLLOW))? else {
+                continue;
+            };
+            let is_folder = FileType::from_raw_mode(status.st_mode).is_dir();
+            let bytes = (!is_folder).then_some(status.st_size.unsigned_abs());
+            entries.push(Entry { name: name.to_owned(), bytes });
+        }
+        Ok(entries)
+    }
+
+    pub(super) fn get(&self, path: &str, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
+        let (parent, name) = split(path);
+        let Some(Folder(folder)) = self.open(parent)? else { return Ok(None) };
+
+        // Without `NONBLOCK`, opening a named pipe would wait for its writer.
+        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let Some(file) = found(openat(&folder, name, flags, Mode::empty()))? else {
+            return Ok(None);
+        };
+        let file = File::from(file);
+        let metadata = file.metadata()?;
+        if !metadata.is_file() || bytes_max < metadata.len() {
+            return Ok(None);
+        }
+
+        let mut content = Vec::with_capacity(usize::try_from(metadata.len()).unwrap_or(0));
+        file.take(metadata.len()).read_to_end(&mut content)?;
+        Ok(Some(content))
+    }
+
+    pub(super) fn put(&self, path: &str, content: &[u8]) -> io::Result<()> {
+        let (parent, name) = split(path);
+        let Folder(folder) = match self.open(parent)? {
+            Some(folder) => folder,
+            None => self.create_folder(parent)?,
+        };
+
+        let temporary = format!(".{:016x}.partial", quorate_node::new_directory_id());
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+        let mut file = File::from(openat(&folder, &temporary, flags, Mode::RUSR | Mode::WUSR)?);
+
+        let mut write = || {
+            file.write_all(content)?;
+            file.sync_all()?;
+            renameat(&folder, &temporary, &folder, name)?;
+            folder.sync_all()
+        };
+        write().inspect_err(|_| _ = unlinkat(&folder, &temporary, AtFlags::empty()))
+    }
+
+    pub(super) fn delete(&self, path: &str) -> io::Result<()> {
+        let (parent, name) = split(path);
+        let Some(Folder(folder)) = self.open(parent)? else { return Ok(()) };
+        let Some(status) = found(statat(&folder, name, AtFlags::SYMLINK_NOFOLLOW))? else {
+            return Ok(());
+        };
+
+        let is_folder = FileType::from_raw_mode(status.st_mode).is_dir();
+        let flags = if is_folder { AtFlags::REMOVEDIR } else { AtFlags::empty() };
+        match unlinkat(&folder, name, flags) {
+            Err(Errno::NOTEMPTY) => Ok(()),
+            result => found(result).map(drop),
+        }
+    }
+
+    /// Opens the target, an archive, or a folder in it. Only the last kind may be missing.
+    fn open(&self, path: &str) -> io::Result<Option<Folder>> {
+        let (archive, inner) = path.split_once('/').unwrap_or((path, ""));
+        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+
+        let outer = match rustix::fs::open(self.0.join(archive), flags, Mode::empty()) {
+            Err(Errno::NOENT) if archive.is_empty() => {
+                return Err(io::Error::other("it does not exist; check the path, and the mount"));
+            }
+            Err(Errno::NOENT) => {
+                return Err(io::Error::other(format!(
+                    "the archive is missing. Mount the share that has it. If it is lost, the \
+                     leader fills it again after 'mkdir -p {}'",
+                    self.0.join(archive).display()
+                )));
+            }
+            result => result?,
+        };
+        if inner.is_empty() {
+            return Ok(Some(Folder(outer.into())));
+        }
+
+        let folder = found(openat(&outer, inner, flags | OFlags::NOFOLLOW, Mode::empty()))?;
+        Ok(folder.map(|folder| Folder(folder.into())))
+    }
+
+    fn create_folder(&self, path: &str) -> io::Result<Folder> {
+        let (archive, name) = split(path);
+        if let Some(Folder(archive)) = self.open(archive)? {
+            match mkdirat(&archive, name, Mode::RWXU) {
+                Ok(()) | Err(Errno::EXIST) => archive.sync_all()?,
+                Err(error) => return Err(error.into()),
+            }
+        }
+
+        let replaced = || io::Error::other("a file or a link has replaced its folder; remove that");
+        self.open(path)?.ok_or_else(replaced)
+    }
+}
+
+fn split(path: &str) -> (&str, &str) {
+    path.rsplit_once('/').unwrap_or(("", path))
+}
+
+/// Turns a missing file, a link, or a file in the place of a folder into `None`.
+fn found<T>(result: rustix::io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(Errno::NOENT | Errno::LOOP | Errno::NOTDIR) => Ok(None),
+        result => Ok(Some(result?)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    fn with_archive(root: &tempfile::TempDir) -> Directory {
+        let directory = Directory::new(root.path().join("target"));
+        directory.create("archive").unwrap();
+        directory
+    }
+
+    #[test]
+    fn an_object_is_stored_listed_bounded_and_deleted() {
+        let root = tempfile::tempdir().unwrap();
+        let directory = with_archive(&root);
+        directory.put("archive/folder/object", b"12345").unwrap();
+
+        let entry = |name: &str, bytes| [Entry { name: name.to_owned(), bytes }];
+        assert_eq!(directory.list("archive").unwrap(), entry("folder", None));
+        assert_eq!(directory.list("archive/folder").unwrap(), entry("object", Some(5)));
+        assert_eq!(directory.get("archive/folder/object", 5).unwrap().unwrap(), b"12345");
+        assert_eq!(directory.get("archive/folder/object", 4).unwrap(), None);
+
+        for path in ["archive/folder", "archive/folder/object", "archive/folder", "archive/x/y"] {
+            directory.delete(path).unwrap();
+        }
+        assert_eq!(directory.list("archive").unwrap(), []);
+    }
+
+    #[test]
+    fn an_unmounted_share_receives_nothing() {
+        let root = tempfile::tempdir().unwrap();
+        let error = Directory::new(root.path().join("share/target")).create("archive").unwrap_err();
+        assert!(error.to_string().contains("mount the share"), "{error}");
+
+        let error = Directory::new(root.path().into()).put("archive/a/b", b"").unwrap_err();
+        assert!(error.to_string().contains("Mount the share"), "{error}");
+        assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn a_link_exposes_no_file_of_the_member() {
+        let root = tempfile::tempdir().unwrap();
+        let directory = with_archive(&root);
+        let own = root.path().join("own");
+        fs::write(&own, "data").unwrap();
+        symlink(root.path(), directory.path().join("archive/folder")).unwrap();
+        symlink(&own, directory.path().join("archive/object")).unwrap();
+
+        assert_eq!(directory.list("archive/folder").unwrap(), []);
+        assert_eq!(directory.get("archive/object", 9).unwrap(), None);
+        directory.put("archive/folder/own", b"").unwrap_err();
+        directory.put("archive/object", b"").unwrap();
+        directory.delete("archive/folder/own").unwrap();
+        assert_eq!(fs::read(own).unwrap(), b"data");
+    }
+}

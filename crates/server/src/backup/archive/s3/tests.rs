@@ -1,0 +1,196 @@
+//! Tests against a server whose answers each test chooses.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::sync::{Arc, Mutex};
+use std::{fs, thread};
+
+use super::*;
+
+/// The head of a request, in lower case.
+type Head = String;
+
+struct Server {
+    port: u16,
+    requests: Arc<Mutex<Vec<Head>>>,
+}
+
+impl Server {
+    fn start(answer: impl Fn(&Head, &mut TcpStream) + Send + 'static) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let requests = Arc::<Mutex<Vec<Head>>>::default();
+
+        let recorded = requests.clone();
+        thread::spawn(move || {
+            for mut stream in listener.incoming().flatten() {
+                let head = read_request(&stream);
+                recorded.lock().unwrap().push(head.clone());
+                answer(&head, &mut stream);
+            }
+        });
+        Self { port, requests }
+    }
+
+    fn bucket(&self, variables: &[(&str, &str)]) -> Bucket {
+        let endpoint = format!("http://user:URL-PASSWORD@127.0.0.1:{}", self.port);
+        bucket(&[&[("AWS_ENDPOINT_URL", endpoint.as_str())], variables].concat()).unwrap()
+    }
+
+    fn take_requests(&self) -> Vec<Head> {
+        std::mem::take(&mut self.requests.lock().unwrap())
+    }
+}
+
+const KEYS: [(&str, &str); 3] = [
+    ("AWS_ACCESS_KEY_ID", "KEY-ID"),
+    ("AWS_SECRET_ACCESS_KEY", "SECRET-KEY"),
+    ("AWS_SESSION_TOKEN", "SESSION-TOKEN"),
+];
+
+fn bucket(variables: &[(&str, &str)]) -> Result<Bucket, Error> {
+    let owned = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+    Bucket::new("bucket/root", owned.collect())
+}
+
+fn read_request(stream: &TcpStream) -> Head {
+    let mut reader = BufReader::new(stream);
+    let mut head = String::new();
+    while reader.read_line(&mut head).is_ok_and(|bytes| 2 < bytes) {}
+
+    let head = head.to_lowercase();
+    let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+    reader.take(length.unwrap_or(0)).read_to_end(&mut Vec::new()).unwrap();
+    head
+}
+
+fn respond(stream: &mut TcpStream, status: u16, body: &str) {
+    let headers = format!("connection: close\r\netag: \"1\"\r\ncontent-length: {}", body.len());
+    write!(stream, "HTTP/1.1 {status} X\r\n{headers}\r\n\r\n{body}").ok();
+}
+
+#[test]
+fn a_malformed_variable_is_refused_by_its_name() {
+    let endpoints = ["s3.test", "127.0.0.1:9000", "", "\"http://s3\"", "http://s3 ", "http://s3?a"];
+    let others = [
+        ("AWS_ACCESS_KEY_ID", "SECRET\n"),
+        ("AWS_SESSION_TOKEN", "SECRET é"),
+        ("AWS_REGION", "eu/west"),
+        ("AWS_METADATA_ENDPOINT", "169.254.169.254"),
+        ("AWS_UNSIGNED_PAYLOAD", "perhaps"),
+        ("AWS_CA_BUNDLE", "missing.pem"),
+        ("AWS_SECRET_ACCESS_KEY", ""),
+    ];
+
+    for variable in endpoints.map(|url| ("AWS_ENDPOINT_URL", url)).into_iter().chain(others) {
+        let error = bucket(&[&KEYS[..], &[variable]].concat()).unwrap_err().to_string();
+        assert!(error.contains(variable.0) && !error.contains(" SECRET"), "{variable:?}: {error}");
+    }
+}
+
+#[tokio::test]
+async fn an_error_has_the_code_of_the_answer_but_no_secret() {
+    let server = Server::start(|head, stream| {
+        let echo = head.to_uppercase();
+        respond(
+            stream,
+            403,
+            &format!("<Error><Code>AccessDenied</Code><Echo>{echo}</Echo></Error>"),
+        );
+    });
+    let bucket = server.bucket(&KEYS);
+
+    let error = bucket.list("archive").await.unwrap_err();
+    let shown = format!("{error} {bucket:?}");
+    assert!(shown.contains("AccessDenied"), "{shown}");
+    for secret in ["KEY-ID", "SECRET-KEY", "SESSION-TOKEN", "URL-PASSWORD"] {
+        assert!(!shown.contains(secret), "{shown}");
+    }
+}
+
+#[tokio::test]
+async fn a_checksum_is_sent_exactly_if_the_server_wants_one() {
+    let wants_checksum = Arc::new(AtomicBool::new(false));
+    let wants = wants_checksum.clone();
+    let server = Server::start(move |head, stream| {
+        let is_right = head.contains("x-amz-checksum-sha256:") == wants.load(Ordering::Relaxed);
+        respond(stream, if is_right { 200 } else { 400 }, "");
+    });
+    let bucket = server.bucket(&KEYS);
+
+    // The operator enables Object Lock while the member runs.
+    for has_object_lock in [false, true] {
+        wants_checksum.store(has_object_lock, Ordering::Relaxed);
+        bucket.put("a", "1".into()).await.unwrap();
+        bucket.put("b", "2".into()).await.unwrap();
+        assert_eq!(server.take_requests().len(), 3);
+    }
+}
+
+#[tokio::test]
+async fn objects_are_deleted_one_by_one() {
+    let server = Server::start(|_, stream| respond(stream, 204, ""));
+    server.bucket(&KEYS).delete("archive/object").await.unwrap();
+    assert!(server.take_requests()[0].starts_with("delete /bucket/root/archive/object "));
+}
+
+#[tokio::test]
+async fn each_request_uses_the_current_credentials_file() {
+    let server = Server::start(|_, stream| respond(stream, 204, ""));
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("credentials");
+    let bucket = server
+        .bucket(&[("AWS_SHARED_CREDENTIALS_FILE", file.to_str().unwrap()), ("AWS_PROFILE", "q")]);
+
+    let error = bucket.delete("a").await.unwrap_err().to_string();
+    assert!(error.contains("the credentials file"), "{error}");
+
+    for id in ["first", "second"] {
+        let profile = format!("[q]\naws_access_key_id = {id}\naws_secret_access_key = a/b+c#=\n");
+        fs::write(&file, format!("[default]\naws_access_key_id = other\n{profile}")).unwrap();
+        bucket.delete("a").await.unwrap();
+        assert!(server.take_requests()[0].contains(&format!("credential={id}/")));
+    }
+}
+
+#[tokio::test]
+async fn an_object_is_read_only_up_to_its_expected_size() {
+    const BYTES: usize = 5 << 20;
+    let server = Server::start(|_, stream| respond(stream, 200, &"x".repeat(BYTES)));
+    let bucket = server.bucket(&KEYS);
+
+    assert_eq!(bucket.get("a", BYTES as u64).await.unwrap().unwrap().len(), BYTES);
+    assert_eq!(bucket.get("a", BYTES as u64 - 1).await.unwrap(), None);
+}
+
+#[tokio::test]
+async fn an_endless_answer_ends_with_an_error() {
+    for status in [200, 403] {
+        let server = Server::start(move |_, stream| {
+            write!(stream, "HTTP/1.1 {status} X\r\n\r\n").unwrap();
+            while stream.write_all(&[b' '; 1 << 16]).is_ok() {}
+        });
+        server.bucket(&KEYS).list("archive").await.unwrap_err();
+    }
+}
+
+#[tokio::test]
+async fn a_listing_follows_its_pages_and_ignores_other_folders() {
+    let server = Server::start(|head, stream| {
+        let object = |key| {
+            let time = "<LastModified>2027-01-01T00:00:00Z</LastModified>";
+            format!("<Contents><Key>{key}</Key><Size>7</Size>{time}</Contents>")
+        };
+        let page = if head.contains("continuation-token=next") {
+            "<CommonPrefixes><Prefix>root/a/folder/</Prefix></CommonPrefixes>".to_owned()
+        } else {
+            let objects = ["root/a/", "root/a/object", "elsewhere"].map(object).concat();
+            objects + "<NextContinuationToken>next</NextContinuationToken>"
+        };
+        respond(stream, 200, &format!("<ListBucketResult>{page}</ListBucketResult>"));
+    });
+
+    let entry = |name: &str, bytes| Entry { name: name.to_owned(), bytes };
+    let listed = server.bucket(&KEYS).list("a").await.unwrap();
+    assert_eq!(listed, [entry("object", Some(7)), entry("folder", None)]);
+}

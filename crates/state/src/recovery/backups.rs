@@ -1,0 +1,135 @@
+//! The cluster's knowledge of its continuous backup (`docs/internals/archive.md`).
+//!
+//! No result of an operation depends on it, and the digest omits it. A leader can therefore record
+//! its progress, and still see from the digest that the data is unchanged.
+
+use std::time::Duration;
+
+use prost::Message;
+use quorate_proto::entry::{self as proto, ArchiveRecord, BackupProgress, BackupSettings};
+use quorate_raft::Term;
+
+/// The maximum number of targets whose archives are remembered. During a change of the URL or the
+/// key, the leaders alternate between two.
+const ARCHIVES_MAX: usize = 4;
+
+/// The members' settings, and the archive in each target.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Backups(proto::Backups);
+
+impl Backups {
+    /// Returns the settings of each member that has announced a backup.
+    #[must_use]
+    pub fn settings(&self) -> &[BackupSettings] {
+        &self.0.settings
+    }
+
+    /// Returns the longest retention that a member has set.
+    #[must_use]
+    pub fn retention(&self) -> Option<Duration> {
+        let seconds = self.settings().iter().filter_map(|settings| settings.retention);
+        seconds.max().map(Duration::from_secs)
+    }
+
+    /// Returns the archive in a target.
+    #[must_use]
+    pub fn archive(&self, target: u64) -> Option<ArchiveRecord> {
+        self.0.archives.iter().find(|archive| archive.target == target).copied()
+    }
+
+    /// Returns the archive that a leader has recorded last.
+    #[must_use]
+    pub fn latest(&self) -> Option<ArchiveRecord> {
+        self.0.archives.last().copied()
+    }
+
+    pub(crate) fn set_settings(&mut self, new: BackupSettings) {
+        let proto::Backups { settings, archives } = &mut self.0;
+        settings.retain(|old| old.member != new.member && new.members.contains(&old.member));
+
+        if new.target.is_some() {
+            settings.push(BackupSettings { members: Vec::new(), ..new });
+        } else if settings.is_empty() {
+            // The operator may now delete the archives, so a later backup begins a new one.
+            archives.clear();
+        }
+    }
+
+    /// Records the progress in an entry of `term`.
+    pub(crate) fn set_progress(&mut self, term: Term, progress: &BackupProgress) {
+        // A former leader's knowledge is outdated.
+        if progress.term != term.value() {
+            return;
+        }
+
+        let proto::Backups { settings, archives } = &mut self.0;
+        settings.retain(|old| progress.members.contains(&old.member));
+
+        archives.retain(|old| old.target != progress.archive.target);
+        if ARCHIVES_MAX <= archives.len() {
+            archives.remove(0);
+        }
+        archives.push(progress.archive);
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        self.0.encode_to_vec()
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, prost::DecodeError> {
+        proto::Backups::decode(bytes).map(Self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn settings(member: u64, retention: Option<u64>) -> BackupSettings {
+        BackupSettings { member, target: Some(7), retention, members: vec![1, 2, 3] }
+    }
+
+    fn progress(term: u64, members: &[u64]) -> BackupProgress {
+        let archive = ArchiveRecord { target: 7, id: term, ..ArchiveRecord::default() };
+        BackupProgress { term, archive, members: members.to_vec() }
+    }
+
+    #[test]
+    fn the_longest_retention_of_the_current_members_counts() {
+        let mut backups = Backups::default();
+        for (member, retention) in [(1, Some(90)), (2, Some(5)), (3, None)] {
+            backups.set_settings(settings(member, retention));
+        }
+        assert_eq!(backups.retention(), Some(Duration::from_secs(90)));
+
+        backups.set_progress(Term::new(1), &progress(1, &[2, 3]));
+        assert_eq!(backups.retention(), Some(Duration::from_secs(5)));
+        assert_eq!(Backups::decode(&backups.encode()), Ok(backups));
+    }
+
+    #[test]
+    fn a_former_leader_records_nothing() {
+        let mut backups = Backups::default();
+        backups.set_progress(Term::new(2), &progress(2, &[]));
+        backups.set_progress(Term::new(2), &progress(1, &[]));
+        assert_eq!(backups.archive(7).map(|archive| archive.id), Some(2));
+    }
+
+    #[test]
+    fn the_archive_is_forgotten_once_the_last_member_turns_the_backup_off() {
+        let mut backups = Backups::default();
+        backups.set_settings(settings(1, None));
+        backups.set_settings(settings(2, None));
+        backups.set_progress(Term::new(1), &progress(1, &[1, 2]));
+
+        for member in [1, 2] {
+            assert!(backups.latest().is_some());
+            backups.set_settings(BackupSettings { target: None, ..settings(member, None) });
+        }
+        assert!(backups.is_empty());
+    }
+}

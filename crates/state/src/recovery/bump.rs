@@ -1,0 +1,77 @@
+//! The revision with which a restored cluster begins.
+//!
+//! Clients have seen revisions and delivery numbers that the backup lacks, also those of earlier
+//! restores. No file knows these numbers, but the clock bounds them: a restored cluster begins at
+//! the number of microseconds since 2025, and no cluster writes a million times a second.
+//!
+//! The first leader's log decides that number, so hosts may restore the backup at different times.
+
+use std::time::Duration;
+
+use quorate_proto::entry::BumpRevision;
+use quorate_queue::Topics;
+use quorate_replica::Release;
+use quorate_store::Store;
+
+/// The first release whose restored clusters choose their revision when they start.
+pub const RELEASE_WITH_BUMP: Release = Release { major: 0, minor: 3 };
+
+/// The amount that is added if the clock gives no higher number. It is meant to exceed the number
+/// of writes that the old cluster accepted after the backup.
+pub const REVISION_BUMP: i64 = 1_000_000_000;
+
+/// The start of 2025, since 1970.
+const ORIGIN: Duration = Duration::from_secs(1_735_689_600);
+
+/// The highest floor, which the clock reaches in 2167. JavaScript is exact up to twice as much.
+const FLOOR_MAX: i64 = 1 << 52;
+
+/// Returns the bump for a cluster that starts at a time since 1970, if that time is known.
+#[must_use]
+pub fn bump_at(time: Option<Duration>) -> BumpRevision {
+    let elapsed = time.unwrap_or_default().saturating_sub(ORIGIN);
+    let floor = i64::try_from(elapsed.as_micros()).ok().filter(|floor| *floor <= FLOOR_MAX);
+    BumpRevision { floor: floor.unwrap_or(0) }
+}
+
+pub(crate) fn apply_bump(bump: BumpRevision, store: &mut Store, topics: &mut Topics) {
+    let floor = bump.floor.clamp(0, FLOOR_MAX);
+    let distance = |current: i64| if current < floor { floor - current } else { REVISION_BUMP };
+
+    // Only an explicit bump of an earlier restore can have left no room, and it was large enough.
+    store.advance(distance(store.status().revision)).ok();
+    topics.skip_deliveries(distance(topics.last_delivery().cast_signed()).cast_unsigned());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn bumped(revision: i64, time: Option<Duration>) -> i64 {
+        let mut store = Store::new();
+        store.advance(revision - 1).unwrap();
+        let mut topics = Topics::new();
+        topics.skip_deliveries(revision.cast_unsigned());
+
+        apply_bump(bump_at(time), &mut store, &mut topics);
+        assert_eq!(topics.last_delivery().cast_signed(), store.status().revision);
+        store.status().revision
+    }
+
+    #[test]
+    fn a_later_restore_of_an_earlier_point_has_higher_numbers() {
+        let at =
+            |seconds| Some(ORIGIN + Duration::from_hours(20_000) + Duration::from_secs(seconds));
+        let first = bumped(900, at(0));
+        let of_restored_cluster = bumped(first + 5000, at(1));
+        let of_earlier_point = bumped(7, at(2));
+        assert!(first + 5000 < of_restored_cluster && of_restored_cluster < of_earlier_point);
+    }
+
+    #[test]
+    fn an_unknown_or_absurd_time_still_raises_the_numbers() {
+        for time in [None, Some(Duration::ZERO), Some(Duration::MAX), Some(5 * ORIGIN)] {
+            assert_eq!(bumped(900, time), 900 + REVISION_BUMP, "{time:?}");
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! One wrong clock must neither select a wrong state nor make the backup expire.
+
+use std::time::UNIX_EPOCH;
+
+use quorate_cluster::wait_for;
+use quorate_server::backup::archive::format_time;
+
+use super::site::Site;
+use crate::disaster::runtime;
+
+/// Waits for the start of a second that no earlier write has, even by a clock that still agrees.
+fn next_second() -> String {
+    let now = || UNIX_EPOCH.elapsed().unwrap().as_secs();
+    let second = now() + 2;
+    runtime().block_on(wait_for("the second", async || (second < now()).then_some(())));
+    format_time(second)
+}
+
+fn wait_for_offset(site: &Site, seconds: i64) {
+    site.wait_for("the comparison of the clocks", |status| {
+        status["clock_offset_ms"].as_i64().is_some_and(|it| (it - seconds * 1000).abs() < 2000)
+    });
+}
+
+#[test]
+#[ignore = "needs libfaketime"]
+fn writes_through_a_member_with_a_wrong_clock_have_the_time_of_the_majority() {
+    let mut site = Site::new(3, "");
+    site.set_clock(2, 7200);
+    let mut site = site.started();
+    wait_for_offset(&site, 7200);
+    site.expect("doctor", 3, "The clock of n3 is 7200 s ahead");
+
+    assert_eq!(site.run_at(2, "put early v").code, Some(0));
+    site.put(1, "good");
+    site.set_clock(2, -30);
+    wait_for_offset(&site, -30);
+    let good = next_second();
+    assert_eq!(site.run_at(2, "put k mistake").code, Some(0));
+
+    site.expect(&format!("get k --at {good}"), 0, "good");
+    site.wait_for("the upload", |status| status["backup"]["revision"] == 4);
+    site.expect_restorable(&format!("--at {good}"), 3);
+}
+
+#[test]
+#[ignore = "needs libfaketime"]
+fn after_a_jump_on_a_single_member_a_time_names_its_candidates() {
+    let mut site = Site::new(1, "");
+    site.set_clock(0, 0);
+    let mut site = site.started();
+    site.put(1, "good");
+    let good = next_second();
+
+    site.set_clock(0, -300);
+    site.wait_for_log("the clock has jumped");
+    site.put(1, "mistake");
+    site.set_clock(0, 0);
+    site.cluster.members[0].process().stderr.wait_for_times("the clock has jumped", 2);
+    site.put(1, "later");
+    site.wait_for_upload();
+
+    site.expect(&format!("revert k --to {good} --yes"), 1, "between revision 2 and revision 3");
+    site.expect("get k", 0, "later");
+    let restore = format!("snapshot restore --from @/backups --at {good} --data-dir @/new");
+    site.expect(&restore, 1, "is ambiguous");
+    assert!(!site.path("new").exists());
+}
+
+#[test]
+#[ignore = "needs libfaketime"]
+fn a_single_member_that_starts_with_a_wrong_clock_is_contradicted_by_the_command() {
+    let mut site = Site::new(1, "");
+    site.set_clock(0, -300);
+    let site = site.started();
+    site.put(1, "good");
+    let good = next_second();
+    site.put(1, "mistake");
+
+    site.expect(&format!("revert k --to {good} --yes"), 1, "this host's clock and the cluster's");
+    site.expect("get k", 0, "mistake");
+}
+
+#[test]
+#[ignore = "needs libfaketime"]
+fn a_clock_beyond_the_retention_deletes_nothing() {
+    let flags = "--backup-url @/backups --backup-retention";
+    let mut site = Site::start("--backup-retention 1h");
+    site.put(2, "v");
+    site.wait_for_upload();
+
+    // A second checkpoint follows after a quarter of the retention. It could replace the first one.
+    site.restart(0, &format!("{flags} 16s"));
+    site.wait_for_log("uploaded a checkpoint");
+
+    site.set_clock(0, 30 * 86_400);
+    site.restart(0, &format!("{flags} 1h"));
+    site.put(1, "v");
+    site.wait_for_upload();
+    site.cluster.members[0].stop();
+    site.expect_restorable("--at 2", 2);
+}

@@ -1,0 +1,239 @@
+//! A continuous backup in a directory. `serial/lost_disks/backup.rs` uses S3, and the simulator
+//! combines the faults.
+
+mod clocks;
+mod site;
+mod target;
+
+use std::fs;
+
+use quorate_cluster::{Cluster, wait_for};
+use serde_json::Value;
+
+use self::site::{Site, copy_directory};
+use super::runtime;
+
+#[test]
+fn a_deletion_is_undone_from_the_archive_and_a_restored_cluster_keeps_its_source() {
+    let mut site = Site::start("--backup-key-file @/key");
+    for line in ["put a/1 one", "put a/2 two", "topic create t", "del --prefix a/", "compact 4"] {
+        site.expect(line, 0, "");
+    }
+    site.wait_for_upload();
+    site.expect("doctor --skip disk,quorum", 0, "The leader uploads each change.");
+
+    let revert = "revert --prefix a/ --from @/backups";
+    site.expect(&format!("{revert} --to 3 --yes"), 1, "is encrypted");
+    site.expect(&format!("{revert} --key-file @/key"), 0, "add --to");
+    site.expect(&format!("{revert} --to 3 --key-file @/key --yes"), 0, "Reverted 2 keys");
+
+    // A clean stop uploads the last writes.
+    site.expect("send t last", 0, "");
+    site.cluster.members[0].stop();
+    site.expect("snapshot verify @/backups --key-file @/key", 0, "Restorable from revision 1 ");
+    let source = site.archives().remove(0);
+    let before = quorate_cluster::directory::content(&source);
+
+    assert!(site.restore(0, "--from @/backups --key-file @/key").contains("that of revision 5 "));
+    site.cluster.start_all();
+    site.expect("get a/2", 0, "two");
+    site.expect("take t", 0, "last");
+    let status = site.wait_for_upload();
+    assert!(quorate_cluster::directory::content(&source) == before);
+
+    // The cron job continues with the new archive, but a restore must be told which one.
+    let archive = format!("Archive {}", status["backup"]["archive"].as_str().unwrap());
+    site.expect("snapshot verify @/backups --key-file @/key --max-age 1h", 0, &archive);
+    site.expect(&format!("{revert} --key-file @/key"), 1, source.to_str().unwrap());
+}
+
+#[test]
+fn revisions_and_delivery_numbers_rise_across_restores_of_any_points() {
+    let mut site = Site::new(3, "").started();
+    for line in ["topic create t", "send t one", "put k good", "put k bad"] {
+        site.expect(line, 0, "");
+    }
+    let archive = site.wait_for("the last write", |it| {
+        it["backup"]["revision"] == 3 && it["backup"]["is_uploader"] == true
+    });
+    let archive = archive["backup"]["archive"].as_str().unwrap();
+
+    let mut highest = [3, 0];
+    for point in [3, 2] {
+        site.cluster.members.iter_mut().for_each(|member| member.kill());
+        for member in 0..3 {
+            site.restore(member, &format!("--from {archive} --at {point}"));
+        }
+        site.cluster.start_all();
+
+        let json = |line| serde_json::from_str::<Value>(&site.expect(line, 0, "")).unwrap();
+        let revision = json("get k -w json")["header"]["revision"].as_i64().unwrap();
+        let delivery = json("take t --ack-within 1h -w json")["messages"][0]["delivery"].as_i64();
+        for (highest, number) in highest.iter_mut().zip([revision, delivery.unwrap()]) {
+            assert!(*highest < number && number < 1 << 53, "{number} follows {highest}");
+            *highest = number + 1000;
+        }
+    }
+}
+
+#[test]
+fn the_longest_retention_counts_and_outlives_a_forgotten_flag() {
+    let mut site = Site::new(3, "--backup-retention 1s");
+    site.set_flags(1, "--backup-url @/backups --backup-retention 90d");
+    let mut site = site.started();
+    let days = |status: &Value| status["backup"]["retention_ms"].as_u64().unwrap_or(0) / 86_400_000;
+    site.wait_for("the retention", |status| days(status) == 90);
+
+    for member in [0, 2, 1] {
+        site.restart(member, "--backup-url @/backups");
+    }
+    site.put(1, "v");
+    assert_eq!(days(&site.wait_for_upload()), 90);
+}
+
+#[test]
+fn a_leader_without_the_setting_is_a_failure_until_the_backup_is_turned_off() {
+    let mut site = Site::start("");
+    site.restart(0, "");
+    site.expect("doctor", 1, "uploads nothing as the leader");
+    assert!(site.status(0).unwrap()["problems"].to_string().contains("The backup is failing"));
+
+    site.restart(0, "--backup-url none");
+    site.wait_for("the end of the backup", |status| status["backup"].is_null());
+    site.restart(0, "");
+    site.expect("doctor --skip disk,quorum", 0, "There is no --backup-url");
+}
+
+#[test]
+fn a_replaced_key_file_is_a_failure_until_a_restart_begins_a_new_archive() {
+    let flags = "--backup-key-file @/key";
+    let mut site = Site::start(flags);
+    fs::write(site.path("key"), "another key ".repeat(4)).unwrap();
+    site.wait_for_problem("key_replaced");
+    site.expect("doctor", 1, "no longer has the archive's key");
+
+    site.restart(0, &format!("--backup-url @/backups {flags}"));
+    site.put(1, "v");
+    site.wait_for_upload();
+    site.expect("snapshot verify @/backups --key-file @/key --max-age 1h", 0, "has another key");
+    site.expect_restorable("--key-file @/key", 2);
+}
+
+#[test]
+fn an_older_copy_of_the_directory_begins_a_new_archive() {
+    let mut site = Site::returned_to_copy(8);
+    let original = site.archives().remove(0);
+    let before = quorate_cluster::directory::content(&original);
+
+    // The second start is ahead of both archives, and must continue the new one.
+    for _ in 0..2 {
+        site.cluster.start_all();
+        site.wait_for_upload();
+        site.put(6, "new");
+        site.wait_for_upload();
+        site.cluster.members[0].stop();
+    }
+
+    assert!(quorate_cluster::directory::content(&original) == before);
+    assert_eq!(site.archives().len(), 2);
+    site.expect(&format!("snapshot verify {}", original.display()), 0, "to revision 9 ");
+    site.expect("snapshot verify @/backups", 0, "to revision 13 ");
+}
+
+#[test]
+fn a_restore_asks_which_of_two_branches_it_should_follow() {
+    let mut site = Site::start("");
+    let directory = site.cluster.members[0].data_dir.clone();
+    site.cluster.members[0].stop();
+    copy_directory(&directory, &site.path("copy"));
+    copy_directory(&site.path("backups"), &site.path("earlier"));
+
+    site.cluster.start_all();
+    site.put(3, "one");
+    site.cluster.members[0].stop();
+    fs::rename(site.path("backups"), site.path("later")).unwrap();
+
+    // The copy continues the same archive in another place, and then both places are merged.
+    fs::remove_dir_all(&directory).unwrap();
+    fs::rename(site.path("copy"), &directory).unwrap();
+    fs::rename(site.path("earlier"), site.path("backups")).unwrap();
+    site.cluster.start_all();
+    site.put(1, "other");
+    site.cluster.members[0].stop();
+    copy_directory(&site.path("later/."), &site.path("backups"));
+
+    let error = site.expect("snapshot restore --from @/backups --data-dir @/new", 1, "branches");
+    for revision in [2, 4] {
+        let (before, _) = error.split_once(&format!(" (to revision {revision} ")).unwrap();
+        let branch = before.rsplit(' ').next().unwrap();
+        let output = site.restore(0, &format!("--from {branch}"));
+        assert!(output.contains(&format!("that of revision {revision} ")), "{output}");
+    }
+}
+
+#[test]
+fn the_backup_of_an_idle_cluster_begins_once_its_upgrade_is_finalized() {
+    let mut site = Site::new(1, "");
+    site.restore(0, concat!(env!("CARGO_MANIFEST_DIR"), "/../../crates/server/tests/releases/0.2"));
+    site.cluster.start_all();
+    site.wait_for_log("run 'quorate upgrade finalize'");
+
+    site.restart(0, "--backup-url @/backups --upgrade-delay=0");
+    site.wait_for_log("uploaded a checkpoint");
+    site.expect("snapshot verify @/backups", 0, "Restorable");
+}
+
+#[test]
+fn the_retention_deletes_old_objects() {
+    let site = Site::start("--backup-retention 1s");
+    runtime().block_on(wait_for("the expiry", async || {
+        site.expect("put a 1", 0, "OK");
+        let outcome = site.run("revert a --to 1 --from @/backups --dry-run");
+        outcome.stderr.contains("no checkpoint precedes that point").then_some(())
+    }));
+}
+
+#[test]
+fn a_revert_refuses_a_point_before_the_first_write() {
+    let site = Site::start("");
+    copy_directory(&site.path("backups"), &site.path("empty"));
+    site.put(1, "v");
+    site.expect("revert k --from @/empty --yes", 1, "precedes the first write");
+    site.expect("revert k --from @/empty --to 1 --yes", 0, "Reverted 1 key");
+}
+
+#[test]
+fn each_kind_of_backup_names_its_commands() {
+    let site = Site::start("");
+    site.expect("snapshot status @/backups", 1, "use `snapshot verify`");
+    site.expect("snapshot restore s3://bucket/path", 1, "`snapshot restore --from`");
+    site.expect("snapshot verify @/key", 1, "use `snapshot status`");
+    site.expect("snapshot verify @/backups --key-file @/missing", 1, "check the path");
+}
+
+#[test]
+fn invalid_settings_are_refused() {
+    for (flags, reason) in [
+        ("--backup-url gs://bucket", "its scheme is unknown"),
+        ("--backup-url s3://id:secret@bucket", "has only a bucket and a path"),
+        ("--backup-url s3:/bucket/path", "a scheme needs two slashes"),
+        ("--backup-retention 1d", "set --backup-url too"),
+        ("--backup-url /backups --backup-retention 7", "such as 36h or 7d"),
+        ("--backup-url /backups --backup-key-file /dev/null", "the key is too short"),
+    ] {
+        let mut cluster = Cluster::new(1);
+        cluster.members[0].flags = flags.split(' ').map(str::to_owned).collect();
+        let outcome = quorate_cluster::process::run_command(&mut cluster.members[0].command());
+        assert!(outcome.code == Some(1) && outcome.stderr.contains(reason), "{outcome:?}");
+    }
+}
+
+#[test]
+fn an_endpoint_without_a_scheme_is_refused_at_the_start() {
+    let mut cluster = Cluster::new(1);
+    cluster.members[0].flags = vec!["--backup-url=s3://bucket/path".to_owned()];
+    let mut command = cluster.members[0].command();
+
+    let outcome = quorate_cluster::process::run_command(command.env("AWS_ENDPOINT_URL", "s3.test"));
+    assert!(outcome.code == Some(1) && outcome.stderr.contains("AWS_ENDPOINT_URL"), "{outcome:?}");
+}

@@ -1,0 +1,254 @@
+//! A cluster as one committed log, with the clocks of its members.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_log::{Block, BlockBuilder, EntryKind};
+use quorate_proto::entry::BackupSettings;
+use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
+use quorate_proto::v1::{AppendRequest, CreateTopicRequest};
+use quorate_raft::{Index, Term};
+use quorate_replica::{Command, RawStateMachine, ReplyMode, Version};
+use quorate_state::time::{Clock, Reading};
+use quorate_state::{Entry, Operation, RELEASE, Request, ServerState};
+
+use super::World;
+use crate::world::{SECOND, Time};
+
+/// The hash of the URL and the key, which all members share.
+pub(super) const TARGET: u64 = 7;
+
+/// The time between two comparisons of a member's clock, as in the server.
+const COMPARISON_INTERVAL: Time = 5 * SECOND;
+
+/// An entry, and the facts about it that the checks need.
+#[derive(Clone)]
+pub(super) struct Committed {
+    term: u64,
+    incarnation: u64,
+    /// The command, or `None` for the entry of an election.
+    body: Option<Bytes>,
+    /// The true time of its commit, since 1970.
+    pub(super) time: Duration,
+    /// The state after it.
+    pub(super) revision: i64,
+    pub(super) digest: u64,
+    /// True for a request of a client.
+    pub(super) is_write: bool,
+}
+
+#[derive(Clone)]
+pub(super) struct Host {
+    incarnation: u64,
+    clock: Clock,
+    compares_at: Time,
+    /// The seconds by which its wall clock is wrong.
+    pub(super) skew: i64,
+    pub(super) retention: Option<Duration>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Leader {
+    pub(super) host: usize,
+    pub(super) term: u64,
+}
+
+pub(super) struct Cluster {
+    /// The entries from index 1 on.
+    pub(super) log: Vec<Committed>,
+    pub(super) state: ServerState,
+    /// The last entry that the members no longer have.
+    pub(super) compacted: u64,
+    pub(super) hosts: Vec<Host>,
+    pub(super) leader: Option<Leader>,
+    pub(super) elects_at: Time,
+    pub(super) is_idle: bool,
+    /// True if this is a copy.
+    pub(super) is_copy: bool,
+}
+
+impl Cluster {
+    /// Creates a cluster in which only one member has the full retention.
+    pub(super) fn found(world: &World, retention: Duration) -> Self {
+        let size = [1, 1, 2, 3, 3, 5][world.index(6)];
+        let retentions = [Some(retention), Some(retention / 8), None, None, None];
+        let hosts = retentions[..size].iter().map(|retention| Host::boot(world, *retention, 0));
+
+        let mut cluster = Self::with(Vec::new(), hosts.collect());
+        for (member, retention) in (0..).zip(&retentions[..size]) {
+            let retention = retention.map(|it| it.as_secs());
+            let members = cluster.members();
+            let settings = BackupSettings { member, target: Some(TARGET), retention, members };
+            cluster.append(world, Leader { host: 0, term: 1 }, 0, Some(settings.into_operation()));
+        }
+        cluster
+    }
+
+    /// Returns the cluster that starts from copies of the directories, as they were at `index`.
+    pub(super) fn copy(&self, world: &World, index: usize) -> Self {
+        let hosts = self.hosts.iter().map(|host| Host::boot(world, host.retention, 0));
+        Self { is_copy: true, ..Self::with(self.log[..index].to_vec(), hosts.collect()) }
+    }
+
+    fn with(log: Vec<Committed>, hosts: Vec<Host>) -> Self {
+        Self {
+            state: replay(&log),
+            log,
+            compacted: 0,
+            hosts,
+            leader: None,
+            elects_at: 0,
+            is_idle: false,
+            is_copy: false,
+        }
+    }
+
+    pub(super) fn members(&self) -> Vec<u64> {
+        (0..self.hosts.len() as u64).collect()
+    }
+
+    /// Returns the entry at an index from 1 on.
+    pub(super) fn entry(&self, index: u64) -> Option<&Committed> {
+        self.log.get(usize::try_from(index.checked_sub(1)?).ok()?)
+    }
+
+    /// Returns the entry at an index as a block.
+    pub(super) fn block(&self, index: u64) -> Block {
+        let Committed { term, incarnation, body, .. } = self.entry(index).expect("it is applied");
+        let kind = if body.is_some() { EntryKind::Command } else { EntryKind::NoOp };
+
+        let mut block = BlockBuilder::new();
+        block.push(kind, *incarnation, index, body.as_deref().unwrap_or_default());
+        block.finish(Index::new(index), Term::new(*term))
+    }
+
+    pub(super) fn maybe_elect(&mut self, world: &World) -> Option<Leader> {
+        if self.leader.is_some() || world.now.get() < self.elects_at {
+            return None;
+        }
+
+        let term = self.log.last().map_or(0, |entry| entry.term) + 1;
+        let leader = Leader { host: world.index(self.hosts.len()), term };
+        self.leader = Some(leader);
+        self.append(world, leader, leader.host, None);
+        Some(leader)
+    }
+
+    /// Restarts a member, which then has a new incarnation and does not know the time.
+    pub(super) fn restart(&mut self, world: &World, host: usize) {
+        let Host { retention, skew, .. } = self.hosts[host];
+        self.hosts[host] = Host::boot(world, retention, skew);
+    }
+
+    /// Returns true if each member's wall clock is right, and it has adopted the right time.
+    pub(super) fn has_right_time(&self, world: &World) -> bool {
+        let follows = |host: &Host| host.clock.now(world.monotonic()) == Some(world.true_time());
+        self.hosts.iter().all(|host| host.skew == 0 && follows(host))
+    }
+
+    pub(super) fn maybe_write(&mut self, world: &World) {
+        if self.is_idle || !world.one_in(3) {
+            return;
+        }
+
+        let key = Bytes::from(format!("k{}", world.below(12)));
+        let value = Bytes::from(world.next().to_string());
+        let topic = "jobs".to_owned();
+        let operation = match world.below(10) {
+            0 => DeleteRangeRequest { key, ..Default::default() }.into_operation(),
+            1 => CreateTopicRequest { topic }.into_operation(),
+            2 => AppendRequest { topic, messages: vec![value] }.into_operation(),
+            _ => PutRequest { key, value, ..Default::default() }.into_operation(),
+        };
+
+        if self.propose(world, world.index(self.hosts.len()), operation) {
+            self.log.last_mut().expect("it was appended").is_write = true;
+        }
+    }
+
+    /// Commits an operation of a member. Returns false if there is no leader.
+    pub(super) fn propose(&mut self, world: &World, host: usize, operation: Operation) -> bool {
+        let Some(leader) = self.leader else { return false };
+        self.append(world, leader, host, Some(operation));
+        true
+    }
+
+    fn append(&mut self, world: &World, leader: Leader, host: usize, it: Option<Operation>) {
+        let host = &self.hosts[host];
+        let time = host.clock.now(world.monotonic()).map(|time| time.as_secs());
+        let mut entry = Committed {
+            term: leader.term,
+            incarnation: host.incarnation,
+            body: it.map(|operation| Entry { time, ..operation.into() }.encode()),
+            time: world.true_time(),
+            revision: 0,
+            digest: 0,
+            is_write: false,
+        };
+
+        apply(&mut self.state, self.log.len() as u64 + 1, &entry);
+        entry.revision = self.state.store().status().revision;
+        entry.digest = self.state.digest();
+        self.log.push(entry);
+    }
+
+    /// Lets each member compare its clock, if that is due. Some peers do not answer.
+    pub(super) fn compare_clocks(&mut self, world: &World) {
+        let size = self.hosts.len();
+        for host in 0..size {
+            if world.now.get() < self.hosts[host].compares_at {
+                continue;
+            }
+
+            let others = (0..size).filter(|peer| *peer != host && !world.one_in(4));
+            let peers = Vec::from_iter(others.map(|peer| self.hosts[peer].read(world)));
+            let own = self.hosts[host].read(world);
+
+            // A single member serves only as the leader.
+            let is_leader = size == 1 || self.leader.is_some_and(|leader| leader.host == host);
+            if let Some(jump) = self.hosts[host].clock.compare(own, &peers, size, is_leader) {
+                let is_applied = self.propose(world, host, jump.into_operation());
+                self.hosts[host].clock.on_recorded(is_applied);
+            }
+
+            let pause = if own.shared.is_some() { COMPARISON_INTERVAL } else { SECOND };
+            self.hosts[host].compares_at = world.now.get() + pause;
+        }
+    }
+}
+
+impl Host {
+    fn boot(world: &World, retention: Option<Duration>, skew: i64) -> Self {
+        Self { incarnation: world.next(), clock: Clock::default(), compares_at: 0, skew, retention }
+    }
+
+    pub(super) fn wall(&self, world: &World) -> Duration {
+        let difference = Duration::from_secs(self.skew.unsigned_abs());
+        if self.skew < 0 { world.true_time() - difference } else { world.true_time() + difference }
+    }
+
+    fn read(&self, world: &World) -> Reading {
+        let at = world.monotonic();
+        Reading { at, wall: self.wall(world), shared: self.clock.now(at) }
+    }
+}
+
+/// Returns the state after a log.
+pub(super) fn replay(log: &[Committed]) -> ServerState {
+    let mut state = ServerState::default();
+    state.set_version(Version { release: RELEASE, machine: 0 });
+    (1..).zip(log).for_each(|(index, entry)| apply(&mut state, index, entry));
+    state
+}
+
+fn apply(state: &mut ServerState, index: u64, entry: &Committed) {
+    let Some(body) = entry.body.clone() else { return };
+    let command = Command {
+        index: Index::new(index),
+        term: Term::new(entry.term),
+        incarnation: entry.incarnation,
+        body,
+        reply_mode: ReplyMode::NoReply,
+    };
+    state.apply(&[command], &mut Vec::new());
+}

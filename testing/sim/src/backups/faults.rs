@@ -1,0 +1,200 @@
+//! The faults of the clusters, of their clocks, and of the target.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use bytes::Bytes;
+
+use super::Site;
+use super::cluster::Cluster;
+use crate::world::{SECOND, Time};
+
+const CLUSTERS_MAX: usize = 3;
+
+/// The largest error of a clock, in seconds.
+const SKEW_MAX: u64 = 30 * 86_400;
+
+impl Site<'_> {
+    /// Injects a fault about every third second.
+    pub(super) fn maybe_inject(&mut self) {
+        let world = self.world.clone();
+        if !world.one_in(12) {
+            return;
+        }
+
+        let cluster = self.clusters[world.index(self.clusters.len())].clone();
+        match world.below(20) {
+            0..4 => self.depose(&cluster),
+            4..7 => self.set_clock(&mut cluster.borrow_mut()),
+            7 => {
+                let mut cluster = cluster.borrow_mut();
+                cluster.compacted = (cluster.log.len() as u64).saturating_sub(world.below(8));
+                self.note(format_args!("the log is compacted up to {}", cluster.compacted));
+            }
+            8 => cluster.borrow_mut().is_idle ^= true,
+            9 | 10 => self.impair_target(),
+            11..14 => self.heal_target(),
+            14 => self.forge_object(),
+            15 if self.has_copies => self.copy(&cluster),
+            _ if self.is_lossy => self.lose_objects(),
+            _ => self.heal_target(),
+        }
+    }
+
+    /// Ends the term. The leader either crashes, or continues without a quorum.
+    fn depose(&mut self, cluster: &Rc<RefCell<Cluster>>) {
+        let world = self.world.clone();
+        let is_single = cluster.borrow().hosts.len() == 1;
+
+        // A single member that starts with a wrong clock has nothing to compare it with.
+        if is_single && !cluster.borrow().has_right_time(&world) {
+            return;
+        }
+
+        let has_crashed = is_single || world.one_in(2);
+        let ends_at = world.now.get() + if has_crashed { 0 } else { world.below(20 * SECOND) };
+        let Some(term) = self.end_term(cluster, ends_at) else { return };
+        self.note(format_args!("term {term} ends; its leader runs until {ends_at} us"));
+
+        let mut cluster = cluster.borrow_mut();
+        cluster.elects_at = world.now.get() + world.below(3 * SECOND);
+        if has_crashed {
+            let host = world.index(cluster.hosts.len());
+            cluster.restart(&world, host);
+        }
+    }
+
+    /// Returns the term that has ended, if the cluster had a leader.
+    fn end_term(&mut self, cluster: &Rc<RefCell<Cluster>>, ends_at: Time) -> Option<u64> {
+        let mut processes = self.processes.iter_mut();
+        let process = processes
+            .find(|it| Rc::ptr_eq(&it.runner.cluster, cluster) && it.runner.is_leader())?;
+
+        process.runner.freeze();
+        process.ends_at = ends_at;
+        Some(cluster.borrow_mut().leader.take()?.term)
+    }
+
+    /// Corrects the wrong clock, or else makes one wrong.
+    fn set_clock(&mut self, cluster: &mut Cluster) {
+        if let Some(host) = cluster.hosts.iter_mut().find(|host| host.skew != 0) {
+            host.skew = 0;
+            return self.note(format_args!("the clock is corrected"));
+        }
+
+        // The log of a copy may end with a jump, which a second wrong clock could seem to undo.
+        let is_single = cluster.hosts.len() == 1;
+        if is_single && (cluster.is_copy || !cluster.has_right_time(&self.world)) {
+            return;
+        }
+
+        let seconds = self.world.magnitude(1, SKEW_MAX).cast_signed();
+        let skew = if self.world.one_in(2) { seconds } else { -seconds };
+        let host = self.world.index(cluster.hosts.len());
+        cluster.hosts[host].skew = skew;
+        self.note(format_args!("the clock of m{} is wrong by {skew} s", host + 1));
+    }
+
+    /// Starts a copy of the directories. Half of the time, it replaces the original.
+    fn copy(&mut self, original: &Rc<RefCell<Cluster>>) {
+        let world = self.world.clone();
+        if self.clusters.len() == CLUSTERS_MAX {
+            return;
+        }
+
+        let (length, size) = (original.borrow().log.len(), original.borrow().hosts.len());
+        let lost = if world.one_in(2) { 0 } else { world.index(length - size) };
+        let copy = original.borrow().copy(&world, length - lost);
+        self.clusters.push(Rc::new(copy.into()));
+        self.note(format_args!("a copy starts at entry {}, {lost} before the end", length - lost));
+
+        if world.one_in(2) {
+            self.end_term(original, 0);
+            original.borrow_mut().elects_at = Time::MAX;
+            self.note(format_args!("its original stops"));
+        }
+    }
+
+    fn impair_target(&mut self) {
+        let world = self.world.clone();
+        let mut storage = world.storage.borrow_mut();
+        match world.below(3) {
+            0 => storage.delay_max = world.magnitude(SECOND / 10, 2 * SECOND),
+            1 => storage.failures = world.magnitude(5, 200),
+            _ => storage.is_full = true,
+        }
+
+        let (delay, failures, is_full) = (storage.delay_max, storage.failures, storage.is_full);
+        self.note(format_args!("target: delay {delay} us, {failures}% fail, full: {is_full}"));
+    }
+
+    pub(super) fn heal_target(&mut self) {
+        let world = self.world.clone();
+        let mut storage = world.storage.borrow_mut();
+        storage.delay_max = 0;
+        storage.failures = 0;
+        storage.is_full = false;
+        self.note(format_args!("the target works"));
+    }
+
+    /// Adds an empty object whose name resembles that of a real one.
+    fn forge_object(&mut self) {
+        let Some(real) = self.random_path() else { return };
+        let Some((archive, rest)) = real.split_once('/') else { return };
+
+        let digits = Vec::from_iter(rest.match_indices(|it: char| it.is_ascii_digit()));
+        let (position, digit) = digits[self.world.index(digits.len())];
+        let other = if digit == "1" { "9" } else { "1" };
+        let forged = format!("{archive}/{}{other}{}", &rest[..position], &rest[position + 1..]);
+
+        self.note(format_args!("{forged} is forged"));
+        self.world.storage.borrow_mut().objects.entry(forged).or_default();
+    }
+
+    fn lose_objects(&mut self) {
+        let world = self.world.clone();
+        let (Some(path), Some(other)) = (self.random_path(), self.random_path()) else { return };
+        let objects = &mut world.storage.borrow_mut().objects;
+        let mut content = objects[&path].to_vec();
+
+        let what = match world.below(12) {
+            0..3 => {
+                objects.remove(&path);
+                "is lost"
+            }
+            3..7 if !content.is_empty() => {
+                let position = world.index(content.len());
+                content[position] ^= 1;
+                objects.insert(path.clone(), content.into());
+                "has a wrong bit"
+            }
+            7 => {
+                content.resize(world.index(2 * content.len()), 0);
+                objects.insert(path.clone(), content.into());
+                "has another size"
+            }
+            8 => {
+                objects.insert(path.clone(), Bytes::clone(&objects[&other]));
+                "has the content of another object"
+            }
+            9 => {
+                let folder = path.rsplit_once('/').map_or("", |(folder, _)| folder);
+                objects.retain(|name, _| !name.starts_with(folder));
+                "is lost with its whole folder"
+            }
+            _ => {
+                std::mem::swap(objects, &mut self.swapped);
+                if world.one_in(2) {
+                    objects.clone_from(&self.swapped);
+                }
+                "may be gone, because the target is swapped or copied"
+            }
+        };
+        self.note(format_args!("{path} {what}"));
+    }
+
+    fn random_path(&self) -> Option<String> {
+        let storage = self.world.storage.borrow();
+        storage.objects.keys().nth(self.world.index(storage.objects.len())).cloned()
+    }
+}

@@ -1,0 +1,170 @@
+//! The runner of one leader's uploads.
+
+use std::cell::RefCell;
+use std::convert::Infallible;
+use std::io::{Cursor, Read};
+use std::ops::Range;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use quorate_backup::{Error, Limits, Member, Notice, Progress, Settings, View, lead};
+use quorate_log::Block;
+use quorate_proto::entry::{ArchiveRecord, BackupProgress};
+use quorate_raft::Index;
+use quorate_replica::RawStateMachine;
+use quorate_state::{Request, ServerState};
+
+use super::cluster::{Cluster, Leader, TARGET, replay};
+use super::target::{Checksum, Remote};
+use super::{TICK, World};
+use crate::world::{SECOND, Time};
+
+/// The time between two checks of the archive.
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) struct Process {
+    pub(super) runner: Rc<Runner>,
+    uploads: Pin<Box<dyn Future<Output = Infallible>>>,
+    /// The time at which a former leader notices the end of its term.
+    pub(super) ends_at: Time,
+}
+
+pub(super) struct Runner {
+    world: Rc<World>,
+    pub(super) cluster: Rc<RefCell<Cluster>>,
+    pub(super) leader: Leader,
+    /// The state of a former leader that is cut off.
+    stale: RefCell<Option<ServerState>>,
+    pub(super) progress: RefCell<Progress>,
+}
+
+impl Process {
+    pub(super) fn start(
+        world: &Rc<World>,
+        cluster: &Rc<RefCell<Cluster>>,
+        leader: Leader,
+        limits: Limits,
+    ) -> Self {
+        let runner = Rc::new(Runner {
+            world: world.clone(),
+            cluster: cluster.clone(),
+            leader,
+            stale: RefCell::default(),
+            progress: RefCell::default(),
+        });
+        let settings = Settings {
+            term: leader.term,
+            target: TARGET,
+            retention: cluster.borrow().hosts[leader.host].retention,
+            check_interval: CHECK_INTERVAL,
+            limits,
+        };
+
+        let member = runner.clone();
+        let target = Remote { world: world.clone(), is_leader: true };
+        let uploads = Box::pin(async move { lead(&*member, &target, &Checksum, settings).await });
+        Self { runner, uploads, ends_at: Time::MAX }
+    }
+
+    pub(super) fn poll(&mut self) {
+        let Poll::Pending = self.uploads.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+    }
+}
+
+impl Runner {
+    pub(super) fn is_leader(&self) -> bool {
+        self.cluster.borrow().leader == Some(self.leader)
+    }
+
+    /// Cuts the member off from all later entries.
+    pub(super) fn freeze(&self) {
+        self.stale.replace(Some(replay(&self.cluster.borrow().log)));
+    }
+
+    fn read<T>(&self, read: impl FnOnce(&ServerState) -> T) -> T {
+        read(self.stale.borrow().as_ref().unwrap_or(&self.cluster.borrow().state))
+    }
+
+    /// Waits for a quorum. A former leader either reaches its successor and catches up, or fails.
+    async fn reach_quorum(&self) -> Result<(), Error> {
+        self.world.sleep(TICK * u64::from(self.world.one_in(4))).await;
+
+        let has_successor = self.cluster.borrow().leader.is_some();
+        if self.is_leader() || has_successor && self.world.one_in(2) {
+            self.stale.take();
+            return Ok(());
+        }
+        self.world.sleep(self.world.below(3 * SECOND)).await;
+        Err(Error::new("the request timed out"))
+    }
+}
+
+impl Member for Runner {
+    fn now(&self) -> Duration {
+        self.world.monotonic()
+    }
+
+    fn wall(&self) -> Duration {
+        self.cluster.borrow().hosts[self.leader.host].wall(&self.world)
+    }
+
+    fn random(&self) -> u64 {
+        self.world.next()
+    }
+
+    async fn sleep(&self, duration: Duration) {
+        let duration = Time::try_from(duration.as_micros()).expect("a pause is short");
+        self.world.sleep(duration.max(1)).await;
+    }
+
+    async fn await_next_upload(&self, duration: Duration) {
+        self.sleep(duration).await;
+    }
+
+    async fn linearize(&self) -> Result<(), Error> {
+        self.reach_quorum().await
+    }
+
+    async fn view(&self) -> Result<View, Error> {
+        Ok(self.read(View::of))
+    }
+
+    async fn capture(&self) -> Result<(View, impl Read), Error> {
+        let (view, snapshot) = self.read(|state| (View::of(state), state.snapshot()));
+        let mut bytes = Vec::new();
+        snapshot(&mut bytes).map_err(Error::new)?;
+
+        self.world.sleep(TICK * self.world.below(3)).await;
+        Ok((view, Cursor::new(bytes)))
+    }
+
+    async fn read_log(&self, range: Range<Index>) -> Result<Option<Vec<Block>>, Error> {
+        let cluster = self.cluster.borrow();
+        if range.start.value() <= cluster.compacted {
+            return Ok(None);
+        }
+
+        let indexes = (range.start.value()..range.end.value()).take(1 + self.world.index(30));
+        Ok(Some(indexes.map(|index| cluster.block(index)).collect()))
+    }
+
+    async fn record(&self, archive: ArchiveRecord) -> Result<(), Error> {
+        self.reach_quorum().await?;
+
+        let mut cluster = self.cluster.borrow_mut();
+        let progress =
+            BackupProgress { term: self.leader.term, archive, members: cluster.members() };
+        cluster.propose(&self.world, self.leader.host, progress.into_operation());
+        Ok(())
+    }
+
+    fn report(&self, progress: &Progress) {
+        self.progress.borrow_mut().clone_from(progress);
+    }
+
+    fn notice(&self, notice: Notice) {
+        self.world.notices.borrow_mut().push((self.leader.term, notice));
+    }
+}
