@@ -12,6 +12,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::Plan;
+use crate::check::archive;
 use crate::cluster::{Cluster, name};
 use crate::load::history::Ack;
 use crate::load::services::{Counts, Topics};
@@ -98,8 +99,16 @@ impl Run<'_> {
         if failures.is_empty() {
             failures.extend(self.run_steps(failovers).await.err());
         }
+        if failures.is_empty() {
+            failures.extend(self.check_archive().await.context("the backup").err());
+        }
         failures.extend(self.cluster.check_digests().err());
         failures
+    }
+
+    async fn check_archive(&self) -> Result<()> {
+        let program = self.plan.binaries.last().expect("a run has a binary");
+        archive::check(program, &self.cluster.directory, self.cluster.members[0].channel()).await
     }
 
     async fn run_under_load(&mut self, steps: &[Step]) -> Result<()> {

@@ -4,6 +4,7 @@
 //! answer. A read of all keys at that revision identifies the write. The expected events follow
 //! from the writes, so no watch is used to check another.
 
+pub(crate) mod archive;
 pub(crate) mod failover;
 #[cfg(test)]
 mod tests;

@@ -21,6 +21,7 @@ use tokio::task::JoinSet;
 use self::disk::Volume;
 use self::network::Network;
 use crate::Plan;
+use crate::check::archive;
 use crate::load::ROOT_PASSWORD;
 use crate::schedule::Kind;
 
@@ -80,7 +81,7 @@ pub(crate) struct Cluster {
     pub(crate) network: Rc<Network>,
     /// The file system of each data directory, if the run fills disks.
     pub(crate) volumes: Vec<Volume>,
-    directory: PathBuf,
+    pub(crate) directory: PathBuf,
     settings: Vec<(&'static str, &'static str)>,
     _proxies: JoinSet<()>,
 }
@@ -116,6 +117,7 @@ impl Cluster {
     pub(crate) fn start(&mut self, index: usize) -> Result<()> {
         let log = File::options().create(true).append(true).open(self.log(index))?;
         let mut command = self.members[index].command();
+        command.env("QUORATE_BACKUP_URL", self.directory.join(archive::FOLDER));
         let process = launch::spawn(command.envs(self.settings.iter().copied()), log)?;
         self.network.on_started(index, process.pid());
         self.members[index].process = Some(process);

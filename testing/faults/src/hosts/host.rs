@@ -37,11 +37,7 @@ pub(super) fn peer_url(member: usize) -> String {
 
 /// Returns the library that changes the wall clock of a process.
 pub(super) fn libfaketime() -> Result<PathBuf> {
-    let folders = ["/usr/lib", "/usr/lib64"].into_iter().flat_map(fs::read_dir).flatten().flatten();
-    let mut files = folders.flat_map(|folder| {
-        ["faketime/libfaketimeMT.so.1", "libfaketimeMT.so.1"].map(|file| folder.path().join(file))
-    });
-    files.find(|file| file.exists()).context("cannot change a clock; install libfaketime")
+    quorate_cluster::clock::library().context("cannot change a clock; install libfaketime")
 }
 
 /// The fields are dropped in order, so the process ends before its disk is unmounted.
@@ -146,20 +142,11 @@ impl Host {
 
     /// Sets the wall clock to the right time plus `seconds`. The member follows within a second.
     pub(super) fn set_clock(&self, seconds: i64) -> Result<()> {
-        let next = self.clock.with_extension("next");
-        fs::write(&next, format!("{seconds:+}\n"))?;
-        Ok(fs::rename(next, &self.clock)?)
+        Ok(quorate_cluster::clock::set(&self.clock, seconds)?)
     }
 
     fn use_own_clock(&mut self) -> Result<()> {
-        self.variables = vec![
-            ("LD_PRELOAD", libfaketime()?.display().to_string()),
-            ("FAKETIME_TIMESTAMP_FILE", self.clock.display().to_string()),
-            ("FAKETIME_CACHE_DURATION", "1".to_owned()),
-            ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
-            ("FAKETIME_DISABLE_SHM", "1".to_owned()),
-            ("NO_FAKE_STAT", "1".to_owned()),
-        ];
+        self.variables = quorate_cluster::clock::variables(&libfaketime()?, &self.clock);
         self.set_clock(0)
     }
 }
@@ -206,7 +193,10 @@ fn arguments(site: Site<'_>, member: usize, data_dir: &Path) -> Vec<String> {
         Server::Quorate(program) => vec![
             program.display().to_string(),
             "serve".to_owned(),
-            format!("--backup-url={}", site.directory.join("backup").display()),
+            format!(
+                "--backup-url={}",
+                site.directory.join(crate::check::archive::FOLDER).display()
+            ),
             // Checkpoints and new segments then occur during most faults.
             format!("--snapshot-log-bytes={}", (1 + u64::from(site.plan.options.data)) << 18),
         ],

@@ -21,6 +21,7 @@ use super::network::{Network, address, host_name};
 use super::readiness::{Probes, is_ready};
 use super::shares::{Outcome, Shares};
 use super::{MEMBERS, Plan, Step};
+use crate::check::archive;
 use crate::cluster::{excerpt, name};
 use crate::load::services::Topics;
 use crate::load::{Credentials, Load};
@@ -115,7 +116,11 @@ impl<'a> Run<'a> {
             let shares = self.run_step(&traffic, *step).await.with_context(|| step.to_string())?;
             self.shares.insert(step.to_string(), shares);
         }
-        Ok(())
+
+        drop(traffic);
+        let Server::Quorate(program) = self.site.server else { return Ok(()) };
+        let cluster = self.admins[0].0.clone();
+        archive::check(program, self.site.directory, cluster).await.context("the backup")
     }
 
     async fn start(&mut self) -> Result<Traffic> {
