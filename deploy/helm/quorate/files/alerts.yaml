@@ -57,7 +57,7 @@ groups:
         expr: max by (job) (quorate_backup_age_seconds{job="quorate"}) > 60 or max by (job) (quorate_backup_failing{job="quorate"}) == 1
         for: 5m
         labels: {severity: critical}
-        annotations: {summary: "The continuous backup lacks recent writes."}
+        annotations: {summary: "The continuous backup may not restore the cluster; run quorate doctor."}
       - alert: QuorateBackupNotSet
         expr: quorate_backup_enabled{job="quorate"} == 0 and on (job) quorate_backup_enabled{job="quorate"} == 1
         for: 30m
