@@ -45,6 +45,12 @@ fn only_a_busy_follower_without_waiting_clients_waits_for_the_commit_index() {
 }
 
 #[test]
+fn no_follower_waits_for_the_first_commit_of_a_term() {
+    let solo = leader(3, &[]);
+    assert!(solo.now.after(ms(2)) < solo.raft.deadline());
+}
+
+#[test]
 fn a_read_does_not_wait_for_the_next_sync_of_its_follower() {
     let mut solo = leader(3, &[]);
     solo.propose(1);
