@@ -76,8 +76,8 @@ impl Problem {
     pub fn describe(self, member: &str) -> String {
         match self {
             Self::Unset => format!(
-                "{member} uploads nothing as the leader. Set its --backup-url, or turn the backup \
-                 off with --backup-url=none on all members."
+                "{member} has no --backup-url, so nothing is uploaded while it leads. Set it, or \
+                 end the backup with --backup-url=none on all members."
             ),
             Self::Target => format!("{member} cannot use the backup's target. Read its log."),
             Self::KeyReplaced => format!(

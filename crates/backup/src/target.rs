@@ -5,7 +5,7 @@ use bytes::Bytes;
 /// The maximum number of entries in one folder. A year of a busy cluster needs about 70,000.
 pub const LISTING_MAX: usize = 200_000;
 
-/// An error of the target, of the member or of an archive. Its text says what to do.
+/// An error of the target, of the member or of an archive. Its text names the remedy.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Error(String);
@@ -42,7 +42,8 @@ pub trait Target {
     /// folder of an archive is missing, a target with folders fails, because it may be unmounted.
     fn list(&self, folder: &str) -> impl Future<Output = Result<Vec<Entry>, Error>>;
 
-    /// Returns an object, or `None` if it is missing or larger than `bytes_max`.
+    /// Returns an object, or `None` if it is missing, unreadable for good, or larger than
+    /// `bytes_max`.
     fn get(
         &self,
         path: &str,

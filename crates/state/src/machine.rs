@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_auth::Auth;
 use quorate_proto::entry::{AuthCommand, BumpRevision, Empty, Publish};
 use quorate_queue::Topics;
-use quorate_raft::Term;
+use quorate_raft::{EntryId, Term};
 use quorate_replica::sessions::{Limits, SessionTable};
 use quorate_replica::{
     Base, Checkpoint, Command, DeltaReader, History, RawStateMachine, ReplyMode, Version,
@@ -216,7 +216,8 @@ impl ServerState {
         }
 
         // Most entries share the mark of their second, and need not read the store's status.
-        if !self.times.on_command(index, entry.time) {
+        let id = EntryId::new(command.term, command.index);
+        if !self.times.on_command(id, entry.time, || self.data.store.status().revision) {
             return self.run_entry(command, entry);
         }
 

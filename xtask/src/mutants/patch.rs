@@ -11,7 +11,7 @@ const ANY_CHECKER: &str = "any";
 const EARLY_CHECKERS: [&str; 2] = ["promise", "steady state"];
 
 /// The simulator's checkers, which a header may name.
-const CHECKERS: [&str; 26] = [
+const CHECKERS: [&str; 28] = [
     ANY_CHECKER,
     "election safety",
     "leader append-only",
@@ -35,6 +35,8 @@ const CHECKERS: [&str; 26] = [
     "membership",
     "version",
     "history",
+    "restore",
+    "backup",
     "memory",
     "steady state",
     "assertion",

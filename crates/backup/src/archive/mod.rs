@@ -1,7 +1,7 @@
 //! One archive in a target. This module authenticates all that it reads.
 //!
 //! A method returns `None` or `false` for an object that is missing, damaged or forged. It returns
-//! an error only if the target fails, which says nothing about the object.
+//! an error only if the target fails, which proves nothing about the object.
 
 pub(crate) mod content;
 pub(crate) mod coverage;

@@ -74,10 +74,21 @@ impl<T> Branch<'_, T> {
         logs.iter().fold(start.bytes(), |sum, log| sum.saturating_add(log.bytes))
     }
 
-    /// Returns the URL, and the end of the branch.
+    /// Returns the URL, and the first and the last point of the branch.
     pub(super) fn describe(&self) -> String {
         let Summary { index, revision, time, .. } = self.end;
-        format!("{} (to {})", self.url, Point { index, revision, time })
+        match self.checkpoints.first() {
+            Some(_) if self.is_unreadable() => format!("{} is damaged", self.url),
+            Some(first) => {
+                format!("{} has {} to {}", self.url, first.point(), Point { index, revision, time })
+            }
+            None => format!("{} has no checkpoint", self.url),
+        }
+    }
+
+    /// Returns true if no object at its end is intact.
+    pub(super) fn is_unreadable(&self) -> bool {
+        self.end.index == 0
     }
 }
 
@@ -116,33 +127,29 @@ impl Tree {
 }
 
 impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
-    /// Returns the branch that a restore uses, and warnings about the archives that it ignores.
-    pub(super) fn only_branch(
-        &self,
-        source: &Source,
-    ) -> Result<(Branch<'a, T>, Vec<String>), Error> {
-        let Found { mut branches, mut notes } = self.find(source)?;
+    /// Returns the branch that a restore uses.
+    pub(super) fn only_branch(&self, source: &Source) -> Result<Branch<'a, T>, Error> {
+        let Found { mut branches, notes } = self.find(source)?;
 
-        // An archive without a checkpoint offers no point, so it is no choice.
-        let restorable = branches.iter().filter(|branch| !branch.checkpoints.is_empty());
-        let usable = BTreeSet::from_iter(restorable.map(|it| it.archive.name().to_owned()));
-        for empty in branches.extract_if(.., |branch| !usable.contains(branch.archive.name())) {
-            notes.push(format!("{} has no checkpoint", empty.describe()));
+        // Even an archive that this reader cannot restore may be the current one. The other one
+        // would then give an obsolete state.
+        if notes.is_empty() && branches.len() == 1 {
+            return Ok(branches.remove(0));
         }
 
-        if 1 < branches.len() {
-            let choices = Vec::from_iter(branches.iter().map(Branch::describe)).join(" or ");
-            let what = if usable.len() == 1 { "branches" } else { "archives" };
-            return Err(Error::new(format!(
-                "{} has several {what}; use {choices}; a running leader names its own in GET /status",
-                self.target.url()
-            )));
-        }
+        let is_in_first =
+            |branch: &Branch<'a, T>| branch.archive.name() == branches[0].archive.name();
+        let is_one_archive = notes.is_empty() && branches.iter().all(is_in_first);
+        let what = if is_one_archive { "branches" } else { "archives" };
 
-        match branches.pop() {
-            Some(branch) => Ok((branch, notes)),
-            None => Err(Error::new(format!("no point can be restored: {}", notes.join("; ")))),
-        }
+        let choices = branches.iter().map(Branch::describe).chain(notes);
+        let choices = (1..).zip(choices).map(|(number, choice)| format!("({number}) {choice}"));
+        Err(Error::new(format!(
+            "{} has several {what}: {}. Pass the URL of one; a running leader names its own in \
+             GET /status",
+            self.target.url(),
+            Vec::from_iter(choices).join("; ")
+        )))
     }
 
     /// Finds the branches that `source` names, and that have this reader's key.
@@ -157,20 +164,24 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
 
         let mut found = Found { branches: Vec::new(), notes: Vec::new() };
         for name in names {
-            match self.key_mismatch(&name) {
-                Some(mismatch) => found.notes.push(format!("{url}/{name} {mismatch}")),
-                None => {
-                    let archive = Archive::new(self.target, self.key, name);
-                    found.branches.extend(self.branches(&archive, source.term)?);
-                }
+            if let Some(mismatch) = self.key_mismatch(&name) {
+                found.notes.push(format!("{url}/{name} {mismatch}"));
+                continue;
             }
+
+            let archive = Archive::new(self.target, self.key, name);
+            let branches = self.branches(&archive, source.term)?;
+            if branches.is_empty() {
+                found.notes.push(format!("{} has no checkpoint and no log", archive.url()));
+            }
+            found.branches.extend(branches);
         }
 
         if found.branches.is_empty() {
-            found.notes.push(format!("{url} has no archive here; use the members' --backup-url"));
-            return Err(Error::new(&found.notes[0]));
+            let none = || format!("{url} has no archive; use the members' --backup-url");
+            return Err(Error::new(found.notes.pop().unwrap_or_else(none)));
         }
-        found.branches.sort_by_key(|branch| (branch.end.time, branch.end.index));
+        found.branches.sort_by_key(|it| (it.end.time, it.end.revision, it.end.index));
         Ok(found)
     }
 
@@ -292,7 +303,9 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
 
         for &object in logs.iter().rev().take(SUMMARY_ATTEMPTS_MAX) {
             if let Some(log) = self.executor.block_on(self.get_log(archive, object))? {
-                return Ok(if checkpoint.index < log.state.index { log.state } else { checkpoint });
+                let time = log.state.time.or(checkpoint.time);
+                let is_later = checkpoint.index < log.state.index;
+                return Ok(if is_later { Summary { time, ..log.state } } else { checkpoint });
             }
         }
         Ok(checkpoint)

@@ -114,7 +114,7 @@ impl<'r, 'a, T: Target, E: Executor> Parts<'r, 'a, T, E> {
             let part =
                 part.map_err(|error| io::Error::other(self.failure.insert(error).clone()))?;
             let damaged =
-                || io::Error::other(format!("part {number} is missing, damaged or forged"));
+                || io::Error::other(format!("part {number} is unreadable, damaged or forged"));
             let part = part.ok_or_else(damaged)?;
 
             self.reader.on_download(part.len() as u64);

@@ -114,7 +114,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
     /// Fails if `source` has several archives or branches, if a time is ambiguous, or if the
     /// archive cannot reproduce that state. The error names what can be restored instead.
     pub fn restore(&self, source: &Source, at: Option<Moment>) -> Result<Restored, Error> {
-        let (branch, mut warnings) = self.only_branch(source)?;
+        let branch = self.only_branch(source)?;
         let in_branch = |error| Error::new(format!("{}: {error}", branch.url));
 
         let replayed = match at {
@@ -122,11 +122,7 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
             Some(Moment::Revision(revision)) => self.replay_revision(&branch, revision),
             Some(Moment::Time(time)) => self.replay_time(&branch, time),
         };
-        let mut restored =
-            self.confirm(&branch, replayed.map_err(in_branch)?).map_err(in_branch)?;
-
-        restored.warnings.append(&mut warnings);
-        Ok(restored)
+        replayed.and_then(|replay| self.confirm(&branch, replay)).map_err(in_branch)
     }
 
     fn replay_revision(&self, branch: &Branch<'a, T>, revision: i64) -> Result<Replay, Error> {

@@ -48,7 +48,7 @@ pub(super) enum Fault {
 
 impl Fault {
     fn damaged(path: String) -> Self {
-        Self::Unusable { path, cause: "it is missing, truncated, damaged or forged".to_owned() }
+        Self::Unusable { path, cause: "it is missing, unreadable, damaged or forged".to_owned() }
     }
 }
 

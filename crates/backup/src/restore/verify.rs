@@ -8,6 +8,9 @@ use super::replay::{Fault, Goal, Replay};
 use super::{Executor, Point, Reader, Source};
 use crate::{Error, Target};
 
+/// The number of seconds by which the end of a live archive may seem to be in the future.
+const SKEW_MAX: u64 = 600;
+
 /// The result of [`Reader::verify`].
 #[derive(Debug, Default)]
 pub struct Verified {
@@ -52,38 +55,58 @@ impl Verification {
 }
 
 impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
-    /// Reads every object of a branch, replays the log, and compares the digests. If `source` has
-    /// several branches with this reader's key, it verifies the one that was written last.
+    /// Reads every object of a branch, replays the log, and compares the digests.
+    ///
+    /// If `source` has several branches with this reader's key, the result describes the one that
+    /// was written last before `now`, in seconds since 1970. Each other one that may be the latest
+    /// is verified too, and adds its errors.
     ///
     /// # Errors
     /// Fails if the target fails, or has no archive. The archive's faults are part of the result.
-    pub fn verify(&self, source: &Source) -> Result<Verified, Error> {
-        let Found { mut branches, notes } = self.find(source)?;
-        let branch = branches.pop().expect("one branch was found");
+    pub fn verify(&self, source: &Source, now: u64) -> Result<Verified, Error> {
+        let Found { mut branches, mut notes } = self.find(source)?;
 
+        let has_known_age = |branch: &Branch<'a, T>| {
+            !branch.is_unreadable() && branch.end.time <= Some(now.saturating_add(SKEW_MAX))
+        };
+        let latest = branches.iter().rposition(has_known_age).unwrap_or(branches.len() - 1);
+        let mut result = self.verify_branch(&branches.remove(latest))?;
+
+        for other in &branches {
+            if has_known_age(other) {
+                notes.push(format!("{}; it is older, and not verified", other.describe()));
+                continue;
+            }
+
+            notes.push(format!("{}; its age is unknown, so it is verified too", other.describe()));
+            let advice = "if that archive is obsolete, delete it";
+            let errors = self.verify_branch(other)?.errors.into_iter();
+            result.errors.extend(errors.map(|error| format!("{}: {error}; {advice}", other.url)));
+        }
+
+        result.warnings.append(&mut notes);
+        Ok(result)
+    }
+
+    fn verify_branch(&self, branch: &Branch<'a, T>) -> Result<Verified, Error> {
         let mut verification = Verification::default();
-        let warnings = &mut verification.result.warnings;
-        warnings.extend(notes);
-        warnings
-            .extend(branches.iter().map(|it| format!("{} is older, and skipped", it.describe())));
-        warnings
-            .extend(branch.unknown.iter().map(|name| format!("{name} is unknown, and ignored")));
-        drop(branches);
+        let unknown = branch.unknown.iter().map(|name| format!("{name} is unknown, and ignored"));
+        verification.result.warnings.extend(unknown);
 
         let checkpoints = branch.checkpoints.iter().map(StoredCheckpoint::bytes);
         let sizes = checkpoints.chain(branch.logs.iter().map(|log| log.bytes));
         self.expect_downloads(sizes.fold(0, u64::saturating_add));
 
         for checkpoint in &branch.checkpoints {
-            self.verify_log(&branch, &mut verification, checkpoint.folder.index)?;
-            self.verify_checkpoint(&branch, &mut verification, checkpoint)?;
+            self.verify_log(branch, &mut verification, checkpoint.folder.index)?;
+            self.verify_checkpoint(branch, &mut verification, checkpoint)?;
         }
-        self.verify_log(&branch, &mut verification, branch.last_index())?;
+        self.verify_log(branch, &mut verification, branch.last_index())?;
         if let Some((first, replay)) = verification.take_replay() {
             verification.result.periods.push([first, replay.point()]);
         }
 
-        self.conclude(&branch, verification)
+        self.conclude(branch, verification)
     }
 
     /// Continues the current period up to `end`, or ends it at a fault.

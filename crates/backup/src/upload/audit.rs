@@ -93,25 +93,27 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         interval.max(UPLOAD_INTERVAL) * factor
     }
 
-    /// Performs one check, and returns its listing.
-    pub(super) async fn check(&self, audit: &mut Audit) -> Result<Listing, Interrupt> {
-        // A listing has only the objects that were uploaded before it.
-        let period = self.period();
-        let (listing, _) = self.list().await?;
-        self.check_first_checkpoint(&listing)?;
+    /// Performs one check. `period` is the promise from before the listing.
+    pub(super) async fn check(
+        &self,
+        audit: &mut Audit,
+        listing: &Listing,
+        period: Option<RestorablePeriod>,
+    ) -> Result<(), Interrupt> {
+        self.check_first_checkpoint(listing)?;
         self.check_open_segment().await?;
-        let Some(period) = period else { return Ok(listing) };
+        let Some(period) = period else { return Ok(()) };
 
         if let Some(newest) = self.newest_folder().filter(|it| !listing.checkpoints.contains(it)) {
             self.on_damaged_checkpoint(newest)?;
         }
 
-        let has_found_damage = self.advance_reading(&mut audit.reading, &listing).await?;
-        let is_urgent = audit.misses_folder(&listing, &period) || has_found_damage;
+        let has_found_damage = self.advance_reading(&mut audit.reading, listing).await?;
+        let is_urgent = audit.misses_folder(listing, &period) || has_found_damage;
 
         let unfinished = audit.listing.take().filter(|_| !is_urgent);
         let pass = audit.listing.insert(unfinished.unwrap_or_else(|| ListingPass {
-            folders: promised_folders(&listing, &period),
+            folders: promised_folders(listing, &period),
             coverage: Coverage::default(),
             promised: period.last_index,
         }));
@@ -123,14 +125,14 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         if let Some(pass) = audit.listing.take_if(|pass| pass.folders.is_empty()) {
             self.check_coverage(&pass.coverage, 0, pass.promised)?;
         }
-        Ok(listing)
+        Ok(())
     }
 
     fn newest_folder(&self) -> Option<Folder> {
         self.state.borrow().newest.map(|newest| newest.folder)
     }
 
-    /// Checks the end of the log, and the manifest without which a restore cannot place this term.
+    /// Checks the end of the log, and the manifest from which a restore learns this term's lineage.
     async fn check_open_segment(&self) -> Result<(), Interrupt> {
         let Some(segment) = self.state.borrow().log.segment else { return Ok(()) };
 

@@ -34,7 +34,7 @@ const UPLOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest pause before a leader tries again to open the archive.
 const OPEN_PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// Maintains the archive of the cluster in `target`. The runner drops the future when the term ends.
+/// Maintains the archive of the cluster in `target`. The runner drops the future after the term.
 ///
 /// The cluster version must be 0.3 or later.
 pub async fn lead(
@@ -155,18 +155,7 @@ impl<'a, M: Member, T: Target> Uploader<'a, M, T> {
         loop {
             // Deletions come first, because a full target needs them to accept anything.
             if check.is_due(self.member.now()) {
-                let checked = self.check(audit).await;
-                let listing = self.settle(Task::Check, checked)?;
-                if let Some(listing) = &listing {
-                    let expired = self.expire(listing, &mut expired_before).await;
-                    self.settle(Task::Retention, expired)?;
-                }
-
-                let interval = self.check_interval(listing.as_ref());
-                match listing {
-                    Some(_) => check.on_success(self.member.now() + interval),
-                    None => check.on_failure(self.member.now(), interval),
-                }
+                self.check_and_expire(audit, &mut check, &mut expired_before).await?;
             }
 
             if !self.needs_checkpoint() {
@@ -184,6 +173,38 @@ impl<'a, M: Member, T: Target> Uploader<'a, M, T> {
 
             self.member.sleep(UPLOAD_INTERVAL).await;
         }
+    }
+
+    /// Performs one check, and schedules the next one. See [`Self::expire`] for `expired_before`.
+    async fn check_and_expire(
+        &self,
+        audit: &mut Audit,
+        schedule: &mut Schedule,
+        expired_before: &mut Option<Folder>,
+    ) -> Result<(), Interrupt> {
+        // A listing has only the objects that were uploaded before it.
+        let period = self.period();
+        let listing = match self.list().await {
+            Ok((listing, _)) => listing,
+            Err(interrupt) => {
+                schedule.on_failure(self.member.now(), self.check_interval(None));
+                return self.settle::<()>(Task::Check, Err(interrupt)).map(drop);
+            }
+        };
+
+        // An object that cannot be checked must not stop the deletions.
+        let checked = self.check(audit, &listing, period).await;
+        let is_checked = self.settle(Task::Check, checked)?.is_some();
+        let expired = self.expire(&listing, expired_before).await;
+        self.settle(Task::Retention, expired)?;
+
+        let interval = self.check_interval(Some(&listing));
+        if is_checked {
+            schedule.on_success(self.member.now() + interval);
+        } else {
+            schedule.on_failure(self.member.now(), interval);
+        }
+        Ok(())
     }
 
     /// Reports the outcome of a task. Returns `None` after a failure, and passes on all else.
@@ -266,14 +287,18 @@ impl<'a, M: Member, T: Target> Uploader<'a, M, T> {
     }
 
     /// Commits the record. Its success proves that this member was still the leader.
-    async fn record(&self) -> Result<View, Error> {
+    async fn record(&self) -> Result<(), Error> {
         self.advance_uptime();
         let record = self.state.borrow().record;
         self.member.record(record).await?;
+        self.view().await?;
 
-        let view = self.view().await?;
-        self.state.borrow_mut().recorded_at = Some(self.member.now());
-        Ok(view)
+        // The other loop may have changed the retention meanwhile, which needs another record.
+        let mut state = self.state.borrow_mut();
+        if state.record.retention == record.retention {
+            state.recorded_at = Some(self.member.now());
+        }
+        Ok(())
     }
 
     /// Describes the local state, whose last command must be of this leader's term.

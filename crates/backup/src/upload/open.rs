@@ -79,7 +79,7 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
             return Ok((listing, view));
         }
 
-        // The folder may be that of a successor, of whom this member has not heard yet.
+        // The folder may be that of a successor that this member does not know yet.
         self.member.linearize().await?;
         self.view().await?;
         Err(Interrupt::Forked)

@@ -1,7 +1,7 @@
 //! The deletion of expired objects.
 //!
 //! The *base* is the newest intact checkpoint that is older than the retention. No point within the
-//! retention needs an object before it. The base itself stays, so some point can always be restored.
+//! retention needs an object before it. The base itself stays, so a point can always be restored.
 //!
 //! Ages are measured in *uptime*: the time for which leaders have maintained the archive. It runs
 //! only as fast as the slower of a leader's two clocks, and stands still while the cluster is down.
@@ -56,11 +56,16 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
         Duration::from_secs(self.state.borrow().record.retention)
     }
 
-    /// Adopts the longest retention of all members. If none has the setting, the last one stays, so
-    /// that a forgotten flag deletes nothing.
+    /// Adopts the longest retention of all members. This member may not have announced its own yet.
     pub(super) fn follow_retention(&self, view: &View) {
-        if let Some(longest) = view.backups.retention().max(self.settings.retention) {
-            self.state.borrow_mut().record.retention = longest.as_secs();
+        let longest = view.backups.retention(self.retention());
+        let own = self.settings.retention.unwrap_or_default();
+        let seconds = longest.max(own).as_secs();
+
+        // The next leader must know a change, even if the flag is gone by then.
+        let mut state = self.state.borrow_mut();
+        if std::mem::replace(&mut state.record.retention, seconds) != seconds {
+            state.recorded_at = None;
         }
     }
 
@@ -126,7 +131,7 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
             self.state.borrow_mut().begin_period_at(base);
             self.publish();
         }
-        self.record().await.map(drop)
+        self.record().await
     }
 
     async fn delete_before(&self, base: Folder) -> Result<(), Interrupt> {
@@ -144,7 +149,7 @@ impl<M: Member, T: Target> Uploader<'_, M, T> {
             let is_open = self.state.borrow().log.segment.is_some_and(|it| it.folder == segment);
             let objects = self.list_segment(segment).await?;
 
-            // A late object of a former leader may still arrive, but its successor has those entries.
+            // A former leader's object may still arrive, but its successor has those entries.
             if !is_open && objects.iter().all(|object| object.last <= base.index) {
                 archive.delete_folder(segment).await?;
                 archive.delete_manifest(segment).await?;

@@ -344,7 +344,7 @@ pub struct Settings {
     pub backup_key_file: Option<PathBuf>,
 
     /// Period within which every point stays restorable, such as 36h. The longest one of all
-    /// members counts [default: the cluster's last one, or 7d]
+    /// members applies [default: the cluster's current one, at first 7d]
     #[arg(long, value_name = "DURATION", env = "QUORATE_BACKUP_RETENTION", help_heading = BACKUP)]
     pub backup_retention: Option<String>,
 

@@ -40,6 +40,12 @@ impl SharedClock {
         self.clock.borrow().now(self.origin.elapsed())
     }
 
+    /// Returns the later one of this host's clock and that of its only peer.
+    pub(crate) fn latest_wall(&self) -> Duration {
+        let behind_ms = self.deviation_ms().min(0).unsigned_abs();
+        self.read().wall + Duration::from_millis(behind_ms)
+    }
+
     /// Returns the milliseconds by which this host's clock is ahead of the cluster's time.
     pub(crate) fn deviation_ms(&self) -> i64 {
         self.clock.borrow().deviation_ms()

@@ -97,6 +97,8 @@ pub(crate) struct LocalMember {
     /// A flag that is set once the member has applied all entries committed before its latest
     /// start.
     pub(crate) caught_up: SetOnce<()>,
+    /// The signal that a write would get the right time and revision. It precedes `caught_up`.
+    pub(crate) accepts_writes: SetOnce<()>,
     /// The ability to serve clients, which all probes, tools and listeners use.
     pub(crate) availability: watch::Sender<Availability>,
     /// True once a shutdown has begun. Each listener and connection holds a receiver.

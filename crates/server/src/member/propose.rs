@@ -82,6 +82,11 @@ impl LocalMember {
         cancellation: Option<&Cancellation>,
     ) -> Result<Reply, Error> {
         let proposed = async {
+            if !self.accepts_writes.initialized() {
+                // The box keeps the future of every other write small.
+                Box::pin(self.accepts_writes.wait()).await;
+            }
+
             let pending = self.admission.guard(admission::admit(self, entry).await?);
             let reply = self.submit(entry, cancellation).await;
             if let Some(charge) = pending.finish(reply.as_ref().ok()) {

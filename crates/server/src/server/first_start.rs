@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use quorate_node::{Change, NodeId};
 
-use quorate_state::bump_at;
+use quorate_state::{REVISION_BUMP, bump_at};
 use tokio::time::sleep;
 
 use super::ServerConfig;
@@ -216,15 +216,30 @@ pub(super) async fn bump_revision(member: &LocalMember) -> bool {
             Err(_) => return false,
         }
 
-        let time = member.clock.now();
-        if time.is_none() && attempt < COMPARISONS_MAX {
+        if member.clock.now().is_none() && attempt < COMPARISONS_MAX {
             sleep(PAUSE).await;
             member.compare_clocks().await;
-        } else if member.propose_as_system(bump_at(time)).await.is_ok() {
-            let revision = member.reader.revision();
-            tracing::info!(revision, "raised the revision above those before the restore");
-        } else {
+            continue;
+        }
+
+        // If two members disagree, the later clock is the safe one for this restore.
+        let time = member.clock.now();
+        let bump = bump_at(time.unwrap_or_else(|| member.clock.latest_wall()));
+        let before = member.reader.revision();
+        if member.propose_as_system(bump).await.is_err() {
             sleep(PAUSE).await;
+            continue;
+        }
+
+        let revision = member.reader.revision();
+        if time.is_none() || revision == before + REVISION_BUMP {
+            tracing::warn!(
+                revision,
+                "a clock is wrong, so this restore and another one may use the same revisions; \
+                 correct the clocks, and restore again before clients connect"
+            );
+        } else {
+            tracing::info!(revision, "raised the revision above those before the restore");
         }
     }
     true

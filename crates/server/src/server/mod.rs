@@ -306,6 +306,7 @@ impl Server {
             deliveries: Deliveries::new(budgets.responses.clone()),
             budgets,
             caught_up: SetOnce::new(),
+            accepts_writes: SetOnce::new(),
             availability: Default::default(),
             is_stopping: Default::default(),
             calls: Calls::new(),
@@ -520,16 +521,19 @@ async fn publish_attributes(
     if member.node.linearize().await.is_err() {
         return;
     }
+
+    member.compare_clocks().await;
+    if !first_start::bump_revision(&member).await {
+        return;
+    }
+    member.accepts_writes.set(()).ok();
+
     if member.node.status().awaits_vote {
         tracing::info!("waiting to become a voter before serving clients");
         member.until_vote_counts().await;
     }
     if let Some(first_start) = first_start {
         first_start.finish(&member).await;
-    }
-    member.compare_clocks().await;
-    if !first_start::bump_revision(&member).await {
-        return;
     }
     // Clients wait for `caught_up`, so none is served before users are enabled.
     if let Some(password) = root_password
@@ -542,8 +546,11 @@ async fn publish_attributes(
         let known = member.attributes.read().unwrap_or_else(PoisonError::into_inner);
         known.get(&record.id) == Some(&record)
     };
-    while !known && let Err(error) = member.node.propose(Entry::new(record.clone()).encode()).await
-    {
+    let entry = || {
+        let time = member.clock.now().map(|time| time.as_secs());
+        Entry { time, ..Entry::new(record.clone()) }.encode()
+    };
+    while !known && let Err(error) = member.node.propose(entry()).await {
         if error == NodeError::Stopped {
             return;
         }

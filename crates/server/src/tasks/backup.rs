@@ -194,7 +194,7 @@ impl Runner<'_> {
     fn on_probe(self, result: Result<(), Error>) {
         let previous = self.member.backup.probe_error.send_replace(result.clone().err());
         if let (None, Err(error)) = (previous, result) {
-            tracing::warn!(%error, "this member cannot see the backup, and would fail as the leader");
+            tracing::warn!(%error, "this member cannot see the backup, and could not upload");
         }
     }
 

@@ -37,7 +37,7 @@ pub struct Entry {
     /// True if the proposer's quota has no room for a request in a session. Apply then rejects the
     /// request as during an alarm, so a retry still receives its saved reply.
     pub is_over_quota: bool,
-    /// The cluster's time in seconds since 1970, if the version has times and the proposer knows it.
+    /// The cluster's time in seconds since 1970, if the proposer knows it. It needs version 0.3.
     pub time: Option<u64>,
     /// The change itself.
     pub operation: Operation,

@@ -24,11 +24,15 @@ impl Backups {
         &self.0.settings
     }
 
-    /// Returns the longest retention that a member has set.
+    /// Returns the longest retention of all members. A member without that setting keeps the
+    /// `current` one, so no single flag can shorten it.
     #[must_use]
-    pub fn retention(&self) -> Option<Duration> {
-        let seconds = self.settings().iter().filter_map(|settings| settings.retention);
-        seconds.max().map(Duration::from_secs)
+    pub fn retention(&self, current: Duration) -> Duration {
+        let of = |member: &u64| {
+            let settings = self.settings().iter().find(|settings| settings.member == *member);
+            settings.and_then(|it| it.retention).map_or(current, Duration::from_secs)
+        };
+        self.0.members.iter().map(of).max().unwrap_or(current)
     }
 
     /// Returns the archive in a target.
@@ -44,14 +48,16 @@ impl Backups {
     }
 
     pub(crate) fn set_settings(&mut self, new: BackupSettings) {
-        let proto::Backups { settings, archives } = &mut self.0;
-        settings.retain(|old| old.member != new.member && new.members.contains(&old.member));
+        self.set_members(&new.members);
+        let proto::Backups { settings, archives, members } = &mut self.0;
+        settings.retain(|old| old.member != new.member);
 
         if new.target.is_some() {
             settings.push(BackupSettings { members: Vec::new(), ..new });
         } else if settings.is_empty() {
             // The operator may now delete the archives, so a later backup begins a new one.
             archives.clear();
+            members.clear();
         }
     }
 
@@ -62,14 +68,19 @@ impl Backups {
             return;
         }
 
-        let proto::Backups { settings, archives } = &mut self.0;
-        settings.retain(|old| progress.members.contains(&old.member));
+        self.set_members(&progress.members);
 
+        let archives = &mut self.0.archives;
         archives.retain(|old| old.target != progress.archive.target);
         if ARCHIVES_MAX <= archives.len() {
             archives.remove(0);
         }
         archives.push(progress.archive);
+    }
+
+    fn set_members(&mut self, members: &[u64]) {
+        self.0.settings.retain(|settings| members.contains(&settings.member));
+        self.0.members = members.to_vec();
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -99,15 +110,22 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_retention_of_the_current_members_counts() {
+    fn the_retention_shrinks_only_if_all_current_members_ask_for_that() {
+        let seconds = |backups: &Backups| backups.retention(Duration::from_secs(70)).as_secs();
         let mut backups = Backups::default();
-        for (member, retention) in [(1, Some(90)), (2, Some(5)), (3, None)] {
+        for (member, retention, expected) in [
+            (1, Some(5), 70),
+            (2, None, 70),
+            (3, Some(90), 90),
+            (3, Some(9), 70),
+            (2, Some(20), 20),
+        ] {
             backups.set_settings(settings(member, retention));
+            assert_eq!(seconds(&backups), expected, "{member}: {retention:?}");
         }
-        assert_eq!(backups.retention(), Some(Duration::from_secs(90)));
 
-        backups.set_progress(Term::new(1), &progress(1, &[2, 3]));
-        assert_eq!(backups.retention(), Some(Duration::from_secs(5)));
+        backups.set_progress(Term::new(1), &progress(1, &[1, 3]));
+        assert_eq!(seconds(&backups), 9);
         assert_eq!(Backups::decode(&backups.encode()), Ok(backups));
     }
 

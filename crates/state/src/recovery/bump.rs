@@ -26,10 +26,10 @@ const ORIGIN: Duration = Duration::from_secs(1_735_689_600);
 /// The highest floor, which the clock reaches in 2167. JavaScript is exact up to twice as much.
 const FLOOR_MAX: i64 = 1 << 52;
 
-/// Returns the bump for a cluster that starts at a time since 1970, if that time is known.
+/// Returns the bump for a cluster that starts at a time since 1970.
 #[must_use]
-pub fn bump_at(time: Option<Duration>) -> BumpRevision {
-    let elapsed = time.unwrap_or_default().saturating_sub(ORIGIN);
+pub fn bump_at(time: Duration) -> BumpRevision {
+    let elapsed = time.saturating_sub(ORIGIN);
     let floor = i64::try_from(elapsed.as_micros()).ok().filter(|floor| *floor <= FLOOR_MAX);
     BumpRevision { floor: floor.unwrap_or(0) }
 }
@@ -47,7 +47,7 @@ pub(crate) fn apply_bump(bump: BumpRevision, store: &mut Store, topics: &mut Top
 mod tests {
     use super::*;
 
-    fn bumped(revision: i64, time: Option<Duration>) -> i64 {
+    fn bumped(revision: i64, time: Duration) -> i64 {
         let mut store = Store::new();
         store.advance(revision - 1).unwrap();
         let mut topics = Topics::new();
@@ -60,8 +60,7 @@ mod tests {
 
     #[test]
     fn a_later_restore_of_an_earlier_point_has_higher_numbers() {
-        let at =
-            |seconds| Some(ORIGIN + Duration::from_hours(20_000) + Duration::from_secs(seconds));
+        let at = |seconds| ORIGIN + Duration::from_hours(20_000) + Duration::from_secs(seconds);
         let first = bumped(900, at(0));
         let of_restored_cluster = bumped(first + 5000, at(1));
         let of_earlier_point = bumped(7, at(2));
@@ -69,8 +68,8 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_or_absurd_time_still_raises_the_numbers() {
-        for time in [None, Some(Duration::ZERO), Some(Duration::MAX), Some(5 * ORIGIN)] {
+    fn an_absurd_time_still_raises_the_numbers() {
+        for time in [Duration::ZERO, Duration::MAX, 5 * ORIGIN] {
             assert_eq!(bumped(900, time), 900 + REVISION_BUMP, "{time:?}");
         }
     }

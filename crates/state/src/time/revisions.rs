@@ -6,6 +6,7 @@ use std::io::{self, Read, Write};
 
 use quorate_codec::{encode_varint, fold, take_varint};
 use quorate_proto::entry::ClockJump;
+use quorate_raft::EntryId;
 
 use super::search::Jump;
 use super::{Candidates, ClockSteps, Scale, Search, Timeline};
@@ -21,6 +22,8 @@ const OPEN: u64 = u64::MAX;
 pub struct Times {
     marks: Vec<Mark>,
     timeline: Timeline,
+    /// The term of the last command that had a time.
+    term: u64,
     /// True if the last command had a time.
     is_current: bool,
     steps: ClockSteps,
@@ -87,23 +90,36 @@ impl Times {
         self.is_current.then_some(self.timeline.latest)
     }
 
-    /// Returns the places at which the time did not run evenly.
+    /// Returns the entries at which the time did not run evenly.
     #[must_use]
     pub fn steps(&self) -> &ClockSteps {
         &self.steps
     }
 
-    /// Adds the time of the command at `index`. Returns true if a revision of that command would
-    /// need [`Self::add_mark`].
-    pub(crate) fn on_command(&mut self, index: u64, time: Option<u64>) -> bool {
+    /// Adds the time of a command, before it runs. Returns true if a revision of that command would
+    /// need [`Self::add_mark`]. `revision` returns the store's revision.
+    pub(crate) fn on_command(
+        &mut self,
+        id: EntryId,
+        time: Option<u64>,
+        revision: impl FnOnce() -> i64,
+    ) -> bool {
         self.is_current = time.is_some();
         let Some(time) = time else {
             return self.marks.last().is_none_or(|mark| mark.last != OPEN);
         };
 
+        let from = self.timeline.latest;
+        let is_new_term = std::mem::replace(&mut self.term, id.term.value()) != id.term.value();
         if self.timeline.advance(time) {
-            self.steps.last_regression = index;
+            self.steps.last_regression = id.index.value();
+            if is_new_term {
+                let index = id.index.value() - 1;
+                let revision = revision().cast_unsigned();
+                self.steps.push(Jump { index, revision, from, to: time, is_measured: false });
+            }
         }
+
         let now = self.timeline.latest;
         self.close_mark(now);
 
@@ -116,7 +132,13 @@ impl Times {
     /// Adds the jump that the command at `index` records. `revision` is the store's revision.
     pub(crate) fn on_jump(&mut self, index: u64, revision: i64, ClockJump { from, to }: ClockJump) {
         self.close_mark(from);
-        self.steps.push(Jump { index, revision: revision.cast_unsigned(), from, to });
+        self.steps.push(Jump {
+            index,
+            revision: revision.cast_unsigned(),
+            from,
+            to,
+            is_measured: true,
+        });
         self.timeline.latest = to;
         self.is_current = true;
     }
@@ -165,14 +187,15 @@ impl Times {
         fold(mark.revision.cast_unsigned() ^ count << 48, mark.last)
     }
 
-    /// Writes the steps, the latest time and its flag, and three varints for each mark: its
-    /// revision, its first time, and its duration.
+    /// Writes the steps, the latest time with its term and its flag, and three varints for each
+    /// mark: its revision, its first time, and its duration.
     pub(crate) fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         let mut bytes = Vec::new();
         self.steps.encode(&mut bytes);
 
         let mut add = |number| encode_varint(number, |byte| bytes.push(byte));
         add(self.timeline.latest);
+        add(self.term);
         add(self.is_current.into());
         for Mark { revision, first, last } in &self.marks {
             [revision.cast_unsigned(), *first, last - first].into_iter().for_each(&mut add);
@@ -191,6 +214,7 @@ impl Times {
     fn decode(mut bytes: &[u8]) -> Option<Self> {
         let steps = ClockSteps::decode(&mut bytes)?;
         let timeline = Timeline { latest: take_varint(&mut bytes)? };
+        let term = take_varint(&mut bytes)?;
         let is_current = take_varint(&mut bytes)? != 0;
 
         let mut marks = Vec::<Mark>::new();
@@ -205,12 +229,14 @@ impl Times {
             }
             marks.push(Mark { revision, first, last });
         }
-        Some(Self { marks, timeline, is_current, steps })
+        Some(Self { marks, timeline, term, is_current, steps })
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use quorate_raft::{Index, Term};
+
     use super::Selection::{Ambiguous, Exact, Unknown};
     use super::*;
 
@@ -226,10 +252,19 @@ mod tests {
         }
 
         fn write(&mut self, time: Option<u64>) {
-            self.1 += 1;
-            if self.0.on_command(self.1.cast_unsigned(), time) {
-                self.0.add_mark(self.1, -1);
+            self.write_in(self.0.term, time);
+        }
+
+        fn write_in(&mut self, term: u64, time: Option<u64>) {
+            if self.command(term, time) {
+                self.0.add_mark(self.1 + 1, -1);
             }
+            self.1 += 1;
+        }
+
+        fn command(&mut self, term: u64, time: Option<u64>) -> bool {
+            let id = EntryId::new(Term::new(term), Index::new(self.1.cast_unsigned() + 1));
+            self.0.on_command(id, time, || self.1)
         }
 
         fn jump(&mut self, from: u64, to: u64) {
@@ -258,7 +293,7 @@ mod tests {
         store.write(Some(200));
         assert_eq!([100, 101].map(|time| store.at(time)), [Unknown, Exact(10)]);
 
-        store.0.on_command(12, Some(300));
+        store.command(0, Some(300));
         store.0.add_mark(12, 11);
         assert_eq!([200, 201].map(|time| store.0.revision_at(time, 12)), [Unknown, Exact(11)]);
     }
@@ -293,12 +328,41 @@ mod tests {
     }
 
     #[test]
+    fn a_write_in_the_far_future_blocks_later_times_only_until_the_probation_ends() {
+        let mut store = Store::of([900_000]);
+        store.jump(900_010, 1000);
+        store.write(Some(1100));
+        store.write(Some(5000));
+        store.write(Some(6000));
+        assert_eq!(store.at(2000), Ambiguous { lowest: 1, highest: 3 });
+        assert_eq!([5001, 6001].map(|time| store.at(time)), [4, 5].map(Exact));
+    }
+
+    #[test]
+    fn a_restart_with_an_earlier_clock_casts_doubt_on_all_earlier_writes() {
+        let mut store = Store::of([4600, 4601]);
+        store.write_in(2, Some(2000));
+        assert_eq!(store.at(1005), Ambiguous { lowest: 1, highest: 3 });
+        assert_eq!(store.at(4602), Exact(4));
+    }
+
+    #[test]
+    fn a_corrected_start_in_the_past_casts_doubt_only_on_its_own_writes() {
+        let mut store = Store::of([4600, 4700]);
+        store.write_in(2, Some(10));
+        store.jump(20, 5020);
+        store.write(Some(5030));
+        assert_eq!([5031, 5011].map(|time| store.at(time)), [5, 4].map(Exact));
+        assert_eq!(store.at(4650), Ambiguous { lowest: 2, highest: 4 });
+    }
+
+    #[test]
     fn a_write_without_a_time_lies_between_its_neighbours() {
         let mut store = Store::of([100]);
         store.write(None);
         assert_eq!(store.at(500), Ambiguous { lowest: 2, highest: 3 });
 
-        store.0.on_command(4, Some(200));
+        store.command(0, Some(200));
         assert_eq!(store.at(150), Ambiguous { lowest: 2, highest: 3 });
         assert_eq!(store.at(201), Exact(3));
     }

@@ -16,7 +16,7 @@ use super::CLOCK_TOLERANCE;
 const LATENESS_MAX: u64 = 10;
 
 /// The number of seconds for which the new time is doubted after a jump. If no second jump undoes
-/// the first one by then, it counts as a correction.
+/// the first one by then, it is treated as a correction.
 const PROBATION: u64 = 3600;
 
 /// The maximum number of jumps. Above it, the oldest one is dropped.
@@ -39,23 +39,26 @@ impl Timeline {
     }
 }
 
-/// The places in the log at which the cluster's time did not run evenly.
+/// The entries at which the cluster's time did not run evenly.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClockSteps {
-    /// The jumps that a leader measured, oldest first.
+    /// The jumps, oldest first.
     jumps: Vec<Jump>,
-    /// The index of the last entry whose time was far before that of its predecessor, or 0. This
-    /// happens if a single member starts with another time, so that it measures no jump.
+    /// The index of the last entry whose time was far before that of its predecessor, or 0. Within
+    /// a term, that is a proposal of a member that was paused.
     pub(super) last_regression: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Jump {
-    /// The index of the entry that recorded the jump, and the revision there.
+    /// The last entry with the old time, and the revision there.
     pub(super) index: u64,
     pub(super) revision: u64,
     pub(super) from: u64,
     pub(super) to: u64,
+    /// False if the time went back between two terms, as when a single member restarts with another
+    /// clock. The time between the two terms is unknown, so the jump may be far larger.
+    pub(super) is_measured: bool,
 }
 
 impl Jump {
@@ -79,17 +82,18 @@ impl ClockSteps {
     /// Returns the jump that the entry at `index` recorded, if it did.
     #[must_use]
     pub fn jump_at(&self, index: u64) -> Option<ClockJump> {
-        let jump = self.jumps.iter().find(|jump| jump.index == index)?;
+        let jump = self.jumps.iter().find(|jump| jump.is_measured && jump.index == index)?;
         Some(ClockJump { from: jump.from, to: jump.to })
     }
 
-    /// Appends the last regression, the number of jumps, and four numbers for each, as varints.
+    /// Appends the last regression, the number of jumps, and five numbers for each, as varints.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let mut add = |number| encode_varint(number, |byte| out.push(byte));
         add(self.last_regression);
         add(self.jumps.len() as u64);
         for jump in &self.jumps {
-            [jump.index, jump.revision, jump.from, jump.to].into_iter().for_each(&mut add);
+            let Jump { index, revision, from, to, is_measured } = *jump;
+            [index, revision, from, to, is_measured.into()].into_iter().for_each(&mut add);
         }
     }
 
@@ -105,6 +109,7 @@ impl ClockSteps {
                 revision: take_varint(bytes)?,
                 from: take_varint(bytes)?,
                 to: take_varint(bytes)?,
+                is_measured: take_varint(bytes)? != 0,
             });
         }
         Some(Self { jumps, last_regression })
@@ -138,14 +143,16 @@ impl ClockSteps {
             };
             for undone in lasting.drain(first..) {
                 let positions = position(undone).saturating_add(1)..=position(jump);
-                doubts.push(Doubt { positions, shift: -undone.shift(), until: u64::MAX });
+                let shift = if undone.is_measured { -undone.shift() } else { jump.shift() };
+                doubts.push(Doubt { positions, shift, until: u64::MAX });
             }
         }
 
         // Any other jump either corrected the earlier times, or made the later ones wrong.
         for jump in lasting {
             let earlier = 0..=position(jump);
-            doubts.push(Doubt { positions: earlier, shift: jump.shift(), until: u64::MAX });
+            let shift = if jump.is_measured { jump.shift() } else { -i128::from(u64::MAX) };
+            doubts.push(Doubt { positions: earlier, shift, until: u64::MAX });
 
             let later = position(jump).saturating_add(1)..=u64::MAX;
             let until = jump.to.saturating_add(PROBATION);
@@ -159,11 +166,22 @@ impl ClockSteps {
 
 /// Returns the position from which `next` undoes the earlier jumps, if it does.
 fn undone_from(earlier: &[Jump], next: Jump) -> Option<usize> {
+    let tolerance = CLOCK_TOLERANCE.as_secs();
     let mut sum = next.shift();
-    earlier.iter().rposition(|jump| {
+
+    for (position, jump) in earlier.iter().enumerate().rev().filter(|_| next.is_measured) {
+        // A member that starts with a clock in the past usually corrects it soon.
+        if !jump.is_measured {
+            let is_corrected = jump.from.saturating_sub(tolerance) <= next.to && 0 < next.shift();
+            return (is_corrected && position + 1 == earlier.len()).then_some(position);
+        }
+
         sum += jump.shift();
-        sum.unsigned_abs() <= CLOCK_TOLERANCE.as_secs().into()
-    })
+        if sum.unsigned_abs() <= tolerance.into() {
+            return Some(position);
+        }
+    }
+    None
 }
 
 /// The possibility that some writes happened `shift` seconds after their recorded times.
@@ -223,6 +241,14 @@ impl Search {
             }
         }
 
+        // Once the new clock has passed its probation, all earlier writes precede its present time.
+        // Otherwise, one write of a year ahead would make each time of that year ambiguous.
+        let has_ended =
+            |it: &mut Doubt| it.positions.contains(positions.start()) && it.until <= *times.start();
+        if 0 < self.doubts.extract_if(.., has_ended).count() {
+            self.has_passed = false;
+        }
+
         self.has_passed |= self.time <= latest;
         if !self.has_passed {
             self.candidates.lowest = *positions.end();
@@ -232,7 +258,7 @@ impl Search {
         }
     }
 
-    /// Returns the result for the positions so far.
+    /// Returns the result for the positions that were added.
     #[must_use]
     pub fn candidates(&self) -> Candidates {
         self.candidates

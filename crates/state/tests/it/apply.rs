@@ -234,7 +234,10 @@ fn changes_are_reported_once_and_a_login_is_no_change() {
         assert!(apply(&mut state, &[body])[0].is_ok());
         assert_eq!((state.take_changes(), state.take_changes()), (expected, none));
     }
-    assert_eq!(restored(&state).take_changes(), Changes { auth: true, alarms: true, ..none });
+    assert_eq!(
+        restored(&state).take_changes(),
+        Changes { auth: true, alarms: true, backups: true, ..none }
+    );
 }
 
 #[test]

@@ -60,6 +60,28 @@ impl Site<'_> {
         }
     }
 
+    /// Checks the checkpoint before which the leader of `term` has just deleted everything.
+    pub(super) fn check_base(&self, term: u64, revision: i64) {
+        let leader = self.leaders().into_iter().find(|runner| runner.leader.term == term);
+        let Some(source) = leader.and_then(|runner| source_of(&runner)) else { return };
+        if self.has_copies || self.world.now.get() < self.disturbed_until {
+            return;
+        }
+
+        let verified =
+            self.read(|reader| reader.verify(&Source { term: None, ..source }, u64::MAX));
+        let first = verified.as_ref().ok().and_then(|it| it.periods.first());
+        let has_base = first.is_some_and(|[from, _]| from.revision <= revision);
+
+        // A term that has lost its manifests looks like another branch, which lacks the checkpoint.
+        let is_branch = verified.as_ref().is_ok_and(|it| 1 < it.url.matches('/').count());
+        ensure!(
+            has_base || is_branch,
+            Backup,
+            "revision {revision} replaced nothing: {verified:?}"
+        );
+    }
+
     /// Ends all faults, and checks that each leader recovers.
     pub(super) fn check_recovery(&mut self) {
         self.heal_target();
@@ -72,6 +94,12 @@ impl Site<'_> {
             self.tick();
         }
         self.run_for(5 * SECOND);
+        for cluster in &self.clusters {
+            let size = cluster.borrow().hosts.len();
+            for host in 0..size {
+                cluster.borrow_mut().set_retention(&self.world, host, Some(self.retention));
+            }
+        }
 
         // The guide's bound: a loss just after one reading pass is found by the end of the next.
         let objects = self.world.storage.borrow().objects.len();
@@ -137,9 +165,20 @@ impl Site<'_> {
         let at = match self.world.below(5) {
             0 => None,
             1 | 2 => Some(Moment::Revision(recent.max(1))),
-            _ => Some(Moment::Time(self.random_time())),
+            _ if self.can_judge_archived_times(runner) => Some(Moment::Time(self.random_time())),
+            _ => None,
         };
         self.restore(runner, &source, at).ok();
+    }
+
+    /// Returns false if the archive may lack the entry that reveals a start with a fast clock.
+    fn can_judge_archived_times(&self, runner: &Runner) -> bool {
+        let cluster = runner.cluster.borrow();
+        let promise = runner.progress.borrow().promise;
+        let is_complete =
+            promise.is_some_and(|period| period.last_index == cluster.log.len() as u64);
+        !cluster.has_had_fast_start
+            || cluster.can_judge_times(&self.world) && is_complete && !self.is_lossy
     }
 
     /// Returns a second of the run, mostly a recent one.
@@ -149,6 +188,10 @@ impl Site<'_> {
     }
 
     fn check_read_at_time(&mut self, cluster: &Cluster) {
+        if !cluster.can_judge_times(&self.world) {
+            return;
+        }
+
         let time = self.random_time();
         let current = cluster.state.store().status().revision;
         let (lowest, highest) = match cluster.state.times().revision_at(time, current) {
@@ -210,7 +253,8 @@ impl Site<'_> {
         let promise = runner.progress.borrow().promise;
         let (Some(period), Some(source)) = (promise, source_of(runner)) else { return Ok(()) };
 
-        let verified = self.read(|reader| reader.verify(&source)).map_err(|it| it.to_string())?;
+        let verified =
+            self.read(|reader| reader.verify(&source, u64::MAX)).map_err(|it| it.to_string())?;
         let mut periods = verified.periods.iter();
         if periods
             .any(|[from, to]| from.index <= period.first_index && period.last_index <= to.index)
@@ -240,7 +284,7 @@ impl Site<'_> {
 
         let runner = self.leaders().pop().expect("the only cluster has a leader");
         let source = Source { term: None, ..source_of(&runner).expect("it has an archive") };
-        let verified = self.read(|reader| reader.verify(&source));
+        let verified = self.read(|reader| reader.verify(&source, u64::MAX));
         let has_point = verified.as_ref().is_ok_and(|it| !it.periods.is_empty());
         ensure!(has_point, Backup, "the last point of a full target is gone: {verified:?}");
 

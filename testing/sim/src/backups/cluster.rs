@@ -65,29 +65,44 @@ pub(super) struct Cluster {
     pub(super) is_idle: bool,
     /// True if this is a copy.
     pub(super) is_copy: bool,
+    /// True if the only member has started with a clock in the future.
+    pub(super) has_had_fast_start: bool,
 }
 
 impl Cluster {
-    /// Creates a cluster in which only one member has the full retention.
     pub(super) fn found(world: &World, retention: Duration) -> Self {
         let size = [1, 1, 2, 3, 3, 5][world.index(6)];
-        let retentions = [Some(retention), Some(retention / 8), None, None, None];
-        let hosts = retentions[..size].iter().map(|retention| Host::boot(world, *retention, 0));
+        let hosts = (0..size).map(|_| Host::boot(world, None, 0));
 
         let mut cluster = Self::with(Vec::new(), hosts.collect());
-        for (member, retention) in (0..).zip(&retentions[..size]) {
-            let retention = retention.map(|it| it.as_secs());
-            let members = cluster.members();
-            let settings = BackupSettings { member, target: Some(TARGET), retention, members };
-            cluster.append(world, Leader { host: 0, term: 1 }, 0, Some(settings.into_operation()));
-        }
+        cluster.leader = Some(Leader { host: 0, term: 1 });
+        (0..size).for_each(|host| cluster.set_retention(world, host, Some(retention)));
+        cluster.leader = None;
         cluster
+    }
+
+    /// Changes a member's flag, and announces it. Without a leader, nothing changes.
+    pub(super) fn set_retention(&mut self, world: &World, host: usize, flag: Option<Duration>) {
+        let settings = BackupSettings {
+            member: host as u64,
+            target: Some(TARGET),
+            retention: flag.map(|retention| retention.as_secs()),
+            members: self.members(),
+        };
+        if self.propose(world, host, settings.into_operation()) {
+            self.hosts[host].retention = flag;
+        }
     }
 
     /// Returns the cluster that starts from copies of the directories, as they were at `index`.
     pub(super) fn copy(&self, world: &World, index: usize) -> Self {
         let hosts = self.hosts.iter().map(|host| Host::boot(world, host.retention, 0));
-        Self { is_copy: true, ..Self::with(self.log[..index].to_vec(), hosts.collect()) }
+        let has_had_fast_start = self.has_had_fast_start;
+        Self {
+            is_copy: true,
+            has_had_fast_start,
+            ..Self::with(self.log[..index].to_vec(), hosts.collect())
+        }
     }
 
     fn with(log: Vec<Committed>, hosts: Vec<Host>) -> Self {
@@ -100,6 +115,7 @@ impl Cluster {
             elects_at: 0,
             is_idle: false,
             is_copy: false,
+            has_had_fast_start: false,
         }
     }
 
@@ -144,6 +160,14 @@ impl Cluster {
     pub(super) fn has_right_time(&self, world: &World) -> bool {
         let follows = |host: &Host| host.clock.now(world.monotonic()) == Some(world.true_time());
         self.hosts.iter().all(|host| host.skew == 0 && follows(host))
+    }
+
+    /// Returns false from a start with a fast clock until an entry has the right time again. Until
+    /// then, nothing in the log shows that the clock is wrong.
+    pub(super) fn can_judge_times(&self, world: &World) -> bool {
+        let is_past = |time| time <= world.true_time().as_secs();
+        !self.has_had_fast_start
+            || self.has_right_time(world) && self.state.times().current().is_some_and(is_past)
     }
 
     pub(super) fn maybe_write(&mut self, world: &World) {

@@ -23,7 +23,7 @@ impl Site<'_> {
         }
 
         let cluster = self.clusters[world.index(self.clusters.len())].clone();
-        match world.below(20) {
+        match world.below(22) {
             0..4 => self.depose(&cluster),
             4..7 => self.set_clock(&mut cluster.borrow_mut()),
             7 => {
@@ -36,6 +36,8 @@ impl Site<'_> {
             11..14 => self.heal_target(),
             14 => self.forge_object(),
             15 if self.has_copies => self.copy(&cluster),
+            16 => self.change_flag(&mut cluster.borrow_mut()),
+            17 => self.restart_with_other_clock(&cluster),
             _ if self.is_lossy => self.lose_objects(),
             _ => self.heal_target(),
         }
@@ -75,8 +77,39 @@ impl Site<'_> {
         Some(cluster.borrow_mut().leader.take()?.term)
     }
 
+    /// Removes a member's retention, or shortens it. The first member never shortens it.
+    fn change_flag(&mut self, cluster: &mut Cluster) {
+        let host = self.world.index(cluster.hosts.len());
+        let flag = (0 < host && self.world.one_in(2)).then(|| self.retention / 8);
+        cluster.set_retention(&self.world, host, flag);
+        self.note(format_args!("the retention of m{} is {flag:?}", host + 1));
+    }
+
+    /// Restarts a single member with a clock in the future, or with the right one after that.
+    fn restart_with_other_clock(&mut self, cluster: &Rc<RefCell<Cluster>>) {
+        let world = self.world.clone();
+        let skew = match &*cluster.borrow() {
+            it if 1 < it.hosts.len() || it.is_copy => return,
+            it if it.has_had_fast_start => 0,
+            it if it.has_right_time(&world) => world.magnitude(1000, SKEW_MAX).cast_signed(),
+            _ => return,
+        };
+        if self.end_term(cluster, 0).is_none() {
+            return;
+        }
+
+        let mut cluster = cluster.borrow_mut();
+        cluster.has_had_fast_start = true;
+        cluster.hosts[0].skew = skew;
+        cluster.restart(&world, 0);
+        self.note(format_args!("m1 restarts with a clock that is wrong by {skew} s"));
+    }
+
     /// Corrects the wrong clock, or else makes one wrong.
     fn set_clock(&mut self, cluster: &mut Cluster) {
+        if cluster.has_had_fast_start {
+            return;
+        }
         if let Some(host) = cluster.hosts.iter_mut().find(|host| host.skew != 0) {
             host.skew = 0;
             return self.note(format_args!("the clock is corrected"));
@@ -190,6 +223,7 @@ impl Site<'_> {
                 "may be gone, because the target is swapped or copied"
             }
         };
+        self.disturbed_until = self.disturbed_until.max(world.now.get() + SECOND);
         self.note(format_args!("{path} {what}"));
     }
 

@@ -6,12 +6,14 @@
 //!
 //! The target is slow, fails, or is full, and requests take effect after they have failed. In half
 //! of the runs, it also loses and damages objects, and is emptied or swapped. Meanwhile leaders
-//! change, one clock jumps, logs are compacted, and copies of the cluster share the target.
+//! change, one clock jumps, flags change, logs are compacted, and copies of the cluster share the
+//! target.
 //!
 //! **Checks** (`checks.rs`)
 //! - A restore gives exactly the state of its point, or an error. So does a read at a time.
 //! - If the target loses nothing, each promised point can be restored for the whole retention.
 //! - After a loss, the promise is true again within the time that the guide states.
+//! - A deletion leaves an intact checkpoint that replaces the deleted objects.
 //! - A full target loses its expired objects, and an idle leader makes few requests.
 
 mod checks;
@@ -109,6 +111,8 @@ struct Site<'a> {
     promised: Vec<PromisedPoint>,
     /// The number of objects that leaders have found damaged or missing.
     losses: usize,
+    /// The time until which a loss may have followed a leader's reading of that object.
+    disturbed_until: Time,
     marks: &'a mut Marks,
     trace: &'a mut Trace,
 }
@@ -143,6 +147,7 @@ pub(crate) fn run(seed: u64, marks: &mut Marks, trace: &mut Trace) {
         swapped: BTreeMap::new(),
         promised: Vec::new(),
         losses: 0,
+        disturbed_until: 0,
         marks,
         trace,
     };
@@ -163,6 +168,9 @@ impl Site<'_> {
         let now = world.now.get() + TICK;
         world.now.set(now);
         world.storage.borrow_mut().apply_late_changes(now);
+        if 0 < world.storage.borrow().delay_max {
+            self.disturbed_until = now + 6 * SECOND;
+        }
 
         for cluster in self.clusters.clone() {
             cluster.borrow_mut().compare_clocks(&world);
@@ -183,6 +191,10 @@ impl Site<'_> {
 
     fn on_notice(&mut self, term: u64, notice: &Notice) {
         self.note(format_args!("the leader of term {term}: {notice:?}"));
+        if let Notice::Expired(revision) = notice {
+            self.check_base(term, *revision);
+        }
+
         let is_full = self.world.storage.borrow().is_full;
         self.marks.hit(match notice {
             Notice::Opened(_) | Notice::UploadedCheckpoint(_) => return,

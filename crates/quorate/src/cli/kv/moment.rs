@@ -58,7 +58,7 @@ impl Moment {
             Self::Revision(revision) => return Ok(revision),
             Self::Time(time) => time,
         };
-        let asked_at = unix_seconds();
+        let requested_at = unix_seconds();
         let found = client.times(Vec::new(), time * 1000).await?;
         if let [lowest, highest] = found.candidates[..] {
             let cause = "the clock jumped, or the recorded times are too coarse there";
@@ -66,7 +66,7 @@ impl Moment {
         }
 
         // If this host and the cluster disagree about the time, either of them may be right.
-        if let Some(skew) = skew(found.now_unix_ms / 1000, asked_at..=unix_seconds()) {
+        if let Some(skew) = skew(found.now_unix_ms / 1000, requested_at..=unix_seconds()) {
             let shifted = time.saturating_add_signed(skew).max(1);
             let other = client.times(Vec::new(), shifted * 1000).await?;
             if other.revision != found.revision {

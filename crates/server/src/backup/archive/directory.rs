@@ -6,9 +6,9 @@
 //! - No symbolic link within an archive is followed. Otherwise, anyone who can write to the share
 //!   could make the retention delete the member's own files.
 
-use std::fs::{DirBuilder, File};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -51,6 +51,14 @@ impl Directory {
 
     /// Creates an archive. Of the URL, it creates at most the last folder.
     pub(super) fn create(&self, archive: &str) -> io::Result<()> {
+        if let Some(parent) = self.0.parent().filter(|parent| is_unused_mount_point(parent)) {
+            return Err(io::Error::other(format!(
+                "{} is empty, and nothing is mounted there; mount the share, or create {}",
+                parent.display(),
+                self.0.display()
+            )));
+        }
+
         for path in [self.0.to_path_buf(), self.0.join(archive)] {
             let parent = path.parent().unwrap_or(&path);
             match DirBuilder::new().mode(0o700).create(&path) {
@@ -109,8 +117,11 @@ impl Directory {
         }
 
         let mut content = Vec::with_capacity(usize::try_from(metadata.len()).unwrap_or(0));
-        file.take(metadata.len()).read_to_end(&mut content)?;
-        Ok(Some(content))
+        match file.take(metadata.len()).read_to_end(&mut content) {
+            // A bad sector is damage, which another object can replace.
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::IO) => Ok(None),
+            result => result.map(|_| Some(content)),
+        }
     }
 
     pub(super) fn put(&self, path: &str, content: &[u8]) -> io::Result<()> {
@@ -188,27 +199,34 @@ impl Directory {
     }
 }
 
+/// Returns true if a directory is empty, and on the same file system as its parent.
+fn is_unused_mount_point(directory: &Path) -> bool {
+    let device = |path: &Path| fs::metadata(path).map(|metadata| metadata.dev()).ok();
+    let is_empty = fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_none());
+    is_empty && device(directory) == device(&directory.join(".."))
+}
+
 fn split(path: &str) -> (&str, &str) {
     path.rsplit_once('/').unwrap_or(("", path))
 }
 
-/// Turns a missing file, a link, or a file in the place of a folder into `None`.
+/// Turns a missing file, a link, a socket, or a file instead of a folder into `None`.
 fn found<T>(result: rustix::io::Result<T>) -> io::Result<Option<T>> {
     match result {
-        Err(Errno::NOENT | Errno::LOOP | Errno::NOTDIR) => Ok(None),
+        Err(Errno::NOENT | Errno::LOOP | Errno::NXIO | Errno::NOTDIR) => Ok(None),
         result => Ok(Some(result?)),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
     use std::os::unix::fs::symlink;
 
     use super::*;
 
     fn with_archive(root: &tempfile::TempDir) -> Directory {
         let directory = Directory::new(root.path().join("target"));
+        fs::create_dir(directory.path()).unwrap();
         directory.create("archive").unwrap();
         directory
     }
@@ -234,8 +252,10 @@ mod tests {
     #[test]
     fn an_unmounted_share_receives_nothing() {
         let root = tempfile::tempdir().unwrap();
-        let error = Directory::new(root.path().join("share/target")).create("archive").unwrap_err();
-        assert!(error.to_string().contains("mount the share"), "{error}");
+        for url in ["share/target", "target"] {
+            let error = Directory::new(root.path().join(url)).create("archive").unwrap_err();
+            assert!(error.to_string().contains("mount the share"), "{error}");
+        }
 
         let error = Directory::new(root.path().into()).put("archive/a/b", b"").unwrap_err();
         assert!(error.to_string().contains("Mount the share"), "{error}");

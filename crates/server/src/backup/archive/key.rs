@@ -4,9 +4,11 @@
 //! the object's key from the archive's key, the salt and the object's path. That key seals only one
 //! message, so its nonce is zero.
 
+use std::fmt;
+use std::fs::File;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::{fmt, fs};
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce};
 use aws_lc_rs::{hkdf, hmac, rand};
@@ -18,6 +20,7 @@ const SALT_BYTES: usize = 32;
 const TAG_BYTES: usize = 16;
 
 const KEY_BYTES_MIN: usize = 32;
+const KEY_BYTES_MAX: u64 = 1 << 20;
 
 /// The key of an archive. The default key is empty, so it detects damage but protects nothing.
 #[derive(Clone)]
@@ -38,7 +41,7 @@ impl Key {
         let Some(file) = file else { return Ok(Self::default()) };
         let failed = |problem| Error::new(format!("{}: {problem}", file.display()));
 
-        let bytes = fs::read(file).map_err(|error| failed(format!("{error}; check the path")))?;
+        let bytes = read(file).map_err(|error| failed(format!("{error}; check the path")))?;
         let secret = bytes.trim_ascii();
         if secret.len() < KEY_BYTES_MIN {
             let advice = "a new key is the output of 'head -c 32 /dev/urandom | base64'";
@@ -63,7 +66,8 @@ impl Key {
 
     /// Reads the file again. Returns true if it could no longer restore what this key seals.
     pub(crate) fn is_replaced(&self) -> bool {
-        let has_secret = |file| fs::read(file).is_ok_and(|it| *it.trim_ascii() == *self.secret);
+        let has_secret =
+            |file: &PathBuf| read(file).is_ok_and(|it| *it.trim_ascii() == *self.secret);
         !self.file.as_ref().is_none_or(has_secret)
     }
 
@@ -130,12 +134,24 @@ impl quorate_backup::Key for Key {
     }
 }
 
+/// Reads a key file. A device such as `/dev/urandom` has no end.
+fn read(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    let count = File::open(path)?.take(KEY_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    if KEY_BYTES_MAX < count as u64 {
+        return Err(io::Error::other("it is too large for a key"));
+    }
+    Ok(bytes)
+}
+
 fn nonce() -> Nonce {
     Nonce::assume_unique_for_key([0; NONCE_LEN])
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

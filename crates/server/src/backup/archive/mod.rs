@@ -12,7 +12,7 @@ mod s3;
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use quorate_backup::{Entry, Error, Executor, Reader, Source, Target, is_archive_name};
@@ -34,7 +34,7 @@ pub enum BackupConfig {
     /// The member has no setting. That is a fault if its cluster has a backup.
     #[default]
     Unset,
-    /// The member tells its cluster that it no longer wants a backup.
+    /// The member announces that it no longer wants a backup.
     Off,
     /// The member uploads whenever it leads.
     On(ArchiveConfig),
@@ -48,7 +48,7 @@ pub struct ArchiveConfig {
     /// The key that encrypts the objects.
     pub key: Key,
     /// The period within which every point must stay restorable. The longest one of all members
-    /// counts. If none has one, the cluster keeps its last one, or else seven days.
+    /// applies. `None` stands for the cluster's current one, which begins as seven days.
     pub retention: Option<Duration>,
 }
 
@@ -84,6 +84,8 @@ impl Location {
     /// Fails if the URL or one of those variables is invalid. The error names it.
     pub fn parse(url: &str) -> Result<Self, ArchiveError> {
         let invalid = |reason: &str| {
+            // The part before an `@` may be a password.
+            let url = url.rsplit_once('@').map_or(url.to_owned(), |(_, rest)| format!("…@{rest}"));
             Error::new(format!(
                 "'{url}' is invalid: {reason}; use a directory, or s3://BUCKET/PATH"
             ))
@@ -197,7 +199,8 @@ pub fn restore(
 /// # Errors
 /// Fails if the archive cannot be found or read. Its faults are part of the result.
 pub fn verify(url: &str, key: &Key, progress: Progress<'_>) -> Result<Verified, ArchiveError> {
-    read(url, key, progress, |reader, source| reader.verify(source))
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    read(url, key, progress, |reader, source| reader.verify(source, now))
 }
 
 fn read<T>(

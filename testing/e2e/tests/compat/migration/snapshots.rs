@@ -247,7 +247,8 @@ async fn revisions_are_bumped_by_default_and_a_bump_of_etcd_is_kept() {
     assert_eq!(send(&etcd, [put("k", "v")]).await, 501);
     tools.save(&etcd, "etcd.db");
     let restored = tools.json(program(), "snapshot restore etcd.db");
-    assert_eq!([&restored["revision"], &restored["totalKey"]], [1_000_000_501, 1]);
+    assert_eq!([&restored["revision"], &restored["totalKey"]], [502, 1]);
+    assert_eq!(restored["raisesRevision"], true);
     let warnings = restored["warnings"].to_string();
     assert!(warnings.contains("HashKV") && warnings.contains("--bump-revision 0"), "{warnings}");
 }

@@ -4,6 +4,7 @@
 //! and `ListObjectsV2`. Objects are small, so it needs no multipart upload.
 
 mod credentials;
+mod explain;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -13,18 +14,22 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
+use http::StatusCode;
 use object_store::aws::{AmazonS3, Checksum};
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path;
 use object_store::{GetOptions, ObjectStore, ObjectStoreExt, PutOptions};
 use quorate_backup::{Entry, Error, LISTING_MAX};
 
+use self::explain::explain;
 pub(super) use self::settings::variables;
 use self::settings::{Settings, Variables};
-use self::transport::{BytesMax, Refusal};
+use self::transport::{Attempt, BytesMax, LastAttempt};
 
-/// The maximum number of pages in a listing. A server may return short or empty ones.
-const PAGES_MAX: usize = LISTING_MAX / 100;
+/// A listing may have this many pages, and one more for each [`ENTRIES_PER_PAGE_MIN`] entries. A
+/// server may return short or empty pages, but not for ever.
+const SPARE_PAGES: usize = 50;
+const ENTRIES_PER_PAGE_MIN: usize = 50;
 
 /// The longest name in a listing. A leader writes none that is half as long.
 const NAME_BYTES_MAX: usize = 255;
@@ -87,17 +92,20 @@ impl Bucket {
 
         let mut entries = Vec::new();
         let mut page_token = None;
-        for _ in 0..PAGES_MAX {
+        for pages in 1.. {
+            let last = LastAttempt::default();
             let delimiter = Some("/".into());
-            let options = PaginatedListOptions { delimiter, page_token, ..Default::default() };
+            let mut options = PaginatedListOptions { delimiter, page_token, ..Default::default() };
+            options.extensions.insert(last.clone());
             let page = self.plain.list_paginated(Some(&prefix), options).await;
-            let page = page.map_err(|error| self.explain(&error))?;
+            let page = page.map_err(|error| self.failed("list", &folder, &error, &last))?;
 
             let found = page.result;
             entries.extend(found.common_prefixes.iter().filter_map(|it| entry(it, None)));
             entries
                 .extend(found.objects.iter().filter_map(|it| entry(&it.location, Some(it.size))));
-            if LISTING_MAX < entries.len() {
+            let pages_max = SPARE_PAGES + entries.len() / ENTRIES_PER_PAGE_MIN;
+            if LISTING_MAX < entries.len() || pages_max < pages {
                 break;
             }
 
@@ -113,11 +121,17 @@ impl Bucket {
     }
 
     pub(super) async fn get(&self, path: &str, bytes_max: u64) -> Result<Option<Vec<u8>>, Error> {
+        let path = self.path(path)?;
+        let last = LastAttempt::default();
+        let failed = |error| self.failed("get", &path, &error, &last);
+
         let mut options = GetOptions::default();
         options.extensions.insert(BytesMax(bytes_max));
-        let object = match self.plain.get_opts(&self.path(path)?, options).await {
+        options.extensions.insert(last.clone());
+        let object = match self.plain.get_opts(&path, options).await {
             Err(object_store::Error::NotFound { .. }) => return Ok(None),
-            result => result.map_err(|error| self.explain(&error))?,
+            Err(_) if is_in_cold_storage(&last) => return Ok(None),
+            result => result.map_err(failed)?,
         };
 
         let bytes = object.meta.size;
@@ -127,7 +141,7 @@ impl Bucket {
 
         let mut content = Vec::with_capacity(usize::try_from(bytes).unwrap_or(0));
         let mut chunks = object.into_stream();
-        while let Some(chunk) = chunks.try_next().await.map_err(|error| self.explain(&error))? {
+        while let Some(chunk) = chunks.try_next().await.map_err(failed)? {
             if bytes < (content.len() + chunk.len()) as u64 {
                 return Ok(None);
             }
@@ -138,10 +152,10 @@ impl Bucket {
 
     pub(super) async fn put(&self, path: &str, content: Bytes) -> Result<(), Error> {
         let path = self.path(path)?;
-        let refusal = Refusal::default();
+        let last = LastAttempt::default();
         let put = async |has_checksum| {
             let mut options = PutOptions::default();
-            options.extensions.insert(refusal.clone());
+            options.extensions.insert(last.clone());
             let client = if has_checksum { &self.checked } else { &self.plain };
             client.put_opts(&path, content.clone().into(), options).await
         };
@@ -149,18 +163,20 @@ impl Bucket {
         let has_checksum = self.sends_checksums.load(Ordering::Relaxed);
         let Err(error) = put(has_checksum).await else { return Ok(()) };
 
-        // Providers name a missing or an unwanted checksum in many ways, so the other form is tried.
-        if refusal.is_about_form() && put(!has_checksum).await.is_ok() {
+        // Providers name a missing or an unwanted checksum in many ways, so try the other form.
+        if may_dislike_checksum(&last) && put(!has_checksum).await.is_ok() {
             self.sends_checksums.store(!has_checksum, Ordering::Relaxed);
             return Ok(());
         }
-        Err(self.explain(&error))
+        Err(self.failed("put", &path, &error, &last))
     }
 
     pub(super) async fn delete(&self, path: &str) -> Result<(), Error> {
-        match self.plain.delete(&self.path(path)?).await {
+        let path = self.path(path)?;
+        match self.plain.delete(&path).await {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(self.explain(&error)),
+            // The library's deletion takes no extensions.
+            Err(error) => Err(self.failed("delete", &path, &error, &LastAttempt::default())),
         }
     }
 
@@ -168,23 +184,25 @@ impl Bucket {
         Path::parse(format!("{}/{relative}", self.root)).map_err(Error::new)
     }
 
-    fn explain(&self, error: &object_store::Error) -> Error {
-        /// The number of characters that remain of the library's text.
-        const CHARS_MAX: usize = 500;
-
-        let mut text = error.to_string();
-        if let object_store::Error::InvalidPath { .. } = error {
-            // Such a name ends a listing, so the object cannot be ignored.
-            text.insert_str(0, "delete the object with this invalid name: ");
-        }
-
-        // Only the innermost cause names a refused connection or an unknown certificate.
-        let causes = std::iter::successors(Some(error as &dyn std::error::Error), |it| it.source());
-        let cause = causes.last().map(ToString::to_string).filter(|it| !text.contains(it));
-        text.extend(cause.map(|cause| format!(" ({cause})")));
-
-        let printable = |it: char| if it.is_control() { ' ' } else { it };
-        let text = String::from_iter(text.chars().take(CHARS_MAX).map(printable));
-        Error::new(format!("{}{}", text.trim_end(), self.advice))
+    fn failed(
+        &self,
+        action: &str,
+        path: &Path,
+        error: &object_store::Error,
+        last: &LastAttempt,
+    ) -> Error {
+        let attempt = last.get();
+        let advice = if attempt.is_none() { self.advice } else { "" };
+        Error::new(format!("cannot {action} '{path}' in S3: {}{advice}", explain(error, attempt)))
     }
+}
+
+/// Returns true if a rule of the bucket has moved an object to a class that cannot be read.
+fn is_in_cold_storage(last: &LastAttempt) -> bool {
+    matches!(last.get(), Some(Attempt::Answered { code, .. }) if code == "InvalidObjectState")
+}
+
+fn may_dislike_checksum(last: &LastAttempt) -> bool {
+    let statuses = [StatusCode::BAD_REQUEST, StatusCode::NOT_IMPLEMENTED];
+    matches!(last.get(), Some(Attempt::Answered { status, .. }) if statuses.contains(&status))
 }

@@ -18,7 +18,7 @@ use super::transport::Connector;
 /// The environment variables by name.
 pub(in crate::backup::archive) type Variables = BTreeMap<String, String>;
 
-/// The variables with the server's URL. The first one that is set counts.
+/// The variables with the server's URL. The first one that is set applies.
 const ENDPOINTS: [&str; 3] = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
 
 /// The variables with the URLs of services that issue credentials.
@@ -187,7 +187,7 @@ fn endpoint(bucket: &str, variables: &Variables) -> Result<Option<String>, Error
     Ok(Some(url.as_str().trim_end_matches('/').to_owned()))
 }
 
-/// Returns the credentials file, if no variable has credentials. The order is that of the AWS tools.
+/// Returns the credentials file, if no variable has credentials. The AWS tools do the same.
 fn credentials_file(variables: &Variables) -> Result<Option<CredentialsFile>, Error> {
     if CREDENTIALS.iter().any(|name| variables.contains_key(*name)) {
         return Ok(None);

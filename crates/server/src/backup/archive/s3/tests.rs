@@ -194,3 +194,33 @@ async fn a_listing_follows_its_pages_and_ignores_other_folders() {
     let listed = server.bucket(&KEYS).list("a").await.unwrap();
     assert_eq!(listed, [entry("object", Some(7)), entry("folder", None)]);
 }
+
+#[tokio::test]
+async fn an_invalid_listing_is_not_quoted_and_an_endless_one_ends() {
+    let pages = [
+        "<CommonPrefixes><Prefix>root//SESSION-TOKEN/</Prefix></CommonPrefixes>",
+        "<NextContinuationToken>again</NextContinuationToken>",
+    ];
+    for page in pages {
+        let body = format!("<ListBucketResult>{page}</ListBucketResult>");
+        let server = Server::start(move |_, stream| respond(stream, 200, &body));
+        let error = server.bucket(&KEYS).list("a").await.unwrap_err().to_string();
+        assert!(!error.contains("SESSION-TOKEN"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn an_object_in_cold_storage_counts_as_missing_but_a_denied_one_does_not() {
+    for (code, is_missing) in [("InvalidObjectState", true), ("AccessDenied", false)] {
+        let server =
+            Server::start(move |_, stream| respond(stream, 403, &format!("<Code>{code}</Code>")));
+        assert_eq!(server.bucket(&KEYS).get("a", 1).await == Ok(None), is_missing, "{code}");
+    }
+}
+
+#[test]
+fn a_part_has_the_time_that_the_slowest_supported_link_needs() {
+    let bytes = quorate_backup::Limits::STANDARD.part_bytes;
+    let seconds = 8 * bytes / 128_000;
+    assert!(seconds < transport::timeout(bytes).as_secs());
+}

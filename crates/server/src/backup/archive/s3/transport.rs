@@ -6,7 +6,6 @@
 //! - Certificates are verified like those of members, so a self-signed one can be trusted.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -37,15 +36,26 @@ const RESPONSE_BYTES_USUAL: u64 = 256 << 10;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BytesMax(pub(super) u64);
 
-/// The extension of a request that receives the status of its last response.
+/// The extension of a request that receives the outcome of its last attempt.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Refusal(Arc<AtomicU16>);
+pub(super) struct LastAttempt(Arc<Mutex<Option<Attempt>>>);
 
-impl Refusal {
-    /// Returns true if the server may have disliked a header, or missed one.
-    pub(super) fn is_about_form(&self) -> bool {
-        let status = self.0.load(Ordering::Relaxed);
-        status == StatusCode::BAD_REQUEST || status == StatusCode::NOT_IMPLEMENTED
+#[derive(Clone, Debug)]
+pub(super) enum Attempt {
+    /// No response has arrived. The text is the innermost cause.
+    Unanswered(String),
+    /// The server has answered. `code` names its error, or is empty.
+    Answered { status: StatusCode, code: String },
+}
+
+impl LastAttempt {
+    /// Returns `None` if the request was never sent, because it got no credentials.
+    pub(super) fn get(&self) -> Option<Attempt> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn set(&self, attempt: Attempt) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(attempt);
     }
 }
 
@@ -105,23 +115,27 @@ impl Transport {
 impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let object_bytes = request.extensions().get().map(|BytesMax(bytes)| *bytes);
-        let refusal = request.extensions().get::<Refusal>().cloned();
+        let last = request.extensions().get::<LastAttempt>().cloned().unwrap_or_default();
         let client = self.client(request.uri().host().unwrap_or_default()).map_err(http_error)?;
 
         let sent = request.body().content_length() as u64;
         let transferred = sent + object_bytes.unwrap_or(RESPONSE_BYTES_USUAL);
         let mut request = Request::try_from(request.map(Body::wrap)).map_err(http_error)?;
-        *request.timeout_mut() = Some(TIMEOUT + Duration::from_secs(transferred / RATE_MIN));
+        *request.timeout_mut() = Some(timeout(transferred));
 
-        let response = Response::from(client.execute(request).await.map_err(http_error)?);
-        if let Some(Refusal(status)) = refusal {
-            status.store(response.status().as_u16(), Ordering::Relaxed);
-        }
+        let response = client.execute(request).await.map_err(|error| {
+            let error = http_error(error);
+            last.set(Attempt::Unanswered(innermost_cause(&error)));
+            error
+        });
+        let response = Response::from(response?);
+        let status = response.status();
 
         let bytes_max = object_bytes.unwrap_or(0).max(RESPONSE_BYTES_MAX);
         let (head, body) = response.into_parts();
         let body = Limited::new(body, usize::try_from(bytes_max).unwrap_or(usize::MAX));
-        if head.status.is_success() {
+        if status.is_success() {
+            last.set(Attempt::Answered { status, code: String::new() });
             let body = body.map_err(|error| {
                 HttpError::new(HttpErrorKind::Interrupted, std::io::Error::other(error))
             });
@@ -130,8 +144,20 @@ impl HttpService for Transport {
 
         let body = body.collect().await.map(|it| it.to_bytes()).unwrap_or_default();
         let code = error_code(&String::from_utf8_lossy(&body)).unwrap_or_default().to_owned();
+        last.set(Attempt::Answered { status, code: code.clone() });
         Ok(Response::from_parts(head, code.into()))
     }
+}
+
+/// Returns the time for a request that transfers `bytes`.
+pub(super) fn timeout(bytes: u64) -> Duration {
+    TIMEOUT + Duration::from_secs(bytes / RATE_MIN)
+}
+
+/// Returns the only cause that names a refused connection or an unknown certificate.
+pub(super) fn innermost_cause(error: &dyn std::error::Error) -> String {
+    let causes = std::iter::successors(Some(error), |error| error.source());
+    causes.last().unwrap_or(error).to_string()
 }
 
 /// Returns the code in the body of an error, such as `AccessDenied`.

@@ -83,7 +83,27 @@ fn a_single_member_that_starts_with_a_wrong_clock_is_contradicted_by_the_command
 
 #[test]
 #[ignore = "needs libfaketime"]
-fn a_clock_beyond_the_retention_deletes_nothing() {
+fn a_fast_clock_that_a_restart_corrects_makes_the_earlier_times_ambiguous() {
+    let mut site = Site::new(1, "");
+    site.set_clock(0, 3600);
+    let mut site = site.started();
+    site.put(1, "good");
+    let good = next_second();
+
+    site.set_clock(0, 0);
+    site.restart(0, "--backup-url @/backups");
+    site.put(1, "later");
+    site.wait_for_upload();
+
+    site.expect(&format!("revert k --to {good} --yes"), 1, "is ambiguous");
+    let restore = format!("snapshot restore --from @/backups --at {good} --data-dir @/new");
+    site.expect(&restore, 1, "");
+    assert!(!site.path("new").exists());
+}
+
+#[test]
+#[ignore = "needs libfaketime"]
+fn a_clock_past_the_retention_deletes_nothing() {
     let flags = "--backup-url @/backups --backup-retention";
     let mut site = Site::start("--backup-retention 1h");
     site.put(2, "v");

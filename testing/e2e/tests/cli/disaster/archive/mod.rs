@@ -7,6 +7,7 @@ mod target;
 
 use std::fs;
 
+use quorate_cluster::process::WAIT_MAX;
 use quorate_cluster::{Cluster, wait_for};
 use serde_json::Value;
 
@@ -41,7 +42,7 @@ fn a_deletion_is_undone_from_the_archive_and_a_restored_cluster_keeps_its_source
     let status = site.wait_for_upload();
     assert!(quorate_cluster::directory::content(&source) == before);
 
-    // The cron job continues with the new archive, but a restore must be told which one.
+    // The cron job continues with the new archive, but a restore needs the URL of one.
     let archive = format!("Archive {}", status["backup"]["archive"].as_str().unwrap());
     site.expect("snapshot verify @/backups --key-file @/key --max-age 1h", 0, &archive);
     site.expect(&format!("{revert} --key-file @/key"), 1, source.to_str().unwrap());
@@ -58,16 +59,22 @@ fn revisions_and_delivery_numbers_rise_across_restores_of_any_points() {
     });
     let archive = archive["backup"]["archive"].as_str().unwrap();
 
-    let mut highest = [3, 0];
+    let runtime = runtime();
+    let _guard = runtime.enter();
+    let mut highest = [1 << 40, 0];
     for point in [3, 2] {
         site.cluster.members.iter_mut().for_each(|member| member.kill());
         for member in 0..3 {
             site.restore(member, &format!("--from {archive} --at {point}"));
         }
-        site.cluster.start_all();
+
+        // A write that waits for the cluster's start must not precede the bump.
+        site.cluster.members.iter_mut().for_each(|member| member.start());
+        site.wait_for_log("member started");
+        let client = site.cluster.members[0].client(WAIT_MAX);
+        let revision = runtime.block_on(super::put(&client, "k", "early"));
 
         let json = |line| serde_json::from_str::<Value>(&site.expect(line, 0, "")).unwrap();
-        let revision = json("get k -w json")["header"]["revision"].as_i64().unwrap();
         let delivery = json("take t --ack-within 1h -w json")["messages"][0]["delivery"].as_i64();
         for (highest, number) in highest.iter_mut().zip([revision, delivery.unwrap()]) {
             assert!(*highest < number && number < 1 << 53, "{number} follows {highest}");
@@ -78,10 +85,13 @@ fn revisions_and_delivery_numbers_rise_across_restores_of_any_points() {
 
 #[test]
 fn the_longest_retention_counts_and_outlives_a_forgotten_flag() {
-    let mut site = Site::new(3, "--backup-retention 1s");
-    site.set_flags(1, "--backup-url @/backups --backup-retention 90d");
+    let mut site = Site::new(3, "");
+    site.set_flags(0, "--backup-url @/backups --backup-retention 1s");
     let mut site = site.started();
     let days = |status: &Value| status["backup"]["retention_ms"].as_u64().unwrap_or(0) / 86_400_000;
+    assert_eq!(days(&site.wait_for_upload()), 7);
+
+    site.restart(1, "--backup-url @/backups --backup-retention 90d");
     site.wait_for("the retention", |status| days(status) == 90);
 
     for member in [0, 2, 1] {
@@ -95,7 +105,7 @@ fn the_longest_retention_counts_and_outlives_a_forgotten_flag() {
 fn a_leader_without_the_setting_is_a_failure_until_the_backup_is_turned_off() {
     let mut site = Site::start("");
     site.restart(0, "");
-    site.expect("doctor", 1, "uploads nothing as the leader");
+    site.expect("doctor", 1, "nothing is uploaded while it leads");
     assert!(site.status(0).unwrap()["problems"].to_string().contains("The backup is failing"));
 
     site.restart(0, "--backup-url none");
@@ -114,9 +124,14 @@ fn a_replaced_key_file_is_a_failure_until_a_restart_begins_a_new_archive() {
 
     site.restart(0, &format!("--backup-url @/backups {flags}"));
     site.put(1, "v");
-    site.wait_for_upload();
+    let status = site.wait_for_upload();
     site.expect("snapshot verify @/backups --key-file @/key --max-age 1h", 0, "has another key");
-    site.expect_restorable("--key-file @/key", 2);
+
+    // With the old key, the only readable archive would be obsolete. So a restore always asks.
+    let restore = "snapshot restore --key-file @/key --data-dir @/new --from";
+    site.expect(&format!("{restore} @/backups"), 1, "has several archives");
+    let archive = status["backup"]["archive"].as_str().unwrap();
+    site.expect(&format!("{restore} {archive}"), 0, "that of revision 2 ");
 }
 
 #[test]
@@ -138,6 +153,13 @@ fn an_older_copy_of_the_directory_begins_a_new_archive() {
     assert_eq!(site.archives().len(), 2);
     site.expect(&format!("snapshot verify {}", original.display()), 0, "to revision 9 ");
     site.expect("snapshot verify @/backups", 0, "to revision 13 ");
+
+    // Nothing shows which of the two is the current archive, so both are verified.
+    for file in before.keys() {
+        fs::write(file, "").unwrap();
+    }
+    let report = site.expect("snapshot verify @/backups", 1, "if that archive is obsolete");
+    assert!(report.contains("to revision 13 "), "{report}");
 }
 
 #[test]
@@ -153,7 +175,7 @@ fn a_restore_asks_which_of_two_branches_it_should_follow() {
     site.cluster.members[0].stop();
     fs::rename(site.path("backups"), site.path("later")).unwrap();
 
-    // The copy continues the same archive in another place, and then both places are merged.
+    // The copy continues the same archive in another target, and then both targets are merged.
     fs::remove_dir_all(&directory).unwrap();
     fs::rename(site.path("copy"), &directory).unwrap();
     fs::rename(site.path("earlier"), site.path("backups")).unwrap();
@@ -164,7 +186,8 @@ fn a_restore_asks_which_of_two_branches_it_should_follow() {
 
     let error = site.expect("snapshot restore --from @/backups --data-dir @/new", 1, "branches");
     for revision in [2, 4] {
-        let (before, _) = error.split_once(&format!(" (to revision {revision} ")).unwrap();
+        let choice = error.split("; ").find(|it| it.contains(&format!(" to revision {revision} ")));
+        let (before, _) = choice.unwrap().split_once(" has revision").unwrap();
         let branch = before.rsplit(' ').next().unwrap();
         let output = site.restore(0, &format!("--from {branch}"));
         assert!(output.contains(&format!("that of revision {revision} ")), "{output}");

@@ -1,10 +1,13 @@
 //! Targets that are unmounted, lose objects, or receive forged ones.
 
 use std::fs::{self, File};
+use std::net::TcpStream;
+use std::process::{Command, Stdio};
 
 use quorate_backup::Key as _;
 use quorate_cluster::clients::http::Request;
-use quorate_cluster::wait_for;
+use quorate_cluster::process::{Process, quorate, run_command};
+use quorate_cluster::{ports, wait_for};
 use quorate_server::backup::archive::Key;
 
 use super::site::Site;
@@ -196,4 +199,36 @@ fn only_an_administrator_sees_the_target_and_its_errors() {
     runtime().block_on(wait_for("the error", has_error));
     let public = backup("nobody");
     assert!(public.contains("target") && !public.contains("unmounted"), "{public}");
+}
+
+#[test]
+#[ignore = "needs openssl"]
+fn a_self_signed_server_is_trusted_through_the_ca_bundle() {
+    quorate_cluster::programs::require_openssl();
+    let directory = tempfile::tempdir().unwrap();
+    let openssl = |line: &str| {
+        let mut command = Command::new("openssl");
+        command.args(line.split(' ')).current_dir(&directory).stdin(Stdio::null());
+        command
+    };
+
+    let request = "req -x509 -newkey rsa:2048 -nodes -keyout key -out cert -subj /CN=s3 \
+                   -addext subjectAltName=IP:127.0.0.1";
+    assert_eq!(run_command(&mut openssl(request)).code, Some(0));
+    let address = format!("127.0.0.1:{}", ports::free());
+    let serve = format!("s_server -www -cert cert -key key -accept {address}");
+    let _server = Process::spawn(&mut openssl(&serve));
+    runtime().block_on(wait_for("the server", async || TcpStream::connect(&address).ok()));
+
+    let error_with = |bundle: &str| {
+        let mut command = quorate(&["snapshot", "verify", "s3://bucket"]);
+        command.env("AWS_ENDPOINT_URL", format!("https://{address}")).env("NO_PROXY", "*");
+        command.envs([("AWS_ACCESS_KEY_ID", "a"), ("AWS_SECRET_ACCESS_KEY", "b")]);
+        run_command(command.env("AWS_CA_BUNDLE", bundle).current_dir(&directory)).stderr
+    };
+
+    // The server answers with a page of HTML, which only a trusted connection can show.
+    let [untrusted, trusted] = ["", "cert"].map(error_with);
+    assert!(untrusted.contains("set AWS_CA_BUNDLE"), "{untrusted}");
+    assert!(trusted.contains("not that of S3") || trusted.contains("has no archive"), "{trusted}");
 }
