@@ -328,14 +328,12 @@ mod tests {
     }
 
     #[test]
-    fn a_write_in_the_far_future_blocks_later_times_only_until_the_probation_ends() {
-        let mut store = Store::of([900_000]);
-        store.jump(900_010, 1000);
-        store.write(Some(1100));
+    fn a_time_that_two_writes_may_precede_stays_ambiguous_after_the_probation() {
+        let mut store = Store::of([900_000, 900_100]);
+        store.write_in(2, Some(10));
         store.write(Some(5000));
-        store.write(Some(6000));
-        assert_eq!(store.at(2000), Ambiguous { lowest: 1, highest: 3 });
-        assert_eq!([5001, 6001].map(|time| store.at(time)), [4, 5].map(Exact));
+        store.write_in(3, Some(906_000));
+        assert_eq!(store.at(900_050), Ambiguous { lowest: 2, highest: 5 });
     }
 
     #[test]

@@ -241,14 +241,6 @@ impl Search {
             }
         }
 
-        // Once the new clock has passed its probation, all earlier writes precede its present time.
-        // Otherwise, one write of a year ahead would make each time of that year ambiguous.
-        let has_ended =
-            |it: &mut Doubt| it.positions.contains(positions.start()) && it.until <= *times.start();
-        if 0 < self.doubts.extract_if(.., has_ended).count() {
-            self.has_passed = false;
-        }
-
         self.has_passed |= self.time <= latest;
         if !self.has_passed {
             self.candidates.lowest = *positions.end();
