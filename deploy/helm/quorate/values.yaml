@@ -66,8 +66,10 @@ extraVolumeMounts: []
 
 backup:
   # The target of the continuous backup: s3://BUCKET/PATH, or a volume that all members share.
+  # To end a backup, set it to none.
   url: ""
-  # The period within which every point stays restorable. The default is 7d.
+  # The period within which every point stays restorable. The default is the cluster's
+  # current one, at first 7d.
   retention: ""
   # A Secret whose entries become variables, such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL.
   existingSecret: ""
