@@ -67,6 +67,7 @@ fn alarms_and_a_failing_backup_are_shown() {
     let _guard = exclusive();
     let folder = tempfile::tempdir().unwrap();
     let target = folder.path().join("archive");
+    std::fs::create_dir(&target).unwrap();
     let flag = format!("--backup-url={}", target.display());
     let mut console = Console::start(&[flag]);
     console.log_in("root");
