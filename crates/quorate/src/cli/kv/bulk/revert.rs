@@ -195,7 +195,7 @@ impl Revert {
             }
 
             let revision = status.header.unwrap_or_default().revision;
-            let file = format!("before-revert-{revision}.snap");
+            let file = unused_name(revision);
             note(&format!(
                 "The cluster may compact its history for these writes, so it is first saved to \
                  {file}."
@@ -325,6 +325,19 @@ async fn is_alive(
     let is_alive = 0 <= client.lease_time_to_live(lease, false).await?.ttl;
     known.insert(lease, is_alive);
     Ok(is_alive)
+}
+
+/// Names the backup before a revert. A failed attempt, or one in another cluster, may have left a
+/// file with the same revision.
+fn unused_name(revision: i64) -> String {
+    let mut name = format!("before-revert-{revision}.snap");
+    for number in 2.. {
+        if !Path::new(&name).exists() {
+            break;
+        }
+        name = format!("before-revert-{revision}-{number}.snap");
+    }
+    name
 }
 
 async fn save_backup(session: &Session, file: &Path) -> Result<(), Failure> {
