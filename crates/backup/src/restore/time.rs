@@ -29,7 +29,8 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         }
 
         // Only one state is in memory at a time.
-        let (point, digest) = (earliest.point(), earliest.digest());
+        let point = earliest.point();
+        let digest = earliest.digest();
         drop(earliest);
         let latest = self.replay(branch, Goal::Index(highest))?;
 

@@ -242,8 +242,9 @@ impl Site<'_> {
         self.promised.retain(|point| now < point.until);
         let Some(point) = self.promised.iter().min_by_key(|point| point.until) else { return };
 
-        let (runner, source, revision) =
-            (point.runner.clone(), point.source.clone(), point.revision);
+        let runner = point.runner.clone();
+        let source = point.source.clone();
+        let revision = point.revision;
         let result = self.restore(&runner, &source, Some(Moment::Revision(revision)));
         ensure!(result.is_ok(), Backup, "revision {revision} was promised, but: {result:?}");
     }
@@ -313,7 +314,8 @@ impl Site<'_> {
         let (reads_after, uploads_after) = count(self);
 
         // A checkpoint needs a few listings of its own.
-        let (reads, uploads) = (reads_after - reads_before, uploads_after - uploads_before);
+        let reads = reads_after - reads_before;
+        let uploads = uploads_after - uploads_before;
         ensure!(
             reads <= SECONDS * READS_PER_CHECK_MAX + 3 * uploads,
             Backup,

@@ -135,7 +135,8 @@ impl Site<'_> {
             return;
         }
 
-        let (length, size) = (original.borrow().log.len(), original.borrow().hosts.len());
+        let length = original.borrow().log.len();
+        let size = original.borrow().hosts.len();
         let lost = if world.one_in(2) { 0 } else { world.index(length - size) };
         let copy = original.borrow().copy(&world, length - lost);
         self.clusters.push(Rc::new(copy.into()));
@@ -157,7 +158,9 @@ impl Site<'_> {
             _ => storage.is_full = true,
         }
 
-        let (delay, failures, is_full) = (storage.delay_max, storage.failures, storage.is_full);
+        let delay = storage.delay_max;
+        let failures = storage.failures;
+        let is_full = storage.is_full;
         self.note(format_args!("target: delay {delay} us, {failures}% fail, full: {is_full}"));
     }
 
