@@ -319,7 +319,7 @@ impl Server {
             load: LoadMeter::new(),
             controls_url: config.controls_url.take(),
             backup,
-            clock: SharedClock::new(),
+            clock: SharedClock::new(&files(&config.data_dir)),
         });
         tasks.spawn(member.clone().supervise_responses());
         Self::serve(member, tasks, config, host, first_start).await

@@ -32,6 +32,22 @@ pub struct Clock {
 }
 
 impl Clock {
+    /// Continues the time of an earlier process, whose monotonic clock was the same as this one's.
+    /// `origin_ms` is its [`Self::origin_ms`].
+    ///
+    /// A single member has no peer that contradicts its wall clock. With this time, the first
+    /// comparison measures a change of that clock during the restart, like any other jump.
+    #[must_use]
+    pub fn resume(origin_ms: i64) -> Self {
+        Self { shared: Some(Offset(origin_ms)), ..Self::default() }
+    }
+
+    /// Returns the cluster's time at which the monotonic clock was 0, in milliseconds since 1970.
+    #[must_use]
+    pub fn origin_ms(&self) -> Option<i64> {
+        self.shared.map(|offset| offset.0)
+    }
+
     /// Returns the cluster's time since 1970, at the local monotonic time `at`. Returns `None`
     /// before the first comparison, and while a jump is being recorded.
     #[must_use]
@@ -160,6 +176,18 @@ mod tests {
 
         clock.compare(wall(9000), &[], 3, false);
         assert_eq!(now(&clock), Some(1000));
+    }
+
+    #[test]
+    fn a_change_of_the_clock_during_a_restart_is_a_jump() {
+        let mut earlier = Clock::default();
+        earlier.compare(wall(1000), &[], 1, true);
+
+        for (seconds, expected) in [(1001, None), (1025, Some(ClockJump { from: 1000, to: 1025 }))]
+        {
+            let mut clock = Clock::resume(earlier.origin_ms().unwrap());
+            assert_eq!(clock.compare(wall(seconds), &[], 1, true), expected);
+        }
     }
 
     #[test]

@@ -65,7 +65,7 @@ pub(super) struct Cluster {
     pub(super) is_idle: bool,
     /// True if this is a copy.
     pub(super) is_copy: bool,
-    /// True if the only member has started with a clock in the future.
+    /// True if the only member's host has booted with a clock in the future.
     pub(super) has_had_fast_start: bool,
 }
 
@@ -150,8 +150,18 @@ impl Cluster {
         Some(leader)
     }
 
-    /// Restarts a member, which then has a new incarnation and does not know the time.
+    /// Restarts a member's process. Only a single member continues its time, as in the server.
     pub(super) fn restart(&mut self, world: &World, host: usize) {
+        let saved_ms = self.hosts[host].clock.origin_ms();
+        self.reboot(world, host);
+
+        if let Some(saved_ms) = saved_ms.filter(|_| self.hosts.len() == 1) {
+            self.hosts[host].clock = Clock::resume(saved_ms);
+        }
+    }
+
+    /// Restarts a member's host. The member then has a new incarnation, and does not know the time.
+    pub(super) fn reboot(&mut self, world: &World, host: usize) {
         let Host { retention, skew, .. } = self.hosts[host];
         self.hosts[host] = Host::boot(world, retention, skew);
     }

@@ -37,7 +37,7 @@ impl Site<'_> {
             14 => self.forge_object(),
             15 if self.has_copies => self.copy(&cluster),
             16 => self.change_flag(&mut cluster.borrow_mut()),
-            17 => self.restart_with_other_clock(&cluster),
+            17 => self.reboot_with_other_clock(&cluster),
             _ if self.is_lossy => self.lose_objects(),
             _ => self.heal_target(),
         }
@@ -47,11 +47,6 @@ impl Site<'_> {
     fn depose(&mut self, cluster: &Rc<RefCell<Cluster>>) {
         let world = self.world.clone();
         let is_single = cluster.borrow().hosts.len() == 1;
-
-        // A single member that starts with a wrong clock has nothing to compare it with.
-        if is_single && !cluster.borrow().has_right_time(&world) {
-            return;
-        }
 
         let has_crashed = is_single || world.one_in(2);
         let ends_at = world.now.get() + if has_crashed { 0 } else { world.below(20 * SECOND) };
@@ -63,6 +58,9 @@ impl Site<'_> {
         if has_crashed {
             let host = world.index(cluster.hosts.len());
             cluster.restart(&world, host);
+        }
+        if is_single && world.one_in(2) {
+            self.set_clock(&mut cluster);
         }
     }
 
@@ -85,8 +83,8 @@ impl Site<'_> {
         self.note(format_args!("the retention of m{} is {flag:?}", host + 1));
     }
 
-    /// Restarts a single member with a clock in the future, or with the right one after that.
-    fn restart_with_other_clock(&mut self, cluster: &Rc<RefCell<Cluster>>) {
+    /// Reboots a single member with a clock in the future, or with the right one after that.
+    fn reboot_with_other_clock(&mut self, cluster: &Rc<RefCell<Cluster>>) {
         let world = self.world.clone();
         let skew = match &*cluster.borrow() {
             it if 1 < it.hosts.len() || it.is_copy => return,
@@ -101,8 +99,8 @@ impl Site<'_> {
         let mut cluster = cluster.borrow_mut();
         cluster.has_had_fast_start = true;
         cluster.hosts[0].skew = skew;
-        cluster.restart(&world, 0);
-        self.note(format_args!("m1 restarts with a clock that is wrong by {skew} s"));
+        cluster.reboot(&world, 0);
+        self.note(format_args!("m1 reboots with a clock that is wrong by {skew} s"));
     }
 
     /// Corrects the wrong clock, or else makes one wrong.

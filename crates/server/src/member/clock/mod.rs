@@ -1,6 +1,9 @@
 //! The comparison of the members' clocks. `quorate_state::time::Clock` makes the decisions.
 
-use std::time::{Duration, Instant, UNIX_EPOCH};
+mod boot;
+
+use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::{Buf, Bytes};
 use futures_util::StreamExt;
@@ -8,8 +11,10 @@ use futures_util::stream::FuturesUnordered;
 use quorate_proto::entry::ClockJump;
 use quorate_state::time::{CLOCK_TOLERANCE, Clock, Reading};
 use tokio::sync::watch;
+use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
+use self::boot::{BootFile, uptime};
 use super::LocalMember;
 
 /// The peer call that requests a member's clocks. No protobuf message begins with a zero byte.
@@ -22,22 +27,29 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest round trip of a reading. The reading is wrong by at most half of it.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 
+/// The change of the boot's time that is saved, in milliseconds. Smaller ones are only rounding.
+const SAVED_CHANGE_MIN_MS: u64 = 100;
+
 /// The cluster's time, as this member knows it.
 #[derive(Debug)]
 pub(crate) struct SharedClock {
     clock: watch::Sender<Clock>,
-    /// The start of the monotonic time. It is that of the system, even if a test pauses tokio's.
-    origin: Instant,
+    boot_file: Option<BootFile>,
+    /// The time that `boot_file` has.
+    saved_ms: watch::Sender<Option<i64>>,
 }
 
 impl SharedClock {
-    pub(crate) fn new() -> Self {
-        Self { clock: watch::Sender::default(), origin: Instant::now() }
+    /// Creates a clock without a time. `directory` has the member's files.
+    pub(crate) fn new(directory: &Path) -> Self {
+        let boot_file = BootFile::new(directory);
+        let saved_ms = boot_file.as_ref().and_then(BootFile::load);
+        Self { clock: watch::Sender::default(), boot_file, saved_ms: watch::Sender::new(saved_ms) }
     }
 
     /// Returns the time since 1970, if this member knows it.
     pub(crate) fn now(&self) -> Option<Duration> {
-        self.clock.borrow().now(self.origin.elapsed())
+        self.clock.borrow().now(uptime())
     }
 
     /// Returns the later one of this host's clock and that of its only peer.
@@ -72,7 +84,32 @@ impl SharedClock {
 
     fn read(&self) -> Reading {
         let wall = UNIX_EPOCH.elapsed().unwrap_or_default();
-        Reading { at: self.origin.elapsed(), wall, shared: self.now() }
+        Reading { at: uptime(), wall, shared: self.now() }
+    }
+
+    /// Continues the time of the previous run, unless this run has a time or the host has rebooted.
+    fn resume(&self) {
+        let has_time = self.clock.borrow().origin_ms().is_some();
+        let saved_ms = *self.saved_ms.borrow();
+        if !has_time && let Some(saved_ms) = saved_ms {
+            self.clock.send_replace(Clock::resume(saved_ms));
+        }
+    }
+
+    /// Saves the time for the next run, if it has changed.
+    async fn save(&self) {
+        let Some(file) = self.boot_file.clone() else { return };
+        let Some(origin_ms) = self.clock.borrow().origin_ms() else { return };
+        let saved_ms = *self.saved_ms.borrow();
+        if saved_ms.is_some_and(|saved_ms| saved_ms.abs_diff(origin_ms) < SAVED_CHANGE_MIN_MS) {
+            return;
+        }
+
+        // A full disk has its own alarm, and the next comparison tries again.
+        let saved = spawn_blocking(move || file.save(origin_ms)).await;
+        if matches!(saved, Ok(Ok(()))) {
+            self.saved_ms.send_replace(Some(origin_ms));
+        }
     }
 }
 
@@ -100,6 +137,15 @@ impl LocalMember {
             return;
         }
         let Ok(members) = self.node.members().await else { return };
+
+        // A single member can compare its wall clock only with its own earlier time.
+        if members.len() == 1 {
+            self.clock.resume();
+            if let Some(jump) = self.compare(&[], 1) {
+                self.record_jump(jump).await;
+            }
+            return self.clock.save().await;
+        }
 
         let peers = members.iter().filter(|member| member.id != self.id);
         let mut calls = FuturesUnordered::from_iter(peers.map(|peer| self.read_clock(peer.id)));
@@ -143,12 +189,12 @@ impl LocalMember {
     }
 
     async fn read_clock(&self, peer: u64) -> Option<Reading> {
-        let sent_at = self.clock.origin.elapsed();
+        let sent_at = uptime();
         let mut answer =
             timeout(ROUND_TRIP_MAX, self.node.call(peer, CLOCK_CALL)).await.ok()?.ok()?;
 
         // A pause of this process can delay the answer without a timeout.
-        let round_trip = self.clock.origin.elapsed() - sent_at;
+        let round_trip = uptime() - sent_at;
         if ROUND_TRIP_MAX < round_trip {
             return None;
         }

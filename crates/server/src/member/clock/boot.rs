@@ -1,0 +1,80 @@
+//! The clock that counts from the host's boot, and the file that links it to the cluster's time.
+//!
+//! Nobody can set this clock, and it runs on while the member is stopped. It is therefore a single
+//! member's only evidence that the wall clock has changed between two of its runs.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rustix::time::{ClockId, clock_gettime};
+
+/// The clock that also counts while the host sleeps. `Instant` does not, so each sleep of a laptop
+/// would look like a jump of the wall clock.
+#[cfg(target_os = "linux")]
+const CLOCK: ClockId = ClockId::Boottime;
+#[cfg(not(target_os = "linux"))]
+const CLOCK: ClockId = ClockId::Monotonic;
+
+/// The file in which Linux has a random id of the current boot.
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+
+/// Returns the time since the host has booted.
+pub(super) fn uptime() -> Duration {
+    Duration::try_from(clock_gettime(CLOCK)).unwrap_or_default()
+}
+
+/// The file with the id of a boot, and the cluster's time at that boot in milliseconds since 1970.
+#[derive(Clone, Debug)]
+pub(super) struct BootFile {
+    path: PathBuf,
+    boot_id: String,
+}
+
+impl BootFile {
+    /// Returns the file in `directory`, unless the system has no id for its boot.
+    pub(super) fn new(directory: &Path) -> Option<Self> {
+        let boot_id = fs::read_to_string(BOOT_ID).ok()?.trim().to_owned();
+        Some(Self { path: directory.join("boot-time"), boot_id })
+    }
+
+    /// Returns the time of the boot, if it was saved during this boot.
+    pub(super) fn load(&self) -> Option<i64> {
+        let text = fs::read_to_string(&self.path).ok()?;
+        let (boot_id, time_ms) = text.trim_end().split_once(' ')?;
+        if boot_id != self.boot_id {
+            return None;
+        }
+
+        // A damaged number must not overflow the arithmetic of the clock.
+        time_ms.parse().ok().filter(|time_ms: &i64| time_ms.unsigned_abs() < 1 << 53)
+    }
+
+    /// Replaces the file. It needs no sync, because it is obsolete after a loss of power.
+    pub(super) fn save(&self, time_ms: i64) -> io::Result<()> {
+        let temporary = self.path.with_extension("new");
+        fs::write(&temporary, format!("{} {time_ms}\n", self.boot_id))?;
+        fs::rename(temporary, &self.path)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_intact_file_of_this_boot_gives_a_time() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("boot-time");
+        let during = |boot_id: &str| BootFile { path: path.clone(), boot_id: boot_id.to_owned() };
+        assert_eq!(during("first").load(), None);
+
+        during("first").save(1234).unwrap();
+        assert_eq!(during("first").load(), Some(1234));
+        assert_eq!(during("second").load(), None);
+
+        during("first").save(i64::MIN).unwrap();
+        assert_eq!(during("first").load(), None);
+    }
+}
