@@ -9,7 +9,7 @@ use crate::archive::Archive;
 use crate::archive::names::archive_name;
 use crate::{Error, Key, Progress, Target};
 
-/// The age above which the archive is late, even without an error.
+/// The age above which the archive is late, or a request is stuck, even without an error.
 const AGE_MAX: Duration = Duration::from_mins(1);
 
 /// A reason why the backup may not restore the cluster.
@@ -25,7 +25,7 @@ pub enum Problem {
     Differs,
     /// Objects have disappeared or are damaged, and are not replaced yet.
     Lost,
-    /// The archive lacks writes that are over a minute old.
+    /// The archive lacks writes that are over a minute old, or its listing takes that long.
     Late,
     /// This leader cannot promise any point yet.
     Pending,
@@ -91,7 +91,10 @@ impl Problem {
                 "The archive has lost objects, and {member} is replacing them. Read its log, and \
                  check who else changes the target."
             ),
-            Self::Late => format!("The uploads of {member} are over a minute late. Read its log."),
+            Self::Late => format!(
+                "{member} has waited over a minute for the backup's target. Check the target and \
+                 the link to it."
+            ),
             Self::Pending => format!("{member} has not completed its first upload yet."),
             Self::Gap => format!(
                 "The archive does not reach back over the whole retention. Read the log of \
@@ -135,10 +138,15 @@ impl Observations<'_> {
             Problem::KeyReplaced => self.is_key_replaced,
             Problem::Differs => leader(&|_| settings.iter().any(|it| it.target != self.target)),
             Problem::Lost => leader(&|it| it.has_lost_objects),
-            Problem::Late => leader(&|it| AGE_MAX < it.age(self.now)),
+            Problem::Late => leader(&|it| self.is_late(it)),
             Problem::Pending => leader(&|it| it.promise.is_none()),
             Problem::Gap => leader(&|it| it.has_gap),
         }
+    }
+
+    fn is_late(&self, progress: &Progress) -> bool {
+        let is_listing_stuck = progress.listing_since.is_some_and(|time| time + AGE_MAX < self.now);
+        is_listing_stuck || AGE_MAX < progress.age(self.now)
     }
 }
 
@@ -157,4 +165,31 @@ pub async fn probe(
         return Err(Error::new(format!("{} has no checkpoint; {advice}", archive.url())));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_idle_leader_is_late_if_the_target_does_not_answer_a_listing() {
+        let now = Duration::from_mins(10);
+        let is_late = |listing_since| {
+            let progress =
+                Progress { complete_at: Some(now), listing_since, ..Progress::default() };
+            let observations = Observations {
+                backups: &Backups::default(),
+                target: Some(1),
+                progress: Some(&progress),
+                cannot_see_archive: false,
+                is_key_replaced: false,
+                now,
+            };
+            observations.has(Problem::Late)
+        };
+
+        assert!(!is_late(None));
+        assert!(!is_late(Some(now - AGE_MAX / 2)));
+        assert!(is_late(Some(now - 2 * AGE_MAX)));
+    }
 }

@@ -147,6 +147,8 @@ pub struct Progress {
     pub complete_at: Option<Duration>,
     /// The time at which the uploads began.
     pub started_at: Duration,
+    /// The start of the regular listing that the target has not answered yet.
+    pub listing_since: Option<Duration>,
     /// The age of the newest checkpoint.
     pub checkpoint_age: Option<Duration>,
     /// The cluster's retention.

@@ -184,7 +184,13 @@ impl<'a, M: Member, T: Target> Uploader<'a, M, T> {
     ) -> Result<(), Interrupt> {
         // A listing has only the objects that were uploaded before it.
         let period = self.period();
-        let listing = match self.list().await {
+
+        // A stuck share returns no error, and an idle cluster has no upload that could be late.
+        self.set_listing_since(Some(self.member.now()));
+        let listed = self.list().await;
+        self.set_listing_since(None);
+
+        let listing = match listed {
             Ok((listing, _)) => listing,
             Err(interrupt) => {
                 schedule.on_failure(self.member.now(), self.check_interval(None));
@@ -205,6 +211,11 @@ impl<'a, M: Member, T: Target> Uploader<'a, M, T> {
             schedule.on_failure(self.member.now(), interval);
         }
         Ok(())
+    }
+
+    fn set_listing_since(&self, time: Option<Duration>) {
+        self.state.borrow_mut().progress.listing_since = time;
+        self.publish();
     }
 
     /// Reports the outcome of a task. Returns `None` after a failure, and passes on all else.
@@ -231,6 +242,7 @@ impl<'a, M: Member, T: Target> Uploader<'a, M, T> {
     fn on_interrupt(&self, interrupt: Interrupt) {
         let mut state = self.state.borrow_mut();
         state.log.complete_at = None;
+        state.progress.listing_since = None;
 
         // A new entry gives this term a new segment, even if the target has lost all of them.
         if !matches!(interrupt, Interrupt::Failed(_)) {
