@@ -42,7 +42,8 @@ pub use machine::{Attributes, Changes, ServerState};
 pub use quorate_proto::entry::entry::Operation;
 pub use quorate_proto::entry::reply::Response;
 pub use recovery::{
-    Backups, Lineage, RELEASE_WITH_BUMP, RELEASE_WITH_LINEAGE, REVISION_BUMP, Span, bump_at,
+    Backups, Lineage, RELEASE_WITH_BUMP, RELEASE_WITH_LINEAGE, REVISION_BUMP, REVISION_FLOOR_MAX,
+    Span, bump_at,
 };
 pub use time::{RELEASE_WITH_TIMES, Times};
 

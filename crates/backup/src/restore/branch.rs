@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
-use quorate_state::Lineage;
+use quorate_state::{Lineage, REVISION_FLOOR_MAX};
 
 use super::download::DOWNLOADS_MAX;
 use super::replay::Goal;
@@ -183,6 +183,30 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         }
         found.branches.sort_by_key(|it| (it.end.time, it.end.revision, it.end.index));
         Ok(found)
+    }
+
+    /// Returns the highest revision in the names of all archives that have this reader's key.
+    ///
+    /// A restored cluster must begin above it. It lacks at most the writes of one segment.
+    ///
+    /// # Errors
+    /// Fails if the target or one of its archives cannot be listed.
+    pub fn revision_max(&self) -> Result<Option<i64>, Error> {
+        let mut highest = None;
+        for entry in self.executor.block_on(self.target.list(""))? {
+            if key_of(&entry.name) != Some(self.key.id()) {
+                continue;
+            }
+
+            let archive = Archive::new(self.target, self.key, entry.name);
+            let listing = self.executor.block_on(archive.list())?;
+
+            // Anyone can invent a name in an archive without a key. It must not use up the numbers.
+            let revisions = listing.folders().map(|folder| folder.revision);
+            let plausible = revisions.filter(|revision| *revision <= REVISION_FLOOR_MAX);
+            highest = highest.max(plausible.max());
+        }
+        Ok(highest)
     }
 
     /// Describes the difference between this reader's key and that of an archive.

@@ -34,6 +34,8 @@ pub struct Backup {
     pub version: Version,
     /// The differences between the file and the loaded state, as one line each.
     pub warnings: Vec<String>,
+    /// The highest revision that any archive at the same URL has. A file has none.
+    pub revision_max: Option<i64>,
     /// The store.
     pub store: Store,
     /// The topics.
@@ -142,6 +144,7 @@ impl Backup {
             written_by,
             version,
             warnings: Vec::new(),
+            revision_max: None,
             store,
             topics,
             auth: loaded.auth,

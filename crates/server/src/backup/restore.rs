@@ -124,6 +124,12 @@ pub(super) fn write_member(
         return Err(RestoreError::NotEmpty { path: data_dir.clone() });
     }
     let awaits_bump = options.defers_bump(&backup);
+    let restored = Restored {
+        name: member.name.clone(),
+        id: member.id,
+        cluster: cluster.clone(),
+        revision_max: backup.revision_max.filter(|_| awaits_bump),
+    };
     let mut store = backup.store;
 
     // Any bump compacts the history, so even a read before the cluster's own bump reuses nothing.
@@ -156,7 +162,7 @@ pub(super) fn write_member(
         data_dir::discard_restore(data_dir)?;
         bootstrap(&RealDisk::at(&staging)?, identity, members, body)?;
         if checks_settings {
-            Restored::write(&staging, member, cluster)?;
+            restored.write(&staging)?;
         }
         data_dir::install(data_dir)
     };

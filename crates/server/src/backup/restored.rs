@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use crate::common::initial_cluster::{Cluster, InitialMember};
+use crate::common::initial_cluster::Cluster;
 
 /// The settings of a restore. The file has one line for each field.
 pub(crate) struct Restored {
@@ -13,31 +13,36 @@ pub(crate) struct Restored {
     pub(crate) name: String,
     pub(crate) id: u64,
     pub(crate) cluster: Cluster,
+    /// The revision that the cluster must exceed. The line exists only from cluster version 0.3 on.
+    pub(crate) revision_max: Option<i64>,
 }
 
 impl Restored {
     pub(crate) const FILE: &str = "restored";
 
     /// Durably creates the file in `directory`.
-    pub(super) fn write(
-        directory: &Path,
-        own: &InitialMember,
-        cluster: &Cluster,
-    ) -> io::Result<()> {
+    pub(super) fn write(&self, directory: &Path) -> io::Result<()> {
         let path = directory.join(Self::FILE);
         let mut file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
-        writeln!(file, "{}\n{:x}\n{}", own.name, own.id, cluster.list())?;
+
+        writeln!(file, "{}\n{:x}\n{}", self.name, self.id, self.cluster.list())?;
+        if let Some(revision) = self.revision_max {
+            writeln!(file, "{revision}")?;
+        }
         file.sync_all()
     }
 
     pub(crate) fn read(path: &Path) -> io::Result<Self> {
         let text = fs::read_to_string(path)?;
-        let parse = || {
-            let (name, rest) = text.split_once('\n')?;
-            let (id, members) = rest.split_once('\n')?;
-            let id = u64::from_str_radix(id, 16).ok()?;
-            Some(Self { name: name.to_owned(), id, cluster: Cluster::parse(members, "").ok()? })
-        };
-        parse().ok_or_else(|| io::Error::other("it is damaged"))
+        Self::parse(&text).ok_or_else(|| io::Error::other("it is damaged"))
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let mut lines = text.lines();
+        let name = lines.next()?.to_owned();
+        let id = u64::from_str_radix(lines.next()?, 16).ok()?;
+        let cluster = Cluster::parse(lines.next()?, "").ok()?;
+        let revision_max = lines.next().map(str::parse).transpose().ok()?;
+        Some(Self { name, id, cluster, revision_max })
     }
 }

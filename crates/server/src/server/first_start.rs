@@ -86,6 +86,7 @@ pub(crate) struct FirstStart {
     path: PathBuf,
     /// The peer URLs that replace those of the restore.
     adopted_urls: Option<Vec<String>>,
+    revision_max: Option<i64>,
 }
 
 impl FirstStart {
@@ -95,7 +96,7 @@ impl FirstStart {
         check_remains(config)?;
 
         let path = files(&config.data_dir).join(Restored::FILE);
-        let Restored { name, id, cluster: restored } = match Restored::read(&path) {
+        let Restored { name, id, cluster: restored, revision_max } = match Restored::read(&path) {
             Ok(found) => found,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(FirstStartError::Unreadable { path, error }),
@@ -120,7 +121,12 @@ impl FirstStart {
             }
             None
         };
-        Ok(Some(Self { path, adopted_urls }))
+        Ok(Some(Self { path, adopted_urls, revision_max }))
+    }
+
+    /// Returns the highest revision that the restore has seen in any archive.
+    pub(super) fn revision_max(&self) -> Option<i64> {
+        self.revision_max
     }
 
     /// Adopts the URLs and removes the file. The member must have caught up.
@@ -204,7 +210,7 @@ fn warn_of_other_urls(restored: &Cluster, configured: &Cluster) {
 
 /// Raises the revision of a restored cluster, before any client can see the old one. Returns false
 /// if the member stops first.
-pub(super) async fn bump_revision(member: &LocalMember) -> bool {
+pub(super) async fn bump_revision(member: &LocalMember, revision_max: Option<i64>) -> bool {
     /// The number of further comparisons after which a member proceeds without the cluster's time.
     const COMPARISONS_MAX: u32 = 10;
     const PAUSE: Duration = Duration::from_millis(200);
@@ -224,7 +230,7 @@ pub(super) async fn bump_revision(member: &LocalMember) -> bool {
 
         // If two members disagree, the later clock is the safe one for this restore.
         let time = member.clock.now();
-        let bump = bump_at(time.unwrap_or_else(|| member.clock.latest_wall()));
+        let bump = bump_at(time.unwrap_or_else(|| member.clock.latest_wall()), revision_max);
         let before = member.reader.revision();
         if member.propose_as_system(bump).await.is_err() {
             sleep(PAUSE).await;

@@ -523,7 +523,8 @@ async fn publish_attributes(
     }
 
     member.compare_clocks().await;
-    if !first_start::bump_revision(&member).await {
+    let revision_max = first_start.as_ref().and_then(FirstStart::revision_max);
+    if !first_start::bump_revision(&member, revision_max).await {
         return;
     }
     member.accepts_writes.set(()).ok();

@@ -4,6 +4,8 @@
 //! restores. No file knows these numbers, but the clock bounds them: a restored cluster begins at
 //! the number of microseconds since 2025, and no cluster writes a million times a second.
 //!
+//! If a clock is wrong, or was at an earlier restore, the archives at the same URL correct it.
+//!
 //! The first leader's log decides that number, so hosts may restore the backup at different times.
 
 use std::time::Duration;
@@ -24,18 +26,26 @@ pub const REVISION_BUMP: i64 = 1_000_000_000;
 const ORIGIN: Duration = Duration::from_secs(1_735_689_600);
 
 /// The highest floor, which the clock reaches in 2167. JavaScript is exact up to twice as much.
-const FLOOR_MAX: i64 = 1 << 52;
+pub const REVISION_FLOOR_MAX: i64 = 1 << 52;
 
-/// Returns the bump for a cluster that starts at a time since 1970.
+/// Returns the bump for a cluster that starts at a time since 1970. `revision_max` is the highest
+/// revision that the restore has seen in any archive.
 #[must_use]
-pub fn bump_at(time: Duration) -> BumpRevision {
+pub fn bump_at(time: Duration, revision_max: Option<i64>) -> BumpRevision {
     let elapsed = time.saturating_sub(ORIGIN);
-    let floor = i64::try_from(elapsed.as_micros()).ok().filter(|floor| *floor <= FLOOR_MAX);
-    BumpRevision { floor: floor.unwrap_or(0) }
+    let micros = i64::try_from(elapsed.as_micros()).unwrap_or(i64::MAX);
+    let by_clock = if micros <= REVISION_FLOOR_MAX { micros } else { 0 };
+
+    // The floor leaves the clock only if it must, because a restore from a file has only the clock.
+    let floor = match revision_max {
+        Some(revision) if by_clock <= revision => revision.saturating_add(REVISION_BUMP),
+        Some(_) | None => by_clock,
+    };
+    BumpRevision { floor }
 }
 
 pub(crate) fn apply_bump(bump: BumpRevision, store: &mut Store, topics: &mut Topics) {
-    let floor = bump.floor.clamp(0, FLOOR_MAX);
+    let floor = bump.floor.clamp(0, REVISION_FLOOR_MAX);
     let distance = |current: i64| if current < floor { floor - current } else { REVISION_BUMP };
 
     // Only an explicit bump of an earlier restore can have left no room, and it was large enough.
@@ -53,7 +63,7 @@ mod tests {
         let mut topics = Topics::new();
         topics.skip_deliveries(revision.cast_unsigned());
 
-        apply_bump(bump_at(time), &mut store, &mut topics);
+        apply_bump(bump_at(time, None), &mut store, &mut topics);
         assert_eq!(topics.last_delivery().cast_signed(), store.status().revision);
         store.status().revision
     }
@@ -65,6 +75,18 @@ mod tests {
         let of_restored_cluster = bumped(first + 5000, at(1));
         let of_earlier_point = bumped(7, at(2));
         assert!(first + 5000 < of_restored_cluster && of_restored_cluster < of_earlier_point);
+    }
+
+    #[test]
+    fn an_archive_corrects_a_clock_that_is_behind_or_was_ahead() {
+        let now = ORIGIN + Duration::from_hours(20_000);
+        let by_clock = bump_at(now, None).floor;
+        assert_eq!(bump_at(now, Some(by_clock - 1)).floor, by_clock);
+
+        let of_fast_clock = bump_at(now + Duration::from_hours(9000), None).floor;
+        for time in [Duration::ZERO, now, Duration::MAX] {
+            assert_eq!(bump_at(time, Some(of_fast_clock)).floor, of_fast_clock + REVISION_BUMP);
+        }
     }
 
     #[test]

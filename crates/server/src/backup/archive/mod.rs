@@ -184,13 +184,21 @@ pub fn restore(
     at: Option<Moment>,
     progress: Progress<'_>,
 ) -> Result<Restored, ArchiveError> {
-    let restored = read(url, key, progress, |reader, source| reader.restore(source, at))?;
-    let quorate_backup::Restored { state, point, warnings } = restored;
+    read(url, key, progress, |reader, source| {
+        let quorate_backup::Restored { state, point, mut warnings } = reader.restore(source, at)?;
 
-    let version = state.cluster_version();
-    let (store, topics, auth) = state.into_data();
-    let backup = Backup { version, warnings, store, topics, auth, ..Backup::default() };
-    Ok(Restored { backup, point })
+        // A fault of another archive must not prevent this restore.
+        let revision_max = reader.revision_max().unwrap_or_else(|error| {
+            warnings.push(format!("only the clock decides the new revision, because {error}"));
+            None
+        });
+
+        let version = state.cluster_version();
+        let (store, topics, auth) = state.into_data();
+        let backup =
+            Backup { version, warnings, revision_max, store, topics, auth, ..Backup::default() };
+        Ok(Restored { backup, point })
+    })
 }
 
 /// Reads every object of the newest archive at `url`, replays the log, and compares the digests.

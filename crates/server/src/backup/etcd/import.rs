@@ -55,6 +55,7 @@ pub(crate) fn read_with(
         written_by,
         version: crate::backup::SUPPORTED,
         warnings,
+        revision_max: None,
         store,
         topics,
         auth,

@@ -103,6 +103,35 @@ fn a_fast_clock_that_a_restart_corrects_makes_the_earlier_times_ambiguous() {
 
 #[test]
 #[ignore = "needs libfaketime"]
+fn a_clock_that_is_wrong_for_one_whole_run_makes_the_times_of_that_run_ambiguous() {
+    let mut site = Site::new(1, "");
+    site.set_clock(0, 0);
+    let mut site = site.started();
+    site.put(1, "first");
+
+    // The error is so small that the times in the log never seem to go back.
+    site.cluster.members[0].stop();
+    site.set_clock(0, 8);
+    site.cluster.members[0].start();
+    site.wait_for_log("the clock has jumped");
+    site.put(1, "good");
+    let good = next_second();
+    site.put(1, "mistake");
+
+    site.cluster.members[0].stop();
+    site.set_clock(0, 0);
+    site.cluster.members[0].start();
+    site.wait_for_log("the clock has jumped");
+    site.put(1, "later");
+    site.wait_for_upload();
+
+    site.expect(&format!("revert k --to {good} --yes"), 1, "is ambiguous");
+    let restore = format!("snapshot restore --from @/backups --at {good} --data-dir @/new");
+    site.expect(&restore, 1, "is ambiguous");
+}
+
+#[test]
+#[ignore = "needs libfaketime"]
 fn a_clock_past_the_retention_deletes_nothing() {
     let flags = "--backup-url @/backups --backup-retention";
     let mut site = Site::start("--backup-retention 1h");
@@ -119,4 +148,25 @@ fn a_clock_past_the_retention_deletes_nothing() {
     site.wait_for_upload();
     site.cluster.members[0].stop();
     site.expect_restorable("--at 2", 2);
+}
+
+#[test]
+#[ignore = "needs libfaketime"]
+fn revisions_rise_after_a_restore_whose_clock_was_far_ahead() {
+    let mut site = Site::start("");
+    site.put(1, "v");
+    let status = site.wait_for_upload();
+    let archive = status["backup"]["archive"].as_str().unwrap();
+
+    let mut highest = 0;
+    for seconds in [365 * 86_400, 0] {
+        site.cluster.members[0].stop();
+        site.restore(0, &format!("--from {archive}"));
+        site.set_clock(0, seconds);
+        site.cluster.start_all();
+
+        let revision = site.wait_for_upload()["revision"].as_i64().unwrap();
+        assert!(highest < revision, "{revision} follows {highest}");
+        highest = revision;
+    }
 }
