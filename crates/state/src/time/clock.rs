@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use quorate_proto::entry::ClockJump;
 
+use super::ClockSteps;
+
 /// The difference up to which two clocks agree. A larger change of the cluster's time is a jump.
 pub const CLOCK_TOLERANCE: Duration = Duration::from_secs(2);
 
@@ -22,6 +24,15 @@ pub struct Reading {
     pub shared: Option<Duration>,
 }
 
+/// The link between a host's monotonic clock and the cluster's time. It outlives a process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BootTime {
+    /// The cluster's time at which the monotonic clock was 0, in milliseconds since 1970.
+    pub time_ms: i64,
+    /// The index of the last jump that this time includes, or 0.
+    pub last_jump: u64,
+}
+
 /// The cluster's time, as one member knows it. It begins unknown.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Clock {
@@ -33,19 +44,21 @@ pub struct Clock {
 
 impl Clock {
     /// Continues the time of an earlier process, whose monotonic clock was the same as this one's.
-    /// `origin_ms` is its [`Self::origin_ms`].
     ///
     /// A single member has no peer that contradicts its wall clock. With this time, the first
     /// comparison measures a change of that clock during the restart, like any other jump.
     #[must_use]
-    pub fn resume(origin_ms: i64) -> Self {
-        Self { shared: Some(Offset(origin_ms)), ..Self::default() }
+    pub fn resume(saved: BootTime, steps: &ClockSteps) -> Self {
+        // The process may have ended between the commit of a jump and the saving of its time.
+        let shift_ms = steps.shift_after(saved.last_jump).saturating_mul(1000);
+        let shared = Offset(saved.time_ms.saturating_add(shift_ms));
+        Self { shared: Some(shared), ..Self::default() }
     }
 
-    /// Returns the cluster's time at which the monotonic clock was 0, in milliseconds since 1970.
+    /// Returns the value to save for [`Self::resume`], unless the time is unknown.
     #[must_use]
-    pub fn origin_ms(&self) -> Option<i64> {
-        self.shared.map(|offset| offset.0)
+    pub fn boot_time(&self, steps: &ClockSteps) -> Option<BootTime> {
+        Some(BootTime { time_ms: self.shared?.0, last_jump: steps.last_index() })
     }
 
     /// Returns the cluster's time since 1970, at the local monotonic time `at`. Returns `None`
@@ -76,7 +89,10 @@ impl Clock {
         is_leader: bool,
     ) -> Option<ClockJump> {
         let wall = Offset::of(own.wall, own.at);
-        let agreed = agreed_time(wall, peers, members);
+
+        // A single member ignores a small step, because many of them could add up unrecorded.
+        let unchanged = self.shared.filter(|old| members == 1 && old.agrees_with(wall));
+        let agreed = unchanged.or_else(|| agreed_time(wall, peers, members));
 
         // Without a majority, a peer that knew the time before its clock differed is still right.
         let inherited = peers.iter().find_map(|peer| Some(Offset::of(peer.shared?, peer.at)));
@@ -147,6 +163,7 @@ fn millis(duration: Duration) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::time::search::Jump;
 
     fn wall(seconds: u64) -> Reading {
         Reading { at: Duration::ZERO, wall: Duration::from_secs(seconds), shared: None }
@@ -182,12 +199,31 @@ mod tests {
     fn a_change_of_the_clock_during_a_restart_is_a_jump() {
         let mut earlier = Clock::default();
         earlier.compare(wall(1000), &[], 1, true);
+        let steps = ClockSteps::default();
+        let saved = earlier.boot_time(&steps).unwrap();
 
         for (seconds, expected) in [(1001, None), (1025, Some(ClockJump { from: 1000, to: 1025 }))]
         {
-            let mut clock = Clock::resume(earlier.origin_ms().unwrap());
+            let mut clock = Clock::resume(saved, &steps);
             assert_eq!(clock.compare(wall(seconds), &[], 1, true), expected);
         }
+    }
+
+    #[test]
+    fn a_restart_continues_after_a_jump_that_was_not_saved() {
+        let mut steps = ClockSteps::default();
+        steps.push(Jump { index: 5, revision: 1, from: 500, to: 1000, is_measured: true });
+        steps.push(Jump { index: 9, revision: 1, from: 1000, to: 992, is_measured: true });
+
+        let saved = BootTime { time_ms: 1_000_000, last_jump: 5 };
+        assert_eq!(now(&Clock::resume(saved, &steps)), Some(992));
+    }
+
+    #[test]
+    fn small_steps_of_a_single_member_add_up_to_a_jump() {
+        let mut clock = Clock::default();
+        let jumps = [1000, 1001, 1002, 1003].map(|time| clock.compare(wall(time), &[], 1, true));
+        assert_eq!(jumps, [None, None, None, Some(ClockJump { from: 1000, to: 1003 })]);
     }
 
     #[test]

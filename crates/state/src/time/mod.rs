@@ -14,7 +14,7 @@ mod search;
 
 use quorate_replica::Release;
 
-pub use self::clock::{CLOCK_TOLERANCE, Clock, Reading};
+pub use self::clock::{BootTime, CLOCK_TOLERANCE, Clock, Reading};
 pub use self::revisions::{Selection, Times};
 pub use self::search::{Candidates, ClockSteps, Scale, Search, Timeline};
 

@@ -122,6 +122,18 @@ impl ClockSteps {
         self.jumps.push(jump);
     }
 
+    /// Returns the index of the last jump, or 0.
+    pub(super) fn last_index(&self) -> u64 {
+        self.jumps.last().map_or(0, |jump| jump.index)
+    }
+
+    /// Returns the seconds that the measured jumps after `index` have added to the time.
+    pub(super) fn shift_after(&self, index: u64) -> i64 {
+        let later = self.jumps.iter().filter(|jump| jump.is_measured && index < jump.index);
+        let shift: i128 = later.map(|jump| jump.shift()).sum();
+        i64::try_from(shift).unwrap_or(0)
+    }
+
     /// Returns the revision at the last jump, or 0.
     pub(super) fn last_revision(&self) -> u64 {
         self.jumps.last().map_or(0, |jump| jump.revision)

@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 use quorate_proto::v1::{AppendRequest, CreateTopicRequest};
 use quorate_raft::{Index, Term};
 use quorate_replica::{Command, RawStateMachine, ReplyMode, Version};
-use quorate_state::time::{Clock, Reading};
+use quorate_state::time::{BootTime, Clock, Reading};
 use quorate_state::{Entry, Operation, RELEASE, Request, ServerState};
 
 use super::World;
@@ -41,6 +41,8 @@ pub(super) struct Committed {
 pub(super) struct Host {
     incarnation: u64,
     clock: Clock,
+    /// The content of its file with the time of the boot.
+    saved: Option<BootTime>,
     compares_at: Time,
     /// The seconds by which its wall clock is wrong.
     pub(super) skew: i64,
@@ -152,11 +154,12 @@ impl Cluster {
 
     /// Restarts a member's process. Only a single member continues its time, as in the server.
     pub(super) fn restart(&mut self, world: &World, host: usize) {
-        let saved_ms = self.hosts[host].clock.origin_ms();
+        let saved = self.hosts[host].saved;
         self.reboot(world, host);
 
-        if let Some(saved_ms) = saved_ms.filter(|_| self.hosts.len() == 1) {
-            self.hosts[host].clock = Clock::resume(saved_ms);
+        if let Some(time) = saved.filter(|_| self.hosts.len() == 1) {
+            self.hosts[host].saved = saved;
+            self.hosts[host].clock = Clock::resume(time, self.state.times().steps());
         }
     }
 
@@ -245,6 +248,12 @@ impl Cluster {
                 self.hosts[host].clock.on_recorded(is_applied);
             }
 
+            // Only the first time of a boot is certain to be saved before the process ends.
+            let member = &mut self.hosts[host];
+            if member.saved.is_none() || world.one_in(2) {
+                member.saved = member.clock.boot_time(self.state.times().steps());
+            }
+
             let pause = if own.shared.is_some() { COMPARISON_INTERVAL } else { SECOND };
             self.hosts[host].compares_at = world.now.get() + pause;
         }
@@ -253,7 +262,14 @@ impl Cluster {
 
 impl Host {
     fn boot(world: &World, retention: Option<Duration>, skew: i64) -> Self {
-        Self { incarnation: world.next(), clock: Clock::default(), compares_at: 0, skew, retention }
+        Self {
+            incarnation: world.next(),
+            clock: Clock::default(),
+            saved: None,
+            compares_at: 0,
+            skew,
+            retention,
+        }
     }
 
     pub(super) fn wall(&self, world: &World) -> Duration {

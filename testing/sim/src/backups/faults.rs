@@ -103,12 +103,17 @@ impl Site<'_> {
         self.note(format_args!("m1 reboots with a clock that is wrong by {skew} s"));
     }
 
-    /// Corrects the wrong clock, or else makes one wrong.
+    /// Corrects or worsens the wrong clock, or else makes one wrong.
     fn set_clock(&mut self, cluster: &mut Cluster) {
         if cluster.has_had_fast_start {
             return;
         }
         if let Some(host) = cluster.hosts.iter_mut().find(|host| host.skew != 0) {
+            if host.skew.abs() < 10 && !self.world.one_in(4) {
+                host.skew += 2 * host.skew.signum();
+                return self.note(format_args!("the clock creeps to {} s", host.skew));
+            }
+
             host.skew = 0;
             return self.note(format_args!("the clock is corrected"));
         }

@@ -8,6 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use quorate_state::time::BootTime;
 use rustix::time::{ClockId, clock_gettime};
 
 /// The clock that also counts while the host sleeps. `Instant` does not, so each sleep of a laptop
@@ -20,12 +21,15 @@ const CLOCK: ClockId = ClockId::Monotonic;
 /// The file in which Linux has a random id of the current boot.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
+/// The exclusive bound on the magnitude of a saved time, in milliseconds.
+const TIME_LIMIT_MS: u64 = 1 << 53;
+
 /// Returns the time since the host has booted.
 pub(super) fn uptime() -> Duration {
     Duration::try_from(clock_gettime(CLOCK)).unwrap_or_default()
 }
 
-/// The file with the id of a boot, and the cluster's time at that boot in milliseconds since 1970.
+/// The file with the id of a boot, and the two numbers of its [`BootTime`].
 #[derive(Clone, Debug)]
 pub(super) struct BootFile {
     path: PathBuf,
@@ -40,21 +44,25 @@ impl BootFile {
     }
 
     /// Returns the time of the boot, if it was saved during this boot.
-    pub(super) fn load(&self) -> Option<i64> {
+    pub(super) fn load(&self) -> Option<BootTime> {
         let text = fs::read_to_string(&self.path).ok()?;
-        let (boot_id, time_ms) = text.trim_end().split_once(' ')?;
-        if boot_id != self.boot_id {
+        let mut words = text.split_whitespace();
+        if words.next()? != self.boot_id {
             return None;
         }
 
+        let time_ms: i64 = words.next()?.parse().ok()?;
+        let last_jump = words.next()?.parse().ok()?;
+
         // A damaged number must not overflow the arithmetic of the clock.
-        time_ms.parse().ok().filter(|time_ms: &i64| time_ms.unsigned_abs() < 1 << 53)
+        let is_plausible = time_ms.unsigned_abs() < TIME_LIMIT_MS;
+        is_plausible.then_some(BootTime { time_ms, last_jump })
     }
 
     /// Replaces the file. It needs no sync, because it is obsolete after a loss of power.
-    pub(super) fn save(&self, time_ms: i64) -> io::Result<()> {
+    pub(super) fn save(&self, BootTime { time_ms, last_jump }: BootTime) -> io::Result<()> {
         let temporary = self.path.with_extension("new");
-        fs::write(&temporary, format!("{} {time_ms}\n", self.boot_id))?;
+        fs::write(&temporary, format!("{} {time_ms} {last_jump}\n", self.boot_id))?;
         fs::rename(temporary, &self.path)
     }
 }
@@ -70,11 +78,12 @@ mod tests {
         let during = |boot_id: &str| BootFile { path: path.clone(), boot_id: boot_id.to_owned() };
         assert_eq!(during("first").load(), None);
 
-        during("first").save(1234).unwrap();
-        assert_eq!(during("first").load(), Some(1234));
+        let time = BootTime { time_ms: 1234, last_jump: 7 };
+        during("first").save(time).unwrap();
+        assert_eq!(during("first").load(), Some(time));
         assert_eq!(during("second").load(), None);
 
-        during("first").save(i64::MIN).unwrap();
+        during("first").save(BootTime { time_ms: i64::MIN, ..time }).unwrap();
         assert_eq!(during("first").load(), None);
     }
 }

@@ -8,8 +8,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytes::{Buf, Bytes};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use quorate_node::MemberInfo;
 use quorate_proto::entry::ClockJump;
-use quorate_state::time::{CLOCK_TOLERANCE, Clock, Reading};
+use quorate_state::time::{BootTime, CLOCK_TOLERANCE, Clock, ClockSteps, Reading};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -27,8 +28,8 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest round trip of a reading. The reading is wrong by at most half of it.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 
-/// The change of the boot's time that is saved, in milliseconds. Smaller ones are only rounding.
-const SAVED_CHANGE_MIN_MS: u64 = 100;
+/// The change of the boot's time that is saved, in milliseconds. Smaller ones are only noise.
+const SAVED_CHANGE_MIN_MS: u64 = 250;
 
 /// The cluster's time, as this member knows it.
 #[derive(Debug)]
@@ -36,15 +37,15 @@ pub(crate) struct SharedClock {
     clock: watch::Sender<Clock>,
     boot_file: Option<BootFile>,
     /// The time that `boot_file` has.
-    saved_ms: watch::Sender<Option<i64>>,
+    saved: watch::Sender<Option<BootTime>>,
 }
 
 impl SharedClock {
     /// Creates a clock without a time. `directory` has the member's files.
     pub(crate) fn new(directory: &Path) -> Self {
         let boot_file = BootFile::new(directory);
-        let saved_ms = boot_file.as_ref().and_then(BootFile::load);
-        Self { clock: watch::Sender::default(), boot_file, saved_ms: watch::Sender::new(saved_ms) }
+        let saved = boot_file.as_ref().and_then(BootFile::load);
+        Self { clock: watch::Sender::default(), boot_file, saved: watch::Sender::new(saved) }
     }
 
     /// Returns the time since 1970, if this member knows it.
@@ -67,48 +68,53 @@ impl SharedClock {
     pub(crate) fn warning(&self) -> Option<String> {
         let deviation_ms = self.deviation_ms();
         let difference = Duration::from_millis(deviation_ms.unsigned_abs());
-        let direction = if deviation_ms < 0 { "behind" } else { "ahead of" };
+        if difference <= CLOCK_TOLERANCE {
+            return None;
+        }
 
-        (CLOCK_TOLERANCE < difference).then(|| {
-            let seconds = difference.as_secs();
-            format!("the clock is {seconds} s {direction} the cluster's time; synchronize it")
-        })
+        let seconds = difference.as_secs();
+        let direction = if deviation_ms < 0 { "behind" } else { "ahead of" };
+        Some(format!("the clock is {seconds} s {direction} the cluster's time; synchronize it"))
     }
 
     /// Answers [`CLOCK_CALL`] with the wall clock and the cluster's time or 0, in milliseconds.
     pub(crate) fn answer(&self) -> Bytes {
         let Reading { wall, shared, .. } = self.read();
-        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(0).to_be_bytes();
-        [millis(wall), millis(shared.unwrap_or_default())].concat().into()
+        [encode_millis(wall), encode_millis(shared.unwrap_or_default())].concat().into()
     }
 
+    /// Reads this host's clocks, and the cluster's time.
     fn read(&self) -> Reading {
         let wall = UNIX_EPOCH.elapsed().unwrap_or_default();
         Reading { at: uptime(), wall, shared: self.now() }
     }
 
     /// Continues the time of the previous run, unless this run has a time or the host has rebooted.
-    fn resume(&self) {
-        let has_time = self.clock.borrow().origin_ms().is_some();
-        let saved_ms = *self.saved_ms.borrow();
-        if !has_time && let Some(saved_ms) = saved_ms {
-            self.clock.send_replace(Clock::resume(saved_ms));
+    fn resume(&self, steps: &ClockSteps) {
+        let has_time = self.clock.borrow().boot_time(steps).is_some();
+        let saved = *self.saved.borrow();
+        if !has_time && let Some(saved) = saved {
+            self.clock.send_replace(Clock::resume(saved, steps));
         }
     }
 
     /// Saves the time for the next run, if it has changed.
-    async fn save(&self) {
+    async fn save(&self, steps: &ClockSteps) {
         let Some(file) = self.boot_file.clone() else { return };
-        let Some(origin_ms) = self.clock.borrow().origin_ms() else { return };
-        let saved_ms = *self.saved_ms.borrow();
-        if saved_ms.is_some_and(|saved_ms| saved_ms.abs_diff(origin_ms) < SAVED_CHANGE_MIN_MS) {
+        let Some(time) = self.clock.borrow().boot_time(steps) else { return };
+
+        let is_current = |saved: BootTime| {
+            saved.last_jump == time.last_jump
+                && saved.time_ms.abs_diff(time.time_ms) < SAVED_CHANGE_MIN_MS
+        };
+        if self.saved.borrow().is_some_and(is_current) {
             return;
         }
 
         // A full disk has its own alarm, and the next comparison tries again.
-        let saved = spawn_blocking(move || file.save(origin_ms)).await;
-        if matches!(saved, Ok(Ok(()))) {
-            self.saved_ms.send_replace(Some(origin_ms));
+        let result = spawn_blocking(move || file.save(time)).await;
+        if matches!(result, Ok(Ok(()))) {
+            self.saved.send_replace(Some(time));
         }
     }
 }
@@ -121,12 +127,13 @@ impl LocalMember {
         let mut was_wrong = false;
         loop {
             let warning = self.clock.warning();
-            if let Some(warning) = warning.as_ref().filter(|_| !was_wrong) {
+            if !was_wrong && let Some(warning) = &warning {
                 tracing::warn!("{warning}");
             }
             was_wrong = warning.is_some();
 
-            sleep(if self.clock.now().is_some() { INTERVAL } else { RETRY_INTERVAL }).await;
+            let interval = if self.clock.now().is_some() { INTERVAL } else { RETRY_INTERVAL };
+            sleep(interval).await;
             self.compare_clocks().await;
         }
     }
@@ -140,15 +147,26 @@ impl LocalMember {
 
         // A single member can compare its wall clock only with its own earlier time.
         if members.len() == 1 {
-            self.clock.resume();
-            if let Some(jump) = self.compare(&[], 1) {
-                self.record_jump(jump).await;
-            }
-            return self.clock.save().await;
+            let Some(steps) = self.clock_steps().await else { return };
+            self.clock.resume(&steps);
         }
+        self.compare_with_peers(&members).await;
 
+        // Any member may be the only one at its next start, as after `--force-new-cluster`.
+        if let Some(steps) = self.clock_steps().await {
+            self.clock.save(&steps).await;
+        }
+    }
+
+    /// Returns the recorded jumps, unless the member has stopped.
+    async fn clock_steps(&self) -> Option<ClockSteps> {
+        self.node.stale_read(|machine| machine.state.times().steps().clone()).await.ok()
+    }
+
+    async fn compare_with_peers(&self, members: &[MemberInfo]) {
         let peers = members.iter().filter(|member| member.id != self.id);
-        let mut calls = FuturesUnordered::from_iter(peers.map(|peer| self.read_clock(peer.id)));
+        let mut calls: FuturesUnordered<_> = peers.map(|peer| self.read_clock(peer.id)).collect();
+
         let is_starting = self.clock.now().is_none();
         let mut readings = Vec::new();
         while let Some(reading) = calls.next().await {
@@ -169,6 +187,7 @@ impl LocalMember {
         }
     }
 
+    /// Updates the cluster's time from the readings of `peers`. Returns a jump to record, if any.
     fn compare(&self, peers: &[Reading], members: usize) -> Option<ClockJump> {
         let own = self.clock.read();
         let is_leader = self.node.status().leader == Some(self.id);
@@ -178,6 +197,7 @@ impl LocalMember {
         jump
     }
 
+    /// Proposes the entry for a jump, and reports the outcome to the clock.
     async fn record_jump(&self, jump: ClockJump) {
         let is_applied = self.propose_as_system(jump).await.is_ok();
         self.clock.clock.send_modify(|clock| clock.on_recorded(is_applied));
@@ -188,20 +208,26 @@ impl LocalMember {
         }
     }
 
+    /// Requests a peer's clocks. Returns `None` unless a valid answer arrives in time.
     async fn read_clock(&self, peer: u64) -> Option<Reading> {
         let sent_at = uptime();
-        let mut answer =
-            timeout(ROUND_TRIP_MAX, self.node.call(peer, CLOCK_CALL)).await.ok()?.ok()?;
+        let call = self.node.call(peer, CLOCK_CALL);
+        let Ok(Ok(mut answer)) = timeout(ROUND_TRIP_MAX, call).await else { return None };
 
         // A pause of this process can delay the answer without a timeout.
         let round_trip = uptime() - sent_at;
-        if ROUND_TRIP_MAX < round_trip {
+        if round_trip > ROUND_TRIP_MAX {
             return None;
         }
 
         let wall = Duration::from_millis(answer.try_get_u64().ok()?);
         let shared = Duration::from_millis(answer.try_get_u64().ok()?);
-        let shared = Some(shared).filter(|time| !time.is_zero());
+        let shared = if shared.is_zero() { None } else { Some(shared) };
         Some(Reading { at: sent_at + round_trip / 2, wall, shared })
     }
+}
+
+/// Encodes a time for the answer to [`CLOCK_CALL`].
+fn encode_millis(time: Duration) -> [u8; 8] {
+    u64::try_from(time.as_millis()).unwrap_or(0).to_be_bytes()
 }
