@@ -4,7 +4,8 @@
 //! restores. No file knows these numbers, but the clock bounds them: a restored cluster begins at
 //! the number of microseconds since 2025, and no cluster writes a million times a second.
 //!
-//! If a clock is wrong, or was at an earlier restore, the archives at the same URL correct it.
+//! If a clock is wrong, or was at an earlier restore, the archives at the same URL show higher
+//! revisions. The restore then treats the clock as if it were ahead by whole periods.
 //!
 //! The first leader's log decides that number, so hosts may restore the backup at different times.
 
@@ -28,6 +29,9 @@ const ORIGIN: Duration = Duration::from_secs(1_735_689_600);
 /// The highest floor, which the clock reaches in 2167. JavaScript is exact up to twice as much.
 pub const REVISION_FLOOR_MAX: i64 = 1 << 52;
 
+/// The step by which a floor moves ahead of the clock, in microseconds. It is almost 13 days.
+const PERIOD: i64 = 1 << 40;
+
 /// Returns the bump for a cluster that starts at a time since 1970. `revision_max` is the highest
 /// revision that the restore has seen in any archive.
 #[must_use]
@@ -36,12 +40,11 @@ pub fn bump_at(time: Duration, revision_max: Option<i64>) -> BumpRevision {
     let micros = i64::try_from(elapsed.as_micros()).unwrap_or(i64::MAX);
     let by_clock = if micros <= REVISION_FLOOR_MAX { micros } else { 0 };
 
-    // The floor leaves the clock only if it must, because a restore from a file has only the clock.
-    let floor = match revision_max {
-        Some(revision) if by_clock <= revision => revision.saturating_add(REVISION_BUMP),
-        Some(_) | None => by_clock,
-    };
-    BumpRevision { floor }
+    // A fixed distance from `revision_max` would give the same floor to all restores that see the
+    // same archives. With whole periods, the floor still rises with the clock.
+    let revision_max = revision_max.unwrap_or(-1).min(REVISION_FLOOR_MAX);
+    let periods = if revision_max < by_clock { 0 } else { (revision_max - by_clock) / PERIOD + 1 };
+    BumpRevision { floor: by_clock + periods * PERIOD }
 }
 
 pub(crate) fn apply_bump(bump: BumpRevision, store: &mut Store, topics: &mut Topics) {
@@ -85,8 +88,14 @@ mod tests {
 
         let of_fast_clock = bump_at(now + Duration::from_hours(9000), None).floor;
         for time in [Duration::ZERO, now, Duration::MAX] {
-            assert_eq!(bump_at(time, Some(of_fast_clock)).floor, of_fast_clock + REVISION_BUMP);
+            let floor = bump_at(time, Some(of_fast_clock)).floor;
+            assert!(of_fast_clock < floor && floor <= of_fast_clock + PERIOD, "{time:?}");
         }
+
+        // The second restore does not see the first one.
+        let first = bump_at(now, Some(of_fast_clock)).floor;
+        let second = bump_at(now + Duration::from_secs(1), Some(of_fast_clock)).floor;
+        assert_eq!(second - first, 1_000_000);
     }
 
     #[test]
