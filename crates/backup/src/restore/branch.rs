@@ -20,9 +20,6 @@ use crate::{Error, Target};
 /// The maximum number of log objects in an archive. A busy cluster uploads that many in a year.
 const LOG_OBJECTS_MAX: usize = 32 << 20;
 
-/// The number of log objects at the end of a branch that are tried for its summary.
-const SUMMARY_ATTEMPTS_MAX: usize = 16;
-
 /// The objects of one log.
 pub(super) struct Branch<'a, T> {
     pub(super) archive: Archive<'a, T>,
@@ -96,8 +93,10 @@ impl<T> Branch<'_, T> {
 pub(super) struct Found<'a, T> {
     /// One or more branches. The one with the latest entry is last.
     pub(super) branches: Vec<Branch<'a, T>>,
-    /// The notes about archives that were left out.
+    /// The notes about archives with other keys.
     pub(super) notes: Vec<String>,
+    /// The notes about archives with this key, but without any content.
+    pub(super) empty: Vec<String>,
 }
 
 /// All objects of an archive.
@@ -129,7 +128,8 @@ impl Tree {
 impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
     /// Returns the branch that a restore uses.
     pub(super) fn only_branch(&self, source: &Source) -> Result<Branch<'a, T>, Error> {
-        let Found { mut branches, notes } = self.find(source)?;
+        let Found { mut branches, mut notes, empty } = self.find(source)?;
+        notes.extend(empty);
 
         // Even an archive that this reader cannot restore may be the current one. The other one
         // would then give an obsolete state.
@@ -155,14 +155,12 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
     /// Finds the branches that `source` names, and that have this reader's key.
     pub(super) fn find(&self, source: &Source) -> Result<Found<'a, T>, Error> {
         let url = self.target.url();
-        let mut names = Vec::from_iter(source.archive.clone());
-        if names.is_empty() {
-            let entries = self.executor.block_on(self.target.list(""))?;
-            names.extend(entries.into_iter().map(|it| it.name).filter(|it| key_of(it).is_some()));
-            names.sort();
-        }
+        let names = match &source.archive {
+            Some(name) => vec![name.clone()],
+            None => self.archive_names()?,
+        };
 
-        let mut found = Found { branches: Vec::new(), notes: Vec::new() };
+        let mut found = Found { branches: Vec::new(), notes: Vec::new(), empty: Vec::new() };
         for name in names {
             if let Some(mismatch) = self.key_mismatch(&name) {
                 found.notes.push(format!("{url}/{name} {mismatch}"));
@@ -172,14 +170,15 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
             let archive = Archive::new(self.target, self.key, name);
             let branches = self.branches(&archive, source.term)?;
             if branches.is_empty() {
-                found.notes.push(format!("{} has no checkpoint and no log", archive.url()));
+                found.empty.push(format!("{} has no checkpoint and no log", archive.url()));
             }
             found.branches.extend(branches);
         }
 
         if found.branches.is_empty() {
             let none = || format!("{url} has no archive; use the members' --backup-url");
-            return Err(Error::new(found.notes.pop().unwrap_or_else(none)));
+            let cause = found.empty.pop().or(found.notes.pop());
+            return Err(Error::new(cause.unwrap_or_else(none)));
         }
         found.branches.sort_by_key(|it| (it.end.time, it.end.revision, it.end.index));
         Ok(found)
@@ -187,26 +186,36 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
 
     /// Returns the highest revision in the names of all archives that have this reader's key.
     ///
-    /// A restored cluster must begin above it. It lacks at most the writes of one segment.
-    ///
-    /// # Errors
-    /// Fails if the target or one of its archives cannot be listed.
-    pub fn revision_max(&self) -> Result<Option<i64>, Error> {
-        let mut highest = None;
-        for entry in self.executor.block_on(self.target.list(""))? {
-            if key_of(&entry.name) != Some(self.key.id()) {
-                continue;
-            }
+    /// A restored cluster must begin above it. It lacks at most the writes of one segment. A fault
+    /// of another archive must not prevent a restore, so it only adds a line to `warnings`.
+    pub fn revision_max(&self, warnings: &mut Vec<String>) -> Option<i64> {
+        let mut warn = |error: Error| {
+            warnings.push(format!("the new revision may not exceed all archives: {error}"));
+        };
+        let names = self.archive_names().map_err(&mut warn).ok()?;
 
-            let archive = Archive::new(self.target, self.key, entry.name);
-            let listing = self.executor.block_on(archive.list())?;
+        let mut highest = None;
+        for name in names.into_iter().filter(|name| self.key_mismatch(name).is_none()) {
+            let archive = Archive::new(self.target, self.key, name);
+            let listed = self.executor.block_on(archive.list());
+            let Ok(listing) = listed.map_err(&mut warn) else { continue };
 
             // Anyone can invent a name in an archive without a key. It must not use up the numbers.
             let revisions = listing.folders().map(|folder| folder.revision);
             let plausible = revisions.filter(|revision| *revision <= REVISION_FLOOR_MAX);
             highest = highest.max(plausible.max());
         }
-        Ok(highest)
+        highest
+    }
+
+    /// Returns the sorted names of the folders that look like archives.
+    fn archive_names(&self) -> Result<Vec<String>, Error> {
+        let mut entries = self.executor.block_on(self.target.list(""))?;
+        entries.retain(|entry| entry.bytes.is_none() && key_of(&entry.name).is_some());
+
+        let mut names: Vec<_> = entries.into_iter().map(|entry| entry.name).collect();
+        names.sort();
+        Ok(names)
     }
 
     /// Describes the difference between this reader's key and that of an archive.
@@ -325,7 +334,8 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         let manifest = checkpoints.iter().rev().find_map(|it| it.manifest.as_ref());
         let checkpoint = manifest.map(|manifest| manifest.state.clone()).unwrap_or_default();
 
-        for &object in logs.iter().rev().take(SUMMARY_ATTEMPTS_MAX) {
+        // However long a damaged tail is, the search goes on: an earlier summary lacks later jumps.
+        for &object in logs.iter().rev() {
             if let Some(log) = self.executor.block_on(self.get_log(archive, object))? {
                 let time = log.state.time.or(checkpoint.time);
                 let is_later = checkpoint.index < log.state.index;

@@ -19,8 +19,16 @@ impl<'a, T: Target, E: Executor> Reader<'a, T, E> {
         };
         let Found { candidates: Candidates { lowest, highest }, last } =
             self.search(branch, first, time)?;
-        if lowest < first.folder.index {
+        if highest < first.folder.index {
             return Err(Error::new(too_early(first.point())));
+        }
+        if lowest < first.folder.index {
+            return Err(Error::new(format!(
+                "the state at {} is ambiguous, because the clock jumped. It may precede {}, the \
+                 first point that can be restored; pass a revision",
+                format_time(time),
+                first.point()
+            )));
         }
 
         let earliest = self.replay(branch, Goal::Index(lowest))?;

@@ -186,12 +186,7 @@ pub fn restore(
 ) -> Result<Restored, ArchiveError> {
     read(url, key, progress, |reader, source| {
         let quorate_backup::Restored { state, point, mut warnings } = reader.restore(source, at)?;
-
-        // A fault of another archive must not prevent this restore.
-        let revision_max = reader.revision_max().unwrap_or_else(|error| {
-            warnings.push(format!("only the clock decides the new revision, because {error}"));
-            None
-        });
+        let revision_max = reader.revision_max(&mut warnings);
 
         let version = state.cluster_version();
         let (store, topics, auth) = state.into_data();

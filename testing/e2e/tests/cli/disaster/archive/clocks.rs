@@ -1,5 +1,6 @@
 //! One wrong clock must neither select a wrong state nor make the backup expire.
 
+use std::fs;
 use std::time::UNIX_EPOCH;
 
 use quorate_cluster::wait_for;
@@ -158,6 +159,9 @@ fn revisions_rise_after_a_restore_whose_clock_was_far_ahead() {
     let status = site.wait_for_upload();
     let archive = status["backup"]["archive"].as_str().unwrap();
 
+    // Anyone with access to the target can add a name that looks like an archive.
+    fs::write(site.path("backups/0000000000000001-plain"), "").unwrap();
+
     let mut highest = 0;
     for seconds in [365 * 86_400, 0] {
         site.cluster.members[0].stop();
@@ -169,4 +173,48 @@ fn revisions_rise_after_a_restore_whose_clock_was_far_ahead() {
         assert!(highest < revision, "{revision} follows {highest}");
         highest = revision;
     }
+}
+
+#[test]
+#[ignore = "needs libfaketime"]
+fn a_member_that_continues_alone_measures_its_clock_against_the_former_majority() {
+    let mut site = Site::new(3, "");
+    site.set_clock(0, 0);
+    let mut site = site.started();
+    site.put(1, "v");
+
+    site.cluster.members.iter_mut().for_each(|member| member.kill());
+    site.set_clock(0, 20);
+    site.set_flags(0, "--force-new-cluster");
+    site.cluster.members[0].start();
+    site.wait_for_log("the clock has jumped");
+}
+
+#[test]
+#[ignore = "needs libfaketime"]
+fn verify_checks_the_live_archive_although_an_old_one_has_later_times() {
+    let mut site = Site::new(1, "");
+    site.set_clock(0, 300);
+    let mut site = site.started();
+
+    site.cluster.members[0].stop();
+    site.restore(0, "--from @/backups");
+    site.set_clock(0, 0);
+    site.cluster.start_all();
+    let status = site.wait_for_upload();
+    site.cluster.members[0].stop();
+    site.expect("snapshot verify @/backups", 0, "");
+
+    let live = status["backup"]["archive"].as_str().unwrap();
+    for entry in fs::read_dir(live).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() && path.to_str().unwrap().contains("-checkpoint-") {
+            fs::remove_dir_all(path).unwrap();
+        }
+    }
+    site.expect("snapshot verify @/backups", 1, "if that archive is obsolete");
+
+    fs::remove_dir_all(live).unwrap();
+    fs::create_dir(live).unwrap();
+    site.expect("snapshot verify @/backups", 1, "has no checkpoint and no log");
 }
