@@ -106,6 +106,7 @@ impl Core {
         if self.is_blank() {
             return !self.founders.incoming.is_empty();
         }
+
         let was_voter = || self.memberships.previous().is_some_and(|m| m.is_voter(self.id()));
         self.is_voter() || (self.commit_index < self.memberships.current_index() && was_voter())
     }
@@ -138,6 +139,7 @@ impl Core {
         } else {
             self.outbox.held.clear();
         }
+
         self.hard_state = hard_state;
         self.writes.stage_hard_state(hard_state);
     }
@@ -163,6 +165,7 @@ impl Core {
         assert!(index <= self.log_terms.last_index(), "only entries of the log can be committed");
         let before = self.commit_index;
         self.commit_index = self.commit_index.max(index);
+
         if before < self.memberships.current_index() {
             self.announce_memberships(before);
         }
@@ -185,6 +188,7 @@ impl Core {
             self.outbox.messages.push(envelope);
             return;
         }
+
         if self.outbox.held.len() == HELD_MESSAGES_MAX {
             self.outbox.held.remove(0);
         }

@@ -43,10 +43,12 @@ impl StateBefore {
 /// Panics if an invariant is violated.
 pub fn check_state(raft: &Raft) {
     check_cheap(raft);
+
     let core = &raft.core;
     assert!(core.log_terms.is_valid(), "the log terms are valid");
     let durable_last = core.durable_last();
     assert!(durable_last.term <= core.writes.durable_term(), "no entry is durable before its term");
+
     match &raft.role {
         Role::Follower(follower) => {
             if let Some(following) = &follower.following {
@@ -61,9 +63,11 @@ pub fn check_state(raft: &Raft) {
                         .is_none_or(|pending_ack| pending_ack <= following.verified)
                 );
             }
+
             if let Some(candidate) = follower.pending_vote {
                 assert_eq!(core.hard_state.voted_for, Some(candidate), "the vote is recorded");
             }
+
             let has_timer = follower.election_due < Instant::NEVER;
             let is_voter = |membership: &Membership| membership.is_voter(core.id());
             // A member that has aborted the founding waits for a leader while its log is blank.
@@ -87,6 +91,7 @@ pub fn check_state(raft: &Raft) {
         Role::Leader(leader) => {
             assert_eq!(core.hard_state.voted_for, Some(core.id()), "a leader voted for itself");
             assert!(core.is_hard_state_durable(), "a leader's vote is durable");
+
             for peer in &leader.peers {
                 check_progress(raft, peer);
             }
@@ -102,18 +107,23 @@ pub fn check_state(raft: &Raft) {
 /// Panics if an invariant is violated.
 pub fn check_step(before: &StateBefore, raft: &Raft) {
     let core = &raft.core;
-    let (old, new) = (before.hard_state, core.hard_state);
+    let old = before.hard_state;
+    let new = core.hard_state;
+
     assert!(old.term <= new.term, "the term never decreases");
     assert!(before.commit_index <= core.commit_index, "the commit index never decreases");
     assert!(before.promised_until <= core.promise.until, "a promise is never shortened");
+
     if old.term == new.term {
         assert!(
             old.voted_for.is_none() || old.voted_for == new.voted_for,
             "a member votes once per term"
         );
+
         let same_leader = before.leader.is_none()
             || raft.leader().is_none_or(|leader| Some(leader) == before.leader);
         assert!(same_leader, "a term has one leader");
+
         if before.role == RoleName::Leader {
             check_kept(
                 &before.log_terms,
@@ -128,6 +138,7 @@ pub fn check_step(before: &StateBefore, raft: &Raft) {
             "a leader does not become the leader of another term in one step"
         );
     }
+
     assert!(before.log_terms.base().index <= raft.base().index, "the base never decreases");
     check_kept(&before.log_terms, before.commit_index, core.log_terms.last(), raft);
 }
@@ -135,11 +146,13 @@ pub fn check_step(before: &StateBefore, raft: &Raft) {
 /// Checks that the log still has the entries of `before` up to `end`, with the same terms.
 fn check_kept(before: &LogTerms, end: Index, last: EntryId, raft: &Raft) {
     assert!(end <= last.index, "immutable entries are not deleted");
+
     // Skip compacted entries. They are committed, and snapshots are compared elsewhere.
     let first = before.base().index.max(raft.base().index).next();
     if end < first {
         return;
     }
+
     assert_eq!(
         before.runs(first, end),
         raft.core.log_terms.runs(first, end),
@@ -151,6 +164,7 @@ fn check_kept(before: &LogTerms, end: Index, last: EntryId, raft: &Raft) {
 pub(crate) fn check_cheap(raft: &Raft) {
     let core = &raft.core;
     let last = core.log_terms.last();
+
     assert!(core.commit_index <= last.index, "committed entries are in the log");
     assert!(core.log_terms.base().index <= core.commit_index, "compacted entries are committed");
     assert!(core.writes.durable_index() <= last.index, "durable entries are in the log");
@@ -163,9 +177,11 @@ pub(crate) fn check_cheap(raft: &Raft) {
 fn check_members(raft: &Raft, leader: &Leader) {
     let core = &raft.core;
     assert!(leader.peers.is_sorted_by(|a, b| a.id < b.id), "peers are sorted and unique");
+
     for id in core.membership().members().filter(|&id| id != core.id()) {
         assert!(leader.slot(id).is_some(), "every other member is a peer");
     }
+
     for peer in &leader.peers {
         let is_removed = leader.removed_peers.contains_key(&peer.id);
         assert!(
@@ -173,15 +189,18 @@ fn check_members(raft: &Raft, leader: &Leader) {
             "a peer is either a member or marked as removed"
         );
     }
+
     for id in leader.removed_peers.keys() {
         assert!(leader.slot(*id).is_some(), "a removed peer is still tracked");
     }
+
     let has_commit = leader.term_start <= core.commit_index;
     let (since, most) = if has_commit { (core.commit_index, 1) } else { (leader.term_start, 0) };
     assert!(
         core.memberships.count_after(since) <= most,
         "at most one change is in progress, and only after the term's first commit"
     );
+
     if has_commit && leader.transfer.is_none() {
         assert!(
             !core.membership().is_joint() || core.commit_index < core.memberships.current_index(),
@@ -196,6 +215,7 @@ fn check_progress(raft: &Raft, peer: &Progress) {
     assert!(peer.next_index <= last.next(), "only entries of the log are sent");
     assert!(peer.match_index <= peer.sent, "only sent entries can match");
     assert!(peer.sent <= last, "only entries of the log were sent");
+
     match &peer.state {
         PeerState::Probing(probe) => {
             assert!(probe.is_none_or(|probe| probe.previous.next() == peer.next_index));
@@ -238,6 +258,7 @@ mod tests {
             lease: None,
             seed: 1,
         };
+
         let founders = Membership::of_voters([1, 2, 3].map(NodeId::new));
         let restored = Restored {
             hard_state: HardState { term: Term::new(3), voted_for: Some(config.id) },
@@ -250,6 +271,7 @@ mod tests {
             founders,
             commit_index: Index::ZERO,
         };
+
         Raft::new(config, restored, Instant::default()).unwrap()
     }
 
@@ -265,6 +287,7 @@ mod tests {
         let mut raft = founder();
         let Role::Follower(follower) = &mut raft.role else { panic!("a new member follows") };
         follower.election_due = Instant::NEVER;
+
         assert_eq!(violation(|| check_state(&raft)), "a voter has an election timer");
     }
 
@@ -280,12 +303,14 @@ mod tests {
                 "at most one change is in progress",
             ),
         ];
+
         for (damage, expected) in cases {
             let mut raft = founder();
             raft.core.commit_index = Index::new(1);
             let mut leader = Leader::new(&mut raft.core);
             raft.role = Role::Leader(leader.clone());
             check_state(&raft);
+
             damage(&mut raft.core, &mut leader);
             raft.role = Role::Leader(leader);
             assert!(violation(|| check_state(&raft)).starts_with(expected), "{expected}");
@@ -300,6 +325,7 @@ mod tests {
             raft.core.commit_index = Index::new(count);
             let before = StateBefore::of(&raft);
             check_step(&before, &raft);
+
             raft.core.log_terms.truncate(Index::ZERO);
             raft.core.log_terms.append(Term::new(2), 2);
             assert!(violation(|| check_step(&before, &raft)).contains("keep their terms"));

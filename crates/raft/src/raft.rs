@@ -50,6 +50,7 @@ impl Raft {
     pub fn new(config: Config, restored: Restored, now: Instant) -> Result<Self, RestoreError> {
         config.check()?;
         let log_terms = check_restored(&restored)?;
+
         let mut rng = Rng::new(config.seed);
         let mut core = Core {
             now,
@@ -69,6 +70,7 @@ impl Raft {
             rng,
             config,
         };
+
         let election_due = if !core.can_campaign() {
             Instant::NEVER
         } else if core.is_only_voter() {
@@ -76,6 +78,7 @@ impl Raft {
         } else {
             core.random_deadline(Duration::ZERO, core.config.heartbeat_interval)
         };
+
         let role = Role::Follower(Follower::new(None, now, election_due));
         let raft = Self { core, role };
         invariants::check_state(&raft);
@@ -119,6 +122,7 @@ impl Raft {
     /// Panics if `count` is 0.
     pub fn propose(&mut self, now: Instant, count: u64) -> Result<Proposed, ProposeError> {
         assert!(0 < count, "a proposal has entries");
+
         self.core.advance(now);
         self.can_propose()?;
         Ok(Proposed { first: self.core.append_own(count, Source::Proposal) })
@@ -183,11 +187,13 @@ impl Raft {
     pub fn read(&mut self, now: Instant) -> ReadTicket {
         self.core.advance(now);
         let ticket = self.core.reads.issue();
+
         match &mut self.role {
             Role::Follower(follower) => follower.maybe_request_read_index(&mut self.core),
             Role::PreCandidate(_) | Role::Candidate(_) => {}
             Role::Leader(leader) => leader.on_local_read(&mut self.core, ticket),
         }
+
         ticket
     }
 

@@ -20,6 +20,7 @@ impl Raft {
     pub fn step(&mut self, now: Instant, input: Input) {
         self.core.advance(now);
         let was_blank = self.core.is_blank();
+
         let transition = match input {
             Input::Timeout => self.on_timeout(),
             Input::Receive(envelope) => self.receive(envelope),
@@ -29,16 +30,19 @@ impl Raft {
             Input::Connected(peer) => self.on_connected(peer),
         };
         self.apply_transition(transition);
+
         if was_blank && !self.core.is_blank() {
             // Committing the founding entry may have allowed this member to campaign.
             self.update_election_timer();
         }
+
         invariants::check_cheap(self);
     }
 
     /// Validates a message, applies the term rules (§5.1), and calls the role's handler.
     fn receive(&mut self, envelope: Envelope) -> Transition {
         let Envelope { from, to, term, message } = envelope;
+
         if let Err(what) = self.check_message(from, to, term, &message) {
             self.core.emit(Event::PeerMisbehaved { peer: from, what });
             return Transition::Stay;
@@ -51,7 +55,9 @@ impl Raft {
             self.core.emit(Event::PeerMisbehaved { peer: from, what });
             return Transition::Stay;
         }
+
         self.core.maybe_abort_founding(from);
+
         // The vote and pre-vote handlers decide for themselves whether to adopt the term.
         if let Message::PreVote { last } = message {
             self.on_pre_vote(from, term, last);
@@ -66,10 +72,12 @@ impl Raft {
             self.on_vote(from, term, last, by_transfer);
             return Transition::Stay;
         }
+
         if term < self.core.term() {
             self.on_lower_term(from, term, &message);
             return Transition::Stay;
         }
+
         self.adopt_higher_term(from, term);
         assert_eq!(self.core.term(), term, "handlers see only the current term");
         self.on_message(from, message)
@@ -137,6 +145,7 @@ impl Raft {
                 unreachable!("vote requests and pre-votes are handled earlier")
             }
         }
+
         Transition::Stay
     }
 
@@ -159,9 +168,11 @@ impl Raft {
             Role::Leader(_) => Some(core.id()),
         };
         assert!(known.is_none_or(|known| known == leader), "a second leader is not followed");
+
         if known.is_none() {
             Self::become_follower(role, core, core.term(), Some(leader));
         }
+
         let Role::Follower(follower) = role else { unreachable!("this member follows now") };
         follower
     }
@@ -189,6 +200,7 @@ impl Raft {
             }
             return Transition::Stay;
         }
+
         match &mut self.role {
             Role::PreCandidate(pre_candidate) => {
                 pre_candidate.on_pre_vote_reply(&mut self.core, from, next_term, granted)
@@ -213,11 +225,13 @@ impl Raft {
         if term <= own {
             return;
         }
+
         self.core.emit(Event::TermRaised { from, term });
         if self.is_leader() {
             let cause = StepDownCause::HigherTerm { from };
             self.core.emit(Event::SteppedDown { term: own, cause });
         }
+
         self.apply_transition(Transition::Follow { term, leader: None });
     }
 
@@ -234,12 +248,14 @@ impl Raft {
     fn on_persisted(&mut self) -> Transition {
         let core = &mut self.core;
         core.release_held();
+
         match &mut self.role {
             Role::Follower(follower) => follower.on_persisted(core),
             Role::PreCandidate(_) => {}
             Role::Candidate(candidate) => return candidate.on_persisted(core),
             Role::Leader(leader) => leader.maybe_commit(core),
         }
+
         Transition::Stay
     }
 
@@ -278,6 +294,7 @@ impl Raft {
         if !message.is_from_leader() || term < self.core.term() {
             return Ok(());
         }
+
         let is_current = term == self.core.term();
         let leader = self.core.id();
         let following = match &mut self.role {
@@ -288,16 +305,19 @@ impl Raft {
                 None
             }
         };
+
         if let Some(leader) = following.as_ref().map(|following| following.leader)
             && leader != from
         {
             return Err(Misbehaviour::SecondLeader { leader });
         }
+
         // A leader has every committed entry (§5.4), and never overwrites its own entries. Its
         // message must therefore agree with all entries that are committed or known to match its
         // log.
         let verified = following.as_ref().map_or(Index::ZERO, |following| following.verified);
-        let (log_terms, settled) = (&self.core.log_terms, self.core.commit_index.max(verified));
+        let log_terms = &self.core.log_terms;
+        let settled = self.core.commit_index.max(verified);
         let contradicted = if let Message::Append(append) = message {
             log_terms.contradicted_by(append, settled)
         } else if let Message::InstallSnapshot { last } = message {
@@ -305,6 +325,7 @@ impl Raft {
         } else {
             None
         };
+
         let Some(index) = contradicted else { return Ok(()) };
         if let Some(following) = following {
             following.is_disputed = true;
@@ -326,14 +347,17 @@ impl Raft {
         if !is_receiver || from == self.id() {
             return Err(Misbehaviour::Misrouted);
         }
+
         if NUMBER_MAX < term.value() {
             return Err(Misbehaviour::NumberTooLarge);
         }
+
         let needs_no_term =
             matches!(message, Message::PreVote { .. } | Message::PreVoteReply { .. });
         if term == Term::ZERO && !needs_no_term {
             return Err(Misbehaviour::TermZero);
         }
+
         match message {
             Message::Append(append) => check_append(term, append),
             Message::PreVote { last }
@@ -366,6 +390,7 @@ impl Raft {
 fn check_append(term: Term, append: &Append) -> Result<(), Misbehaviour> {
     check_entry(term, append.previous)?;
     check_number(append.commit_index.value())?;
+
     let mut last = append.previous;
     for run in &append.runs {
         if run.count == 0 {
@@ -374,12 +399,14 @@ fn check_append(term: Term, append: &Append) -> Result<(), Misbehaviour> {
         if run.term < last.term || run.term == Term::ZERO {
             return Err(Misbehaviour::TermsDecrease);
         }
+
         let Some(index) = last.index.value().checked_add(run.count) else {
             return Err(Misbehaviour::NumberTooLarge);
         };
         last = EntryId::new(run.term, Index::new(index));
         check_entry(term, last)?;
     }
+
     let mut earlier = append.previous.index;
     for (index, membership) in &append.memberships {
         if *index <= earlier || last.index < *index || !membership.is_valid() {
@@ -387,6 +414,7 @@ fn check_append(term: Term, append: &Append) -> Result<(), Misbehaviour> {
         }
         earlier = *index;
     }
+
     Ok(())
 }
 
@@ -399,6 +427,7 @@ fn check_entry(term: Term, entry: EntryId) -> Result<(), Misbehaviour> {
     if (entry.index == Index::ZERO) != (entry.term == Term::ZERO) {
         return Err(Misbehaviour::PositionImpossible);
     }
+
     Ok(())
 }
 

@@ -185,6 +185,7 @@ impl Config {
                 election_timeout_min: self.election_timeout_min,
             });
         }
+
         if self.election_timeout_max < self.election_timeout_min {
             return Err(ConfigError::ElectionTimeoutsSwapped {
                 election_timeout_min: self.election_timeout_min,
@@ -196,7 +197,9 @@ impl Config {
                 election_timeout_max: self.election_timeout_max,
             });
         }
+
         self.check_lease()?;
+
         let zero = [
             ("append_bytes_max", self.append_bytes_max == 0),
             ("append_entries_max", self.append_entries_max == 0),
@@ -214,6 +217,7 @@ impl Config {
     fn check_lease(&self) -> Result<(), ConfigError> {
         let Some(lease) = &self.lease else { return Ok(()) };
         let LeaseConfig { duration, clock_drift_max } = *lease;
+
         if CLOCK_DRIFT_LIMIT < clock_drift_max {
             return Err(ConfigError::ClockDriftTooLarge { clock_drift_max });
         }
@@ -221,10 +225,13 @@ impl Config {
             let heartbeat_interval = self.heartbeat_interval;
             return Err(ConfigError::LeaseTooShort { duration, heartbeat_interval });
         }
-        let (support, election_timeout_min) = (lease.support(), self.election_timeout_min);
+
+        let support = lease.support();
+        let election_timeout_min = self.election_timeout_min;
         if election_timeout_min <= support {
             return Err(ConfigError::LeaseTooLong { support, election_timeout_min });
         }
+
         Ok(())
     }
 }
@@ -332,6 +339,7 @@ pub(crate) fn check_restored(restored: &Restored) -> Result<LogTerms, RestoreErr
     {
         return Err(RestoreError::CommitMisplaced { at: restored.commit_index });
     }
+
     let term = restored.hard_state.term;
     if NUMBER_MAX < term.value() {
         return Err(RestoreError::NumberTooLarge);
@@ -339,6 +347,7 @@ pub(crate) fn check_restored(restored: &Restored) -> Result<LogTerms, RestoreErr
     if term < log_terms.last().term {
         return Err(RestoreError::TermMissing { term, last: log_terms.last().term });
     }
+
     check_memberships(restored, &log_terms)?;
     Ok(log_terms)
 }
@@ -347,22 +356,27 @@ fn check_runs(base: EntryId, runs: &[Run]) -> Result<LogTerms, RestoreError> {
     if NUMBER_MAX < base.index.value() || NUMBER_MAX < base.term.value() {
         return Err(RestoreError::NumberTooLarge);
     }
+
     let mut log_terms = LogTerms::after(base);
     for run in runs {
         let last = log_terms.last();
         let at = last.index.next();
+
         if run.count == 0 {
             return Err(RestoreError::RunEmpty { at });
         }
         if run.term < last.term || run.term == Term::ZERO {
             return Err(RestoreError::TermsDecrease { at, term: run.term });
         }
+
         let end = last.index.value().checked_add(run.count);
         if end.is_none_or(|end| NUMBER_MAX < end) || NUMBER_MAX < run.term.value() {
             return Err(RestoreError::NumberTooLarge);
         }
+
         log_terms.append(run.term, run.count);
     }
+
     Ok(log_terms)
 }
 
@@ -370,17 +384,21 @@ fn check_memberships(restored: &Restored, log_terms: &LogTerms) -> Result<(), Re
     if restored.memberships.first().is_none_or(|(at, _)| log_terms.base().index < *at) {
         return Err(RestoreError::MembershipMissing);
     }
+
     let mut earlier: Option<Index> = None;
     for (at, membership) in &restored.memberships {
         if earlier.is_some_and(|earlier| *at <= earlier) || log_terms.last_index() < *at {
             return Err(RestoreError::MembershipMisplaced { at: *at });
         }
+
         // The initial membership is empty if the log starts with a founding entry.
         let is_blank = *at == log_terms.base().index && *membership == Membership::default();
         if !is_blank && !membership.is_valid() {
             return Err(RestoreError::MembershipInvalid { at: *at });
         }
+
         earlier = Some(*at);
     }
+
     Ok(())
 }

@@ -170,6 +170,7 @@ impl Append {
                 return Some(run.term);
             }
         }
+
         None
     }
 }

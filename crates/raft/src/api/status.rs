@@ -279,6 +279,7 @@ impl Raft {
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => None,
         };
         let founders = self.is_blank().then_some(&self.core.founders);
+
         let all =
             self.membership().members().chain(founders.into_iter().flat_map(Membership::members));
         let others = all.filter(|id| id.value() != self.id().value());
@@ -296,6 +297,7 @@ impl Raft {
             Role::Candidate(candidate) => candidate.deadline(),
             Role::Leader(_) => return None,
         };
+
         let set_at = self.core.timer_set_at;
         (due_at != Instant::NEVER).then_some(ElectionTimer { set_at, due_at })
     }
@@ -316,6 +318,7 @@ fn view(peer: &Progress) -> PeerView {
         PeerState::Replicating(_) => ReplicationState::Replicating,
         PeerState::Snapshot { .. } => ReplicationState::Snapshot,
     };
+
     PeerView {
         id: peer.id,
         match_index: peer.match_index,

@@ -107,9 +107,11 @@ impl Core {
         let membership = Membership::of_voters(members);
         let base = self.log_terms.base().index;
         let index = base.next();
+
         self.writes.stage_entries(&self.log_terms, index, Source::Membership(membership.clone()));
         self.log_terms.truncate(base);
         self.memberships.truncate(base);
+
         self.log_terms.append(self.term(), 1);
         self.memberships.append(index, membership);
         self.emit(Event::MembershipChanged { index });

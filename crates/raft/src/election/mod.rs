@@ -36,7 +36,8 @@ impl ElectionBackoff {
 impl Core {
     /// Returns a randomized election deadline (§5.2).
     pub(crate) fn random_election_deadline(&mut self) -> Instant {
-        let (min, max) = (self.config.election_timeout_min, self.config.election_timeout_max);
+        let min = self.config.election_timeout_min;
+        let max = self.config.election_timeout_max;
         self.random_deadline(min, max)
     }
 
@@ -60,7 +61,9 @@ impl Core {
         match self.backoff {
             ElectionBackoff::Fast { candidacies_left } => {
                 let config = &self.config;
-                let (min, max) = (config.election_timeout_min, config.election_timeout_max);
+                let min = config.election_timeout_min;
+                let max = config.election_timeout_max;
+
                 let candidacies = FAST_CANDIDACIES_MAX - candidacies_left;
                 let wait = doubled(config.heartbeat_interval, candidacies);
                 self.random_deadline((wait / 2).min(min), wait.saturating_mul(2).min(max))

@@ -41,13 +41,16 @@ mod tests {
 
     #[test]
     fn durations_cover_the_range_and_stay_within() {
-        let (least, most) = (Duration::from_nanos(3), Duration::from_nanos(6));
+        let least = Duration::from_nanos(3);
+        let most = Duration::from_nanos(6);
         let mut rng = Rng::new(1);
+
         let mut seen = [0_u32; 8];
         for _ in 0..1_000 {
             let drawn = rng.between(least, most);
             seen[usize::try_from(drawn.as_nanos()).unwrap()] += 1;
         }
+
         assert_eq!([seen[0], seen[1], seen[2], seen[7]], [0; 4]);
         assert!(seen[3..=6].iter().all(|&count| 150 < count), "not uniform: {seen:?}");
     }

@@ -43,12 +43,14 @@ impl Raft {
         if !self.core.is_term_too_high(term) {
             return true;
         }
+
         let voter_id = self.core.voter_id(from);
         if let Message::PreVoteReply { next_term, granted: VoteResult::Refused } = message
             && *next_term == self.core.term().next()
             && self.core.electorate().is_voter(voter_id)
         {
             self.core.term_query.answers.insert(voter_id, term);
+
             let answers = &self.core.term_query.answers;
             let answer = |id| answers.get(&id).copied().unwrap_or_default();
             let confirmed = quorum::reached(self.core.electorate(), answer);
@@ -61,6 +63,7 @@ impl Raft {
         } else {
             self.core.query_terms();
         }
+
         !self.core.is_term_too_high(term)
     }
 }
@@ -85,6 +88,7 @@ impl Core {
         {
             return;
         }
+
         self.term_query.queried_at = Some(self.now);
         let last = self.durable_last();
         for voter in other_voters(self) {

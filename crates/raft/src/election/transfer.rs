@@ -50,17 +50,21 @@ impl Leader {
                 .or_else(|| self.best_successor(core))
                 .ok_or(TransferError::NoSuccessor)?,
         };
+
         match self.transferring() {
             Some(other) if other != to => return Err(TransferError::InProgress { to: other }),
             Some(_) => return Ok(to),
             None if to == core.id() => return Ok(to),
             None => {}
         }
+
         let until = core.now.after(core.config.election_timeout_min);
         self.transfer = Some(Transfer { to, until, sent_at: None });
+
         // Release the lease first, because the successor's election ignores lease promises.
         self.lease_use = LeaseUse::Released;
         core.emit(Event::TransferBegan { to });
+
         self.continue_transfer(core);
         Ok(to)
     }
@@ -70,6 +74,7 @@ impl Leader {
     pub(crate) fn continue_transfer(&mut self, core: &mut Core) {
         let Some(transfer) = self.transfer else { return };
         let Transfer { to, until, sent_at } = transfer;
+
         // Also abort if a membership change has removed the successor's vote.
         let slot = self.slot(to).filter(|_| core.membership().incoming.contains(&to));
         let Some(slot) = slot.filter(|_| core.now < until) else {
@@ -82,12 +87,14 @@ impl Leader {
             }
             return;
         };
+
         if self.peers[slot].match_index < core.log_terms.last_index() {
             // A founding leader may append after `TimeoutNow`. No resend is due until the successor
             // has caught up again.
             self.transfer = Some(Transfer { sent_at: None, ..transfer });
             return;
         }
+
         let interval = core.config.heartbeat_interval;
         let is_sent = sent_at.is_some_and(|sent_at| core.now.since(sent_at) < interval);
         if !is_sent {

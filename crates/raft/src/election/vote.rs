@@ -17,19 +17,23 @@ impl Raft {
         };
         let refusal = refusal.or_else(|| self.refuse_for_pending_vote());
         let granted = if refusal.is_none() { VoteResult::Granted } else { VoteResult::Refused };
+
         self.core.emit(match refusal {
             None => Event::PreVoteGranted { candidate: from },
             Some(reason) => Event::PreVoteRefused { candidate: from, reason },
         });
+
         if let (None, Role::PreCandidate(pre_candidate)) = (refusal, &mut self.role) {
             pre_candidate.on_rival(self.core.voter_id(from));
         }
+
         let reply = Message::PreVoteReply { next_term: term.next(), granted };
         if refusal.is_none() && self.core.is_large_jump(term) {
             self.adopt_higher_term(from, term);
             self.core.send(from, reply);
             return;
         }
+
         // The reply carries this member's term, so that a stale candidate learns it.
         self.core.send_at_once(from, reply);
     }
@@ -45,14 +49,17 @@ impl Raft {
             self.core.send(from, Message::VoteReply { granted: VoteResult::Refused });
             return;
         }
+
         self.adopt_higher_term(from, term);
         assert_eq!(self.core.term(), term, "votes are given in the current term");
+
         let refusal = self.refuse_for_vote(from).or_else(|| self.refuse_for_log(from, last));
         if let Some(reason) = refusal {
             self.core.emit(Event::VoteRefused { candidate: from, reason });
             self.core.send(from, Message::VoteReply { granted: VoteResult::Refused });
             return;
         }
+
         self.grant_vote(from, term);
     }
 
@@ -67,11 +74,13 @@ impl Raft {
                 unreachable!("a candidate or leader has voted for itself")
             }
         });
+
         let core = &mut self.core;
         if core.hard_state.voted_for.is_none() {
             core.set_hard_state(HardState { term, voted_for: Some(candidate) });
         }
         core.emit(Event::VoteGranted { candidate, term });
+
         let Role::Follower(follower) = &mut self.role else {
             unreachable!("only a follower grants a vote")
         };
@@ -79,6 +88,7 @@ impl Raft {
             // Granting a vote resets the election timer (§5.2).
             follower.election_due = core.random_candidacy_deadline();
         }
+
         follower.pending_vote = Some(candidate);
         if core.is_hard_state_durable() {
             // The request is a duplicate, and the vote is already durable.
@@ -114,11 +124,13 @@ impl Raft {
     /// index (§5.4.1). A candidate that is founding a cluster reports an empty log, so only members
     /// with blank logs vote for it.
     fn refuse_for_log(&self, from: NodeId, theirs: EntryId) -> Option<Refusal> {
-        let (core, ours) = (&self.core, self.core.log_terms.last());
+        let core = &self.core;
+        let ours = self.core.log_terms.last();
         if theirs == EntryId::ZERO && core.is_blank() {
             let is_founder = core.founders.is_voter(core.voter_id(from));
             return (!is_founder).then_some(Refusal::NotAFounder);
         }
+
         (theirs < ours).then_some(Refusal::LogBehind { theirs, ours })
     }
 }

@@ -44,12 +44,14 @@ impl MembershipChange {
     /// Validates the request, independently of the current membership.
     pub(crate) fn check(&self) -> Result<(), ChangeError> {
         let Self { voters, learners, expected: _ } = self;
+
         if voters.is_empty() {
             return Err(ChangeError::NoVoters);
         }
         if let Some(&member) = voters.intersection(learners).next() {
             return Err(ChangeError::Overlap { member });
         }
+
         if VOTERS_MAX < voters.len() {
             return Err(ChangeError::TooManyVoters { count: voters.len() });
         }
@@ -217,6 +219,7 @@ impl Leader {
     ) -> Result<Membership, ChangeError> {
         target.check()?;
         self.check_may_start(core, target)?;
+
         let next = core.membership().begin_change(&target.voters, &target.learners);
         self.check_new_voters(core, &next)?;
         Ok(next)
@@ -230,16 +233,19 @@ impl Leader {
         if self.is_removed(core) {
             return Err(ChangeError::NotLeader { leader: None });
         }
+
         // Until an entry of this term is committed, another member's log may hold an earlier change
         // that could still be committed. The quorums of that change and the new one might not
         // overlap.
         if core.commit_index < self.term_start {
             return Err(ChangeError::TermNotCommitted);
         }
+
         let current = core.memberships.current_index();
         if core.commit_index < current || core.membership().is_joint() {
             return Err(ChangeError::InProgress { index: current });
         }
+
         match target.expected {
             Some(expected) if expected != current => {
                 Err(ChangeError::Unexpected { expected, current })
@@ -255,11 +261,13 @@ impl Leader {
             if !now.learners.contains(&member) {
                 return Err(ChangeError::NotALearner { member });
             }
+
             let peer = self.slot(member).map(|slot| &self.peers[slot]);
             let peer = peer.expect("every other member is a peer");
             if !is_active(core, peer) {
                 return Err(ChangeError::Silent { member });
             }
+
             // The learner must have acknowledged an entry of this term and the entry that added it.
             let least = self.term_start.max(core.memberships.current_index());
             let missing = core.commit_index.since(peer.match_index);
@@ -267,6 +275,7 @@ impl Leader {
                 return Err(ChangeError::Lagging { member, missing });
             }
         }
+
         let is_reached = quorum::agrees(next, |id| match self.slot(id) {
             Some(slot) => is_active(core, &self.peers[slot]),
             None => id == core.id(),
@@ -279,10 +288,12 @@ impl Leader {
         let entry = core.append_membership(membership);
         self.add_peers(core, entry.index);
         self.mark_removed_peers(core, entry.index);
+
         // A smaller quorum may already be enough for pending entries and reads.
         self.maybe_commit(core);
         self.maybe_finish_round(core);
         self.maybe_begin_round(core);
+
         entry
     }
 
@@ -294,11 +305,13 @@ impl Leader {
             self.peers.push(Progress::new(id, index.previous(), core.now));
         }
         self.peers.sort_unstable_by_key(|peer| peer.id);
+
         for slot in 0..self.peers.len() {
             if new.contains(&self.peers[slot].id) {
                 self.send_heartbeat(core, slot);
             }
         }
+
         self.removed_peers.retain(|&id, _| !core.membership().is_member(id));
     }
 
@@ -318,15 +331,19 @@ impl Leader {
         if self.removed_peers.is_empty() {
             return;
         }
-        let (peers, timeout) = (&mut self.peers, core.config.election_timeout_min);
+
+        let peers = &mut self.peers;
+        let timeout = core.config.election_timeout_min;
         self.removed_peers.retain(|&id, removed| {
             if removed.index <= core.commit_index && removed.until == Instant::NEVER {
                 removed.until = core.now.after(timeout);
             }
+
             let slot = peers.iter().position(|peer| peer.id == id);
             let slot = slot.expect("a removed peer is still tracked");
             let knows = removed.index <= peers[slot].sent_commit.min(peers[slot].match_index);
             let stays = !knows && core.now < removed.until;
+
             if !stays {
                 peers.remove(slot);
             }
@@ -353,6 +370,7 @@ impl Leader {
         if !is_committed || self.transfer.is_some() {
             return;
         }
+
         if core.membership().is_joint() {
             let next = core.membership().end_change();
             self.append_membership(core, next);
@@ -375,6 +393,7 @@ impl Leader {
                 self.send_heartbeat(core, slot);
             }
         }
+
         match self.begin_transfer(core, None) {
             Ok(_) | Err(_) => {}
         }
@@ -385,6 +404,7 @@ impl Leader {
         if self.is_removed(core) && self.transfer.is_none() {
             return core.now;
         }
+
         let removed_peers = self.removed_peers.values().map(|removed| removed.until);
         removed_peers.fold(Instant::NEVER, Instant::min)
     }

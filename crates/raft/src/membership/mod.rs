@@ -79,10 +79,12 @@ impl Membership {
         learners: &BTreeSet<NodeId>,
     ) -> Self {
         assert!(!self.is_joint(), "one change ends before the next begins");
+
         if *voters == self.incoming {
             let incoming = voters.clone();
             return Self { incoming, learners: learners.clone(), ..Self::default() };
         }
+
         Self {
             incoming: voters.clone(),
             outgoing: self.incoming.clone(),
@@ -181,6 +183,7 @@ impl MembershipHistory {
         if self.current_index() <= previous {
             return Vec::new();
         }
+
         self.0.iter().filter(|(index, _)| previous < *index && *index <= last).cloned().collect()
     }
 }

@@ -22,6 +22,7 @@ pub(crate) fn reached<T: Ord + Copy>(
     if membership.outgoing.is_empty() {
         return Some(incoming);
     }
+
     Some(incoming.min(reached_by_majority(&membership.outgoing, &value)?))
 }
 
@@ -39,6 +40,7 @@ fn reached_by_majority<T: Ord + Copy>(
     let enough = majority(voters.len());
     let is_reached =
         |&goal: &T| enough <= voters.iter().filter(|&&voter| goal <= value(voter)).count();
+
     let values = voters.iter().map(|&voter| value(voter));
     values.fold(
         None,
@@ -62,6 +64,7 @@ mod tests {
             voters.iter().map(|id| values[usize::try_from(id.value()).unwrap()]).collect();
         of_voters.sort_unstable();
         of_voters.reverse();
+
         let mut best = 0;
         for goal in 0..=values.iter().copied().max().unwrap() {
             let count = of_voters.iter().filter(|&&value| value >= goal).count();
@@ -69,6 +72,7 @@ mod tests {
                 best = goal;
             }
         }
+
         best
     }
 
@@ -91,6 +95,7 @@ mod tests {
         let four = Membership::of_voters(nodes(&[1, 2, 3, 4]));
         assert!(!agrees(&four, |id| id.value() <= 2));
         assert!(agrees(&four, |id| id.value() <= 3));
+
         let two = Membership::of_voters(nodes(&[1, 2]));
         assert!(!agrees(&two, |id| id.value() == 1));
     }
@@ -102,6 +107,7 @@ mod tests {
             outgoing: nodes(&[3, 4, 5]),
             ..Membership::default()
         };
+
         // A majority of the union agrees, but only one outgoing voter does.
         assert!(!agrees(&joint, |id| id.value() <= 3));
         assert!(agrees(&joint, |id| id.value() != 1 && id.value() != 5));
@@ -127,6 +133,7 @@ mod tests {
                 outgoing: half(&mut rng),
                 ..Membership::default()
             };
+
             let got = reached(&membership, |id| values[usize::try_from(id.value()).unwrap()]);
             let expected = match (membership.incoming.len(), membership.outgoing.len()) {
                 (0, _) => None,

@@ -96,6 +96,7 @@ impl Core {
     /// Promises to support `leader` and returns the length of the promise.
     pub(crate) fn promise_support(&mut self, leader: NodeId) -> Duration {
         let Some(lease) = &self.config.lease else { return Duration::ZERO };
+
         let support = lease.support();
         let until = self.promise.until.max(self.now.after(support));
         self.promise = Promise { to: Some(leader), until };
@@ -165,6 +166,7 @@ impl Leader {
         if core.config.lease.is_none() || self.lease_use == LeaseUse::Released {
             return false;
         }
+
         let until = quorum::reached(core.membership(), |id| match self.slot(id) {
             Some(slot) => self.peers[slot].support.until(core),
             None if id == core.id() => Instant::NEVER,
@@ -186,6 +188,7 @@ mod tests {
             assert_eq!(lease.support(), Duration::from_millis(support));
             assert_eq!(lease.usable(lease.support()), lease.duration);
         }
+
         let odd = LeaseConfig { duration: Duration::from_nanos(3), clock_drift_max: 1 };
         assert_eq!(odd.support(), Duration::from_nanos(4), "the promise is rounded up");
         assert_eq!(odd.usable(Duration::from_nanos(3)), Duration::from_nanos(2));

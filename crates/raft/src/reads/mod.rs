@@ -40,6 +40,7 @@ impl Leader {
         if is_quorum && self.term_start <= core.commit_index {
             return self.confirm_remote(core, core.commit_index, (from, ticket));
         }
+
         self.rounds.join_remote(from, ticket);
         self.maybe_begin_round(core);
     }
@@ -54,11 +55,14 @@ impl Leader {
             self.confirm(core, core.commit_index, readers);
             return;
         }
+
         while self.rounds.is_due() && self.term_start <= core.commit_index {
             self.rounds.begin(core.commit_index);
+
             let is_busy = core.now < self.rounds.busy_until;
             self.rounds.widen_at = is_busy.then(|| core.now.after(core.config.linger));
             self.ask_voters(core, |was_prompt| was_prompt || !is_busy);
+
             // If the leader is the only voter, the round finishes without any replies.
             self.maybe_finish_round(core);
         }
@@ -87,6 +91,7 @@ impl Leader {
         if !self.rounds.is_in_progress() {
             return;
         }
+
         let number = self.rounds.number;
         let confirmed = quorum::agrees(core.membership(), |id| match self.slot(id) {
             Some(slot) => number <= self.peers[slot].round,
@@ -95,12 +100,14 @@ impl Leader {
         if !confirmed {
             return;
         }
+
         if !core.config.linger.is_zero() {
             let prompt = self.peers.iter().filter(|peer| number <= peer.round);
             self.rounds.prompt.clear();
             self.rounds.prompt.extend(prompt.map(|peer| peer.id));
             self.rounds.busy_until = core.now.after(core.config.linger);
         }
+
         let (index, readers) = self.rounds.finish();
         self.confirm(core, index, readers);
     }
@@ -129,6 +136,7 @@ impl Leader {
         {
             self.send_commit(core, slot);
         }
+
         core.send(to, Message::ReadIndexReply { ticket, index });
     }
 }

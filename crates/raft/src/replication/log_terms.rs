@@ -49,6 +49,7 @@ impl LogTerms {
         if self.last < index || index < self.base.index {
             return None;
         }
+
         Some(self.run_at(index).map_or(self.base.term, |run| self.starts[run].term))
     }
 
@@ -68,6 +69,7 @@ impl LogTerms {
         let last = self.last();
         assert!(last.term <= term, "entry terms never decrease");
         assert!(Term::ZERO < term, "term zero has no leader and so no entries");
+
         if last.term < term || self.starts.is_empty() {
             self.starts.push(EntryId::new(term, self.last.next()));
         }
@@ -80,6 +82,7 @@ impl LogTerms {
             return;
         }
         assert!(self.base.index <= last, "compacted entries are never truncated");
+
         while self.starts.last().is_some_and(|start| last < start.index) {
             self.starts.pop();
         }
@@ -89,14 +92,17 @@ impl LogTerms {
     /// Discards the entries up to `base`, which must be in the log.
     pub(crate) fn compact(&mut self, base: EntryId) {
         assert_eq!(self.term_at(base.index), Some(base.term), "the new base is in the log");
+
         let first = base.index.next();
         let gone = self.starts.partition_point(|start| start.index <= first);
         self.starts.drain(..gone.saturating_sub(1));
+
         match self.starts.first_mut() {
             Some(_) if self.last == base.index => self.starts.clear(),
             Some(start) => start.index = start.index.max(first),
             None => {}
         }
+
         self.base = base;
     }
 
@@ -109,6 +115,7 @@ impl LogTerms {
     pub(crate) fn runs(&self, first: Index, last: Index) -> Vec<Run> {
         assert!(self.base.index < first, "the range is inside the log");
         assert!(last <= self.last, "the range is inside the log");
+
         let mut runs = Vec::new();
         let mut at = first;
         while at <= last {
@@ -117,6 +124,7 @@ impl LogTerms {
             runs.push(Run { term: self.starts[run].term, count: end.since(at) + 1 });
             at = end.next();
         }
+
         runs
     }
 
@@ -128,11 +136,13 @@ impl LogTerms {
         if index < self.base.index {
             return None;
         }
+
         let base = (self.base.term <= term).then_some(self.base);
         let Some(mut run) = self.run_at(index) else { return base };
         if self.starts[run].term <= term {
             return Some(EntryId::new(self.starts[run].term, index));
         }
+
         while term < self.starts[run].term {
             let Some(earlier) = run.checked_sub(1) else { return base };
             run = earlier;
@@ -148,6 +158,7 @@ impl LogTerms {
             let end = next.plus(run.count).previous();
             let mut at = next.max(self.base.index.next());
             next = end.next();
+
             while at <= end {
                 if self.term_at(at) != Some(run.term) {
                     return Some(at);
@@ -156,6 +167,7 @@ impl LogTerms {
                 at = self.run_end(own).min(end).next();
             }
         }
+
         None
     }
 
@@ -166,10 +178,12 @@ impl LogTerms {
         if self.is_contradicted_by(append.previous, settled) {
             return Some(settled.min(append.previous.index));
         }
+
         let base = self.base();
         if append.term_at(base.index).is_some_and(|term| term != base.term) {
             return Some(base.index);
         }
+
         let first = self.find_conflict(append.previous.index, &append.runs);
         first.filter(|first| *first <= settled)
     }
@@ -196,6 +210,7 @@ impl LogTerms {
             }
             _ => self.last == self.base.index,
         };
+
         starts_rise && ends_match
     }
 
@@ -203,11 +218,13 @@ impl LogTerms {
     /// first entry.
     fn run_at(&self, index: Index) -> Option<usize> {
         assert!(index <= self.last, "the index is inside the log");
+
         // Most lookups are for the newest run.
         let newest = self.starts.len().checked_sub(1)?;
         if self.starts[newest].index <= index {
             return Some(newest);
         }
+
         self.starts.partition_point(|start| start.index <= index).checked_sub(1)
     }
 
@@ -271,8 +288,10 @@ mod tests {
     #[test]
     fn truncation_to_a_boundary_forgets_the_run() {
         let mut log_terms = log_of(&[1, 1, 4, 4, 6]);
+
         log_terms.truncate(at(4));
         assert_eq!(log_terms, log_of(&[1, 1, 4, 4]));
+
         log_terms.truncate(at(0));
         assert_eq!(log_terms, LogTerms::default());
     }
@@ -281,6 +300,7 @@ mod tests {
     fn compaction_discards_earlier_terms() {
         let mut log_terms = log_of(&[1, 1, 4, 4, 6]);
         log_terms.compact(EntryId::new(Term::new(4), at(3)));
+
         assert!(log_terms.is_valid());
         assert_eq!(log_terms.base(), EntryId::new(Term::new(4), at(3)));
         assert_eq!(
@@ -291,8 +311,10 @@ mod tests {
         assert_eq!(log_terms.last_at_or_below(at(5), Term::new(5)), Some(log_terms.entry(at(4))));
         assert_eq!(log_terms.find_conflict(at(0), &runs_of(&[1, 1, 4, 4, 6])), None);
         assert_eq!(log_terms.find_conflict(at(0), &runs_of(&[1, 1, 4, 5])), Some(at(4)));
+
         log_terms.compact(EntryId::new(Term::new(6), at(5)));
         assert_eq!(log_terms, LogTerms::after(EntryId::new(Term::new(6), at(5))));
+
         log_terms.append(Term::new(6), 2);
         assert!(log_terms.is_valid());
         assert_eq!(log_terms.runs(at(6), at(7)), runs_of(&[6, 6]));
@@ -304,9 +326,12 @@ mod tests {
             let mut rng = Rng::new(seed);
             let mut log_terms = LogTerms::default();
             let mut model: Vec<u64> = vec![];
+
             for _ in 0..40 {
-                let (base, end) = (log_terms.base().index.value(), log_terms.last_index().value());
+                let base = log_terms.base().index.value();
+                let end = log_terms.last_index().value();
                 let between = |random: u64| base + random % (end - base + 1);
+
                 if rng.next().is_multiple_of(4) {
                     let last = between(rng.next());
                     log_terms.truncate(at(last));
@@ -319,6 +344,7 @@ mod tests {
                     log_terms.append(Term::new(term), count);
                     model.extend((0..count).map(|_| term));
                 }
+
                 compare(&log_terms, &model, &mut rng);
             }
         }
@@ -329,6 +355,7 @@ mod tests {
         assert!(log_terms.is_valid());
         let last = u64::try_from(model.len()).unwrap();
         assert_eq!(log_terms.last().index, at(last));
+
         let base = log_terms.base().index.value();
         let term = |index: u64| match index {
             0 => Some(0),
@@ -338,22 +365,27 @@ mod tests {
             let expected = term(index).filter(|_| base <= index);
             assert_eq!(log_terms.term_at(at(index)), expected.map(Term::new));
         }
+
         let first = base + 1 + rng.next() % last.max(1);
         if first <= last {
             let from = usize::try_from(first - 1).unwrap();
             assert_eq!(log_terms.runs(at(first), at(last)), runs_of(&model[from..]));
         }
+
         // Some other log that shares a prefix with this one.
         let shared = rng.next() % (last + 1);
         let mut other = model[..usize::try_from(shared).unwrap()].to_vec();
         for _ in 0..rng.next() % 4 {
             other.push(other.last().copied().unwrap_or(1) + rng.next() % 3);
         }
+
         let missing =
             other.iter().zip(1..).find(|&(&t, index)| base < index && term(index) != Some(t));
         let missing = missing.map(|(_, index)| at(index));
         assert_eq!(log_terms.find_conflict(Index::ZERO, &runs_of(&other)), missing);
-        let (index, above) = (rng.next() % (last + 2), rng.next() % 12);
+
+        let index = rng.next() % (last + 2);
+        let above = rng.next() % 12;
         let hint = (base..=index.min(last)).rev().find(|&i| term(i).unwrap() <= above);
         let hint = hint.map(|i| EntryId::new(Term::new(term(i).unwrap()), at(i)));
         assert_eq!(log_terms.last_at_or_below(at(index), Term::new(above)), hint);
@@ -366,6 +398,7 @@ mod tests {
             let starts = starts.iter().copied().map(id).collect();
             LogTerms { base: id((4, 2)), starts, last: Index::new(last) }.is_valid()
         };
+
         assert!(is_valid(&[(5, 2), (6, 3)], 6));
         assert!(!is_valid(&[(5, 2), (5, 3)], 6), "the indexes do not rise");
         assert!(!is_valid(&[(5, 2), (6, 2)], 6), "the terms do not rise");

@@ -34,16 +34,19 @@ impl Leader {
         if self.peers[slot].next_index.previous() < core.log_terms.base().index {
             return self.offer_snapshot(core, slot);
         }
+
         let last = self.last_for(core, to);
         let peer = &mut self.peers[slot];
         let waiting = last.next().since(peer.next_index);
         let mut count_max = waiting.min(core.config.append_entries_max);
         let config = &core.config;
         let mut bytes_max = config.append_bytes_max;
+
         // The space left in the window. It is unlimited while no append is in flight, so that an
         // oversized entry can be sent.
         let mut free_bytes = u64::MAX;
         let mut in_flight = 0;
+
         match &peer.state {
             PeerState::Probing(Some(probe))
                 if core.now.since(probe.at) < config.heartbeat_interval =>
@@ -61,40 +64,50 @@ impl Leader {
                 if waiting == 0 || config.inflight_appends_max <= window.count() {
                     return None;
                 }
+
                 in_flight = window.bytes();
                 let window_bytes = config.inflight_bytes_max.min(peer.congestion.bytes());
                 if !window.is_empty() {
                     free_bytes = window_bytes.saturating_sub(in_flight);
                 }
+
                 if !peer.unsynced.is_empty() {
                     // The peer reserves disk space for one full window, and no more.
                     let unacknowledged = in_flight + peer.unsynced.bytes();
                     let reserve = config.inflight_bytes_max.saturating_sub(unacknowledged);
                     free_bytes = free_bytes.min(reserve);
                 }
+
                 bytes_max = bytes_max.min(peer.congestion.append_bytes()).min(free_bytes);
             }
             PeerState::Snapshot { .. } => unreachable!("the peer was offered a snapshot above"),
         }
+
         let previous = core.log_terms.entry(peer.next_index.previous());
         let (mut count, mut bytes) =
             if count_max == 0 { (0, 0) } else { log.fit(peer.next_index, count_max, bytes_max) };
         assert!(count <= count_max, "the log was asked for {count_max} entries at most");
         assert!((count == 0) == (count_max == 0), "one entry always fits");
+
         // One entry may be larger than the rest of the window; it waits until the window is empty.
         if free_bytes < bytes {
             return None;
         }
         if PROBE_BYTES_MAX < bytes && matches!(peer.state, PeerState::Probing(_)) {
-            (count, bytes) = (0, 0);
+            count = 0;
+            bytes = 0;
         }
+
         let end = previous.index.plus(count);
         let runs = core.log_terms.runs(peer.next_index, end);
         let memberships = core.memberships.between(previous.index, end);
+
         peer.sent_commit = peer.sent_commit.max(core.commit_index.min(end));
         peer.is_busy = core.now.since(peer.advanced_at) < config.linger;
-        let (in_flight, at) = (in_flight + bytes, core.now);
+        let in_flight = in_flight + bytes;
+        let at = core.now;
         peer.on_sent(Inflight { previous: previous.index, last: end, bytes, in_flight, at });
+
         let append = Append { previous, runs, memberships, commit_index: core.commit_index };
         assert!(core.is_term_durable(), "a leader's term is durable");
         Some(core.envelope(to, Message::Append(append)))
@@ -108,8 +121,10 @@ impl Leader {
         {
             return None;
         }
+
         let last = core.log_terms.base();
         peer.on_offered(last.index, core.now);
+
         assert!(core.is_term_durable(), "a leader's term is durable");
         Some(core.envelope(peer.id, Message::InstallSnapshot { last }))
     }
@@ -123,9 +138,11 @@ impl Leader {
             core.emit(Event::MessageIgnored { from: peer.id, reason: IgnoreReason::Stale });
             return;
         }
+
         let was_probing = matches!(peer.state, PeerState::Probing(_) | PeerState::Snapshot { .. });
         let had_snapshot = matches!(peer.state, PeerState::Snapshot { .. });
         let ack = peer.on_accepted(&core.config, match_index, core.now);
+
         if had_snapshot && ack == Ack::Advanced && peer.match_index < last {
             // The peer acknowledged only the base of the leader's log, but its snapshot may extend
             // much further. Probe at the end of the log: if the peer rejects the probe, its hint
@@ -135,6 +152,7 @@ impl Leader {
         if was_probing && matches!(peer.state, PeerState::Replicating(_)) {
             core.emit(Event::PeerReplicates { peer: peer.id, match_index: peer.match_index });
         }
+
         if ack == Ack::Advanced {
             self.maybe_commit(core);
             self.continue_transfer(core);
@@ -163,6 +181,7 @@ impl Leader {
             core.emit(Event::MessageIgnored { from: peer.id, reason: IgnoreReason::Stale });
             return;
         }
+
         // Find the last index at which the logs may match. If it is before the base, the peer needs
         // a snapshot and an estimate is enough.
         let agreed = core.log_terms.last_at_or_below(hint.index, hint.term);
@@ -173,11 +192,13 @@ impl Leader {
             core.emit(Event::PeerMisbehaved { peer: peer.id, what });
             return;
         }
+
         if agreed < peer.match_index && !matches!(peer.state, PeerState::Probing(_)) {
             // This rejection is a late duplicate from before `match_index` advanced.
             core.emit(Event::MessageIgnored { from: peer.id, reason: IgnoreReason::Stale });
             return;
         }
+
         let next_index = agreed.max(peer.match_index).next();
         peer.probe(next_index, core.now);
         let cause = ProbeCause::Rejected { rejected };
@@ -192,8 +213,10 @@ impl Leader {
             PeerState::Probing(_) | PeerState::Snapshot { .. } => peer.next_index,
             PeerState::Replicating(_) => peer.match_index.next(),
         };
+
         peer.congestion = CongestionWindow::new();
         peer.probe(next_index, core.now);
+
         let cause = ProbeCause::Connection;
         core.emit(Event::PeerProbed { peer: peer.id, next_index, cause });
     }
@@ -206,11 +229,13 @@ impl Leader {
         let PeerState::Replicating(window) = &peer.state else { return };
         // The acknowledgement of a received append can be lost too.
         let Some(oldest_at) = peer.unsynced.oldest_at().or(window.oldest_at()) else { return };
+
         let config = &core.config;
         let timeout = (config.heartbeat_interval * 2).max(config.election_timeout_min / 2);
         if core.now.since(oldest_at.max(peer.advanced_at)) < timeout {
             return;
         }
+
         let next_index = peer.next_index;
         peer.probe(next_index, core.now);
         let cause = ProbeCause::NoProgress;

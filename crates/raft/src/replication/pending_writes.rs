@@ -93,12 +93,14 @@ impl PendingWrites {
     /// `log_terms`.
     pub(crate) fn stage_entries(&mut self, log_terms: &LogTerms, first: Index, source: Source) {
         assert!(first <= log_terms.last_index().next(), "entries follow the log without a gap");
+
         // Each membership has its own payload, so it needs its own write.
         let is_separate = matches!(source, Source::Membership(_));
         if self.staged_entries.as_ref().is_some_and(|staged| is_separate || staged.source != source)
         {
             self.seal(log_terms);
         }
+
         let kept = first.previous();
         if first <= log_terms.last_index() {
             self.index = self.index.min(kept);
@@ -106,6 +108,7 @@ impl PendingWrites {
                 pending.covers = pending.covers.map(|covers| covers.min(kept));
             }
         }
+
         let first = self.staged_entries.as_ref().map_or(first, |staged| staged.first.min(first));
         self.staged_entries = Some(Staged { first, source });
     }
@@ -120,10 +123,12 @@ impl PendingWrites {
         if self.staged_entries.is_some() {
             self.seal(log_terms);
         }
+
         self.index = last_included.index;
         for pending in &mut self.pending {
             pending.covers = pending.covers.map(|covers| covers.min(last_included.index));
         }
+
         self.staged_reset = Some(last_included);
     }
 
@@ -140,6 +145,7 @@ impl PendingWrites {
         if self.sealed.is_empty() {
             self.seal(log_terms);
         }
+
         let write = self.sealed.pop_front()?;
         assert_eq!(write.receipt.0, self.issued + 1, "writes are handed out in order");
         self.issued = write.receipt.0;
@@ -152,6 +158,7 @@ impl PendingWrites {
         if self.issued < receipt.0 {
             return false;
         }
+
         let mut is_new = false;
         while let Some(pending) = self.pending.pop_front_if(|pending| pending.receipt <= receipt) {
             if let Some(hard_state) = pending.hard_state {
@@ -166,6 +173,7 @@ impl PendingWrites {
             }
             is_new = true;
         }
+
         is_new
     }
 
@@ -177,12 +185,14 @@ impl PendingWrites {
         if hard_state.is_none() && reset.is_none() && staged.is_none() {
             return;
         }
+
         let last = log_terms.last_index();
         let entries = staged.map(|staged| Entries {
             first: staged.first,
             runs: log_terms.runs(staged.first, last),
             source: staged.source,
         });
+
         self.newest += 1;
         let receipt = Receipt(self.newest);
         let covers = entries.as_ref().map(|_| last);
@@ -205,6 +215,7 @@ impl Hash for PendingWrites {
             issued,
             newest,
         } = self;
+
         (hard_state, index, staged_hard_state, staged_reset, staged_entries).hash(state);
         (sealed, newest - issued, pending.len()).hash(state);
         for Pending { receipt, hard_state, covers } in pending {
@@ -256,6 +267,7 @@ mod tests {
         log.put(3, 1, 2, Source::Proposal);
         let second = log.take();
         assert_eq!(log.writes.durable_index(), at(0));
+
         assert!(log.writes.persisted(second.receipt));
         assert_eq!(log.writes.durable_index(), at(4));
     }
@@ -266,6 +278,7 @@ mod tests {
         log.put(1, 1, 2, Source::Proposal);
         assert!(!log.writes.persisted(Receipt(1)));
         assert_eq!(log.writes.durable_index(), at(0), "nothing was handed out yet");
+
         let write = log.take();
         assert!(!log.writes.persisted(Receipt(9)));
         assert!(log.writes.persisted(write.receipt));
@@ -279,6 +292,7 @@ mod tests {
         let first = log.take();
         log.put(3, 2, 3, Source::Received);
         let second = log.take();
+
         log.writes.persisted(first.receipt);
         assert_eq!(log.writes.durable_index(), at(2), "indexes 3 to 5 were rewritten since");
         log.writes.persisted(second.receipt);
@@ -291,6 +305,7 @@ mod tests {
         log.put(1, 1, 5, Source::Received);
         let write = log.take();
         log.writes.persisted(write.receipt);
+
         log.put(4, 2, 1, Source::Received);
         assert_eq!(log.writes.durable_index(), at(3));
     }
@@ -301,6 +316,7 @@ mod tests {
         log.put(1, 1, 2, Source::Received);
         log.put(3, 2, 2, Source::Received);
         log.put(2, 3, 1, Source::Received);
+
         let entries = log.take().entries.expect("entries were staged");
         let runs = vec![Run { term: Term::new(1), count: 1 }, Run { term: Term::new(3), count: 1 }];
         assert_eq!(entries, Entries { first: at(1), runs, source: Source::Received });
@@ -313,14 +329,17 @@ mod tests {
         log.put(1, 1, 1, Source::TermStart);
         log.put(2, 1, 3, Source::Proposal);
         log.put(2, 2, 1, Source::Received);
+
         let writes = [log.take(), log.take(), log.take()];
         assert!(!log.writes.has_write());
+
         let shapes = writes.map(|write| {
             let entries = write.entries.expect("entries were staged");
             (entries.first.value(), entries.source)
         });
         let expected = [(1, Source::TermStart), (2, Source::Proposal), (2, Source::Received)];
         assert_eq!(shapes, expected);
+
         log.writes.persisted(Receipt(2));
         assert_eq!(log.writes.durable_index(), at(1), "the proposals were replaced");
     }
@@ -331,15 +350,19 @@ mod tests {
         log.put(1, 1, 9, Source::Received);
         let first = log.take();
         log.put(10, 1, 1, Source::Received);
+
         let last_included = EntryId::new(Term::new(2), at(7));
         log.writes.reset(&log.log_terms, last_included);
         log.log_terms.reset(last_included);
         log.put(8, 2, 2, Source::Received);
         assert_eq!(log.writes.durable_index(), at(7));
-        let (second, third) = (log.take(), log.take());
+
+        let second = log.take();
+        let third = log.take();
         assert!(second.reset.is_none() && second.entries.is_some(), "it was staged before");
         assert_eq!(third.reset, Some(last_included));
         assert_eq!(third.entries.expect("entries were staged").first, at(8));
+
         log.writes.persisted(first.receipt);
         log.writes.persisted(second.receipt);
         assert_eq!(
@@ -347,6 +370,7 @@ mod tests {
             at(7),
             "the entries of the old log are no longer there"
         );
+
         log.writes.persisted(third.receipt);
         assert_eq!(log.writes.durable_index(), at(9));
     }
@@ -358,12 +382,14 @@ mod tests {
         log.put(1, 1, 1, Source::Membership(one.clone()));
         log.put(2, 1, 1, Source::Membership(one.clone()));
         log.put(3, 1, 1, Source::Membership(other.clone()));
+
         for (index, membership) in [(1, &one), (2, &one), (3, &other)] {
             let entries = log.take().entries.expect("entries were staged");
             assert_eq!(entries.first, at(index));
             assert_eq!(entries.runs, [Run { term: Term::new(1), count: 1 }]);
             assert_eq!(entries.source, Source::Membership(membership.clone()));
         }
+
         assert!(!log.writes.has_write());
     }
 
@@ -373,9 +399,11 @@ mod tests {
         let hard_state = |term| HardState { term: Term::new(term), ..HardState::default() };
         log.writes.stage_hard_state(hard_state(1));
         log.writes.stage_hard_state(hard_state(2));
+
         let write = log.take();
         assert_eq!(write.hard_state, Some(hard_state(2)));
         assert_eq!(log.writes.durable_term(), Term::ZERO);
+
         log.writes.persisted(write.receipt);
         assert_eq!(log.writes.durable_hard_state(), hard_state(2));
     }
@@ -385,8 +413,10 @@ mod tests {
         let mut log = Log::new();
         log.writes.stage_hard_state(HardState { term: Term::new(1), voted_for: None });
         assert!(log.writes.has_write());
+
         log.take();
         assert!(!log.writes.has_write());
+
         log.writes.reset(&log.log_terms, EntryId::new(Term::new(1), at(5)));
         assert!(log.writes.has_write());
     }

@@ -125,6 +125,7 @@ impl Inflights {
         while let Some(sent) = self.pop_through(match_index) {
             last = Some(sent);
         }
+
         assert!(!self.appends.is_empty() || self.bytes == 0, "an empty window holds no bytes");
         last
     }
@@ -173,8 +174,10 @@ impl Progress {
     /// Records a sent append.
     pub(crate) fn on_sent(&mut self, sent: Inflight) {
         assert!(self.next_index == sent.previous.next(), "appends are contiguous");
+
         self.append_at = sent.at;
         self.sent = self.sent.max(sent.last);
+
         match &mut self.state {
             PeerState::Probing(probe) => *probe = Some(sent),
             PeerState::Replicating(window) => {
@@ -200,15 +203,18 @@ impl Progress {
     /// The caller must have checked that the acknowledged entries were sent.
     pub(crate) fn on_accepted(&mut self, config: &Config, match_index: Index, now: Instant) -> Ack {
         assert!(match_index <= self.sent, "only sent entries are acknowledged");
+
         let ack = if self.match_index < match_index { Ack::Advanced } else { Ack::Known };
         if ack == Ack::Advanced {
             self.match_index = match_index;
             self.advanced_at = now;
         }
+
         self.unsynced.free(match_index);
         if let Some(sent) = self.overdue.free(match_index) {
             self.congestion.on_acknowledged(&sent, now, config);
         }
+
         match &mut self.state {
             PeerState::Replicating(window) => {
                 if let Some(sent) = window.free(match_index) {
@@ -225,6 +231,7 @@ impl Progress {
                     self.next_index = probe.last.next();
                     window.push(*probe);
                 }
+
                 self.advanced_at = now;
                 self.state = PeerState::Replicating(window);
             }
@@ -238,6 +245,7 @@ impl Progress {
             }
             PeerState::Snapshot { .. } => {}
         }
+
         assert!(self.match_index < self.next_index, "next_index is above match_index");
         ack
     }
@@ -281,12 +289,14 @@ impl Progress {
     /// they have no payload to measure.
     pub(crate) fn probe(&mut self, next_index: Index, now: Instant) {
         assert!(self.match_index < next_index, "entries that match are never sent again");
+
         let is_behind_appends = self.next_index == next_index;
         self.next_index = next_index;
         if !is_behind_appends {
             // The peer may have restarted, and lost the entries that it had not synced.
             self.unsynced = Inflights::default();
         }
+
         let before = core::mem::replace(&mut self.state, PeerState::Probing(None));
         self.overdue = match before {
             PeerState::Replicating(window) if is_behind_appends && 0 < window.bytes => window,
@@ -302,6 +312,7 @@ impl Progress {
         if rejected <= self.match_index {
             return false;
         }
+
         match &self.state {
             PeerState::Probing(probe) => probe.is_some_and(|probe| probe.previous == rejected),
             PeerState::Replicating(window) => {
@@ -377,15 +388,19 @@ impl CongestionWindow {
         if sent.in_flight == 0 {
             return;
         }
+
         let elapsed = now.since(sent.at).max(Duration::from_nanos(1));
         if sent.in_flight == sent.bytes && sent.bytes <= SMALL_BYTES_MAX {
-            (self.sample, self.latency) = (elapsed, elapsed.min(self.sample));
+            self.latency = elapsed.min(self.sample);
+            self.sample = elapsed;
         }
+
         let target = (config.election_timeout_min / 2).max(self.latency * LATENCY_FACTOR);
         // Estimate the bytes that the peer can acknowledge in the target time. The elapsed time
         // includes latency, so the estimate is conservative.
         let measured = u128::from(sent.in_flight) * target.as_nanos() / elapsed.as_nanos();
         let measured = u64::try_from(measured).unwrap_or(u64::MAX);
+
         let least = if elapsed <= target { self.bytes } else { self.bytes / 2 };
         self.bytes = measured
             .min(sent.in_flight.saturating_mul(GROWTH_MAX))
@@ -420,15 +435,19 @@ mod tests {
     /// Sends `rounds` full windows, each after a single small append. `duration` returns the
     /// round-trip time for a number of bytes.
     fn window_after(rounds: u32, duration: impl Fn(u64) -> Duration) -> u64 {
-        let (mut window, config) = (CongestionWindow::new(), config());
+        let mut window = CongestionWindow::new();
+        let config = config();
+
         for _ in 0..rounds {
             for bytes in [100, window.bytes()] {
                 let at = Instant::default();
-                let (previous, last) = (Index::ZERO, Index::ZERO);
+                let previous = Index::ZERO;
+                let last = Index::ZERO;
                 let sent = Inflight { previous, last, bytes, in_flight: bytes, at };
                 window.on_acknowledged(&sent, at.after(duration(bytes)), &config);
             }
         }
+
         window.bytes()
     }
 
@@ -450,13 +469,17 @@ mod tests {
     #[test]
     fn only_a_probe_behind_a_payload_keeps_the_appends_in_flight() {
         let overdue = |bytes, next_index| {
-            let (previous, last, at) = (Index::ZERO, Index::new(1), Instant::default());
+            let previous = Index::ZERO;
+            let last = Index::new(1);
+            let at = Instant::default();
             let mut peer = Progress::new(NodeId::new(2), previous, at);
             peer.state = PeerState::Replicating(Inflights::default());
+
             peer.on_sent(Inflight { previous, last, bytes, in_flight: bytes, at });
             peer.probe(Index::new(next_index), at);
             peer.overdue.count()
         };
+
         assert_eq!([overdue(9, 2), overdue(9, 1), overdue(0, 2)], [1, 0, 0]);
     }
 
@@ -471,11 +494,15 @@ mod tests {
         let after = |bytes, milliseconds, sample| {
             let sample = Duration::from_millis(sample);
             let mut window = CongestionWindow { bytes: full, sample, latency: Duration::ZERO };
-            let (previous, last, at) = (Index::ZERO, Index::ZERO, Instant::default());
+            let previous = Index::ZERO;
+            let last = Index::ZERO;
+            let at = Instant::default();
             let sent = Inflight { previous, last, bytes, in_flight: bytes, at };
+
             window.on_acknowledged(&sent, at.after(Duration::from_millis(milliseconds)), &config());
             window.bytes()
         };
+
         assert_eq!([after(16_385, 500, 501), after(16_385, 501, 501)], [full, full / 2]);
         assert_eq!([after(16_384, 501, 501), after(16_384, 501, 1)], [full, full / 2]);
     }

@@ -44,21 +44,26 @@ impl Raft {
         self.core.advance(now);
         assert!(membership.0 <= last_included.index, "a snapshot includes its membership entry");
         assert!(membership.1.is_valid(), "a snapshot's membership is valid");
+
         if !self.would_install(last_included) {
             return Installed::Nothing;
         }
+
         let core = &mut self.core;
         if core.log_terms.term_at(last_included.index) == Some(last_included.term) {
             core.commit_to(last_included.index);
             return Installed::Kept;
         }
+
         let last = core.log_terms.last();
         core.writes.reset(&core.log_terms, last_included);
         core.log_terms.reset(last_included);
         core.commit_index = last_included.index;
+
         core.emit(Event::SnapshotInstalled { last_included, last });
         core.reset_membership(membership);
         self.update_election_timer();
+
         Installed::Reset
     }
 
@@ -71,6 +76,7 @@ impl Raft {
         // not in its log.
         let may_have_it = !self.is_leader()
             || core.log_terms.term_at(last_included.index) == Some(last_included.term);
+
         // An entry must not become durable before its term does.
         core.commit_index < last_included.index
             && last_included.term <= core.writes.durable_term()
@@ -87,6 +93,7 @@ impl Raft {
             return;
         }
         assert!(base.index <= core.commit_index, "only committed entries are compacted");
+
         core.log_terms.compact(base);
         core.memberships.compact(base.index);
         self.update_election_timer();
@@ -99,6 +106,7 @@ impl Core {
         let was_member = self.membership().is_member(self.id());
         let is_other = self.memberships.current_index() != index;
         self.memberships = MembershipHistory::new(vec![(index, membership)]);
+
         if is_other {
             self.emit(Event::MembershipChanged { index });
             self.emit(Event::MembershipCommitted { index });

@@ -57,6 +57,7 @@ impl PreCandidate {
         let due = core.random_pre_vote_deadline(0);
         let granted = BTreeMap::new();
         let pre_candidate = Self { granted, due, unanswered: 1, following, candidacy: None };
+
         pre_candidate.send_request(core);
         pre_candidate
     }
@@ -67,6 +68,7 @@ impl PreCandidate {
         if core.is_promised() {
             return Transition::Stay;
         }
+
         if core.elects(|id| id == core.voter_id(core.id()) || self.is_granted(core, id)) {
             Transition::Campaign
         } else {
@@ -87,6 +89,7 @@ impl PreCandidate {
         if !core.can_campaign() {
             return Transition::Follow { term: core.term(), leader: None };
         }
+
         self.due = core.random_pre_vote_deadline(self.unanswered);
         self.unanswered = self.unanswered.saturating_add(1);
         self.send_request(core);
@@ -111,6 +114,7 @@ impl PreCandidate {
             core.emit(Event::MessageIgnored { from, reason: IgnoreReason::Stale });
             return Transition::Stay;
         }
+
         self.unanswered = 0;
         match granted {
             VoteResult::Refused => Transition::Stay,
@@ -184,6 +188,7 @@ impl Candidate {
             self.due = core.random_candidacy_deadline();
             return Transition::Stay;
         }
+
         Transition::PreCampaign(CampaignCause::NoLeader)
     }
 
@@ -193,14 +198,17 @@ impl Candidate {
         if !core.is_hard_state_durable() || self.has_own_vote(core) {
             return Transition::Stay;
         }
+
         self.granted.insert(core.voter_id(core.id()), core.id());
         assert_eq!(core.hard_state.voted_for, Some(core.id()), "a candidate votes for itself");
+
         // Restart the timer, so that the voters have a full timeout to reply, however long the
         // local write lasted.
         self.due = core.random_candidacy_deadline();
         for peer in other_voters(core) {
             self.send_request(core, peer);
         }
+
         self.tally_votes(core)
     }
 

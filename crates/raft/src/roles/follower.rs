@@ -83,6 +83,7 @@ impl Follower {
             is_disputed: false,
             missing_since: None,
         });
+
         Self { following, election_due, pending_vote: None, cause: CampaignCause::NoLeader }
     }
 
@@ -91,10 +92,12 @@ impl Follower {
     pub(crate) fn resume(&mut self, core: &mut Core, earlier: &Following) {
         let following = self.following.as_mut().expect("the leader is known");
         assert_eq!(following.leader, earlier.leader, "two leaders in term {}", core.term());
+
         following.verified = earlier.verified;
         following.pending_ack = earlier.pending_ack;
         following.acked = earlier.acked;
         following.is_disputed = earlier.is_disputed;
+
         // A write may have completed while this member was a pre-candidate.
         self.on_persisted(core);
     }
@@ -128,6 +131,7 @@ impl Follower {
     /// with pre-votes.
     pub(crate) fn on_timeout(&mut self, core: &mut Core) -> Transition {
         self.maybe_request_read_index(core);
+
         if core.now < self.election_due {
             return Transition::Stay;
         }
@@ -135,6 +139,7 @@ impl Follower {
             self.election_due = Instant::NEVER;
             return Transition::Stay;
         }
+
         if self.pending_vote.is_some() {
             // This member's vote is still being written, and the candidate may be waiting for it or
             // may already have won. Campaigning now would end the candidate's term before the vote
@@ -142,11 +147,13 @@ impl Follower {
             self.election_due = core.random_candidacy_deadline();
             return Transition::Stay;
         }
+
         if core.is_promised() {
             // A leader's lease may depend on this member not campaigning.
             self.election_due = core.deadline_after_promise();
             return Transition::Stay;
         }
+
         let cause = self.following.as_ref().map_or(self.cause, |following| match following.link {
             Link::Up => CampaignCause::LeaderSilent { leader: following.leader },
             Link::Broken => CampaignCause::LeaderDisconnected { leader: following.leader },
@@ -159,9 +166,11 @@ impl Follower {
         core.backoff = ElectionBackoff::Normal;
         self.election_due =
             if core.can_campaign() { core.random_election_deadline() } else { Instant::NEVER };
+
         let following = self.following_mut();
         following.heard_at = core.now;
         following.link = Link::Up;
+
         self.maybe_request_read_index(core);
     }
 
@@ -178,6 +187,7 @@ impl Follower {
             following.missing_since = None;
             return true;
         }
+
         let since = *following.missing_since.get_or_insert(core.now);
         let is_proven = core.config.heartbeat_interval * PROOF_INTERVALS <= core.now.since(since);
         core.emit(Event::AcknowledgedEntryMissing { entry, is_proven });
@@ -198,12 +208,14 @@ impl Follower {
             core.emit(Event::PeerMisbehaved { peer: leader, what });
             return;
         }
+
         // The leader caps this index at the follower's `match_index`. The logs therefore match up
         // to it, even if the follower has restarted since.
         if core.commit_index <= commit_index {
             self.following_mut().is_disputed = false;
         }
         core.commit_to(commit_index);
+
         let support = core.promise_support(leader);
         core.send(leader, Message::HeartbeatReply { round, sent_at, support });
     }
@@ -213,7 +225,9 @@ impl Follower {
     /// The follower acknowledges and commits only up to the last entry of *this* message. Later
     /// entries in its log may still conflict with the leader's log.
     pub(crate) fn on_append(&mut self, core: &mut Core, append: &Append) {
-        let (previous, base) = (append.previous, core.log_terms.base());
+        let previous = append.previous;
+        let base = core.log_terms.base();
+
         // Figure 2, AppendEntries 2: reject unless the log has `previous` (prevLogIndex,
         // prevLogTerm). Entries before the base are committed, so they match the leader's.
         if base.index <= previous.index
@@ -222,6 +236,7 @@ impl Follower {
             self.reject_append(core, previous);
             return;
         }
+
         let last = append.last();
         // Figure 2, AppendEntries 3 and 4: delete a conflicting entry and all that follow it, then
         // append the new entries. Matching entries stay, so a late duplicate never truncates.
@@ -233,11 +248,13 @@ impl Follower {
             splice(core, append, first);
         }
         assert!(last <= core.log_terms.last_index(), "the log now has all entries of the append");
+
         // Figure 2, AppendEntries 5: commit up to min(leaderCommit, index of the last new entry).
         core.commit_to(append.commit_index.min(last));
         if core.commit_index <= last {
             self.following_mut().is_disputed = false;
         }
+
         self.acknowledge(core, last);
     }
 
@@ -246,6 +263,7 @@ impl Follower {
         let hint = core.log_terms.last_at_or_below(previous.index, previous.term);
         let hint = hint.expect("the leader's terms do not fall below that of a committed entry");
         assert!(hint != previous, "the hint differs from the rejected entry");
+
         core.emit(Event::AppendRejected { previous, hint });
         let leader = self.leader().expect("an append comes from the current leader");
         core.send(leader, Message::AppendRejected { rejected: previous.index, hint });
@@ -257,6 +275,7 @@ impl Follower {
         following.verified = following.verified.max(last);
         // Appends postpone heartbeats, so they too must refute a forged one.
         following.missing_since = None;
+
         if last <= core.writes.durable_index() && core.is_term_durable() {
             following.acked = following.acked.max(last);
             core.send(following.leader, Message::AppendAccepted { match_index: last });
@@ -277,17 +296,20 @@ impl Follower {
             self.pending_vote = None;
             core.send(candidate, Message::VoteReply { granted: VoteResult::Granted });
         }
+
         let Some(following) = &mut self.following else { return };
         let Some(pending_ack) = following.pending_ack else { return };
         if !core.is_term_durable() {
             return;
         }
+
         let match_index = pending_ack.min(core.writes.durable_index());
         if match_index == pending_ack {
             following.pending_ack = None;
         } else if match_index <= following.acked {
             return;
         }
+
         following.acked = following.acked.max(match_index);
         core.send(following.leader, Message::AppendAccepted { match_index });
     }
@@ -300,12 +322,14 @@ impl Follower {
             core.commit_to(last.index);
             return Some(last.index);
         }
+
         // The snapshot may end in the leader's term, which must be durable before installation.
         if core.is_term_durable() {
             let from = self.leader().expect("a snapshot offer comes from the current leader");
             core.emit(Event::SnapshotWanted { from, last });
             core.outbox.wanted = Some(WantedSnapshot { from, last });
         }
+
         None
     }
 
@@ -316,8 +340,10 @@ impl Follower {
         if following.leader != peer || following.link == Link::Broken {
             return;
         }
+
         following.link = Link::Broken;
         core.backoff = ElectionBackoff::FAST;
+
         if core.can_campaign() {
             let due = core.random_deadline(Duration::ZERO, core.config.heartbeat_interval);
             self.election_due = self.election_due.min(due);
@@ -336,10 +362,12 @@ impl Follower {
     pub(crate) fn maybe_request_read_index(&mut self, core: &mut Core) {
         let Some(following) = &mut self.following else { return };
         let Some(ticket) = core.reads.waiting() else { return };
+
         let interval = core.config.heartbeat_interval;
         if following.pending_read.is_some_and(|read| core.now.since(read.at) < interval) {
             return;
         }
+
         following.pending_read = Some(PendingRead { ticket, at: core.now });
         core.send(following.leader, Message::ReadIndex { ticket });
     }
@@ -353,6 +381,7 @@ impl Follower {
     ) {
         let Some(following) = &mut self.following else { return };
         let leader = following.leader;
+
         // Ignore duplicates, replies to requests from before a restart, and replies from a leader
         // that contradicted a committed entry.
         if !core.reads.is_waiting(ticket) || following.is_disputed {
@@ -360,10 +389,12 @@ impl Follower {
             core.emit(Event::MessageIgnored { from: leader, reason });
             return;
         }
+
         core.reads.confirm(ticket, index, &mut core.outbox);
         if following.pending_read.is_some_and(|read| read.ticket <= ticket) {
             following.pending_read = None;
         }
+
         self.maybe_request_read_index(core);
     }
 }
@@ -372,10 +403,12 @@ impl Follower {
 fn splice(core: &mut Core, append: &Append, first: Index) {
     assert!(core.commit_index < first, "committed entries are never replaced");
     assert!(append.previous.index < first, "new entries follow the matching prefix");
+
     core.writes.stage_entries(&core.log_terms, first, Source::Received);
     core.log_terms.truncate(first.previous());
     let mut is_membership_changed = first <= core.memberships.current_index();
     core.memberships.truncate(first.previous());
+
     let mut at = append.previous.index.next();
     for run in &append.runs {
         let end = at.plus(run.count);
@@ -384,6 +417,7 @@ fn splice(core: &mut Core, append: &Append, first: Index) {
         }
         at = end;
     }
+
     for (index, membership) in &append.memberships {
         if first <= *index {
             core.memberships.append(*index, membership.clone());
@@ -393,5 +427,6 @@ fn splice(core: &mut Core, append: &Append, first: Index) {
     if is_membership_changed {
         core.emit(Event::MembershipChanged { index: core.memberships.current_index() });
     }
+
     assert_eq!(core.log_terms.last_index(), append.last(), "the log ends with the new entries");
 }

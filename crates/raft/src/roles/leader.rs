@@ -47,8 +47,10 @@ impl Leader {
     /// A leader that is founding a cluster appends the empty entry later, once all founders have
     /// stored the founding entry.
     pub(crate) fn new(core: &mut Core) -> Self {
-        let (now, term_start) = (core.now, core.log_terms.last_index().next());
+        let now = core.now;
+        let term_start = core.log_terms.last_index().next();
         let last = if core.is_blank() { core.commit_index } else { term_start.previous() };
+
         let mut peers: Vec<Progress> = core
             .membership()
             .members()
@@ -56,9 +58,11 @@ impl Leader {
             .map(|id| Progress::new(id, last, now))
             .collect();
         peers.sort_unstable_by_key(|peer| peer.id);
+
         if !core.is_blank() {
             core.append_own(1, Source::TermStart);
         }
+
         let mut leader = Self {
             peers,
             term_start,
@@ -67,12 +71,14 @@ impl Leader {
             removed_peers: BTreeMap::new(),
             lease_use: LeaseUse::Allowed,
         };
+
         for slot in 0..leader.peers.len() {
             leader.send_heartbeat(core, slot);
         }
         if let Some(ticket) = core.reads.waiting() {
             leader.rounds.join_local(ticket);
         }
+
         leader
     }
 
@@ -86,6 +92,7 @@ impl Leader {
         let quorum_due = self.quorum_heard_at(core).after(core.config.election_timeout_min);
         let transfer_due = self.transfer.map_or(Instant::NEVER, |transfer| transfer.deadline(core));
         let change_due = self.change_deadline(core).min(self.rounds.deadline());
+
         heartbeats.fold(quorum_due.min(transfer_due).min(change_due), Instant::min)
     }
 
@@ -98,19 +105,23 @@ impl Leader {
             core.emit(Event::SteppedDown { term: core.term(), cause });
             return Transition::Follow { term: core.term(), leader: None };
         }
+
         for slot in 0..self.peers.len() {
             if self.heartbeat_due(core, &self.peers[slot]) <= core.now {
                 self.send_heartbeat(core, slot);
             }
             self.maybe_send_commit(core, slot);
         }
+
         self.maybe_widen_round(core);
         self.continue_transfer(core);
+
         if self.is_removed(core) && self.transfer.is_none() {
             let cause = StepDownCause::NotAVoter;
             core.emit(Event::SteppedDown { term: core.term(), cause });
             return Transition::Follow { term: core.term(), leader: None };
         }
+
         self.drop_removed_peers(core);
         Transition::Stay
     }
@@ -122,6 +133,7 @@ impl Leader {
             return;
         };
         self.peers[slot].heard_at = core.now;
+
         if let Message::AppendAccepted { match_index } = *message {
             self.on_accepted(core, slot, match_index);
         } else if let Message::AppendRejected { rejected, hint } = *message {
@@ -131,6 +143,7 @@ impl Leader {
         } else if let Message::ReadIndex { ticket } = *message {
             self.on_remote_read(core, from, ticket);
         }
+
         self.drop_removed_peers(core);
     }
 
@@ -161,9 +174,11 @@ impl Leader {
             None if id == core.id() => own,
             None => Index::ZERO,
         });
+
         if core.is_blank() && match_index == Some(core.log_terms.last_index()) {
             core.append_own(1, Source::TermStart);
         }
+
         // Entries of earlier terms are committed only along with one of this term (Figure 8).
         let Some(index) = match_index.filter(|&index| self.term_start <= index) else { return };
         if index <= core.commit_index {
@@ -174,10 +189,12 @@ impl Leader {
             Some(core.term()),
             "entries from the term's start on are of this term"
         );
+
         core.commit_to(index);
         for slot in 0..self.peers.len() {
             self.maybe_send_commit(core, slot);
         }
+
         self.maybe_begin_round(core);
         self.maybe_end_change(core);
     }
@@ -193,6 +210,7 @@ impl Leader {
     pub(crate) fn send_commit(&mut self, core: &mut Core, slot: usize) {
         let peer = &mut self.peers[slot];
         peer.sent_commit = core.commit_index.min(peer.held_index());
+
         // If the entry is compacted, the peer needs a snapshot instead.
         if let Some(term) = core.log_terms.term_at(peer.sent_commit) {
             core.send(peer.id, Message::Commit { last: EntryId::new(term, peer.sent_commit) });
@@ -242,8 +260,10 @@ impl Leader {
             core.emit(Event::PeerMisbehaved { peer: peer.id, what });
             return;
         }
+
         peer.round = peer.round.max(round);
         peer.support.on_promised(core, sent_at, support);
+
         self.maybe_finish_round(core);
         self.maybe_begin_round(core);
         self.maybe_probe_behind_appends(core, slot);
@@ -257,8 +277,10 @@ impl Leader {
         let acknowledged = EntryId::new(term.unwrap_or_default(), peer.match_index);
         // Without the term, the peer cannot verify that it still has the entries to commit.
         let commit_index = term.map_or(Index::ZERO, |_| core.commit_index.min(peer.match_index));
+
         peer.heartbeat_at = core.now;
         peer.sent_commit = peer.sent_commit.max(commit_index);
+
         let sent_at = core.now;
         core.send(peer.id, Message::Heartbeat { commit_index, acknowledged, round, sent_at });
     }

@@ -69,6 +69,7 @@ impl Raft {
                 assert!(core.can_campaign(), "only voters campaign");
                 assert!(!matches!(self.role, Role::Leader(_)), "a leader need not campaign");
                 core.emit(Event::BecamePreCandidate { term: core.term(), cause });
+
                 let following = match &mut self.role {
                     Role::Follower(follower) => follower.following.take(),
                     Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) => None,
@@ -77,6 +78,7 @@ impl Raft {
                 if let Role::Candidate(candidate) = &self.role {
                     pre_candidate.candidacy = Some(candidate.clone());
                 }
+
                 let next = pre_candidate.tally_votes(core);
                 self.role = Role::PreCandidate(pre_candidate);
                 next
@@ -88,6 +90,7 @@ impl Raft {
                     "a candidacy follows a quorum of pre-votes"
                 );
                 assert!(!core.is_promised(), "a member never campaigns during a promise");
+
                 core.count_candidacy();
                 self.become_candidate(CampaignType::Timeout)
             }
@@ -99,8 +102,10 @@ impl Raft {
             Transition::Lead => {
                 let candidate = self.role.candidacy().expect("only a candidate is elected");
                 assert!(core.is_hard_state_durable(), "an election is won by durable votes");
+
                 core.backoff = ElectionBackoff::Normal;
                 core.emit(Event::BecameLeader { term: core.term() });
+
                 if core.is_blank() {
                     core.found(candidate.granted.values().copied());
                 }
@@ -116,6 +121,7 @@ impl Raft {
         let term = core.term().next();
         core.set_hard_state(HardState { term, voted_for: Some(core.id()) });
         core.emit(Event::BecameCandidate { term });
+
         self.role = Role::Candidate(Candidate::new(core, kind));
         Transition::Stay
     }
@@ -132,6 +138,7 @@ impl Raft {
         leader: Option<NodeId>,
     ) {
         assert!(core.term() <= term, "the term never decreases");
+
         let earlier = match role {
             Role::PreCandidate(pre_candidate) if core.term() == term && leader.is_some() => {
                 pre_candidate.following.take()
@@ -140,9 +147,11 @@ impl Raft {
                 None
             }
         };
+
         if core.term() < term {
             core.set_hard_state(HardState { term, voted_for: None });
         }
+
         let election_due = match role {
             Role::Follower(follower) => follower.election_due,
             Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) if core.can_campaign() => {
@@ -150,6 +159,7 @@ impl Raft {
             }
             Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) => Instant::NEVER,
         };
+
         core.emit(Event::BecameFollower { term, leader });
         let mut follower = Follower::new(leader, core.now, election_due);
         if let Some(earlier) = earlier {
@@ -162,6 +172,7 @@ impl Raft {
     pub(crate) fn update_election_timer(&mut self) {
         let core = &mut self.core;
         let Role::Follower(follower) = &mut self.role else { return };
+
         if !core.can_campaign() {
             follower.election_due = Instant::NEVER;
         } else if follower.election_due == Instant::NEVER {

@@ -180,7 +180,8 @@ fn a_lease_outlives_the_disk_of_a_voter() {
     cluster.advance(ms(1000));
     let leader = cluster.leader().expect("all founders are running");
     let others: Vec<NodeId> = cluster.up().into_iter().filter(|id| *id != leader).collect();
-    let (follower, lost) = (others[0], others[1]);
+    let follower = others[0];
+    let lost = others[1];
     cluster.propose(leader, 1);
     cluster.advance(ms(200));
     cut(&mut cluster, leader, follower);

@@ -96,7 +96,8 @@ impl World {
     }
 
     fn disturb_a_clock(&mut self) {
-        let (id, now) = (self.rng.pick(&self.all), self.cluster.now);
+        let id = self.rng.pick(&self.all);
+        let now = self.cluster.now;
         match self.clocks {
             Clocks::Drift(_) => {}
             Clocks::JumpForward if DURATION * 2 < now.since(self.jumped_at) => {

@@ -213,7 +213,8 @@ fn unanswered_pre_votes_back_off_until_a_peer_connects() {
         cluster.network.clear();
     }
     assert!((100..250).contains(&requests), "two peers were asked {requests} times in a minute");
-    let (next_term, granted) = (term(1), VoteResult::Refused);
+    let next_term = term(1);
+    let granted = VoteResult::Refused;
     cluster.forge(2, 1, 0, Message::PreVoteReply { next_term, granted });
     cluster.time_out(node(1));
     let wait = cluster.raft(node(1)).deadline().since(cluster.now);
@@ -251,7 +252,8 @@ fn a_slow_link_carries_each_entry_once() {
     for (entry_bytes, outstanding) in [(1_000, 2_400), (100_000, 24), (1_500_000, 3)] {
         let mut slow = with_large_entries(entry_bytes);
         slow.bandwidth = BANDWIDTH;
-        let (leader, term) = (node(1), slow.cluster.raft(node(1)).term());
+        let leader = node(1);
+        let term = slow.cluster.raft(node(1)).term();
         let of_one = Duration::from_micros(entry_bytes * 1_000_000 / BANDWIDTH);
         for _ in 0..4_000 {
             let raft = slow.cluster.raft(leader);

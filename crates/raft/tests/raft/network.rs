@@ -45,7 +45,9 @@ fn run(voters: u64, spares: u64, seed: u64, totals: &mut Totals) {
     let guard = Seed(seed);
     let mut rng = Rng(seed.wrapping_mul(7919) + voters);
     let small = |rng: &mut Rng| u64::try_from(1 + rng.below(4)).expect("small");
-    let (entries, bytes, window) = (small(&mut rng), small(&mut rng), 1 + rng.below(4));
+    let entries = small(&mut rng);
+    let bytes = small(&mut rng);
+    let window = 1 + rng.below(4);
     // Use small limits, so that an append often carries only some of the pending entries.
     let mut cluster = Cluster::tuned(voters, seed, |config| {
         config.append_entries_max = entries;
@@ -143,10 +145,12 @@ fn fault_or_work(cluster: &mut Cluster, rng: &mut Rng, all: &[NodeId], faults: &
 fn change(cluster: &mut Cluster, rng: &mut Rng, all: &[NodeId], totals: &mut Totals) {
     let Some(leader) = cluster.leader() else { return };
     let now = cluster.raft(leader).membership();
-    let (mut voters, mut learners) = (now.incoming.clone(), now.learners.clone());
+    let mut voters = now.incoming.clone();
+    let mut learners = now.learners.clone();
     for _ in 0..1 + rng.below(3) {
         let id = rng.pick(all);
-        let (was_voter, was_learner) = (voters.remove(&id), learners.remove(&id));
+        let was_voter = voters.remove(&id);
+        let was_learner = learners.remove(&id);
         match rng.below(4) {
             0 => {}
             1 if was_voter => {
@@ -345,7 +349,8 @@ fn a_fresh_cluster_elects_within_tens_of_milliseconds() {
         times.push(cluster.now.since_epoch());
     }
     times.sort_unstable();
-    let (median, slowest) = (times[times.len() / 2], times[times.len() - 1]);
+    let median = times[times.len() / 2];
+    let slowest = times[times.len() - 1];
     assert!(median < Duration::from_millis(40), "half of them took {median:?} or more");
     assert!(slowest < Duration::from_millis(300), "the slowest took {slowest:?}");
 }

@@ -232,7 +232,10 @@ fn random_messages_never_stop_a_member() {
         let mut raft = start(restored(3, &[(1, 2), (3, 3)])).expect("a valid disk");
         for step in 1..200_u64 {
             let mut number = || [0, 1, 2, 3, 5, 8, 1 << 62, u64::MAX][usize_of(below(8))];
-            let (a, b, c, d) = (number(), number(), number(), number());
+            let a = number();
+            let b = number();
+            let c = number();
+            let d = number();
             let message = message(below(14), a, b, c, d);
             // Use a single sender per term.
             let of = 3 + below(3);
@@ -327,10 +330,12 @@ fn violation(append: Append) -> Misbehaviour {
 /// committed entries.
 #[test]
 fn a_leader_with_a_diverged_history_is_ignored() {
-    let (runs, memberships) = (vec![Run { term: term(2), count: 1 }], vec![]);
+    let runs = vec![Run { term: term(2), count: 1 }];
+    let memberships = vec![];
     let first = Append { previous: EntryId::ZERO, runs, memberships, commit_index: index(0) };
     assert_eq!(violation(first), Misbehaviour::CommittedContradicted { index: index(1) });
-    let (runs, memberships) = (vec![], vec![]);
+    let runs = vec![];
+    let memberships = vec![];
     let later = Append { previous: entry(2, 2), runs, memberships, commit_index: index(2) };
     assert_eq!(violation(later), Misbehaviour::CommittedContradicted { index: index(2) });
 }
@@ -339,7 +344,8 @@ fn a_leader_with_a_diverged_history_is_ignored() {
 /// leader's read index, or it would serve the read from a different history.
 #[test]
 fn a_leader_with_a_diverged_history_confirms_no_read() {
-    let (mut survivor, now) = (survivor(), Instant::default());
+    let mut survivor = survivor();
+    let now = Instant::default();
     let ticket = survivor.read(now);
     let mut hear = |message| {
         let envelope = Envelope { from: node(2), to: node(1), term: term(2), message };
@@ -357,7 +363,8 @@ fn a_leader_with_a_diverged_history_confirms_no_read() {
         sent_at: now,
     };
     hear(heartbeat.clone());
-    let (runs, memberships) = (vec![Run { term: term(2), count: 1 }], vec![]);
+    let runs = vec![Run { term: term(2), count: 1 }];
+    let memberships = vec![];
     let append = Append { previous: EntryId::ZERO, runs, memberships, commit_index: index(1) };
     hear(Message::Append(append));
     hear(heartbeat);

@@ -47,7 +47,8 @@ impl Script {
     fn show_members(&mut self, words: &[&str]) {
         self.for_each(words, |cluster, id| {
             let raft = cluster.raft(id);
-            let (at, text) = (raft.membership_index(), render::membership(raft.membership()));
+            let at = raft.membership_index();
+            let text = render::membership(raft.membership());
             let pending = if raft.is_change_pending() { ", pending" } else { "" };
             cluster.record(format!("{id} | membership at {at}: {text}{pending}"));
         });
@@ -140,7 +141,8 @@ impl Script {
             // reverse: reverses the order of the messages in flight
             "reverse" => self.cluster.network.reverse(),
             "connect" | "disconnect" => {
-                let (id, peer) = (node(number(words[0])), node(number(words[1])));
+                let id = node(number(words[0]));
+                let peer = node(number(words[1]));
                 let input = if *name == "connect" {
                     Input::Connected(peer)
                 } else {
@@ -334,7 +336,8 @@ fn forged(words: &[&str]) -> Message {
         }
         ["install-snapshot", last] => Message::InstallSnapshot { last: position(last) },
         ["heartbeat", commit_index, round] => {
-            let (commit_index, round) = (index(number(commit_index)), number(round));
+            let commit_index = index(number(commit_index));
+            let round = number(round);
             Message::Heartbeat {
                 commit_index,
                 acknowledged: quorate_raft::EntryId::ZERO,

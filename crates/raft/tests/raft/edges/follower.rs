@@ -64,7 +64,8 @@ fn a_snapshot_promotes_and_removes_a_member() {
     let others = Membership::of_voters([node(2), node(3)]);
     let mut solo = Solo::new(disk(Membership { learners: [node(1)].into(), ..others.clone() }, 0));
     for (at, membership, is_voter) in [(5, members(3, &[]), true), (9, others, false)] {
-        let (index, last_included) = (index(at), entry(at, 1));
+        let index = index(at);
+        let last_included = entry(at, 1);
         let installed =
             solo.act(|raft, now| raft.install(now, last_included, (index, membership.clone())));
         assert_eq!((installed, solo.raft.membership()), (Installed::Reset, &membership));
@@ -184,7 +185,8 @@ fn a_restarted_member_keeps_its_promise_even_if_it_has_not_voted() {
 }
 
 fn heartbeat_after(acknowledged: EntryId) -> Message {
-    let (commit_index, sent_at) = (acknowledged.index.min(index(2)), Instant::default());
+    let commit_index = acknowledged.index.min(index(2));
+    let sent_at = Instant::default();
     Message::Heartbeat { commit_index, acknowledged, round: 0, sent_at }
 }
 
@@ -218,7 +220,8 @@ fn repeated_heartbeats_prove_that_an_acknowledged_entry_is_lost() {
 
 #[test]
 fn forged_duplicated_and_late_heartbeats_prove_no_loss() {
-    let (mut solo, forged) = (Solo::new(disk(members(3, &[]), 2)), entry(9, 3));
+    let mut solo = Solo::new(disk(members(3, &[]), 2));
+    let forged = entry(9, 3);
     for kept in [entry(2, 1), entry(2, 0), entry(1, 1), EntryId::ZERO] {
         assert_eq!([forged, kept].map(|it| solo.is_loss_proven(it)), [Some(false), None]);
         assert_eq!(solo.receivers(), [2]);

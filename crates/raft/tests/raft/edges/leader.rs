@@ -171,7 +171,8 @@ fn a_founder_that_appends_during_a_transfer_has_no_overdue_deadline() {
 /// leader's patience, so the leader probes in between.
 #[test]
 fn the_window_grows_although_each_write_of_the_peer_outlasts_an_election_timeout() {
-    let (append_bytes_max, inflight_bytes_max) = (1 << 20, 1 << 20);
+    let append_bytes_max = 1 << 20;
+    let inflight_bytes_max = 1 << 20;
     let config = Config { append_bytes_max, inflight_bytes_max, ..config(node(1), 7) };
     let config = Config { append_entries_max: 1000, inflight_appends_max: 16, ..config };
     let mut solo = Solo::with_config(config, disk(members(3, &[]), 0)).elected().replicated();

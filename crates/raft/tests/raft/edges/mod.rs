@@ -124,7 +124,9 @@ impl Solo {
     /// Calls the member, collects its output, and checks its invariants.
     fn act<T>(&mut self, call: impl FnOnce(&mut Raft, Instant) -> T) -> T {
         let result = call(&mut self.raft, self.now);
-        (self.messages, self.events, self.reads) = Default::default();
+        self.messages = Vec::new();
+        self.events = Vec::new();
+        self.reads = Vec::new();
         while self.raft.has_ready() {
             let ready = self.raft.ready();
             self.messages.extend(ready.messages);

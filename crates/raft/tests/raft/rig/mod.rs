@@ -159,7 +159,8 @@ impl Cluster {
     /// Adds stopped non-members with the next free ids. They know only the initial membership.
     pub fn add_spares(&mut self, count: u64, seed: u64) -> Vec<NodeId> {
         let (last, like) = self.members.last_key_value().expect("a cluster has members");
-        let (last, like) = (last.value(), (like.config.clone(), like.membership.clone()));
+        let last = last.value();
+        let like = (like.config.clone(), like.membership.clone());
         let ids: Vec<NodeId> = (last + 1..=last + count).map(node).collect();
         for &id in &ids {
             let seed = seed.wrapping_mul(1000).wrapping_add(id.value());
@@ -285,7 +286,8 @@ impl Cluster {
         });
         let from = from.max_by_key(|&(other, _)| (*other == wanted.from, *other));
         let Some((&from, member)) = from else { return false };
-        let (snapshot, membership) = (member.disk.snapshot.clone(), member.snapshot_membership());
+        let snapshot = member.disk.snapshot.clone();
+        let membership = member.snapshot_membership();
         let Some(before) = self.member(id).state_before() else { return false };
         let installed = self.member(id).install(now, &snapshot, membership);
         self.resets += u64::from(installed == Installed::Reset);
@@ -366,7 +368,8 @@ impl Cluster {
             self.record(format!("{id} # {}", render::write(write)));
         }
         for packet in &output.packets {
-            let (from, to) = (packet.envelope.from, packet.envelope.to);
+            let from = packet.envelope.from;
+            let to = packet.envelope.to;
             let lost = if self.is_cut(from, to) { " (lost)" } else { "" };
             self.record(format!("{}{lost}", render::envelope(&packet.envelope)));
         }
