@@ -45,7 +45,8 @@ fn main() {
 fn fill(path: &Path, block: &Block) {
     let disk = RealDisk::at(path).expect("a directory");
     let (mut log, _) = Log::open(disk, IDENTITY, Options::default()).expect("a new log");
-    let (mut written, mut waiting) = (0, 0);
+    let mut written = 0;
+    let mut waiting = 0;
     while written < LOG_BYTES {
         log.append(None, &[block.clone().at(log.last().index.next(), Term::new(1))]);
         written += block.bytes().len();

@@ -137,6 +137,7 @@ impl Block {
         if first.value().checked_add(u64::from(count)).is_none() {
             return Err(Malformed::IndexOverflow);
         }
+
         let mut left = bytes;
         for entry in 0..count {
             if left.len() < FRAME_BYTES {
@@ -146,14 +147,17 @@ impl Block {
             if length < wide(FIXED_BYTES) || length > wide(left.len() - LENGTH_BYTES) {
                 return Err(Malformed::Framing { entry });
             }
+
             let code = left[LENGTH_BYTES];
             let Some(kind) = EntryKind::from_code(code) else {
                 return Err(Malformed::UnknownKind { entry, kind: code });
             };
+
             let (this, rest) = left.split_at(LENGTH_BYTES + narrow(length));
             visit(first.plus(u64::from(entry)), kind, &this[FRAME_BYTES..]);
             left = rest;
         }
+
         if left.is_empty() { Ok(()) } else { Err(Malformed::Framing { entry: count - 1 }) }
     }
 
@@ -246,12 +250,14 @@ impl Block {
     pub fn slice(&self, from: Index, to: Index) -> Self {
         assert!(self.first <= from && to <= self.next(), "the slice must lie within the block");
         assert!(from < to, "a block holds at least one entry");
+
         let start = self.offset_of(0, from.since(self.first));
         let end = if to == self.next() {
             self.bytes.len()
         } else {
             self.offset_of(start, to.since(from))
         };
+
         let count = u32::try_from(to.since(from)).expect("a subrange of a block fits in u32");
         Self { first: from, term: self.term, count, bytes: self.bytes.slice(start..end) }
     }
@@ -268,6 +274,7 @@ impl Block {
         if self.bytes_len() <= bytes_max && u64::from(self.count) <= count_max {
             return (self.count, self.bytes_len());
         }
+
         let mut count = 0;
         let mut end = 0;
         while count < self.count {
@@ -278,6 +285,7 @@ impl Block {
             count += 1;
             end = next;
         }
+
         (count, wide(end))
     }
 
@@ -309,6 +317,7 @@ impl BlockBuilder {
     pub fn push(&mut self, kind: EntryKind, incarnation: u64, sequence: u64, body: &[u8]) {
         let length = FRAME_BYTES + body.len();
         assert!(wide(self.bytes.len() + length) <= Block::BYTES_MAX, "a block grew too long");
+
         self.bytes.reserve(length);
         self.bytes.extend_from_slice(&field(length - LENGTH_BYTES).to_le_bytes());
         self.bytes.extend_from_slice(&[kind.code()]);

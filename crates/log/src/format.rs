@@ -149,6 +149,7 @@ impl RecordHeader {
             RecordKind::Base => 5,
             RecordKind::Padding => 6,
         };
+
         put_u64(&mut bytes, 16, self.position.0);
         put_u64(&mut bytes, 24, self.synced.0);
         put_u32(&mut bytes, 32, self.incarnation);
@@ -157,6 +158,7 @@ impl RecordHeader {
         put_u32(&mut bytes, 44, self.count);
         put_u64(&mut bytes, 48, self.first);
         put_u64(&mut bytes, 56, self.term);
+
         let crc = crc32c::crc32c(&bytes[8..]);
         put_u32(&mut bytes, 4, crc);
         bytes
@@ -174,6 +176,7 @@ impl RecordHeader {
         if Position(u64_at(bytes, 16)) != position {
             return Err(FormatError::Misplaced);
         }
+
         let kind = match bytes[8] {
             1 => RecordKind::Opened,
             2 => RecordKind::HardState,
@@ -183,10 +186,12 @@ impl RecordHeader {
             6 => RecordKind::Padding,
             0 | 7.. => return Err(FormatError::Kind),
         };
+
         // These bytes are reserved for flags and a group number in later versions.
         if bytes[9..16] != [0; 7] {
             return Err(FormatError::Kind);
         }
+
         Ok(Self {
             kind,
             position,
@@ -251,11 +256,13 @@ impl SegmentHeader {
         put_u64(&mut bytes, 56, self.last.index.value());
         put_u64(&mut bytes, 64, self.last.term.value());
         put_u64(&mut bytes, 72, self.hard_state.term.value());
+
         let vote = self.hard_state.voted_for.unwrap_or_default();
         put_u64(&mut bytes, 80, vote.value());
         put_u32(&mut bytes, 88, hard_state_flags(self.hard_state));
         put_u64(&mut bytes, 96, vote.directory());
         put_u64(&mut bytes, 104, self.identity.directory);
+
         let crc = crc32c::crc32c(&bytes[12..]);
         put_u32(&mut bytes, 8, crc);
         bytes
@@ -271,6 +278,7 @@ impl SegmentHeader {
         if u32_at(bytes, 32) != number {
             return Err(FormatError::Misplaced);
         }
+
         let vote = NodeId::new(u64_at(bytes, 80)).in_directory(u64_at(bytes, 96));
         let identity = Identity {
             cluster: u64_at(bytes, 16),
@@ -297,6 +305,7 @@ pub(crate) fn encode_identity(identity: Identity) -> [u8; IDENTITY_BYTES] {
     put_u64(&mut bytes, 16, identity.cluster);
     put_u64(&mut bytes, 24, identity.member);
     put_u64(&mut bytes, 32, identity.directory);
+
     let crc = crc32c::crc32c(&bytes[12..]);
     put_u32(&mut bytes, 8, crc);
     bytes
@@ -307,6 +316,7 @@ pub(crate) fn decode_identity(bytes: &[u8]) -> Result<Identity, FormatError> {
     if bytes.len() < IDENTITY_BYTES {
         return Err(FormatError::Checksum);
     }
+
     let bytes = &bytes[..IDENTITY_BYTES];
     check_file_header(bytes, IDENTITY_MAGIC, DIRECTORY_VERSION)?;
     let [cluster, member, directory] = [16, 24, 32].map(|at| u64_at(bytes, at));
@@ -322,6 +332,7 @@ fn check_file_header(bytes: &[u8], magic: [u8; 8], known: u32) -> Result<(), For
     if u32_at(bytes, 8) != crc32c::crc32c(&bytes[12..]) {
         return Err(FormatError::Checksum);
     }
+
     match u32_at(bytes, 12) {
         version if version == known => Ok(()),
         version => Err(FormatError::Version(version)),

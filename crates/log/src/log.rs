@@ -106,6 +106,7 @@ impl<D: Disk> Log<D> {
     ) -> Self {
         let oldest = initial.records.first_segment();
         writer.removal = Removal::new(oldest);
+
         Self {
             disk: writer.disk().clone(),
             records: initial.records,
@@ -174,7 +175,8 @@ impl<D: Disk> Log<D> {
     /// returns true while preallocation succeeds.
     #[must_use]
     pub fn has_space_for<'a>(&self, blocks: impl IntoIterator<Item = &'a Block>) -> bool {
-        let (mut consumed, mut used) = (self.consumed, self.tail.offset());
+        let mut consumed = self.consumed;
+        let mut used = self.tail.offset();
         for block in blocks {
             let bytes = record_bytes(wide(block.bytes().len()));
             if self.options.segment_bytes < used + bytes {
@@ -183,8 +185,10 @@ impl<D: Disk> Log<D> {
                 consumed += self.options.segment_bytes.saturating_sub(used) + header;
                 used = header;
             }
-            (consumed, used) = (consumed + bytes, used + bytes);
+            consumed += bytes;
+            used += bytes;
         }
+
         !self.shared.is_full(consumed + self.options.reserve_bytes / VOTES_SHARE)
     }
 
@@ -209,12 +213,14 @@ impl<D: Disk> Log<D> {
         blocks: impl IntoIterator<Item = &'a Block>,
     ) -> Sequence {
         self.appended = Sequence(self.appended.0 + 1);
+
         if let Some(state) = hard_state {
             self.append_hard_state(state);
         }
         for block in blocks {
             self.append_block(block.clone());
         }
+
         self.appended
     }
 
@@ -238,12 +244,15 @@ impl<D: Disk> Log<D> {
         let Synced { writer, sequence, end } = synced;
         self.oldest = writer.removal.oldest();
         self.is_removal_pending &= self.oldest < self.records.first_segment();
+
         assert!(self.writer.is_none(), "no sync job is in progress");
         assert!(self.durable <= sequence, "the durable sequence must not decrease");
         assert!(sequence <= self.appended, "more is durable than was appended");
+
         self.writer = Some(writer);
         self.durable = sequence;
         self.durable_end = end;
+
         self.cache.shrink(self.durable);
         self.durable
     }
@@ -258,10 +267,12 @@ impl<D: Disk> Log<D> {
         if self.writer.is_none() {
             return Err(CloseError::JobInProgress);
         }
+
         if let Some(job) = self.begin_sync() {
             let synced = job.run().map_err(|failure| failure.into_close())?;
             self.finish_sync(synced);
         }
+
         let marker = self.marker();
         let writer = self.writer.as_mut().ok_or(CloseError::JobInProgress)?;
         writer.seal(marker)
@@ -269,6 +280,7 @@ impl<D: Disk> Log<D> {
 
     fn append_hard_state(&mut self, state: HardState) {
         assert!(self.hard_state.term <= state.term, "the term must not decrease");
+
         let vote = state.voted_for.unwrap_or_default();
         let body = match vote.directory() {
             0 => Bytes::new(),
@@ -281,6 +293,7 @@ impl<D: Disk> Log<D> {
             term: state.term.value(),
             ..self.blank_header(RecordKind::HardState)
         };
+
         let position = self.next_position(header.bytes());
         self.push_record(header, position, body);
         self.hard_state = state;
@@ -288,6 +301,7 @@ impl<D: Disk> Log<D> {
 
     fn append_block(&mut self, block: Block) {
         assert!(self.records.accepts(block.first(), block.term()), "a block leaves a gap");
+
         let body_bytes = field(block.bytes().len());
         let position = self.next_position(record_bytes(u64::from(body_bytes)));
         let header = RecordHeader {
@@ -298,6 +312,7 @@ impl<D: Disk> Log<D> {
             ..self.blank_header(RecordKind::Block)
         };
         self.push_record(header, position, block.bytes().clone());
+
         self.records.push(Record {
             first: block.first(),
             term: block.term(),
@@ -306,6 +321,7 @@ impl<D: Disk> Log<D> {
             body_bytes,
             position,
         });
+
         self.cache.push(self.appended, block);
         self.cache.shrink(self.durable);
     }
@@ -347,6 +363,7 @@ impl<D: Disk> Log<D> {
         } else {
             previous_end.segment().checked_add(1).expect("fewer than 2^32 segments")
         };
+
         self.pending.push(Pending::Segment(SegmentHeader {
             identity: self.identity,
             number,
@@ -357,6 +374,7 @@ impl<D: Disk> Log<D> {
             hard_state: self.hard_state,
         }));
         self.records.begin_segment(number);
+
         // The rest of the previous segment stays unused.
         let left = self.options.segment_bytes.saturating_sub(previous_end.offset());
         self.consumed += left + wide(SEGMENT_HEADER_BYTES);
@@ -367,10 +385,12 @@ impl<D: Disk> Log<D> {
         if self.is_stopped() {
             return None;
         }
+
         let mut writer = self.writer.take()?;
         self.maybe_pad();
         writer.consumed = self.consumed;
         let removes = std::mem::take(&mut self.is_removal_pending);
+
         Some(SyncJob {
             writer,
             pending: std::mem::take(&mut self.pending),
@@ -384,14 +404,17 @@ impl<D: Disk> Log<D> {
     /// Pads a batch that is larger than a page, which on average saves half a page of writes.
     /// Smaller batches would waste too much of the log.
     fn maybe_pad(&mut self) {
-        let (start, end) = (self.durable_end.offset(), self.tail.offset());
+        let start = self.durable_end.offset();
+        let end = self.tail.offset();
         let page_end = end.next_multiple_of(PAGE_BYTES);
         let is_large =
             self.durable_end.segment() == self.tail.segment() && start + PAGE_BYTES < end;
+
         // The padding must never use a significant part of the reserve for a full disk.
         let has_space = page_end <= self.options.segment_bytes
             && 8 * PAGE_BYTES <= self.options.reserve_bytes
             && self.disk_space() == DiskSpace::Enough;
+
         if is_large
             && has_space
             && let Some(zeros) = narrow(page_end - end).checked_sub(RECORD_HEADER_BYTES)

@@ -35,6 +35,7 @@ impl RealDisk {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             Err(error) => return Err(error),
         }
+
         let directory = Arc::new(File::open(&path)?);
         Ok(Self { path: path.into(), directory, is_writable: true })
     }
@@ -66,6 +67,7 @@ impl Disk for RealDisk {
             }
             Err(error) => return Err(error),
         };
+
         rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)?;
         Ok(RealLock { _file: file })
     }
@@ -78,6 +80,7 @@ impl Disk for RealDisk {
                 names.push(name);
             }
         }
+
         names.sort();
         Ok(names)
     }
@@ -134,10 +137,12 @@ impl DiskFile for RealFile {
         if length <= old {
             return Ok(());
         }
+
         // On macOS, each call of `fallocate` would reserve the whole length again.
         if cfg!(target_os = "macos") {
             return self.write_zeros(old, length);
         }
+
         loop {
             match rustix::fs::fallocate(&self.0, FallocateFlags::empty(), old, length - old) {
                 Ok(()) => return Ok(()),
@@ -168,6 +173,7 @@ impl RealFile {
             self.write_at(&zeros[..narrow(step)], offset)?;
             offset += step;
         }
+
         Ok(())
     }
 }
@@ -222,8 +228,10 @@ mod tests {
             let file = RealFile(tempfile::tempfile().unwrap());
             let mut expected = vec![7; old];
             file.write_at(&expected, 0).unwrap();
+
             file.write_zeros(wide(old), wide(old) + added).unwrap();
             expected.resize(old + narrow(added), 0);
+
             let mut bytes = vec![1; expected.len() + 1];
             let read = file.read_at(&mut bytes, 0).unwrap();
             assert!(bytes[..read] == expected, "{added} zeros after {old} bytes");

@@ -65,6 +65,7 @@ impl Survey {
             };
             for_each_header(&mut window, number, 0, visit).map_err(io_error(disk, &name))?;
         }
+
         Ok(survey)
     }
 
@@ -72,6 +73,7 @@ impl Survey {
         if header.incarnation < self.incarnation {
             return;
         }
+
         self.incarnation = header.incarnation;
         self.term = self.term.max(Term::new(header.term));
 
@@ -110,6 +112,7 @@ impl Recovery {
             self.records.begin_segment(skipped + 1);
             self.ends.push(0);
         }
+
         self.tail = tail;
         self.incarnation = anchor.incarnation;
         self.synced = self.synced.max(anchor.synced);

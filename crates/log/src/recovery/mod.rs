@@ -88,6 +88,7 @@ impl Recovery {
         if let Some(&number) = segments.iter().find(|&&number| SEGMENT_NUMBER_MAX < number) {
             return Err(out_of_range(disk, Position::new(number, 0)));
         }
+
         let mut recovery = Self::new(first);
         recovery.synced = recovery.synced.max(read_seal(disk)?);
         Ok(recovery)
@@ -108,6 +109,7 @@ impl Recovery {
                 next = FormatError::Missing;
                 break;
             }
+
             let file = open_segment(disk, number)?;
             let mut window = Window::new(&file);
             match self.read_header(disk, identity, number, &mut window)? {
@@ -117,9 +119,11 @@ impl Recovery {
                     break;
                 }
             }
+
             reason = self.read_records(disk, &mut window)?;
             self.ends.push(self.tail.offset());
         }
+
         self.check_numbers(disk)?;
         self.classify_end(disk, identity, segments, &reason, next)
     }
@@ -160,6 +164,7 @@ impl Recovery {
         if self.synced == self.tail {
             return Ok(());
         }
+
         for (number, &end) in (self.records.first_segment()..).zip(&self.ends) {
             let start = match number.cmp(&self.synced.segment()) {
                 std::cmp::Ordering::Less => continue,
@@ -169,6 +174,7 @@ impl Recovery {
             if start >= end {
                 continue;
             }
+
             let name = segment_name(number);
             let file = open_segment(disk, number)?;
             let mut bytes = vec![0; narrow(end - start)];
@@ -176,6 +182,7 @@ impl Recovery {
             file.write_at(&bytes, start).map_err(io_error(disk, &name))?;
             file.sync_data().map_err(io_error(disk, &name))?;
         }
+
         disk.sync_dir().map_err(io_error(disk, ""))
     }
 
@@ -186,6 +193,7 @@ impl Recovery {
         let position = Position::new(self.tail.segment() - 1, 0).plus(end);
         let blank = RecordHeader::blank(RecordKind::Marker, self.next_incarnation() - 1);
         let marker = RecordHeader { position, synced: self.tail, ..blank };
+
         let name = segment_name(position.segment());
         let file = open_segment(disk, position.segment())?;
         let written = file.write_at(&marker.encode(), end).and_then(|()| file.sync_data());
@@ -209,6 +217,7 @@ impl Recovery {
             }
             Err(what) => return Ok(Err(what)),
         };
+
         if header.identity != identity {
             return Err(OpenError::Foreign {
                 file: disk.path_of(&name),
@@ -216,15 +225,18 @@ impl Recovery {
                 expected: identity,
             });
         }
+
         if self.ends.is_empty() && number > 1 {
             self.adopt_base(&header);
         }
+
         if header.incarnation < self.incarnation.max(self.incarnation_min) {
             return Ok(Err(FormatError::Stale));
         }
         if header.previous_end != self.tail {
             return Ok(Err(FormatError::OutOfOrder));
         }
+
         if std::mem::take(&mut self.has_skipped) && self.hard_state.term <= header.hard_state.term {
             self.hard_state = header.hard_state;
         }
@@ -235,6 +247,7 @@ impl Recovery {
             let what = FormatError::OutOfOrder;
             return Err(OpenError::Damaged { file: disk.path_of(&name), offset: 0, what });
         }
+
         self.incarnation_min = header.incarnation;
         self.synced = self.synced.max(header.synced);
         self.tail = Position::new(number, field(SEGMENT_HEADER_BYTES));
@@ -266,6 +279,7 @@ impl Recovery {
             (file, true) => OpenError::Incompatible { file, offset, what },
             (file, false) => OpenError::Damaged { file, offset, what },
         };
+
         loop {
             let offset = self.tail.offset();
             let header = {
@@ -281,14 +295,17 @@ impl Recovery {
             if self.is_stale(&header) {
                 return Ok(EndReason::End(FormatError::Stale));
             }
+
             let length = RECORD_HEADER_BYTES + narrow(u64::from(header.body_bytes));
             let record = window.bytes(offset, length).map_err(io_error(disk, &name))?;
             let body = record.get(RECORD_HEADER_BYTES..).unwrap_or_default();
             if record.len() < length || crc32c::crc32c(body) != header.body_crc {
                 return Ok(EndReason::End(FormatError::Checksum));
             }
+
             self.apply_record(&header, body).map_err(|what| error_at(offset, what))?;
             self.synced = self.synced.max(header.synced);
+
             if header.kind == RecordKind::Marker {
                 return Ok(EndReason::Marker);
             }
@@ -311,10 +328,12 @@ impl Recovery {
         if header.synced > header.position {
             return Err(FormatError::OutOfOrder);
         }
+
         if header.kind == RecordKind::Opened {
             self.incarnation = header.incarnation;
             return Ok(());
         }
+
         if self.incarnation == 0 && self.records.first_segment() > 1 {
             // Compaction removed the `Opened` record of the incarnation that started this segment.
             self.incarnation = self.incarnation_min;
@@ -322,6 +341,7 @@ impl Recovery {
         if header.incarnation != self.incarnation {
             return Err(FormatError::OutOfOrder);
         }
+
         match header.kind {
             RecordKind::HardState => {
                 let state = header.hard_state(body)?;
@@ -338,7 +358,9 @@ impl Recovery {
     }
 
     fn apply_block(&mut self, header: &RecordHeader, body: &[u8]) -> Result<(), FormatError> {
-        let (first, term) = (Index::new(header.first), Term::new(header.term));
+        let first = Index::new(header.first);
+        let term = Term::new(header.term);
+
         let mut memberships = Vec::new();
         let walked = Block::walk(first, header.count, body, |index, kind, body| {
             if kind == EntryKind::Membership {
@@ -349,6 +371,7 @@ impl Recovery {
             let is_unknown = matches!(error, Malformed::UnknownKind { .. });
             return Err(if is_unknown { FormatError::Kind } else { FormatError::Entries });
         }
+
         let record = Record {
             first,
             term,
@@ -364,6 +387,7 @@ impl Recovery {
         } else {
             return Err(FormatError::OutOfOrder);
         }
+
         let base = self.records.base().index;
         self.memberships.retain(|&(index, _)| index < first);
         let later = memberships.into_iter().filter(|&(index, _)| index > base);
@@ -375,6 +399,7 @@ impl Recovery {
         if header.first == 0 {
             return Err(FormatError::OutOfOrder);
         }
+
         let base = EntryId::new(Term::new(header.term), Index::new(header.first));
         self.records.reset(base, header.position);
         self.memberships.clear();
@@ -397,6 +422,7 @@ impl Recovery {
         };
         let has_next = segments.contains(&(self.tail.segment() + 1));
         let is_next_bad = has_next && next != FormatError::Blank && next != FormatError::Stale;
+
         // Report the location that is more likely to be damaged: the tail, or the header of the
         // next segment.
         let is_end_here = matches!(here, None | Some(FormatError::Blank | FormatError::Stale));
@@ -406,18 +432,23 @@ impl Recovery {
             (self.tail, here.unwrap_or(next))
         };
         let name = segment_name(position.segment());
+
         // A new log persists its `Opened` record before its identity file. A log without any
         // incarnation is therefore damaged.
         let is_created = self.incarnation > 0;
         let evidence = self.scan_past_tail(disk, identity, segments)?;
         if evidence.was_durable || self.synced > self.tail || !is_created {
-            let (file, offset) = (disk.path_of(&name), position.offset());
+            let file = disk.path_of(&name);
+            let offset = position.offset();
             return Err(OpenError::Damaged { file, offset, what });
         }
+
         if !is_end_here || evidence.has_records {
-            let (file, offset) = (disk.path_of(&name), position.offset());
+            let file = disk.path_of(&name);
+            let offset = position.offset();
             self.notes.push(Note::TornTail { file, offset, what });
         }
+
         Ok(())
     }
 
@@ -434,6 +465,7 @@ impl Recovery {
             let name = segment_name(number);
             let file = open_segment(disk, number)?;
             let mut window = Window::new(&file);
+
             let is_tail = number == self.tail.segment();
             if !is_tail {
                 let bytes = window.bytes(0, SEGMENT_HEADER_BYTES).map_err(io_error(disk, &name))?;
@@ -444,6 +476,7 @@ impl Recovery {
                     evidence.has_records |= header.incarnation >= self.incarnation;
                 }
             }
+
             let start = if is_tail { self.tail.offset() } else { 0 };
             for_each_header(&mut window, number, start, |header| {
                 evidence.was_durable |= header.synced > self.tail;
@@ -452,10 +485,12 @@ impl Recovery {
                 !evidence.was_durable
             })
             .map_err(io_error(disk, &name))?;
+
             if evidence.was_durable {
                 break;
             }
         }
+
         Ok(evidence)
     }
 }
@@ -467,8 +502,10 @@ fn read_seal<D: Disk>(disk: &D) -> Result<Position, OpenError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Position::ZERO),
         Err(error) => return Err(io_error(disk, SEAL_FILE)(error)),
     };
+
     let mut bytes = [0; RECORD_HEADER_BYTES];
     let read = file.read_at(&mut bytes, 0).map_err(io_error(disk, SEAL_FILE))?;
+
     // A torn seal file is ignored, because recovery also works without it. The seal only helps to
     // detect a lost tail.
     let seal = RecordHeader::decode(&bytes[..read], Position::ZERO);
@@ -476,7 +513,8 @@ fn read_seal<D: Disk>(disk: &D) -> Result<Position, OpenError> {
 }
 
 fn out_of_range<D: Disk>(disk: &D, position: Position) -> OpenError {
-    let (file, offset) = (disk.path_of(&segment_name(position.segment())), position.offset());
+    let file = disk.path_of(&segment_name(position.segment()));
+    let offset = position.offset();
     OpenError::Damaged { file, offset, what: FormatError::OutOfRange }
 }
 
@@ -509,6 +547,7 @@ fn for_each_header<F: DiskFile>(
     let mut offset = start;
     while offset + wide(RECORD_HEADER_BYTES) <= end {
         let bytes = window.bytes(offset, WINDOW_BYTES)?;
+
         let step = narrow(ALIGNMENT);
         let mut at = 0;
         while at + RECORD_HEADER_BYTES <= bytes.len() {
@@ -522,11 +561,13 @@ fn for_each_header<F: DiskFile>(
             }
             at += step;
         }
+
         if at == 0 {
             break;
         }
         offset += wide(at);
     }
+
     Ok(())
 }
 
@@ -551,6 +592,7 @@ impl<'a, F: DiskFile> Window<'a, F> {
         if offset < self.start || offset + wide(length) > end {
             self.read(offset, length)?;
         }
+
         let from = narrow(offset - self.start);
         let to = self.held.min(from + length);
         Ok(&self.buffer[from..to])
@@ -565,8 +607,11 @@ impl<'a, F: DiskFile> Window<'a, F> {
         } else {
             0
         };
+
         // Update `start` and `held` first, so that they match the buffer even if the read fails.
-        (self.start, self.held) = (offset, kept);
+        self.start = offset;
+        self.held = kept;
+
         let left = self.file.length()?.saturating_sub(offset);
         let wanted = narrow(wide(length.max(WINDOW_BYTES)).min(left));
         if self.buffer.len() < wanted {
@@ -575,6 +620,7 @@ impl<'a, F: DiskFile> Window<'a, F> {
         if kept < wanted {
             self.held += self.file.read_at(&mut self.buffer[kept..wanted], offset + wide(kept))?;
         }
+
         Ok(())
     }
 }
@@ -630,6 +676,7 @@ mod tests {
             let length = 5 * WINDOW_BYTES + 24;
             let bytes: Vec<u8> = (0..=250).cycle().take(length).collect();
             let file = Counted { bytes, read: AtomicU64::new(0) };
+
             let mut window = Window::new(&file);
             let mut at = 0;
             while at < length {
@@ -642,6 +689,7 @@ mod tests {
                 assert_eq!(window.bytes(wide(at), record).unwrap(), &file.bytes[at..end]);
                 at = end;
             }
+
             assert_eq!(file.read.load(Ordering::Relaxed), wide(length), "records of {record}");
             assert!(window.bytes(wide(length), 1).unwrap().is_empty(), "nothing is beyond the end");
             assert_eq!(window.bytes(8, 64).unwrap(), &file.bytes[8..72], "a window can move back");
@@ -662,6 +710,7 @@ mod tests {
                 first: 0,
                 term: 0,
             };
+
             let mut recovery = Recovery { incarnation_min: 1, ..Recovery::new(first) };
             assert_eq!(recovery.apply_record(&header, &[]), expected);
         }

@@ -82,9 +82,11 @@ impl<D: Disk> Log<D> {
     ) -> Result<(Self, Recovered), OpenError> {
         options.check();
         let lock = lock(&disk)?;
+
         let names = disk.list().map_err(io_error(&disk, ""))?;
         let segments: Vec<u32> = names.iter().filter_map(|name| segment_number(name)).collect();
         let writer = Writer::new(disk.clone(), lock, options);
+
         if names.iter().any(|name| name == IDENTITY_FILE) {
             check_identity(&disk, IDENTITY_FILE, identity)?;
             let recovery = Recovery::run(&disk, identity, &segments)?;
@@ -93,6 +95,7 @@ impl<D: Disk> Log<D> {
             Self::resume(identity, options, recovery, writer)
         } else {
             check_empty(&disk, &names, &segments)?;
+
             // The seal of a deleted log would make the new log look truncated after a crash.
             if names.iter().any(|name| name == SEAL_FILE) {
                 disk.remove(SEAL_FILE).map_err(io_error(&disk, SEAL_FILE))?;
@@ -118,6 +121,7 @@ impl<D: Disk> Log<D> {
     ) -> Result<Option<(Self, Recovered)>, OpenError> {
         options.check();
         let lock = lock(&disk)?;
+
         let names = disk.list().map_err(io_error(&disk, ""))?;
         let segments: Vec<u32> = names.iter().filter_map(|name| segment_number(name)).collect();
         if !names.iter().any(|name| name == IDENTITY_FILE) {
@@ -152,9 +156,11 @@ impl<D: Disk> Log<D> {
             incarnation: 1,
             tail: Position::new(1, 0),
         };
+
         let mut log = Self::new(identity, options, initial, writer);
         log.begin_incarnation()?;
         write_identity(disk, identity)?;
+
         let recovered = Recovered {
             hard_state,
             base: EntryId::ZERO,
@@ -183,12 +189,14 @@ impl<D: Disk> Log<D> {
             created: false,
             incarnation: u64::from(incarnation),
         };
+
         let initial = InitialState {
             records: recovery.records,
             hard_state: recovery.hard_state,
             incarnation,
             tail: recovery.tail,
         };
+
         let mut log = Self::new(identity, options, initial, writer);
         log.begin_incarnation()?;
         Ok((log, recovered))
@@ -225,14 +233,17 @@ pub fn remove_blank<D: Disk>(disk: &D) -> Result<bool, OpenError> {
     names.retain(|name| *name == SEAL_FILE || segment_number(name).is_some());
     let segments = names.iter().filter(|name| **name != SEAL_FILE).count();
     let Some(identity) = identity(disk)? else { return Ok(false) };
+
     // A log with several segments is not blank, so skip the slow step of reading it.
     if 1 < segments {
         return Ok(false);
     }
+
     let (log, recovered) = Log::open(disk.clone(), identity, Options::default())?;
     let founding = recovered.memberships.first().map_or(Index::ZERO, |(index, _)| *index);
     let is_blank = log.last().index <= founding.min(Index::new(1));
     drop(log);
+
     if is_blank {
         // Durably remove the identity file first. After a crash, the remaining files then look like
         // a log whose creation was interrupted.
@@ -242,6 +253,7 @@ pub fn remove_blank<D: Disk>(disk: &D) -> Result<bool, OpenError> {
             disk.sync_dir().map_err(io_error(disk, ""))?;
         }
     }
+
     Ok(is_blank)
 }
 
@@ -271,8 +283,10 @@ fn read_identity<D: Disk>(disk: &D, name: &str) -> Result<Identity, OpenError> {
     let file = disk.open(name).map_err(io_error(disk, name))?;
     let mut bytes = [0; IDENTITY_BYTES];
     let read = file.read_at(&mut bytes, 0).map_err(io_error(disk, name))?;
+
     decode_identity(&bytes[..read]).map_err(|what| {
-        let (file, offset) = (disk.path_of(name), 0);
+        let file = disk.path_of(name);
+        let offset = 0;
         match what {
             FormatError::Version(_) => OpenError::Incompatible { file, offset, what },
             FormatError::Blank
@@ -307,6 +321,7 @@ fn check_empty<D: Disk>(disk: &D, names: &[String], segments: &[u32]) -> Result<
     if is_unused {
         return Ok(());
     }
+
     let file = disk.path_of(IDENTITY_FILE);
     Err(OpenError::Damaged { file, offset: 0, what: FormatError::Missing })
 }
@@ -316,6 +331,7 @@ fn write_identity<D: Disk>(disk: &D, identity: Identity) -> Result<(), OpenError
     let file = disk.create(IDENTITY_FILE_NEW).map_err(in_file())?;
     file.write_at(&encode_identity(identity), 0).map_err(in_file())?;
     file.sync_data().map_err(in_file())?;
+
     disk.rename(IDENTITY_FILE_NEW, IDENTITY_FILE).map_err(in_file())?;
     disk.sync_dir().map_err(io_error(disk, ""))
 }

@@ -36,9 +36,11 @@ impl<D: Disk> Log<D> {
         options.check();
         let lock = lock(&disk)?;
         quarantine(&disk, identity)?;
+
         let writer = Writer::new(disk.clone(), lock, options);
         let next = Identity { directory, ..identity };
         let created = Self::create(&disk, next, options, writer)?;
+
         disk.remove(QUARANTINE_FILE).map_err(io_error(&disk, QUARANTINE_FILE))?;
         Ok(created)
     }
@@ -47,6 +49,7 @@ impl<D: Disk> Log<D> {
 fn quarantine<D: Disk>(disk: &D, identity: Identity) -> Result<(), OpenError> {
     let names = disk.list().map_err(io_error(disk, ""))?;
     let has = |name: &str| names.iter().any(|other| other == name);
+
     if has(IDENTITY_FILE) {
         check_identity(disk, IDENTITY_FILE, identity)?;
         disk.rename(IDENTITY_FILE, QUARANTINE_FILE).map_err(io_error(disk, IDENTITY_FILE))?;
@@ -56,8 +59,10 @@ fn quarantine<D: Disk>(disk: &D, identity: Identity) -> Result<(), OpenError> {
         let file = disk.path_of(IDENTITY_FILE);
         return Err(OpenError::Damaged { file, offset: 0, what: FormatError::Missing });
     }
+
     // Sync even if an earlier process did the rename: it may have exited before its own sync.
     disk.sync_dir().map_err(io_error(disk, ""))?;
+
     for name in names.iter().filter(|name| segment_number(name).is_some() || *name == SEAL_FILE) {
         let mut candidates = (1..).map(|number: u32| format!("{name}{DAMAGED}{number}"));
         let target = candidates.find(|target| !has(target)).expect("some number is free");

@@ -82,9 +82,13 @@ impl<D: Disk> Salvage<D> {
             let mut anchored = Recovery::begin(&disk, &segments)?;
             match anchored.read_from_anchor(&disk, identity, &segments, (&survey, covered)) {
                 Ok(false) => {}
-                read => (damage, recovery) = (only_damage(read.map(drop))?, anchored),
+                read => {
+                    damage = only_damage(read.map(drop))?;
+                    recovery = anchored;
+                }
             }
         }
+
         Ok(Self { disk, records: recovery.records, covered, last_index, damage })
     }
 
@@ -100,6 +104,7 @@ impl<D: Disk> Salvage<D> {
         let continues = self.records.term_at(self.covered.index) == Some(self.covered.term);
         let first = self.covered.index.next();
         let records = if continues { self.records.from(first) } else { &[] };
+
         records
             .iter()
             .map(move |record| ReadJob::of_record(self.disk.clone(), *record, first).run())

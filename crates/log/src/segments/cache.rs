@@ -59,6 +59,7 @@ impl Cache {
         } else {
             self.blocks.len()
         };
+
         self.blocks.range(start..).map(|(_, block)| block)
     }
 

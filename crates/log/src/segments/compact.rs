@@ -36,6 +36,7 @@ impl<D: Disk> Log<D> {
             assert!(is_durable, "compacted entries must be durable");
             self.records.compact(through, self.durable_end.segment());
         }
+
         self.is_removal_pending = self.has_leftovers();
     }
 
@@ -57,6 +58,7 @@ impl<D: Disk> Log<D> {
     pub fn reset(&mut self, base: EntryId) -> Sequence {
         assert!(base.index > Index::ZERO, "a snapshot ends with an entry");
         assert!(base.index >= self.base().index, "the snapshot is older than the base");
+
         self.appended = self.appended.next();
         let header = RecordHeader {
             first: base.index.value(),
@@ -64,6 +66,7 @@ impl<D: Disk> Log<D> {
             ..self.blank_header(RecordKind::Base)
         };
         let position = self.append_header(header);
+
         self.records.reset(base, position);
         self.cache.clear();
         self.appended

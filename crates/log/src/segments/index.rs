@@ -81,6 +81,7 @@ impl Records {
         if index == self.base.index {
             return Some(self.base.term);
         }
+
         let after = self.terms.partition_point(|&(first, _)| first <= index);
         after.checked_sub(1).map(|at| self.terms[at].1)
     }
@@ -133,9 +134,11 @@ impl Records {
             self.base = base;
             self.base_position = Position::ZERO;
         }
+
         let first = base.index.next();
         let gone = self.records.partition_point(|record| record.next() <= first);
         self.records.drain(..gone);
+
         // Keep the term of the new first entry: the last term that starts at or before it.
         let begun = self.terms.partition_point(|&(begin, _)| begin <= first);
         self.terms.drain(..begun.saturating_sub(1));
@@ -158,6 +161,7 @@ impl Records {
 
     fn add(&mut self, record: Record) {
         assert!(record.count > 0, "a record holds at least one entry");
+
         self.segments.on_block(record.first, record.term);
         self.truncate(record.first);
         if self.terms.last().is_none_or(|&(_, term)| term < record.term) {
@@ -177,6 +181,7 @@ impl Records {
         let end = self.last().index.next();
         let nexts = self.terms.iter().skip(1).map(|&(first, _)| first).chain([end]);
         let start = self.base.index.next();
+
         // The first term may have started at or before the base.
         let runs = self.terms.iter().zip(nexts).map(|(&(first, term), next)| {
             let first = first.max(start);
@@ -189,12 +194,14 @@ impl Records {
         while self.records.last().is_some_and(|record| record.first >= from) {
             self.records.pop();
         }
+
         if let Some(record) = self.records.last_mut()
             && record.next() > from
         {
             let left = from.since(record.first);
             record.count = u32::try_from(left).expect("a subrange of a block fits in u32");
         }
+
         while self.terms.last().is_some_and(|&(first, _)| first >= from) {
             self.terms.pop();
         }
@@ -207,10 +214,12 @@ mod tests {
 
     #[test]
     fn compaction_frees_the_records_before_the_base() {
-        let (mut records, term) = (Records::new(1, EntryId::ZERO), Term::new(1));
+        let mut records = Records::new(1, EntryId::ZERO);
+        let term = Term::new(1);
         for segment in 1..=3 {
             records.begin_segment(segment);
-            let (first, position) = (Index::new(segment.into()), Position::new(segment, 128));
+            let first = Index::new(segment.into());
+            let position = Position::new(segment, 128);
             records.push(Record {
                 first,
                 term,
@@ -220,6 +229,7 @@ mod tests {
                 position,
             });
         }
+
         records.compact(Index::new(2), 3);
         assert_eq!((records.base().index, records.records.len()), (Index::new(2), 1));
     }

@@ -112,9 +112,11 @@ impl Removal {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(_) => break,
             }
+
             disk.sync_dir()?;
             self.oldest += 1;
         }
+
         Ok(self.oldest > before)
     }
 }
@@ -134,6 +136,7 @@ mod tests {
         segments.begin(2, id(1, 10));
         segments.begin(3, id(1, 10));
         segments.begin(4, id(2, 20));
+
         assert_eq!(segments.compact(Index::new(9), 9), None);
         assert_eq!(segments.compact(Index::new(10), 2), Some(id(1, 10)), "3 is not written");
         assert_eq!(segments.first(), 2);
@@ -152,6 +155,7 @@ mod tests {
         segments.begin(4, id(1, 20));
         segments.on_block(Index::new(21), Term::new(2));
         segments.on_block(Index::new(8), Term::new(2));
+
         // Entries 8 and later are now in segment 4.
         assert_eq!(segments.compact(Index::new(7), 9), Some(id(1, 5)));
         assert_eq!(segments.first(), 2);
@@ -167,6 +171,7 @@ mod tests {
         segments.on_reset(id(2, 15));
         segments.on_block(Index::new(16), Term::new(2));
         segments.begin(4, id(2, 18));
+
         assert_eq!(segments.compact(Index::new(14), 9), None);
         assert_eq!(segments.compact(Index::new(17), 9), Some(id(2, 15)));
         assert_eq!(segments.first(), 3);

@@ -51,6 +51,7 @@ impl<D: Disk> Log<D> {
         if self.is_stopped() {
             return Err(ReadError::Stopped);
         }
+
         let last = self.last().index;
         if from == Index::ZERO || from > to || to > last.next() {
             return Err(ReadError::OutOfRange { from, to, last });
@@ -59,9 +60,12 @@ impl<D: Disk> Log<D> {
         if from <= base {
             return Err(ReadError::Compacted { from, base });
         }
-        let (mut stored, mut cached) = (Vec::new(), Vec::new());
+
+        let mut stored = Vec::new();
+        let mut cached = Vec::new();
+        let mut next = from;
         // `bytes` is a lower bound, because it omits the blocks that are read only in part.
-        let (mut next, mut bytes) = (from, 0);
+        let mut bytes = 0;
         while next < to && bytes <= bytes_max {
             if let Some(block) = self.cache.from(next).next() {
                 bytes += if block.first() == next { block.bytes_len() } else { 0 };
@@ -75,6 +79,7 @@ impl<D: Disk> Log<D> {
                 stored.push(record);
             }
         }
+
         Ok(ReadJob { disk: self.disk.clone(), stored, cached, from, to, bytes_max })
     }
 
@@ -88,6 +93,7 @@ impl<D: Disk> Log<D> {
         if first <= self.base().index {
             return (0, 0);
         }
+
         let mut count = 0;
         let mut bytes = 0;
         let cached = self.cache.first();
@@ -96,18 +102,21 @@ impl<D: Disk> Log<D> {
             if cached.is_some_and(|cached| cached <= next) {
                 break;
             }
+
             let there = record.next().since(next);
             let each = u64::from(record.body_bytes).div_ceil(u64::from(record.count_stored)).max(1);
             let mut fitting = there.min(count_max - count).min((bytes_max - bytes) / each);
             if count == 0 {
                 fitting = fitting.max(1);
             }
+
             count += fitting;
             bytes += fitting * each;
             if fitting < there || count >= count_max || bytes >= bytes_max {
                 return (count, bytes);
             }
         }
+
         for block in self.cache.from(first.plus(count)) {
             let next = first.plus(count);
             let part = if block.first() < next { &block.slice(next, block.next()) } else { block };
@@ -115,12 +124,14 @@ impl<D: Disk> Log<D> {
             if count > 0 && (bytes + length > bytes_max || count + u64::from(more) > count_max) {
                 break;
             }
+
             count += u64::from(more);
             bytes += length;
             if more < part.count() || count >= count_max || bytes >= bytes_max {
                 break;
             }
         }
+
         (count, bytes)
     }
 }
@@ -146,6 +157,7 @@ impl<D: Disk> ReadJob<D> {
     pub fn run(self) -> Result<Vec<Block>, ReadError> {
         let mut reader = RecordReader { disk: self.disk, open: None };
         let stored = self.stored.iter().map(|record| reader.read(record));
+
         let mut blocks: Vec<Block> = Vec::new();
         let mut next = self.from;
         let mut left = self.bytes_max;
@@ -154,19 +166,23 @@ impl<D: Disk> ReadJob<D> {
             if block.first() < next || self.to < block.next() {
                 block = block.slice(next, block.next().min(self.to));
             }
+
             let (count, bytes) = block.prefix(left);
             if bytes > left && !blocks.is_empty() {
                 break;
             }
+
             let end = next.plus(u64::from(count));
             let is_cut = end < block.next();
             blocks.push(if is_cut { block.slice(next, end) } else { block });
             if is_cut {
                 break;
             }
+
             left = left.saturating_sub(bytes);
             next = end;
         }
+
         Ok(blocks)
     }
 }
@@ -185,6 +201,7 @@ impl<D: Disk> RecordReader<D> {
         let file = || self.disk.path_of(&segment_name(record.position.segment()));
         let bytes = bytes.map_err(|error| ReadError::Io { file: file(), offset, error })?;
         check(&bytes, record).map_err(|what| ReadError::Damaged { file: file(), offset, what })?;
+
         let body = bytes.slice(RECORD_HEADER_BYTES..);
         let block = Block::new_unchecked(record.first, record.term, record.count_stored, body);
         let is_cut = record.count < record.count_stored;
@@ -197,6 +214,7 @@ impl<D: Disk> RecordReader<D> {
             Some(open) if open.0 == segment => open,
             other => other.insert((segment, self.disk.open(&segment_name(segment))?)),
         };
+
         let mut bytes = vec![0; RECORD_HEADER_BYTES + narrow(u64::from(record.body_bytes))];
         let read = file.read_at(&mut bytes, record.position.offset())?;
         bytes.truncate(read);
@@ -210,6 +228,7 @@ fn check(bytes: &[u8], record: &Record) -> Result<(), FormatError> {
     if bytes.len() < length {
         return Err(FormatError::Blank);
     }
+
     let header = RecordHeader::decode(bytes, record.position)?;
     let body = &bytes[RECORD_HEADER_BYTES..];
     let is_same = header.kind == RecordKind::Block
@@ -220,6 +239,7 @@ fn check(bytes: &[u8], record: &Record) -> Result<(), FormatError> {
     if !is_same {
         return Err(FormatError::Stale);
     }
+
     if header.body_crc != crc32c::crc32c(body) {
         return Err(FormatError::Checksum);
     }

@@ -171,6 +171,7 @@ impl<D: Disk> Writer<D> {
         if self.removal.oldest() < keep_from {
             result = self.remove(keep_from, &chunks, marker, result);
         }
+
         if let Err(failure) = &result {
             if failure.is_fatal {
                 self.shared.stop();
@@ -178,6 +179,7 @@ impl<D: Disk> Writer<D> {
                 self.shared.set_consumed_max(0);
             }
         }
+
         result
     }
 
@@ -193,6 +195,7 @@ impl<D: Disk> Writer<D> {
             });
             written.map_err(|error| self.fatal_error(SEAL_FILE, error))
         });
+
         result.map_err(|WriteError { file, error, is_fatal: _ }| CloseError::Io { file, error })
     }
 
@@ -203,9 +206,11 @@ impl<D: Disk> Writer<D> {
             self.reserve(chunk.end())?;
             self.put(chunk)?;
         }
+
         if chunks.is_empty() {
             return self.reserve(marker.position.offset());
         }
+
         for segment in left {
             let name = segment_name(segment.number);
             segment.file.sync_data().map_err(|error| self.fatal_error(&name, error))?;
@@ -215,6 +220,7 @@ impl<D: Disk> Writer<D> {
             self.disk.sync_dir().map_err(|error| self.fatal_error("", error))?;
             self.has_new_names = false;
         }
+
         self.mark_finished_segments(chunks, marker)?;
         match self.mark(marker) {
             // A full disk may prevent the marker. That is harmless, because the next job's records
@@ -237,6 +243,7 @@ impl<D: Disk> Writer<D> {
         if result.as_ref().is_err_and(|failure| failure.is_fatal) {
             return result;
         }
+
         let removed = self.removal.run(&self.disk, first);
         match removed.map_err(|error| self.fatal_error("", error))? {
             true if result.is_err() => self.try_write(chunks, marker),
@@ -259,11 +266,13 @@ impl<D: Disk> Writer<D> {
                 let name = segment_name(position.segment());
                 let bytes = RecordHeader { position, ..marker }.encode();
                 let file = self.disk.open(&name).map_err(|error| self.fatal_error(&name, error))?;
+
                 let result = file.write_at(&bytes, position.offset());
                 result.map_err(|error| self.write_error(&name, error))?;
                 file.sync_data().map_err(|error| self.fatal_error(&name, error))?;
             }
         }
+
         Ok(())
     }
 
@@ -272,6 +281,7 @@ impl<D: Disk> Writer<D> {
         if self.current.as_ref().is_some_and(|segment| segment.number == number) {
             return Ok(None);
         }
+
         let segment = match self.spare.take() {
             Some(spare) if spare.number == number => spare,
             Some(_) | None => self.open_segment(number)?,
@@ -294,6 +304,7 @@ impl<D: Disk> Writer<D> {
         // The last record is always followed by a marker.
         let marker = wide(RECORD_HEADER_BYTES);
         let needed = end + marker;
+
         let mut current = self.current.take().expect("a segment is open");
         let threshold = needed.max((capacity + marker).min(end + ahead / 2));
         let wanted = needed.max((capacity + marker).min(end + ahead));
@@ -305,9 +316,11 @@ impl<D: Disk> Writer<D> {
         let left = current.allocated.saturating_sub(marker).min(capacity).saturating_sub(end);
         let number = current.number;
         self.current = Some(current);
+
         let is_last = capacity - end < ahead / 2;
         let has_spare = if is_last { self.prepare_spare(number)? } else { true };
         let spare = self.spare.as_ref().map_or(0, |spare| spare.allocated);
+
         let consumed_max =
             if grown? && has_spare { u64::MAX } else { self.consumed + left + spare };
         self.shared.set_consumed_max(consumed_max);
@@ -330,6 +343,7 @@ impl<D: Disk> Writer<D> {
             Err(error) if is_full(&error) => {}
             Err(error) => return Err(self.fatal_error(&name, error)),
         }
+
         if segment.allocated < needed {
             segment.file.allocate(needed).map_err(|error| self.write_error(&name, error))?;
             segment.allocated = needed;
@@ -347,11 +361,13 @@ impl<D: Disk> Writer<D> {
                 Err(failure) => return Err(failure),
             }
         }
+
         let mut spare = self.spare.take().expect("the spare was just created");
         let whole = self.options.segment_bytes + wide(RECORD_HEADER_BYTES);
         let wanted = self.options.ahead_bytes.min(whole);
         let grown =
             if spare.allocated < wanted { self.grow(&mut spare, 0, wanted) } else { Ok(true) };
+
         self.spare = Some(spare);
         grown
     }
@@ -364,6 +380,7 @@ impl<D: Disk> Writer<D> {
         let name = segment_name(chunk.number);
         let segment = self.current.as_mut().expect("a segment is open");
         let mut result = segment.file.write_at(&chunk.bytes, chunk.start);
+
         let end = chunk.end() + wide(RECORD_HEADER_BYTES);
         self.chunk_bytes = (self.chunk_bytes * 15 + wide(chunk.bytes.len())) / 16;
         if segment.zeroed < end && self.chunk_bytes <= ZEROED_CHUNK_BYTES_MAX {
@@ -375,6 +392,7 @@ impl<D: Disk> Writer<D> {
                 at = next;
             }
         }
+
         result.map_err(|error| self.write_error(&name, error))
     }
 
@@ -416,11 +434,14 @@ fn encode(pending: &[Pending], synced: Position) -> Vec<Chunk> {
             Pending::Record { header, body } => {
                 let position = header.position;
                 if chunks.last().is_none_or(|chunk| chunk.number != position.segment()) {
-                    let (number, start) = (position.segment(), position.offset());
+                    let number = position.segment();
+                    let start = position.offset();
                     chunks.push(Chunk { number, start, bytes: Vec::new(), previous_end: None });
                 }
+
                 let chunk = chunks.last_mut().expect("just pushed");
                 assert_eq!(chunk.end(), position.offset(), "records follow one another");
+
                 let body_crc = crc32c::crc32c(body);
                 let header = RecordHeader { synced, body_crc, ..*header };
                 chunk.bytes.reserve_exact(left);
@@ -432,6 +453,7 @@ fn encode(pending: &[Pending], synced: Position) -> Vec<Chunk> {
             }
         }
     }
+
     chunks
 }
 

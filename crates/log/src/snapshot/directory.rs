@@ -33,8 +33,10 @@ pub fn snapshots<D: Disk>(disk: &D, identity: Identity) -> io::Result<Vec<FoundS
     if names.is_empty() {
         return Ok(Vec::new());
     }
+
     // The process that renamed a file may have exited before it synced the directory.
     disk.sync_dir().map_err(|error| in_directory(disk, error))?;
+
     let found = |(FileId { last_included, .. }, _, name): (FileId, NameKind, String)| {
         let file = SnapshotFile::open(disk, identity, &name);
         FoundSnapshot { name, last_included, file }
@@ -59,6 +61,7 @@ pub fn prune<D: Disk>(disk: &D, keep: EntryId) -> io::Result<()> {
         );
         return Err(io::Error::new(io::ErrorKind::NotFound, what));
     }
+
     remove_where(disk, |kind, FileId { last_included, after }| match kind {
         NameKind::Complete => after.is_none() && sort_key(last_included) < sort_key(keep),
         NameKind::Part | NameKind::Temporary => sort_key(last_included) <= sort_key(keep),
@@ -112,6 +115,7 @@ pub(crate) fn remove_where<D: Disk>(
 ) -> Result<(), SnapshotError> {
     let mut names = names(disk)?;
     names.retain(|(id, kind, _)| is_unneeded(*kind, *id));
+
     for (_, _, name) in &names {
         match disk.remove(name) {
             Ok(()) => {}
@@ -120,6 +124,7 @@ pub(crate) fn remove_where<D: Disk>(
             Err(error) => return Err(SnapshotError::io(&disk.path_of(name), 0, error)),
         }
     }
+
     if names.is_empty() {
         return Ok(());
     }

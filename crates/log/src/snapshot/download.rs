@@ -64,6 +64,7 @@ impl<D: Disk> SnapshotDownload<D> {
         let id = id.into();
         let name = file_name(NameKind::Part, id);
         let path = disk.path_of(&name);
+
         if file_bytes > file_bytes_max {
             let bytes_max = file_bytes_max;
             return Err(SnapshotError::TooLarge { file: path, bytes: file_bytes, bytes_max });
@@ -72,19 +73,23 @@ impl<D: Disk> SnapshotDownload<D> {
             let error = SnapshotError::damaged(&path, file_bytes, SnapshotDamage::Length);
             return Err(error.removed());
         }
+
         let is_other = |kind, other: FileId| {
             kind == NameKind::Part && other != id && other.after.is_some() == id.after.is_some()
         };
         remove_where(disk, is_other)?;
+
         let file = disk.create(&name).map_err(in_file(&path, 0))?;
         let disk = disk.clone();
         let mut part = Self { disk, file, id, name, path, file_bytes, received: 0 };
+
         if !part.resume()? {
             // Overwriting cannot repair a file that is unreadable or too long.
             part.disk.remove(&part.name).map_err(in_file(&part.path, 0))?;
             part.file = part.disk.create(&part.name).map_err(in_file(&part.path, 0))?;
             part.received = 0;
         }
+
         Ok(part)
     }
 
@@ -130,17 +135,21 @@ impl<D: Disk> SnapshotDownload<D> {
         if offset < self.received {
             return Ok(Received::Duplicate);
         }
+
         let end = offset.saturating_add(wide(bytes.len()));
         if end > self.file_bytes {
-            let (file, bytes_max) = (self.path.clone(), self.file_bytes);
+            let file = self.path.clone();
+            let bytes_max = self.file_bytes;
             return Err(SnapshotError::TooLarge { file, bytes: end, bytes_max });
         }
+
         self.file.write_at(bytes, offset).map_err(in_file(&self.path, offset))?;
         if offset / SYNC_BYTES < end / SYNC_BYTES {
             // After a failed sync, no byte is known to be on the disk.
             self.received = 0;
             self.file.sync_data().map_err(in_file(&self.path, offset))?;
         }
+
         self.received = end;
         Ok(Received::Accepted)
     }
@@ -162,6 +171,7 @@ impl<D: Disk> SnapshotDownload<D> {
             self.disk.rename(&self.name, &name).map_err(in_file(&path, 0))?;
             Ok(checked)
         });
+
         match checked {
             Ok(checked) => {
                 self.disk.sync_dir().map_err(in_file(&path, 0))?;
@@ -195,6 +205,7 @@ impl<D: Disk> SnapshotDownload<D> {
             let what = SnapshotDamage::Truncated;
             return Err(SnapshotError::damaged(&self.path, self.received, what));
         }
+
         let checked = SnapshotFile::open_any(&self.disk, &self.name)?;
         checked.check_header(identity, self.id.last_included)?;
         checked.verify()?;
@@ -208,16 +219,19 @@ impl<D: Disk> SnapshotDownload<D> {
         if length > self.file_bytes {
             return Ok(false);
         }
+
         let head = match Head::read(&self.file, &self.path) {
             Ok(head) if head.header.last_included == self.id.last_included => head,
             Ok(_) => return Ok(false),
             Err(error) => return Ok(is_data_error(&error)),
         };
         let Ok(layout) = head.layout(&self.path, self.file_bytes) else { return Ok(false) };
+
         let write = |bytes: &[u8], offset| {
             self.file.write_at(bytes, offset).map_err(in_file(&self.path, offset))
         };
         write(&head.to_bytes(), 0)?;
+
         let mut chunks = Chunks::new(&self.path, layout, head.crc);
         loop {
             let start = chunks.next_start();
@@ -230,6 +244,7 @@ impl<D: Disk> SnapshotDownload<D> {
                 }
             }
         }
+
         self.received = layout.footer_start;
         let footer = head.footer(&self.file, &self.path, &layout);
         match footer.and_then(|footer| chunks.check_end(&footer).map(|()| footer)) {

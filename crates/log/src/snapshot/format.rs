@@ -62,8 +62,10 @@ impl From<EntryId> for FileId {
 }
 
 pub(crate) fn file_name(kind: NameKind, id: FileId) -> String {
-    let (index, term, ending) =
-        (id.last_included.index.value(), id.last_included.term.value(), kind.ending());
+    let index = id.last_included.index.value();
+    let term = id.last_included.term.value();
+    let ending = kind.ending();
+
     match id.after {
         None => format!("snapshot-{index:016x}-{term:016x}{ending}"),
         Some(after) => format!("delta-{index:016x}-{term:016x}-{after:016x}{ending}"),
@@ -75,7 +77,10 @@ pub(crate) fn parse_name(name: &str) -> Option<(NameKind, FileId)> {
     let kind = NameKind::ALL.into_iter().find(|kind| name.ends_with(kind.ending()))?;
     let mut fields = name.strip_suffix(kind.ending())?.split('-').skip(1);
     let mut number = || u64::from_str_radix(fields.next()?, 16).ok();
-    let (index, term, after) = (number()?, number()?, number());
+    let index = number()?;
+    let term = number()?;
+    let after = number();
+
     let id = FileId { last_included: EntryId::new(Term::new(term), Index::new(index)), after };
     (file_name(kind, id) == name).then_some((kind, id))
 }
@@ -105,6 +110,7 @@ impl Header {
         put_u64(&mut bytes, 32, self.last_included.term.value());
         put_u32(&mut bytes, 40, self.meta_bytes);
         put_u32(&mut bytes, 44, self.meta_crc);
+
         let crc = crc32c::crc32c(&bytes[12..]);
         put_u32(&mut bytes, 8, crc);
         bytes
@@ -122,6 +128,7 @@ impl Header {
             VERSION => {}
             version => return Err(HeaderError::Version(version)),
         }
+
         let last_included =
             EntryId::new(Term::new(u64_at(bytes, 32)), Index::new(u64_at(bytes, 24)));
         Ok(Self {
@@ -151,6 +158,7 @@ pub(crate) fn seal_chunk(chunk: &mut [u8], number: u64, previous: u32) -> u32 {
     let payload = field(chunk.len() - CHUNK_HEADER_BYTES);
     put_u64(chunk, 0, number);
     put_u32(chunk, 8, payload);
+
     let crc = chunk_checksum(chunk, previous);
     put_u32(chunk, 12, crc);
     crc
@@ -167,6 +175,7 @@ pub(crate) fn check_chunk(chunk: &[u8], number: u64, previous: u32) -> Result<u3
     {
         return Err(SnapshotDamage::Chunk { number });
     }
+
     Ok(crc)
 }
 
@@ -204,6 +213,7 @@ impl Footer {
         put_u64(&mut bytes, 24, self.body_bytes);
         put_u64(&mut bytes, 32, self.file_bytes);
         put_u64(&mut bytes, 40, self.plain_bytes);
+
         let crc = crc32c::crc32c_append(header_crc, &bytes[12..]);
         put_u32(&mut bytes, 8, crc);
         bytes
@@ -219,6 +229,7 @@ impl Footer {
         {
             return Err(SnapshotDamage::Footer);
         }
+
         Ok(Self {
             last_crc: u32_at(bytes, 12),
             chunks: u64_at(bytes, 16),
@@ -250,6 +261,7 @@ impl Layout {
         let length = footer_start.checked_sub(body_start)?;
         let chunks = length.div_ceil(CHUNK_BYTES);
         let layout = Self { body_start, footer_start, chunks };
+
         // A chunk's payload is never empty.
         let is_whole = chunks == 0 || layout.chunk(chunks - 1).1 > wide(CHUNK_HEADER_BYTES);
         is_whole.then_some(layout)
@@ -297,9 +309,11 @@ mod tests {
                 assert_eq!(parse_name(&file_name(kind, id)), Some((kind, id)));
             }
         }
+
         let name = "snapshot-0000000000000010-0000000000000002.snap";
         let last_included = EntryId::new(Term::new(2), Index::new(16));
         assert_eq!(parse_name(name), Some((NameKind::Complete, last_included.into())));
+
         for other in [
             "snapshot-10-2.snap",
             "snapshot-0000000000000010-0000000000000002",
@@ -322,9 +336,11 @@ mod tests {
             assert_eq!(layout.chunks, chunks);
             assert_eq!(layout.body_bytes(), body - 16 * chunks);
         }
+
         for body in [1, 16, full + 1, full + 16] {
             assert_eq!(Layout::of(5, Layout::FILE_BYTES_MIN + 5 + body), None, "{body}");
         }
+
         assert_eq!(Layout::of(0, Layout::FILE_BYTES_MIN - 1), None);
         assert_eq!(Layout::of(u32::MAX, 1 << 20), None);
         assert!(Layout::of(0, u64::MAX).is_some_and(|layout| layout.body_bytes() > 1 << 63));

@@ -41,6 +41,7 @@ impl<D: Disk> SnapshotFile<D> {
             let error = io::Error::new(io::ErrorKind::InvalidInput, "not the name of a snapshot");
             return Err(SnapshotError::io(&disk.path_of(name), 0, error));
         };
+
         let found = Self::open_any(disk, name)?;
         found.check_header(identity, last_included)?;
         Ok(found)
@@ -58,10 +59,12 @@ impl<D: Disk> SnapshotFile<D> {
     pub(crate) fn open_any(disk: &D, name: &str) -> Result<Self, SnapshotError> {
         let path = disk.path_of(name);
         let file = disk.open(name).map_err(|error| SnapshotError::io(&path, 0, error))?;
+
         let head = Head::read(&file, &path)?;
         let length = file.length().map_err(|error| SnapshotError::io(&path, 0, error))?;
         let layout = head.layout(&path, length)?;
         let footer = head.footer(&file, &path, &layout)?;
+
         Ok(Self { file: Arc::new(file), name: name.to_owned(), path, head, layout, footer })
     }
 
@@ -71,7 +74,9 @@ impl<D: Disk> SnapshotFile<D> {
         expected: EntryId,
     ) -> Result<(), SnapshotError> {
         let file = self.path.clone();
-        let (cluster, last_included) = (self.head.header.cluster, self.head.header.last_included);
+        let cluster = self.head.header.cluster;
+        let last_included = self.head.header.last_included;
+
         if cluster != identity.cluster {
             let expected = identity.cluster;
             return Err(SnapshotError::Foreign { file, found: cluster, expected });
@@ -152,13 +157,18 @@ impl<D: Disk> SnapshotFile<D> {
     /// # Errors
     /// If one of these pieces is unreadable or damaged.
     pub fn verify_part(&self, offset: u64, bytes: u64) -> Result<(), SnapshotError> {
-        let (file, path, part) = (&*self.file, &self.path, offset..offset.saturating_add(bytes));
+        let file = &*self.file;
+        let path = &self.path;
+        let part = offset..offset.saturating_add(bytes);
+
         if part.contains(&0) && Head::read(file, path)?.crc != self.head.crc {
             return Err(SnapshotError::damaged(path, 0, SnapshotDamage::Checksum));
         }
+
         let mut chunks = Chunks::new(path, self.layout, self.head.crc);
         chunks.skip_to(file, offset)?;
         while chunks.next_start() < part.end && chunks.advance(file)? {}
+
         if part.contains(&self.layout.footer_start) {
             chunks.check_end(&self.head.footer(file, path, &self.layout)?)?;
         }
@@ -176,6 +186,7 @@ impl<D: Disk> SnapshotFile<D> {
         if wanted == 0 {
             return Ok(0);
         }
+
         let read = self.file.read_at(&mut buffer[..wanted], offset);
         read.map_err(|error| SnapshotError::io(&self.path, offset, error))
     }
@@ -208,6 +219,7 @@ impl<D: Disk> SnapshotReader<D> {
         if self.chunks.advance(&*self.file)? {
             return Ok(true);
         }
+
         self.chunks.check_end(&self.footer)?;
         Ok(false)
     }
@@ -218,6 +230,7 @@ impl<D: Disk> Read for SnapshotReader<D> {
         if buffer.is_empty() || (self.at >= self.chunks.chunk().len() && !self.advance()?) {
             return Ok(0);
         }
+
         let payload = &self.chunks.chunk()[self.at..];
         let count = payload.len().min(buffer.len());
         buffer[..count].copy_from_slice(&payload[..count]);
@@ -246,6 +259,7 @@ impl Head {
                 SnapshotError::Newer { file: path.to_owned(), version }
             }
         })?;
+
         let start = wide(HEADER_BYTES);
         if u64::from(header.meta_bytes) > wide(SNAPSHOT_META_BYTES_MAX) {
             return Err(SnapshotError::damaged(path, start, SnapshotDamage::Meta));
@@ -255,6 +269,7 @@ impl Head {
         if crc32c::crc32c(&meta) != header.meta_crc {
             return Err(SnapshotError::damaged(path, start, SnapshotDamage::Meta));
         }
+
         Ok(Self { header, crc: Header::checksum_of(&bytes), meta, bytes })
     }
 
@@ -272,6 +287,7 @@ impl Head {
     ) -> Result<Footer, SnapshotError> {
         let mut bytes = [0; FOOTER_BYTES];
         read_all(file, path, &mut bytes, layout.footer_start)?;
+
         let footer = Footer::decode(&bytes, self.crc)
             .and_then(|footer| layout.agrees(&footer).then_some(footer).ok_or(LENGTH_MISMATCH));
         footer.map_err(|what| SnapshotError::damaged(path, layout.footer_start, what))
@@ -311,11 +327,13 @@ impl Chunks {
         if self.verified == self.layout.chunks {
             return Ok(false);
         }
+
         let (start, length) = self.layout.chunk(self.verified);
         chunk.resize(narrow(length), 0);
         read_all(file, &self.path, &mut chunk, start)?;
         self.crc = check_chunk(&chunk, self.verified, self.crc)
             .map_err(|what| SnapshotError::damaged(&self.path, start, what))?;
+
         self.verified += 1;
         self.chunk = chunk;
         Ok(true)
@@ -350,6 +368,7 @@ impl Chunks {
         if footer.last_crc == self.crc {
             return Ok(());
         }
+
         let start = self.layout.footer_start;
         Err(SnapshotError::damaged(&self.path, start, SnapshotDamage::Footer))
     }
@@ -364,6 +383,7 @@ fn read_all<F: DiskFile>(
 ) -> Result<(), SnapshotError> {
     let read = file.read_at(buffer, offset);
     let read = read.map_err(|error| SnapshotError::io(path, offset, error))?;
+
     if read < buffer.len() {
         let end = offset + wide(read);
         return Err(SnapshotError::damaged(path, end, SnapshotDamage::Truncated));

@@ -39,17 +39,23 @@ impl<W: Write> SnapshotSink<W> {
     /// Any error of `out`, or [`io::ErrorKind::InvalidInput`] if `meta` is too long.
     pub fn create(out: W, cluster: u64, last_included: EntryId, meta: &[u8]) -> io::Result<Self> {
         if meta.len() > SNAPSHOT_META_BYTES_MAX {
-            let (bytes, bytes_max) = (meta.len(), SNAPSHOT_META_BYTES_MAX);
+            let bytes = meta.len();
+            let bytes_max = SNAPSHOT_META_BYTES_MAX;
             let what = format!("the metadata has {bytes} bytes, more than {bytes_max}");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
         }
+
         let meta_bytes = field(meta.len());
         let header = Header { cluster, last_included, meta_bytes, meta_crc: crc32c::crc32c(meta) };
         let bytes = header.encode();
         let header_crc = Header::checksum_of(&bytes);
+
         let chunk = vec![0; CHUNK_HEADER_BYTES];
-        let (chunks, crc, end) = (0, header_crc, 0);
+        let chunks = 0;
+        let crc = header_crc;
+        let end = 0;
         let mut sink = Self { out, header_crc, meta_bytes, chunk, chunks, crc, end };
+
         sink.put(&bytes)?;
         sink.put(meta)?;
         Ok(sink)
@@ -64,9 +70,11 @@ impl<W: Write> SnapshotSink<W> {
         if self.chunk.len() > CHUNK_HEADER_BYTES {
             self.write_chunk()?;
         }
+
         let file_bytes = self.end + wide(FOOTER_BYTES);
         let layout = Layout::of(self.meta_bytes, file_bytes).expect("the written file is valid");
         assert_eq!(layout.chunks, self.chunks, "every chunk but the last is full");
+
         let body_bytes = layout.body_bytes();
         let footer = Footer {
             last_crc: self.crc,
@@ -84,6 +92,7 @@ impl<W: Write> SnapshotSink<W> {
         self.crc = seal_chunk(&mut chunk, self.chunks, self.crc);
         self.chunks += 1;
         self.put(&chunk)?;
+
         chunk.truncate(CHUNK_HEADER_BYTES);
         self.chunk = chunk;
         Ok(())
@@ -101,6 +110,7 @@ impl<W: Write> Write for SnapshotSink<W> {
         if self.chunk.len() == full && !bytes.is_empty() {
             self.write_chunk()?;
         }
+
         let count = bytes.len().min(full - self.chunk.len());
         self.chunk.extend_from_slice(&bytes[..count]);
         Ok(count)

@@ -54,6 +54,7 @@ impl<R: Read> SnapshotSource<R> {
                 SnapshotError::Newer { file: path.to_owned(), version }
             }
         })?;
+
         let start = wide(HEADER_BYTES);
         let damaged = || SnapshotError::damaged(path, start, SnapshotDamage::Meta);
         if u64::from(header.meta_bytes) > wide(SNAPSHOT_META_BYTES_MAX) {
@@ -62,13 +63,18 @@ impl<R: Read> SnapshotSource<R> {
         let layout = Layout::of(header.meta_bytes, file_bytes);
         let layout = layout
             .ok_or_else(|| SnapshotError::damaged(path, file_bytes, SnapshotDamage::Length))?;
+
         let mut meta = vec![0; narrow(u64::from(header.meta_bytes))];
         fill(&mut from, path, start, &mut meta)?;
         if crc32c::crc32c(&meta) != header.meta_crc {
             return Err(damaged());
         }
+
         let header_crc = Header::checksum_of(&bytes);
-        let (verified, crc, chunk, at) = (0, header_crc, Vec::new(), 0);
+        let verified = 0;
+        let crc = header_crc;
+        let chunk = Vec::new();
+        let at = 0;
         let path = path.to_owned();
         let is_ended = false;
         Ok(Self {
@@ -116,6 +122,7 @@ impl<R: Read> SnapshotSource<R> {
         // Move the buffer out, so that an error cannot expose unverified bytes.
         let mut chunk = std::mem::take(&mut self.chunk);
         self.at = CHUNK_HEADER_BYTES;
+
         if self.is_ended {
             return Ok(false);
         }
@@ -124,11 +131,13 @@ impl<R: Read> SnapshotSource<R> {
             self.is_ended = true;
             return Ok(false);
         }
+
         let (start, length) = self.layout.chunk(self.verified);
         chunk.resize(narrow(length), 0);
         fill(&mut self.from, &self.path, start, &mut chunk)?;
         self.crc = check_chunk(&chunk, self.verified, self.crc)
             .map_err(|what| SnapshotError::damaged(&self.path, start, what))?;
+
         self.verified += 1;
         self.chunk = chunk;
         Ok(true)
@@ -140,6 +149,7 @@ impl<R: Read> SnapshotSource<R> {
         fill(&mut self.from, &self.path, start, &mut bytes)?;
         let footer = Footer::decode(&bytes, self.header_crc);
         let footer = footer.map_err(|what| SnapshotError::damaged(&self.path, start, what))?;
+
         if !self.layout.agrees(&footer) {
             return Err(SnapshotError::damaged(&self.path, start, SnapshotDamage::Length));
         }
@@ -155,6 +165,7 @@ impl<R: Read> Read for SnapshotSource<R> {
         if buffer.is_empty() || (self.at >= self.chunk.len() && !self.advance()?) {
             return Ok(0);
         }
+
         let payload = &self.chunk[self.at..];
         let count = payload.len().min(buffer.len());
         buffer[..count].copy_from_slice(&payload[..count]);
@@ -180,5 +191,6 @@ fn fill(
             Err(error) => return Err(SnapshotError::io(path, at, error)),
         }
     }
+
     Ok(())
 }

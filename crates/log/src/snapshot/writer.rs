@@ -65,14 +65,17 @@ impl<D: Disk> SnapshotWriter<D> {
     ) -> io::Result<Self> {
         let id = id.into();
         if meta.len() > SNAPSHOT_META_BYTES_MAX {
-            let (bytes, bytes_max) = (meta.len(), SNAPSHOT_META_BYTES_MAX);
+            let bytes = meta.len();
+            let bytes_max = SNAPSHOT_META_BYTES_MAX;
             let what = format!("the metadata has {bytes} bytes, more than {bytes_max}");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, what));
         }
+
         remove_where(disk, |kind, other| kind == NameKind::Temporary && other == id)?;
         let name = file_name(NameKind::Temporary, id);
         let path = disk.path_of(&name);
         let file = disk.create(&name).map_err(|error| SnapshotError::io(&path, 0, error))?;
+
         let header = Header {
             cluster: identity.cluster,
             last_included: id.last_included,
@@ -81,6 +84,7 @@ impl<D: Disk> SnapshotWriter<D> {
         };
         let bytes = header.encode();
         let header_crc = Header::checksum_of(&bytes);
+
         let mut writer = Self {
             disk: disk.clone(),
             file,
@@ -97,6 +101,7 @@ impl<D: Disk> SnapshotWriter<D> {
             has_failed_sync: false,
             is_renamed: false,
         };
+
         writer.put(&[&bytes[..], meta].concat())?;
         Ok(writer)
     }
@@ -121,14 +126,17 @@ impl<D: Disk> SnapshotWriter<D> {
         }
         self.write_footer(plain_bytes)?;
         self.sync()?;
+
         // Check the file that has the temporary name now. If the caller wrongly started a second
         // writer, that writer may have replaced this writer's file.
         let written = SnapshotFile::open_any(&self.disk, &self.name)?;
+
         let name = file_name(NameKind::Complete, self.id);
         let path = self.disk.path_of(&name);
         let renamed = self.disk.rename(&self.name, &name);
         renamed.map_err(|error| SnapshotError::io(&path, 0, error))?;
         self.is_renamed = true;
+
         self.disk.sync_dir().map_err(|error| SnapshotError::io(&path, 0, error))?;
         Ok(written.renamed(&self.disk, name))
     }
@@ -139,9 +147,11 @@ impl<D: Disk> SnapshotWriter<D> {
         let result = self.put(&chunk);
         self.chunk = chunk;
         result?;
+
         self.chunk.truncate(CHUNK_HEADER_BYTES);
         self.chunks += 1;
         self.crc = crc;
+
         if SYNC_BYTES <= self.end - self.synced {
             self.sync()?;
         }
@@ -160,6 +170,7 @@ impl<D: Disk> SnapshotWriter<D> {
         let file_bytes = self.end + wide(FOOTER_BYTES);
         let layout = Layout::of(self.meta_bytes, file_bytes).expect("the written file is valid");
         assert_eq!(layout.chunks, self.chunks, "every chunk but the last is full");
+
         let footer = Footer {
             last_crc: self.crc,
             chunks: self.chunks,
@@ -176,6 +187,7 @@ impl<D: Disk> SnapshotWriter<D> {
             let error = io::Error::other("an earlier sync failed; write a new snapshot");
             return Err(SnapshotError::io(&self.path, self.end, error).into());
         }
+
         let written = self.file.write_at(bytes, self.end);
         written.map_err(|error| SnapshotError::io(&self.path, self.end, error))?;
         self.end += wide(bytes.len());
@@ -188,10 +200,12 @@ impl<D: Disk> Write for SnapshotWriter<D> {
         if bytes.is_empty() {
             return Ok(0);
         }
+
         let full = CHUNK_HEADER_BYTES + PAYLOAD_BYTES;
         if self.chunk.len() == full {
             self.write_chunk()?;
         }
+
         let count = bytes.len().min(full - self.chunk.len());
         self.chunk.extend_from_slice(&bytes[..count]);
         Ok(count)

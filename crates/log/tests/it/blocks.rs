@@ -63,7 +63,8 @@ proptest! {
         let block = build(&entries, 5, 2);
         let from = cut.0.index(entries.len());
         let to = from + 1 + cut.1.index(entries.len() - from);
-        let (first, next) = (u64::try_from(5 + from).unwrap(), u64::try_from(5 + to).unwrap());
+let first = u64::try_from(5 + from).unwrap();
+let next = u64::try_from(5 + to).unwrap();
         let slice = block.slice(Index::new(first), Index::new(next));
         prop_assert_eq!(slice, build(&entries[from..to], first, 2));
     }

@@ -68,6 +68,7 @@ impl Content {
         let count = buffer.len().min(self.length.saturating_sub(offset));
         let held = self.held.get(offset..).unwrap_or_default();
         let copied = count.min(held.len());
+
         buffer[..copied].copy_from_slice(&held[..copied]);
         buffer[copied..count].fill(0);
         count
@@ -78,6 +79,7 @@ impl Content {
         if bytes.is_empty() {
             return;
         }
+
         let sectors = sectors(offset, bytes.len());
         let from = self.saved.len();
         self.saved.extend_from_slice(part_of(&self.held, &sectors));
@@ -88,6 +90,7 @@ impl Content {
                 }
             }
         }
+
         self.writes.push(Write { sectors, saved: from..self.saved.len() });
         self.put(bytes, offset);
     }
@@ -101,6 +104,7 @@ impl Content {
                 .entry(sector)
                 .or_insert_with(|| Box::new(padded(part_of(held, &(sector..sector + 1)))));
         }
+
         self.put(bytes, offset);
     }
 
@@ -124,6 +128,7 @@ impl Content {
                 self.stale.insert(sector, Box::new(self.overwritten(write, sector)));
             }
         }
+
         self.writes.clear();
         self.saved.clear();
     }
@@ -134,12 +139,15 @@ impl Content {
         if offset >= self.length {
             return false;
         }
+
         self.held.resize(self.held.len().max(offset + 1), 0);
         self.held[offset] ^= mask;
+
         let sector = offset / SECTOR_BYTES;
         if let Some(last) = self.stale.get_mut(&sector) {
             last[offset % SECTOR_BYTES] ^= mask;
         }
+
         for write in self.writes.iter_mut().filter(|write| write.sectors.contains(&sector)) {
             let at = offset - write.sectors.start * SECTOR_BYTES;
             if at >= write.saved.len() {
@@ -152,6 +160,7 @@ impl Content {
             }
             self.saved[write.saved.start + at] ^= mask;
         }
+
         true
     }
 
@@ -172,10 +181,12 @@ impl Content {
     pub(crate) fn crash(&self, choices: &mut Choices) -> Self {
         let is_length_kept = self.length != self.length_durable && choices.pick(2) == 1;
         let length = if is_length_kept { self.length } else { self.length_durable };
+
         let mut held = self.held.clone();
         for (&sector, last) in &self.stale {
             put_sector(&mut held, sector, last);
         }
+
         for versions in by_sector(&self.saved_versions()) {
             // Choose among the saved versions and the latest one.
             let kept = choices.pick(versions.len() + 1);
@@ -183,6 +194,7 @@ impl Content {
                 put_sector(&mut held, sector, &self.overwritten(&self.writes[write], sector));
             }
         }
+
         held.truncate(length);
         Self { held, length, length_durable: length, ..Self::default() }
     }
@@ -191,8 +203,10 @@ impl Content {
         let end = offset + bytes.len();
         self.extend(end);
         self.held.resize(self.held.len().max(offset), 0);
+
         let (inside, past_end) = bytes.split_at(bytes.len().min(self.held.len() - offset));
         self.held[offset..offset + inside.len()].copy_from_slice(inside);
+
         // The log writes many zeros ahead of its end.
         if past_end.chunks(SECTOR_BYTES).any(|part| *part != [0; SECTOR_BYTES][..part.len()]) {
             self.held.extend_from_slice(past_end);

@@ -51,6 +51,7 @@ impl Choices {
     /// Returns a number in `0..possibilities`.
     pub fn pick(&mut self, possibilities: usize) -> usize {
         assert!(possibilities > 0, "there is nothing to choose from");
+
         let answer = match self.given.get(self.at) {
             Some(&(answer, before)) => {
                 assert_eq!(before, possibilities, "each round must offer the same choices");
@@ -62,6 +63,7 @@ impl Choices {
                 answer
             }
         };
+
         self.at += 1;
         answer
     }
@@ -71,12 +73,14 @@ impl Choices {
     pub fn advance(&mut self) -> bool {
         self.given.truncate(self.at);
         self.at = 0;
+
         while let Some((answer, possibilities)) = self.given.pop() {
             if answer + 1 < possibilities {
                 self.given.push((answer + 1, possibilities));
                 return true;
             }
         }
+
         false
     }
 

@@ -140,6 +140,7 @@ impl Faults {
         if kind != OperationKind::Read {
             self.power_left = self.power_left.map(|left| left - 1);
         }
+
         let always = self.always.get(&kind).copied();
         let Some(fault) = always.or_else(|| self.due(kind)) else { return Ok(()) };
         if fault == Fault::Power {
@@ -157,6 +158,7 @@ impl Faults {
                 None => due = Some(at),
             }
         }
+
         due.map(|at| self.once.remove(at).2)
     }
 
@@ -177,6 +179,7 @@ impl Faults {
             }
         }
         let Some(at) = due else { return Some(offset) };
+
         let target = match self.silent[at].1 {
             SilentFault::Lost => None,
             SilentFault::Misdirected { by } => match misdirect(by, offset, bytes, length) {
@@ -185,6 +188,7 @@ impl Faults {
                 None => return Some(offset),
             },
         };
+
         self.silent.remove(at);
         target
     }
@@ -208,6 +212,7 @@ fn misdirect(by: u64, offset: usize, bytes: usize, length: usize) -> Option<usiz
     let last = length.checked_sub(within + bytes)? / SECTOR_BYTES;
     let right = offset / SECTOR_BYTES;
     let slots = last + 1;
+
     let further = by.div_ceil(wide(SECTOR_BYTES)).max(1);
     let wrong = (right + narrow(further % wide(slots))) % slots;
     let wrong = if wrong == right { (right + 1) % slots } else { wrong };

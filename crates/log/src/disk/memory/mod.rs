@@ -104,6 +104,7 @@ impl MemDisk {
         let file = state.names.find(name).unwrap_or_else(|| state.create_file());
         state.names.set_durable(name, file);
         state.files[file] = Arc::new(Content::durable(bytes));
+
         if let Some(faults) = &mut state.faults {
             faults.repair(file, 0..usize::MAX);
         }
@@ -207,6 +208,7 @@ impl Disk for MemDisk {
         if state.is_locked {
             return Err(io::ErrorKind::WouldBlock.into());
         }
+
         state.is_locked = true;
         Ok(MemLock { state: Arc::clone(&self.state) })
     }
@@ -220,6 +222,7 @@ impl Disk for MemDisk {
         if let Some(file) = state.names.find(name) {
             return Ok(MemFile::new(&self.state, file, name));
         }
+
         state.begin(OperationKind::Create, name, 0, 0).map_err(Fault::error)?;
         let file = state.create_file();
         state.names.change(NameChange::Set { name: name.to_owned(), file });
@@ -234,8 +237,10 @@ impl Disk for MemDisk {
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut state = self.state();
         state.begin(OperationKind::Rename, from, 0, 0).map_err(Fault::error)?;
+
         let file = state.names.find(from).ok_or(io::ErrorKind::NotFound)?;
-        let (from, to) = (from.to_owned(), to.to_owned());
+        let from = from.to_owned();
+        let to = to.to_owned();
         state.names.change(NameChange::Rename { from, to, file });
         Ok(())
     }
@@ -285,6 +290,7 @@ impl DiskFile for MemFile {
         let mut state = lock(&self.state);
         let begun = state.begin(OperationKind::Read, &self.name, offset, wide(buffer.len()));
         begun.map_err(Fault::error)?;
+
         let count = state.files[self.file].read(buffer, narrow(offset));
         if let Some(faults) = &state.faults
             && count > 0
@@ -292,6 +298,7 @@ impl DiskFile for MemFile {
         {
             return Err(Fault::Io.error());
         }
+
         Ok(count)
     }
 
@@ -301,6 +308,7 @@ impl DiskFile for MemFile {
         if state.faults.is_some() {
             return state.write(self.file, bytes, narrow(offset), begun).map_err(Fault::error);
         }
+
         state.file_mut(self.file).write(bytes, narrow(offset));
         Ok(())
     }
@@ -354,6 +362,7 @@ impl State {
             if content.has_unsynced() { content.crash(choices).into() } else { Arc::clone(content) }
         };
         let mut files: Vec<_> = self.files.iter().map(crash).collect();
+
         let empty = Arc::default();
         let mut is_named = vec![false; files.len()];
         names.iter().for_each(|(_, file)| is_named[file] = true);
@@ -364,6 +373,7 @@ impl State {
                 *content = Arc::clone(&empty);
             }
         }
+
         let operations = self.operations.is_some().then(Vec::new);
         let faults = self.faults.as_ref().and_then(|faults| faults.crash());
         Self { files, names, is_locked: false, operations, faults }
@@ -371,7 +381,8 @@ impl State {
 
     /// Returns a copy without the lock, the faults and the recorded operations.
     fn fork(&self) -> Self {
-        let (files, names) = (self.files.clone(), self.names.clone());
+        let files = self.files.clone();
+        let names = self.names.clone();
         let operations = self.operations.is_some().then(Vec::new);
         Self { files, names, is_locked: false, operations, faults: None }
     }
@@ -416,11 +427,13 @@ impl State {
         if self.has_no_power() {
             return Err(Fault::Power);
         }
+
         if let Some(operations) = &mut self.operations
             && kind != OperationKind::Read
         {
             operations.push(Operation { kind, name: name.to_owned(), offset, length });
         }
+
         self.faults.as_mut().map_or(Ok(()), |faults| faults.on_operation(kind))
     }
 
@@ -434,6 +447,7 @@ impl State {
     ) -> Result<(), Fault> {
         let content = Arc::make_mut(&mut self.files[file]);
         let faults = self.faults.get_or_insert_default();
+
         let wanted = match begun {
             Ok(()) => bytes.len(),
             Err(_) if faults.has_no_power() => 0,
@@ -446,6 +460,7 @@ impl State {
         if bytes.is_empty() {
             return result;
         }
+
         let target = match result {
             Ok(()) => faults.write_offset(offset, granted, held),
             Err(_) => Some(offset),
@@ -457,6 +472,7 @@ impl State {
             }
             None => content.write_lost(bytes, offset),
         }
+
         // The file length is correct even if the write was lost or misdirected.
         content.extend(offset + granted);
         faults.on_growth(content.length() - held);
@@ -470,6 +486,7 @@ impl State {
             content.extend(length);
             return Ok(());
         };
+
         let granted = faults.grant(held, length);
         content.extend(granted);
         faults.on_growth(content.length() - held);

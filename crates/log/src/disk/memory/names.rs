@@ -49,6 +49,7 @@ impl Names {
     /// Simulates a directory sync.
     pub(crate) fn make_durable(&mut self) {
         self.changes.drain(..).for_each(|change| change.apply(&mut self.durable));
+
         // `set_durable` may have discarded a rename, which also affected a second name.
         if std::mem::take(&mut self.has_discarded) {
             self.durable.clone_from(&self.seen);
@@ -73,6 +74,7 @@ impl Names {
                 change.apply(&mut names);
             }
         }
+
         Self { seen: names.clone(), durable: names, ..Self::default() }
     }
 }

@@ -487,7 +487,8 @@ proptest! {
         let options = Options { cache_bytes, ..SMALL };
         let mut disk = MemDisk::new();
         let (mut log, _) = Log::open(disk.clone(), IDENTITY, options).unwrap();
-        let (mut model, mut durable) = (Contents::default(), Contents::default());
+let mut model = Contents::default();
+let mut durable = Contents::default();
         let mut covered = Index::ZERO;
         for (number, action) in (1..).zip(actions) {
             match action {

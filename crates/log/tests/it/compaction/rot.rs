@@ -133,7 +133,8 @@ fn an_invalid_reset_is_damage_and_an_unknown_kind_is_another_version() {
         change(&disk, &name, 192, 64, |bytes| {
             assert_eq!(bytes[8], 5);
             assert_eq!(bytes[48..64], [9, 0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0]);
-            (bytes[8], bytes[48]) = (kind, index);
+            bytes[8] = kind;
+            bytes[48] = index;
         });
         let error = open(&disk).unwrap_err();
         assert!(error.to_string().contains(what), "{error}");

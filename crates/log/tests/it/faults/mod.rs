@@ -318,7 +318,8 @@ fn only_small_records_are_followed_by_zeros() {
             }
             disk.operations().iter().filter(|done| done.kind == OperationKind::Write).count()
         };
-        let (before, after) = (write(1..50), write(50..350));
+        let before = write(1..50);
+        let after = write(50..350);
         // Each sync writes a record and a marker. The zeros are written once, page by page.
         let pages = after - before - 2 * 300;
         assert_eq!(0 < pages, has_zeros, "records of {length} B");

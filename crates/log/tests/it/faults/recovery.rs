@@ -152,7 +152,8 @@ fn a_log_ends_cleanly_before_zeros_markers_and_earlier_incarnations() {
 
 #[test]
 fn an_incomplete_write_is_torn_unless_later_data_proves_that_it_was_durable() {
-    let (end, later) = (at(1, 192), at(1, 256));
+    let end = at(1, 192);
+    let later = at(1, 256);
     let second = Header { previous_end: later, ..SECOND };
     let third = Header { number: 3, synced: later, ..second };
     check(&[
@@ -175,7 +176,8 @@ fn an_incomplete_write_is_torn_unless_later_data_proves_that_it_was_durable() {
 
 #[test]
 fn valid_data_that_contradicts_the_log_is_damage() {
-    let (record, header) = (Damaged(at(1, 192), OutOfOrder), Damaged(at(2, 0), OutOfOrder));
+    let record = Damaged(at(1, 192), OutOfOrder);
+    let header = Damaged(at(2, 0), OutOfOrder);
     check(&[
         (&[Vote(2, 0)], record),
         (&[Vote(1, at(1, 200))], record),

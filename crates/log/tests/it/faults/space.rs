@@ -36,7 +36,8 @@ fn space_is_preallocated_in_steps() {
     {
         let (mut log, disk) = create(Options { ahead_bytes, reserve_bytes: 0, ..SMALL });
         for index in 1..=4000 / bytes {
-            let (files, before) = (disk.files(), disk.operations().len());
+            let files = disk.files();
+            let before = disk.operations().len();
             let length = |name: &str| files.iter().find(|file| file.0 == name).map(|file| file.1);
             log.append(None, [&record(index, bytes)]);
             assert!(sync(&mut log));

@@ -84,7 +84,8 @@ impl Both {
                 handles.push((disk.create(&name).unwrap(), naive.make(&name)));
             }
             Step::Rename(from, to) => {
-                let (from, to) = (name_of(from), name_of(to));
+                let from = name_of(from);
+                let to = name_of(to);
                 let file = naive.find(&from);
                 assert_eq!(disk.rename(&from, &to).is_ok(), file.is_some());
                 if let Some(file) = file {

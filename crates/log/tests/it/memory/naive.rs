@@ -52,7 +52,8 @@ impl File {
             return;
         }
         for (sector, version) in (0..).zip(self.seen.chunks(SECTOR)) {
-            let (start, end) = (sector * SECTOR, (sector + 1) * SECTOR);
+            let start = sector * SECTOR;
+            let end = (sector + 1) * SECTOR;
             if position < end && start < position + bytes.len() {
                 self.versions.entry(sector).or_default().push(version.to_vec());
                 self.broken.remove(&sector);
@@ -159,7 +160,8 @@ impl Naive {
 
     pub fn set_content(&mut self, name: &str, bytes: Vec<u8>) {
         let at = self.make(name);
-        let (durable, length_durable) = (bytes.clone(), bytes.len());
+        let durable = bytes.clone();
+        let length_durable = bytes.len();
         self.files[at] = File { seen: bytes, durable, length_durable, ..File::default() };
         self.durable.insert(name.to_owned(), at);
         self.changes.retain(|(removed, added)| {

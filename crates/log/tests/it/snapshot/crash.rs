@@ -37,7 +37,8 @@ fn cut_the_power_everywhere(
 #[test]
 fn a_crash_while_writing_leaves_the_earlier_snapshots_and_all_of_the_new_one_or_nothing() {
     for new in [Sample::new(9, 300), Sample::new(9, 0), Sample::new(9, 2 * PAYLOAD + 300)] {
-        let (old, older) = (Sample::new(5, 200), Sample::new(4, 100));
+        let old = Sample::new(5, 200);
+        let older = Sample::new(4, 100);
         let crashes = cut_the_power_everywhere(
             &[&older, &old],
             |disk| new.write(disk).is_ok(),

@@ -245,7 +245,8 @@ fn a_forged_metadata_length_is_rejected() {
 fn an_invalid_layout_is_damage_despite_valid_checksums() {
     let sample = Sample::new(7, 0);
     let meta = &*sample.meta;
-    let (full, short) = (&[1; PAYLOAD][..], &[2; 9][..]);
+    let full = &[1; PAYLOAD][..];
+    let short = &[2; 9][..];
     let read = |meta: &[u8], chunks: &[(u64, usize, &[u8])]| {
         open(&sample, forge(meta, chunks)).and_then(|file| file.verify())
     };

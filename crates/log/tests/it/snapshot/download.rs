@@ -70,7 +70,8 @@ fn an_oversized_download_is_rejected_without_io() {
     let disk = MemDisk::new();
     let other = Sample::new(6, 300);
     send(&mut other.begin(&disk).unwrap(), &other.bytes(), 100, 200).unwrap();
-    let (files, operations) = (disk.files(), disk.operations().len());
+    let files = disk.files();
+    let operations = disk.operations().len();
     let error = SnapshotDownload::begin(&disk, at(7, 2), 1001, 1000).unwrap_err();
     let SnapshotError::TooLarge { bytes: 1001, bytes_max: 1000, .. } = error else {
         panic!("{error}");
@@ -104,7 +105,8 @@ fn a_download_resumes_after_the_last_whole_chunk() {
     let bytes = sample.bytes();
     let head = HEADER + sample.meta.len();
     let full = CHUNK_HEADER + PAYLOAD;
-    let (end, footer) = (bytes.len(), bytes.len() - FOOTER);
+    let end = bytes.len();
+    let footer = bytes.len() - FOOTER;
     for (sent, kept) in [
         (0, 0),
         (1, 0),
@@ -303,7 +305,8 @@ fn a_discarded_download_leaves_no_file() {
 #[test]
 fn writing_and_receiving_do_not_disturb_each_other() {
     let disk = MemDisk::new();
-    let (written, received) = (Sample::new(6, 200), Sample::new(7, 300));
+    let written = Sample::new(6, 200);
+    let received = Sample::new(7, 300);
     let mut part = received.begin(&disk).unwrap();
     send(&mut part, &received.bytes(), 100, 200).unwrap();
     let begun = SnapshotWriter::create(&disk, IDENTITY, written.last_included, &written.meta);
@@ -318,7 +321,8 @@ fn writing_and_receiving_do_not_disturb_each_other() {
 #[test]
 fn writers_and_downloads_sync_after_every_4_mib() {
     let sample = Sample { body: vec![7; 9 << 20], ..Sample::new(7, 0) };
-    let (writer, receiver) = (MemDisk::new(), MemDisk::new());
+    let writer = MemDisk::new();
+    let receiver = MemDisk::new();
     sample.write(&writer).unwrap();
     let bytes = writer.content(&sample.file()).unwrap();
     let mut part =

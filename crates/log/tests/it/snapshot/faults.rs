@@ -30,7 +30,8 @@ fn fail_everywhere(
 ) -> u32 {
     let mut failures = 0;
     for &kind in kinds {
-        let (mut skip, mut successes) = (0, 0);
+        let mut skip = 0;
+        let mut successes = 0;
         // `work` tolerates some faults, so one success does not prove that all its operations were
         // tested.
         while successes < 4 {
@@ -72,7 +73,8 @@ fn a_snapshot_cannot_finish_after_a_failed_sync() {
 
 #[test]
 fn a_failing_disk_under_a_writer_harms_no_other_snapshot() {
-    let (old, new) = (Sample::new(5, 100), Sample::new(6, PAYLOAD + 100));
+    let old = Sample::new(5, 100);
+    let new = Sample::new(6, PAYLOAD + 100);
     let prepare = |disk: &MemDisk| {
         disk.set_content(&crate::snapshot::name(new.last_included, "tmp"), vec![1; 600]);
     };
@@ -104,7 +106,9 @@ fn a_writer_that_failed_leaves_no_file_that_fills_the_disk() {
 
 #[test]
 fn a_failing_disk_under_a_receiver_harms_no_other_snapshot() {
-    let (old, new, other) = (Sample::new(5, 100), Sample::new(6, 2 * PAYLOAD), Sample::new(7, 100));
+    let old = Sample::new(5, 100);
+    let new = Sample::new(6, 2 * PAYLOAD);
+    let other = Sample::new(7, 100);
     for fault in [Fault::Io, Fault::Full, Fault::Quota] {
         // The disk holds a partial download: of another snapshot in the first round, and of `new`
         // in the second.

@@ -33,7 +33,8 @@ pub fn at(index: u64, term: u64) -> EntryId {
 }
 
 pub fn name(last_included: EntryId, ending: &str) -> String {
-    let (index, term) = (last_included.index.value(), last_included.term.value());
+    let index = last_included.index.value();
+    let term = last_included.term.value();
     format!("snapshot-{index:016x}-{term:016x}.{ending}")
 }
 

@@ -104,7 +104,8 @@ fn raw_bytes_are_those_of_the_file() {
 
 #[test]
 fn exactly_the_parts_around_a_damaged_byte_fail_their_verification() {
-    let (disk, sample) = (MemDisk::new(), Sample::new(9, 2 * PAYLOAD + 5));
+    let disk = MemDisk::new();
+    let sample = Sample::new(9, 2 * PAYLOAD + 5);
     let file = sample.write(&disk).unwrap();
     let length = file.file_bytes();
     for part in [61, 50_000, 1 << 20] {
@@ -136,7 +137,8 @@ fn a_snapshot_of_the_same_entry_is_replaced() {
 #[test]
 fn an_open_snapshot_stays_readable_after_pruning() {
     let disk = MemDisk::new();
-    let (old, new) = (Sample::new(5, 70_000), Sample::new(6, 10));
+    let old = Sample::new(5, 70_000);
+    let new = Sample::new(6, 10);
     let file = old.write(&disk).unwrap();
     let mut reader = file.reader();
     let mut body = vec![0; 1000];
