@@ -74,6 +74,7 @@ pub(crate) fn verify(
              sender runs another release",
         ));
     }
+
     Ok(())
 }
 
@@ -116,6 +117,7 @@ impl Checked for wire::AppendEntriesRequest {
     fn checksum_on(&self, route: Route) -> u32 {
         let Self { group, term, body, history, checksum: _ } = self;
         let sum = Sum::frame(Kind::Append, route, *group, *term);
+
         let sum = match body {
             None => sum.numbers([0]),
             Some(append_entries_request::Body::Append(append)) => sum_append(sum, append),
@@ -147,6 +149,7 @@ impl Checked for wire::AppendEntriesRequest {
                 sum.numbers([7, *last_index, *last_term])
             }
         };
+
         sum.finish(*history)
     }
 }
@@ -165,6 +168,7 @@ impl Checked for wire::AppendEntriesResponse {
     fn checksum_on(&self, route: Route) -> u32 {
         let Self { group, term, body, history, checksum: _ } = self;
         let sum = Sum::frame(Kind::AppendReply, route, *group, *term);
+
         let sum = match body {
             None => sum.numbers([0]),
             Some(append_entries_response::Body::Accepted(match_index)) => {
@@ -187,6 +191,7 @@ impl Checked for wire::AppendEntriesResponse {
             }
             Some(append_entries_response::Body::Received(index)) => sum.numbers([8, *index]),
         };
+
         sum.finish(*history)
     }
 }
@@ -203,8 +208,10 @@ impl Checked for wire::RequestVoteRequest {
             history,
             checksum: _,
         } = self;
+
         let sum = Sum::frame(Kind::Vote, route, *group, *term);
-        let (pre_vote, by_transfer) = (u64::from(*pre_vote), u64::from(*by_transfer));
+        let pre_vote = u64::from(*pre_vote);
+        let by_transfer = u64::from(*by_transfer);
         sum.numbers([pre_vote, *last_index, *last_term, by_transfer]).finish(*history)
     }
 }
@@ -213,6 +220,7 @@ impl Checked for wire::RequestVoteResponse {
     fn checksum_on(&self, route: Route) -> u32 {
         let Self { group, term, body, history, checksum: _ } = self;
         let sum = Sum::frame(Kind::VoteReply, route, *group, *term);
+
         let sum = match body {
             None => sum.numbers([0]),
             Some(request_vote_response::Body::Vote(granted)) => {
@@ -226,6 +234,7 @@ impl Checked for wire::RequestVoteResponse {
                 sum.numbers([5, u64::from(*flag)])
             }
         };
+
         sum.finish(*history)
     }
 }
@@ -234,6 +243,7 @@ impl Checked for wire::ForwardRequest {
     fn checksum_on(&self, route: Route) -> u32 {
         let Self { group, term, body, history, checksum: _ } = self;
         let sum = Sum::frame(Kind::Forward, route, *group, *term);
+
         let sum = match body {
             None => sum.numbers([0]),
             Some(forward_request::Body::Proposals(proposals)) => {
@@ -257,6 +267,7 @@ impl Checked for wire::ForwardRequest {
                 ])
             }
         };
+
         sum.finish(*history)
     }
 }
@@ -265,6 +276,7 @@ impl Checked for wire::ForwardResponse {
     fn checksum_on(&self, route: Route) -> u32 {
         let Self { group, term, body, history, checksum: _ } = self;
         let sum = Sum::frame(Kind::ForwardReply, route, *group, *term);
+
         let sum = match body {
             None => sum.numbers([0]),
             Some(forward_response::Body::RefusedAfter(through)) => sum.numbers([3, *through]),
@@ -297,6 +309,7 @@ impl Checked for wire::ForwardResponse {
                 .bytes(bytes)
             }
         };
+
         sum.finish(*history)
     }
 }
@@ -353,8 +366,10 @@ mod tests {
         let rejected = |received, frame: &wire::AppendEntriesResponse, route| {
             verify(received, frame, route).expect_err("it is wrong").to_string()
         };
+
         let received = Some(frame.checksum_on(ROUTE));
         verify(received, &frame, ROUTE).expect("it is right");
+
         assert!(rejected(None, &frame, ROUTE).contains("no checksum"));
         assert!(rejected(received.map(|sum| sum ^ 1), &frame, ROUTE).contains("checksum is wrong"));
         let back = Route { from: ROUTE.to, to: ROUTE.from };

@@ -38,6 +38,7 @@ fn message(
     if term > NUMBER_MAX {
         return Err(Malformed("term out of range"));
     }
+
     let body = body.ok_or(Malformed("no body, or an unknown one"))??;
     let wire::History { founded, expected, backup } = history.unwrap_or_default();
     let history = HistoryId::from_numbers([founded, expected, backup]);
@@ -47,6 +48,7 @@ fn message(
 impl Incoming for wire::AppendEntriesRequest {
     fn decode(self, route: Route) -> Result<PeerMessage, Malformed> {
         verify(self.checksum, &self, route)?;
+
         let body = self.body.map(|body| match body {
             append_entries_request::Body::Append(append) => decode_append(append),
             append_entries_request::Body::Heartbeat(heartbeat) => {
@@ -69,6 +71,7 @@ impl Incoming for wire::AppendEntriesRequest {
                 Ok(Body::Raft(Message::InstallSnapshot { last }))
             }
         });
+
         message(route, self.group, self.term, self.history, body)
     }
 }
@@ -77,6 +80,7 @@ fn decode_append(append: wire::Append) -> Result<Body, Malformed> {
     if append.previous_index > INDEX_MAX {
         return Err(Malformed("index out of range"));
     }
+
     let previous = entry_id(append.previous_term, append.previous_index);
     let mut next = append.previous_index;
     let mut blocks = Vec::with_capacity(append.blocks.len());
@@ -88,16 +92,19 @@ fn decode_append(append: wire::Append) -> Result<Body, Malformed> {
                 .map_err(|_| Malformed("invalid block of entries"))?;
         blocks.push(block);
     }
+
     Ok(Body::Append(Append { previous, blocks, commit_index: Index::new(append.commit_index) }))
 }
 
 impl Incoming for wire::AppendEntriesResponse {
     fn decode(self, route: Route) -> Result<PeerMessage, Malformed> {
         verify(self.checksum, &self, route)?;
+
         let body = self.body.map(|body| {
             Ok(Body::Raft(match body {
                 append_entries_response::Body::Digest(report) => {
-                    let (index, digest) = (Index::new(report.index), report.digest);
+                    let index = Index::new(report.index);
+                    let digest = report.digest;
                     return Ok(Body::Digest { index, digest });
                 }
                 append_entries_response::Body::Received(index) => {
@@ -118,6 +125,7 @@ impl Incoming for wire::AppendEntriesResponse {
                 append_entries_response::Body::HigherTerm(_) => Message::HigherTerm,
             }))
         });
+
         message(route, self.group, self.term, self.history, body)
     }
 }
@@ -125,6 +133,7 @@ impl Incoming for wire::AppendEntriesResponse {
 impl Incoming for wire::RequestVoteRequest {
     fn decode(self, route: Route) -> Result<PeerMessage, Malformed> {
         verify(self.checksum, &self, route)?;
+
         let last = entry_id(self.last_term, self.last_index);
         let by_transfer = self.by_transfer;
         let body = match (self.pre_vote, by_transfer) {
@@ -132,6 +141,7 @@ impl Incoming for wire::RequestVoteRequest {
             (true, false) => Message::PreVote { last },
             (false, _) => Message::Vote { last, by_transfer },
         };
+
         message(route, self.group, self.term, self.history, Some(Ok(Body::Raft(body))))
     }
 }
@@ -139,6 +149,7 @@ impl Incoming for wire::RequestVoteRequest {
 impl Incoming for wire::RequestVoteResponse {
     fn decode(self, route: Route) -> Result<PeerMessage, Malformed> {
         verify(self.checksum, &self, route)?;
+
         let body = self.body.map(|body| {
             Ok(Body::Raft(match body {
                 request_vote_response::Body::Vote(granted) => {
@@ -151,6 +162,7 @@ impl Incoming for wire::RequestVoteResponse {
                 request_vote_response::Body::HigherTerm(_) => Message::HigherTerm,
             }))
         });
+
         message(route, self.group, self.term, self.history, body)
     }
 }
@@ -158,6 +170,7 @@ impl Incoming for wire::RequestVoteResponse {
 impl Incoming for wire::ForwardRequest {
     fn decode(self, route: Route) -> Result<PeerMessage, Malformed> {
         verify(self.checksum, &self, route)?;
+
         let body = self.body.map(|body| {
             Ok(match body {
                 forward_request::Body::Proposals(proposals) => Body::Proposals(Proposals {
@@ -180,6 +193,7 @@ impl Incoming for wire::ForwardRequest {
                 },
             })
         });
+
         message(route, self.group, self.term, self.history, body)
     }
 }
@@ -187,6 +201,7 @@ impl Incoming for wire::ForwardRequest {
 impl Incoming for wire::ForwardResponse {
     fn decode(self, route: Route) -> Result<PeerMessage, Malformed> {
         verify(self.checksum, &self, route)?;
+
         let body = self.body.map(|body| {
             Ok(match body {
                 forward_response::Body::RefusedAfter(through) => {
@@ -214,6 +229,7 @@ impl Incoming for wire::ForwardResponse {
                 }),
             })
         });
+
         message(route, self.group, self.term, self.history, body)
     }
 }
@@ -253,6 +269,7 @@ mod tests {
     fn numbers_out_of_range_are_malformed() {
         let highest = wire::Append { previous_index: u64::MAX, ..wire::Append::default() };
         assert!(decode_error!(append(highest)).contains("index out of range"));
+
         let vote = wire::RequestVoteRequest { term: u64::MAX, ..Default::default() };
         assert!(decode_error!(vote).contains("term out of range"));
     }
@@ -268,6 +285,7 @@ mod tests {
     fn messages_without_a_body_or_of_another_group_are_malformed() {
         let none = wire::AppendEntriesResponse { term: 1, ..Default::default() };
         assert!(decode_error!(none).contains("no body"));
+
         let other = wire::RequestVoteRequest { group: 1, ..Default::default() };
         assert!(decode_error!(other).contains("unknown group"));
     }

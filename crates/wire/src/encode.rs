@@ -36,6 +36,7 @@ impl Outgoing {
     fn seal(&mut self, route: Route, history: HistoryId) {
         let [founded, expected, backup] = history.to_numbers();
         let is_empty = history == HistoryId::EMPTY;
+
         // The frames have the same fields, but no common type.
         macro_rules! seal {
             ($frame:ident) => {{
@@ -43,6 +44,7 @@ impl Outgoing {
                 $frame.checksum = Some($frame.checksum_on(route));
             }};
         }
+
         match self {
             Self::Append(frame) => seal!(frame),
             Self::AppendReply(frame) => seal!(frame),
@@ -148,7 +150,8 @@ fn encode_raft(term: u64, message: Message) -> Outgoing {
             }),
         ),
         Message::Commit { last } => {
-            let (last_index, last_term) = (last.index.value(), last.term.value());
+            let last_index = last.index.value();
+            let last_term = last.term.value();
             append_request(
                 term,
                 append_entries_request::Body::Commit(wire::Commit { last_index, last_term }),

@@ -36,6 +36,7 @@ fn with_kind(kind: Kind, frame: &impl Message) -> Vec<u8> {
 pub fn from_bytes(route: Route, bytes: &[u8]) -> Result<PeerMessage, Malformed> {
     let (code, frame) = bytes.split_first().ok_or(Malformed("it is empty"))?;
     let kind = Kind::from_code(*code).ok_or(Malformed("unknown frame kind"))?;
+
     match kind {
         Kind::Append => frame_from::<wire::AppendEntriesRequest>(route, frame),
         Kind::AppendReply => frame_from::<wire::AppendEntriesResponse>(route, frame),

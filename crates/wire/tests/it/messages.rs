@@ -168,13 +168,15 @@ pub(crate) fn sample(kind: usize, random: &mut Random, body_bytes_max: usize) ->
             granted: random.verdict(),
         }),
         10 => {
-            let (last, by_transfer) = (random.entry(), random.flag());
+            let last = random.entry();
+            let by_transfer = random.flag();
             Body::Raft(Message::Vote { last, by_transfer })
         }
         11 => Body::Raft(Message::VoteReply { granted: random.verdict() }),
         12 => Body::Raft(Message::ReadIndex { ticket: ReadTicket(random.number()) }),
         13 => {
-            let (ticket, index) = (ReadTicket(random.number()), random.index());
+            let ticket = ReadTicket(random.number());
+            let index = random.index();
             Body::Raft(Message::ReadIndexReply { ticket, index })
         }
         14 => Body::Raft(Message::HigherTerm),
@@ -198,7 +200,8 @@ pub(crate) fn sample(kind: usize, random: &mut Random, body_bytes_max: usize) ->
         19 => Body::Digest { index: random.index(), digest: random.number() },
         _ => panic!("there is no kind {kind}"),
     };
-    let (from, to) = (NodeId::new(random.number()), NodeId::new(random.number()));
+    let from = NodeId::new(random.number());
+    let to = NodeId::new(random.number());
     let mut number = || if random.below(2) == 0 { 0 } else { random.number() };
     let history = quorate_replica::HistoryId::from_numbers([number(), number(), number()]);
     PeerMessage { from, to, term: random.term(), history, body }

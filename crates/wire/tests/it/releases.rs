@@ -32,8 +32,8 @@ fn the_frames_of_each_release_are_reproduced() {
     for file in fs::read_dir(root).unwrap() {
         for (line, hex) in fs::read_to_string(file.unwrap().path()).unwrap().lines().enumerate() {
             let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
-            let (saved, sent) =
-                (Vec::from_iter((0..hex.len()).step_by(2).map(byte)), message(line));
+            let saved = Vec::from_iter((0..hex.len()).step_by(2).map(byte));
+            let sent = message(line);
             assert_eq!(to_bytes(&sent), saved, "see 'Change a format' in CONTRIBUTING.md");
             assert_eq!(text(&from_bytes(route(&sent), &saved).unwrap()), text(&sent));
         }
