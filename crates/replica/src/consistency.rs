@@ -217,13 +217,16 @@ impl Checks {
     }
 
     fn reset_counters(&mut self) {
-        (self.entries, self.bytes) = (0, 0);
+        self.entries = 0;
+        self.bytes = 0;
     }
 
     fn on_request(&mut self, index: Index, own: u64) {
         self.reset_counters();
         self.needs_start_check &= index <= self.startup_index;
-        let (reports, appended) = (BTreeMap::new(), BTreeMap::new());
+
+        let reports = BTreeMap::new();
+        let appended = BTreeMap::new();
         self.recent.insert(index, Check { own, reports, appended, outcome: CheckOutcome::Open });
         if self.recent.len() > RECENT_MAX {
             self.recent.pop_first();
@@ -241,11 +244,13 @@ impl Checks {
         if !membership.is_member(member) || check.reports.contains_key(&member) {
             return None;
         }
+
         check.reports.insert(member, digest);
         let before = check.outcome;
         if !matches!(before, CheckOutcome::Agreed(_)) {
             check.outcome = outcome(&check.reports, membership);
         }
+
         let is_new = before != check.outcome || check.reports.values().any(|one| *one != digest);
         is_new.then_some(&*check)
     }
@@ -282,6 +287,7 @@ fn outcome(reports: &BTreeMap<NodeId, u64>, membership: &Membership) -> CheckOut
     let agreed = reports.values().find(|digest| {
         has_majority(&membership.incoming, **digest) && has_majority(&membership.outgoing, **digest)
     });
+
     let mut voters = membership.incoming.union(&membership.outgoing);
     match agreed {
         Some(digest) => CheckOutcome::Agreed(*digest),
@@ -306,11 +312,13 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             }
             Some(CheckEntry::Report { member, index, digest }) => (member, index, digest),
         };
+
         let report = (member, request_index, digest);
         let is_enforced = self.checks.is_enforced(request_index);
         let Some(check) = self.checks.on_report(report, &self.membership.1.membership) else {
             return Ok(());
         };
+
         if let CheckOutcome::Agreed(majority) = check.outcome
             && check.own != 0
             && check.own != majority
@@ -322,13 +330,16 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             }
             return Err(fatal);
         }
+
         let mut digests = check.reports.values();
         let first = digests.next();
         if digests.any(|digest| Some(digest) != first) {
             let digests = check.reports.iter().map(|(member, digest)| (*member, *digest)).collect();
-            let (index, outcome) = (request_index, check.outcome);
+            let index = request_index;
+            let outcome = check.outcome;
             self.effects.notices.push(Notice::StatesDiffer { index, digests, outcome });
         }
+
         Ok(())
     }
 
@@ -354,6 +365,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             self.append_report(now, own, index, digest);
             return;
         }
+
         let term = self.raft.term();
         if self.checks.report_retry.is_due_for(&(index, term), now) {
             self.checks.report_retry.start_for((index, term), now);
@@ -363,13 +375,15 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
     /// Asks the leader for the check after this member's start, once the member has caught up.
     fn maybe_ask_for_check(&mut self, now: Instant) {
-        let (term, index) = (self.raft.term(), self.applied.index);
+        let term = self.raft.term();
+        let index = self.applied.index;
         let Some(leader) = self.raft.leader() else { return };
         let has_caught_up = self.applied.term == term && index == self.raft.last().index;
         let is_possible = self.has_digest && self.checks.is_enabled();
         if !has_caught_up || !is_possible || !self.checks.start_retry.is_due_for(&term, now) {
             return;
         }
+
         self.checks.start_retry.start_for(term, now);
         if leader == self.raft.id() {
             self.checks.want_after(term, index);
@@ -385,27 +399,33 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         now: Instant,
         voters: &BTreeSet<NodeId>,
     ) -> Result<(), ChangeRejected> {
-        let (term, timeout) = (self.raft.term(), self.election_timeout);
+        let term = self.raft.term();
+        let timeout = self.election_timeout;
         let mut new = voters.difference(&self.raft.membership().incoming).copied().peekable();
         // A leader that has not applied its log cannot know whether the state has a digest.
         let lacks_digest = !self.has_digest && self.applied.term == term;
         if new.peek().is_none() || lacks_digest || !self.checks.is_enabled() {
             return Ok(());
         }
+
         let is_current = |promotion: &Promotion| {
             promotion.term == term && now.since(promotion.last_at) < timeout * PROMOTION_TIMEOUTS
         };
-        let (after, retry) = (self.raft.last().index, Retry::new(timeout));
+        let after = self.raft.last().index;
+        let retry = Retry::new(timeout);
         let first = Promotion { term, after, first_at: now, last_at: now, retry };
         let mut promotion = self.checks.promotion.take().filter(is_current).unwrap_or(first);
+
         let Some(member) = new.find(|id| !self.checks.confirms(*id, promotion.after)) else {
             return Ok(());
         };
+
         if promotion.retry.is_due(now) {
             promotion.retry.back_off(now);
             self.checks.wanted_in = Some(term);
         }
         self.checks.promotion = Some(Promotion { last_at: now, ..promotion });
+
         Err(if now.since(promotion.first_at) < timeout * COMPARISON_TIMEOUTS {
             ChangeRejected::Comparing { member }
         } else {
@@ -426,6 +446,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if !self.membership.1.membership.is_member(from) || !self.raft.is_leader() {
             return;
         }
+
         if digest == 0 {
             self.checks.want_after(self.raft.term(), index);
         } else {
@@ -446,12 +467,14 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if is_in_flight || !self.checks.request_timer.is_due(now) {
             return;
         }
+
         self.checks.wanted_in = None;
         if self.raft.membership().members().nth(1).is_none() || !self.has_digest {
             // A check requires a second member and a digest.
             self.checks.reset_counters();
             return;
         }
+
         self.checks.request_timer.start(now);
         let index = self.append_check(now, CheckEntry::Request);
         self.checks.last_request = Some((term, index));
@@ -514,6 +537,7 @@ impl CheckEntry {
                 let (&[member, directory, index, digest], []) = rest.as_chunks() else {
                     return None;
                 };
+
                 let number = u64::from_le_bytes;
                 let member = NodeId::new(number(member)).in_directory(number(directory));
                 Some(Self::Report {
@@ -611,10 +635,12 @@ mod tests {
         let mut checks = checks(0);
         let at = Index::new(10);
         checks.on_request(at, 7);
+
         assert!(checks.on_report((node(1), at, 7), &three).is_none(), "no outcome yet");
         assert!(checks.on_report((node(1), at, 8), &three).is_none(), "a duplicate report");
         assert!(checks.on_report((node(9), at, 7), &three).is_none(), "not a member");
         assert!(checks.on_report((node(2), Index::new(9), 7), &three).is_none(), "no request");
+
         let check = checks.on_report((node(2), at, 7), &three).expect("a majority");
         assert_eq!(check.outcome, CheckOutcome::Agreed(7));
         let check = checks.on_report((node(3), at, 8), &three).expect("it differs");
@@ -625,19 +651,24 @@ mod tests {
     fn only_the_last_open_request_since_startup_gets_a_report() {
         let three = Membership::of_voters(voters(&[1, 2, 3]));
         let mut checks = checks(10);
+
         checks.on_request(Index::new(10), 7);
         assert_eq!(checks.pending_report(node(1), &three), None, "it was in the log");
+
         checks.on_request(Index::new(20), 8);
         assert_eq!(checks.pending_report(node(1), &three), Some((Index::new(20), 8)));
         checks.on_report((node(1), Index::new(20), 8), &three);
         assert_eq!(checks.pending_report(node(1), &three), None, "already reported");
         checks.on_report((node(2), Index::new(20), 8), &three);
         assert_eq!(checks.pending_report(node(3), &three), None, "the check is complete");
+
         checks.on_request(Index::new(30), 0);
         assert_eq!(checks.pending_report(node(1), &three), None, "there is no digest");
+
         checks.on_request(Index::new(40), 9);
         checks.on_snapshot();
         assert_eq!(checks.pending_report(node(1), &three), None, "the state was replaced");
+
         for index in 50..100 {
             checks.on_request(Index::new(index), 1);
         }
@@ -649,11 +680,13 @@ mod tests {
         let mut checks = checks(0);
         let at = Index::new(10);
         assert!(!checks.mark_appended(at, node(2), Term::new(1)), "no request at this index");
+
         checks.on_request(at, 7);
         assert!(checks.mark_appended(at, node(2), Term::new(1)));
         assert!(!checks.mark_appended(at, node(2), Term::new(1)));
         assert!(checks.mark_appended(at, node(3), Term::new(1)));
         assert!(checks.mark_appended(at, node(2), Term::new(3)), "the entry may be lost");
+
         checks.on_report((node(2), at, 7), &Membership::of_voters(voters(&[1, 2, 3])));
         assert!(!checks.mark_appended(at, node(2), Term::new(4)), "it is in the log");
     }
@@ -674,6 +707,7 @@ mod tests {
         ];
         assert_eq!(report.encode(), documented.concat());
         assert_eq!(CheckEntry::Request.encode(), [1, 0]);
+
         for entry in [CheckEntry::Request, report] {
             let bytes = entry.encode();
             assert_eq!(CheckEntry::decode(&bytes), Some(entry));
@@ -682,6 +716,7 @@ mod tests {
             }
             assert_eq!(CheckEntry::decode(&[&bytes[..], &[0]].concat()), None);
         }
+
         assert_eq!(CheckEntry::decode(&[2, 0]), None, "a later version");
         assert_eq!(CheckEntry::decode(&[1, 3]), None, "another kind");
     }

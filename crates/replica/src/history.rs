@@ -154,8 +154,8 @@ pub(crate) struct HistoryState {
 
 impl HistoryState {
     pub(crate) fn new(fork: Option<u64>, restored: Option<EntryId>, timeout: Duration) -> Self {
-        let (fork, notice) =
-            (fork.and_then(NonZeroU64::new), Retry::new(timeout * NOTICE_TIMEOUTS));
+        let fork = fork.and_then(NonZeroU64::new);
+        let notice = Retry::new(timeout * NOTICE_TIMEOUTS);
         Self { fork, restored, followed: None, witness: None, etcd_peer: None, notice }
     }
 }
@@ -178,15 +178,17 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// one alone, the next [`Self::poll`] fails.
     pub fn contacted(&mut self, now: Instant, peer: NodeId, history: HistoryId) -> bool {
         let own = self.history();
-        let (conflict, is_founded) =
-            (own.conflict(history), matches!(history, HistoryId::Founded(_)));
+        let conflict = own.conflict(history);
+        let is_founded = matches!(history, HistoryId::Founded(_));
         if !is_founded && !history.is_restored() {
             return conflict.is_none();
         }
+
         self.history.witness = Some((peer, history));
         if own == HistoryId::EMPTY || is_founded && conflict.is_none() {
             self.raft.on_founded_peer(peer);
         }
+
         let Some(conflict) = conflict else { return true };
         if self.history.notice.is_due(now) {
             self.history.notice.start(now);
@@ -259,6 +261,7 @@ mod tests {
             ("founding 1 on 8", [0, 1, 8]),
         ];
         let mut compatible = Vec::new();
+
         for (position, (name, numbers)) in all.into_iter().enumerate() {
             let one = HistoryId::from_numbers(numbers);
             assert_eq!((one.to_numbers(), one.conflict(one)), (numbers, None));
@@ -268,6 +271,7 @@ mod tests {
                 compatible.extend(one.conflict(other).is_none().then_some((name, *other_name)));
             }
         }
+
         let expected = [
             ("empty", "founding 1"),
             ("empty", "founding 2"),

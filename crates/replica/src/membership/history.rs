@@ -176,6 +176,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if let Some(member) = requested().find(|id| is_new(id) && current.removed.contains(id)) {
             return Err(ChangeRejected::WasRemoved { member });
         }
+
         for (&member, context) in &contexts {
             if CONTEXT_BYTES_MAX < context.len() {
                 return Err(ChangeRejected::ContextTooLarge { member, bytes: context.len() });
@@ -184,12 +185,15 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
                 return Err(ChangeRejected::NotAMember { member });
             }
         }
+
         if self.raft.is_leader() && !self.has_disk_space(now) {
             self.wants_space = true;
             return Err(ChangeRejected::DiskFull);
         }
+
         self.raft.can_change_membership(now, target)?;
         self.check_new_voters(now, &target.voters)?;
+
         let proposed = self.raft.change_membership(now, target)?;
         self.membership_history.new_contexts = contexts;
         self.process_ready();
@@ -252,8 +256,10 @@ mod tests {
 
     #[test]
     fn the_contexts_of_a_request_apply_to_one_entry() {
-        let (old, new) = (named(1, "a"), named(1, "b"));
+        let old = named(1, "a");
+        let new = named(1, "b");
         let mut history = MembershipHistory::new([(Index::ZERO, old.clone())]);
+
         history.new_contexts = new.contexts.clone();
         assert_eq!(history.next(&old.membership), new);
         // The first entry is not in the history, as after its truncation.
@@ -266,11 +272,14 @@ mod tests {
         let mut membership_history =
             MembershipHistory::new([(at(0), named(1, "a")), (at(4), named(1, "b"))]);
         membership_history.append(at(6), named(1, "c"));
+
         assert_eq!(membership_history.current(), &named(1, "c"));
+
         membership_history.truncate(at(7));
         assert_eq!(membership_history.current(), &named(1, "c"));
         membership_history.truncate(at(6));
         assert_eq!(membership_history.current(), &named(1, "b"));
+
         membership_history.compact(at(5));
         assert_eq!(membership_history.by_index.len(), 1);
         assert_eq!(membership_history.current(), &named(1, "b"));

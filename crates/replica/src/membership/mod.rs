@@ -83,10 +83,12 @@ impl Members {
             known.map(|context| (id, context.clone()))
         };
         let contexts = membership.members().filter_map(context).collect();
+
         let mut removed = self.removed.clone();
         removed.extend(self.membership.members().filter(|id| !membership.is_member(*id)));
         let forgotten = removed.len().saturating_sub(REMOVED_MAX);
         removed.drain(..forgotten);
+
         Self { membership, contexts, removed, ..*self }
     }
 
@@ -140,25 +142,30 @@ impl Members {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![VERSION];
+
         let Membership { incoming, outgoing, learners, learners_next } = &self.membership;
         for set in [incoming, outgoing, learners, learners_next] {
             put_count(&mut out, set.len());
             set.iter().for_each(|id| put_id(&mut out, *id));
         }
+
         put_count(&mut out, self.contexts.len());
         for (id, context) in &self.contexts {
             put_id(&mut out, *id);
             put_count(&mut out, context.len());
             out.extend_from_slice(context);
         }
+
         put_count(&mut out, self.removed.len());
         self.removed.iter().for_each(|id| put_id(&mut out, *id));
+
         let (index, cluster) = self.fork.map_or((0, 0), |fork| (fork.index.value(), fork.cluster));
         let [history, backup] = [self.history, self.backup].map(|id| id.map_or(0, NonZeroU64::get));
         out.extend([index, cluster, history, backup].map(u64::to_le_bytes).as_flattened());
         if self.version != Version::FIRST {
             out.extend(self.version.to_number().to_le_bytes());
         }
+
         out
     }
 
@@ -169,6 +176,7 @@ impl Members {
         let take_ids = |rest: &mut &[u8]| -> Option<Vec<NodeId>> {
             (0..take_count(rest)?).map(|_| take_id(rest)).collect()
         };
+
         let mut sets = [const { BTreeSet::new() }; 4];
         for set in &mut sets {
             *set = take_ids(&mut rest)?.into_iter().collect();
@@ -176,6 +184,7 @@ impl Members {
         let [incoming, outgoing, learners, learners_next] = sets;
         let membership = Membership { incoming, outgoing, learners, learners_next };
         let mut members = Self::from(membership);
+
         for _ in 0..take_count(&mut rest)? {
             let id = take_id(&mut rest)?;
             let length = take_count(&mut rest)?;
@@ -183,14 +192,18 @@ impl Members {
             rest = after;
             members.contexts.insert(id, Bytes::copy_from_slice(context));
         }
+
         members.removed = take_ids(&mut rest)?;
-        let (index, cluster) = (take_number(&mut rest)?, take_number(&mut rest)?);
+        let index = take_number(&mut rest)?;
+        let cluster = take_number(&mut rest)?;
         members.fork = (index != 0).then_some(Fork { index: Index::new(index), cluster });
         members.history = NonZeroU64::new(take_number(&mut rest)?);
         members.backup = NonZeroU64::new(take_number(&mut rest)?);
+
         if rest.is_empty() {
             return Some(members);
         }
+
         members.version = Version::from_number(take_number(&mut rest)?);
         let is_valid = members.version != Version::FIRST && members.version.covers(Version::FIRST);
         let is_later = Release::CURRENT < members.version.release;
@@ -256,9 +269,11 @@ mod tests {
         for members in [members(), Members { fork, ..members() }, founded] {
             let bytes = members.encode();
             assert_eq!(Members::decode(&bytes).as_ref(), Some(&members));
+
             for end in 0..bytes.len() {
                 assert_eq!(Members::decode(&bytes[..end]), None, "cut at {end}");
             }
+
             let longer = [&bytes[..], &[0]].concat();
             assert_eq!(Members::decode(&longer), None);
         }
@@ -290,6 +305,7 @@ mod tests {
         let new_contexts = [(five, Bytes::from("b")), (NodeId::new(6), Bytes::new())].into();
         let fork = Some(Fork { index: Index::new(8), cluster: 0xabc });
         let before = Members { fork, ..members() };
+
         let after = before.followed_by(membership.clone(), &new_contexts);
         assert_eq!((&after.membership, after.fork), (&membership, fork));
         let contexts = [(next, Bytes::from("a")), (five, Bytes::from("b"))];

@@ -82,9 +82,11 @@ fn step(
     if membership.is_member(next) && !has_responded {
         return None;
     }
+
     // A new learner is listed with directory id 0, which names no directory.
     let may_be_current = |id: &NodeId| !has_responded && id.directory() != 0;
     learners.retain(|id| id.value() != next.value() || *id == next || may_be_current(id));
+
     if !voters.contains(&next) {
         let former = voters.iter().find(|id| id.value() == next.value()).copied();
         match former {
@@ -96,6 +98,7 @@ fn step(
             Some(_) | None => _ = learners.insert(next),
         }
     }
+
     Some(MembershipChange { voters, learners, expected: None })
 }
 
@@ -107,20 +110,24 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             return;
         }
         self.peer_directories.retry.start(now);
+
         let membership = self.membership_history.current().membership.clone();
         // An earlier leader may have begun to replace this member's own directory.
         let own = self.raft.id();
         self.peer_directories.on_connected(own);
+
         let peers = self.raft.peer_views();
         let election_timeout = self.election_timeout;
         let is_silent = |id: NodeId| {
             peers.iter().any(|peer| peer.id == id && election_timeout <= now.since(peer.heard_at))
         };
+
         for next in self.peer_directories.replacements(&membership) {
             let has_responded =
                 next == own || self.peer_directories.has_responded(next, self.raft.term());
             let target = step(&membership, next, has_responded, is_silent);
             let Some(target) = target else { continue };
+
             // If `next` has not caught up or too few voters are reachable, the change is retried
             // later.
             if self.change_membership(now, &target, BTreeMap::new()).is_ok() {
@@ -160,9 +167,12 @@ mod tests {
 
     #[test]
     fn the_next_data_directory_learns_before_it_gets_the_vote() {
-        let (one, former, next) = (id(1, 1), id(2, 1), id(2, 2));
+        let one = id(1, 1);
+        let former = id(2, 1);
+        let next = id(2, 2);
         let before = members(&[one, former], &[]);
         assert_eq!(step(&before, next, false, |_| false), None, "the former one still responds");
+
         let begun = after_step(&before, next);
         assert_eq!(begun, members(&[one, former], &[next]));
         assert_eq!(after_step(&begun, next), members(&[one, next], &[]));
@@ -181,13 +191,18 @@ mod tests {
     /// directory must replace both earlier ones.
     #[test]
     fn a_data_directory_that_is_lost_before_it_has_the_vote_is_replaced() {
-        let (one, former, lost, next) = (id(1, 1), id(2, 1), id(2, 2), id(2, 3));
+        let one = id(1, 1);
+        let former = id(2, 1);
+        let lost = id(2, 2);
+        let next = id(2, 3);
         let before = members(&[one, former], &[lost]);
         let mut peer_directories = PeerDirectories::new(Duration::ZERO);
         for member in [one, lost, next] {
             peer_directories.on_connected(member);
         }
+
         assert_eq!(peer_directories.replacements(&before), [next]);
+
         let begun = after_step(&before, next);
         assert_eq!(begun, members(&[one, former], &[lost, next]));
         assert_eq!(after_step(&begun, next), members(&[one, next], &[]));
@@ -199,6 +214,7 @@ mod tests {
         for member in [id(2, 1), id(2, 2), id(3, 1)] {
             [4, 5].into_iter().for_each(|term| directories.on_message(member, Term::new(term)));
         }
+
         directories.on_connected(id(2, 2));
         let responded = |term| {
             [id(2, 1), id(2, 2), id(3, 1)].map(|id| directories.has_responded(id, Term::new(term)))
@@ -214,6 +230,7 @@ mod tests {
         for member in [id(1, 1), id(2, 2), id(3, 2)] {
             peer_directories.on_connected(member);
         }
+
         assert_eq!(peer_directories.replacements(&before), [id(3, 2), id(2, 2)]);
         assert_eq!(peer_directories.replacements(&members(&[id(1, 1), id(2, 2)], &[])), []);
     }

@@ -257,35 +257,41 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Handles the greeting on a connection that this member has opened to `peer`. Call this before
     /// [`Self::connected`]. If the cluster version is unsupported, the next [`Self::poll`] fails.
     pub fn greeted(&mut self, now: Instant, peer: NodeId, greeting: Greeting) {
-        let (peers, raft) = (&mut self.versions.peers, &self.raft);
+        let peers = &mut self.versions.peers;
+        let raft = &self.raft;
         let is_known = |id: &NodeId| raft.peers().any(|known| known.value() == id.value());
         peers.retain(|id, _| id.value() != peer.value() && (raft.is_blank() || is_known(id)));
         peers.insert(peer, Support::new(greeting.supported, greeting.delay, now));
+
         self.versions.announce(greeting.cluster);
     }
 
     /// Returns the state of an upgrade. Only the leader knows which members respond.
     #[must_use]
     pub fn upgrade(&self, now: Instant) -> Upgrade {
-        let (members, Versions { own, peers, .. }) = (self.members(), &self.versions);
+        let members = self.members();
+        let Versions { own, peers, .. } = &self.versions;
         let last_known = |id| if id == self.raft.id() { Some(own) } else { peers.get(&id) };
         let known = || members.membership.members().filter_map(last_known);
         let highest = known().map(|it| it.version).fold(members.version, Version::highest);
         if highest == members.version || self.raft.is_blank() {
             return Upgrade::None;
         }
+
         let mut silent = self.raft.peer_views();
         silent.retain(|peer| {
             peer.match_index == Index::ZERO
                 || self.election_timeout <= now.since(peer.heard_at)
                 || Some(peer.heard_at) <= peers.get(&peer.id).and_then(|support| support.lost_at)
         });
+
         let version_of = |id| match last_known(id) {
             Some(support) if silent.iter().all(|peer| peer.id != id) => support.version,
             Some(_) | None => members.version,
         };
         let ids = || members.membership.members();
         let target = ids().map(version_of).fold(highest, Version::lowest);
+
         if target == members.version || !target.covers(members.version) {
             let waiting = ids().filter(|id| !version_of(*id).covers(highest));
             let mut members: Vec<_> = waiting.map(NodeId::value).collect();
@@ -293,6 +299,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             members.dedup();
             return Upgrade::Waiting { target: highest, members };
         }
+
         let last = known().max_by_key(|support| support.ready_at);
         Upgrade::Ready { target, delay: last.and_then(|support| support.delay(now)) }
     }
@@ -306,6 +313,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let Membership { incoming: voters, learners, .. } = self.members().membership.clone();
         let unchanged = MembershipChange { voters, learners, expected: None };
         self.raft.can_change_membership(now, &unchanged)?;
+
         let target = match self.upgrade(now) {
             Upgrade::None => return Ok(None),
             Upgrade::Waiting { target, members } => {
@@ -313,6 +321,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             }
             Upgrade::Ready { target, .. } => target,
         };
+
         self.membership_history.new_version = Some(target);
         let entry = self.change_membership(now, &unchanged, BTreeMap::new());
         self.membership_history.new_version = None;
@@ -333,6 +342,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if !self.raft.is_leader() || !self.versions.retry.is_due(now) {
             return;
         }
+
         self.versions.retry.start(now);
         if let Upgrade::Ready { delay: Some(Duration::ZERO), .. } = self.upgrade(now) {
             // A rejected change is retried later.

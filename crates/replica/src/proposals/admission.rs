@@ -119,10 +119,12 @@ impl Admission {
     /// Records a block that this leader appended in `term`.
     pub(crate) fn on_appended(&mut self, term: Term, block: &Block) {
         if self.term != term {
-            (self.term, self.bytes) = (term, 0);
+            self.term = term;
+            self.bytes = 0;
             self.unsettled.clear();
             self.overload_pause.reset();
         }
+
         self.unsettled.push_back((block.last().index, block.bytes_len()));
         self.bytes += block.bytes_len();
     }
@@ -132,6 +134,7 @@ impl Admission {
         if self.term != term {
             return 0;
         }
+
         while let Some((_, bytes)) = self.unsettled.pop_front_if(|(last, _)| *last <= settled) {
             self.bytes -= bytes;
         }
@@ -162,6 +165,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if let BatchOrder::Gap { through } = order {
             return Err(RejectReason::Gap { through });
         }
+
         Ok(())
     }
 
@@ -176,17 +180,20 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if self.raft.term() != term {
             return;
         }
+
         let is_full = reason == RejectReason::DiskFull { is_full: true };
         if is_full && self.raft.peers().any(|peer| peer == from) {
             let until = now.after(self.election_timeout * REPORT_EXPIRY_TIMEOUTS);
             self.admission.full.insert(from, until);
         }
+
         if self.raft.leader() != Some(from) {
             return;
         }
         if !matches!(reason, RejectReason::Gap { .. }) {
             self.monitor.on_proposals_delayed();
         }
+
         match reason {
             RejectReason::DiskFull { .. } => self.admission.disk_full_pause.start_for(term, now),
             RejectReason::Overloaded if !self.raft.is_leader() => {
@@ -214,15 +221,18 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if !self.raft.is_leader() {
             return self.admission.disk_full_pause.is_due_for(&self.raft.term(), now);
         }
+
         let has_space = |voter| !self.admission.is_full(now, voter);
         if self.admission.full.keys().copied().all(has_space) {
             return true;
         }
+
         // A new leader regards all peers as heard at the start of its term.
         let silence_max = self.election_timeout * REPORT_EXPIRY_TIMEOUTS;
         let mut silent = self.raft.peer_views();
         silent.retain(|peer| silence_max <= now.since(peer.heard_at));
         let responds = |voter| silent.iter().all(|peer| peer.id != voter);
+
         // If no quorum responds, then disk space is not the cause, and this leader steps down.
         let has_quorum = self.is_quorum(responds);
         self.is_quorum(|voter| has_space(voter) && (responds(voter) || !has_quorum))
@@ -258,14 +268,17 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             self.admission.report.reset();
             return;
         }
+
         if !self.admission.report.is_due(now) {
             return;
         }
+
         // Transfer leadership only from the second report on. If all disks have the same size, the
         // peers fill up by then too, and a transfer would not help.
         if is_full && leads && self.admission.report.deadline().is_some() {
             self.transfer_to_eligible(now, |_| true);
         }
+
         self.admission.report.start(now);
         self.wants_space |= is_full;
         for to in self.raft.peers().collect::<Vec<_>>() {
@@ -287,10 +300,12 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
                 !self.admission.is_full(now, peer.id) && !self.is_impaired(now, peer.id);
             is_heard && can_serve && is_eligible(peer)
         };
+
         let eligible: Vec<_> = self.raft.peer_views().into_iter().filter(is_eligible).collect();
         if !self.is_quorum(|voter| eligible.iter().any(|peer| peer.id == voter)) {
             return false;
         }
+
         let voters = &self.raft.membership().incoming;
         let successors = eligible.iter().filter(|peer| voters.contains(&peer.id));
         let successor = successors.max_by_key(|peer| peer.match_index).map(|peer| peer.id);
@@ -304,11 +319,13 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             self.admission.drops_entries = false;
             return true;
         }
+
         let is_new = |block: &&Block| self.raft.term_at(block.last().index) != Some(block.term());
         let mut new = append.blocks.iter().filter(is_new).peekable();
         if new.peek().is_none() {
             return true;
         }
+
         let can_store = !self.admission.drops_entries && self.log.has_space_for(new);
         self.admission.drops_entries = !can_store;
         can_store

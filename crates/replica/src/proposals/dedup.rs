@@ -49,6 +49,7 @@ impl ForwardDedup {
             self.term = term;
             self.accepted.clear();
         }
+
         let (owner, through) = self.accepted.get(&incarnation).copied().unwrap_or((from, 0));
         if owner != from {
             BatchOrder::WrongSender
@@ -135,6 +136,7 @@ mod tests {
         let term = Term::new(4);
         assert_eq!(dedup.classify(term, A, 7, 0, 2), BatchOrder::New);
         dedup.accept(A, 7, 2);
+
         assert_eq!(dedup.classify(term, A, 7, 0, 2), BatchOrder::Duplicate);
         assert_eq!(dedup.classify(term, A, 7, 5, 9), BatchOrder::Gap { through: 2 });
         assert_eq!(dedup.classify(term, A, 7, 2, 5), BatchOrder::New);
@@ -162,6 +164,7 @@ mod tests {
         for incarnation in 0..1024 {
             applied_proposals.record(incarnation, 1, Index::new(incarnation + 1));
         }
+
         applied_proposals.record(0, 2, Index::new(2000));
         applied_proposals.evict(1024);
         assert_eq!(
@@ -169,6 +172,7 @@ mod tests {
             ProposalOutcome::AppliedThrough(0),
             "nothing was evicted yet"
         );
+
         applied_proposals.record(5000, 1, Index::new(2001));
         applied_proposals.evict(1024);
         assert_eq!(applied_proposals.of(0), ProposalOutcome::AppliedThrough(2));

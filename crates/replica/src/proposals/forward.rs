@@ -25,15 +25,18 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             self.forward(now, term, leader);
             return;
         }
+
         if self.raft.can_propose().is_err() {
             // The proposals wait for the next leader, or for this one if its leadership transfer
             // fails.
             return;
         }
+
         while let Some(batch) = self.own.next_to_send(term) {
             let block = batch.block().clone();
             self.append_as_leader(now, block);
         }
+
         self.resend.reset();
     }
 
@@ -42,6 +45,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             .raft
             .propose(now, u64::from(block.count()))
             .expect("the caller checked that this member can propose");
+
         let block = block.at(proposed.first.index, proposed.first.term);
         self.admission.on_appended(proposed.first.term, &block);
         self.staged.push(block);
@@ -56,6 +60,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             let body = forwarded(incarnation, batch);
             self.send(leader, Body::Proposals(body));
         }
+
         // Restart the resend timer whenever the oldest proposal in flight has been applied. Such
         // progress shows that batches are reaching the leader.
         match self.own.oldest_sent() {
@@ -91,10 +96,12 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if self.raft.can_propose().is_err() || self.raft.term() != term {
             return;
         }
+
         let Proposals { incarnation, previous, last, count, entries } = proposals;
         if incarnation == self.own.incarnation() {
             return;
         }
+
         let order = self.dedup.classify(term, from, incarnation, previous, last);
         if matches!(order, BatchOrder::Duplicate | BatchOrder::WrongSender) {
             return;
@@ -103,6 +110,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             self.send(from, Body::ProposalsRejected { reason });
             return;
         }
+
         let Ok(block) = Block::parse(Index::new(1), Term::ZERO, count, entries) else { return };
         if is_valid_batch(&block, incarnation, last) {
             self.append_as_leader(now, block);
@@ -148,6 +156,7 @@ mod tests {
             builder.push(kind, 7, 2, b"b");
             is_valid_batch(&builder.finish(Index::new(1), Term::ZERO), 7, 2)
         };
+
         assert!(is_valid(EntryKind::Command));
         for other in [EntryKind::NoOp, EntryKind::Membership, EntryKind::Check] {
             assert!(!is_valid(other), "a client must not propose {other:?}");

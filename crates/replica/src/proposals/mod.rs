@@ -133,7 +133,8 @@ impl Batch {
 
     /// Returns the unapplied proposals that are not in `dropped`, as a chain of batches.
     fn without(&self, dropped: &BTreeSet<u64>) -> Vec<Self> {
-        let (mut start, end) = (self.oldest(), self.last() + 1);
+        let mut start = self.oldest();
+        let end = self.last() + 1;
         let holes = dropped.range(start..end).copied();
 
         let mut parts: Vec<Self> = Vec::new();
@@ -144,6 +145,7 @@ impl Batch {
             }
             start = hole + 1;
         }
+
         parts
     }
 }
@@ -199,7 +201,8 @@ impl OwnProposals {
 
     /// Queues proposals with consecutive sequence numbers, and returns the first number.
     pub(crate) fn add(&mut self, commands: impl IntoIterator<Item = Bytes>) -> u64 {
-        let (first, Limits { batch_entries_max, batch_bytes_max, .. }) = (self.next, self.limits);
+        let first = self.next;
+        let Limits { batch_entries_max, batch_bytes_max, .. } = self.limits;
         for command in commands {
             self.open.push(EntryKind::Command, self.incarnation, self.next, &command);
             self.next += 1;
@@ -214,6 +217,7 @@ impl OwnProposals {
         if self.open.is_empty() {
             return;
         }
+
         let first = self.open_first();
         let block = std::mem::take(&mut self.open).finish(Index::new(1), Term::ZERO);
         self.push_back(Batch { first, applied: 0, block, previous: 0 });
@@ -234,6 +238,7 @@ impl OwnProposals {
     /// Removes the oldest batch, which was applied completely.
     fn pop_applied(&mut self) {
         assert!(self.sent > 0, "an unsent proposal was applied");
+
         let front = self.batches.pop_front().expect("a batch is in flight");
         self.on_removed(&front);
         self.sent -= 1;
@@ -281,6 +286,7 @@ impl OwnProposals {
                 self.batches.push_back(batch);
                 continue;
             }
+
             self.on_removed(&batch);
             for part in batch.without(dropped) {
                 self.push_back(part);
@@ -298,6 +304,7 @@ impl OwnProposals {
         if self.sent > 0 && self.last_sent.0 != term {
             return None;
         }
+
         if self.sent == self.batches.len() {
             self.close();
         }
@@ -383,6 +390,7 @@ impl OwnProposals {
         if !self.awaited().contains(incarnation, sequence) {
             return false;
         }
+
         let is_late_copy = self.may_be_late_copy(sequence);
         self.applied_through = sequence;
         if is_late_copy {
@@ -392,10 +400,12 @@ impl OwnProposals {
         let front = self.batches.front_mut().expect("an unknown proposal was applied");
         assert_eq!(sequence, front.oldest(), "a proposal was applied twice or out of order");
         assert!(self.sent > 0, "an unsent proposal was applied");
+
         front.applied += 1;
         if front.applied == front.block.count() {
             self.pop_applied();
         }
+
         self.abandoned.remove(&sequence);
         true
     }
@@ -415,12 +425,14 @@ impl OwnProposals {
         while self.batches.front().is_some_and(|front| front.last() <= through) {
             self.pop_applied();
         }
+
         if let Some(front) = self.batches.front_mut()
             && front.first <= through
         {
             let applied = u32::try_from(through - front.first + 1).expect("less than a batch");
             front.applied = front.applied.max(applied);
         }
+
         self.on_term_applied(term);
         (oldest <= through).then_some(through)
     }
@@ -431,7 +443,8 @@ impl OwnProposals {
         if self.sent == 0 || term <= self.last_sent.0 {
             return;
         }
-        (self.sent, self.cursor) = (0, 0);
+        self.sent = 0;
+        self.cursor = 0;
 
         let Some(front) = self.batches.pop_front_if(|front| front.applied > 0) else { return };
         let rest = front.slice(front.oldest()..front.last() + 1, 0);
@@ -460,9 +473,11 @@ mod tests {
         assert_eq!(own.add(commands(2)), 1);
         assert_eq!(own.next_to_send(term).map(|b| (b.previous(), b.last())), Some((0, 2)));
         assert!(own.next_to_send(term).is_none());
+
         assert!(own.on_applied(9, 1));
         assert!(own.on_applied(9, 2));
         assert_eq!(own.count(), 0);
+
         assert_eq!(own.add(commands(3)), 3);
         // The first batch has been applied and dropped, but the second batch still names it as its
         // predecessor.
@@ -474,6 +489,7 @@ mod tests {
         let mut own = proposals();
         own.add(commands(2));
         assert!(!own.can_apply(9, 1) && own.can_apply(8, 1));
+
         own.next_to_send(Term::new(1));
         own.add(commands(1));
         assert!(own.can_apply(9, 1) && !own.can_apply(9, 2));
@@ -497,6 +513,7 @@ mod tests {
         own.next_to_send(Term::new(1));
         own.add(commands(1));
         assert!(own.next_to_send(Term::new(2)).is_none(), "batch 1 may still be applied");
+
         own.on_term_applied(Term::new(2));
         let again = own.next_to_send(Term::new(2)).map(|b| (b.previous(), b.last()));
         assert_eq!(again, Some((0, 1)), "batch 1 is lost for good and goes first");
@@ -509,6 +526,7 @@ mod tests {
         for _ in 0..5 {
             own.add(commands(1));
         }
+
         assert_eq!((own.count(), own.oldest_sent()), (5, None));
         assert_eq!(own.next_to_send(Term::new(1)).map(Batch::last), Some(5));
         assert_eq!((own.sent_count(), own.oldest_sent()), (1, Some(1)));
@@ -522,9 +540,11 @@ mod tests {
         own.next_to_send(Term::new(1));
         own.add(commands(2));
         own.next_to_send(Term::new(1));
+
         assert_eq!(own.on_snapshot(ProposalOutcome::AppliedThrough(0), Term::new(1)), None);
         assert_eq!(own.on_snapshot(ProposalOutcome::AppliedThrough(2), Term::new(2)), Some(2));
         assert!(!own.on_applied(9, 2), "nobody waits for it");
+
         let batch = own.next_to_send(Term::new(2)).expect("the rest waits");
         assert_eq!((batch.previous(), batch.last(), batch.block().count()), (0, 3, 1));
         assert_eq!(own.next_to_send(Term::new(2)).map(Batch::last), Some(5));
@@ -537,6 +557,7 @@ mod tests {
         own.add(commands(3));
         own.next_to_send(Term::new(1));
         own.add(commands(1));
+
         assert_eq!(own.on_snapshot(ProposalOutcome::Unknown, Term::new(2)), Some(3));
         assert_eq!(own.next_to_send(Term::new(2)).map(Batch::last), Some(4));
         assert!(!own.on_applied(9, 3), "an unanswered proposal may follow the snapshot");
@@ -553,7 +574,8 @@ mod tests {
 
     #[test]
     fn unanswered_proposals_that_the_leader_lacks_do_not_block_later_ones() {
-        let (mut own, term) = (proposals(), Term::new(1));
+        let mut own = proposals();
+        let term = Term::new(1);
         own.add(commands(3));
         send(&mut own, term);
         own.on_snapshot(ProposalOutcome::Unknown, term);
@@ -571,6 +593,7 @@ mod tests {
         for sequence in [1, 3, 4, 6] {
             own.abandon(sequence);
         }
+
         own.drop_abandoned();
         assert_eq!((own.count(), own.oldest()), (2, 2));
         assert_eq!(send(&mut own, Term::new(1)), [[0, 2, 2], [2, 5, 5]]);
@@ -582,7 +605,8 @@ mod tests {
 
     #[test]
     fn an_abandoned_proposal_in_flight_counts_until_its_resend() {
-        let (mut own, term) = (proposals(), Term::new(1));
+        let mut own = proposals();
+        let term = Term::new(1);
         own.add(commands(3));
         send(&mut own, term);
         own.abandon(2);
@@ -604,6 +628,7 @@ mod tests {
         let mut own = proposals();
         own.add(commands(2));
         send(&mut own, Term::new(1));
+
         own.abandon(1);
         own.on_term_applied(Term::new(2));
         assert_eq!(send(&mut own, Term::new(2)), [[0, 2, 2]]);
@@ -616,10 +641,13 @@ mod tests {
         const STEPS: u64 = 200;
 
         for seed in 0..300_u64 {
-            let (mut own, term) = (proposals(), Term::new(1));
+            let mut own = proposals();
+            let term = Term::new(1);
             let mut leader = dedup::ForwardDedup::default();
-            let (mut network, mut gaps) = (Vec::<[u64; 3]>::new(), Vec::new());
-            let (mut abandoned, mut applied) = (BTreeSet::new(), BTreeSet::new());
+            let mut network = Vec::<[u64; 3]>::new();
+            let mut gaps = Vec::new();
+            let mut abandoned = BTreeSet::new();
+            let mut applied = BTreeSet::new();
 
             for step in 0..2 * STEPS {
                 let draw =
@@ -650,6 +678,7 @@ mod tests {
                     assert_eq!(abandoned.range(first..=last).next(), None, "seed {seed}");
                     if is_healed { &mut arrived } else { &mut network }.push(batch);
                 }
+
                 for [previous, first, last] in arrived {
                     match leader.classify(term, FOLLOWER, 9, previous, last) {
                         dedup::BatchOrder::New => leader.accept(FOLLOWER, 9, last),
@@ -659,6 +688,7 @@ mod tests {
                         }
                         dedup::BatchOrder::Duplicate | dedup::BatchOrder::WrongSender => continue,
                     }
+
                     for sequence in first..=last {
                         assert!(own.can_apply(9, sequence), "seed {seed}: {sequence}");
                         assert!(own.on_applied(9, sequence) && applied.insert(sequence));
@@ -679,10 +709,12 @@ mod tests {
         own.add(commands(3));
         own.next_to_send(Term::new(1));
         assert!(own.on_applied(9, 1));
+
         own.on_term_applied(Term::new(2));
         let batch = own.next_to_send(Term::new(2)).expect("the rest waits");
         let bodies: Vec<_> = batch.block().entries().map(|e| (e.sequence, e.body)).collect();
         assert_eq!(bodies, [(2, Bytes::from_static(&[1])), (3, Bytes::from_static(&[2]))]);
+
         assert!(own.on_applied(9, 2));
         assert!(own.on_applied(9, 3));
         assert_eq!((own.count(), own.bytes()), (0, 0));

@@ -42,6 +42,7 @@ impl Positions {
     /// Records blocks that replace the end of the log. Each block has a single proposer.
     pub(crate) fn on_write(&mut self, blocks: &[Block], incarnation: u64, applied: Index) {
         while self.0.pop_front_if(|(index, _)| *index <= applied).is_some() {}
+
         for block in blocks {
             while self.0.pop_back_if(|(index, _)| block.first() <= *index).is_some() {}
             if let Some(first) = block.borrowed_entries().next()
@@ -86,6 +87,7 @@ mod tests {
         let mut positions = Positions::default();
         positions.on_write(&[pair(1, 7, 1), pair(3, 8, 50), pair(5, 7, 3)], 7, Index::new(0));
         assert_eq!([1, 2, 4, 6].map(|at| positions.sequence_at(Index::new(at))), [0, 2, 2, 4]);
+
         positions.on_write(&[pair(5, 8, 52)], 7, Index::new(2));
         assert!(positions.0.is_empty());
     }

@@ -97,6 +97,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         else {
             return;
         };
+
         let SlowWrite { index, own, others } = slow;
         if self.transfer_to_eligible(now, |peer: &PeerView| index <= peer.match_index) {
             self.slow_disk.retry.start(now);
@@ -106,26 +107,33 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
     /// Returns an entry that a quorum stored long ago and this leader has not.
     fn find_slow_write(&mut self, now: Instant) -> Option<SlowWrite> {
-        let (term, last, durable) =
-            (self.raft.term(), self.raft.last().index, self.raft.durable_index());
+        let term = self.raft.term();
+        let last = self.raft.last().index;
+        let durable = self.raft.durable_index();
         let SlowDiskDetector { sample, newest, .. } = &mut self.slow_disk;
         if !self.raft.is_leader() || durable == last {
-            (*sample, *newest) = (None, None);
+            *sample = None;
+            *newest = None;
             return None;
         }
+
         if newest.is_none_or(|newest| (newest.term, newest.index) != (term, last)) {
             *newest = Some(Sample { term, index: last, since: now, quorum_latency: None });
         }
         if sample.is_none_or(|sample| sample.term != term || sample.index <= durable) {
             *sample = *newest;
         }
+
         for measured in sample.iter_mut().chain(newest) {
             if measured.index <= self.raft.commit_index() {
                 measured.quorum_latency.get_or_insert(now.since(measured.since));
             }
         }
+
         let Sample { index, since, quorum_latency, .. } = (*sample)?;
-        let (own, others) = (now.since(since), quorum_latency?);
+        let own = now.since(since);
+        let others = quorum_latency?;
+
         // Use a shorter threshold once the entries held in memory reach half of the leader's limit
         // (`admission.rs`).
         let threshold = if self.unsettled_reaches(1) {

@@ -25,9 +25,12 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             self.machine = Some(machine);
             return Ok(());
         };
-        let (awaited, has_digest) = (self.own.awaited(), self.has_digest);
+
+        let awaited = self.own.awaited();
+        let has_digest = self.has_digest;
         let job = ApplyJob { machine, task, awaited, has_digest, is_discarded: self.is_discarded };
         self.snapshots.job_began = now;
+
         if is_blocking || (!self.needs_maintenance && job.is_short()) {
             return self.apply_done(now, job.run());
         }
@@ -71,15 +74,19 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if let Some(task) = self.begin_restore(now).or_else(|| self.begin_capture()) {
             return Ok(Some(task));
         }
+
         if self.can_back_up() {
-            let (applied, version) = (self.applied, self.cluster_version());
+            let applied = self.applied;
+            let version = self.cluster_version();
             return Ok(self.backups.pop_front().map(|it| Task::Backup(applied, version, it)));
         }
+
         let commit_index = self.raft.commit_index();
         assert!(self.applied.index <= commit_index, "only committed entries are applied");
         if !self.can_apply() {
             return Ok(self.needs_maintenance.then(|| Task::Apply(Vec::new())));
         }
+
         let bytes_max = self.limits.apply_bytes_max;
         let read =
             self.log.begin_read(self.applied.index.next(), commit_index.next(), bytes_max)?;
@@ -94,15 +101,21 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let ApplyDone { machine, outcome, has_digest, needs_maintenance, is_discarded } = done;
         self.retains_too_much = !is_discarded && machine.retains_too_much();
         self.is_machine_full = !is_discarded && machine.is_full();
-        (self.machine, self.is_discarded) = (Some(machine), is_discarded);
-        (self.has_digest, self.needs_maintenance) = (has_digest, needs_maintenance);
+        self.machine = Some(machine);
+        self.is_discarded = is_discarded;
+        self.has_digest = has_digest;
+        self.needs_maintenance = needs_maintenance;
+
         match outcome {
             Outcome::Applied(applied) => {
                 let Applied { blocks, replies, digests } = applied?;
-                let (mut replies, mut digests) = (replies.into_iter(), digests.into_iter());
+                let mut replies = replies.into_iter();
+                let mut digests = digests.into_iter();
+
                 if !blocks.is_empty() {
                     self.snapshots.apply_time += now.since(self.snapshots.job_began);
                 }
+
                 for block in &blocks {
                     self.on_block_applied(block, &mut replies, &mut digests)?;
                 }
@@ -112,6 +125,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             Outcome::Captured(checkpoint) => self.on_captured(checkpoint),
             Outcome::Restored(result) => self.on_restored(now, result)?,
         }
+
         Ok(())
     }
 
@@ -125,6 +139,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if self.applied.term < block.term() {
             self.own.on_term_applied(block.term());
         }
+
         // `applied_proposals` needs only the last sequence number of each incarnation. Update it
         // once per run of consecutive entries from the same incarnation.
         let mut run: Option<(u64, u64)> = None;
@@ -137,6 +152,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
                         self.applied_proposals.record(incarnation, sequence, block.last().index);
                     }
                     run = Some((entry.incarnation, entry.sequence));
+
                     if !self.own.can_apply(entry.incarnation, entry.sequence) {
                         return Err(Fatal::UnexpectedProposal { index: entry.id.index });
                     }
@@ -149,11 +165,14 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
                 EntryKind::Membership => {
                     let members = Members::decode(entry.body);
                     let members = members.expect("memberships were decoded when appended");
-                    let ((since, before), version) = (&self.membership, members.version);
+
+                    let (since, before) = &self.membership;
+                    let version = members.version;
                     let is_founding = since.value() == 0 && members.history.is_some();
                     if before.version != version && !is_founding {
                         self.effects.notices.push(Notice::Upgraded { version });
                     }
+
                     self.membership = (entry.id.index, members);
                     self.membership_history.compact(entry.id.index);
                 }
@@ -164,6 +183,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if let Some((incarnation, sequence)) = run {
             self.applied_proposals.record(incarnation, sequence, block.last().index);
         }
+
         self.applied = block.last();
         self.snapshots.on_applied(self.applied.index, block.bytes_len());
         Ok(())

@@ -126,6 +126,7 @@ impl<D: Disk, M: RawStateMachine> ApplyJob<D, M> {
                 Outcome::Restored(result)
             }
         };
+
         let has_digest = has_digest || (!is_discarded && machine.digest() != 0);
         let needs_maintenance = !is_discarded && machine.maintain();
         ApplyDone { machine, outcome, has_digest, needs_maintenance, is_discarded }
@@ -138,13 +139,17 @@ pub(crate) fn apply<M: RawStateMachine>(
     awaited: Awaited,
 ) -> Applied<M::Reply> {
     let mut commands = Vec::with_capacity(blocks.iter().map(|it| it.count() as usize).sum());
-    let (mut replies, mut digests) = (Vec::new(), Vec::new());
+    let mut replies = Vec::new();
+    let mut digests = Vec::new();
+
     for entry in blocks.iter().flat_map(Block::entries) {
         match entry.kind {
             EntryKind::Command => {
                 let is_awaited = awaited.contains(entry.incarnation, entry.sequence);
                 let reply_mode = if is_awaited { ReplyMode::Reply } else { ReplyMode::NoReply };
-                let (index, term, incarnation) = (entry.id.index, entry.id.term, entry.incarnation);
+                let index = entry.id.index;
+                let term = entry.id.term;
+                let incarnation = entry.incarnation;
                 commands.push(Command { index, term, incarnation, body: entry.body, reply_mode });
             }
             EntryKind::Check if CheckEntry::decode(&entry.body) == Some(CheckEntry::Request) => {
@@ -161,6 +166,7 @@ pub(crate) fn apply<M: RawStateMachine>(
             EntryKind::Check | EntryKind::NoOp => {}
         }
     }
+
     machine.apply(&commands, &mut replies);
     Applied { blocks, replies, digests }
 }

@@ -236,6 +236,7 @@ impl Monitor {
         } else if is_new {
             self.recovery.reset();
         }
+
         self.recovery.start(now);
         self.lingering = Some(reason);
     }
@@ -307,6 +308,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if is_draining {
             self.maybe_yield_leadership(now);
         }
+
         self.maybe_report_lag(now, timeout / 2 <= self.monitor.lag);
         self.monitor.deadline = self.next_change(now);
     }
@@ -316,7 +318,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let newest = self.writes.back().map(|(sequence, _)| *sequence);
         self.monitor.disk.update(now, newest, |write| oldest.is_some_and(|it| it <= write));
 
-        let (applied, committed) = (self.applied.index, self.known_commit_index());
+        let applied = self.applied.index;
+        let committed = self.known_commit_index();
         let was_measuring = self.monitor.apply.since();
         let newest = (applied < committed).then_some(committed);
         self.monitor.apply.update(now, newest, |index| applied < index && index <= committed);
@@ -330,6 +333,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             return;
         }
         self.monitor.leaderless_since = None;
+
         // Under load some entry always waits, so one that was applied promptly is enough.
         let is_prompt = was_measuring
             .is_some_and(|since| Some(since) != self.monitor.apply.since())
@@ -350,7 +354,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
         // Without a leader or a quorum, the requests of all members wait.
         if self.raft.leader().is_none() || timeout <= commit.waited(now) {
-            (proposals.waiting, reads.waiting) = (None, None);
+            proposals.waiting = None;
+            reads.waiting = None;
             return;
         }
 
@@ -374,7 +379,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
     /// Returns the impairment that the current measurements show.
     fn diagnose(&self, now: Instant) -> Diagnosis {
-        let (monitor, timeout) = (&self.monitor, self.election_timeout);
+        let monitor = &self.monitor;
+        let timeout = self.election_timeout;
         let is_late = |since| timeout * LEADERLESS_TIMEOUTS <= now.since(since);
         if let Some(imposed) = monitor.imposed {
             return Diagnosis::unbounded(imposed);
@@ -384,7 +390,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             return Diagnosis::unbounded(Impairment::DiskFull);
         }
 
-        let (disk, apply) = (monitor.disk.lag(now), monitor.apply.lag(now));
+        let disk = monitor.disk.lag(now);
+        let apply = monitor.apply.lag(now);
         let is_impaired = |lag| timeout * IMPAIRED_TIMEOUTS <= lag;
         if !monitor.has_caught_up {
             let cause =
@@ -397,6 +404,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         // A shorter stall is ordinary: a lost message is resent only after an election timeout.
         let stall = monitor.proposals.duration().max(monitor.reads.duration());
         let delay = if timeout <= stall { apply.max(stall) } else { apply };
+
         let cause = if is_impaired(disk) {
             Some(Impairment::DiskSlow)
         } else if is_impaired(apply) {
@@ -480,6 +488,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             let is_pre_vote = |body: &Body| matches!(body, Body::Raft(Message::PreVote { .. }));
             self.effects.messages.retain(|message| !is_pre_vote(&message.body));
         }
+
         if self.raft.is_leader()
             && self.monitor.others_serve_since.is_some()
             && self.monitor.transfer.is_due(now)
@@ -535,6 +544,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         } else {
             return;
         }
+
         for peer in self.raft.peers().collect::<Vec<_>>() {
             self.send(peer, body.clone());
         }
@@ -545,8 +555,10 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if !self.raft.peers().any(|peer| peer == from) {
             return;
         }
+
         self.monitor.peers.retain(|_, (_, at)| now.since(*at) < self.election_timeout);
         self.monitor.peers.insert(from, (lag, now));
+
         // Without a leader, this member may be unable to serve, however low its lag is.
         if wants_reply && self.raft.leader().is_some() {
             // An idle disk is no faster than its last write. That alone must not look impaired.
@@ -558,7 +570,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
 
     /// Returns the next time at which a threshold is reached, or a report is due.
     fn next_change(&self, now: Instant) -> Option<Instant> {
-        let (monitor, timeout) = (&self.monitor, self.election_timeout);
+        let monitor = &self.monitor;
+        let timeout = self.election_timeout;
         let waiting = monitor.disk.since().into_iter().chain(monitor.apply.since());
         let lags = waiting
             .flat_map(|since| [since.after(timeout / 2), since.after(timeout * IMPAIRED_TIMEOUTS)]);
@@ -568,6 +581,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             monitor.lingering.and(monitor.recovery.deadline()),
             monitor.report.deadline(),
         ];
+
         lags.chain(timers.into_iter().flatten()).filter(|at| now < *at).min()
     }
 }

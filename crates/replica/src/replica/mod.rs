@@ -249,6 +249,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if term == self.raft.term() {
             self.peer_directories.on_message(from, term);
         }
+
         match body {
             // The leader repeats this message until its transfer times out.
             Body::Raft(Message::TimeoutNow) if !self.can_take_over(now, from) => {}
@@ -257,9 +258,11 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
                 if (term, Some(from)) == (self.raft.term(), self.raft.leader()) {
                     self.monitor.on_append(term, append.commit_index);
                 }
+
                 if !self.can_store(&append) {
                     return;
                 }
+
                 let Some(split) = self.split_append(append) else { return };
                 self.staged = split.blocks;
                 self.staged_members = split.members;
@@ -303,6 +306,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         self.peer_directories.on_connected(peer);
         self.raft.step(now, Input::Connected(peer));
         self.process_ready();
+
         if self.raft.leader() == Some(peer) {
             self.own.rewind();
         }
@@ -318,17 +322,21 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Handles the completion of [`Effects::job`].
     pub fn synced(&mut self, now: Instant, synced: Synced<D>) {
         let durable = self.log.finish_sync(synced);
+
         // Report a full disk before acknowledging the write, so that the leader knows of the full
         // disk before the client's next proposal.
         self.maybe_report_disk_full(now);
+
         let mut receipt = None;
         while let Some((_, done)) = self.writes.pop_front_if(|(sequence, _)| *sequence <= durable) {
             receipt = Some(done);
         }
+
         if let Some((_, last_included)) = self.reset.take_if(|(reset, _)| *reset <= durable) {
             // Free the entries that the snapshot replaced.
             self.compact(last_included);
         }
+
         if let Some(receipt) = receipt {
             self.raft.step(now, Input::Persisted(receipt));
             self.process_ready();
@@ -362,6 +370,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             self.wants_space = true;
             return Err(EnqueueError::DiskFull);
         }
+
         Ok(self.own.add(commands))
     }
 

@@ -64,18 +64,22 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let Some(envelope) = self.raft.pull(now, peer, &LogSizes(&self.log)) else {
             return Ok(None);
         };
+
         let Envelope { to, term, message, .. } = envelope;
         let Message::Append(append) = message else {
             // The peer needs a snapshot instead of entries.
             let body = Body::Raft(message);
             return Ok(Some(Pulled::Message(self.message(to, term, body))));
         };
-        let (previous, commit_index) = (append.previous, append.commit_index);
+
+        let previous = append.previous;
+        let commit_index = append.commit_index;
         let read = self.log.begin_read(previous.index.next(), append.last().next(), u64::MAX)?;
         let job = AppendJob { header: AppendHeader { to, term, previous, commit_index }, read };
         if job.read.is_cached() {
             return Ok(self.append_read(job.run())?.map(Pulled::Message));
         }
+
         self.reading_for.insert(peer);
         Ok(Some(Pulled::Read(job)))
     }
@@ -103,11 +107,13 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     pub fn append_read(&mut self, read: AppendRead) -> Result<Option<PeerMessage>, Fatal> {
         let AppendHeader { to, term, previous, commit_index } = read.header;
         self.reading_for.remove(&to);
+
         // Compaction may have removed the file. The core recovers as from a lost message.
         let is_compacted = read.blocks.is_err() && previous.index < self.log.base().index;
         if is_compacted || term != self.raft.term() {
             return Ok(None);
         }
+
         let body = Body::Append(Append { previous, blocks: read.blocks?, commit_index });
         Ok(Some(self.message(to, term, body)))
     }

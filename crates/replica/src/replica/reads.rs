@@ -108,12 +108,15 @@ mod tests {
     fn the_age_is_measured_from_the_request() {
         let mut fresh = StateAge::default();
         assert!(!within(&fresh, 0, 1_000_000), "nothing is known yet");
+
         fresh.on_requested(ReadTicket(1), at(100));
         assert!(!within(&fresh, 100, 1_000_000), "it was not answered");
+
         fresh.on_requested(ReadTicket(2), at(200));
         fresh.on_released(ReadTicket(1));
         assert!(within(&fresh, 300, 200), "the first was requested 200 ms ago");
         assert!(!within(&fresh, 301, 200));
+
         fresh.on_released(ReadTicket(2));
         assert!(within(&fresh, 400, 200));
     }
@@ -133,8 +136,10 @@ mod tests {
             fresh.on_requested(ReadTicket(ticket), at(ticket));
         }
         assert_eq!(fresh.pending.len(), PENDING_MAX);
+
         fresh.on_released(ReadTicket(999));
         assert!(within(&fresh, 63, 0) && !within(&fresh, 64, 0), "the age is never too low");
+
         fresh.on_released(ReadTicket(1_000));
         assert!(within(&fresh, 1_000, 0));
     }

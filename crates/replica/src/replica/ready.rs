@@ -38,29 +38,35 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         self.check_version()?;
         self.check_superseded()?;
         self.check_lost_entries()?;
+
         self.maybe_install(now)?;
         if let Some(wanted) = self.wanted.take() {
             self.on_snapshot_needed(now, wanted);
         }
         self.poll_fetch(now);
+
         self.maybe_report_disk_full(now);
         self.maybe_transfer_from_slow_disk(now);
         self.maybe_replace(now);
         self.maybe_finalize_upgrade(now);
+
         self.send_proposals(now);
         self.poll_machine(now, is_blocking)?;
         self.poll_checks(now);
         // Applying an entry of a new term requeues the unapplied proposals of older terms, so send
         // again.
         self.send_proposals(now);
+
         self.maybe_take_snapshot(now);
         self.poll_verification(now);
         if self.snapshots.is_requested {
             self.poll_machine(now, is_blocking)?;
         }
+
         self.release_reads();
         self.poll_availability(now);
         self.dispatch_snapshot_jobs();
+
         let mut effects = std::mem::take(&mut self.effects);
         effects.job = self.log.begin_sync();
         if effects.job.is_none() && std::mem::take(&mut self.wants_space) {
@@ -77,6 +83,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             if let Some(write) = write {
                 self.write(write);
             }
+
             let history = self.history();
             self.effects.messages.extend(messages.into_iter().map(|envelope| {
                 let Envelope { from, to, term, message } = envelope;
@@ -86,6 +93,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             self.wanted = wanted.or(self.wanted);
             self.effects.events.extend(events);
         }
+
         self.staged.clear();
         self.staged_members.clear();
         if !self.raft.is_leader() && self.raft.leader().is_none() {
@@ -101,6 +109,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             }
             None => Vec::new(),
         };
+
         let sequence = match write.reset {
             None => self.log.append(write.hard_state, &blocks),
             Some(last_included) => {
@@ -112,6 +121,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
                 if blocks.is_empty() { reset } else { self.log.append(None, &blocks) }
             }
         };
+
         self.writes.push_back((sequence, write.receipt));
         self.positions.on_write(&blocks, self.own.incarnation(), self.applied.index);
     }
@@ -126,6 +136,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             Source::TermStart => {
                 let run = entries.runs.first().expect("a term starts with one entry");
                 assert_eq!((entries.runs.len(), run.count), (1, 1), "a term starts with one entry");
+
                 let mut builder = BlockBuilder::new();
                 builder.push(EntryKind::NoOp, 0, 0, &[]);
                 vec![builder.finish(entries.first, run.term)]
@@ -141,6 +152,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
                     };
                     members.history = Some(derive_id([self.own.incarnation(), run.term.value()]));
                 }
+
                 let mut builder = BlockBuilder::new();
                 builder.push(EntryKind::Membership, 0, 0, &members.encode());
                 self.membership_history.append(entries.first, members);
@@ -152,6 +164,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
                         self.membership_history.append(index, members);
                     }
                 }
+
                 let mut blocks = std::mem::take(&mut self.staged);
                 // A follower may already have the first entries.
                 blocks.retain(|block| entries.first <= block.last().index);
@@ -160,6 +173,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
                 {
                     *first = first.slice(entries.first, first.last().index.next());
                 }
+
                 let staged: u64 = blocks.iter().map(|block| u64::from(block.count())).sum();
                 let wanted: u64 = entries.runs.iter().map(|run| run.count).sum();
                 assert_eq!(staged, wanted, "the staged payloads match the core's entries");
@@ -178,6 +192,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if append.previous.index.value() > INDEX_MAX {
             return None;
         }
+
         let mut runs: Vec<Run> = Vec::new();
         let mut staged = Vec::new();
         let mut next = append.previous.index.next();
@@ -186,15 +201,18 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
                 return None;
             }
             next = block.last().index.next();
+
             let count = u64::from(block.count());
             match runs.last_mut() {
                 Some(run) if run.term == block.term() => run.count += count,
                 Some(_) | None => runs.push(Run { term: block.term(), count }),
             }
+
             for entry in block.borrowed_entries().filter(|it| it.kind == EntryKind::Membership) {
                 staged.push((entry.id.index, Members::decode(entry.body)?));
             }
         }
+
         let Append { previous, blocks, commit_index } = append;
         let memberships = staged.iter().map(|(at, members)| (*at, members.membership.clone()));
         let memberships = memberships.collect();

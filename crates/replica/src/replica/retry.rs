@@ -49,7 +49,8 @@ impl<K: Default + PartialEq> Retry<K> {
 
     /// Starts the timer for `key`, with the initial interval.
     pub(crate) fn start_for(&mut self, key: K, now: Instant) {
-        (self.key, self.backoff) = (key, 1);
+        self.key = key;
+        self.backoff = 1;
         self.start(now);
     }
 

@@ -27,6 +27,7 @@ impl<T: Copy> Stopwatch<T> {
             self.previous = now.since(since);
             self.last = self.previous;
         }
+
         self.sample = self.sample.or(newest.map(|item| (item, now)));
         if self.sample.is_none() {
             self.previous = Duration::ZERO;

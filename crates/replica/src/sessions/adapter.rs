@@ -76,7 +76,8 @@ impl<M: RawStateMachine<Reply: SavedReply>> Sessions<M> {
         begin: usize,
     ) -> Option<Result<M::Reply, SessionError>> {
         let body = command.body.slice(begin..);
-        let (machine, replies) = (&mut self.machine, &mut self.replies);
+        let machine = &mut self.machine;
+        let replies = &mut self.replies;
         let apply = || {
             // Build the reply even if no client waits here: a retry may reach this member later.
             let inner = Command { body, reply_mode: ReplyMode::Reply, ..*command };
@@ -85,6 +86,7 @@ impl<M: RawStateMachine<Reply: SavedReply>> Sessions<M> {
             assert!(replies.is_empty(), "one reply to one command");
             reply
         };
+
         self.table.apply_once(command, header, &command.body[begin..], apply)
     }
 }
@@ -100,6 +102,7 @@ impl<M: RawStateMachine<Reply: SavedReply>> RawStateMachine for Sessions<M> {
             if opened == Envelope::Unwrapped {
                 continue;
             }
+
             self.apply_plain(&commands[run..position], replies);
             run = position + 1;
             match opened {
@@ -117,6 +120,7 @@ impl<M: RawStateMachine<Reply: SavedReply>> RawStateMachine for Sessions<M> {
                 }
             }
         }
+
         self.apply_plain(&commands[run..], replies);
     }
 

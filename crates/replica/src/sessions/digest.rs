@@ -32,6 +32,7 @@ pub(super) fn step(hash: u64, at: Index, header: &RequestHeader, step: Step) -> 
         Step::Rejected => (3, 0),
         Step::Pending => (4, 0),
     };
+
     let hash = fold(hash ^ client[0] ^ SEEDS[1], client[1] ^ SEEDS[2]);
     let hash = fold(hash ^ at.value() ^ SEEDS[3], header.sequence ^ SEEDS[4]);
     fold(hash ^ kind ^ SEEDS[5], bytes ^ header.acknowledged.rotate_left(32) ^ SEEDS[6])
@@ -77,7 +78,8 @@ mod tests {
     #[test]
     fn the_hash_is_stable_across_releases() {
         let bytes: Vec<u8> = [6].into_iter().chain(2..=70).collect();
-        let (at, header) = (Index::new(9), RequestHeader::of_key(ClientId::new(u128::MAX / 7)));
+        let at = Index::new(9);
+        let header = RequestHeader::of_key(ClientId::new(u128::MAX / 7));
         let start = evicted(step(EMPTY, at, &header, Step::Applied { bytes: 5 }), at);
         let fingerprints = (0..=70).map(|length| fingerprint(&bytes[..length]));
         let hash = fingerprints.fold(start ^ spread(header.client.value()), combine);
@@ -91,11 +93,13 @@ mod tests {
         for length in 0..body.len() {
             assert!(seen.insert(fingerprint(&body[..length])));
         }
+
         for bit in 0..body.len() * 8 {
             body[bit / 8] ^= 1 << (bit % 8);
             assert!(seen.insert(fingerprint(&body)));
             body[bit / 8] ^= 1 << (bit % 8);
         }
+
         assert_ne!(fingerprint(b"a"), fingerprint(b"a\0"));
     }
 }

@@ -100,6 +100,7 @@ impl RequestHeader {
     /// Panics if the header [is invalid](Self::is_valid).
     pub fn put(&self, out: &mut BytesMut) {
         assert!(self.is_valid(), "the sequence must exceed the acknowledged sequence");
+
         out.put_u8(SESSION);
         out.put_u128(self.client.0);
         let mut put_number = |number| encode_varint(number, |byte| out.put_u8(byte));
@@ -107,6 +108,7 @@ impl RequestHeader {
         if self.is_key() {
             return;
         }
+
         put_number(self.sequence - self.acknowledged - 1);
         // Saturation can only lower `since`, which may reject a request but never applies one
         // twice. Besides, no log reaches `u64::MAX`.
@@ -121,6 +123,7 @@ impl RequestHeader {
         if sequence == 0 {
             return Some((Self::of_key(client), 1 + bytes.len() - rest.len()));
         }
+
         let acknowledged = sequence.checked_sub(take_varint(&mut rest)?)?.checked_sub(1)?;
         let since = take_varint(&mut rest)?.checked_sub(1).map(Index::new);
         let header = Self { client, sequence, acknowledged, since };
@@ -198,6 +201,7 @@ mod tests {
             prop_assert_eq!(read, header);
             prop_assert_eq!(&bytes[begin..], &body[..]);
             prop_assert!(begin <= RequestHeader::BYTES_MAX);
+
             let plain = plain(body.clone().into());
             let begin = match open(&plain) {
                 Envelope::Unwrapped => 0,
@@ -225,10 +229,12 @@ mod tests {
         let expected = b"\xff\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01\x02\xac\x02\x02\x05body";
         assert_eq!(&bytes[..], expected);
         assert_eq!(&header(0, 1, 0, None).encode(b"")[17..], b"\x01\x00\x00");
+
         let key = RequestHeader::of_key(ClientId::new(0x0102));
         let expected = b"\xff\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01\x02\x00body";
         assert_eq!(&key.encode(b"body")[..], expected);
         assert_eq!(open(expected), Envelope::Session { header: key, begin: 18 });
+
         assert_eq!(&plain(Bytes::from_static(b"body"))[..], b"body");
         assert_eq!(&plain(Bytes::from_static(b"\xffbody"))[..], b"\xfe\xffbody");
         assert_eq!(&plain(Bytes::from_static(b"\xfebody"))[..], b"\xfe\xfebody");
@@ -240,6 +246,7 @@ mod tests {
         for length in 1..whole.len() {
             assert_eq!(open(&whole[..length]), Envelope::Malformed, "{length} bytes");
         }
+
         let of = |numbers: &[u8]| open(&[&[SESSION; 17], numbers].concat());
         assert_eq!(of(b"\x05\x05\x00"), Envelope::Malformed, "acknowledged below 0");
         assert_eq!(of(b"\x85\x00\x00\x00"), Envelope::Malformed, "more bytes than needed");

@@ -59,12 +59,14 @@ impl Frozen {
             header.extend_from_slice(&number.to_le_bytes());
         }
         out.write_all(&header)?;
+
         let mut bytes = Vec::new();
         for (client, session) in &self.sessions {
             bytes.clear();
             save(&mut bytes, *client, session);
             out.write_all(&bytes)?;
         }
+
         save_keys(keys, &self.limits, out)?;
         out.write_all(&END)
     }
@@ -76,6 +78,7 @@ fn save(bytes: &mut Vec<u8>, client: ClientId, session: &Session) {
     for number in [last_used.value(), *acknowledged, floor.value(), number(cached.len())] {
         bytes.extend_from_slice(&number.to_le_bytes());
     }
+
     for CachedReply { sequence, fingerprint, reply } in cached {
         bytes.extend_from_slice(&sequence.to_le_bytes());
         bytes.extend_from_slice(&fingerprint.to_le_bytes());
@@ -100,6 +103,7 @@ fn save_keys(keys: &FrozenKeys, limits: &Limits, out: &mut dyn Write) -> io::Res
     for number in [limits.keys_max, limits.key_bytes_max, keys.hash, number(keys.count)] {
         bytes.extend_from_slice(&number.to_le_bytes());
     }
+
     for Record { key, fingerprint, reply } in keys.records() {
         bytes.extend_from_slice(&key.value().to_le_bytes());
         bytes.extend_from_slice(&fingerprint.to_le_bytes());
@@ -109,6 +113,7 @@ fn save_keys(keys: &FrozenKeys, limits: &Limits, out: &mut dyn Write) -> io::Res
             bytes.clear();
         }
     }
+
     out.write_all(&bytes)
 }
 
@@ -136,20 +141,24 @@ pub(super) fn read(from: &mut dyn Read, limits: Limits) -> io::Result<(Table, Ke
     if array(from)? != MAGIC {
         return Err(damage("the data is not a session snapshot"));
     }
+
     let version = u32::from_le_bytes(array(from)?);
     if version != VERSION {
         return Err(damage(format!(
             "session format {version} is not format {VERSION}; use the version that wrote it"
         )));
     }
+
     for expected in bounds(&limits) {
         if take(from)? != expected {
             return Err(damage("the sessions were saved with different limits"));
         }
     }
+
     let mut table = Table::new(limits);
     table.evicted_through = Index::new(take(from)?);
     table.hash = take(from)?;
+
     let count = take(from)?;
     ensure(count <= limits.sessions_max, "the snapshot has too many sessions")?;
     let mut sessions: Vec<(ClientId, Session)> = Vec::new();
@@ -160,29 +169,36 @@ pub(super) fn read(from: &mut dyn Read, limits: Limits) -> io::Result<(Table, Ke
         table.bytes += session.bytes;
         sessions.push((client, session));
     }
+
     sessions.sort_unstable_by_key(|(_, session)| session.last_used);
     let is_distinct = sessions.is_sorted_by(|(_, one), (_, next)| one.last_used < next.last_used);
     ensure(is_distinct, "two sessions were last used at the same index")?;
     let fits = table.bytes <= limits.bytes_max || count <= 1;
     ensure(fits, "the cached replies exceed the total size limit")?;
+
     let keys = load_keys(from, limits)?;
     ensure(array(from)? == END, "the end marker of the sessions is missing")?;
+
     for (client, session) in sessions {
         table.sessions.insert(client, session);
     }
+
     Ok((table, keys))
 }
 
 fn load_keys(from: &mut dyn Read, limits: Limits) -> io::Result<Keys> {
     let is_same = [take(from)?, take(from)?] == [limits.keys_max, limits.key_bytes_max];
     ensure(is_same, "the keys were saved with different limits")?;
-    let (hash, count) = (take(from)?, take(from)?);
+
+    let hash = take(from)?;
+    let count = take(from)?;
     let mut records = Vec::new();
     for _ in 0..count {
         let key = ClientId::new(u128::from_le_bytes(array(from)?));
         let fingerprint = take(from)?;
         records.push(Record { key, fingerprint, reply: load_reply(from, &limits)? });
     }
+
     Keys::restore(limits, hash, records).ok_or_else(|| damage("the key table is invalid"))
 }
 
@@ -190,29 +206,36 @@ fn load_keys(from: &mut dyn Read, limits: Limits) -> io::Result<Keys> {
 fn load(from: &mut dyn Read, table: &Table) -> io::Result<(ClientId, Session)> {
     let limits = &table.limits;
     let client = ClientId::new(u128::from_le_bytes(array(from)?));
-    let (last_used, acknowledged) = (Index::new(take(from)?), take(from)?);
+    let last_used = Index::new(take(from)?);
+    let acknowledged = take(from)?;
     let floor = Index::new(take(from)?);
     let is_consistent = table.evicted_through < last_used && floor <= table.evicted_through;
     ensure(is_consistent, "a session is inconsistent with the eviction index")?;
+
     let count = take(from)?;
     ensure(count <= limits.client_replies_max, "a session has too many replies")?;
+
     let mut session = Session::new(last_used, acknowledged, floor);
     let mut above = acknowledged;
     let mut largest = 0;
     for _ in 0..count {
-        let (sequence, fingerprint) = (take(from)?, take(from)?);
+        let sequence = take(from)?;
+        let fingerprint = take(from)?;
         ensure(above < sequence, "the replies of a session are not in order")?;
         above = sequence;
+
         let reply = load_reply(from, limits)?;
         let cached = CachedReply { sequence, fingerprint, reply };
         largest = cached.charged_bytes().max(largest);
         session.bytes += cached.charged_bytes();
         session.cached.push_back(cached);
+
         // The reply applied last may have pushed the session over its limit. Requests arrive in any
         // order, so that reply is unknown. Exclude the largest reply from the check instead.
         let fits = session.bytes - largest < limits.client_bytes_max;
         ensure(fits, "the replies of a session exceed the size limit")?;
     }
+
     Ok((client, session))
 }
 
@@ -221,6 +244,7 @@ fn load_reply(from: &mut dyn Read, limits: &Limits) -> io::Result<Option<Saved>>
         [REPLY] => {
             let length = take(from)?;
             ensure(length <= limits.reply_bytes_max, "a reply is too large")?;
+
             let mut bytes = Vec::new();
             Read::take(&mut *from, length).read_to_end(&mut bytes)?;
             ensure(number(bytes.len()) == length, "a reply is truncated")?;

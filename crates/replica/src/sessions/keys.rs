@@ -114,10 +114,12 @@ impl Keys {
                 self.hash = digest::step(self.hash, at, header, Step::Rejected);
                 return is_wanted.then_some(Err(SessionError::Reused { sequence: 1 }));
             }
+
             let reply = is_wanted.then(|| load(record.reply.as_ref(), 1));
             self.hash = digest::step(self.hash, at, header, Step::Duplicate);
             return reply;
         }
+
         let reply = apply();
         let step = if reply.is_final() {
             let saved = Saved::of(&reply, self.limits.reply_bytes_max, &mut self.buffer);
@@ -128,6 +130,7 @@ impl Keys {
         } else {
             Step::Pending
         };
+
         self.hash = digest::step(self.hash, at, header, step);
         is_wanted.then_some(Ok(reply))
     }
@@ -137,6 +140,7 @@ impl Keys {
         let before = self.numbers.insert(record.key, self.next);
         assert!(before.is_none(), "a key has one record");
         self.push(record);
+
         while self.limits.keys_max < self.next - self.first {
             self.evict_oldest();
         }
@@ -150,6 +154,7 @@ impl Keys {
             let capacity = usize::try_from(BLOCK).expect("a block is small");
             self.blocks.push_back(Arc::new(Vec::with_capacity(capacity)));
         }
+
         self.bytes += length(record.reply.as_ref());
         let last = self.blocks.back_mut().expect("the newest block has a free slot");
         Arc::make_mut(last).push(record);
@@ -158,9 +163,11 @@ impl Keys {
 
     fn evict_oldest(&mut self) {
         let record = self.record(self.first);
-        let (key, bytes) = (record.key, length(record.reply.as_ref()));
+        let key = record.key;
+        let bytes = length(record.reply.as_ref());
         self.numbers.remove(&key);
         self.bytes -= bytes;
+
         self.first += 1;
         if self.first.is_multiple_of(BLOCK) {
             self.blocks.pop_front();
@@ -204,6 +211,7 @@ impl Keys {
         let is_valid = keys.numbers.len() == records.len()
             && number(records.len()) <= limits.keys_max
             && (hash != 0 || records.is_empty());
+
         records.into_iter().for_each(|record| keys.push(record));
         (is_valid && keys.bytes <= limits.key_bytes_max).then_some(keys)
     }
@@ -256,10 +264,12 @@ mod tests {
         for at in 1..=5 * BLOCK {
             assert_eq!(send(&mut keys, at, at), Ok(at));
         }
+
         let first = 5 * BLOCK - max + 1;
         for key in first..=5 * BLOCK {
             assert_eq!(send(&mut keys, 1 << 20, key), Ok(key), "it was applied once");
         }
+
         assert_eq!(keys.blocks.len(), 3);
         assert_eq!(send(&mut keys, 1 << 20, first - 1), Ok(1 << 20), "the key was evicted");
     }
@@ -270,6 +280,7 @@ mod tests {
         for at in 1..=5 {
             send(&mut keys, at, at).unwrap();
         }
+
         assert_eq!(send(&mut keys, 9, 2), Err(SessionError::ReplyTooLarge { sequence: 1 }));
         assert_eq!(send(&mut keys, 9, 3), Ok(3));
         assert_eq!(keys.bytes, 3 * 8);
@@ -281,9 +292,11 @@ mod tests {
         for at in 1..=2 * BLOCK {
             send(&mut keys, at, at).unwrap();
         }
+
         keys.trim(2 * (RECORD_BYTES + 8));
         assert_eq!((keys.len(), keys.blocks.len()), (2, 1));
         assert_eq!(send(&mut keys, 9999, 2 * BLOCK - 1), Ok(2 * BLOCK - 1));
+
         keys.trim(0);
         assert_eq!(keys.usage(), 0);
         assert_eq!(send(&mut keys, 9999, 2 * BLOCK), Ok(9999));
@@ -295,10 +308,12 @@ mod tests {
         for at in 1..=5 {
             send(&mut keys, at, at).unwrap();
         }
+
         let frozen = keys.freeze();
         for at in 6..=9 {
             send(&mut keys, at, at).unwrap();
         }
+
         let records: Vec<_> = frozen.records().map(|record| record.key.value()).collect();
         assert_eq!(records, [3, 4, 5]);
         assert_eq!(frozen.count, 3);
@@ -310,6 +325,7 @@ mod tests {
         for at in 1..=4 {
             send(&mut keys, at, at).unwrap();
         }
+
         keys.trim(2 * (RECORD_BYTES + 8));
         let has_reply = keys.blocks[0].iter().map(|record| record.reply.is_some());
         assert_eq!(Vec::from_iter(has_reply), [false, false, true, true]);
@@ -324,6 +340,7 @@ mod tests {
             };
             Keys::restore(keys(2, 10).limits, hash, records.iter().map(record).collect()).is_some()
         };
+
         assert!(is_valid(0, &[]) && is_valid(7, &[(1, 5), (2, 5)]));
         assert!(!is_valid(0, &[(1, 5)]), "a used table has a hash");
         assert!(!is_valid(7, &[(1, 5), (1, 5)]), "a key is repeated");

@@ -68,6 +68,7 @@ impl Lru {
         if let Some(id) = self.hints[hint].iter().find(is_here) {
             return Some(*id);
         }
+
         let id = *self.by_client.get(&client)?;
         self.remember(hint, id);
         Some(id)
@@ -100,15 +101,18 @@ impl Lru {
                 SlotId(id)
             }
         };
+
         let before = self.by_client.insert(client, id);
         assert!(before.is_none(), "a client has one session");
         self.link_newest(id);
+
         if HINTS * self.hints.len() < 2 * self.slots.len() {
             // Growing the cache discards all hints. Later lookups repopulate them.
             self.hints = vec![[id; HINTS]; self.slots.len().next_power_of_two()];
         }
         let hint = self.hint_of(client).expect("there are hints");
         self.remember(hint, id);
+
         id
     }
 
@@ -116,9 +120,11 @@ impl Lru {
     pub(super) fn pop_oldest(&mut self) -> Option<Arc<Session>> {
         let id = self.oldest?;
         self.unlink(id);
+
         let slot = &mut self.slots[id.at()];
         let removed = self.by_client.remove(&slot.client);
         assert_eq!(removed, Some(id), "the map and the list agree");
+
         self.free.push(id);
         slot.session.take()
     }
@@ -153,8 +159,10 @@ impl Lru {
             Some(older) => self.slots[older.at()].newer = Some(id),
             None => self.oldest = Some(id),
         }
+
         let slot = &mut self.slots[id.at()];
-        (slot.older, slot.newer) = (older, None);
+        slot.older = older;
+        slot.newer = None;
     }
 }
 
@@ -188,7 +196,8 @@ mod tests {
     proptest! {
         #[test]
         fn the_table_matches_a_simple_lru(actions in prop::collection::vec(0..60_u8, 0..400)) {
-            let (mut lru, mut uses) = (Lru::default(), VecDeque::new());
+            let mut lru = Lru::default();
+            let mut uses = VecDeque::new();
             for (action, at) in actions.into_iter().zip(1..) {
                 let known: Option<usize> = uses.iter().position(|(client, _)| *client == action);
                 match (action, known, lru.find(client(action))) {
@@ -209,6 +218,7 @@ mod tests {
                     }
                     (5.., _, found) => panic!("{action} is known: {known:?}, found: {found:?}"),
                 }
+
                 let expected: BTreeMap<_, _> =
                     uses.iter().map(|(action, at)| (client(*action), *at)).collect();
                 let all = lru.iter();
@@ -224,6 +234,7 @@ mod tests {
         let mut lru = Lru::default();
         let ids: Vec<_> =
             (1..=200).map(|number| lru.insert(client(number), session(number.into()))).collect();
+
         // Look up every client twice. Each lookup must skip the hints of other clients in the same
         // bucket.
         for _ in 0..2 {

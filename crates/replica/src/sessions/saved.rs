@@ -156,6 +156,7 @@ mod tests {
             assert!(reply.is_final());
             assert_eq!(load(Some(&saved), 1), Ok(reply));
         }
+
         check((), &[]);
         check(0x0102_u64, &[2, 1, 0, 0, 0, 0, 0, 0]);
         check(Bytes::from("abc"), b"abc");

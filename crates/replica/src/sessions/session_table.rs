@@ -106,7 +106,8 @@ impl SessionTable {
     /// Returns a function that writes the table, followed by the rest of the state.
     #[must_use]
     pub fn followed_by(&self, rest: WriteSnapshot) -> WriteSnapshot {
-        let (table, keys) = (format::Frozen::of(&self.table), self.keys.freeze());
+        let table = format::Frozen::of(&self.table);
+        let keys = self.keys.freeze();
         Box::new(move |out| {
             table.write_to(&keys, out)?;
             rest(out)

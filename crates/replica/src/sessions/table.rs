@@ -153,6 +153,7 @@ impl Table {
             Some(slot) => self.look_up(at, header, fingerprint, slot),
             None => self.create(at, header).map(Lookup::New),
         };
+
         match lookup {
             Ok(Lookup::New(slot)) => {
                 let reply = apply();
@@ -186,11 +187,13 @@ impl Table {
         let session = self.sessions.session(slot);
         session.last_used = at;
         self.bytes -= session.acknowledge(header.acknowledged);
+
         let RequestHeader { sequence, .. } = *header;
         if sequence <= session.acknowledged {
             let acknowledged = session.acknowledged;
             return Err(SessionError::WentBack { sequence, acknowledged });
         }
+
         if let Ok(at) = session.position_of(sequence) {
             let cached = &session.cached[at];
             if cached.fingerprint != fingerprint {
@@ -199,9 +202,11 @@ impl Table {
             let reply = cached.reply.clone().ok_or(SessionError::ReplyTooLarge { sequence })?;
             return Ok(Lookup::Duplicate(reply));
         }
+
         if header.since.is_some_and(|since| since < session.floor) {
             return Err(SessionError::Expired { at });
         }
+
         let is_full = self.limits.client_replies_max <= number(session.cached.len())
             || self.limits.client_bytes_max <= session.bytes;
         if is_full { Err(SessionError::Full) } else { Ok(Lookup::New(slot)) }
@@ -212,6 +217,7 @@ impl Table {
         if header.since.is_some_and(|since| since < self.evicted_through) {
             return Err(SessionError::Expired { at });
         }
+
         // Record the floor before evicting. The evictions below remove only other clients'
         // sessions, so they must not expire this client's requests.
         let floor = self.evicted_through;
@@ -234,12 +240,14 @@ impl Table {
         self.buffer.shrink_to(BUFFER_BYTES_RETAINED);
         let cached = CachedReply { sequence: header.sequence, fingerprint, reply: saved };
         let bytes = cached.charged_bytes();
+
         let session = self.sessions.session(slot);
         let position = session.position_of(header.sequence).expect_err("the request is new");
         session.cached.insert(position, cached);
         session.bytes += bytes;
         self.bytes += bytes;
         self.hash = digest::step(self.hash, at, header, Step::Applied { bytes });
+
         // Never evict the newest session. The per-client limits bound its size.
         while self.limits.bytes_max < self.bytes && self.sessions.len() > 1 {
             self.evict();
@@ -288,10 +296,12 @@ impl Session {
         {
             self.bytes -= cached.charged_bytes();
         }
+
         // The usage omits spare capacity, so an idle session must not keep much of it.
         if 4 * (self.cached.len() + 4) < self.cached.capacity() {
             self.cached.shrink_to(2 * self.cached.len());
         }
+
         before - self.bytes
     }
 }
@@ -306,6 +316,7 @@ mod tests {
         let reply = |sequence| CachedReply { sequence, fingerprint: 0, reply: None };
         session.cached.extend((1..=1024).map(reply));
         session.bytes = 1024 * Limits::REPLY_OVERHEAD;
+
         session.acknowledge(1023);
         assert!(session.cached.capacity() <= 16);
     }

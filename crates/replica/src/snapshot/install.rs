@@ -35,18 +35,21 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     pub(crate) fn on_fetched(&mut self, now: Instant, checkpoint: StoredCheckpoint<D>) {
         self.snapshots.fetch = None;
         self.snapshots.begun = None;
+
         let last_included = checkpoint.last_included();
         if let Some(version) = Meta::version(checkpoint.file.meta())
             && !self.versions.supported().covers(version)
         {
             return self.versions.announce(version);
         }
+
         let meta = Meta::decode(checkpoint.file.meta());
         let Some(meta) = meta.filter(|meta| meta.is_valid_at(last_included)) else {
             self.snapshots.fetch_retry.start(now);
             self.effects.notices.push(Notice::NotUnderstood { last_included });
             return;
         };
+
         self.install.get_or_insert(Install { checkpoint, meta, restored: None });
     }
 
@@ -66,6 +69,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             self.install = None;
             return None;
         }
+
         Some(Task::Restore(checkpoint.clone(), meta.membership.1.version))
     }
 
@@ -77,12 +81,14 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let install = self.install.take().expect("a checkpoint was being restored");
         // A local delta may have caused the failure, so the next transfer fetches all deltas.
         self.snapshots.reuses = result.is_ok();
+
         if let Err(error) = result {
             self.snapshots.fetch_retry.start(now);
             let last_included = install.checkpoint.last_included();
             self.effects.notices.push(Notice::NotRestored { last_included, error });
             return Ok(());
         }
+
         self.install = Some(Install { restored: self.machine.take(), ..install });
         self.maybe_install(now)
     }
@@ -105,6 +111,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if !self.own.can_have_outcome(meta.applied_proposals.of(self.own.incarnation())) {
             return Err(Fatal::UnexpectedProposal { index: checkpoint.last_included().index });
         }
+
         self.machine = restored;
         let last_included = checkpoint.last_included();
         let (index, members) = &meta.membership;
@@ -118,17 +125,21 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
                 self.membership_history.compact(last_included.index)
             }
         }
+
         self.applied = last_included;
         self.membership = meta.membership;
         self.applied_proposals = meta.applied_proposals;
+
         let outcome = self.applied_proposals.of(self.own.incarnation());
         let unanswered = self.own.on_snapshot(outcome, last_included.term);
         self.effects.unanswered = self.effects.unanswered.max(unanswered);
+
         self.snapshots.restart_interval();
         self.checks.on_snapshot();
         if self.snapshots.last_included().index < last_included.index {
             self.snapshots.set_newest(checkpoint);
         }
+
         self.effects.notices.push(Notice::Installed { last_included });
         self.process_ready();
         Ok(())

@@ -80,12 +80,14 @@ impl Meta {
         let number = |length: usize| {
             u32::try_from(length).expect("the length fits in 32 bits").to_le_bytes()
         };
+
         let (index, members) = &self.membership;
         let body = members.encode();
         let mut out = vec![VERSION];
         out.extend_from_slice(&index.value().to_le_bytes());
         out.extend_from_slice(&number(body.len()));
         out.extend_from_slice(&body);
+
         out.extend_from_slice(&self.applied_proposals.evicted_through.value().to_le_bytes());
         out.extend_from_slice(&number(self.applied_proposals.incarnations.len()));
         for (&incarnation, &(sequence, index)) in &self.applied_proposals.incarnations {
@@ -93,6 +95,7 @@ impl Meta {
                 out.extend_from_slice(&number.to_le_bytes());
             }
         }
+
         out.extend_from_slice(&number(self.deltas.len()));
         for &DeltaInfo { last_included, after, through, file_bytes } in &self.deltas {
             let numbers = [
@@ -104,6 +107,7 @@ impl Meta {
             ];
             out.extend_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
         }
+
         out
     }
 
@@ -122,20 +126,24 @@ impl Meta {
             evicted_through: Index::new(evicted_through),
             ..AppliedProposals::default()
         };
+
         let length = usize::try_from(u32::from_le_bytes(*count)).ok()?.checked_mul(24)?;
         let (incarnations, rest) = rest.split_at_checked(length)?;
+
         let (count, rest) = rest.split_first_chunk::<4>()?;
         let (deltas, rest) = rest.as_chunks();
         if !rest.is_empty() || u32::try_from(deltas.len()) != Ok(u32::from_le_bytes(*count)) {
             return None;
         }
         let deltas = deltas.iter().map(DeltaInfo::decode).collect();
+
         for incarnation in incarnations.chunks(24) {
             let (incarnation, rest) = number(incarnation)?;
             let (sequence, rest) = number(rest)?;
             let (index, _) = number(rest)?;
             applied_proposals.incarnations.insert(incarnation, (sequence, Index::new(index)));
         }
+
         Some(Self { membership, applied_proposals, deltas })
     }
 }
@@ -171,6 +179,7 @@ mod tests {
         let deltas = vec![DeltaInfo { last_included, after: 0, through: 4, file_bytes: 300 }];
         let meta =
             Meta { membership: (Index::new(5), membership.into()), applied_proposals, deltas };
+
         let bytes = meta.encode();
         assert_eq!(Meta::decode(&bytes), Some(meta));
         for end in 0..bytes.len() {
@@ -182,10 +191,12 @@ mod tests {
     fn a_snapshot_ends_at_a_possible_entry_and_not_before_its_membership() {
         let is_valid = |membership, term, index| {
             let membership = (Index::new(membership), Members::default());
-            let (applied_proposals, deltas) = Default::default();
+            let applied_proposals = AppliedProposals::default();
+            let deltas = Vec::new();
             let last_included = EntryId::new(Term::new(term), Index::new(index));
             Meta { membership, applied_proposals, deltas }.is_valid_at(last_included)
         };
+
         assert!(is_valid(1, 1, 1) && is_valid(0, NUMBER_MAX, NUMBER_MAX));
         assert!(!is_valid(2, 1, 1) && !is_valid(0, 0, 1) && !is_valid(0, 1, 0));
         assert!(!is_valid(0, NUMBER_MAX + 1, 1) && !is_valid(0, 1, NUMBER_MAX + 1));

@@ -267,7 +267,8 @@ impl<D: Disk> Snapshots<D> {
 
     fn on_taken(&mut self) {
         self.taken_bytes = self.applied_bytes;
-        (self.apply_time, self.age) = (Duration::ZERO, Age::NoEntry);
+        self.apply_time = Duration::ZERO;
+        self.age = Age::NoEntry;
     }
 
     /// Returns whether the log may grow further for a peer that needs it.
@@ -291,6 +292,7 @@ impl<D: Disk> Snapshots<D> {
             self.samples.clear();
             return applied;
         }
+
         let old = self.samples.partition_point(|(_, bytes)| *bytes <= enough);
         // Keep the result's sample. This snapshot may be unable to use it, and the next one may
         // follow before another sample is old enough.
@@ -352,6 +354,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         {
             return None;
         }
+
         let applied = self.applied;
         let snapshots = &mut self.snapshots;
         let is_current =
@@ -359,6 +362,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if snapshots.writing.is_some() || is_current {
             return None;
         }
+
         snapshots.writing = Some(snapshots.cut(applied.index));
         snapshots.on_taken();
         Some(Task::Capture(self.deltas().revision()))
@@ -368,6 +372,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     pub(crate) fn on_captured(&mut self, Checkpoint { head, history }: Checkpoint) {
         let reuses = self.snapshots.reuses && !self.snapshots.needs_repair() && history.is_some();
         let deltas = if reuses { self.deltas() } else { Deltas(Vec::new()) };
+
         let snapshots = &mut self.snapshots;
         // Deltas can stay for a long time, and only the state in memory can repair them.
         let is_old = |verified| snapshots.long_interval() <= snapshots.applied_bytes - verified;
@@ -375,6 +380,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if verifies {
             snapshots.verified_bytes = Some(snapshots.applied_bytes);
         }
+
         let meta = Meta {
             membership: self.membership.clone(),
             applied_proposals: self.applied_proposals.clone(),
@@ -411,6 +417,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if full.contains(&self.raft.id()) {
             return false;
         }
+
         let silence_max = self.election_timeout * SILENCE_MAX;
         let cut = self.snapshots.last_included().index;
         let catches_up = |peer: &PeerView| {
@@ -420,6 +427,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
                 && now < peer.heard_at.after(self.election_timeout)
                 && now < peer.advanced_at.after(silence_max)
         };
+
         self.snapshots.is_older_fetched(now, silence_max)
             || self.raft.peer_views().iter().any(catches_up)
     }
@@ -447,6 +455,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
                 in_use: in_use.map(|delta| delta.info.id()).collect(),
             });
         }
+
         if !snapshots.is_job_running
             && let Some(job) = snapshots.jobs.pop_front()
         {
@@ -472,6 +481,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
                 self.effects.notices.extend(result.err().map(|error| Notice::NotPruned { error }));
             }
         }
+
         self.snapshots.is_job_running = false;
     }
 
@@ -488,13 +498,17 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
                 return;
             }
         };
+
         self.snapshots.reuses = true;
         self.effects.notices.extend(damage.map(|error| Notice::DeltaReplaced { error }));
-        let (last_included, bytes) = (checkpoint.last_included(), checkpoint.bytes());
+
+        let last_included = checkpoint.last_included();
+        let bytes = checkpoint.bytes();
         let new = checkpoint.deltas.0.iter().filter(|it| it.info.last_included == last_included);
         let written =
             checkpoint.file.file_bytes() + new.map(|it| it.file.body_bytes()).sum::<u64>();
         self.effects.notices.push(Notice::Taken { last_included, bytes, written });
+
         if last_included == self.snapshots.last_included() {
             // This repair has replaced the snapshot file, so the older snapshot and the log stay.
             self.snapshots.newest = Some(Retained::new(checkpoint, self.snapshots.taken_bytes));
@@ -504,6 +518,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             // A newer snapshot was installed in the meantime.
             return;
         }
+
         // Keep the log back to the previous snapshot, in case the new one gets damaged.
         let cut = cut.min(self.snapshots.last_included().index);
         self.snapshots.set_newest(checkpoint);
@@ -534,6 +549,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             // The peer repeats its request, and then receives a snapshot that names the history.
             return self.take_snapshot();
         }
+
         let snapshots = &mut self.snapshots;
         let (kept, (delta, offset)) = match &mut snapshots.older {
             Some(older) if older.checkpoint.last_included() == last_included => {
@@ -548,9 +564,12 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if snapshots.verification.is_damaged(&kept.checkpoint) {
             return self.send(from, Body::SnapshotChunk(SnapshotChunk::DAMAGED));
         }
+
         kept.requested_at = Some(now);
         let Some(file) = kept.checkpoint.numbered_file(delta).cloned() else { return };
-        let (last_included, file_bytes) = (kept.checkpoint.last_included(), file.file_bytes());
+        let last_included = kept.checkpoint.last_included();
+        let file_bytes = file.file_bytes();
+
         let mut waiting = 0;
         for job in &snapshots.jobs {
             if let SnapshotJob::Read { to, chunk, .. } = job
@@ -564,6 +583,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
                 }
             }
         }
+
         if waiting < WINDOW_MAX && offset < file_bytes {
             let chunk =
                 SnapshotChunk { last_included, delta, file_bytes, offset, bytes: Bytes::new() };
@@ -585,6 +605,7 @@ mod tests {
         let policy = SnapshotPolicy { log_bytes: 1000, trailing_bytes, ..Default::default() };
         let mut snapshots =
             Snapshots::new(MemDisk::new(), identity, policy, [None, None], Duration::ZERO);
+
         for index in 1..=100 {
             assert!(!snapshots.is_due());
             snapshots.on_applied(Index::new(index), 10);
@@ -611,8 +632,10 @@ mod tests {
     fn a_snapshot_is_due_when_enough_is_applied() {
         let mut snapshots = applied(0);
         assert!(snapshots.is_due());
+
         snapshots.writing = Some(Index::new(100));
         assert!(!snapshots.is_due(), "one at a time");
+
         snapshots.writing = None;
         snapshots.taken_bytes = snapshots.applied_bytes;
         assert!(!snapshots.is_due(), "it was taken");

@@ -158,6 +158,7 @@ impl<D: Disk> Delta<D> {
         let (Some(after), Ok(through)) = (id.after, file.meta().try_into()) else {
             return Err(invalid_meta(disk, &file));
         };
+
         let through = u64::from_le_bytes(through);
         let info = DeltaInfo {
             last_included: id.last_included,
@@ -192,6 +193,7 @@ pub(crate) fn prune_checkpoints<D: Disk>(
     for file in snapshots(disk, identity)?.into_iter().filter_map(|found| found.file.ok()) {
         in_use.extend(listed(&file).iter().map(DeltaInfo::id));
     }
+
     prune_deltas(disk, |id| {
         before.is_none_or(|before| id.last_included.index < before) && !in_use.contains(&id)
     })

@@ -71,18 +71,21 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     pub(crate) fn poll_verification(&mut self, now: Instant) {
         let snapshots = &mut self.snapshots;
         let needs_repair = snapshots.needs_repair() && snapshots.writing.is_none();
-        let (Some(newest), verification) = (&snapshots.newest, &mut snapshots.verification) else {
-            return;
-        };
+        let Some(newest) = &snapshots.newest else { return };
+        let verification = &mut snapshots.verification;
+
         if needs_repair && verification.repair.is_due(now) {
             verification.repair.start(now);
             snapshots.is_requested = true;
         }
+
         let next_pass = now.after(snapshots.policy.verify_interval);
         if now < *verification.due.get_or_insert(next_pass) {
             return;
         }
-        let (checkpoint, files) = (&newest.checkpoint, &mut verification.files);
+
+        let checkpoint = &newest.checkpoint;
+        let files = &mut verification.files;
         if files.is_empty() {
             files.extend(checkpoint.files().map(Arc::downgrade));
         }
@@ -90,12 +93,15 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         while files.pop_if(|file| !checkpoint.has_file(file)).is_some() {
             verification.offset = 0;
         }
+
         let Some(file) = files.last().and_then(Weak::upgrade) else {
             verification.due = Some(next_pass);
             return;
         };
+
         verification.due = Some(Instant::NEVER);
-        let (disk, identity) = (snapshots.disk.clone(), snapshots.identity);
+        let disk = snapshots.disk.clone();
+        let identity = snapshots.identity;
         let offset = verification.offset;
         snapshots.jobs.push_back(SnapshotJob::Verify { disk, identity, file, offset });
     }
@@ -113,9 +119,11 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             verification.files.pop();
             verification.offset = 0;
         }
+
         let is_complete = verification.files.is_empty();
         let pause = if is_complete { policy.verify_interval } else { self.election_timeout };
         verification.due = Some(now.after(pause));
+
         if let Err(error) = result {
             self.on_damage(file, error);
         }
@@ -127,7 +135,9 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let is_retained = |file: &Weak<SnapshotFile<D>>| {
             newest.iter().chain(older.iter()).any(|kept| kept.checkpoint.has_file(file))
         };
-        let (file, damaged) = (Arc::downgrade(file), &mut verification.damaged);
+
+        let file = Arc::downgrade(file);
+        let damaged = &mut verification.damaged;
         damaged.retain(is_retained);
         if is_retained(&file) && !damaged.iter().any(|known| known.ptr_eq(&file)) {
             damaged.push(file);

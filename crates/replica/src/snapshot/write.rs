@@ -97,6 +97,7 @@ impl<D: Disk> CheckpointWrite<D> {
             }
             Stage::Head => return Ok(false),
         }
+
         Ok(true)
     }
 
@@ -121,6 +122,7 @@ impl<D: Disk> CheckpointWrite<D> {
             base.bytes.saturating_mul(2) < replaced.bytes()
                 && base.revision < self.deltas.revision()
         };
+
         match history.base.take().filter(|base| is_due && history.can_continue && is_useful(base)) {
             Some(base) => {
                 let delta = self.create(0, base.revision, base.content)?;
@@ -144,11 +146,13 @@ impl<D: Disk> CheckpointWrite<D> {
         let file =
             if write.plain_bytes == 0 { write.to.into_inner() } else { write.to.finish()? };
         file.finish_compressed(write.plain_bytes)?;
+
         let delta = Delta::open(&self.disk, self.identity, write.id)?;
         let Some(history) = write.then else {
             self.deltas.push(delta);
             return Ok(());
         };
+
         self.deltas.0.retain(|one| delta.info.through < one.info.through);
         self.deltas.0.insert(0, delta);
         self.begin_delta(history)
@@ -158,14 +162,17 @@ impl<D: Disk> CheckpointWrite<D> {
         if !history.can_continue || self.is_too_large(&history) {
             self.deltas.0.clear();
         }
+
         let stored = self.deltas.revision();
         if stored == history.revision {
             return Ok(());
         }
+
         let sizes: Vec<_> = self.deltas.0.iter().map(Delta::bytes).collect();
         let kept = kept(&sizes, self.policy.deltas_max);
         let merged = Deltas(self.deltas.0.split_off(kept));
         let after = merged.0.first().map_or(stored, |first| first.info.after);
+
         // The state in memory is the cheapest source for the whole history.
         let (earlier, stored) =
             if after == 0 { (Vec::new(), 0) } else { (merged.readers(), stored) };
@@ -199,6 +206,7 @@ fn kept(sizes: &[u64], deltas_max: usize) -> usize {
     if sizes.len() < deltas_max {
         return sizes.len();
     }
+
     let is_large = |&at: &usize| sizes[at + 1..].iter().sum::<u64>() < sizes[at];
     (0..deltas_max.saturating_sub(1)).take_while(is_large).count()
 }
@@ -209,13 +217,16 @@ mod tests {
 
     #[test]
     fn merges_limit_the_deltas_and_the_bytes_rewritten() {
-        let (mut sizes, mut written) = (Vec::new(), 0);
+        let mut sizes = Vec::new();
+        let mut written = 0;
+
         for _ in 0..1_000 {
             let merged = 1 + sizes.split_off(kept(&sizes, 32)).iter().sum::<u64>();
             written += merged;
             sizes.push(merged);
             assert!(sizes.len() <= 32);
         }
+
         assert!(written < 5_000, "{written}");
     }
 

@@ -59,6 +59,7 @@ fn force_new_cluster<D: Disk>(
     if marker::exists(disk, NAME)? {
         return Ok(Notice::NewClusterAlreadyForced);
     }
+
     let (_, current) = history.last().expect("there is always a membership");
     if log.last().index == Index::ZERO {
         return Err(OpenError::EmptyLog);
@@ -66,16 +67,19 @@ fn force_new_cluster<D: Disk>(
     if current.removed.contains(&member) {
         return Err(OpenError::WasRemoved);
     }
+
     let removed = current.membership.members().filter(|id| *id != member).collect();
     // If no election followed the fork, a crash interrupted this function before its last step.
     let is_last = |fork: &Fork| log.term_at(fork.index) == Some(recovered.hard_state.term);
     let fork = match current.fork.filter(is_last) {
         Some(fork) => fork,
         None => {
-            let (term, index) = (recovered.hard_state.term.next(), log.last().index.next());
+            let term = recovered.hard_state.term.next();
+            let index = log.last().index.next();
             let fork = Fork { index, cluster: derive_id([random, index.value()]).get() };
             let members = current.followed_by(Membership::of_voters([member]), &BTreeMap::new());
             let members = Members { fork: Some(fork), ..members };
+
             let mut builder = BlockBuilder::new();
             builder.push(EntryKind::Membership, 0, 0, &members.encode());
             if current.is_restored() {
@@ -83,6 +87,7 @@ fn force_new_cluster<D: Disk>(
                 builder.push(EntryKind::NoOp, 0, 0, &[]);
             }
             let block = builder.finish(index, term);
+
             // Record a vote for this member in the new term, as if it had been elected. It is the
             // only voter of the new cluster, so no other entry there has this term and index.
             recovered.hard_state = HardState { term, voted_for: Some(member) };
@@ -93,6 +98,7 @@ fn force_new_cluster<D: Disk>(
             fork
         }
     };
+
     marker::remove(disk, SUPERSEDED)?;
     marker::write(disk, NAME, TEXT).map_err(marker::failed(disk, NAME))?;
     Ok(Notice::NewClusterForced { removed, last: log.last(), cluster: fork.cluster })

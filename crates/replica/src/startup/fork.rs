@@ -50,6 +50,7 @@ impl Fork {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(failed(disk, NAME)(error)),
         };
+
         let mut bytes = [0; BYTES];
         let read = file.read_at(&mut bytes, 0).map_err(failed(disk, NAME))?;
         let (numbers, _) = bytes[..read].as_chunks::<8>();
@@ -66,8 +67,10 @@ impl Fork {
 
     /// Writes the `fork` file durably.
     pub(crate) fn save<D: Disk>(self, disk: &D) -> Result<(), OpenError> {
-        let (index, cluster) = (self.index.value(), self.cluster);
+        let index = self.index.value();
+        let cluster = self.cluster;
         let bytes = [index, cluster, derive_id([index, cluster]).get()].map(u64::to_le_bytes);
+
         let write = || {
             let file = disk.create(NAME_NEW)?;
             file.write_at(bytes.as_flattened(), 0)?;
@@ -136,9 +139,11 @@ mod tests {
     fn the_file_round_trips_and_damage_is_detected() {
         let disk = MemDisk::new();
         assert_eq!(Fork::load(&disk).expect("a missing file is valid"), None);
+
         let fork = Fork { index: Index::new(3), cluster: u64::MAX };
         fork.save(&disk).expect("the disk works");
         assert_eq!(Fork::load(&disk).expect("the data is intact"), Some(fork));
+
         disk.rot(NAME, 9, 1);
         let error = Fork::load(&disk).expect_err("a byte changed").to_string();
         assert!(error.contains("fork cannot be used: the file is damaged"), "{error}");

@@ -58,6 +58,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if is_settled && self.is_only_voter() && current.membership.incoming.iter().any(is_other) {
             return Err(self.mark_lost_entries(self.log.last().index.next(), current));
         }
+
         Ok(())
     }
 
@@ -68,7 +69,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     }
 
     fn mark_lost_entries(&self, index: Index, members: &Members) -> Fatal {
-        let (fatal, name) = (Fatal::EntriesLost { index }, marker_name(self.snapshots.identity));
+        let fatal = Fatal::EntriesLost { index };
+        let name = marker_name(self.snapshots.identity);
         match marker::write(&self.snapshots.disk, &name, members.encode()) {
             Ok(()) => fatal,
             Err(error) => Fatal::Unmarked { cause: Box::new(fatal), error },

@@ -103,18 +103,22 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if !setup.force_new_cluster && marker::exists(&disk, SUPERSEDED)? {
             return Err(OpenError::Superseded { path: disk.path_of(SUPERSEDED) });
         }
+
         let supported = Version { release: setup.upgrades.release, machine: machine.version() };
         supported.check(setup.bootstrap.version)?;
+
         let mut notices = Vec::new();
         let cluster_ids = ClusterIds::load(&disk, setup.identity.cluster, setup.bootstrap.fork)?;
         let may_rejoin = &mut |reason: &str| may_rejoin(cluster_ids.cluster(&[]), reason);
         let Found { mut log, mut recovered, start, needs_pruning } =
             LogOpener { disk: &disk, setup: &mut setup, may_rejoin, notices: &mut notices }
                 .find(&mut machine, supported)?;
+
         let last_included = start.as_ref().map_or(EntryId::ZERO, |start| start.last_included);
         if log.term_at(last_included.index) != Some(last_included.term) {
             reset_log(&mut log, &mut recovered, last_included)?;
         }
+
         let (applied, meta) = match &start {
             Some(start) if start.restored.is_some() => (last_included, Some(&start.meta)),
             Some(start) => (EntryId::ZERO, Some(&start.meta)),
@@ -124,6 +128,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             meta.map_or_else(|| initial_membership(&setup), |meta| meta.membership.clone());
         let applied_proposals = meta.map(|meta| meta.applied_proposals.clone()).unwrap_or_default();
         let mut history = memberships(recovered.base.index, &membership, &recovered.memberships)?;
+
         if applied.index < recovered.base.index {
             let others = history.last().map(|(_, members)| members.membership.members());
             let has_others = others.is_some_and(|mut all| all.any(|id| id != setup.raft.id));
@@ -132,12 +137,14 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             }
             notices.push(Notice::StateMissing { base: recovered.base });
         }
+
         if setup.force_new_cluster {
             // The new cluster commits all entries.
             history.iter().try_for_each(|(_, members)| supported.check(members.version))?;
             // An interrupted transfer may have left a history that the new cluster will not have.
             prune_deltas(&disk, |id| log.last().index < id.last_included.index)?;
         }
+
         let force = setup.force_new_cluster.then_some((setup.incarnation, setup.raft.id));
         notices.extend(force_new_cluster::apply_flag(
             &disk,
@@ -146,6 +153,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             &mut history,
             force,
         )?);
+
         let cluster = cluster_ids.persist(&disk, &history)?;
         let restored = Restored {
             hard_state: recovered.hard_state,
@@ -158,12 +166,14 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             founders: founders(&setup, &membership.1, &history),
             commit_index: last_included.index,
         };
+
         let election_timeout = setup.raft.election_timeout_min;
         let interval = setup.raft.heartbeat_interval;
         let checks =
             Checks::new(setup.checks, interval, election_timeout, log.last().index, is_cleared);
         let fork = cluster_ids.newest(&history).map(|fork| fork.cluster);
         let backup = membership.1.is_restored().then_some(last_included);
+
         let raft = Raft::new(setup.raft, restored, now)?;
         let begun = partial_snapshot(&disk)?;
         let kept = start.map_or([None, None], |start| [start.restored, start.older]);
@@ -173,6 +183,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if needs_pruning {
             snapshots.prune();
         }
+
         let parts = Parts {
             cluster,
             history: HistoryState::new(fork, backup, election_timeout),
@@ -205,15 +216,19 @@ impl<D: Disk> LogOpener<'_, D> {
     ) -> Result<Found<D>, OpenError> {
         let (mut log, mut recovered) = self.open()?;
         self.notices.extend(std::mem::take(&mut recovered.notes).into_iter().map(Notice::Log));
+
         sweep_snapshots(self.disk)?;
         let found = snapshots(self.disk, self.setup.identity)?;
         let files = found.iter().filter_map(|found| found.file.as_ref().ok());
         files.filter_map(|it| Meta::version(it.meta())).try_for_each(|it| supported.check(it))?;
+
         let needs_pruning = found.len() > 2;
         let damage = replace_log::damage(&found, recovered.base.index);
+
         let mut start = self.restore_newest(found, recovered.base.index, machine);
         // A log that has all its entries needs no snapshot.
         start = start.filter(|b| b.restored.is_some() || recovered.base != EntryId::ZERO);
+
         if start.is_none() && recovered.base != EntryId::ZERO {
             (log, recovered) = self.replace(log, recovered.base, damage)?;
             // The new log is empty, so even a snapshot that was too old for the previous log is
@@ -221,6 +236,7 @@ impl<D: Disk> LogOpener<'_, D> {
             let found = snapshots(self.disk, self.setup.identity)?;
             start = self.restore_newest(found, Index::ZERO, machine);
         }
+
         Ok(Found { log, recovered, start, needs_pruning })
     }
 
@@ -232,14 +248,18 @@ impl<D: Disk> LogOpener<'_, D> {
         base: Index,
         machine: &mut M,
     ) -> Option<StartSnapshot<D>> {
-        let (disk, identity, notices) = (self.disk, self.setup.identity, &mut *self.notices);
+        let disk = self.disk;
+        let identity = self.setup.identity;
+        let notices = &mut *self.notices;
         let open = |file| StoredCheckpoint::open(disk, identity, file);
         let mut damaged = None;
         let mut found = found.into_iter();
+
         while let Some(FoundSnapshot { name, last_included, file }) = found.next() {
             if last_included.index < base {
                 break;
             }
+
             let file = match file {
                 Ok(file) => file,
                 Err(error) => {
@@ -247,6 +267,7 @@ impl<D: Disk> LogOpener<'_, D> {
                     continue;
                 }
             };
+
             let Some(meta) =
                 Meta::decode(file.meta()).filter(|meta| meta.is_valid_at(last_included))
             else {
@@ -254,10 +275,12 @@ impl<D: Disk> LogOpener<'_, D> {
                 notices.push(Notice::SnapshotUnusable { error });
                 continue;
             };
+
             // A restore's snapshot is useless after a quarantine, because it has no history.
             if meta.membership.1.is_restored() && last_included.index != base {
                 continue;
             }
+
             let opened = open(file).map_err(std::io::Error::from);
             match opened.and_then(|checkpoint| checkpoint.restore(machine).map(|()| checkpoint)) {
                 Ok(checkpoint) => {
@@ -277,6 +300,7 @@ impl<D: Disk> LogOpener<'_, D> {
                 }
             }
         }
+
         damaged
     }
 }
@@ -293,9 +317,11 @@ fn reset_log<D: Disk>(
         recovered.hard_state = HardState { term: last_included.term, voted_for: None };
         log.append(Some(recovered.hard_state), []);
     }
+
     log.reset(last_included);
     sync(log)?;
     log.compact(last_included.index);
+
     recovered.base = last_included;
     recovered.runs.clear();
     recovered.memberships.clear();
@@ -352,6 +378,7 @@ fn memberships(
     } else {
         ((*index).min(base), members.clone())
     }];
+
     for (index, body) in entries.iter().filter(|(index, _)| base < *index) {
         let members = Members::decode(body).ok_or(OpenError::Membership { index: *index })?;
         memberships.push((*index, members));
@@ -376,12 +403,14 @@ pub fn bootstrap<D: Disk>(
     if !recovered.created {
         return Err(OpenError::NotEmpty { path: disk.path_of("") });
     }
+
     let meta = Meta {
         membership: (Index::ZERO, members),
         applied_proposals: AppliedProposals::default(),
         deltas: Vec::new(),
     };
     write(disk, identity, last_included, &meta.encode(), body)?;
+
     let mut recovered = recovered;
     reset_log(&mut log, &mut recovered, last_included)?;
     log.close().map_err(OpenError::Close)

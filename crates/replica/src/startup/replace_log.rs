@@ -43,14 +43,18 @@ impl<D: Disk> LogOpener<'_, D> {
                 opened = Ok(covered);
             }
         }
-        let (opened, name) = (opened?, marker_name(self.setup.identity));
+
+        let opened = opened?;
+        let name = marker_name(self.setup.identity);
         if !marker::exists(self.disk, &name)? {
             return Ok(opened);
         }
+
         let reason = "the log has lost acknowledged entries".to_owned();
         let Some(next) = self.next_directory(&reason) else {
             return Err(OpenError::EntriesLost { path: self.disk.path_of(&name) });
         };
+
         // The open log holds the directory lock.
         drop(opened);
         self.quarantine(reason, next)
@@ -98,6 +102,7 @@ impl<D: Disk> LogOpener<'_, D> {
             marker::write(self.disk, &name, "").map_err(marker::failed(self.disk, &name))?;
             return Ok(Some((log, recovered)));
         }
+
         Ok(None)
     }
 
@@ -114,6 +119,7 @@ impl<D: Disk> LogOpener<'_, D> {
         let Some(next) = self.next_directory(&reason) else {
             return Err(missing(base, self.notices));
         };
+
         // The open log holds the directory lock.
         drop(log);
         self.quarantine(reason, next)
@@ -132,6 +138,7 @@ impl<D: Disk> LogOpener<'_, D> {
         let begun = Log::quarantine_and_recreate(self.disk.clone(), identity, directory, log)?;
         // A marker that remains is harmless, because it names the former directory id.
         drop(self.disk.remove(&marker_name(identity)));
+
         self.setup.identity.directory = directory;
         self.setup.raft.id = self.setup.identity.node();
         self.notices.push(Notice::Quarantined { reason, directory: self.disk.path_of("") });

@@ -106,10 +106,12 @@ impl Salvaged {
             checkpoint.restore(machine).map_err(|error| error.to_string())?;
             Ok(meta.membership.1)
         });
+
         match restored {
             Ok(members) => {
                 machine.set_version(members.version);
-                (self.last, self.members) = (last_included, members);
+                self.last = last_included;
+                self.members = members;
                 Ok(true)
             }
             Err(reason) => {

@@ -59,12 +59,15 @@ impl Survivor {
         if marker::exists(disk, force_new_cluster::NAME)? {
             return Ok(None);
         }
+
         let Ok((log, recovered)) = Log::open(disk.clone(), identity, options) else {
             return Ok(None);
         };
         notices.extend(recovered.notes.into_iter().map(Notice::Log));
+
         let mut last = log.last();
         let mut members = recovered.memberships.last().and_then(|(_, body)| Members::decode(body));
+
         let mut found = snapshots(disk, identity)?.into_iter();
         let newest =
             found.find_map(|it| Some((it.last_included, Meta::decode(it.file.ok()?.meta())?)));
@@ -73,12 +76,15 @@ impl Survivor {
             if recovered.base.index <= last_included.index
                 && log.term_at(last_included.index) != Some(last_included.term)
             {
-                (last, members) = (last_included, None);
+                last = last_included;
+                members = None;
             }
             members = members.or(Some(meta.membership.1));
         }
+
         log.close().map_err(OpenError::Close)?;
-        let (founded, member) = (identity.cluster, identity.node());
+        let founded = identity.cluster;
+        let member = identity.node();
         Ok(members.map(|members| Self {
             founded,
             member,
@@ -110,7 +116,8 @@ impl Survivor {
 
     /// Returns whether both logs began with the same founding or restore.
     fn shares_founding(&self, other: &Self) -> bool {
-        let (own, others) = (&self.members, &other.members);
+        let own = &self.members;
+        let others = &other.members;
         let is_same_founding = own.history.zip(others.history).is_none_or(|(a, b)| a == b);
         self.founded == other.founded && own.backup == others.backup && is_same_founding
     }
@@ -127,7 +134,8 @@ mod tests {
 
     fn survivor(member: u64, term: u64, index: u64, is_forcing: bool) -> Survivor {
         let last = EntryId::new(Term::new(term), Index::new(index));
-        let (member, members) = (NodeId::new(member), Members::default());
+        let member = NodeId::new(member);
+        let members = Members::default();
         Survivor { founded: 7, member, last, members, is_forcing, leader: None }
     }
 
@@ -164,16 +172,20 @@ mod tests {
 
     #[test]
     fn the_log_of_another_history_is_not_compared() {
-        let (mut own, mut newer) = (survivor(1, 2, 5, true), survivor(2, 9, 99, false));
-        (own.members.history, newer.members.history) = (NonZeroU64::new(1), NonZeroU64::new(2));
+        let mut own = survivor(1, 2, 5, true);
+        let mut newer = survivor(2, 9, 99, false);
+        own.members.history = NonZeroU64::new(1);
+        newer.members.history = NonZeroU64::new(2);
         assert_eq!(own.yields_to(&newer), None);
+
         own.members = Members::default().restored([3]);
         assert_eq!(own.yields_to(&newer), None);
     }
 
     #[test]
     fn a_forced_cluster_precedes_the_cluster_that_it_left() {
-        let (old, mut forced) = (survivor(1, 9, 99, true), survivor(2, 2, 5, false));
+        let old = survivor(1, 9, 99, true);
+        let mut forced = survivor(2, 2, 5, false);
         forced.members.fork = Some(Fork { index: forced.last.index, cluster: 8 });
         assert_eq!(old.yields_to(&forced), Some(Precedence::Forced));
         assert_eq!(forced.yields_to(&old), None);

@@ -240,6 +240,7 @@ impl<M: StateMachine> RawStateMachine for Typed<M> {
                     )
                 })
             };
+
             let reply = match &mut self.audit {
                 None => self.machine.apply(command()),
                 Some(audit) => audit.apply(&mut self.machine, self.version, *index, command),
@@ -306,6 +307,7 @@ fn encode_checked<T: Serialize + DeserializeOwned>(
     // A vector without spare capacity becomes `Bytes` without a second allocation.
     let mut bytes = Vec::with_capacity(encoded_len(value.borrow())?);
     write_named(&mut bytes, value.borrow()).map_err(|error| error.to_string())?;
+
     // The value may be a copy of the whole state.
     drop(value);
     decode::<T>(&bytes)?;
@@ -348,6 +350,7 @@ impl UnknownFields {
             }
             Self::Ignored => T::deserialize(from),
         };
+
         if let Some(field) = unknown {
             return Err(format!("unknown field `{field}`"));
         }
@@ -423,6 +426,7 @@ mod tests {
             (trailing, TRAILING_BYTES),
         ] {
             assert!(decode::<Old>(&bytes).unwrap_err().contains(reason), "{reason}");
+
             let mut state = Old::Add { amount: 1 };
             let error = state.restore(&mut &bytes[..]).unwrap_err();
             assert!(error.to_string().contains(reason), "{error}");
@@ -471,7 +475,8 @@ mod tests {
         assert!(error.to_string().contains("finalize the upgrade"), "{error}");
 
         typed.set_version(Version { release: Release::CURRENT, machine: 0 });
-        let (mut bytes, mut restored) = (Vec::new(), Optional::default());
+        let mut bytes = Vec::new();
+        let mut restored = Optional::default();
         RawStateMachine::snapshot(&typed)(&mut bytes).unwrap();
         restored.restore(&mut &bytes[..]).unwrap();
         assert_eq!(restored, state);
@@ -481,6 +486,7 @@ mod tests {
     fn a_state_that_would_not_be_restored_as_it_is_has_no_snapshot() {
         let write = |state: &dyn Snapshot| state.snapshot()(&mut io::sink());
         let nested = |depth| (0..depth).fold(Nested(Vec::new()), |inner, _| Nested(vec![inner]));
+
         for (state, reason) in [
             (&NoDefault { list: Vec::new() } as &dyn Snapshot, "missing field `list`"),
             (&(Some(()), nested(129)), "recursion limit"),
@@ -489,6 +495,7 @@ mod tests {
             let error = write(state).unwrap_err().to_string();
             assert!(error.contains(reason), "{error}");
         }
+
         write(&(nested(126), Some(Some(1)), None::<Option<u8>>, Some(Ok::<(), ()>(())))).unwrap();
     }
 }

@@ -48,7 +48,8 @@ fn reports(kinds: &[EntryKind]) -> Vec<(Index, u64)> {
     let block = builder.finish(Index::new(1), term);
     let commit_index = block.last().index;
     let append = Append { previous: EntryId::ZERO, blocks: vec![block], commit_index };
-    let (from, to) = (NodeId::new(2), NodeId::new(1));
+    let from = NodeId::new(2);
+    let to = NodeId::new(1);
     // The follower first votes for member 2, and then receives its append.
     let vote = Body::Raft(Message::Vote { last: EntryId::ZERO, by_transfer: false });
     for body in [vote, Body::Append(append)] {
@@ -107,7 +108,8 @@ fn replay(disk: &MemDisk) -> Result<Index, String> {
     let (mut replica, _) = opened.map_err(|error| error.to_string())?;
     let last = replica.status().last;
     let body = Body::Append(Append { previous: last, blocks: vec![], commit_index: last.index });
-    let (from, to) = (NodeId::new(2), NodeId::new(1));
+    let from = NodeId::new(2);
+    let to = NodeId::new(1);
     replica
         .receive(now, PeerMessage { from, to, term: last.term, history: HistoryId::EMPTY, body });
     replica.poll_blocking(now).map_err(|fatal| fatal.to_string())?;

@@ -45,7 +45,8 @@ fn bounded_reads_respect_their_bound() {
 
 #[test]
 fn members_that_were_away_for_long_come_back_through_a_snapshot() {
-    let (mut taken, mut installed) = (0, 0);
+    let mut taken = 0;
+    let mut installed = 0;
     for seed in 0..40 {
         let faults = Faults { loss: 5, duplication: 5, crashes: 4, partitions: 6 };
         // Every second seed keeps no trailing log.
@@ -77,7 +78,8 @@ fn fill_up(is_full: impl Fn(usize) -> bool, writer: impl Fn(usize) -> usize, unk
                 cluster.limit_space(at, Some((seed * 997 + role as u64 * 1211) % 5000));
             }
         }
-        let (mut answered, mut unknown) = (0, 0);
+        let mut answered = 0;
+        let mut unknown = 0;
         let mut rejected_at = [false; 3];
         for round in 0..600 {
             match cluster.write(slots[writer(round)]) {
@@ -193,7 +195,8 @@ fn a_follower_without_space_can_vote() {
     for seed in 0..25 {
         let mut cluster = Cluster::new(3, seed, Faults::NONE, SnapshotPolicy::default());
         let leader = cluster.leader();
-        let (full, healthy) = ((leader + 1) % 3, (leader + 2) % 3);
+        let full = (leader + 1) % 3;
+        let healthy = (leader + 2) % 3;
         cluster.limit_space(full, Some(seed * 997 % 5000));
         let answered =
             (0..400).filter(|_| cluster.write(healthy) == WriteOutcome::Answered).count();
@@ -266,7 +269,8 @@ fn a_leader_whose_state_differs_stops_and_another_takes_over() {
 /// they could spread the wrong state to a majority.
 #[test]
 fn only_the_diverged_member_stops_under_faults() {
-    let (mut stopped, mut runs) = (0, 0);
+    let mut stopped = 0;
+    let mut runs = 0;
     for seed in 0..30 {
         let faults = Faults { loss: 5, duplication: 5, crashes: 4, partitions: 4 };
         let mut cluster = Cluster::new(3, seed, faults, SnapshotPolicy::default());

@@ -39,7 +39,9 @@ impl Follower {
     /// Delivers a message. Returns the recipients of snapshot requests, and whether a transfer
     /// started.
     fn receive(&mut self, from: u64, term: u64, body: Body) -> (Vec<NodeId>, bool) {
-        let (from, to, term) = (node(from), node(1), Term::new(term));
+        let from = node(from);
+        let to = node(1);
+        let term = Term::new(term);
         self.replica
             .receive(self.now, PeerMessage { from, to, term, history: HistoryId::EMPTY, body });
         self.settle()
@@ -51,7 +53,8 @@ impl Follower {
     }
 
     fn settle(&mut self) -> (Vec<NodeId>, bool) {
-        let (mut recipients, mut begun) = (Vec::new(), false);
+        let mut recipients = Vec::new();
+        let mut begun = false;
         loop {
             let effects = self.replica.poll_blocking(self.now).expect("the log can be read");
             let requests = effects.messages.iter();

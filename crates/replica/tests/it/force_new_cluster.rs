@@ -133,7 +133,8 @@ fn a_damaged_log_does_not_lead_back_to_the_old_cluster() {
         queried.push(cluster);
         Some(7)
     };
-    let (machine, now) = (Count::default(), Instant::default());
+    let machine = Count::default();
+    let now = Instant::default();
     let opened = Replica::open_or_replace(setup([1, 2, 3]), disk, machine, now, &mut may_rejoin);
     assert_eq!(opened.expect("another log is begun").0.cluster(), cluster);
     assert_eq!(queried, [cluster]);
@@ -149,7 +150,8 @@ fn a_joining_member_uses_the_new_cluster_id_immediately() {
     let disk = MemDisk::new();
     for _ in 0..2 {
         let setup = Setup { bootstrap: bootstrap.clone(), ..setup([1]) };
-        let (machine, now) = (Count::default(), Instant::default());
+        let machine = Count::default();
+        let now = Instant::default();
         let (new, _) = Replica::open(setup, disk.clone(), machine, now).expect("a new log");
         assert_eq!(new.cluster(), replica.cluster());
         drop(new);

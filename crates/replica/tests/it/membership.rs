@@ -190,7 +190,8 @@ fn a_directory_that_returns_keeps_its_vote() {
 fn a_learner_is_not_promoted_and_cannot_rejoin_after_its_removal() {
     let mut cluster = Cluster::founded(3);
     (0..50).for_each(|_| cluster.step());
-    let (voters, new) = (cluster.membership().incoming, member(4, 1));
+    let voters = cluster.membership().incoming;
+    let new = member(4, 1);
     let mut set_learners = |learners: &[NodeId]| {
         let learners = learners.iter().copied().collect();
         let target = MembershipChange { voters: voters.clone(), learners, expected: None };

@@ -95,7 +95,8 @@ fn a_damaged_log_is_replaced_if_the_member_may_rejoin() {
             assert!(reason.contains(" is damaged at offset "), "{reason}");
             next.replace(7)
         };
-        let (mut setup, now) = (setup(), Instant::default());
+        let mut setup = setup();
+        let now = Instant::default();
         setup.identity = identity(&disk).expect("the data is intact").expect("there is one");
         setup.raft.id = setup.identity.node();
         Replica::open_or_replace(setup, disk.clone(), Stateless, now, &mut may_rejoin)
@@ -316,7 +317,9 @@ fn a_snapshot_of_an_unknown_term_is_not_installed() {
                 let file_bytes = bytes.len() as u64;
                 let chunk =
                     SnapshotChunk { delta: 0, last_included: new, file_bytes, offset, bytes: rest };
-                let (from, to, term) = (message.to, message.from, Term::new(1));
+                let from = message.to;
+                let to = message.from;
+                let term = Term::new(1);
                 let body = Body::SnapshotChunk(chunk);
                 replica
                     .receive(now, PeerMessage { from, to, term, history: HistoryId::EMPTY, body });
@@ -329,14 +332,16 @@ fn a_snapshot_of_an_unknown_term_is_not_installed() {
             }
         }
         *installed = replica.applied() == new;
-        let (commit, sent_at) = (Index::ZERO, Instant::default());
+        let commit = Index::ZERO;
+        let sent_at = Instant::default();
         let body = Body::Raft(Message::Heartbeat {
             commit_index: commit,
             acknowledged: EntryId::ZERO,
             round: 0,
             sent_at,
         });
-        let (from, to) = (NodeId::new(2), NodeId::new(1));
+        let from = NodeId::new(2);
+        let to = NodeId::new(1);
         replica.receive(
             now,
             PeerMessage { from, to, term: Term::new(7), history: HistoryId::EMPTY, body },

@@ -88,7 +88,8 @@ fn a_follower_rejects_proposals_while_its_leader_is_overloaded() {
         cluster.stall(idle);
         flood(&mut cluster, &[leader, busy]);
         assert_eq!(cluster.send(idle, 1), Ok(()), "seed {seed}: it does not know yet");
-        let (mut rejected, mut most) = (0, 0);
+        let mut rejected = 0;
+        let mut most = 0;
         for _ in 0..300 {
             cluster.tick();
             rejected += u64::from(cluster.send(idle, 1) == Err(EnqueueError::Overloaded));

@@ -121,7 +121,9 @@ impl Member {
 
     /// Requests a snapshot part as a peer. Returns the snapshot that the response belongs to.
     fn request(&mut self, last_included: EntryId) -> EntryId {
-        let (from, to, term) = (NodeId::new(2), NodeId::new(1), self.replica.raft().term());
+        let from = NodeId::new(2);
+        let to = NodeId::new(1);
+        let term = self.replica.raft().term();
         let body = Body::SnapshotRequest { delta: 0, last_included, offset: 0 };
         self.replica
             .receive(self.now, PeerMessage { from, to, term, history: HistoryId::EMPTY, body });

@@ -28,7 +28,8 @@ fn rich_in_keys() -> Rig {
 
 #[test]
 fn a_restored_machine_behaves_like_the_original() {
-    let (mut old, mut new) = (rich(), Rig::new(SMALL));
+    let mut old = rich();
+    let mut new = Rig::new(SMALL);
     let bytes = old.bytes();
     new.machine.restore(&mut &bytes[..]).unwrap();
     new.at = old.at;
@@ -54,7 +55,8 @@ fn a_restored_machine_behaves_like_the_original() {
 #[test]
 fn a_client_whose_last_reply_was_out_of_order_is_restored() {
     let limits = Limits { client_bytes_max: 700, reply_bytes_max: 200, ..SMALL };
-    let (mut old, mut new) = (Rig::new(limits), Rig::new(limits));
+    let mut old = Rig::new(limits);
+    let mut new = Rig::new(limits);
     for (sequence, body) in [(5, "a".into()), (6, "b".into()), (3, "c".repeat(195))] {
         old.send(header(1, sequence, 0), &body).unwrap();
     }
@@ -68,7 +70,8 @@ fn a_client_whose_last_reply_was_out_of_order_is_restored() {
 #[test]
 fn a_snapshot_ignores_later_commands() {
     let mut rig = rich();
-    let (before, write) = (rig.bytes(), rig.machine.snapshot());
+    let before = rig.bytes();
+    let write = rig.machine.snapshot();
     rig.send(header(4, 5, 4), "later").unwrap();
     rig.send(header(7, 1, 0), "later").unwrap();
     let mut written = Vec::new();
@@ -79,13 +82,15 @@ fn a_snapshot_ignores_later_commands() {
 #[test]
 fn the_digest_covers_table_and_machine() {
     let digest = |rig: &Rig| rig.machine.digest();
-    let (mut one, mut other) = (rich(), rich());
+    let mut one = rich();
+    let mut other = rich();
     assert_eq!(digest(&one), digest(&other));
     // The ledgers receive the same command, but the session tables differ.
     one.send(header(4, 5, 4), "same").unwrap();
     other.send(header(5, 5, 4), "same").unwrap();
     assert_ne!(digest(&one), digest(&other));
-    let (mut one, mut other) = (rich(), rich());
+    let mut one = rich();
+    let mut other = rich();
     one.apply("one".into()).unwrap();
     other.apply("other".into()).unwrap();
     assert_ne!(digest(&one), digest(&other));
@@ -93,7 +98,8 @@ fn the_digest_covers_table_and_machine() {
 
 #[test]
 fn a_truncated_snapshot_changes_nothing() {
-    let (whole, mut rig) = (rich_in_keys().bytes(), Rig::new(SMALL));
+    let whole = rich_in_keys().bytes();
+    let mut rig = Rig::new(SMALL);
     rig.send(header(8, 1, 0), "mine").unwrap();
     let before = rig.bytes();
     // Truncate only within the session data. The ledger follows it, and would accept a truncation

@@ -41,7 +41,8 @@ fn the_oldest_key_is_evicted_first() {
 
 #[test]
 fn a_restored_machine_remembers_the_same_keys() {
-    let (mut old, mut new) = (Rig::new(SMALL), Rig::new(SMALL));
+    let mut old = Rig::new(SMALL);
+    let mut new = Rig::new(SMALL);
     for (key, body) in (1..).zip(["a", "b", &"x".repeat(50), "d", &"e".repeat(35), "f"]) {
         old.send(keyed(key), body).unwrap();
     }
@@ -58,7 +59,8 @@ fn a_restored_machine_remembers_the_same_keys() {
 
 #[test]
 fn keys_are_part_of_the_digest() {
-    let (mut one, mut other) = (Rig::new(SMALL), Rig::new(SMALL));
+    let mut one = Rig::new(SMALL);
+    let mut other = Rig::new(SMALL);
     // The inner state machines receive the same command, but the key tables differ.
     one.send(keyed(1), "same").unwrap();
     other.send(keyed(2), "same").unwrap();

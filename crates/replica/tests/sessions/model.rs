@@ -102,7 +102,8 @@ impl Naive {
         if header.is_key() {
             return self.keyed(header.client.value(), body);
         }
-        let (client, sequence) = (header.client.value(), header.sequence);
+        let client = header.client.value();
+        let sequence = header.sequence;
         let since = header.since.map(Index::value);
         let expired = Err(SessionError::Expired { at: Index::new(at) });
         if !self.sessions.contains_key(&client) {
@@ -233,8 +234,10 @@ proptest! {
     fn members_agree_with_the_model_and_each_other(
         actions in prop::collection::vec((action(), 0..10_u8, 0..10_u8), 1..120),
     ) {
-        let (mut naive, mut clients) = (Naive::default(), Clients::default());
-        let (mut one, mut other) = (Member::new(), Member::new());
+        let mut naive = Naive::default();
+        let mut clients = Clients::default();
+        let mut one = Member::new();
+        let mut other = Member::new();
         let mut ever = BTreeMap::<(u128, u64), (RequestHeader, BTreeSet<Bytes>)>::new();
         for ((action, chance, flush_draw), at) in actions.iter().zip(1..) {
             let (body, session) = clients.command(action, at);
@@ -244,7 +247,8 @@ proptest! {
                 None if body[0] == 0xfe => naive.plain(&body[1..]),
                 None => naive.plain(&body),
             };
-            let (index, term) = (Index::new(at), Term::new(1));
+            let index = Index::new(at);
+            let term = Term::new(1);
             let command = |reply_mode| {
                 Command { index, term, incarnation: 1, body: body.clone(), reply_mode }
             };

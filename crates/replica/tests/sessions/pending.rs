@@ -82,7 +82,8 @@ impl Rig {
 
     fn send(&mut self, header: RequestHeader, body: &str) -> Result<Taken, SessionError> {
         self.at += 1;
-        let (index, body) = (Index::new(self.at), header.encode(body.as_bytes()));
+        let index = Index::new(self.at);
+        let body = header.encode(body.as_bytes());
         let mut replies = Vec::new();
         self.machine.apply(
             &[Command {

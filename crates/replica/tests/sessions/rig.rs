@@ -44,7 +44,8 @@ impl RawStateMachine for Ledger {
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
         let mut bytes = Vec::new();
         from.read_to_end(&mut bytes)?;
-        let (mut rest, mut entries) = (&bytes[..], Vec::new());
+        let mut rest = &bytes[..];
+        let mut entries = Vec::new();
         while !rest.is_empty() {
             let cut = || io::Error::from(io::ErrorKind::UnexpectedEof);
             let (length, after) = rest.split_first_chunk::<4>().ok_or_else(cut)?;

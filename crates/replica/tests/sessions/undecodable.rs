@@ -63,7 +63,8 @@ fn send(
     at: u64,
     header: RequestHeader,
 ) -> Result<Fragile, SessionError> {
-    let (index, body) = (Index::new(at), header.encode(b"count"));
+    let index = Index::new(at);
+    let body = header.encode(b"count");
     let mut replies = Vec::new();
     machine.apply(
         &[Command {

@@ -92,10 +92,12 @@ fn a_request_is_known_once_it_is_applied_or_acknowledged() {
 #[test]
 fn a_table_saves_the_first_reply_of_each_request() {
     for [first, second] in [[header(1, 1, 0), header(1, 2, 0)], [keyed(1), keyed(2)]] {
-        let (mut table, mut at) = (SessionTable::new(SMALL), 0);
+        let mut table = SessionTable::new(SMALL);
+        let mut at = 0;
         let mut apply = |header: RequestHeader, reply: u64, reply_mode| {
             at += 1;
-            let (index, term) = (Index::new(at), Term::new(1));
+            let index = Index::new(at);
+            let term = Term::new(1);
             // Only the request must be repeated, not the rest of the command.
             let command =
                 Command { index, term, incarnation: 1, body: at.to_string().into(), reply_mode };

@@ -51,17 +51,22 @@ impl<D: Disk> Assembly<D> {
             Ok(file) => file,
             Err(error) => return Err(download.reject(error)),
         };
+
         let Some(meta) = Meta::decode(file.meta()).filter(|meta| !meta.deltas.is_empty()) else {
             return Ok(Fetched::Complete(download.finish(identity)?.into()));
         };
+
         // A later transfer must not resume this file. Another sender's file for the same entry may
         // have the same size, but list other deltas.
         download.discard()?;
+
         let mut ids = deltas(&disk)?;
         // A later delta may lack versions that were not yet compacted at the snapshot's entry.
         ids.retain(|id| reuses && id.last_included.index <= file.last_included().index);
         let local = ids.into_iter().filter_map(|id| Delta::open(&disk, identity, id).ok());
-        let (local, chosen) = (local.collect(), Deltas(Vec::new()));
+        let local = local.collect();
+        let chosen = Deltas(Vec::new());
+
         Box::new(Self { disk, identity, file, meta, chosen, local }).advance()
     }
 
@@ -91,6 +96,7 @@ impl<D: Disk> Assembly<D> {
         if !delta.info.continues(self.chosen.revision()) {
             return Err(invalid_meta(&self.disk, &delta.file));
         }
+
         self.chosen.push(delta);
         self.advance()
     }
@@ -101,11 +107,13 @@ impl<D: Disk> Assembly<D> {
             let Some(at) = self.local.iter().rposition(|one| one.info.continues(covered)) else {
                 return Ok(Fetched::Incomplete(self));
             };
+
             let delta = self.local.remove(at);
             if delta.file.verify().is_ok() {
                 self.chosen.push(delta);
             }
         }
+
         let file = self.disk.path_of(self.file.name());
         let finished = self.finish().map_err(|error| SnapshotError::Io { file, offset: 0, error });
         finished.map(Fetched::Complete)
@@ -114,6 +122,7 @@ impl<D: Disk> Assembly<D> {
     fn finish(self) -> io::Result<StoredCheckpoint<D>> {
         // The writer of a local delta may have stopped before it synced the directory.
         self.disk.sync_dir()?;
+
         let meta = Meta { deltas: self.chosen.infos(), ..self.meta }.encode();
         let mut body = self.file.reader();
         let copy = Box::new(move |out: &mut dyn io::Write| io::copy(&mut body, out).map(drop));

@@ -144,6 +144,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             };
             self.want_snapshot(now, from, self.repair_index_min());
         }
+
         let Some(fetch) = &self.snapshots.fetch else { return };
         let Some(deadline) = fetch.deadline() else { return };
         if fetch.index_min <= self.raft.commit_index() && !self.lacks_state() {
@@ -158,6 +159,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     fn on_overdue(&mut self, now: Instant) {
         let Some(fetch) = &mut self.snapshots.fetch else { return };
         fetch.timeouts += 1;
+
         match &mut fetch.state {
             State::Receiving(transfer) if fetch.timeouts < REQUESTS_MAX => {
                 fetch.retry.back_off(now);
@@ -179,6 +181,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             }
             State::Busy(_) => return,
         };
+
         fetch.retry.start(now);
         let to = fetch.from;
         for offset in offsets {
@@ -192,6 +195,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let Some(last) = self.snapshots.fetch.as_ref().map(|fetch| fetch.from) else { return };
         let leader = self.raft.leader().filter(|leader| *leader != own && *leader != last);
         let other = leader.or_else(|| self.peer_after(last)).unwrap_or(last);
+
         let Some(fetch) = &mut self.snapshots.fetch else { return };
         // Lengthen the timeout, because on a slow link the first part may need more than an
         // election timeout.
@@ -206,12 +210,14 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let Some(fetch) = self.snapshots.fetch.as_mut().filter(|fetch| fetch.from == from) else {
             return;
         };
+
         match &mut fetch.state {
             State::Busy(_) => {}
             State::Requesting | State::Receiving(_) if file_bytes == 0 => {
                 // Try another peer, and then this one again, which repairs its files meanwhile.
                 self.snapshots.fetch = None;
-                (self.snapshots.failed, self.snapshots.begun) = (Some(from), None);
+                self.snapshots.failed = Some(from);
+                self.snapshots.begun = None;
                 self.snapshots.fetch_retry.start(now);
                 self.effects.notices.push(Notice::SenderDamaged { sender: from });
             }
@@ -261,9 +267,12 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if let State::Receiving(Transfer { last_included, file_bytes, parts, .. }) = &fetch.state
             && 0 < parts.end()
         {
-            let (last_included, file_bytes, received) = (*last_included, *file_bytes, parts.end());
+            let last_included = *last_included;
+            let file_bytes = *file_bytes;
+            let received = parts.end();
             self.effects.notices.push(Notice::StartedOver { last_included, received, file_bytes });
         }
+
         fetch.state = State::Requesting;
         fetch.assembly = None;
         fetch.retry.start(now);
@@ -295,10 +304,13 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             Ok(file) => file,
             Err(error) => return self.abort_fetch(now, error),
         };
-        let (id, file_bytes) = (file.id(), file.file_bytes());
+
+        let id = file.id();
+        let file_bytes = file.file_bytes();
         if id.after.is_none() {
             self.snapshots.begun = Some(id.last_included);
         }
+
         let Some(fetch) = &mut self.snapshots.fetch else { return };
         let State::Busy(part_bytes) = fetch.state else { return };
         let missing =
@@ -309,6 +321,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             // The file belongs to an abandoned transfer.
             Some(_) | None => return,
         };
+
         let parts = ReceiveWindow::new(file.received(), file_bytes, part_bytes);
         let transfer = Transfer { last_included, delta, id, file_bytes, parts, file: None };
         fetch.state = State::Receiving(transfer);
@@ -325,13 +338,15 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
             Ok(part) => part,
             Err(error) => return self.abort_fetch(now, error),
         };
+
         let Some(fetch) = &mut self.snapshots.fetch else { return };
         match &mut fetch.state {
             State::Receiving(transfer) if transfer.id == part.id() => {
                 if part.is_complete() {
                     fetch.state = State::Busy(0);
                     let identity = self.snapshots.identity;
-                    let (disk, reuses) = (self.snapshots.disk.clone(), self.snapshots.reuses);
+                    let disk = self.snapshots.disk.clone();
+                    let reuses = self.snapshots.reuses;
                     self.snapshots.jobs.push_back(match fetch.assembly.take() {
                         Some(assembly) => SnapshotJob::FinishDelta { part, assembly },
                         None => SnapshotJob::Finish { disk, reuses, part, identity },
@@ -352,12 +367,14 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         if !matches!(error, SnapshotError::Io { .. }) {
             // The sender's file is unusable, so start over with another peer. After a local I/O
             // error, the same transfer resumes instead.
-            (self.snapshots.failed, self.snapshots.begun) = (from, None);
+            self.snapshots.failed = from;
+            self.snapshots.begun = None;
         }
         if matches!(&error, SnapshotError::Io { error, .. } if is_full(error)) {
             // The deltas of abandoned transfers may have filled the disk.
             self.snapshots.prune();
         }
+
         self.snapshots.fetch_retry.start(now);
         self.effects.notices.push(Notice::NotReceived { error });
     }

@@ -95,13 +95,15 @@ fn installing_a_snapshot_restores_its_metadata() {
     let now = Instant::default();
     let opened = Replica::open(setup(members(&[1, 2])), MemDisk::new(), Stateless, now);
     let (mut replica, _) = opened.expect("a new member");
+
     let heartbeat = Message::Heartbeat {
         commit_index: Index::ZERO,
         acknowledged: EntryId::ZERO,
         round: 0,
         sent_at: now,
     };
-    let (from, to) = (NodeId::new(2), NodeId::new(1));
+    let from = NodeId::new(2);
+    let to = NodeId::new(1);
     let body = Body::Raft(heartbeat);
     replica.receive(
         now,
@@ -138,12 +140,15 @@ fn install(replica: &mut Replica<MemDisk, Stateless>, now: Instant, file: Snapsh
 #[test]
 fn the_log_is_kept_and_no_fetch_starts_until_the_restore_has_finished() {
     let now = Instant::default();
-    let (mut replica, file) = (fetching_follower(now), large(10));
+    let mut replica = fetching_follower(now);
+    let file = large(10);
     let last_included = file.last_included();
+
     replica.on_fetched(now, file.into());
     let job = replica.poll(now).unwrap().apply.expect("the restore runs in the background");
     replica.want_snapshot(now, NodeId::new(2), last_included.index);
     assert!(replica.snapshots.fetch.is_none() && replica.raft.last() < last_included);
+
     replica.apply_done(now, job.run()).unwrap();
     assert_eq!((replica.applied, replica.raft.last()), (last_included, last_included));
 }
@@ -156,8 +161,11 @@ fn fetching_follower(now: Instant) -> Replica<MemDisk, Stateless> {
 fn fetching_follower_of(all: &[u64], now: Instant) -> Replica<MemDisk, Stateless> {
     let opened = Replica::open(setup(members(all)), MemDisk::new(), Stateless, now);
     let (mut replica, _) = opened.expect("a new member");
+
     let last = EntryId::new(Term::new(5), Index::new(10));
-    let (from, to, term) = (NodeId::new(2), NodeId::new(1), Term::new(5));
+    let from = NodeId::new(2);
+    let to = NodeId::new(1);
+    let term = Term::new(5);
     let vote = Message::Vote { last: EntryId::ZERO, by_transfer: false };
     let install = Message::InstallSnapshot { last };
     // The vote request moves the follower to term 5, which must be durable before the fetch starts.
@@ -166,6 +174,7 @@ fn fetching_follower_of(all: &[u64], now: Instant) -> Replica<MemDisk, Stateless
         replica.receive(now, PeerMessage { from, to, term, history: HistoryId::EMPTY, body });
         settle(&mut replica, now);
     }
+
     assert!(replica.snapshots.fetch.is_some(), "a fetch has started");
     replica
 }
@@ -192,9 +201,11 @@ fn deliver(
     let mut buffer = vec![0; PART_BYTES];
     let count = file.read_raw(offset, &mut buffer).expect("the disk works");
     let bytes = Bytes::copy_from_slice(&buffer[..count]);
-    let (last_included, file_bytes) = (file.last_included(), file.file_bytes());
+    let last_included = file.last_included();
+    let file_bytes = file.file_bytes();
     let chunk = SnapshotChunk { delta: 0, last_included, file_bytes, offset, bytes };
     replica.on_snapshot_chunk(now, NodeId::new(2), chunk);
+
     let mut notices = Vec::new();
     loop {
         let effects = replica.poll_blocking(now).expect("the log can be read");
@@ -219,9 +230,11 @@ fn received(replica: &Replica<MemDisk, Stateless>) -> Option<u64> {
 #[test]
 fn parts_are_assembled_in_order() {
     let now = Instant::default();
-    let (mut replica, file) = (fetching_follower(now), large(10));
+    let mut replica = fetching_follower(now);
+    let file = large(10);
     let mut warnings = deliver(&mut replica, now, &file, 0);
     let step = u64::try_from(PART_BYTES).expect("small");
+
     while let Some(next) = received(&replica) {
         warnings.extend(deliver(&mut replica, now, &file, next + step));
         warnings.extend(deliver(&mut replica, now, &file, next));
@@ -229,6 +242,7 @@ fn parts_are_assembled_in_order() {
             warnings.extend(deliver(&mut replica, now, &file, next));
         }
     }
+
     assert!(warnings.is_empty(), "{warnings:?}");
     assert_eq!(replica.applied, file.last_included());
 }
@@ -239,23 +253,30 @@ fn parts_are_assembled_in_order() {
 #[test]
 fn parts_of_two_snapshots_are_not_put_together() {
     let mut now = Instant::default();
-    let (mut replica, before, file) = (fetching_follower(now), large(10), large(11));
+    let mut replica = fetching_follower(now);
+    let before = large(10);
+    let file = large(11);
     let mut warnings = deliver(&mut replica, now, &before, 0);
     warnings.extend(deliver(&mut replica, now, &before, 0));
+
     let mut next = received(&replica).expect("the transfer is incomplete");
     assert!(0 < next, "some of it is here");
+
     warnings.extend(deliver(&mut replica, now, &file, next));
     assert_eq!(received(&replica), Some(next), "it may be a late answer to an earlier request");
     assert!(warnings.is_empty(), "{warnings:?}");
+
     now = now.after(replica.election_timeout);
     assert_eq!(requested(&mut replica, now), [(before.last_included(), next)]);
     let over = deliver(&mut replica, now, &file, 0);
     assert!(matches!(over[..], [Notice::StartedOver { .. }]), "{over:?}");
+
     for _ in 0..10 {
         warnings.extend(deliver(&mut replica, now, &file, next));
         let Some(wanted) = received(&replica) else { break };
         next = wanted;
     }
+
     assert!(warnings.is_empty(), "{warnings:?}");
     assert_eq!(replica.applied, file.last_included());
 }
@@ -275,15 +296,18 @@ fn requested(replica: &mut Replica<MemDisk, Stateless>, now: Instant) -> Vec<(En
 #[test]
 fn a_partial_transfer_resumes_after_a_restart() {
     let now = Instant::default();
-    let (mut replica, file) = (fetching_follower(now), large(10));
+    let mut replica = fetching_follower(now);
+    let file = large(10);
     for _ in 0..2 {
         let warnings = deliver(&mut replica, now, &file, 0);
         assert!(warnings.is_empty(), "{warnings:?}");
     }
+
     let disk = replica.snapshots.disk.clone();
     drop(replica);
     let opened = Replica::open(setup(members(&[1, 2])), disk, Stateless, now);
     let (mut replica, _) = opened.expect("the data is intact");
+
     replica.want_snapshot(now, NodeId::new(2), Index::new(10));
     assert_eq!(requested(&mut replica, now), [(file.last_included(), 0)]);
     let warnings = deliver(&mut replica, now, &file, 0);
@@ -295,16 +319,19 @@ fn a_partial_transfer_resumes_after_a_restart() {
 #[test]
 fn requests_to_a_silent_sender_are_retried_with_backoff() {
     let mut now = Instant::default();
-    let (mut replica, file) = (fetching_follower(now), large(10));
+    let mut replica = fetching_follower(now);
+    let file = large(10);
     deliver(&mut replica, now, &file, 0);
     deliver(&mut replica, now, &file, 0);
     let next = received(&replica).expect("the transfer is incomplete");
+
     let mut timeout = replica.election_timeout;
     for _ in 1..REQUESTS_MAX {
         now = now.after(timeout);
         assert_eq!(requested(&mut replica, now), [(file.last_included(), next)]);
         timeout *= 2;
     }
+
     now = now.after(timeout);
     assert_eq!(requested(&mut replica, now), [(file.last_included(), 0)], "the fetch restarts");
 }
@@ -317,6 +344,7 @@ fn another_peer_is_tried_after_a_damaged_snapshot() {
     let third = NodeId::new(3);
     let error = SnapshotError::TooLarge { file: "a part".to_owned(), bytes: 2, bytes_max: 1 };
     replica.abort_fetch(now, error);
+
     let now = now.after(replica.election_timeout);
     replica.want_snapshot(now, NodeId::new(2), Index::new(10));
     let fetch = replica.snapshots.fetch.as_ref().expect("a fetch has started");
@@ -333,6 +361,7 @@ fn a_membership_outlives_a_restart_and_is_in_the_next_snapshot() {
     let now = Instant::default().after(Duration::from_secs(1));
     replica.timeout(now);
     settle(&mut replica, now);
+
     let target = quorate_raft::MembershipChange {
         voters: [NodeId::new(1)].into(),
         learners: [NodeId::new(2)].into(),
@@ -341,9 +370,11 @@ fn a_membership_outlives_a_restart_and_is_in_the_next_snapshot() {
     let proposed = replica.raft.change_membership(now, &target).expect("it leads");
     replica.process_ready();
     assert_eq!(replica.membership, (Index::ZERO, members(&[1])), "it is not committed");
+
     settle(&mut replica, now);
     let expected = Membership { learners: target.learners, ..members(&[1]).membership };
     assert_eq!(replica.membership, (proposed.first.index, expected.clone().into()));
+
     replica.into_log().close().expect("the disk works");
     let opened = Replica::open(setup(members(&[1])), disk, Stateless, now);
     let (replica, _) = opened.expect("the log reopens");
@@ -359,6 +390,7 @@ fn an_older_snapshot_that_arrives_late_changes_nothing() {
     let now = Instant::default().after(Duration::from_secs(1));
     replica.timeout(now);
     settle(&mut replica, now);
+
     replica.enqueue(now, [Bytes::from("a"), Bytes::from("b"), Bytes::from("c")]).expect("accepted");
     settle(&mut replica, now);
     let applied = replica.applied;
@@ -372,6 +404,7 @@ fn an_older_snapshot_that_arrives_late_changes_nothing() {
     let last_included = EntryId::new(applied.term, Index::new(2));
     let body: WriteSnapshot = Box::new(|_| Ok(()));
     let file = write(&MemDisk::new(), IDENTITY, last_included, &meta.encode(), body);
+
     install(&mut replica, now, file.expect("the disk works"));
     assert_eq!(replica.applied, applied);
     assert_eq!(replica.membership, (Index::ZERO, members(&[1])));
@@ -381,15 +414,18 @@ fn an_older_snapshot_that_arrives_late_changes_nothing() {
 #[test]
 fn compaction_waits_until_the_log_reset_is_durable() {
     let now = Instant::default();
-    let (mut replica, file) = (fetching_follower(now), large(10));
+    let mut replica = fetching_follower(now);
+    let file = large(10);
     let last_included = file.last_included();
     install(&mut replica, now, file);
     assert_eq!(replica.raft.last(), last_included);
+
     // Simulate a local snapshot that completes at this moment.
     replica.compact(last_included.index);
     settle(&mut replica, now);
     assert!(replica.reset.is_none(), "it is durable now");
     assert_eq!(replica.log.base(), last_included);
+
     settle(&mut replica, now);
     assert!(!replica.log.has_leftovers(), "the old deltas are removed");
 }
@@ -398,11 +434,13 @@ fn compaction_waits_until_the_log_reset_is_durable() {
 #[test]
 fn a_late_local_snapshot_does_not_replace_a_newer_one() {
     let now = Instant::default();
-    let (mut replica, newer) = (fetching_follower(now), large(10));
+    let mut replica = fetching_follower(now);
+    let newer = large(10);
     let last_included = newer.last_included();
     replica.snapshots.writing = Some(Index::new(4));
     install(&mut replica, now, newer);
     settle(&mut replica, now);
+
     replica.snapshot_done(
         now,
         SnapshotDone::Written(Ok(Written { checkpoint: large(4).into(), damage: None })),

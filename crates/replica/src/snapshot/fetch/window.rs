@@ -58,6 +58,7 @@ impl ReceiveWindow {
         let offsets = (0..self.window).map(|slot| self.end + slot * self.part_bytes);
         let mut missing: Vec<u64> = offsets.take_while(|at| *at < self.file_bytes).collect();
         missing.retain(|at| !self.in_flight.contains_key(at) && !self.arrived.contains_key(at));
+
         self.in_flight.extend(missing.iter().map(|at| (*at, now)));
         missing
     }
@@ -75,6 +76,7 @@ impl ReceiveWindow {
         if offset < self.end || bytes.is_empty() {
             return false;
         }
+
         let took = now.since(requested_at);
         self.fastest = self.fastest.min(took);
         let queued = took - self.fastest;
@@ -83,6 +85,7 @@ impl ReceiveWindow {
         } else if election_timeout / 2 < queued {
             self.window = (self.window - 1).max(1);
         }
+
         self.arrived.insert(offset, bytes);
         true
     }
@@ -91,15 +94,18 @@ impl ReceiveWindow {
     pub(crate) fn take(&mut self) -> Option<(u64, Bytes)> {
         let offset = self.end;
         let bytes = self.arrived.remove(&offset)?;
+
         let length = u64::try_from(bytes.len()).expect("lengths have 64 bits");
         self.end += length;
         if self.end < self.file_bytes {
             // If the part size has changed, drop the parts that are no longer aligned.
             self.part_bytes = length;
-            let (end, step) = (self.end, length);
+            let end = self.end;
+            let step = length;
             self.in_flight.retain(|at, _| end <= *at && (at - end).is_multiple_of(step));
             self.arrived.retain(|at, _| end <= *at && (at - end).is_multiple_of(step));
         }
+
         Some((offset, bytes))
     }
 
@@ -128,19 +134,23 @@ mod tests {
     /// time of `latency` milliseconds, and needs `each` milliseconds to transmit one part.
     fn transfer(latency: u64, each: u64) -> u64 {
         let mut parts = ReceiveWindow::new(0, 1000, 10);
-        let (mut now, mut free_at) = (0, 0);
+        let mut now = 0;
+        let mut free_at = 0;
         let mut in_flight = std::collections::VecDeque::new();
+
         while parts.end() < 1000 {
             for offset in parts.request(at(now)) {
                 free_at = (now + latency).max(free_at) + each;
                 in_flight.push_back((free_at, offset));
             }
             assert!(in_flight.len() <= 8, "{}", in_flight.len());
+
             let (arrives_at, offset) = in_flight.pop_front().expect("a part is in flight");
             now = arrives_at;
             assert!(parts.on_part(at(now), offset, part(10), TIMEOUT));
             assert_eq!(parts.take().expect("it is the next").0, offset);
         }
+
         now
     }
 
@@ -152,8 +162,10 @@ mod tests {
     #[test]
     fn on_a_slow_link_few_parts_queue_up() {
         let mut parts = ReceiveWindow::new(0, 1000, 10);
-        let (mut now, mut most) = (0, 0);
+        let mut now = 0;
+        let mut most = 0;
         let mut in_flight = std::collections::VecDeque::new();
+
         while parts.end() < 1000 {
             in_flight.extend(parts.request(at(now)));
             most = most.max(in_flight.len());
@@ -162,6 +174,7 @@ mod tests {
             assert!(parts.on_part(at(now), offset, part(10), TIMEOUT));
             parts.take().expect("it is the next");
         }
+
         assert_eq!(most, 3);
     }
 
@@ -169,10 +182,12 @@ mod tests {
     fn parts_are_written_in_order_whatever_the_order_of_their_arrival() {
         let mut parts = ReceiveWindow::new(20, 95, 10);
         assert_eq!(parts.request(at(0)), [20]);
+
         assert!(!parts.on_part(at(1), 30, part(10), TIMEOUT), "nobody requested it");
         assert!(parts.on_part(at(1), 20, part(10), TIMEOUT));
         assert!(!parts.on_part(at(1), 20, part(10), TIMEOUT), "a duplicate");
         assert_eq!(parts.take(), Some((20, part(10))));
+
         assert_eq!(parts.request(at(1)), [30, 40]);
         assert!(parts.on_part(at(2), 40, part(10), TIMEOUT));
         assert_eq!(parts.take(), None);
@@ -180,6 +195,7 @@ mod tests {
         assert_eq!(parts.take(), Some((30, part(10))));
         assert_eq!(parts.take(), Some((40, part(10))));
         assert_eq!(parts.request(at(2)), [50, 60, 70, 80], "each part widens the window");
+
         parts.on_timeout();
         assert_eq!(parts.request(at(3)), [50]);
     }
@@ -189,9 +205,11 @@ mod tests {
         let mut parts = ReceiveWindow::new(0, 100, 10);
         parts.window = 3;
         assert_eq!(parts.request(at(0)), [0, 10, 20]);
+
         for offset in [0, 10, 20] {
             parts.on_part(at(1), offset, part(15), TIMEOUT);
         }
+
         assert_eq!(parts.take(), Some((0, part(15))));
         assert_eq!(parts.take(), None);
         assert_eq!(parts.request(at(1))[..2], [15, 30]);
@@ -223,9 +241,11 @@ mod tests {
         let mut parts = ReceiveWindow::new(5, 100, 10);
         parts.window = 5;
         assert_eq!(parts.request(at(0)), [5, 15, 25, 35, 45]);
+
         for offset in [5, 25, 35] {
             parts.on_part(at(1), offset, part(20), TIMEOUT);
         }
+
         parts.take();
         assert!(parts.arrived.keys().eq(&[25]) && parts.in_flight.keys().eq(&[45]));
     }

@@ -250,7 +250,8 @@ impl Cluster {
             self.crash(at);
         }
         if self.draw(1000) < self.faults.partitions {
-            let (at, steps) = (self.pick_member(), self.draw(500));
+            let at = self.pick_member();
+            let steps = self.draw(500);
             self.cut =
                 Some((Self::id(at), self.now.after(STEP * u32::try_from(steps).expect("small"))));
         }
@@ -316,7 +317,8 @@ impl Cluster {
 
     /// Proposes `count` commands at a member without waiting for replies.
     pub(crate) fn send(&mut self, at: usize, count: u64) -> Result<(), EnqueueError> {
-        let (now, values) = (self.now, self.next_value..self.next_value + count);
+        let now = self.now;
+        let values = self.next_value..self.next_value + count;
         let member = &mut self.members[at];
         let replica = member.replica.as_mut().expect("it is up");
         let commands = values.clone().map(|value| Bytes::copy_from_slice(&value.to_le_bytes()));
@@ -409,7 +411,8 @@ impl Cluster {
 
     fn read(&mut self) {
         let at = self.pick_member();
-        let (now, answered) = (self.now, self.answered_prefix());
+        let now = self.now;
+        let answered = self.answered_prefix();
         let member = &mut self.members[at];
         let Some(replica) = &mut member.replica else { return };
         let ticket = replica.read(now);
@@ -419,8 +422,10 @@ impl Cluster {
 
     /// Issues a read with a random staleness bound and checks the result.
     fn read_within(&mut self) {
-        let (at, staleness) = (self.pick_member(), self.draw(400));
-        let (now, staleness) = (self.now, Duration::from_millis(staleness));
+        let at = self.pick_member();
+        let staleness = self.draw(400);
+        let now = self.now;
+        let staleness = Duration::from_millis(staleness);
         let answered = self.answered_prefix();
         let Some(replica) = &mut self.members[at].replica else { return };
         match replica.read_within(now, staleness) {
@@ -676,7 +681,8 @@ impl Cluster {
     /// Returns the number of check entries and of all entries in a member's log.
     pub(crate) fn check_entries(&self, at: usize) -> (usize, u64) {
         let replica = self.members[at].replica.as_ref().expect("it is up");
-        let (first, end) = (Index::new(1), replica.log().last().index.next());
+        let first = Index::new(1);
+        let end = replica.log().last().index.next();
         let blocks = replica.log().read(first, end, u64::MAX).expect("the log can be read");
         let entries = blocks.iter().flat_map(|block| block.entries());
         let checks = entries.filter(|entry| entry.kind == EntryKind::Check).count();

@@ -135,14 +135,17 @@ fn sessions_pass_the_optional_methods_to_their_state_machine() {
         assert_eq!(sessions.is_short(&plain(body.into())), is_short);
         assert_eq!(sessions.is_short(&header.encode(body.as_bytes())), is_short);
     }
-    let (index, term, body) = (Index::new(1), Term::new(1), header.encode(b"defer"));
+    let index = Index::new(1);
+    let term = Term::new(1);
+    let body = header.encode(b"defer");
     sessions.apply(
         &[Command { index, term, incarnation: 1, body, reply_mode: ReplyMode::NoReply }],
         &mut Vec::new(),
     );
     assert_eq!([(); 3].map(|()| sessions.maintain()), [true, true, false]);
 
-    let (checkpoint, mut head) = (sessions.checkpoint(0), Vec::new());
+    let checkpoint = sessions.checkpoint(0);
+    let mut head = Vec::new();
     (checkpoint.head)(&mut head).unwrap();
     let delta = (checkpoint.history.unwrap().encode)(Vec::new(), 0).unwrap();
     let mut restored = Sessions::new(Journal::default());

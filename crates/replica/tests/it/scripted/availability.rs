@@ -21,7 +21,8 @@ const FAST: &[(u64, Duration)] = &[(2, Duration::ZERO), (3, Duration::ZERO)];
 impl Member {
     /// Waits while peers report these lags. Returns each change of the availability with its time.
     fn changes(&mut self, time: u64, lags: &[(u64, Duration)]) -> Vec<(u64, Availability)> {
-        let (mut changes, mut before) = (Vec::new(), self.replica.availability());
+        let mut changes = Vec::new();
+        let mut before = self.replica.availability();
         for elapsed in 1..=time {
             self.report(lags);
             self.wait(1);
@@ -251,7 +252,8 @@ fn a_member_that_is_elected_during_its_replay_transfers_to_a_peer_that_is_up_to_
     let mut member = member.restarted(Journal::default());
     member.holds_apply_job = true;
     member.expire();
-    let (next_term, granted) = (Term::new(2), VoteResult::Granted);
+    let next_term = Term::new(2);
+    let granted = VoteResult::Granted;
     for reply in [Message::PreVoteReply { next_term, granted }, Message::VoteReply { granted }] {
         member.receive(3, Body::Raft(reply));
     }
@@ -355,7 +357,8 @@ fn impatient_clients_do_not_hide_a_stall() {
 
 #[test]
 fn a_voter_with_a_new_disk_serves_only_once_its_vote_counts() {
-    let (lost, own) = (node(1).in_directory(9), node(1));
+    let lost = node(1).in_directory(9);
+    let own = node(1);
     let mut member = Member::follower(three());
     let mut commit = |incoming, outgoing: Option<_>, learner: Option<_>| {
         let with_peers = |voter| [voter, node(2), node(3)];

@@ -85,7 +85,8 @@ fn a_checkpoint_writes_only_the_changes() {
         };
         let files = member.files("delta-");
         let sizes = Vec::from_iter(files.iter().map(|name| member.file_bytes(name) - ENVELOPE));
-        let (all, new) = (sizes.iter().sum::<u64>(), sizes[sizes.len() - 1]);
+        let all = sizes.iter().sum::<u64>();
+        let new = sizes[sizes.len() - 1];
         assert_eq!((last_included, bytes, written), (expected, head + all, head + new));
         member.assert_restorable();
     }
@@ -126,15 +127,18 @@ fn a_base_replaces_only_the_deltas_before_the_compacted_revision() {
 
 #[test]
 fn small_deltas_are_merged_in_steps_and_large_ones_stay() {
-    let mut member =
-        Member::follower(with(|policy| (policy.deltas_max, policy.part_bytes) = (3, 10)));
+    let mut member = Member::follower(with(|policy| {
+        policy.deltas_max = 3;
+        policy.part_bytes = 10;
+    }));
     for body in [&"x".repeat(100), "a", "b"] {
         member.checkpoint(body);
     }
     let oldest = member.files("delta-").remove(0);
     member.holds_snapshot_jobs = true;
     member.checkpoint("c");
-    let (mut job, mut merge_steps) = (member.snapshot_jobs.pop().unwrap(), 0);
+    let mut job = member.snapshot_jobs.pop().unwrap();
+    let mut merge_steps = 0;
     let done = loop {
         assert!(job.is_long());
         merge_steps += u32::from(matches!(&job, SnapshotJob::Write(write) if write.is_merging()));

@@ -96,7 +96,8 @@ impl RawStateMachine for Journal {
 
     fn discard(&mut self) -> bool {
         if self.discards {
-            (self.revision, self.commands) = Default::default();
+            self.revision = 0;
+            self.commands = BTreeMap::new();
         }
         self.discards
     }
@@ -125,7 +126,8 @@ impl RawStateMachine for Journal {
     fn checkpoint(&mut self, _: u64) -> Checkpoint {
         let can_continue = !std::mem::take(&mut self.has_forgotten);
         let padding = 40_000 * self.commands.values().filter(|body| *body == b"pad").count();
-        let (frozen, bytes) = (self.clone(), self.encode(0).len() as u64);
+        let frozen = self.clone();
+        let bytes = self.encode(0).len() as u64;
         let compaction = self.commands.first_key_value().filter(|(_, body)| *body == b"compact");
         let base = compaction.map(|(&revision, body)| {
             let only = Self { commands: [(revision, body.clone())].into(), ..Self::default() };

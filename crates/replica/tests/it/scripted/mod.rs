@@ -88,7 +88,8 @@ fn internal(kind: EntryKind, body: &[u8]) -> Block {
 /// Returns a peer's batch of the commands after sequence number `previous`.
 fn batch(previous: u64, bodies: &[&str]) -> Proposals {
     let block = commands(PEER_INCARNATION, previous + 1, bodies);
-    let (count, entries) = (block.count(), block.bytes().clone());
+    let count = block.count();
+    let entries = block.bytes().clone();
     let last = previous + u64::from(count);
     Proposals { incarnation: PEER_INCARNATION, previous, last, count, entries }
 }
@@ -137,7 +138,8 @@ impl Member {
         let mut member = Self::open(setup, MemDisk::new(), Journal::default());
         member.responsive = member.replica.peers().map(NodeId::value).collect();
         member.expire();
-        let (next_term, granted) = (Term::new(1), VoteResult::Granted);
+        let next_term = Term::new(1);
+        let granted = VoteResult::Granted;
         for reply in [Message::PreVoteReply { next_term, granted }, Message::VoteReply { granted }]
         {
             for peer in member.responsive.clone() {
@@ -293,7 +295,8 @@ impl Member {
     fn wait(&mut self, milliseconds: u64) {
         for _ in 0..milliseconds {
             self.now = self.now.after(millis(1));
-            let (round, sent_at) = (0, Instant::default());
+            let round = 0;
+            let sent_at = Instant::default();
             let message = if self.replica.raft().is_leader() {
                 Message::HeartbeatReply { round, sent_at, support: Duration::ZERO }
             } else {

@@ -126,12 +126,13 @@ fn a_sender_repairs_a_damaged_file_and_the_receiver_names_the_sender() {
     for (prefix, position, has_later_entry) in
         [("delta-", 0, false), ("delta-", 0, true), ("delta-", 2, false), ("snapshot-", 1, false)]
     {
-        let (mut receiver, mut sender) = (with_checkpoints(0), with_checkpoints(3));
+        let mut receiver = with_checkpoints(0);
+        let mut sender = with_checkpoints(3);
         if has_later_entry {
             sender.commit("later");
         }
-        let (last_included, name) =
-            (sender.replica.last_included(), &sender.files(prefix)[position]);
+        let last_included = sender.replica.last_included();
+        let name = &sender.files(prefix)[position];
         assert!(sender.disk.rot(name, 130, 1));
         receiver.fetch(&mut sender);
         let notices = &receiver.notices[..];
@@ -178,7 +179,8 @@ fn a_sender_queues_at_most_eight_distinct_parts_for_each_peer() {
 #[test]
 fn a_receiver_fetches_only_the_deltas_that_it_lacks() {
     for (own, files) in [(0, &[0, 1, 2, 3][..]), (2, &[0, 3])] {
-        let (mut receiver, mut sender) = (with_checkpoints(own), with_checkpoints(3));
+        let mut receiver = with_checkpoints(own);
+        let mut sender = with_checkpoints(3);
         assert_eq!(receiver.fetch(&mut sender), files);
         receiver.assert_installed(&sender);
     }
@@ -205,7 +207,8 @@ fn a_receiver_stops_before_it_restores_a_snapshot_of_a_later_version() {
 
 #[test]
 fn a_fetched_delta_replaces_the_local_ones_that_it_contains() {
-    let (mut receiver, mut sender) = (with_checkpoints(2), with_checkpoints(2));
+    let mut receiver = with_checkpoints(2);
+    let mut sender = with_checkpoints(2);
     sender.checkpoint("forget");
     assert_eq!(receiver.fetch(&mut sender), [0, 1]);
     assert_eq!(receiver.replica.deltas().bytes(), sender.replica.deltas().bytes());
@@ -214,7 +217,8 @@ fn a_fetched_delta_replaces_the_local_ones_that_it_contains() {
 
 #[test]
 fn a_damaged_local_delta_is_fetched_again() {
-    let (mut receiver, mut sender) = (with_checkpoints(2), with_checkpoints(3));
+    let mut receiver = with_checkpoints(2);
+    let mut sender = with_checkpoints(3);
     let name = &receiver.files("delta-")[1];
     assert!(receiver.disk.rot(name, receiver.disk.content(name).unwrap().len() as u64 / 2, 1));
     assert_eq!(receiver.fetch(&mut sender), [0, 2, 3]);
@@ -223,7 +227,8 @@ fn a_damaged_local_delta_is_fetched_again() {
 
 #[test]
 fn complete_deltas_survive_a_restart_of_the_receiver() {
-    let (mut receiver, mut sender) = (with_checkpoints(2), with_checkpoints(4));
+    let mut receiver = with_checkpoints(2);
+    let mut sender = with_checkpoints(4);
     receiver.require(sender.replica.last_included());
     receiver.fetch_with(&mut sender, |chunk| (chunk.delta < 4).then_some(chunk));
     let mut receiver = receiver.restarted(Journal::default());
@@ -234,7 +239,8 @@ fn complete_deltas_survive_a_restart_of_the_receiver() {
 /// The new cluster writes another history for the same revisions.
 #[test]
 fn a_forced_cluster_discards_the_deltas_after_its_log() {
-    let (mut receiver, mut sender) = (with_checkpoints(2), with_checkpoints(4));
+    let mut receiver = with_checkpoints(2);
+    let mut sender = with_checkpoints(4);
     let own = receiver.files("delta-");
     receiver.require(sender.replica.last_included());
     receiver.fetch_with(&mut sender, |chunk| (chunk.delta < 4).then_some(chunk));
@@ -281,7 +287,8 @@ fn a_discarded_state_is_not_used_until_a_restore_succeeds() {
 #[test]
 fn only_a_damaged_file_makes_the_receiver_change_the_sender() {
     for (is_damaged, next) in [(true, 3), (false, 2)] {
-        let (mut receiver, mut sender) = (with_checkpoints(0), with_checkpoints(1));
+        let mut receiver = with_checkpoints(0);
+        let mut sender = with_checkpoints(1);
         let last_included = sender.replica.last_included();
         receiver.require(last_included);
         if !is_damaged {
@@ -318,7 +325,8 @@ fn silent_senders_are_tried_in_turn_with_the_leader_as_every_second() {
 
 #[test]
 fn parts_from_another_peer_and_early_deltas_are_ignored() {
-    let (mut receiver, mut sender) = (with_checkpoints(0), with_checkpoints(1));
+    let mut receiver = with_checkpoints(0);
+    let mut sender = with_checkpoints(1);
     let last_included = sender.replica.last_included();
     receiver.require(last_included);
     receiver.messages.clear();
@@ -332,7 +340,8 @@ fn parts_from_another_peer_and_early_deltas_are_ignored() {
 #[test]
 fn a_transfer_starts_over_if_the_leader_requires_a_later_snapshot() {
     for (passed, notices) in [(0, 1), (100, 2)] {
-        let (mut receiver, mut sender) = (with_checkpoints(0), with_checkpoints(1));
+        let mut receiver = with_checkpoints(0);
+        let mut sender = with_checkpoints(1);
         let first = sender.replica.last_included();
         receiver.require(first);
         receiver.fetch_with(&mut sender, |chunk| {
@@ -359,7 +368,8 @@ fn a_transfer_ends_when_the_log_has_caught_up() {
 
 #[test]
 fn a_checkpoint_that_the_log_has_overtaken_does_not_block_the_next_transfer() {
-    let (mut receiver, mut sender) = (with_checkpoints(0), with_checkpoints(0));
+    let mut receiver = with_checkpoints(0);
+    let mut sender = with_checkpoints(0);
     sender.commit("long");
     sender.checkpoint("a");
     receiver.holds_apply_job = true;
@@ -377,7 +387,8 @@ fn a_checkpoint_that_the_log_has_overtaken_does_not_block_the_next_transfer() {
 
 #[test]
 fn a_member_without_its_state_fetches_it_unprompted() {
-    let (mut member, mut sender) = (with_checkpoints(0), with_checkpoints(2));
+    let mut member = with_checkpoints(0);
+    let mut sender = with_checkpoints(2);
     member.fetch(&mut sender);
     let mut member = member.restarted(Journal::failing_once());
     assert!(matches!(member.notices.last(), Some(Notice::StateMissing { .. })));
@@ -388,7 +399,8 @@ fn a_member_without_its_state_fetches_it_unprompted() {
 #[test]
 fn proposals_inside_a_snapshot_are_reported_as_unanswered() {
     for proposed in [3, 1] {
-        let (mut receiver, mut sender) = (with_checkpoints(0), with_checkpoints(0));
+        let mut receiver = with_checkpoints(0);
+        let mut sender = with_checkpoints(0);
         receiver.propose(&vec!["a"; proposed]).unwrap();
         // Sequence numbers of the receiver's incarnation are foreign to the sender.
         sender = sender.restarted(Journal::default());

@@ -23,6 +23,7 @@ fn keeps_unlisted_delta(replica: &mut Replica<MemDisk, Stateless>) -> bool {
     for job in replica.poll_blocking(Instant::default()).unwrap().snapshot_jobs {
         replica.snapshot_done(Instant::default(), job.run());
     }
+
     deltas(&replica.snapshots.disk).unwrap().contains(&id)
 }
 
@@ -31,8 +32,10 @@ fn the_deltas_of_unfinished_checkpoints_are_not_pruned() {
     let now = Instant::default();
     let mut replica = fetching_follower(now);
     assert!(!keeps_unlisted_delta(&mut replica));
+
     replica.snapshots.writing = Some(Index::ZERO);
     assert!(keeps_unlisted_delta(&mut replica), "a checkpoint is being written");
+
     replica.snapshots.writing = None;
     deliver(&mut replica, now, &large(10), 0);
     assert!(keeps_unlisted_delta(&mut replica), "a checkpoint is being fetched");
@@ -40,9 +43,11 @@ fn the_deltas_of_unfinished_checkpoints_are_not_pruned() {
 
 #[test]
 fn a_checkpoint_does_not_reuse_a_deleted_delta() {
-    let (disk, plain) = (MemDisk::new(), large(20));
+    let disk = MemDisk::new();
+    let plain = large(20);
     let deleted = delta(&disk, 10);
     disk.remove(deleted.file.name()).unwrap();
+
     let encode = Box::new(|_, _| Ok(Box::new(io::empty()) as DeltaReader));
     let history = History { revision: 7, bytes: 1 << 20, can_continue: true, encode, base: None };
     let mut write = CheckpointWrite {
@@ -57,16 +62,19 @@ fn a_checkpoint_does_not_reuse_a_deleted_delta() {
         damage: None,
         stage: Stage::Check(0, history),
     };
+
     while write.step().unwrap() {}
     assert!(write.finish().unwrap().damage.is_some());
 }
 
 #[test]
 fn only_local_deltas_up_to_the_snapshot_are_reused() {
-    let (peer, plain) = (MemDisk::new(), large(10));
+    let peer = MemDisk::new();
+    let plain = large(10);
     let deltas = vec![delta(&peer, 10).info];
     let meta = Meta { deltas, ..Meta::decode(plain.meta()).unwrap() }.encode();
     let file = write(&peer, IDENTITY, plain.last_included(), &meta, Box::new(|_| Ok(()))).unwrap();
+
     for (local, reuses, is_reused) in [(9, true, true), (11, true, false), (9, false, false)] {
         let disk = MemDisk::new();
         delta(&disk, local);
@@ -74,6 +82,7 @@ fn only_local_deltas_up_to_the_snapshot_are_reused() {
             || SnapshotDownload::begin(&disk, file.last_included(), file.file_bytes(), u64::MAX);
         let mut download = begin().unwrap();
         download.write_at(0, &peer.content(file.name()).unwrap()).unwrap();
+
         let fetched = Assembly::begin(disk.clone(), IDENTITY, download, reuses).unwrap();
         assert_eq!(matches!(fetched, Fetched::Complete(_)), is_reused, "{local}");
         assert_eq!(begin().unwrap().received(), 0, "another sender lists other deltas");
@@ -83,24 +92,29 @@ fn only_local_deltas_up_to_the_snapshot_are_reused() {
 #[test]
 fn a_restored_state_is_used_even_if_the_log_has_caught_up() {
     let now = Instant::default();
-    let (mut replica, file) = (fetching_follower(now), large(10));
+    let mut replica = fetching_follower(now);
+    let file = large(10);
     let last_included = file.last_included();
     replica.on_fetched(now, file.into());
     let restore = replica.poll(now).unwrap().apply.unwrap();
+
     let mut builder = BlockBuilder::new();
     (0..11).for_each(|_| builder.push(EntryKind::NoOp, 0, 0, &[]));
     let later = members(&[1, 2, 3]);
     builder.push(EntryKind::Membership, 0, 0, &later.encode());
-    let (blocks, commit_index) =
-        (vec![builder.finish(Index::new(1), last_included.term)], Index::new(12));
+    let blocks = vec![builder.finish(Index::new(1), last_included.term)];
+    let commit_index = Index::new(12);
     let body = Body::Append(Append { previous: EntryId::ZERO, blocks, commit_index });
-    let (from, to) = (NodeId::new(2), NodeId::new(1));
+    let from = NodeId::new(2);
+    let to = NodeId::new(1);
+
     replica.receive(
         now,
         PeerMessage { from, to, term: last_included.term, history: HistoryId::EMPTY, body },
     );
     settle(&mut replica, now);
     assert_eq!(replica.raft.commit_index(), commit_index);
+
     replica.apply_done(now, restore.run()).unwrap();
     assert_eq!(replica.applied, last_included, "no entry of the snapshot is applied again");
     assert_eq!(replica.members(), &later, "the log keeps its later membership");
@@ -108,12 +122,14 @@ fn a_restored_state_is_used_even_if_the_log_has_caught_up() {
 
 #[test]
 fn entries_that_were_read_in_an_earlier_term_are_not_sent() {
-    let (own, learner) = (NodeId::new(1), NodeId::new(2));
+    let own = NodeId::new(1);
+    let learner = NodeId::new(2);
     let mut setup =
         setup(Membership { learners: [learner].into(), ..Membership::of_voters([own]) }.into());
     setup.log.cache_bytes = 0;
     let now = Instant::default();
     let (mut replica, _) = Replica::open(setup, MemDisk::new(), Stateless, now).unwrap();
+
     let elect_and_read = |replica: &mut Replica<_, _>, now| {
         replica.timeout(now);
         settle(replica, now);
@@ -122,8 +138,10 @@ fn entries_that_were_read_in_an_earlier_term_are_not_sent() {
         };
         job.run()
     };
+
     let now = replica.deadline();
     let read = elect_and_read(&mut replica, now);
+
     let body = Body::Raft(Message::HigherTerm);
     replica.receive(
         now,
@@ -131,6 +149,7 @@ fn entries_that_were_read_in_an_earlier_term_are_not_sent() {
     );
     settle(&mut replica, now);
     assert!(replica.append_read(read).unwrap().is_none());
+
     let read = elect_and_read(&mut replica, now.after(Duration::from_secs(1)));
     assert!(replica.append_read(read).unwrap().is_some(), "replication resumes");
 }

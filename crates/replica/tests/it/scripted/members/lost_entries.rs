@@ -18,7 +18,8 @@ fn old_copy() -> (Member, EntryId) {
 impl Member {
     fn hear_acknowledged(&mut self, acknowledged: EntryId) {
         self.now = self.now.after(millis(20));
-        let (commit_index, sent_at) = (acknowledged.index, self.now);
+        let commit_index = acknowledged.index;
+        let sent_at = self.now;
         let heartbeat = Message::Heartbeat { commit_index, acknowledged, round: 0, sent_at };
         self.deliver(2, Term::new(1), Body::Raft(heartbeat));
     }
@@ -45,7 +46,8 @@ fn open(disk: &MemDisk, next: Option<u64>) -> Result<(NodeId, Vec<Notice>), Open
     let mut setup = three();
     setup.identity = identity(disk)?.expect("the directory has a log");
     setup.raft.id = setup.identity.node();
-    let (machine, now) = (Journal::default(), Instant::default());
+    let machine = Journal::default();
+    let now = Instant::default();
     let opened = Replica::open_or_replace(setup, disk.clone(), machine, now, &mut |_, _| next);
     opened.map(|(replica, notices)| (replica.raft().id(), notices))
 }

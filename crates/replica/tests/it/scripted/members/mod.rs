@@ -65,7 +65,8 @@ fn a_truncated_change_is_reverted_and_stays_pending_until_its_index_is_committed
     member.propose(&["a"]).unwrap();
     let entry = member.change(&target(&[1, 2, 3], &[4]));
     member.follow(2, 2);
-    let (previous, commit_index) = (EntryId::new(Term::new(1), Index::new(1)), Index::new(2));
+    let previous = EntryId::new(Term::new(1), Index::new(1));
+    let commit_index = Index::new(2);
     let blocks = vec![internal(EntryKind::NoOp, &[]).at(commit_index, Term::new(2))];
     member.receive(2, Body::Append(Append { previous, blocks, commit_index }));
     assert_eq!(member.replica.members(), &three().bootstrap);
@@ -119,7 +120,8 @@ impl Member {
     fn learners_after_reply(&mut self, peer: NodeId) -> Vec<NodeId> {
         self.wait(20);
         self.acknowledge(&[2]);
-        let (term, sent_at) = (self.replica.raft().term(), Instant::default());
+        let term = self.replica.raft().term();
+        let sent_at = Instant::default();
         let body = Body::Raft(Message::HeartbeatReply { round: 0, sent_at, support: millis(0) });
         self.replica.receive(
             self.now,

@@ -96,7 +96,8 @@ fn a_cluster_is_founded_with_the_version_of_its_oldest_founder() {
         member.greet(2, NEW, None);
         member.greet(3, oldest, None);
         member.expire();
-        let (next_term, granted) = (Term::new(1), VoteResult::Granted);
+        let next_term = Term::new(1);
+        let granted = VoteResult::Granted;
         for reply in [Message::PreVoteReply { next_term, granted }, Message::VoteReply { granted }]
         {
             [2, 3].into_iter().for_each(|peer| member.receive(peer, Body::Raft(reply.clone())));
